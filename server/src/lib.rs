@@ -23,6 +23,7 @@ pub mod engine;
 pub mod flight;
 pub mod log;
 pub mod memory;
+pub mod meter;
 pub mod metrics;
 pub mod object;
 mod opaque;

@@ -29,7 +29,7 @@ use super::{Deadline, Prices};
 use crate::access::{Access, Caller, ConnectionInfo};
 use crate::answer_report::{AnswerReport, Question};
 use crate::engine::{Hottest, TierCounts};
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::slow_requests::SlowRequest;
 use crate::sql::{Handle, MAX_SQL_BYTES, Sql};
 

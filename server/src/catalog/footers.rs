@@ -28,7 +28,7 @@ use super::packed::PackedFooter;
 use super::schema::SchemaInterner;
 use crate::disk::{DiskCache, RecordKey, RecordPart, WriteReason};
 use crate::memory::{Cache, CacheKey, Memory};
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::object::{ByteSegments, FetchLimits, Freshness, MAX_OBJECTS, ObjectRef};
 
 /// First guess for the suffix read: the footers, page index included, of most files.

@@ -12,7 +12,7 @@ use lru::LruCache;
 use tokio::time::Instant;
 
 use crate::memory::{Cache, Charge, Memory, Pinned};
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::object::{Listing, Pattern, list};
 
 /// The part of capacity and reserve that listings under way may take.

@@ -20,7 +20,7 @@ use super::Catalog;
 use super::footer::Footer;
 use super::plan::{ColumnSource, ObjectPlan, ScanPlan};
 use crate::access::Caller;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::object::UrlTarget;
 
 /// Estimated bytes of a part's objects, and a bound on its statistics. Together they stay well below 4 MiB, which is the longest message that

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use super::do_get::describe;
 use crate::access::Caller;
 use crate::log::excerpt;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::sql::Sql;
 use crate::store::peers::FooterAnswer;
 

@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{Batch, Scanner, constant};
 use crate::catalog::{ColumnSource, ScanPlan, panicked};
 use crate::memory::Lease;
-use crate::metrics::add_time;
+use crate::meter::add_time;
 use crate::store::peers::OwnerRows;
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
 

@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::row_group::{OpenRowGroup, RowGroupOptions};
 use super::{AnswerPart, Batch, MAX_RESTARTS, ReadAt, Scanner, is_refusal};
 use crate::catalog::{ObjectPlan, ScanPlan, task_panicked, versions};
-use crate::metrics::{ScanMeter, add_time};
+use crate::meter::{ScanMeter, add_time};
 use crate::record::{RequestRecord, RowGroupRecord};
 use crate::store::RowGroupRef;
 use crate::store::peers::OwnerRows;

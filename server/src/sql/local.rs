@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::error::with_kind_in_text;
 use crate::access::Caller;
 use crate::engine::Engine;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::scan::{Batch, ReadAt};
 
 /// Rows that operators are given at a time.

@@ -24,7 +24,7 @@ use super::stages::{ReadyPlan, analyze};
 use super::statement::Statement;
 use crate::access::Caller;
 use crate::log::excerpt;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 
 /// Rows that operators are given at a time.
 const SLICE_ROWS: usize = 8_192;

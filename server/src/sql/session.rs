@@ -47,7 +47,7 @@ use crate::access::Caller;
 use crate::catalog::{GrowthBound, sql_schema};
 use crate::engine::Engine;
 use crate::log::excerpt;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::opaque::Opaque;
 
 /// Memory that a sort keeps for merging what it spilled, at most: as by default.

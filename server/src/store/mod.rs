@@ -32,7 +32,8 @@ use crate::catalog::{Catalog, Footer};
 use crate::cluster::Cluster;
 use crate::disk::DiskCache;
 use crate::memory::{Cache, CacheKey, Entry, Memory, Pinned, ReserveError};
-use crate::metrics::{Metrics, ScanMeter};
+use crate::meter::ScanMeter;
+use crate::metrics::Metrics;
 use crate::object::{FetchLimits, read_bytes};
 use crate::record::{ColumnLookup, RowGroupRecord};
 

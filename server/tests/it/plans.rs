@@ -9,7 +9,7 @@ use flightcache_proto::Ticket;
 use flightcache_server::Settings;
 use flightcache_server::access::Caller;
 use flightcache_server::catalog::ScanPlan;
-use flightcache_server::metrics::ScanMeter;
+use flightcache_server::meter::ScanMeter;
 use flightcache_server::object::Freshness;
 use futures::FutureExt as _;
 use parquet::arrow::ArrowWriter;

@@ -12,7 +12,7 @@ use super::super::Catalog;
 use super::super::schema::FileSchema;
 use super::footer_ref::FooterRef;
 use crate::access::Caller;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::object::{ObjectRef, UrlTarget};
 
 /// The plan of a scan holds the footers of its objects if there are no more than this. A scan of more objects with a limit reads at least

@@ -14,7 +14,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use super::super::request_memory::{RequestBudget, RequestBytes, parsed_bytes};
 use crate::access::Caller;
 use crate::engine::Engine;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::scan::{PickedRows, RowReader};
 
 /// What the row reads of a template have in common, and the memory that it takes.

@@ -15,7 +15,8 @@ use super::super::request_memory::{RequestBytes, parsed_bytes};
 use super::row_reads::Template;
 use crate::access::Caller;
 use crate::engine::Engine;
-use crate::metrics::{Metrics, ScanMeter};
+use crate::meter::ScanMeter;
+use crate::metrics::Metrics;
 use crate::scan::{Batch, ReadAt};
 
 pub(super) struct QueuedScan {

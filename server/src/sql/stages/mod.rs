@@ -65,7 +65,7 @@ use super::error::from_datafusion;
 use crate::access::Caller;
 use crate::engine::Engine;
 use crate::log::excerpt;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 
 /// Where other nodes' calls arrive.
 pub(crate) const PATH: &str = "/worker.WorkerService/";

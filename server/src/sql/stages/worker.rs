@@ -20,7 +20,7 @@ use super::codec::PlanCodec;
 use crate::access::Caller;
 use crate::catalog::GrowthBound;
 use crate::engine::Engine;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 
 tokio::task_local! {
     /// Of the call that brings a task: counts what the task reads here.
