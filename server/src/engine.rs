@@ -187,7 +187,7 @@ impl Engine {
     }
 
     /// Permits for work that keeps a core busy.
-    pub(crate) fn cpu(&self) -> &Arc<Semaphore> {
+    pub fn cpu(&self) -> &Arc<Semaphore> {
         self.store.cpu()
     }
 

@@ -19,6 +19,7 @@ pub mod catalog;
 pub mod cluster;
 mod connections;
 pub mod disk;
+mod eager_task;
 pub mod engine;
 pub mod flight;
 pub mod log;

@@ -284,3 +284,17 @@ async fn single_rows_go_on_where_they_were_when_memory_is_taken_from_their_reade
     let picked = meter.snapshot().row_groups;
     assert!(picked <= 3 * GROUPS as u64, "{picked} row groups were picked from");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_reader_loses_its_lease_before_others_lose_their_chunks() {
+    let tiers = TieredEngine::new(20_000, ByteSize::mib(4)).await;
+    let memory = tiers.engine.store.memory();
+    tiers.read(1).await;
+    let lease = memory.lease();
+    lease.put(memory.charge(6 << 20));
+    tokio::time::advance(Duration::from_secs(1)).await;
+    // Evicting the chunk would make room as well.
+    let _load = memory.reserve((2 << 20) - 100_000).await.unwrap();
+    assert!(lease.take().is_none());
+    assert_eq!(tiers.engine.stats().resident_chunks, 1);
+}

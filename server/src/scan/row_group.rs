@@ -29,8 +29,8 @@ const TARGET_BATCH_BYTES: u64 = 1 << 20;
 const TARGET_DECODED_BYTES: u64 = 4 << 20;
 /// The rows of a batch are a multiple of this, …
 const STEP_ROWS: u64 = 8_192;
-/// … unless so many are estimated to take more than this.
-const MAX_STEP_BYTES: u64 = 16 << 20;
+/// … unless so many are estimated to take more than this. A reader that pauses keeps its batch.
+const MAX_STEP_BYTES: u64 = 4 << 20;
 const MAX_BATCH_ROWS: u64 = 128 * STEP_ROWS;
 /// Row groups of fewer bytes as Arrow are sent as batches even if the client takes chunks: that is not slower.
 const MIN_SET_BYTES: u64 = 256 << 10;
