@@ -29,6 +29,7 @@ use tokio::runtime::Handle as IoHandle;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
+use super::bare_limit::bare_limit;
 use super::catalog::{StatementCatalog, StatementSchema};
 use super::compact_batches::InsertCompactBatches;
 use super::error::from_datafusion;
@@ -208,7 +209,7 @@ impl Sql {
     pub async fn table_schema(&self, name: &str, caller: &Caller) -> Result<SchemaRef> {
         let named = self.tables.get(name).filter(|table| caller.may_read(&table.url));
         let named = named.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no table {name:?}")))?;
-        let table = self.names(&Handle::default(), caller, &Arc::default()).open(&named.url).await;
+        let table = self.names(&Handle::default(), None, caller, &Arc::default()).open(&named.url).await;
         let table = table.map_err(|e| from_datafusion(&e))?;
         Ok(Arc::new(sql_schema(&datafusion::catalog::TableProvider::schema(&*table))))
     }
@@ -351,8 +352,26 @@ impl Sql {
         meter: &Arc<ScanMeter>,
         spills: bool,
     ) -> Result<PlannedStatement> {
-        let started = Instant::now();
-        let names = Arc::new(self.names(handle, caller, meter));
+        let plan = |statement, limit| self.plan_over(self.names(handle, limit, caller, meter), handle, statement, meter, spills);
+        if let Some(limit) = bare_limit(&handle.sql) {
+            match plan(statement.clone(), Some(limit)).await {
+                // Later objects may have a column that the first ones lack.
+                Err(error) if error.kind == ErrorKind::NotFound => {}
+                planned => return planned,
+            }
+        }
+        plan(statement, None).await
+    }
+
+    async fn plan_over(
+        &self,
+        names: StatementSchema,
+        handle: &Handle,
+        statement: Parsed,
+        meter: &Arc<ScanMeter>,
+        spills: bool,
+    ) -> Result<PlannedStatement> {
+        let (started, names) = (Instant::now(), Arc::new(names));
         let base = if spills { &self.spilling } else { &self.base };
         let mut state = SessionStateBuilder::new_from_existing(SessionState::clone(base))
             .with_catalog_list(Arc::new(StatementCatalog::new(Arc::clone(&names))))
@@ -388,9 +407,9 @@ impl Sql {
         Ok(PlannedStatement { plan, state, names, parameters, is_bound, meter: Arc::clone(meter) })
     }
 
-    fn names(&self, handle: &Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> StatementSchema {
+    fn names(&self, handle: &Handle, limit: Option<u64>, caller: &Caller, meter: &Arc<ScanMeter>) -> StatementSchema {
         let cache = LocalCache::new(Arc::clone(&self.engine), caller.clone(), self.io.clone(), Arc::clone(meter));
-        StatementSchema::new(cache, Arc::clone(&self.tables), handle.tables.clone())
+        StatementSchema::new(cache.with_limit(limit), Arc::clone(&self.tables), handle.tables.clone())
     }
 
     /// Whether a change could be made; without I/O. Names are the same for all, so that whoever makes and drops them learns which there are.
@@ -412,7 +431,7 @@ impl Sql {
             Statement::Query(_) => return Err(Error::internal("a query changes nothing")),
             Statement::CreateTable { name, url, if_not_exists, or_replace } => {
                 // It has to be there.
-                let opened = self.names(&Handle::default(), caller, &Arc::default()).open(&url).await;
+                let opened = self.names(&Handle::default(), None, caller, &Arc::default()).open(&url).await;
                 opened.map_err(|e| from_datafusion(&e))?;
                 self.tables.create(&name, &url, if_not_exists, or_replace)?;
                 tracing::info!(name, url = excerpt(&url), "create external table");
