@@ -168,6 +168,7 @@ impl Server {
                     Arc::clone(&engine).follow_renewals(),
                     Arc::clone(&sql).replicate_tables(),
                     sql.check_location(),
+                    engine.store().catch_up_disk(),
                     keep_keys_current(&access, keys),
                     async {
                         // Once this port takes no more, others could have nothing of it.

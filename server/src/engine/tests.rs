@@ -298,3 +298,17 @@ async fn a_paused_reader_loses_its_lease_before_others_lose_their_chunks() {
     assert!(lease.take().is_none());
     assert_eq!(tiers.engine.stats().resident_chunks, 1);
 }
+
+#[tokio::test]
+async fn reused_chunks_that_the_disk_has_lost_are_written_again() {
+    let tiers = TieredEngine::new(20_000, ByteSize::mib(64)).await;
+    let (store, disk) = (&tiers.engine.store, tiers.engine.store.disk());
+    tiers.load_into_memory_only().await;
+    store.write_reused().await;
+    assert!(!disk.has_or_expects(&tiers.record), "it was used once");
+    tiers.read(2).await;
+    until("it is written", || disk.has_or_expects(&tiers.record)).await;
+    disk.forget(None, &|_| true, || ()).await.1.unwrap();
+    store.write_reused().await;
+    assert!(disk.has_or_expects(&tiers.record));
+}

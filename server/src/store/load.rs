@@ -25,12 +25,12 @@ type FoundChunk = Result<Pinned<ResidentChunk>, SharedLoad<ResidentChunk, Error>
 
 impl ResidentChunk {
     pub(super) fn new(chunk: Chunk) -> Self {
-        Self { chunk, uses: AtomicU32::new(1), is_settled: AtomicBool::new(false) }
+        Self { chunk, uses: AtomicU32::new(1), is_reused: AtomicBool::new(false), is_settled: AtomicBool::new(false) }
     }
 
     /// The same chunk in another form.
     pub(super) fn reshaped(&self, chunk: Chunk) -> Self {
-        Self { uses: AtomicU32::new(self.uses.load(Ordering::Relaxed)), ..Self::new(chunk) }
+        Self { uses: self.uses.load(Ordering::Relaxed).into(), is_reused: true.into(), ..Self::new(chunk) }
     }
 
     pub(super) fn weight_bytes(&self) -> u64 {

@@ -66,6 +66,8 @@ pub(crate) struct ResidentChunk {
     chunk: Chunk,
     /// Requests that used it.
     uses: AtomicU32,
+    /// Another request than the one that loaded it has used it: it belongs on disk.
+    is_reused: AtomicBool,
     /// It was taken up to be encoded and written to disk, and need not be again.
     is_settled: AtomicBool,
 }
