@@ -28,6 +28,8 @@ use super::run::cancelled;
 ///
 /// And has joins by conditions read their right side as one partition if they tell which left rows matched: once they spill, each partition knows its
 /// own matches only, and tells the same left rows again.
+///
+/// And hides limits from the planner of stages. It would move one on the left side of a join behind the broadcast, where each node keeps other rows.
 #[derive(Debug)]
 pub(super) struct MendJoins;
 
@@ -46,8 +48,12 @@ impl PhysicalOptimizerRule for MendJoins {
                 }
                 _ => plan,
             };
-            let yielding = || Arc::new(CooperativeExec::new(Arc::clone(&plan))) as Arc<dyn ExecutionPlan>;
-            Ok(if is_join { Transformed::yes(yielding()) } else { Transformed::no(plan) })
+            let is_limit = plan.is::<CoalescePartitionsExec>() && plan.fetch().is_some();
+            Ok(if is_join || is_limit {
+                Transformed::yes(Arc::new(CooperativeExec::new(plan)) as _)
+            } else {
+                Transformed::no(plan)
+            })
         })
         .data()
     }

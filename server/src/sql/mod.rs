@@ -23,6 +23,7 @@ mod full_sorts;
 mod handle;
 mod joins;
 mod local;
+mod not_in;
 mod parameters;
 mod replicate_tables;
 mod run;

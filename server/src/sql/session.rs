@@ -43,7 +43,7 @@ use super::statement::{Statement, refused_plan};
 use super::statement_registry::StatementRegistry;
 use super::tables::{CATALOG, SCHEMA, TableRegistry};
 use super::turns::{Turn, Turns};
-use super::{SqlConfig, size, subqueries};
+use super::{SqlConfig, not_in, size, subqueries};
 use crate::access::Caller;
 use crate::catalog::{GrowthBound, sql_schema};
 use crate::engine::Engine;
@@ -498,6 +498,8 @@ impl PlannedStatement {
             explain @ LogicalPlan::Explain(_) => self.state.optimize(explain)?,
             analysed => self.state.optimizer().optimize(analysed.clone(), &self.state, |_, _| {})?,
         };
+        let joins_in_memory = self.state.config_options().optimizer.prefer_hash_join;
+        let optimised = if joins_in_memory { optimised } else { not_in::as_plain_joins(optimised)? };
         let plan = self.physical(&optimised).await?;
         let Some(stages) = stages else { return Ok(ReadyPlan::here(plan, &self.state)) };
         if let (LogicalPlan::Explain(explain), Some(told)) = (&self.plan, plan.downcast_ref::<ExplainExec>()) {

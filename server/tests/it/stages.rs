@@ -234,6 +234,7 @@ async fn small_statements_run_on_one_node() {
     for explain in ["EXPLAIN", "EXPLAIN ANALYZE"] {
         let plan = answer(&three.servers[0], &format!("{explain} {sum}")).await.unwrap();
         assert!(!plan.contains("Stage") && plan.contains("aggregate=[sum("), "owners send states, not rows: {plan}");
+        assert!(explain != "EXPLAIN" || plan.contains("Nodes: this one, as no scan reads"), "{plan}");
     }
     three.stop().await;
 }
@@ -440,5 +441,29 @@ async fn tasks_are_taken_from_nodes_only() {
     let mut stranger = create_worker_client(BoxCloneSyncChannel::new(channel));
     let refused = stranger.get_worker_info(GetWorkerInfoRequest {}).await.err().unwrap();
     assert!(refused.to_string().contains("only servers of the cluster"), "{refused}");
+    three.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_nodes_join_with_the_same_rows_of_a_limit() {
+    let three = spread("limited").await;
+    let statement =
+        "SELECT count(*) FROM (SELECT DISTINCT c0 % 1000 AS k FROM t LIMIT 10) a JOIN t b ON a.k = b.c0 % 1000 GROUP BY a.k";
+    for server in three.servers.iter().cycle().take(9) {
+        let before = tasks(&three);
+        let counts = client(server).await.sql(statement).await.unwrap().collect().await.unwrap();
+        assert_eq!(values(&counts), [ROWS / 1_000; 10]);
+        assert_all_worked(&three, &before, statement);
+    }
+    three.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_analysis_ends_though_a_join_never_reads_one_side() {
+    let three = spread("never-ran").await;
+    let statement = "EXPLAIN ANALYZE SELECT count(*) FROM (SELECT c0 FROM u WHERE c0 % 5 = 7) a \
+                     JOIN (SELECT DISTINCT c1 FROM t) b ON a.c0 = b.c1";
+    let plan = within_a_minute(answer(&three.servers[0], statement)).await.unwrap();
+    assert!(plan.contains("tasks=3"), "{plan}");
     three.stop().await;
 }
