@@ -1,6 +1,7 @@
 """SQL as ADBC sends it, and the command line."""
 
 import contextlib
+import json
 import os
 import pathlib
 import pty
@@ -155,6 +156,18 @@ def test_scripts_and_files(servers, url, tmp_path):
     refused = run(servers[1], query, "-o", str(tmp_path / "a.unknown"))
     assert refused.returncode == 1 and "--format" in refused.stderr and not (tmp_path / "a.unknown").exists()
     assert run(servers[1], query, "-o", "/dev/null").returncode == 0 and not pathlib.Path("/dev/null").is_file()
+
+
+def test_statements_are_listed_and_cancelled(servers):
+    program = [BIN / "flightcache", "--server", servers[1].uri]
+    statements = lambda *options: subprocess.run([*program, "statements", *options], capture_output=True, text=True, check=True).stdout
+    wait_for_statements(servers[1], 0)
+    endless = subprocess.Popen([*program, "sql", "SELECT sum(value % 7) FROM generate_series(1, 1000000000000)"], stderr=subprocess.PIPE, text=True)
+    wait_for_statements(servers[1], 1)
+    assert "generate_series" in statements()
+    [running] = json.loads(statements("--json"))
+    statements("--cancel", running["id"][:6])
+    assert "cancelled" in endless.communicate(timeout=60)[1] and endless.returncode == 1
 
 
 def run_at_a_terminal(server, statement):

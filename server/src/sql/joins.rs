@@ -11,6 +11,7 @@ use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNod
 use datafusion::common::{JoinType, Result, internal_err};
 use datafusion::logical_expr::ColumnarValue;
 use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr_common::physical_expr::proto_encode::PhysicalExprEncodeCtx;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::coop::CooperativeExec;
@@ -19,6 +20,7 @@ use datafusion::physical_plan::joins::{
     CrossJoinExec, HashJoinExec, NestedLoopJoinExec, NestedLoopJoinExecBuilder, SortMergeJoinExec,
 };
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ExecutionPlanProperties as _, ReplaceChildrenOptions};
+use datafusion_proto::protobuf::PhysicalExprNode;
 use flightcache_datafusion::to_datafusion;
 use tokio_util::sync::CancellationToken;
 
@@ -150,6 +152,11 @@ impl PhysicalExpr for UntilEnded {
             Ok([condition]) => Ok(Arc::new(Self { condition, ended: self.ended.clone() })),
             Err(children) => internal_err!("{} conditions for one", children.len()),
         }
+    }
+
+    /// Other nodes get the condition alone, and have it end with their task.
+    fn try_to_proto(&self, context: &PhysicalExprEncodeCtx<'_>) -> Result<Option<PhysicalExprNode>> {
+        context.encode_child(&self.condition).map(Some)
     }
 
     fn fmt_sql(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -20,7 +20,6 @@ use tokio_util::task::AbortOnDropHandle;
 use super::compact_batches::own;
 use super::error::{from_datafusion, is_between_nodes, is_out_of_memory};
 use super::handle::Handle;
-use super::joins::end_joins_with;
 use super::session::{PlannedStatement, Sql, panicked};
 use super::stages::{ReadyPlan, analyze};
 use super::statement::Statement;
@@ -228,14 +227,12 @@ impl StatementRun {
     async fn stream(&mut self, planned: &PlannedStatement, sql: &Sql, lost: &HashSet<String>) -> Result<()> {
         planned.check_bound()?;
         let failed = |error: DataFusionError| from_datafusion(&error);
-        let ReadyPlan { plan, context, nodes, is_analyzed, tasks: _tasks } =
-            planned.ready(sql.stages.as_ref(), lost).await.map_err(failed)?;
-        self.nodes = nodes;
         // Cancelled when this ends as well: operators have tasks of their own.
         let ended = self.stopped.child_token();
         let _running = ended.clone().drop_guard();
-        // Other nodes cannot be told of it.
-        let plan = if self.nodes.is_empty() { end_joins_with(&ended, plan).map_err(failed)? } else { plan };
+        let ReadyPlan { plan, context, nodes, is_analyzed, tasks: _tasks } =
+            planned.ready(sql.stages.as_ref(), lost, &ended).await.map_err(failed)?;
+        self.nodes = nodes;
         let schema = planned.schema();
         self.begin(&schema, planned.names.urls())?;
         let batches =

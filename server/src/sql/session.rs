@@ -27,6 +27,7 @@ use http::{Request, Response};
 use object_store::memory::InMemory;
 use tokio::runtime::Handle as IoHandle;
 use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::bare_limit::bare_limit;
@@ -35,7 +36,7 @@ use super::compact_batches::InsertCompactBatches;
 use super::error::from_datafusion;
 use super::full_sorts::FullSorts;
 use super::handle::Handle;
-use super::joins::MendJoins;
+use super::joins::{MendJoins, end_joins_with};
 use super::local::LocalCache;
 use super::runtime::SqlRuntime;
 use super::stages::{ReadyPlan, Stages};
@@ -493,14 +494,19 @@ impl PlannedStatement {
     }
 
     /// What is executed, and where: not on the nodes that are lost.
-    pub(super) async fn ready(&self, stages: Option<&Stages>, lost: &HashSet<String>) -> Result<ReadyPlan, DataFusionError> {
+    pub(super) async fn ready(
+        &self,
+        stages: Option<&Stages>,
+        lost: &HashSet<String>,
+        ended: &CancellationToken,
+    ) -> Result<ReadyPlan, DataFusionError> {
         let optimised = match &self.plan {
             explain @ LogicalPlan::Explain(_) => self.state.optimize(explain)?,
             analysed => self.state.optimizer().optimize(analysed.clone(), &self.state, |_, _| {})?,
         };
         let joins_in_memory = self.state.config_options().optimizer.prefer_hash_join;
         let optimised = if joins_in_memory { optimised } else { not_in::as_plain_joins(optimised)? };
-        let plan = self.physical(&optimised).await?;
+        let plan = end_joins_with(ended, self.physical(&optimised).await?)?;
         let Some(stages) = stages else { return Ok(ReadyPlan::here(plan, &self.state)) };
         if let (LogicalPlan::Explain(explain), Some(told)) = (&self.plan, plan.downcast_ref::<ExplainExec>()) {
             let explained = self.state.optimize(&explain.plan)?;

@@ -467,3 +467,18 @@ async fn an_analysis_ends_though_a_join_never_reads_one_side() {
     assert!(plan.contains("tasks=3"), "{plan}");
     three.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn joins_without_a_match_end_on_all_nodes() {
+    let three = spread("no-match").await;
+    let statement = "SELECT count(*) FROM t a JOIN t b ON a.c0 % 12 = b.c0 % 12 AND sin(a.c1) + sin(b.c2) = 7";
+    let (asker, operator) = (client(&three.servers[0]).await, client(&three.servers[1]).await);
+    let ended = tokio::spawn(async move { asker.sql(statement).await?.collect().await });
+    until("both sides are read", || three.sum(|stats| stats.resident_chunks) > 40).await;
+    let id = operator.statements().await.unwrap()[0].id.clone();
+    operator.cancel_statement(&id).await.unwrap();
+    assert_eq!(ended.await.unwrap().unwrap_err().kind, ErrorKind::Cancelled);
+    until("all nodes have stopped", || three.servers.iter().all(is_idle)).await;
+    drop(operator);
+    three.stop().await;
+}

@@ -51,6 +51,7 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tower::Service as _;
 use url::Url;
@@ -61,7 +62,7 @@ use self::free::FreeOnDrop;
 use self::merge::{merge_on_each_node, merges_as_they_come};
 use self::one_node::needs_one_node;
 use self::placement::Placement;
-use self::worker::{CALL_METER, TaskSessions};
+use self::worker::{CALL, TaskCall, TaskSessions};
 use super::error::from_datafusion;
 use crate::access::Caller;
 use crate::engine::Engine;
@@ -293,10 +294,12 @@ impl Stages {
         let (mut service, tasks) = (self.service.clone(), self.tasks());
         let meter: Arc<ScanMeter> = request.extensions().get().cloned().unwrap_or_default();
         async move {
-            let answer = CALL_METER.scope(Arc::clone(&meter), service.call(request)).await;
+            let call = TaskCall { meter: Arc::clone(&meter), ended: CancellationToken::new() };
+            let running = call.ended.clone().drop_guard();
+            let answer = CALL.scope(call, service.call(request)).await;
             answer.unwrap_or_else(|never| match never {}).map(|body| {
                 tonic::body::Body::new(body.map_frame(move |mut frame| {
-                    let _held = &tasks;
+                    let _held = (&tasks, &running);
                     if let Some(trailers) = frame.trailers_mut() {
                         tell(&meter.snapshot(), trailers);
                     }
