@@ -556,7 +556,7 @@ impl Engine {
             servers,
             store: chunks.misses.saturating_sub(chunks.joined + disk + servers),
             saved_requests: metrics.saved_requests.get(),
-            saved_bytes: metrics.hit_bytes.get() + metrics.disk_read_bytes.get() + metrics.peer_bytes.get(),
+            saved_bytes: metrics.saved_bytes.get(),
         }
     }
 

@@ -141,7 +141,7 @@ impl Page {
     }
 
     /// Whether a name cannot be one that another website has pointed here.
-    fn is_own(&self, host: &str) -> bool {
+    pub(super) fn is_own(&self, host: &str) -> bool {
         let Ok(authority) = host.parse::<http::uri::Authority>() else { return false };
         let name = authority.host().trim_matches(['[', ']']);
         let is_named = |own: &str| name.eq_ignore_ascii_case(own);

@@ -116,6 +116,7 @@ impl Store {
         };
         let chunk = self.disk.read(&key.to_record(), parse).await?;
         self.metrics.disk_chunks.inc();
+        self.count_saved(group, [key.column as usize]);
         group.meter.chunks_from_disk.fetch_add(1, Ordering::Relaxed);
         Some(chunk)
     }
