@@ -197,6 +197,9 @@ def test_tables_fit_the_terminal(servers):
         " 12346       5   n4",
         "──────────────────────",
     ], errors
+    lines, errors = run_at_a_terminal(servers[1], "SELECT " + ", ".join(f"1e0 / 3 AS c{n}" for n in range(5)))
+    assert lines[-2].split() == [str(1 / 3)] * 3 and errors.startswith("3 of 5 columns"), "numbers stay whole"
+    assert "x" * 70 in run_at_a_terminal(servers[1], "SELECT repeat('x', 70) AS x")[0][-2]
     texts = ", ".join(f"'{'long ' * 7}' AS c{n}" for n in range(6))
     lines, errors = run_at_a_terminal(servers[1], f"SELECT *, {texts} FROM trips LIMIT 500")
     assert 60 < max(map(len, lines)) <= 80
@@ -251,6 +254,8 @@ def test_a_shell(shell, url, tmp_path):
     shell.ask(f"SELECT count(*) + 4710\rFROM '{url}' WHERE id = 1;\r", "4711")
     # What took several lines comes back as one.
     shell.ask("\x1b[A\r", "4711")
+    # So do the server's columns and tables, which the shell asked for when it began.
+    shell.ask("SELECT max(zon\t) + 4706 FROM tri\t;\r", "4712")
     shell.until(shell.PROMPT)
     shell.type("\\q\r")
     assert shell.process.wait(timeout=30) == 0
