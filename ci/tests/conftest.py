@@ -25,10 +25,10 @@ BIN = pathlib.Path(os.environ["CARGO_TARGET_DIR"]) / "debug"
 
 
 def built(command):
-    """A command of the pages, with the programs that are built already instead of cargo's aliases, which would build others."""
+    """A command of the pages, with the programs that are built already instead of cargo's aliases, which need the checkout."""
     for alias, run in tomllib.loads((ROOT / ".cargo/config.toml").read_text())["alias"].items():
         command = re.sub(rf"\bcargo {alias}\b", f"cargo {run}", command)
-    return re.sub(r"cargo run --locked --profile quick --bin (\S+)( --)?", r"\1", command)
+    return re.sub(r"cargo run --locked --bin (\S+)( --)?", r"\1", command)
 
 
 def free_ports(count):

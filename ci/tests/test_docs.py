@@ -20,8 +20,8 @@ from conftest import BIN, ROOT, built, free_ports
 README = ROOT / "README.md"
 DOCS = ROOT / "docs"
 EC2 = DOCS / "ec2.md"
-# Flags of Helm, Java and ci/release.
-FOREIGN_FLAGS = {"--set", "--add-opens", "--profile"}
+# Flags of Helm and Java.
+FOREIGN_FLAGS = {"--set", "--add-opens"}
 # What cannot be run here: instances, a build that is done already, a copy to another machine.
 SKIPPED = ("aws", "cargo", "scp")
 # What makes a command quick here; everything else is run as it is written.
@@ -60,7 +60,7 @@ def test_cargo_has_the_programs_and_profiles_that_are_named():
     programs = {program["name"] for manifest in manifests for program in manifest.get("bin", [])}
     profiles = tomllib.loads((ROOT / "Cargo.toml").read_text())["profile"]
     assert set(re.findall(r"(?:--bin|cargo example) (\w[\w-]*)", named)) <= programs
-    assert set(re.findall(r"--profile (\w+)", named)) <= set(profiles)
+    assert tomllib.loads((ROOT / "python/pyproject.toml").read_text())["tool"]["maturin"]["profile"] in profiles
 
 
 def test_rust_is_compiled():
