@@ -83,6 +83,8 @@ stringData:
     # Resolves to all nodes.
     seed = ["flightcache-nodes:50053"]
     data_directory = "/var/lib/flightcache"
+    disk = ["/var/cache/flightcache"]
+    disk_capacity = "32GiB"
     capacity = "4GiB"
     drain = "30s"
     freshness = "ttl=60s"
@@ -182,7 +184,7 @@ spec:
         app.kubernetes.io/instance: flightcache
       annotations:
         # Other settings, other pods. Who may do what is read again without.
-        checksum/config: 42fbc7c9727a93e17d69552eaeafbe5a086e8730137d66c84f1ea345aafcdbcd
+        checksum/config: 3ae9f99c1f8df87b3dce4c651728d1e532dd55ed51f1cb6159d7812220c7dc0b
     spec:
       serviceAccountName: flightcache
       automountServiceAccountToken: false
@@ -284,6 +286,8 @@ spec:
               mountPath: /var/lib/flightcache
             - name: spill
               mountPath: /tmp
+            - name: disk
+              mountPath: /var/cache/flightcache
             - name: cluster
               mountPath: /run/flightcache/cluster
               readOnly: true
@@ -298,6 +302,10 @@ spec:
         - name: spill
           emptyDir:
             sizeLimit: 8448Mi
+        # On the host's local disk. It lasts as long as the pod: through crashes, not through updates.
+        - name: disk
+          emptyDir:
+            sizeLimit: 33856Mi
         - name: cluster
           secret:
             secretName: flightcache-cluster
