@@ -54,11 +54,11 @@ async fn sixty_four_of_them_keep_nobody_waiting() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_loses_partly_encoded_row_groups_reads_the_right_rows() {
-    let small = Settings { capacity: ByteSize::mib(128), reserve: Some(ByteSize::mib(3)), ..settings() };
+    let small = Settings { capacity: ByteSize::mib(128), reserve: Some(ByteSize::mib(12)), ..settings() };
     let cache = Cache::with(small, TestStore::new()).await;
     // Seven row groups of 6.4 MB. The client holds four of them at most.
     cache.store.put("0.parquet", file(0, 560_000, 80_000, 10)).await;
-    cache.store.put("1.parquet", file(1, 50_000, 50_000, 1)).await;
+    cache.store.put("1.parquet", file(1, 1_000_000, 1_000_000, 1)).await;
     for _ in 0..2 {
         cache.client.scan(url(0)).columns(["c0", "c3", "c7"]).send().await.unwrap().collect().await.unwrap();
     }
@@ -67,9 +67,9 @@ async fn who_loses_partly_encoded_row_groups_reads_the_right_rows() {
     let client = ConnectOptions::default().unread_bytes(64 << 10).connect(&location).await.unwrap();
     let mut stream = client.scan(url(0)).in_one_request().transfer(Transfer::Chunks).send().await.unwrap();
     let first = stream.try_next().await.unwrap().unwrap();
-    // The row group of which it is being sent a part is more than memory holds now.
+    // A row group still fits, as one may be loaded at any time. Beside the 8 MB of the other reader it does not.
     cache.client.set_capacity(1 << 20).await.unwrap();
-    assert!(cache.values(&url(1), "c0").await.unwrap().into_iter().eq(1..50_001));
+    assert!(cache.values(&url(1), "c0").await.unwrap().into_iter().eq(1..1_000_001));
     cache.client.set_capacity(128 << 20).await.unwrap();
     let schema = stream.schema();
     let rest: Vec<RecordBatch> = (&mut stream).try_collect().await.unwrap();
