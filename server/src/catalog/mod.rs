@@ -46,8 +46,7 @@ pub use self::schema::{FileSchema, announced_schema, check_widths, fixed_bytes, 
 use crate::access::Caller;
 use crate::disk::DiskCache;
 use crate::memory::Memory;
-use crate::meter::ScanMeter;
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, ScanMeter};
 use crate::object::{FetchLimits, ObjectRef, SourceRegistry, UrlTarget};
 
 pub struct CatalogConfig {

@@ -31,8 +31,7 @@ use futures::{Stream, StreamExt as _};
 
 pub use self::rows::{PickedRows, RowReader};
 use crate::catalog::{Catalog, ObjectPlan, ScanPlan};
-use crate::meter::ScanMeter;
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, ScanMeter};
 use crate::record::{Recorder, RequestRecord};
 use crate::store::{ChunkSet, Store};
 
