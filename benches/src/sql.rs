@@ -113,45 +113,33 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     let passes = usize::from(options.rounds) + 1;
     let progress = ProgressBar::new((passes * queries.len() * sides.len()) as u64);
     progress.set_style(ProgressStyle::with_template("{bar:32} {pos}/{len} {wide_msg}")?);
-    for (at, query) in queries.iter().enumerate() {
-        // For what a limit may choose among.
-        let all = match query.unlimited() {
-            Some(sql) => Some(sides[0].answer(&sql).await?),
-            None => None,
-        };
-        let sorted_by = sides[0].sorted_by(&query.sql).await?;
-        sides[0].take_counts();
-        let mut expected: Option<QueryAnswer> = None;
-        for pass in 0..passes {
+    // All queries, and then all again: a query that is repeated at once would find more in a small cache than it does in life.
+    for pass in 0..passes {
+        for (at, query) in queries.iter().enumerate() {
             for turn in 0..sides.len() {
                 // Plain first in the first pass, for what to expect; then each is first in turn.
-                let of = if pass == 0 { turn } else { (turn + pass) % sides.len() };
+                let of = (turn + pass) % sides.len();
                 progress.set_message(format!("{} of {}: {}", query.number, options.suite.name(), sides[of].name));
                 let (answer, took) = timed(&mut sides[of], query).await?;
                 turns[of][at].push(took);
-                match &expected {
-                    None => expected = Some(answer),
-                    Some(expected) => {
-                        if let Err(difference) = answer.check(expected, all.as_ref(), &sorted_by) {
-                            let when = if pass == 0 { "cold" } else { "warm" };
-                            differences.push(format!("query {}, {}, {when}: {difference}", query.number, sides[of].name));
-                        }
-                    }
-                }
                 progress.inc(1);
-            }
-        }
-        if let Some(all) = &all {
-            let sql = query.unlimited().unwrap_or_default();
-            for side in &mut sides[1..] {
-                if let Err(difference) = side.answer(&sql).await?.check(all, None, &sorted_by) {
-                    differences.push(format!("query {} without its limit, {}: {difference}", query.number, side.name));
+                let Some(Expected { answer: expected, all, sorted_by, .. }) = known.get(at) else {
+                    known.push(expectation(&mut sides[0], query, answer).await?);
+                    continue;
+                };
+                if let Err(difference) = answer.check(expected, all.as_ref(), sorted_by) {
+                    let when = if pass == 0 { "cold" } else { "warm" };
+                    differences.push(format!("query {}, {}, {when}: {difference}", query.number, sides[of].name));
                 }
-                side.take_counts();
             }
         }
-        if let Some(answer) = expected.filter(|_| options.kill) {
-            known.push(Expected { query, answer, all, sorted_by });
+    }
+    for Expected { query, all, sorted_by, .. } in &known {
+        let (Some(all), Some(sql)) = (all, query.unlimited()) else { continue };
+        for side in &mut sides[1..] {
+            if let Err(difference) = side.answer(&sql).await?.check(all, None, sorted_by) {
+                differences.push(format!("query {} without its limit, {}: {difference}", query.number, side.name));
+            }
         }
     }
     progress.finish_and_clear();
@@ -188,6 +176,22 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     Err(differences.join("\n").into())
 }
 
+/// What other sides have to answer, given the answer of plain `DataFusion`.
+async fn expectation<'a>(
+    plain: &mut Side,
+    query: &'a Query,
+    answer: QueryAnswer,
+) -> Result<Expected<'a>, Box<dyn std::error::Error>> {
+    // For what a limit may choose among.
+    let all = match query.unlimited() {
+        Some(sql) => Some(plain.answer(&sql).await?),
+        None => None,
+    };
+    let sorted_by = plain.sorted_by(&query.sql).await?;
+    plain.take_counts();
+    Ok(Expected { query, answer, all, sorted_by })
+}
+
 async fn timed(side: &mut Side, query: &Query) -> Result<(QueryAnswer, Turn), Box<dyn std::error::Error>> {
     let (started, cpu) = (Instant::now(), side.cpu());
     let asked = side.answer(&query.sql).await;
@@ -216,7 +220,7 @@ fn notes(options: &Options) -> Vec<String> {
         ),
         format!(
             "Sides take turns, query by query, in this process; a server is reached over loopback. Cold is the first time that a query is asked, of caches \
-             that hold what the queries before it have left there; warm is the median of {} more. Bytes moved are those that plain DataFusion reads of the store, \
+             that hold what the queries before it have left there; warm is the median of {} more rounds of all queries. Bytes moved are those that plain DataFusion reads of the store, \
              or that the server sends.",
             options.rounds,
         ),

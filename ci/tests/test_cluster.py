@@ -165,9 +165,20 @@ def test_a_node_that_stands_still_holds_nobody_for_long(pair, s3):
 def test_what_nodes_should_not_tell_is_logged(misplaced):
     server, log = misplaced
     until(lambda: "this node is not where it says" in log.read_text())
+    assert "another node has the same --advertise" in log.read_text()
     differing = [line for line in log.read_text().splitlines() if "nodes of the cluster differ" in line]
     assert differing and all('setting="replicas" here="2" there="1"' in line for line in differing), differing
     assert "flightcache_cluster_nodes_differing 1\n" in urllib.request.urlopen(server.admin + "/metrics").read().decode()
+
+
+def test_a_location_that_leads_nowhere_is_told_at_start(s3, tmp_path):
+    log = tmp_path / "log"
+    with open(log, "w") as lines:
+        server = Server("--source", "s3://lake/", "--cluster", "nowhere", "--gossip", *free_udp(1), "--advertise", "grpc://127.0.0.1:1", env=s3.env, log=lines)
+    try:
+        until(lambda: "does not reach itself" in log.read_text())
+    finally:
+        server.stop()
 
 
 def test_mistakes_are_refused(s3, tmp_path):

@@ -69,7 +69,7 @@ def test_it_shows_what_the_metrics_say(browser, page):
     count = lambda selector: int(re.search(r"[\d,]+$", text(browser, selector)).group().replace(",", ""))
     assert count("#store-requests") == told["flightcache_store_requests_total"]
     assert count("#saved-requests") == told["flightcache_store_requests_saved_total"] == 12
-    saved_bytes = told["flightcache_chunk_hit_bytes_total"]
+    saved_bytes = told["flightcache_store_bytes_saved_total"]
     amount, unit = text(browser, "#saved-bytes").split()
     assert float(amount) * 1024 ** ["B", "KiB", "MiB"].index(unit) == pytest.approx(saved_bytes, rel=0.05) and saved_bytes > 0
     assert text(browser, "#saved-cost") == f"${12 + saved_bytes:.2f}"
@@ -79,6 +79,14 @@ def test_it_shows_what_the_metrics_say(browser, page):
     assert all(url in text(browser, place) for place in ["#hot-objects", "#hot-columns", "#slow"]), "names are text, not markup"
     assert browser.find_elements("css selector", "#hits rect")
     assert not [entry for entry in browser.get_log("browser") if entry["level"] == "SEVERE" and "favicon" not in entry["message"]]
+
+
+def test_light_and_dark(browser, page):
+    browser.get(f"{page[0].admin}/")
+    for scheme in ("dark", "light"):
+        browser.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": [{"name": "prefers-color-scheme", "value": scheme}]})
+        red = browser.execute_script("return parseInt(getComputedStyle(document.body).color.slice(4))")
+        assert (red > 128) == (scheme == "dark")
 
 
 def test_a_phone_shows_all_of_it(browser, page):

@@ -1,6 +1,7 @@
 """SQL as ADBC sends it, and the command line."""
 
 import contextlib
+import json
 import os
 import pathlib
 import pty
@@ -157,6 +158,18 @@ def test_scripts_and_files(servers, url, tmp_path):
     assert run(servers[1], query, "-o", "/dev/null").returncode == 0 and not pathlib.Path("/dev/null").is_file()
 
 
+def test_statements_are_listed_and_cancelled(servers):
+    program = [BIN / "flightcache", "--server", servers[1].uri]
+    statements = lambda *options: subprocess.run([*program, "statements", *options], capture_output=True, text=True, check=True).stdout
+    wait_for_statements(servers[1], 0)
+    endless = subprocess.Popen([*program, "sql", "SELECT sum(value % 7) FROM generate_series(1, 1000000000000)"], stderr=subprocess.PIPE, text=True)
+    wait_for_statements(servers[1], 1)
+    assert "generate_series" in statements()
+    [running] = json.loads(statements("--json"))
+    statements("--cancel", running["id"][:6])
+    assert "cancelled" in endless.communicate(timeout=60)[1] and endless.returncode == 1
+
+
 def run_at_a_terminal(server, statement):
     """The lines that a terminal of 80 columns shows, and standard error."""
     terminal, theirs = pty.openpty()
@@ -184,6 +197,9 @@ def test_tables_fit_the_terminal(servers):
         " 12346       5   n4",
         "──────────────────────",
     ], errors
+    lines, errors = run_at_a_terminal(servers[1], "SELECT " + ", ".join(f"1e0 / 3 AS c{n}" for n in range(5)))
+    assert lines[-2].split() == [str(1 / 3)] * 3 and errors.startswith("3 of 5 columns"), "numbers stay whole"
+    assert "x" * 70 in run_at_a_terminal(servers[1], "SELECT repeat('x', 70) AS x")[0][-2]
     texts = ", ".join(f"'{'long ' * 7}' AS c{n}" for n in range(6))
     lines, errors = run_at_a_terminal(servers[1], f"SELECT *, {texts} FROM trips LIMIT 500")
     assert 60 < max(map(len, lines)) <= 80
@@ -238,6 +254,8 @@ def test_a_shell(shell, url, tmp_path):
     shell.ask(f"SELECT count(*) + 4710\rFROM '{url}' WHERE id = 1;\r", "4711")
     # What took several lines comes back as one.
     shell.ask("\x1b[A\r", "4711")
+    # So do the server's columns and tables, which the shell asked for when it began.
+    shell.ask("SELECT max(zon\t) + 4706 FROM tri\t;\r", "4712")
     shell.until(shell.PROMPT)
     shell.type("\\q\r")
     assert shell.process.wait(timeout=30) == 0

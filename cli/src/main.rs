@@ -239,7 +239,8 @@ fn main() -> ExitCode {
             clap_complete::generate(*shell, &mut Cli::command(), "flightcache", &mut script);
             output::print_line(String::from_utf8_lossy(&script).trim_end())
         }
-        Command::Man { directory } => clap_mangen::generate_to(Cli::command(), directory)
+        Command::Man { directory } => std::fs::create_dir_all(directory)
+            .and_then(|()| clap_mangen::generate_to(Cli::command(), directory))
             .map_err(|e| Error::invalid(format!("{}: {e}", directory.display()))),
         Command::Token { name } => token::make(name),
         _ => match tokio::runtime::Runtime::new() {

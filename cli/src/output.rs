@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 
 use arrow::array::RecordBatch;
 use arrow::csv;
-use arrow::datatypes::Schema;
+use arrow::datatypes::{FieldRef, Schema};
 use arrow::error::ArrowError;
 use arrow::ipc::writer::{FileWriter, StreamWriter};
 use arrow::json::LineDelimitedWriter;
 use arrow::record_batch::RecordBatchWriter;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use clap::ValueEnum;
-use comfy_table::CellAlignment;
+use comfy_table::{CellAlignment, ColumnConstraint, Width};
 use flightcache::{Client, Error, Result, ScanRequest, ScanStream, Transfer};
 use futures::TryStreamExt as _;
 use parquet::arrow::ArrowWriter;
@@ -26,8 +26,10 @@ use crate::table::{DEFAULT_WIDTH, table};
 
 /// Rows a table shows when no limit is given.
 const TABLE_ROWS: u64 = 100;
-/// Characters a table cell shows.
+/// Characters a table cell shows, or more if there is room.
 const CELL_CHARS: usize = 40;
+/// Characters between two columns.
+const PADDING_CHARS: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
@@ -260,50 +262,54 @@ async fn write_table(mut stream: ScanStream, mut out: impl Write + Send, is_cut:
     // The rest, if there is any, need not come.
     drop(stream);
     let width = if io::stdout().is_terminal() { table(&[], 0).width().unwrap_or(DEFAULT_WIDTH) } else { 200 };
-    // What a column needs at least: its name, and a few characters.
-    let mut left = usize::from(width);
-    let needed = |name: &str| name.chars().count().clamp(8, 20) + 3;
-    let shown = schema.fields().iter().take_while(|field| {
-        left = left.saturating_sub(needed(field.name()));
-        left > 0
-    });
-    let shown = shown.count().max(1).min(schema.fields().len());
-    let header: Vec<String> = schema
-        .fields()
-        .iter()
-        .take(shown)
-        .map(|field| format!("{}\n{}", field.name(), short(&field.data_type().to_string())))
-        .collect();
+    let cell_chars = (usize::from(width) / schema.fields().len().max(1)).saturating_sub(PADDING_CHARS).max(CELL_CHARS);
+    let shown_rows = if is_cut { rows_read.min(TABLE_ROWS as usize) } else { rows_read };
+    let (mut columns, mut taken_chars) = (Vec::new(), 0);
+    for (at, field) in schema.fields().iter().enumerate() {
+        let cells = cells(&batches, at, shown_rows, cell_chars)?;
+        // A column needs room for its name, and a few characters. Numbers are never wrapped.
+        let number_chars = cells.iter().map(String::len).max().filter(|_| field.data_type().is_numeric());
+        taken_chars += field.name().chars().count().clamp(8, 20).max(number_chars.unwrap_or(0)) + PADDING_CHARS;
+        if at > 0 && taken_chars >= usize::from(width) {
+            break;
+        }
+        columns.push((cells, number_chars));
+    }
+    let shown = columns.len();
+    let head = |field: &FieldRef| format!("{}\n{}", printable(field.name()), short(&field.data_type().to_string(), cell_chars));
+    let header: Vec<String> = schema.fields().iter().take(shown).map(head).collect();
     let mut rows = table(&header.iter().map(String::as_str).collect::<Vec<_>>(), usize::MAX);
-    for (column, field) in rows.column_iter_mut().zip(schema.fields()) {
-        if field.data_type().is_numeric() {
+    for (column, (_, number_chars)) in rows.column_iter_mut().zip(&columns) {
+        if let Some(chars) = *number_chars {
             column.set_cell_alignment(CellAlignment::Right);
+            column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(chars as u16 + column.padding_width())));
         }
     }
-    let options = FormatOptions::default().with_null("NULL");
-    let mut left = if is_cut { TABLE_ROWS as usize } else { usize::MAX };
-    let total: usize = batches.iter().map(RecordBatch::num_rows).sum();
-    for batch in &batches {
-        let formatters = batch.columns().iter().take(shown).map(|array| ArrayFormatter::try_new(array.as_ref(), &options));
-        let formatters = formatters.collect::<std::result::Result<Vec<_>, _>>().map_err(|e| Error::internal(e.to_string()))?;
-        for row in 0..batch.num_rows().min(left) {
-            rows.add_row(formatters.iter().map(|formatter| short(&formatter.value(row).to_string())));
-        }
-        left = left.saturating_sub(batch.num_rows());
-    }
+    rows.add_rows((0..shown_rows).map(|row| columns.iter().map(move |(cells, _)| &cells[row])));
     finish(writeln!(out, "{rows}").and_then(|()| out.flush()))?;
     if shown < schema.fields().len() {
         eprintln!("{shown} of {} columns shown: name fewer, or use --format csv", schema.fields().len());
     }
-    if is_cut && total as u64 > TABLE_ROWS {
+    if shown_rows < rows_read {
         eprintln!("the first {TABLE_ROWS} rows shown: --format csv has all");
     }
     Ok(())
 }
 
-fn short(text: &str) -> String {
+/// The first `rows` values of a column, as text.
+fn cells(batches: &[RecordBatch], column: usize, rows: usize, cell_chars: usize) -> Result<Vec<String>> {
+    let (options, mut cells) = (FormatOptions::default().with_null("NULL"), Vec::new());
+    for batch in batches {
+        let formatter = ArrayFormatter::try_new(batch.column(column), &options).map_err(failed)?;
+        let more = 0..batch.num_rows().min(rows - cells.len());
+        cells.extend(more.map(|row| short(&formatter.value(row).to_string(), cell_chars)));
+    }
+    Ok(cells)
+}
+
+fn short(text: &str, chars: usize) -> String {
     let text = printable(text);
-    if text.chars().count() <= CELL_CHARS { text } else { text.chars().take(CELL_CHARS - 1).chain(['…']).collect() }
+    if text.chars().count() <= chars { text } else { text.chars().take(chars - 1).chain(['…']).collect() }
 }
 
 /// Text that does nothing to a terminal but show.

@@ -180,6 +180,12 @@ fn complete(line: &str, names: &[String]) -> Option<String> {
     let common = fitting.iter().cloned().reduce(|common, next| {
         common.chars().zip(next.chars()).take_while(|(one, other)| one.eq_ignore_ascii_case(other)).map(|(one, _)| one).collect()
     })?;
+    // SQL reads names in lower case, unless they are quoted.
+    let needs_quotes = common.contains(|character: char| character.is_uppercase() || !is_part(character));
+    if fitting.len() == 1 && names.contains(&common) && needs_quotes {
+        let before = line[..begin].strip_suffix('"').unwrap_or(&line[..begin]);
+        return Some(format!("{before}\"{}\"", common.replace('"', "\"\"")));
+    }
     (common.len() > word.len()).then(|| format!("{}{common}", &line[..begin]))
 }
 
@@ -191,7 +197,8 @@ mod tests {
     fn names_and_words_complete() {
         let names = ["trips".to_owned(), "tripwires".to_owned(), "Fare".to_owned()];
         assert_eq!(complete("select tr", &names).as_deref(), Some("select trip"));
-        assert_eq!(complete("select a.fa", &names).as_deref(), Some("select a.Fare"));
+        assert_eq!(complete("select a.fa", &names).as_deref(), Some("select a.\"Fare\""));
+        assert_eq!(complete("select \"fa", &names).as_deref(), Some("select \"Fare\""));
         assert_eq!(complete("SEL", &names).as_deref(), Some("SELECT"));
         assert_eq!(complete("sel", &names).as_deref(), Some("select"));
         assert_eq!([complete("select ", &names), complete("select trip", &names), complete("zzz", &names)], [None, None, None]);

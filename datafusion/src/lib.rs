@@ -19,6 +19,7 @@ pub mod codec;
 mod names;
 mod opener;
 mod order;
+mod placeholders;
 pub mod predicate;
 mod prune;
 pub mod rules;
@@ -32,6 +33,7 @@ mod table;
 
 pub use cache::{Cache, SharedScanStats, to_datafusion};
 pub use names::answer_schema;
+pub use placeholders::number_placeholders;
 pub use single_pass::single_pass;
 pub use source::CachedSource;
 pub use table::CachedTable;

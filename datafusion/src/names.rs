@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
 
 /// The schema of a plan's answer, whose names leave out tables where that is clear: names that were given stay, and those that would no
@@ -12,9 +12,10 @@ use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
 pub fn answer_schema(plan: &LogicalPlan) -> SchemaRef {
     let schema = plan.schema().as_arrow();
     let tables = tables(plan);
-    let short = |(at, field): (usize, &Arc<Field>)| {
-        if is_given(plan, at) { field.name().clone() } else { without_tables(field.name(), &tables) }
-    };
+    // `DataFusion` gives names as well, to `mean(fare)` for one. Nobody else puts a URL into them.
+    let urls: Vec<String> = tables.iter().filter(|table| table.contains("://")).cloned().collect();
+    let short =
+        |(at, field): (usize, &Arc<Field>)| without_tables(field.name(), if is_given(plan, at) { &urls } else { &tables });
     let names: Vec<String> = schema.fields().iter().enumerate().map(short).collect();
     if names.iter().collect::<HashSet<_>>().len() < names.len() {
         return Arc::new(schema.clone());
@@ -26,7 +27,7 @@ pub fn answer_schema(plan: &LogicalPlan) -> SchemaRef {
 /// What tables are called in a plan, the longest first.
 fn tables(plan: &LogicalPlan) -> Vec<String> {
     let mut tables = Vec::new();
-    let seen = plan.apply(|node| {
+    let seen = plan.apply_with_subqueries(|node| {
         match node {
             LogicalPlan::TableScan(scan) => tables.push(format!("{}.", scan.table_name)),
             LogicalPlan::SubqueryAlias(named) => tables.push(format!("{}.", named.alias)),
@@ -99,6 +100,8 @@ mod tests {
             ("SELECT DISTINCT fare + 1 FROM 's3://lake/a.parquet'", vec!["fare + Int64(1)"]),
             ("SELECT max(fare) FROM 's3://lake/a.parquet' UNION SELECT fare FROM t", vec!["max(fare)"]),
             ("WITH a AS (SELECT max(fare) FROM 's3://lake/a.parquet') SELECT * FROM a", vec!["max(fare)"]),
+            ("SELECT mean(fare) FROM 's3://lake/a.parquet'", vec!["mean(fare)"]),
+            ("SELECT (SELECT avg(fare) FROM 's3://lake/a.parquet')", vec!["avg(fare)"]),
             // They would be the same.
             ("SELECT min(t.fare), min(a.fare) FROM t, 's3://lake/a.parquet' a", vec!["min(t.fare)", "min(a.fare)"]),
         ] {

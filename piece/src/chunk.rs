@@ -139,11 +139,6 @@ impl PieceList {
         self.pieces.iter().map(Piece::weight_bytes).sum()
     }
 
-    /// The row after `row` at which a piece ends.
-    pub fn end_after(&self, row: usize) -> usize {
-        self.starts[self.starts.partition_point(|&start| start <= row).min(self.pieces.len())]
-    }
-
     /// Those that hold rows of a range, each with its own rows of it.
     fn within(&self, rows: Range<usize>) -> impl Iterator<Item = (&Piece, Range<usize>, usize)> {
         let first = self.starts.partition_point(|&start| start <= rows.start).saturating_sub(1);

@@ -32,6 +32,8 @@ use crate::size::copied_bytes;
 const MIN_BYTES: usize = 4 << 10;
 /// What an opened array takes beside its buffer, about.
 const OVERHEAD_BYTES: usize = 1 << 10;
+/// Rows that tell whether floats are worth encoding.
+const SAMPLE_ROWS: usize = 4 << 10;
 /// Buffers begin at multiples of this.
 const ALIGNMENT: usize = 64;
 
@@ -148,6 +150,10 @@ impl EncodedArray {
         let plain_bytes = copied_bytes(array);
         if !is_encodable(array.data_type()) || plain_bytes < MIN_BYTES {
             return None;
+        }
+        // Measurements seldom shrink, and finding that out hashes every value. So a sample is tried first.
+        if array.data_type().is_floating() && array.len() >= 4 * SAMPLE_ROWS {
+            Self::encode(&array.slice(array.len() / 2, SAMPLE_ROWS))?;
         }
         let mut context = SESSION.create_execution_ctx();
         let plain = SESSION.arrow().from_arrow_array(array.clone(), true).ok()?;

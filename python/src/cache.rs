@@ -3,14 +3,12 @@
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
-use datafusion::execution::context::SQLOptions;
-use datafusion::prelude::SessionContext;
 use flightcache::{Client, ConnectOptions, Error, Populate, ScanBuilder, ScanRequest, SpanContext, Transfer};
 use futures::StreamExt as _;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
-use crate::engine;
+use crate::engine::Engine;
 use crate::errors::{exception, of_query};
 use crate::parameters::parameters;
 use crate::rows::Rows;
@@ -25,7 +23,7 @@ pub(crate) struct Cache {
     files: ConnectFiles,
     plaintext: bool,
     /// None once it is closed.
-    open: Mutex<Option<(Client, SessionContext)>>,
+    open: Mutex<Option<(Client, Engine)>>,
 }
 
 /// What else is said to connect, but for secrets: `token_file`, `ca`, `certificate`, `key`.
@@ -49,8 +47,8 @@ pub(crate) fn connect(
     let files = [token_file, ca, certificate, key];
     let connected = async { options(token, files.clone(), plaintext)?.connect(&location).await };
     let client = home.wait(py, connected)?;
-    let session = engine::session(&client);
-    Ok(Cache { home, location, files, plaintext, open: Mutex::new(Some((client, session))) })
+    let engine = Engine::new(&client).map_err(|e| exception(py, &of_query(&e)))?;
+    Ok(Cache { home, location, files, plaintext, open: Mutex::new(Some((client, engine))) })
 }
 
 /// What is not said here, the environment says.
@@ -87,7 +85,7 @@ struct ScanArguments {
 }
 
 impl Cache {
-    fn open(&self, py: Python<'_>) -> PyResult<(Client, SessionContext)> {
+    fn open(&self, py: Python<'_>) -> PyResult<(Client, Engine)> {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner).clone();
         open.ok_or_else(|| exception(py, &Error::invalid("the connection is closed")))
     }
@@ -158,11 +156,10 @@ impl Cache {
     /// The answer to a query, by the `DataFusion` in this package. It writes nothing; views and settings are the session's.
     #[pyo3(signature = (query, parameters = None))]
     fn sql(&self, py: Python<'_>, query: &str, parameters: Option<Bound<'_, PyAny>>) -> PyResult<Rows> {
-        let (_, session) = self.open(py)?;
+        let (_, engine) = self.open(py)?;
         let parameters = parameters.map(|given| self::parameters(&given)).transpose()?;
-        let reading = SQLOptions::new().with_allow_dml(false);
         let planned = async {
-            let planned = session.sql_with_options(query, reading).await?;
+            let planned = engine.plan(query).await?;
             match parameters {
                 Some(parameters) => planned.with_param_values(parameters),
                 None => Ok(planned),
@@ -187,7 +184,7 @@ impl Cache {
 
     /// Gives a URL a name in queries, whatever had it before.
     fn register(&self, py: Python<'_>, name: &str, url: &str) -> PyResult<()> {
-        let (client, session) = self.open(py)?;
+        let (client, Engine { session, .. }) = self.open(py)?;
         let registered = async {
             let table = client.table(url).await?;
             session.deregister_table(name)?;
@@ -198,7 +195,7 @@ impl Cache {
 
     /// Takes a name back. Whether it was one.
     fn deregister(&self, py: Python<'_>, name: &str) -> PyResult<bool> {
-        let was = self.open(py)?.1.deregister_table(name).map_err(|e| exception(py, &of_query(&e)))?;
+        let was = self.open(py)?.1.session.deregister_table(name).map_err(|e| exception(py, &of_query(&e)))?;
         Ok(was.is_some())
     }
 

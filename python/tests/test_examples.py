@@ -123,3 +123,16 @@ def test_the_readme_in_its_order(newcomer, trips):
     *of_quickstart, of_bucket = newcomer.ran.values()
     # Values, not names of columns: by SQL, the package and Rust.
     assert all(text in "".join(of_quickstart) for text in ("REG AIR", "Brand#", "goldenrod")) and "10000" in of_bucket, newcomer.ran
+
+
+def test_the_commands_of_the_page_on_use(newcomer, server, trips):
+    """All that ask a running server."""
+    newcomer.env |= {"FLIGHTCACHE_SERVER": server.uri, "HOME": str(newcomer.folder)}
+    newcomer.run(f"flightcache sql \"CREATE OR REPLACE EXTERNAL TABLE trips STORED AS PARQUET LOCATION '{trips}'\"")
+    (newcomer.folder / "report.sql").write_text("SELECT count(*) FROM trips;")
+    page = (ROOT / "docs/use.md").read_text().replace("2024.parquet", "2024-01.parquet")
+    for block in re.findall(r"```sh\n(.*?)```", page, re.DOTALL):
+        if "venv" not in block and " serve " not in block:
+            newcomer.run(block)
+    newcomer.run("flightcache man ~/.local/share/man/man1")
+    assert all((newcomer.folder / name).exists() for name in ("copy.csv", "copy.parquet", ".local/share/man/man1/flightcache-sql.1"))

@@ -160,6 +160,7 @@ def test_errors_name_the_object_over_the_ffi_too(s3, cache):
 def test_tables_that_the_server_names(server, cache, url):
     create = f"CREATE EXTERNAL TABLE rows_of_the_server STORED AS PARQUET LOCATION '{url}'"
     subprocess.run([servers.BIN / "flightcache", "--server", server.uri, "sql", create], check=True, capture_output=True)
+    assert "rows_of_the_server" in cache.sql("SHOW TABLES").to_arrow()["table_name"].to_pylist()
     assert cache.sql("SELECT count(*) AS n FROM rows_of_the_server").to_arrow().to_pydict() == {"n": [ROWS]}
     with pytest.raises(flightcache.InvalidRequest):
         cache.sql("SELECT * FROM nobody_knows_this")
@@ -174,6 +175,7 @@ def test_parameters(cache, url):
     names = [f"v{i}" for i in range(len(values))]
     positional = "SELECT " + ", ".join(f"${i + 1} AS {name}" for i, name in enumerate(names))
     assert cache.sql(positional, values).to_arrow().to_pylist() == [dict(zip(names, values))]
+    assert cache.sql("SELECT ? AS a, '?' AS b, ? AS c", [1, 2]).to_arrow().to_pylist() == [{"a": 1, "b": "?", "c": 2}]
     named = cache.sql(f"SELECT id FROM '{url}' WHERE id < $most AND word = $word ORDER BY id", {"most": 50, "word": "beta"}).to_arrow()
     assert named.equals(cache.sql(f"SELECT id FROM '{url}' WHERE id < 50 AND word = 'beta' ORDER BY id").to_arrow()) and named.num_rows
     zoned = datetime.datetime(2024, 1, 1, 12, tzinfo=datetime.timezone(datetime.timedelta(hours=2)))

@@ -9,7 +9,7 @@ use crate::access::Caller;
 use crate::catalog::ScanPlan;
 use crate::engine::Engine;
 use crate::log::excerpt;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 
 pub(crate) enum Question {
     Scan(Arc<ScanPlan>),

@@ -25,7 +25,8 @@ use crate::cluster::scaling::{self, NodeCounts};
 use crate::cluster::{Cluster, DrainedNode};
 use crate::disk::{DiskCache, DiskConfig};
 use crate::memory::{Memory, MemoryConfig, SegmentedLru};
-use crate::metrics::{Metrics, ScanMeter};
+use crate::meter::ScanMeter;
+use crate::metrics::Metrics;
 use crate::object::{FetchLimits, SourceRegistry, UrlTarget};
 use crate::record::Recorder;
 use crate::scan::Scanner;
@@ -186,7 +187,7 @@ impl Engine {
     }
 
     /// Permits for work that keeps a core busy.
-    pub(crate) fn cpu(&self) -> &Arc<Semaphore> {
+    pub fn cpu(&self) -> &Arc<Semaphore> {
         self.store.cpu()
     }
 
@@ -555,7 +556,7 @@ impl Engine {
             servers,
             store: chunks.misses.saturating_sub(chunks.joined + disk + servers),
             saved_requests: metrics.saved_requests.get(),
-            saved_bytes: metrics.hit_bytes.get() + metrics.disk_read_bytes.get() + metrics.peer_bytes.get(),
+            saved_bytes: metrics.saved_bytes.get(),
         }
     }
 

@@ -154,6 +154,7 @@ impl Server {
             timeout: settings.handshake_timeout,
             max_connections: settings.connections,
             host: settings.advertise.as_deref().and_then(host_of),
+            is_loopback: admin_addr.ip().is_loopback(),
             prices: settings.prices,
         };
         let admin = Admin::new(admin, Arc::clone(&sql), Arc::clone(&access), Arc::clone(&ready));
@@ -168,6 +169,7 @@ impl Server {
                     Arc::clone(&engine).follow_renewals(),
                     Arc::clone(&sql).replicate_tables(),
                     sql.check_location(),
+                    engine.store().catch_up_disk(),
                     keep_keys_current(&access, keys),
                     async {
                         // Once this port takes no more, others could have nothing of it.

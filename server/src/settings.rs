@@ -267,7 +267,7 @@ impl Default for Settings {
             store_retries: 10,
             read_ahead: ByteSize::mib(64),
             memory_wait: Duration::from_secs(30),
-            sql_statements: 64,
+            sql_statements: 128,
             sql_timeout: Duration::from_hours(1),
             sql_memory: ByteSize::mib(512),
             sql_one_node: ByteSize::mib(128),

@@ -41,6 +41,8 @@ pub enum QueryPath {
     Rule,
     /// The server, over Flight SQL.
     FlightSql,
+    /// The same with memory for all and no disk: what a small --capacity is compared with.
+    InMemory,
     /// The engine of the Python package, in a process of its own.
     Python,
 }
@@ -95,6 +97,10 @@ pub(super) async fn start(options: &Options) -> Result<Vec<Side>> {
             QueryPath::Provider => sides.push(provider(options, distant()).await?),
             QueryPath::Rule => sides.push(rule(options, distant()).await?),
             QueryPath::FlightSql => sides.push(flight_sql(options, distant()).await?),
+            QueryPath::InMemory => {
+                let ample = Options { capacity: bytesize::ByteSize::gib(64), disk: None, disk_capacity: None, ..options.clone() };
+                sides.push(Side { name: "all in memory".to_owned(), ..flight_sql(&ample, distant()).await? });
+            }
             QueryPath::Python => sides.push(python(options, distant()).await?),
         }
     }

@@ -171,6 +171,32 @@ fn only_known_encodings_are_written() {
     assert!(unknown.is_empty(), "{unknown:?}");
 }
 
+/// Whoever forges a piece can make its checksum, too. The values are then anything, but the process goes on: callers catch panics.
+#[test]
+fn forged_bytes_of_any_encoding_end_no_process() {
+    let (rows, mut refused) = (5_003, 0);
+    for array in arrays(rows) {
+        let Some(encoded) = EncodedArray::encode(&array) else { continue };
+        let (good, data_type) = (encoded.bytes(), array.data_type());
+        // All of what describes the buffers, which comes last, and some of the rest.
+        let described_at = good.len().saturating_sub(600);
+        for at in (0..described_at).step_by(described_at / 100 + 1).chain(described_at..good.len()) {
+            for flipped in [0x01, 0x10, 0xff] {
+                let mut forged = good.to_vec();
+                forged[at] ^= flipped;
+                let used = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+                    let forged = EncodedArray::from_bytes(forged.into(), rows, data_type, encoded.plain_bytes())?;
+                    let taken = forged.take(&vec![5_002, 0, 1_500].into(), data_type);
+                    let compared = forged.compare(Comparison::Lt, &array.slice(1, 1));
+                    forged.read(0..rows, None, data_type).and(taken).and(compared)
+                }));
+                refused += usize::from(!matches!(used, Ok(Ok(_))));
+            }
+        }
+    }
+    assert!(refused > 1_000, "{refused}");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]

@@ -103,7 +103,7 @@ fn rows_are_picked_across_pieces() {
     for (at, chunk) in parquet.iter().enumerate() {
         let column = batch.column(at);
         let Chunk::Pieces(pieces) = encoded(chunk, column.data_type()) else { panic!() };
-        assert_eq!(pieces.end_after(0), crate::PIECE_ROWS.min(pieces.rows()));
+        assert_eq!(pieces.as_slice()[0].rows(), crate::PIECE_ROWS.min(pieces.rows()));
         for rows in [vec![], vec![3], vec![149_999, 0, 0, 70_000, 65_536, 65_535, 3], vec![70_000; 5]] {
             let rows = arrow::array::UInt32Array::from(rows);
             let expected = arrow::compute::take(column, &rows, None).unwrap();

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::{Request, StatusCode, header};
+use axum::http::{HeaderMap, Request, StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use hyper::body::Incoming;
@@ -36,6 +36,8 @@ pub struct AdminConfig {
     pub max_connections: usize,
     /// The host that others are told, if any is.
     pub host: Option<String>,
+    /// Only this host reaches the port.
+    pub is_loopback: bool,
     pub prices: Prices,
 }
 
@@ -60,6 +62,7 @@ pub struct Admin {
     engine: Arc<Engine>,
     ready: Arc<AtomicBool>,
     page: Arc<Page>,
+    is_loopback: bool,
     timeout: Duration,
     max_connections: usize,
 }
@@ -101,9 +104,9 @@ impl Admin {
     /// Routes over a server; `ready` is false until the data port listens and again while it drains.
     pub fn new(config: AdminConfig, sql: Arc<Sql>, access: Arc<Access>, ready: Arc<AtomicBool>) -> Self {
         let engine = Arc::clone(sql.engine());
-        let AdminConfig { timeout, max_connections, host, prices } = config;
+        let AdminConfig { timeout, max_connections, host, is_loopback, prices } = config;
         let page = Arc::new(Page { sql, access, history: History::default(), prices, host });
-        Self { engine, ready, page, timeout, max_connections }
+        Self { engine, ready, page, is_loopback, timeout, max_connections }
     }
 
     /// Answers one request of each connection until told to stop.
@@ -165,7 +168,16 @@ async fn answer(
     }
 }
 
-async fn metrics(State(admin): State<Admin>) -> impl IntoResponse {
+async fn metrics(State(admin): State<Admin>, headers: HeaderMap) -> impl IntoResponse {
+    // Another website may have pointed its name at loopback. Elsewhere, scrapers ask by any name.
+    let is_foreign = headers.get(header::HOST).is_some_and(|host| !host.to_str().is_ok_and(|host| admin.page.is_own(host)));
+    if admin.is_loopback && is_foreign {
+        return (
+            StatusCode::FORBIDDEN,
+            [(header::CONTENT_TYPE, "text/plain")],
+            "ask by an address, or as localhost\n".to_owned(),
+        );
+    }
     admin.engine.publish_gauges();
     match admin.engine.metrics().render() {
         Ok(text) => (StatusCode::OK, [(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text),

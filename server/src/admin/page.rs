@@ -29,7 +29,7 @@ use super::{Deadline, Prices};
 use crate::access::{Access, Caller, ConnectionInfo};
 use crate::answer_report::{AnswerReport, Question};
 use crate::engine::{Hottest, TierCounts};
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::slow_requests::SlowRequest;
 use crate::sql::{Handle, MAX_SQL_BYTES, Sql};
 
@@ -141,7 +141,7 @@ impl Page {
     }
 
     /// Whether a name cannot be one that another website has pointed here.
-    fn is_own(&self, host: &str) -> bool {
+    pub(super) fn is_own(&self, host: &str) -> bool {
         let Ok(authority) = host.parse::<http::uri::Authority>() else { return false };
         let name = authority.host().trim_matches(['[', ']']);
         let is_named = |own: &str| name.eq_ignore_ascii_case(own);

@@ -9,7 +9,7 @@ use parquet::bloom_filter::Sbbf;
 
 use super::footer::Footer;
 use crate::memory::{Cache, CacheKey, LoadError, LoadGroup, Lookup, Memory, Permit};
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::object::FetchLimits;
 
 /// Filters larger than this are not worth reading.

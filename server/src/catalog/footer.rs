@@ -13,7 +13,7 @@ use parquet::file::metadata::{PageIndexPolicy, ParquetMetaData, ParquetMetaDataP
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::schema::{FileSchema, announced_schema, check_widths};
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::object::{ByteSegments, FetchLimits, ObjectRef, Suffix};
 
 /// Metadata larger than this is refused.

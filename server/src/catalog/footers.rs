@@ -28,7 +28,7 @@ use super::packed::PackedFooter;
 use super::schema::SchemaInterner;
 use crate::disk::{DiskCache, RecordKey, RecordPart, WriteReason};
 use crate::memory::{Cache, CacheKey, Memory};
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::object::{ByteSegments, FetchLimits, Freshness, MAX_OBJECTS, ObjectRef};
 
 /// First guess for the suffix read: the footers, page index included, of most files.
@@ -119,8 +119,8 @@ struct State {
     hints: LruCache<String, SizeHint>,
     /// Grows with every eviction on request, so that a read begun before it is not kept.
     generation: u64,
-    /// When objects were forgotten, some of them by name: what others knew before is no use.
-    forgotten: LruCache<String, Instant>,
+    /// When objects were forgotten, some of them by name: what others knew before is no use. And in which version.
+    forgotten: LruCache<String, (Instant, Option<Version>)>,
     any_forgotten_at: Option<Instant>,
 }
 
@@ -131,7 +131,7 @@ impl State {
     }
 
     fn forgotten_at(&self, url: &str) -> Option<Instant> {
-        self.forgotten.peek(url).copied().max(self.any_forgotten_at)
+        self.forgotten.peek(url).map(|(at, _)| *at).max(self.any_forgotten_at)
     }
 }
 
@@ -224,9 +224,12 @@ impl FooterCache {
     ) -> Result<Arc<PackedFooter>> {
         let freshness = object.source().freshness();
         let arrived_at = Instant::now();
-        // A version confirmed after this request arrived is as fresh as can be asked for.
-        let is_fresh =
-            |confirmed_at: Instant| confirmed_at >= arrived_at || freshness.covers(arrived_at.duration_since(confirmed_at));
+        // A version confirmed after this request arrived is as fresh as can be asked for. So is the one that its listing names.
+        let is_fresh = |ConfirmedFooter { footer, confirmed_at }: &ConfirmedFooter| {
+            *confirmed_at >= arrived_at
+                || freshness.covers(arrived_at.duration_since(*confirmed_at))
+                || listed.is_some_and(|(version, _)| footer.version() == Some(version))
+        };
         loop {
             let read = {
                 let mut state = self.lock();
@@ -238,7 +241,7 @@ impl FooterCache {
                     }
                     resident.confirmed()
                 });
-                if let Some(known) = known.as_ref().filter(|known| is_fresh(known.confirmed_at)) {
+                if let Some(known) = known.as_ref().filter(|known| is_fresh(known)) {
                     return Ok(Arc::clone(&known.footer));
                 }
                 // Under `always` a read that began before this request may answer with what was true before it.
@@ -257,7 +260,7 @@ impl FooterCache {
             };
             let read = read.await?;
             // A joined read may have begun earlier than the bound allows, or have been told what is older; then ask again.
-            if is_fresh(read.confirmed_at) {
+            if is_fresh(&read) {
                 return Ok(read.footer);
             }
         }
@@ -374,7 +377,8 @@ impl FooterCache {
                 return Err(Error::internal(format!("{}: not modified, though nothing was known", object.url())));
             }
         };
-        if known.is_some_and(|known| known.version() != footer.version()) {
+        let forgotten = self.lock().forgotten.peek_mut(object.url()).and_then(|(_, version)| version.take());
+        if version.or(forgotten.as_ref()).is_some_and(|before| Some(before) != footer.version()) {
             self.report_overwritten(object.url(), footer.version());
         }
         let mut tail_bytes = hint.map_or(DEFAULT_HINT_BYTES, |hint| hint.tail_bytes);
@@ -480,8 +484,9 @@ impl FooterCache {
     fn invalidate_urls(&self, urls: &HashSet<&str>) -> u64 {
         let mut state = self.lock();
         for &url in urls {
-            let crowded_out = state.forgotten.push(url.to_owned(), Instant::now()).filter(|(known, _)| known != url);
-            state.any_forgotten_at = state.any_forgotten_at.max(crowded_out.map(|(_, at)| at));
+            let version = self.resident.peek(&url.into()).and_then(|known| known.footer.version().cloned());
+            let crowded_out = state.forgotten.push(url.to_owned(), (Instant::now(), version)).filter(|(known, _)| known != url);
+            state.any_forgotten_at = state.any_forgotten_at.max(crowded_out.map(|(_, (at, _))| at));
         }
         Self::begin_anew(&mut state, |url| urls.contains(url));
         let mut forgotten = 0;

@@ -4,7 +4,7 @@
 //! room in it fails.
 
 use std::num::NonZeroUsize;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -12,7 +12,7 @@ use lru::LruCache;
 use tokio::time::Instant;
 
 use crate::memory::{Cache, Charge, Memory, Pinned};
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::object::{Listing, Pattern, list};
 
 /// The part of capacity and reserve that listings under way may take.
@@ -21,15 +21,20 @@ const UNDER_WAY_SHARE: u64 = 8;
 const MAX_TURNS: NonZeroUsize = NonZeroUsize::new(1_024).unwrap();
 const PARTITIONS: usize = 4;
 
-/// Who asks the store for a listing holds it, so that one is under way at a time, whoever asks. It has the last failure, and when the store was
-/// asked: who waited meanwhile need not ask in vain.
-type ListingTurn = Arc<tokio::sync::Mutex<Option<(Instant, Error)>>>;
+/// Keeps one listing of a URL under way at a time, whoever asks.
+#[derive(Default)]
+struct ListingTurn {
+    /// Held while the store is asked. It has the last failure, and when the store was asked: who waited meanwhile need not ask in vain.
+    failed: tokio::sync::Mutex<Option<(Instant, Error)>>,
+    /// The listing under way was invalidated, and is not kept.
+    is_invalidated: AtomicBool,
+}
 
 /// Listings by request URL.
 pub(super) struct ListingCache {
     resident: Arc<Cache<Arc<str>, Listing, Error>>,
-    /// This lock guards map operations only, never I/O. A listing whose turn is gone when it ends was forgotten meanwhile.
-    turns: Mutex<LruCache<Arc<str>, ListingTurn>>,
+    /// This lock guards map operations only, never I/O. A listing whose turn was crowded out is not kept.
+    turns: Mutex<LruCache<Arc<str>, Arc<ListingTurn>>>,
     under_way_bytes: AtomicU64,
 }
 
@@ -47,8 +52,8 @@ impl ListingCache {
     pub(super) async fn list(&self, pattern: &Pattern, meter: &ScanMeter) -> Result<Pinned<Listing>> {
         let (url, ttl) = (Arc::<str>::from(pattern.url()), pattern.freshness().listing_ttl());
         let arrived_at = Instant::now();
-        let turn = Arc::clone(self.lock().get_or_insert(Arc::clone(&url), ListingTurn::default));
-        let mut failed = turn.lock().await;
+        let turn = Arc::clone(self.lock().get_or_insert(Arc::clone(&url), Arc::default));
+        let mut failed = turn.failed.lock().await;
         // One that was asked for since this request arrived is as fresh as can be.
         let is_fresh =
             |listing: &Pinned<Listing>| listing.asked_at >= arrived_at || arrived_at.duration_since(listing.asked_at) < ttl;
@@ -58,6 +63,7 @@ impl ListingCache {
         if let Some((_, error)) = failed.as_ref().filter(|(asked_at, _)| *asked_at >= arrived_at) {
             return Err(error.clone());
         }
+        turn.is_invalidated.store(false, Ordering::Relaxed);
         let asked_at = Instant::now();
         let mut growing = GrowingListing { cache: self, url: &url, bytes: 0, charges: Vec::new() };
         let listed = list(pattern, asked_at, |bytes| growing.grow_to(bytes)).await;
@@ -66,7 +72,8 @@ impl ListingCache {
         let listing = listed.inspect_err(|error| *failed = Some((asked_at, error.clone())))?;
         let weight_bytes = listing.weight_bytes();
         let turns = self.lock();
-        Ok(if turns.peek(&url).is_some_and(|current| Arc::ptr_eq(current, &turn)) {
+        let is_current = turns.peek(&url).is_some_and(|current| Arc::ptr_eq(current, &turn));
+        Ok(if is_current && !turn.is_invalidated.load(Ordering::Relaxed) {
             self.resident.put(&url, meter.number(), listing, weight_bytes)
         } else {
             self.resident.detached(listing, weight_bytes)
@@ -75,19 +82,23 @@ impl ListingCache {
 
     /// Forgets one listing. Returns whether there was one.
     pub(super) fn invalidate(&self, url: &str) -> bool {
-        let mut turns = self.lock();
-        turns.pop(url);
+        let turns = self.lock();
+        if let Some(turn) = turns.peek(url) {
+            turn.is_invalidated.store(true, Ordering::Relaxed);
+        }
         self.resident.remove(&url.into())
     }
 
     /// Forgets everything.
     pub(super) fn clear(&self) {
-        let mut turns = self.lock();
-        turns.clear();
+        let turns = self.lock();
+        for (_, turn) in &*turns {
+            turn.is_invalidated.store(true, Ordering::Relaxed);
+        }
         self.resident.remove_if(|_| true);
     }
 
-    fn lock(&self) -> MutexGuard<'_, LruCache<Arc<str>, ListingTurn>> {
+    fn lock(&self) -> MutexGuard<'_, LruCache<Arc<str>, Arc<ListingTurn>>> {
         self.turns.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

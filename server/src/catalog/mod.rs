@@ -46,7 +46,8 @@ pub use self::schema::{FileSchema, announced_schema, check_widths, fixed_bytes, 
 use crate::access::Caller;
 use crate::disk::DiskCache;
 use crate::memory::Memory;
-use crate::metrics::{Metrics, ScanMeter};
+use crate::meter::ScanMeter;
+use crate::metrics::Metrics;
 use crate::object::{FetchLimits, ObjectRef, SourceRegistry, UrlTarget};
 
 pub struct CatalogConfig {

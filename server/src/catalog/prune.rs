@@ -19,7 +19,7 @@ use parquet::file::metadata::RowGroupMetaData;
 
 use super::bloom::BloomFilterCache;
 use super::footer::Footer;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 
 /// Row groups whose Bloom filters are read at a time.
 const ROW_GROUPS_AT_A_TIME: usize = 16;

@@ -20,7 +20,7 @@ use super::Catalog;
 use super::footer::Footer;
 use super::plan::{ColumnSource, ObjectPlan, ScanPlan};
 use crate::access::Caller;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::object::UrlTarget;
 
 /// Estimated bytes of a part's objects, and a bound on its statistics. Together they stay well below 4 MiB, which is the longest message that
@@ -41,11 +41,13 @@ impl Catalog {
     }
 
     /// Describes an object, a prefix or a glob as a table. With `now`, the store is asked for the current versions; otherwise they are as fresh
-    /// as the source asks. The description comes in parts, each of which fits a message.
+    /// as the source asks. The description comes in parts, each of which fits a message. With a `limit`, the table has only as many objects as
+    /// that many rows take.
     pub async fn table(
         self: &Arc<Self>,
         url: &str,
         now: bool,
+        limit: Option<u64>,
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<(TableInfo, impl Stream<Item = Result<TableInfoPart>> + Send + use<>)> {
@@ -56,7 +58,7 @@ impl Catalog {
                 self.footers.invalidate(object.url());
             }
         }
-        let plan = self.plan(&Ticket::Scan(ScanRequest::new(url)), caller, meter).await?;
+        let plan = self.plan(&Ticket::Scan(ScanRequest { limit, ..ScanRequest::new(url) }), caller, meter).await?;
         let mut parts = Box::pin(Arc::clone(self).described(Arc::clone(&plan), Arc::clone(meter)));
         let first = parts.try_next().await?.unwrap_or_default();
         let table = TableInfo {

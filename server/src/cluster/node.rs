@@ -266,6 +266,10 @@ impl ThisNode {
             if self.status.profiles.borrow().get(node) == Some(profile) {
                 continue;
             }
+            let mut others = view.members().iter().filter(|member| member.uuid != self.me.uuid);
+            if others.any(|member| member.uri == self.me.uri && member.uuid.to_string() == *node) {
+                tracing::warn!(node, location = self.me.uri, "another node has the same --advertise");
+            }
             for difference in differences {
                 let (here, there) = (difference.here.as_deref(), difference.there.as_deref());
                 tracing::warn!(node, setting = difference.setting, here, there, "nodes of the cluster differ");

@@ -16,7 +16,7 @@ use tokio::task::JoinError;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::directory_state::{DirectoryState, InUse, ReadFailure};
+use super::directory_state::{DirectoryState, InUse, ReadFailure, remove_all};
 use super::files::Files;
 use super::health::Health;
 use super::index::{Index, Location};
@@ -107,7 +107,14 @@ impl Directory {
         files.create_directory().map_err(failed)?;
         let lock = files.lock().map_err(failed)?;
         let lock = lock.ok_or_else(|| Error::invalid(format!("disk: {path}: another server uses it")))?;
-        let forgotten = tombstones::read(&files).map_err(failed)?;
+        let forgotten = match tombstones::read(&files) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                tracing::warn!(directory = path, %error, "it is not known what was evicted: all segments are removed");
+                remove_all(&files).map_err(failed)?;
+                ForgottenObjects::default()
+            }
+            read => read.map_err(failed)?,
+        };
         let segment_bytes = (capacity_bytes / MIN_SEGMENTS).min(MAX_SEGMENT_BYTES);
 
         let mut segments = Vec::new();
@@ -149,7 +156,7 @@ impl Directory {
             memory: Arc::clone(memory),
             metrics: Arc::clone(metrics),
             in_use: OnceLock::new(),
-            lock,
+            lock: Mutex::new(lock),
         });
         let (queue, commands) = mpsc::channel();
         let progress = Arc::new(WriterProgress::new());
@@ -357,7 +364,7 @@ impl Directory {
         if self.queue.send(Command::Close(done)).is_ok() {
             let _ = finished.await;
         }
-        if let Err(error) = self.state.lock.unlock() {
+        if let Err(error) = self.state.lock.lock().unwrap_or_else(PoisonError::into_inner).unlock() {
             tracing::warn!(directory = %self.path().display(), %error, "it stays locked until this process ends");
         }
     }
@@ -377,7 +384,10 @@ impl Directory {
         let count = tombstones.len();
         if count > 0 {
             let (state, first_record) = (Arc::clone(&self.state), self.index().first_record());
-            let append = self.threads.run(move || state.tombstones.append(&state.files, tombstones, first_record));
+            let append = self.threads.run(move || {
+                state.recreate_if_removed()?;
+                state.tombstones.append(&state.files, tombstones, first_record)
+            });
             let appended = timeout(FORGET_TIMEOUT, append).await.map_err(late)?;
             appended.map_err(|panic| self.may_return(&panic))?.map_err(|error| self.may_return(&error))?;
             self.unwritten().drain(..count);

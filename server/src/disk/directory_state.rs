@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use arrow::buffer::{Buffer, MutableBuffer};
@@ -11,7 +12,7 @@ use super::files::Files;
 use super::health::Health;
 use super::index::{Index, Location};
 use super::segment;
-use super::tombstones::TombstoneFile;
+use super::tombstones::{self, TombstoneFile};
 use super::write_limit::WriteBudget;
 use crate::memory::Memory;
 use crate::metrics::Metrics;
@@ -34,7 +35,8 @@ pub(super) struct DirectoryState {
     pub(super) metrics: Arc<Metrics>,
     /// Asked before records go with their segment.
     pub(super) in_use: OnceLock<InUse>,
-    pub(super) lock: File,
+    /// The file whose lock keeps other processes out. Taken before any other lock.
+    pub(super) lock: Mutex<File>,
 }
 
 /// Why a record was not read.
@@ -47,6 +49,22 @@ pub(super) enum ReadFailure {
 impl DirectoryState {
     pub(super) fn index(&self) -> MutexGuard<'_, Index> {
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Begins anew, empty, if somebody has removed the directory or its files. Fails if another server has taken it since.
+    pub(super) fn recreate_if_removed(&self) -> io::Result<()> {
+        let mut lock = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
+        if lock.metadata()?.nlink() > 0 {
+            return Ok(());
+        }
+        self.files.create_directory()?;
+        let new_lock = self.files.lock()?.ok_or_else(|| io::Error::other("another server uses it"))?;
+        remove_all(&self.files)?;
+        self.tombstones.close();
+        self.index().clear();
+        *lock = new_lock;
+        tracing::warn!(directory = %self.files.directory().display(), "it was removed, and begins empty");
+        Ok(())
     }
 
     /// Opens the file of a segment. The one that is being written gets its name when it is finished.
@@ -71,4 +89,14 @@ impl DirectoryState {
         }
         Ok(bytes.into())
     }
+}
+
+/// Removes all segments, and then the tombstones, which are needed for as long as any segment is left.
+pub(super) fn remove_all(files: &Files) -> io::Result<()> {
+    for (name, _) in files.list()? {
+        if segment::number(&name).is_some() {
+            files.remove(&name)?;
+        }
+    }
+    files.remove(tombstones::NAME)
 }

@@ -128,17 +128,14 @@ impl Index {
         self.segments.values().map(|segment| segment.first_record).min().unwrap_or(0)
     }
 
-    /// Where a record lies that can be read.
+    /// Where a record lies that can be read. The open segment has the newer one, which may be in a better form.
     pub(super) fn get(&self, key: &RecordKey) -> Option<Location> {
-        self.finished.get(key).or_else(|| self.open.get(key))
+        self.open.get(key).or_else(|| self.finished.get(key))
     }
 
     /// The same, and remembers that it is of use.
     pub(super) fn touch(&mut self, key: &RecordKey) -> Option<Location> {
-        let location = match self.finished.get_mut(key) {
-            Some(location) => location,
-            None => self.open.get_mut(key)?,
-        };
+        let location = self.open.get_mut(key).or_else(|| self.finished.get_mut(key))?;
         location.is_used = true;
         Some(*location)
     }
@@ -191,6 +188,11 @@ impl Index {
     /// Whether a record of the open segment is still found there: it may have been forgotten, or written anew.
     pub(super) fn has_open(&self, record: &Record) -> bool {
         self.open.get(&record.key).is_some_and(|location| location.position == record.position)
+    }
+
+    /// Forgets all segments, whose files are gone.
+    pub(super) fn clear(&mut self) {
+        *self = Self { pending: std::mem::take(&mut self.pending), ..Self::new(self.next_record, self.min_segment_bytes) };
     }
 
     /// Gives up the records of the open segment.

@@ -275,6 +275,16 @@ impl DiskCache {
         forgotten
     }
 
+    /// Writes tombstones that could not be written before. Whoever asked for them was told of the failure then.
+    pub async fn retry_tombstones(&self) {
+        futures::future::join_all(self.directories.iter().map(|directory| directory.write_tombstones())).await;
+    }
+
+    /// Bound on the bytes of all files.
+    pub fn capacity_bytes(&self) -> u64 {
+        self.capacity_bytes
+    }
+
     /// How often anything was forgotten. As long as that stays the same, nothing was.
     pub fn forget_count(&self) -> u64 {
         self.forget_count.load(Ordering::Acquire)
@@ -287,6 +297,7 @@ impl DiskCache {
 
     /// The same, and lets another process have the directories.
     pub async fn close(&self) {
+        self.retry_tombstones().await;
         futures::future::join_all(self.directories.iter().map(|directory| directory.close())).await;
     }
 

@@ -72,6 +72,16 @@ async fn open_with(directory: &Path, fault: impl Fn(Operation) -> io::Result<()>
     DiskCache::new(vec![opened], CAPACITY, budget)
 }
 
+/// A cache on a device that has no room while `is_full` is set.
+async fn open_fillable(directory: &Path, is_full: &Arc<AtomicBool>) -> DiskCache {
+    let is_full = Arc::clone(is_full);
+    open_with(directory, move |operation| {
+        let fails = operation == Operation::Write && is_full.load(Ordering::Relaxed);
+        if fails { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    })
+    .await
+}
+
 fn key(object: u8, version: u8, column: u32) -> RecordKey {
     let version = Version::ETag(version.to_string().into());
     let object = Arc::new(ObjectId { url: format!("s3://lake/{object}.parquet").into(), version, footer: 7 });
@@ -156,13 +166,18 @@ proptest! {
             let mut flushed = written.clone();
             // All that was accepted and not forgotten: object, version, column and bytes.
             let mut accepted: HashSet<(u8, u8, u32, Vec<u8>)> = HashSet::new();
+            let mut unflushed = accepted.clone();
             for (at, step) in steps.into_iter().enumerate() {
+                if matches!(step, Step::Flush | Step::Reopen | Step::Crash) {
+                    unflushed.clear();
+                }
                 match step {
                     Step::Write { object, version, column, bytes, is_improved } => {
                         let bytes = vec![at as u8; bytes];
                         let reason = if is_improved { WriteReason::Improved } else { WriteReason::Reused };
                         if write(&cache, &key(object, version, column), bytes.clone(), reason) {
                             accepted.insert((object, version, column, bytes.clone()));
+                            unflushed.insert((object, version, column, bytes.clone()));
                             let known = written.entry(object).or_insert_with(|| (version, HashMap::new()));
                             if known.0 != version {
                                 *known = (version, HashMap::new());
@@ -200,7 +215,9 @@ proptest! {
                 for (object, (version, columns)) in &flushed {
                     for (column, bytes) in columns {
                         let found = read(&cache, &key(*object, *version, *column)).await;
-                        assert_eq!(found.as_ref(), Some(bytes), "object {object} version {version} column {column}");
+                        // What was written since is found as soon as the writer has got to it.
+                        let is_newer = |found: &Vec<u8>| unflushed.contains(&(*object, *version, *column, found.clone()));
+                        assert!(found.is_some_and(|found| found == *bytes || is_newer(&found)), "object {object} version {version} column {column}");
                     }
                 }
                 for object in 0..4 {
@@ -420,12 +437,7 @@ async fn a_disk_that_hangs_is_left_alone() {
 #[tokio::test]
 async fn a_full_disk_loses_old_records_and_is_written_to_again() {
     let (directory, is_full) = (TempDir::new().unwrap(), Arc::new(AtomicBool::new(false)));
-    let full = Arc::clone(&is_full);
-    let cache = open_with(directory.path(), move |operation| {
-        let fails = operation == Operation::Write && full.load(Ordering::Relaxed);
-        if fails { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
-    })
-    .await;
+    let cache = open_fillable(directory.path(), &is_full).await;
     for column in 0..2 {
         write(&cache, &key(0, 0, column), vec![1; 10], WriteReason::Reused);
         cache.flush().await;
@@ -529,12 +541,7 @@ async fn a_disk_that_hangs_keeps_nobody_waiting() {
 async fn what_was_forgotten_in_vain_is_forgotten_the_next_time() {
     let directory = TempDir::new().unwrap();
     let is_full = Arc::new(AtomicBool::new(false));
-    let full = Arc::clone(&is_full);
-    let cache = open_with(directory.path(), move |operation| {
-        let fails = operation == Operation::Write && full.load(Ordering::Relaxed);
-        if fails { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
-    })
-    .await;
+    let cache = open_fillable(directory.path(), &is_full).await;
     assert!(write(&cache, &key(1, 1, 0), vec![7; 100], WriteReason::Reused));
     cache.flush().await;
     is_full.store(true, Ordering::Relaxed);
@@ -544,4 +551,38 @@ async fn what_was_forgotten_in_vain_is_forgotten_the_next_time() {
     forget_all(&cache).await.unwrap();
     let copy = copy_of(directory.path());
     assert_eq!(read(&*open(copy.path(), CAPACITY).await, &key(1, 1, 0)).await, None);
+}
+
+#[tokio::test]
+async fn a_removed_directory_is_made_again_unless_another_server_has_it() {
+    let directory = TempDir::new().unwrap();
+    let cache = open(directory.path(), CAPACITY).await;
+    let is_kept = async |column| {
+        write(&cache, &key(0, 0, column), vec![1; 10], WriteReason::Reused);
+        cache.flush().await;
+        read(&cache, &key(0, 0, column)).await.is_some()
+    };
+    assert!(is_kept(0).await);
+    std::fs::remove_dir_all(directory.path().join(DIRECTORY)).unwrap();
+    let other = open(directory.path(), CAPACITY).await;
+    assert!(!is_kept(1).await);
+    other.close().await;
+    std::fs::remove_dir_all(directory.path().join(DIRECTORY)).unwrap();
+    assert!(is_kept(2).await);
+    assert_eq!(cache.usage().records, 1);
+}
+
+#[tokio::test]
+async fn a_better_form_is_found_before_its_segment_is_finished() {
+    let directory = TempDir::new().unwrap();
+    let cache = open(directory.path(), CAPACITY).await;
+    write(&cache, &key(0, 0, 0), vec![1; 10], WriteReason::Loaded);
+    cache.flush().await;
+    write(&cache, &key(0, 0, 0), vec![2; 10], WriteReason::Improved);
+    // Records are written in order.
+    write(&cache, &key(0, 0, 1), vec![3; 10], WriteReason::Loaded);
+    while read(&cache, &key(0, 0, 1)).await.is_none() {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(read(&cache, &key(0, 0, 0)).await, Some(vec![2; 10]));
 }

@@ -1,7 +1,7 @@
 //! What was forgotten for good: segments never change, so records that must not return after a restart are named in a file of its own.
 //!
 //! One JSON object a line: `{"url": "s3://lake/a.parquet", "before": 512, "except": "etag:\"2\""}` kills the records of this object with a lower
-//! number, but for those of its new version.
+//! number, but for those of its new version. Each line begins with its checksum.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -9,11 +9,12 @@ use std::io::{self, Read as _};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::files::Files;
 use super::segment::Record;
 
-const NAME: &str = "forgotten";
+pub(super) const NAME: &str = "forgotten";
 const NEW_NAME: &str = "forgotten.partial";
 /// A file that is not longer is not worth being written anew.
 const MIN_COMPACTED_BYTES: u64 = 1 << 20;
@@ -61,7 +62,7 @@ struct OpenFile {
     compacted_at: u64,
 }
 
-/// What the file says. A line that is cut off was never promised to anybody.
+/// What the file says. Fails with `InvalidData` if any of it is damaged: then any record may be dead.
 pub(super) fn read(files: &Files) -> io::Result<ForgottenObjects> {
     let mut text = Vec::new();
     match files.open(NAME) {
@@ -70,13 +71,24 @@ pub(super) fn read(files: &Files) -> io::Result<ForgottenObjects> {
         Err(error) => return Err(error),
     };
     let mut forgotten = ForgottenObjects::default();
-    for tombstone in text.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice::<Tombstone>(line).ok()) {
+    for line in text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+        let tombstone = parse(line).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a tombstone is damaged"))?;
         forgotten.0.entry(Arc::clone(&tombstone.url)).or_default().push(tombstone);
     }
     Ok(forgotten)
 }
 
+fn parse(line: &[u8]) -> Option<Tombstone> {
+    let (checksum, json) = str::from_utf8(line).ok()?.split_once(' ')?;
+    serde_json::from_str(json).ok().filter(|_| checksum.parse() == Ok(xxh3_64(json.as_bytes())))
+}
+
 impl TombstoneFile {
+    /// Lets go of a file that was removed.
+    pub(super) fn close(&self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+
     /// Adds tombstones. Returns once they are on the device. Those that kill no record from `first_record` on may go.
     pub(super) fn append(&self, files: &Files, tombstones: Vec<Tombstone>, first_record: u64) -> io::Result<()> {
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -111,8 +123,8 @@ fn text_of(tombstones: impl Iterator<Item = Tombstone>) -> Vec<u8> {
     let mut text = Vec::new();
     for tombstone in tombstones {
         // Strings and numbers can always be written.
-        text.extend(serde_json::to_vec(&tombstone).unwrap_or_default());
-        text.push(b'\n');
+        let json = serde_json::to_string(&tombstone).unwrap_or_default();
+        text.extend(format!("{} {json}\n", xxh3_64(json.as_bytes())).bytes());
     }
     text
 }

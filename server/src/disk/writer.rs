@@ -16,10 +16,10 @@ use flightcache_proto::{Error, Result};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::RecordKey;
 use super::directory_state::DirectoryState;
 use super::index::{Index, Location};
 use super::segment::{self, Record, SegmentWriter};
+use super::{RecordKey, RecordPart};
 
 /// A segment is finished after this time, full or not: what it holds is lost in a crash before that.
 const MAX_AGE: Duration = Duration::from_secs(30);
@@ -175,6 +175,7 @@ impl Writer {
     /// The open segment, which has room for a record.
     fn open_segment(&mut self, key: &RecordKey, bytes: u64) -> io::Result<&mut OpenSegment> {
         if self.open.is_none() {
+            self.directory.recreate_if_removed()?;
             let room = self.directory.segment_bytes.max(segment::size_of_one(key, bytes));
             // On the disk, and in memory for its index.
             self.remove_until(|index, capacity_bytes| {
@@ -236,7 +237,9 @@ impl Writer {
                 self.remove(number, None)?;
                 continue;
             };
-            for record in &records {
+            // Footers first: without them, the chunks of their objects are no use.
+            let (footers, chunks): (Vec<_>, Vec<_>) = records.iter().partition(|record| record.key.part == RecordPart::Footer);
+            for record in footers.into_iter().chain(chunks) {
                 let location = self.directory.index().get(&record.key);
                 let here = location.filter(|location| (location.segment, location.position) == (number, record.position));
                 let in_use =

@@ -284,3 +284,31 @@ async fn single_rows_go_on_where_they_were_when_memory_is_taken_from_their_reade
     let picked = meter.snapshot().row_groups;
     assert!(picked <= 3 * GROUPS as u64, "{picked} row groups were picked from");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_reader_loses_its_lease_before_others_lose_their_chunks() {
+    let tiers = TieredEngine::new(20_000, ByteSize::mib(4)).await;
+    let memory = tiers.engine.store.memory();
+    tiers.read(1).await;
+    let lease = memory.lease();
+    lease.put(memory.charge(6 << 20));
+    tokio::time::advance(Duration::from_secs(1)).await;
+    // Evicting the chunk would make room as well.
+    let _load = memory.reserve((2 << 20) - 100_000).await.unwrap();
+    assert!(lease.take().is_none());
+    assert_eq!(tiers.engine.stats().resident_chunks, 1);
+}
+
+#[tokio::test]
+async fn reused_chunks_that_the_disk_has_lost_are_written_again() {
+    let tiers = TieredEngine::new(20_000, ByteSize::mib(64)).await;
+    let (store, disk) = (&tiers.engine.store, tiers.engine.store.disk());
+    tiers.load_into_memory_only().await;
+    store.write_reused().await;
+    assert!(!disk.has_or_expects(&tiers.record), "it was used once");
+    tiers.read(2).await;
+    until("it is written", || disk.has_or_expects(&tiers.record)).await;
+    disk.forget(None, &|_| true, || ()).await.1.unwrap();
+    store.write_reused().await;
+    assert!(disk.has_or_expects(&tiers.record));
+}

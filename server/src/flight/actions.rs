@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use super::do_get::describe;
 use crate::access::Caller;
 use crate::log::excerpt;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::sql::Sql;
 use crate::store::peers::FooterAnswer;
 
@@ -43,7 +43,7 @@ pub(super) async fn run(
         action::TABLE => {
             let request: UrlRequest = parse(name, body)?;
             meter.describe("flightcache.url", &request.url);
-            let table = engine.catalog().table(&request.url, request.now, caller, meter).await;
+            let table = engine.catalog().table(&request.url, request.now, None, caller, meter).await;
             let (table, more) = audited(caller, name, &request.url, table)?;
             let first = to_result(&table);
             return Ok(futures::stream::iter([first]).chain(more.map(|more| to_result(&more?))).boxed());

@@ -31,7 +31,7 @@ use crate::access::Caller;
 use crate::answer_report::{AnswerReport, Question};
 use crate::catalog::ScanPlan;
 use crate::engine::Engine;
-use crate::metrics::{ScanMeter, add_time};
+use crate::meter::{ScanMeter, add_time};
 use crate::scan::{AnswerPart, Batch, ReadAt};
 use crate::sql::Sql;
 

@@ -40,7 +40,7 @@ use super::write_buffer::BufferedStream;
 use crate::access::{Access, Caller, ConnectionInfo};
 use crate::connections::{serve_connections, stop_requested};
 use crate::engine::Engine;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::spans::SpanQueue;
 use crate::sql::{self, Sql};
 

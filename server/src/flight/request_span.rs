@@ -6,7 +6,7 @@ use flightcache_proto::ErrorKind;
 use flightcache_proto::error::ERROR_KIND_METADATA;
 use http::HeaderMap;
 
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::spans::RequestTrace;
 
 /// The span of a request. It ends when this is dropped.

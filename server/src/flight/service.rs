@@ -25,7 +25,7 @@ use crate::access::{Caller, bearer_of};
 use crate::catalog::PackedFooter;
 use crate::engine::Engine;
 use crate::log::excerpt;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::sql::Sql;
 
 /// Decoded bytes one endpoint's share aims at.

@@ -126,11 +126,15 @@ impl Memory {
         self.turnstile.try_lock().is_err()
     }
 
-    /// Reserves memory if eviction alone can make room.
+    /// Reserves memory if room can be made without waiting.
+    ///
+    /// Evicting what a paused reader holds frees nothing. So once readers hold more than the reserve, their leases go before any entry does.
     pub fn try_reserve(&self, bytes: u64) -> Option<Reservation> {
+        let revoke = || self.usage().streaming > self.reserve_bytes() && self.leases.revoke_paused();
+        let evict = || self.budget.eviction_may_help(bytes) && self.evict_one();
         loop {
             let reservation = Reservation::try_new(&self.budget, bytes);
-            if reservation.is_some() || !self.budget.eviction_may_help(bytes) || !self.evict_one() {
+            if reservation.is_some() || !(revoke() || evict()) {
                 return reservation;
             }
         }

@@ -17,7 +17,8 @@ use tokio::task::spawn_blocking;
 
 use super::connector::{Attempts, INSTANCE_METADATA};
 use super::source::ObjectRef;
-use crate::metrics::{Metrics, ScanMeter};
+use crate::meter::ScanMeter;
+use crate::metrics::Metrics;
 
 /// Ranges closer than this are read in one request: at 100 MB/s the gap costs 2.6 ms, a request some 30 ms and money.
 const COALESCE_GAP_BYTES: u64 = 256 << 10;

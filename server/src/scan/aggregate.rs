@@ -23,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{AnswerPart, Batch, ReadAt, Scanner, is_refusal};
 use crate::access::Caller;
 use crate::catalog::{Aggregate, ScanPlan, on_deep_stack, task_panicked};
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 
 /// Bytes that the groups of one answer may take.
 const MAX_BYTES: usize = 32 << 20;

@@ -19,7 +19,7 @@ use flightcache_proto::{Error, Result};
 
 use super::{Scanner, constant};
 use crate::catalog::{ColumnComparison, ColumnSource, Predicate, panicked};
-use crate::metrics::add_time;
+use crate::meter::add_time;
 use crate::store::{PinnedChunk, RowGroupRef};
 
 /// Rows that are decoded and evaluated at a time, unless they are estimated to take more than [`TARGET_BYTES`].

@@ -31,7 +31,8 @@ use futures::{Stream, StreamExt as _};
 
 pub use self::rows::{PickedRows, RowReader};
 use crate::catalog::{Catalog, ObjectPlan, ScanPlan};
-use crate::metrics::{Metrics, ScanMeter};
+use crate::meter::ScanMeter;
+use crate::metrics::Metrics;
 use crate::record::{Recorder, RequestRecord};
 use crate::store::{ChunkSet, Store};
 

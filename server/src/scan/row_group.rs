@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{Batch, Scanner, constant};
 use crate::catalog::{ColumnSource, ScanPlan, panicked};
 use crate::memory::Lease;
-use crate::metrics::add_time;
+use crate::meter::add_time;
 use crate::store::peers::OwnerRows;
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
 
@@ -29,11 +29,13 @@ const TARGET_BATCH_BYTES: u64 = 1 << 20;
 const TARGET_DECODED_BYTES: u64 = 4 << 20;
 /// The rows of a batch are a multiple of this, …
 const STEP_ROWS: u64 = 8_192;
-/// … unless so many are estimated to take more than this.
-const MAX_STEP_BYTES: u64 = 16 << 20;
+/// … unless so many are estimated to take more than this. A reader that pauses keeps its batch.
+const MAX_STEP_BYTES: u64 = 4 << 20;
 const MAX_BATCH_ROWS: u64 = 128 * STEP_ROWS;
 /// Row groups of fewer bytes as Arrow are sent as batches even if the client takes chunks: that is not slower.
 const MIN_SET_BYTES: u64 = 256 << 10;
+/// So are those whose pieces save less than an eighth.
+const MIN_SAVED_SHARE: u64 = 8;
 
 /// A row group whose chunks are loaded.
 pub(super) enum OpenRowGroup {
@@ -159,8 +161,7 @@ impl Scanner {
             && let Some(files) = files
         {
             let chunks = Arc::new(self.store.chunks(&group, &files).await?);
-            let row_bytes = chunks.iter().map(|chunk| chunk.row_bytes()).fold(0, u64::saturating_add);
-            if row_bytes.saturating_mul(rows as u64) >= MIN_SET_BYTES
+            if is_faster_as_chunks(&chunks)
                 && let Some(mut sets) = group.chunk_sets(&chunks, options.max_set_bytes)
             {
                 if let Some(first) = sets.first_mut() {
@@ -294,6 +295,14 @@ impl RowGroupRows {
         add_time(&self.group.meter.decode_us, started.elapsed());
         Ok((arrays, ColumnReaders { readers, held, is_slow }))
     }
+}
+
+/// Chunks are checksummed and put together, which batches are not. That pays if it saves bytes, or saves this server decoding Parquet.
+fn is_faster_as_chunks(chunks: &[PinnedChunk]) -> bool {
+    let plain_bytes = chunks.iter().map(|chunk| chunk.row_bytes().saturating_mul(chunk.rows() as u64)).fold(0, u64::saturating_add);
+    let bytes: u64 = chunks.iter().map(|chunk| chunk.weight_bytes() as u64).sum();
+    let is_smaller = bytes <= plain_bytes - plain_bytes / MIN_SAVED_SHARE;
+    plain_bytes >= MIN_SET_BYTES && (is_smaller || chunks.iter().any(|chunk| matches!(**chunk, Chunk::Parquet(_))))
 }
 
 /// The file columns of the answer, ascending and distinct.

@@ -24,7 +24,7 @@ use super::{Batch, MAX_RESTARTS, ReadAt, Scanner, constant, is_refusal};
 use crate::access::Caller;
 use crate::catalog::{ColumnSource, Footer, ObjectPlan, ScanPlan, fixed_bytes, panicked};
 use crate::memory::Charge;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::object::UrlTarget;
 use crate::record::RequestRecord;
 use crate::store::RowGroupRef;

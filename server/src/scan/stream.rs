@@ -9,18 +9,18 @@ use std::any::Any;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use flightcache_piece::held_bytes;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::Stream;
-use tokio_util::task::AbortOnDropHandle;
+use futures::future::BoxFuture;
 
 use super::row_group::{OpenRowGroup, RowGroupOptions};
 use super::{AnswerPart, Batch, MAX_RESTARTS, ReadAt, Scanner, is_refusal};
 use crate::catalog::{ObjectPlan, ScanPlan, task_panicked, versions};
-use crate::metrics::{ScanMeter, add_time};
+use crate::eager_task::{self, EagerTask};
+use crate::meter::{ScanMeter, add_time};
 use crate::record::{RequestRecord, RowGroupRecord};
 use crate::store::RowGroupRef;
 use crate::store::peers::OwnerRows;
@@ -50,33 +50,13 @@ impl QueuedRowGroup {
 /// A row group that is being opened. Dropping it stops that; a load goes on if other requests wait for it.
 struct RowGroupTask {
     next: QueuedRowGroup,
-    opening: OpenFuture,
+    opening: EagerTask<Result<OpenRowGroup>>,
     record: Option<Arc<RowGroupRecord>>,
 }
 
-enum OpenFuture {
-    /// It was opened without waiting, as all of it was resident.
-    Done(Box<Result<OpenRowGroup>>),
-    Task(AbortOnDropHandle<Result<OpenRowGroup>>),
-}
-
-impl OpenFuture {
-    /// Opens the row group that the reader needs next in the current task, as long as that need not wait. Others are opened in tasks of their
-    /// own.
-    fn begin(opening: impl Future<Output = Result<OpenRowGroup>> + Send + 'static, is_next: bool) -> Self {
-        let mut opening = Box::pin(opening);
-        if is_next && let Poll::Ready(opened) = opening.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            return Self::Done(Box::new(opened));
-        }
-        Self::Task(AbortOnDropHandle::new(tokio::spawn(opening)))
-    }
-
-    async fn end(self, url: &str) -> Result<OpenRowGroup> {
-        match self {
-            Self::Done(opened) => *opened,
-            Self::Task(task) => task.await.unwrap_or_else(|panic| Err(task_panicked(url, "reading a row group", panic))),
-        }
-    }
+/// Only the row group that the reader needs next is opened in the current task.
+fn begin(opening: BoxFuture<'static, Result<OpenRowGroup>>, is_next: bool) -> EagerTask<Result<OpenRowGroup>> {
+    if is_next { eager_task::begin(opening) } else { eager_task::spawn(opening) }
 }
 
 /// What is left of a scan.
@@ -165,7 +145,7 @@ impl Driver {
                     let rows = OwnerRows::open(peers, ticket, slot, Arc::clone(&plan.schema), ahead, meter).await?;
                     Ok(OpenRowGroup::Elsewhere(Box::new(rows)))
                 };
-                self.running.push_back(RowGroupTask { next, opening: OpenFuture::begin(opening, is_next), record: None });
+                self.running.push_back(RowGroupTask { next, opening: begin(Box::pin(opening), is_next), record: None });
                 continue;
             }
             let record = self.record.as_ref().map(|record| record.row_group(&part.footer.traced(next.group)));
@@ -181,7 +161,7 @@ impl Driver {
                     RowGroupRef { footer, row_group: next.group, request, populate, meter, record: of_group, is_for_peer: false };
                 scanner.open_row_group(plan, columns, row_group, options).await
             };
-            let opening = OpenFuture::begin(opening, self.running.is_empty());
+            let opening = begin(Box::pin(opening), self.running.is_empty());
             self.running.push_back(RowGroupTask { next, opening, record });
         }
     }
@@ -253,7 +233,8 @@ impl Scanner {
                 let Some(running) = driver.running.pop_front() else { break };
                 let RowGroupTask { next, opening, record } = running;
                 let object = next.object;
-                let mut opened = match opening.end(&plan.request.url).await {
+                let panicked = |panic| Err(task_panicked(&plan.request.url, "reading a row group", panic));
+                let mut opened = match opening.await.unwrap_or_else(panicked) {
                     Err(error) if driver.may_restart(object, &error) => {
                         driver.restart(object, &error).await?;
                         continue;

@@ -11,6 +11,7 @@ use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNod
 use datafusion::common::{JoinType, Result, internal_err};
 use datafusion::logical_expr::ColumnarValue;
 use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr_common::physical_expr::proto_encode::PhysicalExprEncodeCtx;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::coop::CooperativeExec;
@@ -19,6 +20,7 @@ use datafusion::physical_plan::joins::{
     CrossJoinExec, HashJoinExec, NestedLoopJoinExec, NestedLoopJoinExecBuilder, SortMergeJoinExec,
 };
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ExecutionPlanProperties as _, ReplaceChildrenOptions};
+use datafusion_proto::protobuf::PhysicalExprNode;
 use flightcache_datafusion::to_datafusion;
 use tokio_util::sync::CancellationToken;
 
@@ -28,6 +30,8 @@ use super::run::cancelled;
 ///
 /// And has joins by conditions read their right side as one partition if they tell which left rows matched: once they spill, each partition knows its
 /// own matches only, and tells the same left rows again.
+///
+/// And hides limits from the planner of stages. It would move one on the left side of a join behind the broadcast, where each node keeps other rows.
 #[derive(Debug)]
 pub(super) struct MendJoins;
 
@@ -46,8 +50,12 @@ impl PhysicalOptimizerRule for MendJoins {
                 }
                 _ => plan,
             };
-            let yielding = || Arc::new(CooperativeExec::new(Arc::clone(&plan))) as Arc<dyn ExecutionPlan>;
-            Ok(if is_join { Transformed::yes(yielding()) } else { Transformed::no(plan) })
+            let is_limit = plan.is::<CoalescePartitionsExec>() && plan.fetch().is_some();
+            Ok(if is_join || is_limit {
+                Transformed::yes(Arc::new(CooperativeExec::new(plan)) as _)
+            } else {
+                Transformed::no(plan)
+            })
         })
         .data()
     }
@@ -144,6 +152,11 @@ impl PhysicalExpr for UntilEnded {
             Ok([condition]) => Ok(Arc::new(Self { condition, ended: self.ended.clone() })),
             Err(children) => internal_err!("{} conditions for one", children.len()),
         }
+    }
+
+    /// Other nodes get the condition alone, and have it end with their task.
+    fn try_to_proto(&self, context: &PhysicalExprEncodeCtx<'_>) -> Result<Option<PhysicalExprNode>> {
+        context.encode_child(&self.condition).map(Some)
     }
 
     fn fmt_sql(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

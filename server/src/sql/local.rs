@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::error::with_kind_in_text;
 use crate::access::Caller;
 use crate::engine::Engine;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::scan::{Batch, ReadAt};
 
 /// Rows that operators are given at a time.
@@ -36,6 +36,8 @@ pub(super) struct LocalCache {
     /// What all of it takes.
     meter: Arc<ScanMeter>,
     looked_up: Arc<Mutex<TableLookups>>,
+    /// Any so many rows of a table answer the statement.
+    limit: Option<u64>,
 }
 
 #[derive(Default)]
@@ -47,7 +49,11 @@ struct TableLookups {
 
 impl LocalCache {
     pub(super) fn new(engine: Arc<Engine>, caller: Caller, io: Handle, meter: Arc<ScanMeter>) -> Self {
-        Self { engine, caller, io, meter, looked_up: Arc::default() }
+        Self { engine, caller, io, meter, looked_up: Arc::default(), limit: None }
+    }
+
+    pub(super) fn with_limit(self, limit: Option<u64>) -> Self {
+        Self { limit, ..self }
     }
 
     pub(super) fn caller(&self) -> &Caller {
@@ -102,9 +108,9 @@ impl Cache for LocalCache {
                 return Ok(table);
             }
             let (engine, meter, asked) = (Arc::clone(&cache.engine), Arc::clone(&cache.meter), url.clone());
-            let caller = cache.caller.clone();
+            let (caller, limit) = (cache.caller.clone(), cache.limit);
             let ask = async move {
-                let (mut table, more) = engine.catalog().table(&asked, false, &caller, &meter).await?;
+                let (mut table, more) = engine.catalog().table(&asked, false, limit, &caller, &meter).await?;
                 let mut more = std::pin::pin!(more);
                 while let Some(more) = more.try_next().await? {
                     table.extend(more);

@@ -15,6 +15,7 @@
 //! It is read only: beside queries, only names may be made and dropped (`tables.rs`), which all servers are told of (`replicate_tables.rs`). A statement is all there is to a request:
 //! no session, nothing kept for a client ([`Handle`]) but, while an answer is read, how to cancel it (`statement_registry.rs`).
 
+mod bare_limit;
 mod catalog;
 mod compact_batches;
 mod error;
@@ -22,6 +23,7 @@ mod full_sorts;
 mod handle;
 mod joins;
 mod local;
+mod not_in;
 mod parameters;
 mod replicate_tables;
 mod run;

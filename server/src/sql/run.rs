@@ -13,18 +13,19 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::compact_batches::own;
 use super::error::{from_datafusion, is_between_nodes, is_out_of_memory};
 use super::handle::Handle;
-use super::joins::end_joins_with;
 use super::session::{PlannedStatement, Sql, panicked};
 use super::stages::{ReadyPlan, analyze};
 use super::statement::Statement;
 use crate::access::Caller;
 use crate::log::excerpt;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 
 /// Rows that operators are given at a time.
 const SLICE_ROWS: usize = 8_192;
@@ -60,7 +61,14 @@ impl Sql {
         let stopped = known.token().child_token();
         let reader = stopped.clone().drop_guard();
         let (sql, meter, caller) = (Arc::clone(self), Arc::clone(meter), caller.clone());
+        // The clock is watched from here: an operator may keep the statement's own thread busy.
+        let (deadline, expired) = (Instant::now() + self.timeout(), stopped.clone());
+        let timer = AbortOnDropHandle::new(tokio::spawn(async move {
+            tokio::time::sleep_until(deadline).await;
+            expired.cancel();
+        }));
         let task = self.runtime.spawn(async move {
+            let _timer = timer;
             let schema_sender = Some(schema_sender);
             let mut run = StatementRun {
                 schema_sender,
@@ -72,9 +80,9 @@ impl Sql {
                 has_sent: false,
             };
             // Whatever it waits for: its reader may not come back.
-            let running = tokio::time::timeout(sql.timeout(), sql.run_all(&handle, &caller, &mut run));
-            let ended = stopped.run_until_cancelled(running).await.unwrap_or_else(|| Ok(Err(cancelled())));
-            ended.unwrap_or_else(|_| Err(timed_out(sql.timeout())))
+            let ended = stopped.run_until_cancelled(sql.run_all(&handle, &caller, &mut run)).await;
+            let ended = ended.unwrap_or_else(|| Err(cancelled()));
+            ended.map_err(|error| if Instant::now() >= deadline { timed_out(sql.timeout()) } else { error })
         });
         let begun = tokio::select! {
             begun = schema => begun,
@@ -109,6 +117,11 @@ impl Sql {
             }
             tokio::time::sleep(FREE_PAUSE).await;
         }
+    }
+
+    /// Whether an owner may have broken off its states of an aggregate, which no other can go on with.
+    fn may_be_of_owner(&self, error: &Error) -> bool {
+        self.stages.is_some() && error.kind == ErrorKind::Unavailable
     }
 
     async fn run_all(self: &Arc<Self>, handle: &Handle, caller: &Caller, run: &mut StatementRun) -> Result<()> {
@@ -151,6 +164,12 @@ impl Sql {
                     }
                     tracing::info!(cause = excerpt(&error.message), "planning a statement again so that it spills");
                     self.memory_freed().await;
+                }
+                Err(error)
+                    if restarts < MAX_RESTARTS && !run.has_sent && run.nodes.is_empty() && self.may_be_of_owner(&error) =>
+                {
+                    restarts += 1;
+                    tracing::info!(cause = excerpt(&error.message), "an owner failed: starting the statement over");
                 }
                 Err(error) if !run.nodes.is_empty() && is_between_nodes(&error) => {
                     let gone = match &self.stages {
@@ -208,14 +227,12 @@ impl StatementRun {
     async fn stream(&mut self, planned: &PlannedStatement, sql: &Sql, lost: &HashSet<String>) -> Result<()> {
         planned.check_bound()?;
         let failed = |error: DataFusionError| from_datafusion(&error);
-        let ReadyPlan { plan, context, nodes, is_analyzed, tasks: _tasks } =
-            planned.ready(sql.stages.as_ref(), lost).await.map_err(failed)?;
-        self.nodes = nodes;
         // Cancelled when this ends as well: operators have tasks of their own.
         let ended = self.stopped.child_token();
         let _running = ended.clone().drop_guard();
-        // Other nodes cannot be told of it.
-        let plan = if self.nodes.is_empty() { end_joins_with(&ended, plan).map_err(failed)? } else { plan };
+        let ReadyPlan { plan, context, nodes, is_analyzed, tasks: _tasks } =
+            planned.ready(sql.stages.as_ref(), lost, &ended).await.map_err(failed)?;
+        self.nodes = nodes;
         let schema = planned.schema();
         self.begin(&schema, planned.names.urls())?;
         let batches =

@@ -27,14 +27,16 @@ use http::{Request, Response};
 use object_store::memory::InMemory;
 use tokio::runtime::Handle as IoHandle;
 use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use super::bare_limit::bare_limit;
 use super::catalog::{StatementCatalog, StatementSchema};
 use super::compact_batches::InsertCompactBatches;
 use super::error::from_datafusion;
 use super::full_sorts::FullSorts;
 use super::handle::Handle;
-use super::joins::MendJoins;
+use super::joins::{MendJoins, end_joins_with};
 use super::local::LocalCache;
 use super::runtime::SqlRuntime;
 use super::stages::{ReadyPlan, Stages};
@@ -42,12 +44,12 @@ use super::statement::{Statement, refused_plan};
 use super::statement_registry::StatementRegistry;
 use super::tables::{CATALOG, SCHEMA, TableRegistry};
 use super::turns::{Turn, Turns};
-use super::{SqlConfig, size, subqueries};
+use super::{SqlConfig, not_in, size, subqueries};
 use crate::access::Caller;
 use crate::catalog::{GrowthBound, sql_schema};
 use crate::engine::Engine;
 use crate::log::excerpt;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::opaque::Opaque;
 
 /// Memory that a sort keeps for merging what it spilled, at most: as by default.
@@ -208,7 +210,7 @@ impl Sql {
     pub async fn table_schema(&self, name: &str, caller: &Caller) -> Result<SchemaRef> {
         let named = self.tables.get(name).filter(|table| caller.may_read(&table.url));
         let named = named.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no table {name:?}")))?;
-        let table = self.names(&Handle::default(), caller, &Arc::default()).open(&named.url).await;
+        let table = self.names(&Handle::default(), None, caller, &Arc::default()).open(&named.url).await;
         let table = table.map_err(|e| from_datafusion(&e))?;
         Ok(Arc::new(sql_schema(&datafusion::catalog::TableProvider::schema(&*table))))
     }
@@ -351,8 +353,26 @@ impl Sql {
         meter: &Arc<ScanMeter>,
         spills: bool,
     ) -> Result<PlannedStatement> {
-        let started = Instant::now();
-        let names = Arc::new(self.names(handle, caller, meter));
+        let plan = |statement, limit| self.plan_over(self.names(handle, limit, caller, meter), handle, statement, meter, spills);
+        if let Some(limit) = bare_limit(&handle.sql) {
+            match plan(statement.clone(), Some(limit)).await {
+                // Later objects may have a column that the first ones lack.
+                Err(error) if error.kind == ErrorKind::NotFound => {}
+                planned => return planned,
+            }
+        }
+        plan(statement, None).await
+    }
+
+    async fn plan_over(
+        &self,
+        names: StatementSchema,
+        handle: &Handle,
+        statement: Parsed,
+        meter: &Arc<ScanMeter>,
+        spills: bool,
+    ) -> Result<PlannedStatement> {
+        let (started, names) = (Instant::now(), Arc::new(names));
         let base = if spills { &self.spilling } else { &self.base };
         let mut state = SessionStateBuilder::new_from_existing(SessionState::clone(base))
             .with_catalog_list(Arc::new(StatementCatalog::new(Arc::clone(&names))))
@@ -388,9 +408,9 @@ impl Sql {
         Ok(PlannedStatement { plan, state, names, parameters, is_bound, meter: Arc::clone(meter) })
     }
 
-    fn names(&self, handle: &Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> StatementSchema {
+    fn names(&self, handle: &Handle, limit: Option<u64>, caller: &Caller, meter: &Arc<ScanMeter>) -> StatementSchema {
         let cache = LocalCache::new(Arc::clone(&self.engine), caller.clone(), self.io.clone(), Arc::clone(meter));
-        StatementSchema::new(cache, Arc::clone(&self.tables), handle.tables.clone())
+        StatementSchema::new(cache.with_limit(limit), Arc::clone(&self.tables), handle.tables.clone())
     }
 
     /// Whether a change could be made; without I/O. Names are the same for all, so that whoever makes and drops them learns which there are.
@@ -412,7 +432,7 @@ impl Sql {
             Statement::Query(_) => return Err(Error::internal("a query changes nothing")),
             Statement::CreateTable { name, url, if_not_exists, or_replace } => {
                 // It has to be there.
-                let opened = self.names(&Handle::default(), caller, &Arc::default()).open(&url).await;
+                let opened = self.names(&Handle::default(), None, caller, &Arc::default()).open(&url).await;
                 opened.map_err(|e| from_datafusion(&e))?;
                 self.tables.create(&name, &url, if_not_exists, or_replace)?;
                 tracing::info!(name, url = excerpt(&url), "create external table");
@@ -474,12 +494,19 @@ impl PlannedStatement {
     }
 
     /// What is executed, and where: not on the nodes that are lost.
-    pub(super) async fn ready(&self, stages: Option<&Stages>, lost: &HashSet<String>) -> Result<ReadyPlan, DataFusionError> {
+    pub(super) async fn ready(
+        &self,
+        stages: Option<&Stages>,
+        lost: &HashSet<String>,
+        ended: &CancellationToken,
+    ) -> Result<ReadyPlan, DataFusionError> {
         let optimised = match &self.plan {
             explain @ LogicalPlan::Explain(_) => self.state.optimize(explain)?,
             analysed => self.state.optimizer().optimize(analysed.clone(), &self.state, |_, _| {})?,
         };
-        let plan = self.physical(&optimised).await?;
+        let joins_in_memory = self.state.config_options().optimizer.prefer_hash_join;
+        let optimised = if joins_in_memory { optimised } else { not_in::as_plain_joins(optimised)? };
+        let plan = end_joins_with(ended, self.physical(&optimised).await?)?;
         let Some(stages) = stages else { return Ok(ReadyPlan::here(plan, &self.state)) };
         if let (LogicalPlan::Explain(explain), Some(told)) = (&self.plan, plan.downcast_ref::<ExplainExec>()) {
             let explained = self.state.optimize(&explain.plan)?;

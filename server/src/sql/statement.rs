@@ -66,13 +66,7 @@ impl Statement {
         if is_explain(words.next()) && is_explain(words.next()) {
             return Err(refused("EXPLAIN of EXPLAIN"));
         }
-        let mut position = 0;
-        for token in &mut tokens {
-            if token.token == Token::Placeholder("?".to_owned()) {
-                position += 1;
-                token.token = Token::Placeholder(format!("${position}"));
-            }
-        }
+        flightcache_datafusion::number_placeholders(&mut tokens);
         let parsed = DFParserBuilder::new(tokens).with_dialect(&GenericDialect {}).build();
         let mut statements = parsed.and_then(|mut parser| parser.parse_statements()).map_err(|e| from_datafusion(&e))?;
         match (statements.pop_front(), statements.len()) {

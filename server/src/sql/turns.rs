@@ -1,4 +1,5 @@
-//! Whose statement is next: so many run at a time, and of those that wait the one whose caller has the fewest running comes first.
+//! Whose statement is next: so many run at a time, and of those that wait the one whose caller has the fewest running comes first. Callers
+//! with equally many take turns.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,7 +15,7 @@ struct Queue {
     free: usize,
     /// Statements that run, by caller.
     running: HashMap<String, usize>,
-    /// In the order in which they came.
+    /// In the order in which they came, but those of a caller whose turn ends move to the end.
     waiting: VecDeque<WaitingStatement>,
 }
 
@@ -74,6 +75,7 @@ impl Drop for Turn {
     fn drop(&mut self) {
         let mut queue = self.turns.lock();
         queue.free += 1;
+        queue.waiting.make_contiguous().sort_by_key(|waiting| waiting.caller == self.caller);
         if let Some(running) = queue.running.get_mut(&self.caller) {
             *running -= 1;
             if *running == 0 {
@@ -110,5 +112,17 @@ mod tests {
         drop(last.now_or_never().unwrap());
         let queue = turns.lock();
         assert!(queue.free == 2 && queue.running.is_empty() && queue.waiting.is_empty());
+    }
+
+    #[tokio::test]
+    async fn callers_take_turns_where_one_statement_runs_at_a_time() {
+        let turns = Turns::new(1);
+        let mut running = turns.next("etl").await;
+        let mut waiting = ["etl", "etl", "bi", "bi"].map(|caller| Box::pin(turns.next(caller)));
+        assert!(waiting.iter_mut().all(|waiting| waiting.now_or_never().is_none()));
+        for next in [2, 0, 3, 1] {
+            drop(running);
+            running = (&mut waiting[next]).now_or_never().unwrap();
+        }
     }
 }

@@ -35,8 +35,9 @@ impl Store {
         if entry.is_settled.load(Ordering::Relaxed) || entry.is_settled.swap(true, Ordering::Relaxed) {
             return;
         }
+        entry.is_reused.store(true, Ordering::Relaxed);
         if !matches!(entry.chunk, Chunk::Parquet(_)) {
-            entry.is_settled.store(self.write_reused(key, entry), Ordering::Relaxed);
+            self.write_to_disk(key, entry, WriteReason::Reused, None);
             return;
         }
         // In this order: who forgets it removes it from memory before the count changes.

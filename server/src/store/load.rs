@@ -25,12 +25,12 @@ type FoundChunk = Result<Pinned<ResidentChunk>, SharedLoad<ResidentChunk, Error>
 
 impl ResidentChunk {
     pub(super) fn new(chunk: Chunk) -> Self {
-        Self { chunk, uses: AtomicU32::new(1), is_settled: AtomicBool::new(false) }
+        Self { chunk, uses: AtomicU32::new(1), is_reused: AtomicBool::new(false), is_settled: AtomicBool::new(false) }
     }
 
     /// The same chunk in another form.
     pub(super) fn reshaped(&self, chunk: Chunk) -> Self {
-        Self { uses: AtomicU32::new(self.uses.load(Ordering::Relaxed)), ..Self::new(chunk) }
+        Self { uses: self.uses.load(Ordering::Relaxed).into(), is_reused: true.into(), ..Self::new(chunk) }
     }
 
     pub(super) fn weight_bytes(&self) -> u64 {
@@ -178,7 +178,19 @@ impl Store {
         if !found.is_empty() && !group.is_for_peer && found.iter().all(Result::is_ok) {
             self.metrics.saved_requests.inc();
         }
+        // A preview has fewer rows, and saves less.
+        let hits =
+            columns.iter().zip(found).filter(|(_, found)| found.as_ref().is_ok_and(|entry| entry.chunk.rows() == group.rows()));
+        self.count_saved(group, hits.map(|(&column, _)| column));
         group.looked_up(columns, found.iter().map(Result::is_ok));
+    }
+
+    /// Counts columns that need not be read from the store.
+    pub(super) fn count_saved(&self, group: &RowGroupRef, columns: impl IntoIterator<Item = usize>) {
+        if !group.is_for_peer {
+            let bytes = columns.into_iter().map(|column| group.footer.compressed_bytes(group.row_group, column));
+            self.metrics.saved_bytes.inc_by(bytes.fold(0, u64::saturating_add));
+        }
     }
 
     /// The task of one load: reserve, get, hand over.
@@ -207,6 +219,7 @@ impl Store {
         };
         let columns: Vec<usize> = permits.iter().map(|permit| permit.key().column as usize).collect();
         let mut pulled = self.pulled(&group, &columns, reservation.split(0)).await;
+        self.count_saved(&group, pulled.keys().copied());
         let mut left = Vec::new();
         for permit in permits {
             match pulled.remove(&(permit.key().column as usize)) {

@@ -32,7 +32,8 @@ use crate::catalog::{Catalog, Footer};
 use crate::cluster::Cluster;
 use crate::disk::DiskCache;
 use crate::memory::{Cache, CacheKey, Entry, Memory, Pinned, ReserveError};
-use crate::metrics::{Metrics, ScanMeter};
+use crate::meter::ScanMeter;
+use crate::metrics::Metrics;
 use crate::object::{FetchLimits, read_bytes};
 use crate::record::{ColumnLookup, RowGroupRecord};
 
@@ -65,6 +66,8 @@ pub(crate) struct ResidentChunk {
     chunk: Chunk,
     /// Requests that used it.
     uses: AtomicU32,
+    /// Another request than the one that loaded it has used it: it belongs on disk.
+    is_reused: AtomicBool,
     /// It was taken up to be encoded and written to disk, and need not be again.
     is_settled: AtomicBool,
 }

@@ -1,5 +1,6 @@
 //! The tier between memory and other servers: chunks on local disks, as they rested in memory.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,6 +20,9 @@ use crate::memory::{Pinned, Reservation};
 
 /// How long writing what is in memory may wait for one batch of it.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+/// With the half minute for which a segment stays open, a reused chunk survives a crash within a minute.
+const CATCH_UP_INTERVAL: Duration = Duration::from_secs(10);
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
 impl ChunkKey {
     fn to_record(&self) -> RecordKey {
@@ -112,6 +116,7 @@ impl Store {
         };
         let chunk = self.disk.read(&key.to_record(), parse).await?;
         self.metrics.disk_chunks.inc();
+        self.count_saved(group, [key.column as usize]);
         group.meter.chunks_from_disk.fetch_add(1, Ordering::Relaxed);
         Some(chunk)
     }
@@ -174,14 +179,38 @@ impl Store {
         self.disk.write(&key.to_record(), entry.weight_bytes(), reason, is_wanted, parts)
     }
 
-    /// Has a chunk written that is used again; whether that is over. What the disk does not take now is offered again once there were twice as
-    /// many uses.
-    pub(super) fn write_reused(&self, key: &ChunkKey, entry: &Pinned<ResidentChunk>) -> bool {
-        if !self.disk.is_enabled() || key.is_preview {
-            return true;
+    /// Makes up for what the disk has refused or lost, for as long as it is polled: it may have been busy, full, or out of write tokens.
+    pub(crate) async fn catch_up_disk(&self) {
+        while self.disk.is_enabled() {
+            tokio::time::sleep(CATCH_UP_INTERVAL).await;
+            self.disk.retry_tombstones().await;
+            self.write_reused().await;
         }
-        let is_due = entry.uses.load(Ordering::Relaxed).is_power_of_two();
-        is_due && (self.write_to_disk(key, entry, WriteReason::Reused, None) || self.disk.has_or_expects(&key.to_record()))
+    }
+
+    /// Writes reused chunks that are not on disk, the most used first. Only as many count as take half of the disk: more would push each other out
+    /// again and again.
+    pub(crate) async fn write_reused(&self) {
+        let mut reused = Vec::new();
+        self.chunks.for_each_resident(|key, entry| {
+            if entry.is_reused.load(Ordering::Relaxed) {
+                reused.push((entry.uses.load(Ordering::Relaxed), key.clone()));
+            }
+        });
+        reused.sort_by_key(|(uses, _)| Reverse(*uses));
+        let mut bytes = 0;
+        for (_, key) in reused {
+            tokio::task::consume_budget().await;
+            while self.disk.is_busy() {
+                tokio::time::sleep(BUSY_PAUSE).await;
+            }
+            let Some(entry) = self.chunks.peek(&key) else { continue };
+            bytes += entry.weight_bytes();
+            if bytes > self.disk.capacity_bytes() / 2 {
+                return;
+            }
+            self.write_to_disk(&key, &entry, WriteReason::Reused, None);
+        }
     }
 
     /// Writes what is in memory and not on disk yet, the hottest first, for as long as it is polled.

@@ -11,6 +11,8 @@ const CLASSES: usize = 16;
 const FIRST_CLASS_BYTES: u64 = 16 << 10;
 /// The weight of the last read in a moving average.
 const SMOOTHING: f64 = 0.2;
+/// A read counts for so many times the average at most: one stall does not make a tier slow.
+const MAX_OUTLIER: f64 = 3.0;
 /// So many reads have to be measured before they count.
 const MIN_READS: u32 = 8;
 /// One in so many reads goes to the disk all the same, to see whether it is still slow.
@@ -34,8 +36,8 @@ impl ReadTimes {
     pub(super) fn observe(&self, bytes: u64, elapsed: Duration) {
         let time = &mut self.0.lock().unwrap_or_else(PoisonError::into_inner)[class_of(bytes)];
         let seconds_per_byte = elapsed.as_secs_f64() / bytes.max(1) as f64;
-        let weight = if time.reads == 0 { 1.0 } else { SMOOTHING };
-        time.seconds_per_byte += weight * (seconds_per_byte - time.seconds_per_byte);
+        let before = if time.reads == 0 { seconds_per_byte } else { time.seconds_per_byte };
+        time.seconds_per_byte = before + SMOOTHING * (seconds_per_byte.min(MAX_OUTLIER * before) - before);
         time.reads = time.reads.saturating_add(1);
     }
 
@@ -78,7 +80,8 @@ mod tests {
             times.store.observe(small, Duration::from_millis(30));
             times.store.observe(large, Duration::from_millis(130));
         }
-        assert!(!times.is_disk_slower(small));
+        times.disk.observe(small, Duration::from_secs(1));
+        assert!(!times.is_disk_slower(small), "one stall says little");
         assert_eq!((0..2 * RETRIED).filter(|_| !times.is_disk_slower(large)).count(), 2);
         // It is faster now.
         for _ in 0..20 {

@@ -700,3 +700,30 @@ async fn no_message_is_more_than_the_server_takes() {
     drop((exchange, template, long));
     cache.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scans_of_a_reader_that_stalls_keep_no_cores_from_others() {
+    let cache = Cache::with(Settings { capacity: ByteSize::mib(512), ..settings() }, TestStore::new()).await;
+    let large = file(0, 100_000, 100_000, 8);
+    for at in 0..=16 {
+        cache.store.put(&format!("{at}.parquet"), large.clone()).await;
+    }
+    let mut raw = Raw::open(&cache, ExchangeFormat::Protobuf).await;
+    let scan = |tag: u64| serde_json::json!({"tag": tag, "scan": {"url": format!("s3://lake/{tag}.parquet")}});
+    // The first answer gives the stream its schema. Only then do scans run side by side.
+    raw.ask(r#"{"scans": [{"tag": 99, "scan": {"url": "s3://lake/0.parquet", "limit": 1}}]}"#).await;
+    raw.next().await;
+    // All of them queue for a core. The first that gets one fills the client's window.
+    let engine = cache.server.engine();
+    cache.settled().await;
+    let cores = std::thread::available_parallelism().unwrap().get();
+    let busy = engine.cpu().acquire_many(cores as u32).await.unwrap();
+    raw.ask(&serde_json::json!({"scans": (0..16).map(scan).collect::<Vec<_>>()}).to_string()).await;
+    until("all are loaded", || engine.stats().resident_chunks >= 16 * 8).await;
+    drop(busy);
+    let other = cache.do_get(r#"{"url": "s3://lake/16.parquet"}"#);
+    let other = tokio::time::timeout(Duration::from_mins(1), other).await.expect("others are served meanwhile");
+    assert!(values(&other.unwrap()).into_iter().eq(0..100_000));
+    drop(raw);
+    cache.stop().await;
+}

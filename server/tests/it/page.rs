@@ -45,6 +45,7 @@ async fn no_other_website_reads_or_changes_anything() {
         assert_eq!(status(&what.replace("POST", "OPTIONS").replace("GET", "OPTIONS"), &own, "").await, 405, "{what}");
     }
     assert_eq!(status("GET /", &foreign_name, "").await, 403);
+    assert_eq!(status("GET /metrics", &foreign_name, "").await, 403);
     // Browsers write names in lower case.
     assert_eq!(status("GET /", "host: cache-0.example:50052\r\n", "").await, 200);
     for changing in ["GET /api/sql", "GET /api/cancel"] {

@@ -9,13 +9,13 @@ use flightcache_proto::Ticket;
 use flightcache_server::Settings;
 use flightcache_server::access::Caller;
 use flightcache_server::catalog::ScanPlan;
-use flightcache_server::metrics::ScanMeter;
+use flightcache_server::meter::ScanMeter;
 use flightcache_server::object::Freshness;
 use futures::FutureExt as _;
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 
-use crate::store::TestStore;
+use crate::store::{Fate, TestStore};
 use crate::support::{Cache, file, settings, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
@@ -224,5 +224,59 @@ async fn who_waited_for_a_listing_that_failed_does_not_ask_again() {
     let asked = futures::future::join_all((0..30).map(|_| catalog.plan(&ticket, &caller, &meter))).await;
     assert!(asked.into_iter().all(|answer| answer.is_err_and(|error| error.kind == flightcache::ErrorKind::NotFound)));
     assert!(cache.store.listings() <= 3, "{}", cache.store.listings());
+    cache.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listing_confirms_all_of_its_objects() {
+    let cache = start().await;
+    let ticket = r#"{"url": "s3://lake/", "columns": ["c0"]}"#;
+    cache.do_get(ticket).await.unwrap();
+    cache.store.take_reads();
+    assert_eq!(values(&cache.do_get(ticket).await.unwrap()).len(), 40_000);
+    assert_eq!((cache.store.listings(), cache.store.take_reads()), (2, vec![]));
+    cache.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_who_share_an_outdated_listing_plan_again() {
+    let cache = Cache::start().await;
+    for name in ["a.parquet", "b.parquet"] {
+        cache.store.put(name, file(0, 10, 10, 1)).await;
+    }
+    cache.store.script(|_, read| if read == 0 { Fate::Delete } else { Fate::Serve });
+    let request = ScanRequest::new("s3://lake/");
+    for plan in futures::future::join_all((0..8).map(|_| plan(&cache, &request))).await {
+        assert_eq!(plan.exact_rows(), Some(10));
+    }
+    assert_eq!(cache.store.most_listings_at_a_time(), 1);
+    cache.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overwritten_versions_leave_memory_though_their_footers_were_invalidated() {
+    let cache = start().await;
+    cache.values(URL, "c0").await.unwrap();
+    cache.store.put("t.parquet", file(5, 10, 10, 2)).await;
+    let engine = cache.server.engine();
+    drop(engine.catalog().table(URL, true, None, &Caller::everybody(), &Arc::default()).await.unwrap());
+    until("the old version is gone", || engine.stats().resident_chunks == 0).await;
+    cache.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_statement_that_wants_any_few_rows_opens_few_objects() {
+    let cache = Cache::start().await;
+    for at in 0..400 {
+        cache.store.put(&format!("many/{at:04}.parquet"), file(at * 10, 10, 10, if at == 399 { 3 } else { 2 })).await;
+    }
+    let ask = async |sql: &str| values(&cache.client.sql(sql).await.unwrap().collect().await.unwrap());
+    assert_eq!(ask("SELECT * FROM 's3://lake/many/' LIMIT 15").await.len(), 15);
+    assert_eq!(ask("select c0, c1 from 's3://lake/many/' limit 705;").await.len(), 705);
+    assert!(cache.server.engine().stats().resident_footers < 128);
+    // Only the last object has this column.
+    assert_eq!(ask("SELECT c0, c2 FROM 's3://lake/many/' LIMIT 15").await.len(), 15);
+    assert_eq!(ask("SELECT count(*) FROM 's3://lake/many/' LIMIT 1").await, [4_000]);
+    assert_eq!(ask("SELECT c0 FROM 's3://lake/many/' ORDER BY c0 DESC LIMIT 1").await, [3_999]);
     cache.stop().await;
 }

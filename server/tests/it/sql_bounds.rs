@@ -75,6 +75,7 @@ async fn what_does_not_fit_is_planned_so_that_it_spills() {
     for statement in [
         "SELECT count(*), min(a.c2 + a.c3 + a.c4 + a.c5 + a.c6), min(b.c2 + b.c3 + b.c4 + b.c5 + b.c7) FROM 's3://lake/wide.parquet' a JOIN 's3://lake/wide.parquet' b ON a.c1 = b.c1",
         "SELECT sum(c0), min(c7) FROM (SELECT * FROM 's3://lake/wide.parquet' ORDER BY c3 LIMIT 390000)",
+        "SELECT count(*), min(c2 + c3 + c4 + c5 + c6 + c7) FROM 's3://lake/wide.parquet' WHERE nullif(c1, c0) NOT IN (SELECT c1 FROM 's3://lake/wide.parquet' WHERE c0 < 9)",
     ] {
         let answer = ask(&mut few.client(), statement).await.unwrap();
         assert_eq!(answer, ask(&mut enough.client(), statement).await.unwrap(), "{statement}");
@@ -150,7 +151,12 @@ async fn joins_without_a_match_are_ended_while_they_compare_rows() {
 async fn a_statement_ends_in_time() {
     let lake = Lake::with(Settings { sql_timeout: std::time::Duration::from_millis(300), ..settings() }).await;
     lake.cache.store.put("wide.parquet", file(0, 400_000, 20_000, 8)).await;
-    assert_kind(&ask(&mut lake.client(), ENDLESS).await.unwrap_err(), ErrorKind::ResourceExhausted, ENDLESS);
+    // This one makes no batch for hours, and runs in the statement's own task.
+    let without_match =
+        "SELECT a.c0, b.c0 FROM 's3://lake/wide.parquet' a FULL JOIN 's3://lake/wide.parquet' b ON a.c1 + b.c2 = 7";
+    for statement in [ENDLESS, without_match] {
+        assert_kind(&ask(&mut lake.client(), statement).await.unwrap_err(), ErrorKind::ResourceExhausted, statement);
+    }
     until("memory is free", || lake.cache.server.sql().memory_used() == 0).await;
     lake.stop().await;
 }

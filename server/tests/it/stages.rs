@@ -234,6 +234,7 @@ async fn small_statements_run_on_one_node() {
     for explain in ["EXPLAIN", "EXPLAIN ANALYZE"] {
         let plan = answer(&three.servers[0], &format!("{explain} {sum}")).await.unwrap();
         assert!(!plan.contains("Stage") && plan.contains("aggregate=[sum("), "owners send states, not rows: {plan}");
+        assert!(explain != "EXPLAIN" || plan.contains("Nodes: this one, as no scan reads"), "{plan}");
     }
     three.stop().await;
 }
@@ -440,5 +441,44 @@ async fn tasks_are_taken_from_nodes_only() {
     let mut stranger = create_worker_client(BoxCloneSyncChannel::new(channel));
     let refused = stranger.get_worker_info(GetWorkerInfoRequest {}).await.err().unwrap();
     assert!(refused.to_string().contains("only servers of the cluster"), "{refused}");
+    three.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_nodes_join_with_the_same_rows_of_a_limit() {
+    let three = spread("limited").await;
+    let statement =
+        "SELECT count(*) FROM (SELECT DISTINCT c0 % 1000 AS k FROM t LIMIT 10) a JOIN t b ON a.k = b.c0 % 1000 GROUP BY a.k";
+    for server in three.servers.iter().cycle().take(9) {
+        let before = tasks(&three);
+        let counts = client(server).await.sql(statement).await.unwrap().collect().await.unwrap();
+        assert_eq!(values(&counts), [ROWS / 1_000; 10]);
+        assert_all_worked(&three, &before, statement);
+    }
+    three.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_analysis_ends_though_a_join_never_reads_one_side() {
+    let three = spread("never-ran").await;
+    let statement = "EXPLAIN ANALYZE SELECT count(*) FROM (SELECT c0 FROM u WHERE c0 % 5 = 7) a \
+                     JOIN (SELECT DISTINCT c1 FROM t) b ON a.c0 = b.c1";
+    let plan = within_a_minute(answer(&three.servers[0], statement)).await.unwrap();
+    assert!(plan.contains("tasks=3"), "{plan}");
+    three.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn joins_without_a_match_end_on_all_nodes() {
+    let three = spread("no-match").await;
+    let statement = "SELECT count(*) FROM t a JOIN t b ON a.c0 % 12 = b.c0 % 12 AND sin(a.c1) + sin(b.c2) = 7";
+    let (asker, operator) = (client(&three.servers[0]).await, client(&three.servers[1]).await);
+    let ended = tokio::spawn(async move { asker.sql(statement).await?.collect().await });
+    until("both sides are read", || three.sum(|stats| stats.resident_chunks) > 40).await;
+    let id = operator.statements().await.unwrap()[0].id.clone();
+    operator.cancel_statement(&id).await.unwrap();
+    assert_eq!(ended.await.unwrap().unwrap_err().kind, ErrorKind::Cancelled);
+    until("all nodes have stopped", || three.servers.iter().all(is_idle)).await;
+    drop(operator);
     three.stop().await;
 }

@@ -50,9 +50,8 @@ const clock = (ms) => new Date(ms).toLocaleTimeString([], { hour: "2-digit", min
 
 /** Replaces what a place shows by a table, or by a sentence if there are no rows. Cells are text, numbers or elements. */
 function table(place, heads, rows, none) {
-  // Who is about to press a button in it keeps it. One that was pressed is disabled, and keeps the focus in Firefox.
-  const focused = document.activeElement;
-  if (place !== focused && place.contains(focused) && !focused.disabled) return;
+  // The focus stays with the button of the same id, and never moves to another.
+  const focused = place.contains(document.activeElement) && document.activeElement.id;
   if (!rows.length) return place.replaceChildren(...(none ? [make("p", none, { class: "quiet" })] : []));
   const isNumber = heads.map((_, at) => rows.every((row) => row[at] === null || typeof row[at] === "number" || row[at]?.number));
   const head = document.createElement("tr");
@@ -74,6 +73,7 @@ function table(place, heads, rows, none) {
   element.append(document.createElement("thead"), body);
   element.tHead.append(head);
   place.replaceChildren(element);
+  if (focused) (byId(focused) ?? place).focus({ preventScroll: true });
 }
 
 function showTiles({ tiers, stats, prices }) {
@@ -131,13 +131,15 @@ function showHits(samples) {
   byId("hits-summary").textContent = all ? `${count(all)} chunks since ${clock(first.at_ms)}.` : "Nothing was read in the last hour.";
 }
 
+function cancelButton(statement) {
+  const button = make("button", "Cancel", { id: `cancel-${statement.id}`, "aria-label": `Cancel ${statement.sql.slice(0, 60)}` });
+  button.addEventListener("click", () => call("api/cancel", { id: statement.id }).then(refresh, complain));
+  return button;
+}
+
 function showStatements(statements) {
   table(byId("statements"), ["running", "who", "node", "statement", ""], statements.map((statement) => {
-    const button = make("button", "Cancel", { "aria-label": `Cancel ${statement.sql.slice(0, 60)}` });
-    button.addEventListener("click", async () => {
-      button.disabled = true;
-      await call("api/cancel", { id: statement.id }).then(refresh, complain);
-    });
+    const button = byId(`cancel-${statement.id}`) ?? cancelButton(statement);
     return [{ number: duration(statement.running_ms) }, statement.caller, shortNode(statement.node), { long: statement.sql }, button];
   }), "None.");
 }

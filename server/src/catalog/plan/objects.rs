@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use flightcache_proto::{Error, ObjectShare, Result, ScanRequest, Share, Ticket, Version};
+use flightcache_proto::{Error, ErrorKind, ObjectShare, Result, ScanRequest, Share, Ticket, Version};
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 
@@ -12,7 +12,7 @@ use super::super::Catalog;
 use super::super::schema::FileSchema;
 use super::footer_ref::FooterRef;
 use crate::access::Caller;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::object::{ObjectRef, UrlTarget};
 
 /// The plan of a scan holds the footers of its objects if there are no more than this. A scan of more objects with a limit reads at least
@@ -55,7 +55,13 @@ impl Catalog {
             .map(|NamedObject { object, listed, share }| async move {
                 let listed = listed.as_ref().map(|(version, at)| (version, *at));
                 let of_peers = self.footer_of_peers(&object, share.as_ref(), meter);
-                let footer = self.footers.get(&object, listed, of_peers, meter).await?;
+                let footer = match self.footers.get(&object, listed, of_peers, meter).await {
+                    Err(error) if error.kind == ErrorKind::NotFound && listed.is_some() => {
+                        self.listings.invalidate(&ticket.request().url);
+                        return Err(Error::new(ErrorKind::Changed, format!("{}: deleted since it was listed", object.url())));
+                    }
+                    footer => footer?,
+                };
                 Ok::<_, Error>(ScannedObject { footer: FooterRef::new(&footer, is_held), share })
             })
             .buffered(FOOTERS_AT_A_TIME);

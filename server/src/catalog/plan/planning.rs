@@ -25,7 +25,7 @@ use super::objects::{FOOTERS_AT_A_TIME, ScannedObject};
 use super::shares::answer_hash;
 use super::{ColumnSource, ObjectPlan, RowGroupPlan, ScanPlan, versions};
 use crate::access::Caller;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::object::ObjectRef;
 
 /// Times a scan is planned anew because an object turned out overwritten or deleted meanwhile.

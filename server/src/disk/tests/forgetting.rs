@@ -37,12 +37,7 @@ async fn what_was_taken_for_damaged_is_forgotten_as_well() {
 #[tokio::test]
 async fn what_was_taken_for_damaged_is_forgotten_after_the_rest_of_its_object_is_gone() {
     let (directory, is_full) = (TempDir::new().unwrap(), Arc::new(AtomicBool::new(false)));
-    let full = Arc::clone(&is_full);
-    let cache = open_with(directory.path(), move |operation| {
-        let fails = operation == Operation::Write && full.load(Ordering::Relaxed);
-        if fails { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
-    })
-    .await;
+    let cache = open_fillable(directory.path(), &is_full).await;
     let keys = [key(0, 0, 0), key(0, 0, 1)];
     for key in &keys {
         write(&cache, key, vec![1; 10], WriteReason::Reused);
@@ -89,4 +84,35 @@ async fn what_was_taken_for_damaged_while_its_segment_was_finished_is_forgotten_
     forget_all(&cache).await.unwrap();
     drop(cache);
     assert_eq!(read(&*open(directory.path(), CAPACITY).await, &key).await, None);
+}
+
+#[tokio::test]
+async fn no_flipped_bit_brings_back_what_was_forgotten() {
+    let directory = TempDir::new().unwrap();
+    let cache = open(directory.path(), CAPACITY).await;
+    write(&cache, &key(0, 0, 0), vec![1; 10], WriteReason::Reused);
+    cache.flush().await;
+    forget_all(&cache).await.unwrap();
+    let name = Path::new(DIRECTORY).join(tombstones::NAME);
+    let bytes = std::fs::read(directory.path().join(&name)).unwrap();
+    for at in 0..bytes.len() {
+        let (copy, mut damaged) = (copy_of(directory.path()), bytes.clone());
+        damaged[at] ^= 1;
+        std::fs::write(copy.path().join(&name), damaged).unwrap();
+        let cache = open(copy.path(), CAPACITY).await;
+        assert_eq!((read(&cache, &key(0, 0, 0)).await, cache.usage().directories_off), (None, 0), "byte {at}");
+    }
+}
+
+#[tokio::test]
+async fn tombstones_that_found_no_room_are_written_at_the_end() {
+    let (directory, is_full) = (TempDir::new().unwrap(), Arc::new(AtomicBool::new(false)));
+    let cache = open_fillable(directory.path(), &is_full).await;
+    write(&cache, &key(0, 0, 0), vec![1; 10], WriteReason::Reused);
+    cache.flush().await;
+    is_full.store(true, Ordering::Relaxed);
+    forget_all(&cache).await.unwrap_err();
+    is_full.store(false, Ordering::Relaxed);
+    cache.close().await;
+    assert_eq!(read(&*open(directory.path(), CAPACITY).await, &key(0, 0, 0)).await, None);
 }

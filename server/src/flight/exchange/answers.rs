@@ -11,7 +11,8 @@ use flightcache_proto::{Error, Result};
 
 use super::super::message::{Frame, MemoryGuard, Message};
 use super::schemas::AnnouncedSchemas;
-use crate::metrics::{Metrics, ScanMeter, add_time};
+use crate::meter::{ScanMeter, add_time};
+use crate::metrics::Metrics;
 
 /// Messages that wait for the connection, and counts of the requests that they answer.
 pub(super) struct AnswerQueue {

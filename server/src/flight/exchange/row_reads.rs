@@ -7,14 +7,14 @@ use std::task::{Context, Poll};
 
 use flightcache_proto::exchange::RowReads;
 use flightcache_proto::{Error, Result, ScanRequest};
-use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 
 use super::super::request_memory::{RequestBudget, RequestBytes, parsed_bytes};
 use crate::access::Caller;
+use crate::eager_task::{self, EagerTask};
 use crate::engine::Engine;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::scan::{PickedRows, RowReader};
 
 /// What the row reads of a template have in common, and the memory that it takes.
@@ -50,7 +50,7 @@ pub(super) struct JoinedReads {
 #[derive(Default)]
 pub(super) struct RowReadQueue {
     waiting: VecDeque<QueuedReads>,
-    running: FuturesUnordered<BoxFuture<'static, JoinedReads>>,
+    running: FuturesUnordered<EagerTask<JoinedReads>>,
     /// Rows that were asked for and not answered.
     rows: usize,
 }
@@ -127,9 +127,10 @@ impl RowReadQueue {
         meter: &Arc<ScanMeter>,
         cx: &mut Context<'_>,
     ) -> Option<JoinedReads> {
-        let mut reading = read_joined(Arc::clone(engine), reads, caller.clone(), Arc::clone(meter)).boxed();
+        let mut reading = eager_task::begin(read_joined(Arc::clone(engine), reads, caller.clone(), Arc::clone(meter)));
         match reading.poll_unpin(cx) {
-            Poll::Ready(joined) => Some(joined),
+            // Panics are caught within: the task fails only when the runtime shuts down.
+            Poll::Ready(joined) => joined.ok(),
             Poll::Pending => {
                 self.running.push(reading);
                 None
@@ -140,7 +141,7 @@ impl RowReadQueue {
     /// Reads that had to wait for their chunks, and are done.
     pub(super) fn poll_joined(&mut self, cx: &mut Context<'_>) -> Option<JoinedReads> {
         match self.running.poll_next_unpin(cx) {
-            Poll::Ready(joined) => joined,
+            Poll::Ready(joined) => joined?.ok(),
             Poll::Pending => None,
         }
     }

@@ -14,8 +14,10 @@ use futures::{Stream, StreamExt as _};
 use super::super::request_memory::{RequestBytes, parsed_bytes};
 use super::row_reads::Template;
 use crate::access::Caller;
+use crate::eager_task;
 use crate::engine::Engine;
-use crate::metrics::{Metrics, ScanMeter};
+use crate::meter::ScanMeter;
+use crate::metrics::Metrics;
 use crate::scan::{Batch, ReadAt};
 
 pub(super) struct QueuedScan {
@@ -169,5 +171,10 @@ fn steps(engine: Arc<Engine>, ticket: Ticket, caller: Caller, meter: Arc<ScanMet
     };
     // A panic must reach the client as that request's error.
     let panicked = |_| ScanStep::Failed(Error::internal("the scan panicked; the server's log says why"));
-    AssertUnwindSafe(steps).catch_unwind().map(move |step| step.unwrap_or_else(panicked))
+    let steps = AssertUnwindSafe(steps).catch_unwind().map(move |step| step.unwrap_or_else(panicked)).boxed();
+    // A step that has begun is finished, even if another scan's rows fill the client's window meanwhile.
+    futures::stream::unfold(steps, |steps| async {
+        let (step, steps) = eager_task::begin(steps.into_future()).await.ok()?;
+        Some((step?, steps))
+    })
 }

@@ -15,7 +15,7 @@ use prost::Message as _;
 use super::super::encode::encapsulated_schema;
 use super::{command, is_flight_sql};
 use crate::access::Caller;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::sql::{Handle, Sql};
 
 /// Every action that is answered, with what it does.

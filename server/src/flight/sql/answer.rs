@@ -14,7 +14,7 @@ use super::super::message::Message;
 use super::{command, metadata, unsupported};
 use crate::access::Caller;
 use crate::answer_report::{AnswerReport, Question};
-use crate::metrics::{ScanMeter, add_time};
+use crate::meter::{ScanMeter, add_time};
 use crate::sql::{Handle, Sql, StatementStream};
 
 /// Runs a ticket's statement and opens its stream. Dropping the stream stops the work.

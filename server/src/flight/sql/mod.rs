@@ -23,7 +23,7 @@ pub(super) use put::put;
 
 use super::encode::encapsulated_schema;
 use crate::access::Caller;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::sql::{Handle, PreparedStatement, Sql};
 
 /// How the type URLs of all Flight SQL messages begin.

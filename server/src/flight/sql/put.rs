@@ -12,7 +12,7 @@ use tonic::Streaming;
 
 use super::{command, is_flight_sql, unsupported};
 use crate::access::Caller;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::sql::{Handle, Parameters, Sql};
 
 /// Answers a `DoPut`: the new handle of a prepared statement, or that no row was changed.

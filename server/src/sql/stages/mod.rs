@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytesize::ByteSize;
 use datafusion::catalog::Session;
 use datafusion::common::DataFusionError;
 use datafusion::execution::context::QueryPlanner;
@@ -50,6 +51,7 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tower::Service as _;
 use url::Url;
@@ -60,12 +62,12 @@ use self::free::FreeOnDrop;
 use self::merge::{merge_on_each_node, merges_as_they_come};
 use self::one_node::needs_one_node;
 use self::placement::Placement;
-use self::worker::{CALL_METER, TaskSessions};
+use self::worker::{CALL, TaskCall, TaskSessions};
 use super::error::from_datafusion;
 use crate::access::Caller;
 use crate::engine::Engine;
 use crate::log::excerpt;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 
 /// Where other nodes' calls arrive.
 pub(crate) const PATH: &str = "/worker.WorkerService/";
@@ -181,15 +183,25 @@ impl Stages {
     ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
         let ready = self.ready(Arc::clone(&plan), state, &HashSet::new(), &Arc::default()).await?;
         let mut plans = told.stringified_plans().to_vec();
-        if !Arc::ptr_eq(&ready.plan, &plan) {
-            let shown = if ready.nodes.is_empty() {
-                displayable(&*ready.plan).indent(told.verbose()).to_string()
+        let shown = if ready.nodes.is_empty() {
+            let reason = if !self.reads_much(&*plan) {
+                format!("no scan reads as much as sql_one_node ({})", ByteSize(self.min_bytes))
+            } else if Placement::new(self.engine.cluster(), &HashSet::new()).is_none() {
+                "no other node has its version and its sources".to_owned()
             } else {
-                display_plan_ascii(&*ready.plan, false) + &nodes_of_tasks(&ready.nodes)
+                "this plan cannot be cut into stages".to_owned()
             };
-            plans.retain(|plan| plan.plan_type != PlanType::FinalPhysicalPlan);
-            plans.push(StringifiedPlan::new(PlanType::FinalPhysicalPlan, shown));
-        }
+            // As it was told, in the format that was asked for, unless owners aggregate.
+            let unchanged =
+                plans.iter().find(|told| told.plan_type == PlanType::FinalPhysicalPlan && Arc::ptr_eq(&ready.plan, &plan));
+            let operators = unchanged
+                .map_or_else(|| displayable(&*ready.plan).indent(told.verbose()).to_string(), |told| told.plan.to_string());
+            format!("{operators}Nodes: this one, as {reason}. Row groups are read at their owners.")
+        } else {
+            display_plan_ascii(&*ready.plan, false) + &nodes_of_tasks(&ready.nodes)
+        };
+        plans.retain(|plan| plan.plan_type != PlanType::FinalPhysicalPlan);
+        plans.push(StringifiedPlan::new(PlanType::FinalPhysicalPlan, shown));
         Ok(Arc::new(ExplainExec::new(told.schema(), plans, told.verbose())))
     }
 
@@ -250,14 +262,17 @@ impl Stages {
         let me = map.nodes().iter().find(|node| node.id == self.engine.cluster().node_id());
         let Some((location, url)) = me.and_then(|me| Some((me.uri.clone()?, placement::url(&me.id).ok()?))) else { return };
         let mut cause = String::new();
-        for _ in 0..LOCATION_LOOKS {
-            // Names of new hosts take a while to be known.
-            tokio::time::sleep(LOCATION_PAUSE).await;
+        for look in 0..LOCATION_LOOKS {
             cause = match timeout(PING_TIMEOUT, self.is_there(&url)).await {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) => from_datafusion(&error).message,
                 Err(_) => "nobody answers".to_owned(),
             };
+            if look == 0 {
+                tracing::warn!(location, cause, "this node does not reach itself at its --advertise yet");
+            }
+            // Names of new hosts take a while to be known.
+            tokio::time::sleep(LOCATION_PAUSE).await;
         }
         tracing::error!(location, cause, "this node is not where it says: give it an --advertise of its own that others reach");
     }
@@ -279,10 +294,12 @@ impl Stages {
         let (mut service, tasks) = (self.service.clone(), self.tasks());
         let meter: Arc<ScanMeter> = request.extensions().get().cloned().unwrap_or_default();
         async move {
-            let answer = CALL_METER.scope(Arc::clone(&meter), service.call(request)).await;
+            let call = TaskCall { meter: Arc::clone(&meter), ended: CancellationToken::new() };
+            let running = call.ended.clone().drop_guard();
+            let answer = CALL.scope(call, service.call(request)).await;
             answer.unwrap_or_else(|never| match never {}).map(|body| {
                 tonic::body::Body::new(body.map_frame(move |mut frame| {
-                    let _held = &tasks;
+                    let _held = (&tasks, &running);
                     if let Some(trailers) = frame.trailers_mut() {
                         tell(&meter.snapshot(), trailers);
                     }

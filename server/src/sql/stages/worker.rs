@@ -9,22 +9,32 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::ScalarUDF;
 use datafusion::prelude::SessionConfig;
 use datafusion_distributed::{
-    ChannelResolver as _, DistributedExt as _, DistributedTaskContext, WorkerChannel, WorkerQueryContext, WorkerSessionBuilder,
+    ChannelResolver as _, DistributedExt as _, DistributedTaskContext, WorkerChannel, WorkerPlanRewriteEvent,
+    WorkerPlanRewriteEventResponse, WorkerQueryContext, WorkerSessionBuilder,
 };
 use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
 use url::Url;
 
+use super::super::joins::end_joins_with;
 use super::super::local::LocalCache;
 use super::channels::NodeChannels;
 use super::codec::PlanCodec;
 use crate::access::Caller;
 use crate::catalog::GrowthBound;
 use crate::engine::Engine;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 
 tokio::task_local! {
-    /// Of the call that brings a task: counts what the task reads here.
-    pub(super) static CALL_METER: Arc<ScanMeter>;
+    pub(super) static CALL: TaskCall;
+}
+
+/// The call of another node that brings a task. It lasts as long as the task's statement.
+#[derive(Clone)]
+pub(super) struct TaskCall {
+    /// Counts what the task reads here.
+    pub(super) meter: Arc<ScanMeter>,
+    pub(super) ended: CancellationToken,
 }
 
 /// What tasks run in. Cheap to clone.
@@ -71,7 +81,14 @@ impl WorkerSessionBuilder for TaskSessions {
             self.engine.metrics().stage_tasks.inc();
         }
         config.options_mut().execution = ExecutionOptions::clone(&self.options);
-        self.connect(config, &CALL_METER.try_with(Arc::clone).unwrap_or_default());
+        // Tasks of this node's own statements come without a call, with their meter and their token in the plan.
+        let call = CALL.try_with(TaskCall::clone).ok();
+        self.connect(config, &call.as_ref().map(|call| Arc::clone(&call.meter)).unwrap_or_default());
+        if let Some(TaskCall { ended, .. }) = call {
+            config.set_distributed_worker_plan_rewrite_handler(move |event: WorkerPlanRewriteEvent<'_>| {
+                end_joins_with(&ended, event.plan).map(WorkerPlanRewriteEventResponse::new)
+            });
+        }
         Ok(builder.with_scalar_functions(self.functions.to_vec()).build())
     }
 }

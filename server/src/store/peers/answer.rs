@@ -8,7 +8,7 @@ use flightcache_proto::{Error, ErrorKind, PeerRequestKind, Result, ScanRequest, 
 use super::{moved, slot_of};
 use crate::access::Caller;
 use crate::catalog::ScanPlan;
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
 
 /// What another server is sent of a row group.

@@ -16,7 +16,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::PeerPool;
 use crate::memory::{Charge, Lease, Memory};
-use crate::metrics::ScanMeter;
+use crate::meter::ScanMeter;
 
 /// Bytes of an answer that may be on their way here while nobody reads them.
 pub(super) const UNREAD_BYTES: u32 = 2 << 20;

@@ -1,0 +1,42 @@
+//! Statements that any few rows answer: `SELECT * FROM 's3://lake/trips/' LIMIT 10`.
+//!
+//! A table is opened before its statement is planned, which takes the footers of all its objects. These statements need the first few only. They
+//! are told by their tokens, so that no clause can be overlooked.
+
+use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+
+/// The `n` of `SELECT columns FROM table LIMIT n`. Not 0, with which tools ask for the schema of the whole table.
+pub(super) fn bare_limit(sql: &str) -> Option<u64> {
+    let mut tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize().ok()?;
+    tokens.retain(|token| !matches!(token, Token::Whitespace(_) | Token::SemiColon));
+    let [Token::Word(select), columns @ .., Token::Word(from), _table, Token::Word(limit), Token::Number(rows, _)] = &tokens[..]
+    else {
+        return None;
+    };
+    let is_bare = [select.keyword, from.keyword, limit.keyword] == [Keyword::SELECT, Keyword::FROM, Keyword::LIMIT]
+        && columns.split(|token| *token == Token::Comma).all(|column| matches!(column, [Token::Mul | Token::Word(_)]));
+    rows.parse().ok().filter(|&rows| is_bare && rows > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_other_clause_needs_the_whole_table() {
+        assert_eq!(bare_limit("select a, \"B\", * from 's3://lake/' /* few */ limit 10;"), Some(10));
+        for sql in [
+            "SELECT * FROM t LIMIT 0",
+            "SELECT DISTINCT a FROM t LIMIT 1",
+            "SELECT max(a) FROM t LIMIT 1",
+            "SELECT a FROM t WHERE a LIMIT 1",
+            "SELECT a FROM t LIMIT 1 OFFSET 5",
+            "SELECT a FROM t, u LIMIT 1",
+            "SELECT a FROM u EXCEPT SELECT a FROM t LIMIT 1",
+        ] {
+            assert_eq!(bare_limit(sql), None, "{sql}");
+        }
+    }
+}
