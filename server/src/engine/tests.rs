@@ -192,6 +192,8 @@ async fn what_memory_has_no_room_for_is_read_from_disk_the_next_time() {
 async fn what_is_read_for_one_reader_alone_is_counted_once() {
     // 1.6 MB, which there is room for twice, and not three times.
     let tiers = TieredEngine::new(200_000, ByteSize::mib(2)).await;
+    // A record from disk would be there beside the chunk that is made of it.
+    tiers.load_into_memory_only().await;
     let _resident = tiers.read(1).await;
     let _again = tiers.engine.store.uncached(&tiers.group, &[0]).await.unwrap();
     assert_eq!(tiers.engine.stats().resident_chunks, 1);

@@ -294,12 +294,17 @@ async fn a_slow_reader_holds_little_until_it_leaves() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_pauses_within_a_large_set_gives_its_memory_to_others() {
     const ROWS: i64 = 130_000;
+    // 21 MB. The first column counts up, and the others are encoded to three quarters.
+    let columns = (0..20).map(|column| {
+        let value = |row: i64| if column == 0 { row } else { row.wrapping_mul(0x1E37_79B9_7F4A_7C15) & 0xFFFF_FFFF_FFFF };
+        (format!("c{column}"), Arc::new((0..ROWS).map(value).collect::<Int64Array>()) as ArrayRef)
+    });
+    let table = parquet(&RecordBatch::try_from_iter(columns).unwrap(), ROWS as usize);
     // Some columns rest encoded and some as they were read, or all are encoded.
     for encoded in [10, 20] {
         let settings = Settings { capacity: ByteSize::mib(128), reserve: Some(ByteSize::mib(16)), ..settings() };
         let cache = Cache::with(settings, TestStore::new()).await;
-        // 21 MB, of which numbers that do not count up rest as they are.
-        cache.store.put("t.parquet", file(0, ROWS, ROWS as usize, 20)).await;
+        cache.store.put("t.parquet", table.clone()).await;
         cache.store.put("u.parquet", file(7, 50_000, 50_000, 1)).await;
         let columns: Vec<String> = (0..encoded).map(|column| format!("c{column}")).collect();
         let columns: Vec<&str> = columns.iter().map(String::as_str).collect();

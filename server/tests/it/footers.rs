@@ -316,7 +316,9 @@ async fn what_a_listing_says_is_current_may_be_told_however_old_it_is() {
     };
     assert_eq!((get(&version).await, two.asked()), (40_000, (0, 1)));
     advance(TTL / 2).await;
-    assert_eq!((get(&version).await, two.asked()), (40_000, (1, 0)), "the listing is as old as the bound");
+    assert_eq!((get(&version).await, two.asked()), (40_000, (0, 0)), "a request goes by its listing, however long it takes");
+    let unlisted = two.here.get(&two.object, None, |_| two.told(Duration::ZERO, |told| told), &Arc::default()).await.unwrap();
+    assert_eq!((rows(&unlisted), two.asked()), (40_000, (1, 0)), "for others the listing is as old as the bound");
     // Of another version it is no use.
     two.here.invalidate(URL);
     assert_eq!((get(&Version::ETag("\"another\"".into())).await, two.asked()), (40_000, (1, 1)));

@@ -58,8 +58,8 @@ async fn no_other_website_reads_or_changes_anything() {
     assert!(head.lines().any(|line| line == policy), "{head}");
     let same_origin = format!("{own}origin: http://{}\r\n", cache.server.admin_addr());
     assert_eq!(ask_admin(&cache.server, "POST /api/sql", &same_origin, &statement).await.0, 200);
-    // What machines ask for has no data of anybody, and is asked by any name.
-    assert_eq!(ask_admin(&cache.server, "GET /metrics", &foreign_name, "").await.0, 200);
+    // Probes learn nothing, and may ask by any name.
+    assert_eq!(ask_admin(&cache.server, "GET /healthz", &foreign_name, "").await.0, 200);
     cache.stop().await;
 }
 
