@@ -1,14 +1,16 @@
 //! Rows that come as column chunks: put together from the parts of their set, then decoded beside the tasks that receive.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
 
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::buffer::{Buffer, MutableBuffer};
 use arrow::datatypes::{DataType, SchemaRef};
-use flightcache_piece::{Chunk, ColumnReader, Selection, held_bytes, read_chunks};
+use flightcache_piece::{Chunk, ColumnReader, PieceList, Selection, held_bytes, read_chunks};
 use flightcache_proto::chunks::{ChunkSetPart, MAX_SET_BYTES};
 use flightcache_proto::{Error, ErrorKind, Result};
+use futures::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
@@ -17,8 +19,8 @@ use super::{HeldBytes, ReceiveMemory};
 
 /// Chunk sets that an answer holds at most: one is being read, the others are decoded until their reader comes.
 pub const SETS_AHEAD: usize = 4;
-/// Batches of a set that wait for their reader.
-const BATCHES_AHEAD: usize = 2;
+/// Batches of a set that are being decoded, or wait for their reader.
+const BATCHES_AHEAD: usize = 3;
 /// Batches aim at this many bytes.
 const TARGET_BATCH_BYTES: u64 = 1 << 20;
 /// And have so many rows, whatever these take, …
@@ -60,14 +62,20 @@ struct DecodeTask {
 
 /// A set that is being decoded.
 struct ChunkSetDecoder {
-    readers: Vec<ColumnReader>,
+    columns: Vec<ColumnDecoder>,
     schema: SchemaRef,
-    left: Selection,
-    /// Rows of a batch.
-    rows: usize,
+    rows: Selection,
+    batch_rows: usize,
     what: String,
-    /// Dropped last: the readers share the set's memory.
+    /// Dropped last: the columns share the set's memory.
     account: SetAccount,
+}
+
+enum ColumnDecoder {
+    /// Any rows can be decoded at any time.
+    Pieces(PieceList),
+    /// Batches are decoded one after the other, so nobody waits for the lock.
+    Parquet(Mutex<ColumnReader>),
 }
 
 impl ChunkSetQueue {
@@ -160,22 +168,9 @@ impl DecodeTask {
         let task = tokio::spawn(async move {
             let what = what(&announced);
             let opened = tokio::task::spawn_blocking(move || ChunkSetDecoder::open(&announced, &set, schema, account)).await;
-            let mut next = match opened.unwrap_or_else(|panic| Err(panicked(&what, panic))) {
-                Ok(batches) => batches,
-                Err(error) => return drop(sender.send(Err(error)).await),
-            };
-            // A reader is awaited here, not by the thread that decodes: there are so many of those, and one of them may be what
-            // the readers wait for.
-            while !next.left.is_empty() {
-                let Ok(room) = sender.reserve().await else { return };
-                match tokio::task::spawn_blocking(move || next.next_batch()).await {
-                    Ok(Ok((batch, left))) => {
-                        room.send(Ok(batch));
-                        next = left;
-                    }
-                    Ok(Err(error)) => return room.send(Err(error)),
-                    Err(panic) => return room.send(Err(panicked(&what, panic))),
-                }
+            match opened.unwrap_or_else(|panic| Err(panicked(&what, panic))) {
+                Ok(decoder) => Arc::new(decoder).send_batches(&sender).await,
+                Err(error) => drop(sender.send(Err(error)).await),
             }
         });
         Self { batches, _task: AbortOnDropHandle::new(task) }
@@ -205,23 +200,50 @@ impl ChunkSetDecoder {
             return Err(Error::new(ErrorKind::ResourceExhausted, message));
         }
         let rows = (TARGET_BATCH_BYTES / row_bytes).clamp(*BATCH_ROWS.start(), *BATCH_ROWS.end());
-        let rows = rows.min(MAX_BATCH_BYTES / row_bytes).max(1) as usize;
-        let mut left = Selection::all(total);
-        let _received = left.split_front(usize::try_from(announced.skipped_rows).unwrap_or(total));
-        let open = |(chunk, data_type)| ColumnReader::open(chunk, &left, rows, data_type).map_err(failed);
-        let readers = chunks.iter().zip(&types).map(open).collect::<Result<_>>()?;
-        Ok(Self { readers, schema, left, rows, what, account })
+        let batch_rows = rows.min(MAX_BATCH_BYTES / row_bytes).max(1) as usize;
+        let mut rows = Selection::all(total);
+        let _received = rows.split_front(usize::try_from(announced.skipped_rows).unwrap_or(total));
+        let open = |(chunk, data_type)| match chunk {
+            Chunk::Pieces(pieces) => Ok(ColumnDecoder::Pieces(pieces)),
+            Chunk::Parquet(_) => Ok(ColumnDecoder::Parquet(ColumnReader::open(&chunk, &rows, batch_rows, data_type)?.into())),
+        };
+        let columns = chunks.into_iter().zip(&types).map(open).collect::<Result<_>>().map_err(failed)?;
+        Ok(Self { columns, schema, rows, batch_rows, what, account })
     }
 
-    fn next_batch(mut self) -> Result<(HeldBatch, Self)> {
-        let next = self.left.split_front(self.rows);
+    /// Sends all batches in their order, or those up to an error. A batch is decoded once the channel has room for it.
+    async fn send_batches(self: Arc<Self>, sender: &mpsc::Sender<Result<HeldBatch>>) {
+        let is_sequential = self.columns.iter().any(|column| matches!(column, ColumnDecoder::Parquet(_)));
+        let mut left = self.rows.clone();
+        let selections = std::iter::from_fn(|| (!left.is_empty()).then(|| left.split_front(self.batch_rows)));
+        // The reader is awaited here, not by a thread that decodes: there are only so many of those.
+        let with_room = stream::iter(selections).then(|rows| async move { (rows, sender.clone().reserve_owned().await) });
+        let decode = |(rows, room): (Selection, Result<mpsc::OwnedPermit<_>, _>)| {
+            let decoder = Arc::clone(&self);
+            async move { Some((room.ok()?, tokio::task::spawn_blocking(move || decoder.decode(&rows)).await)) }
+        };
+        let mut batches = pin!(with_room.map(decode).buffered(if is_sequential { 1 } else { BATCHES_AHEAD }));
+        while let Some(Some((room, decoded))) = batches.next().await {
+            let batch = decoded.unwrap_or_else(|panic| Err(panicked(&self.what, panic)));
+            let has_failed = batch.is_err();
+            room.send(batch);
+            if has_failed {
+                return;
+            }
+        }
+    }
+
+    fn decode(&self, rows: &Selection) -> Result<HeldBatch> {
         let failed = |error: Error| Error { message: format!("{}: {}", self.what, error.message), ..error };
-        let columns: Vec<ArrayRef> =
-            self.readers.iter_mut().map(|reader| reader.read(&next).map_err(failed)).collect::<Result<_>>()?;
-        let options = RecordBatchOptions::new().with_row_count(Some(next.len()));
+        let columns = self.columns.iter().zip(self.schema.fields()).map(|(column, field)| match column {
+            ColumnDecoder::Pieces(pieces) => pieces.read(rows, field.data_type()),
+            ColumnDecoder::Parquet(reader) => reader.lock().map_err(|_| Error::internal("the decoder panicked"))?.read(rows),
+        });
+        let columns: Vec<ArrayRef> = columns.collect::<Result<_>>().map_err(failed)?;
+        let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
         let batch = RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options);
         let batch = batch.map_err(|e| Error::new(ErrorKind::Corrupt, format!("{}: {e}", self.what)))?;
         let held = self.account.as_ref().map(|(memory, _)| memory.hold(held_bytes(batch.columns()) as u64));
-        Ok(((batch, held), self))
+        Ok((batch, held))
     }
 }
