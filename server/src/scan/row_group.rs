@@ -299,7 +299,8 @@ impl RowGroupRows {
 
 /// Chunks are checksummed and put together, which batches are not. That pays if it saves bytes, or saves this server decoding Parquet.
 fn is_faster_as_chunks(chunks: &[PinnedChunk]) -> bool {
-    let plain_bytes = chunks.iter().map(|chunk| chunk.row_bytes().saturating_mul(chunk.rows() as u64)).fold(0, u64::saturating_add);
+    let plain_bytes =
+        chunks.iter().map(|chunk| chunk.row_bytes().saturating_mul(chunk.rows() as u64)).fold(0, u64::saturating_add);
     let bytes: u64 = chunks.iter().map(|chunk| chunk.weight_bytes() as u64).sum();
     let is_smaller = bytes <= plain_bytes - plain_bytes / MIN_SAVED_SHARE;
     plain_bytes >= MIN_SET_BYTES && (is_smaller || chunks.iter().any(|chunk| matches!(**chunk, Chunk::Parquet(_))))

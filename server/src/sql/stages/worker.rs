@@ -25,6 +25,10 @@ use crate::catalog::GrowthBound;
 use crate::engine::Engine;
 use crate::meter::ScanMeter;
 
+/// A task groups so many rows of a partition before it may find that of no use, and send rows as they are. That is ten times `DataFusion`'s own
+/// number, whose rows cross no network.
+const GROUPING_PROBE_ROWS: usize = 1_000_000;
+
 tokio::task_local! {
     pub(super) static CALL: TaskCall;
 }
@@ -50,7 +54,10 @@ pub(super) struct TaskSessions {
 impl TaskSessions {
     /// As statements have them that are planned here.
     pub(super) fn new(engine: Arc<Engine>, base: &SessionState, io: Handle) -> Self {
-        let options = Arc::new(base.config_options().execution.clone());
+        let options = Arc::new(ExecutionOptions {
+            skip_partial_aggregation_probe_rows_threshold: GROUPING_PROBE_ROWS,
+            ..base.config_options().execution.clone()
+        });
         Self { engine, io, options, functions: GrowthBound::functions(base.scalar_functions().values()).into() }
     }
 
