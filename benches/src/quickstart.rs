@@ -75,7 +75,10 @@ async fn run_on(options: &Options, files: Files, scale: f64) -> Result<(), Box<d
 
 /// All that is printed. What is left is a server, and the directory of its tables.
 async fn show(options: &Options, files: Files, scale: f64) -> Result<(Server, TempDir), Box<dyn std::error::Error>> {
+    // Else the system may give them to a client of the replay, and keep them for a minute after it.
+    let usual_ports = [Settings::default().listen, Settings::default().admin].map(TcpListener::bind);
     replay_traces(options, files).await?;
+    drop(usual_ports);
     let directory = tempfile::tempdir()?;
     let server = serve_lake(directory.path(), scale).await?;
     let client = Client::connect(&format!("grpc://{}", server.flight_addr())).await?;

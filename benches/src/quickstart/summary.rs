@@ -51,6 +51,9 @@ pub(super) fn chart(replays: &[Replay]) -> String {
         // A string takes whatever comes.
         let _ = writeln!(lines, "{:10}{:>10}{:>13}{:>13}  {bar}", replay.trace, times[0], times[1], times[2]);
     }
+    if cfg!(debug_assertions) {
+        lines.push_str("This server is not optimised, to be built sooner. A release build is faster.\n");
+    }
     lines
 }
 
