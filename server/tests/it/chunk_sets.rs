@@ -160,6 +160,19 @@ async fn what_is_cut_picked_made_up_or_short_comes_as_arrow() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn what_does_not_shrink_comes_as_arrow_once_it_is_decoded() {
+    let cache = start().await;
+    cache.store.put("t.parquet", file(0, 100_000, 100_000, 2)).await;
+    let as_chunks = async |column| read(&cache, URL, Some(&[column]), Transfer::Chunks).await.unwrap().1.row_groups_as_chunks;
+    for column in ["c0", "c1", "c0", "c1"] {
+        assert_eq!(as_chunks(column).await, 1, "{column} as Parquet");
+    }
+    cache.encoded(2).await;
+    assert_eq!((as_chunks("c0").await, as_chunks("c1").await), (1, 0));
+    cache.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn values_that_share_their_beginnings_come_whatever_they_state() {
     let cache = start().await;
     let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/parquet-testing/data/delta_encoding_required_column.parquet");
@@ -294,14 +307,14 @@ async fn a_slow_reader_holds_little_until_it_leaves() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_pauses_within_a_large_set_gives_its_memory_to_others() {
     const ROWS: i64 = 130_000;
-    // 21 MB. The first column counts up, and the others are encoded to three quarters.
-    let columns = (0..20).map(|column| {
+    // 25 MB. The first column counts up, and the others are encoded to three quarters.
+    let columns = (0..24).map(|column| {
         let value = |row: i64| if column == 0 { row } else { row.wrapping_mul(0x1E37_79B9_7F4A_7C15) & 0xFFFF_FFFF_FFFF };
         (format!("c{column}"), Arc::new((0..ROWS).map(value).collect::<Int64Array>()) as ArrayRef)
     });
     let table = parquet(&RecordBatch::try_from_iter(columns).unwrap(), ROWS as usize);
     // Some columns rest encoded and some as they were read, or all are encoded.
-    for encoded in [10, 20] {
+    for encoded in [12, 24] {
         let settings = Settings { capacity: ByteSize::mib(128), reserve: Some(ByteSize::mib(16)), ..settings() };
         let cache = Cache::with(settings, TestStore::new()).await;
         cache.store.put("t.parquet", table.clone()).await;

@@ -75,7 +75,7 @@ async fn what_does_not_fit_is_planned_so_that_it_spills() {
     for statement in [
         "SELECT count(*), min(a.c2 + a.c3 + a.c4 + a.c5 + a.c6), min(b.c2 + b.c3 + b.c4 + b.c5 + b.c7) FROM 's3://lake/wide.parquet' a JOIN 's3://lake/wide.parquet' b ON a.c1 = b.c1",
         "SELECT sum(c0), min(c7) FROM (SELECT * FROM 's3://lake/wide.parquet' ORDER BY c3 LIMIT 390000)",
-        "SELECT count(*), min(c2 + c3 + c4 + c5 + c6 + c7) FROM 's3://lake/wide.parquet' WHERE nullif(c1, c0) NOT IN (SELECT c1 FROM 's3://lake/wide.parquet' WHERE c0 < 9)",
+        "SELECT count(*), min(c2 + c3 + c4 + c5 + c6 + c7) FROM (SELECT nullif(c1, c0) AS k, * FROM 's3://lake/wide.parquet') WHERE k NOT IN (SELECT c1 FROM 's3://lake/wide.parquet' WHERE c0 < 9)",
     ] {
         let answer = ask(&mut few.client(), statement).await.unwrap();
         assert_eq!(answer, ask(&mut enough.client(), statement).await.unwrap(), "{statement}");
