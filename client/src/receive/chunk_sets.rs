@@ -1,7 +1,6 @@
 //! Rows that come as column chunks: put together from the parts of their set, then decoded beside the tasks that receive.
 
 use std::collections::VecDeque;
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
 
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
@@ -216,13 +215,16 @@ impl ChunkSetDecoder {
         let is_sequential = self.columns.iter().any(|column| matches!(column, ColumnDecoder::Parquet(_)));
         let mut left = self.rows.clone();
         let selections = std::iter::from_fn(|| (!left.is_empty()).then(|| left.split_front(self.batch_rows)));
-        // The reader is awaited here, not by a thread that decodes: there are only so many of those.
-        let with_room = stream::iter(selections).then(|rows| async move { (rows, sender.clone().reserve_owned().await) });
-        let decode = |(rows, room): (Selection, Result<mpsc::OwnedPermit<_>, _>)| {
+        let decode = |rows: Selection| {
             let decoder = Arc::clone(&self);
-            async move { Some((room.ok()?, tokio::task::spawn_blocking(move || decoder.decode(&rows)).await)) }
+            async move {
+                // The reader is awaited here, not by a thread that decodes: there are only so many of those.
+                let room = sender.reserve().await.ok()?;
+                Some((room, tokio::task::spawn_blocking(move || decoder.decode(&rows)).await))
+            }
         };
-        let mut batches = pin!(with_room.map(decode).buffered(if is_sequential { 1 } else { BATCHES_AHEAD }));
+        // No more than the channel holds, so that later batches leave room for the first.
+        let mut batches = stream::iter(selections).map(decode).buffered(if is_sequential { 1 } else { BATCHES_AHEAD });
         while let Some(Some((room, decoded))) = batches.next().await {
             let batch = decoded.unwrap_or_else(|panic| Err(panicked(&self.what, panic)));
             let has_failed = batch.is_err();
