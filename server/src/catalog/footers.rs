@@ -346,11 +346,20 @@ impl FooterCache {
         PackedFooter::pack(footer, own, &self.schemas).await.ok().map(Arc::new)
     }
 
-    fn write_to_disk(&self, footer: &Arc<PackedFooter>) {
+    fn write_to_disk(&self, footer: &Arc<PackedFooter>, reason: WriteReason) {
         if let Some(id) = footer.id.clone().filter(|_| self.disk.is_enabled()) {
             let key = RecordKey { object: id, part: RecordPart::Footer };
             let (bytes, footer) = (footer.weight_bytes() as u64, Arc::clone(footer));
-            self.disk.write(&key, bytes, WriteReason::Loaded, |_| true, move || Ok(vec![footer.to_record()]));
+            self.disk.write(&key, bytes, reason, |_| true, move || Ok(vec![footer.to_record()]));
+        }
+    }
+
+    /// Has an object's resident footer written to disk, unless it is there.
+    pub(crate) fn write_reused(&self, url: &str) {
+        // It is not evicted meanwhile.
+        let _state = self.lock();
+        if let Some((footer, _)) = self.resident_of(url) {
+            self.write_to_disk(&footer, WriteReason::Reused);
         }
     }
 
@@ -409,7 +418,7 @@ impl FooterCache {
             _ => {
                 let resident = ResidentFooter { footer: Arc::clone(footer), confirmed_at: Mutex::new(*confirmed_at) };
                 self.resident.put(&url, meter.number(), resident, footer.weight_bytes() as u64);
-                self.write_to_disk(footer);
+                self.write_to_disk(footer, WriteReason::Loaded);
             }
         }
         if let Some(bytes) = whole {

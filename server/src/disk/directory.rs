@@ -67,7 +67,7 @@ pub(super) struct Directory {
     restored: watch::Sender<bool>,
     /// What was forgotten, and is not on the device yet. Whoever forgets writes all of it.
     unwritten: Mutex<Vec<Tombstone>>,
-    writing_tombstones: tokio::sync::Mutex<()>,
+    writing_tombstones: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Threads of their own for what may hang.
@@ -379,17 +379,18 @@ impl Directory {
     pub(super) async fn write_tombstones(&self) -> Result<()> {
         let late = |_| self.may_return(&format!("nothing was written within {FORGET_TIMEOUT:?}"));
         // Others may be about to write what this one is to forget as well.
-        let _writing = timeout(FORGET_TIMEOUT, self.writing_tombstones.lock()).await.map_err(late)?;
+        let writing = timeout(FORGET_TIMEOUT, Arc::clone(&self.writing_tombstones).lock_owned()).await.map_err(late)?;
         let tombstones = self.unwritten().clone();
         let count = tombstones.len();
         if count > 0 {
             let (state, first_record) = (Arc::clone(&self.state), self.index().first_record());
+            // The lock goes with the work, so a write that hangs keeps only one thread.
             let append = self.threads.run(move || {
                 state.recreate_if_removed()?;
-                state.tombstones.append(&state.files, tombstones, first_record)
+                state.tombstones.append(&state.files, tombstones, first_record).map(|()| writing)
             });
             let appended = timeout(FORGET_TIMEOUT, append).await.map_err(late)?;
-            appended.map_err(|panic| self.may_return(&panic))?.map_err(|error| self.may_return(&error))?;
+            let _writing = appended.map_err(|panic| self.may_return(&panic))?.map_err(|error| self.may_return(&error))?;
             self.unwritten().drain(..count);
         }
         if self.index().has_unread() {

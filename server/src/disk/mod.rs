@@ -208,7 +208,7 @@ impl DiskCache {
 
     /// Whether more waits to be written than may.
     pub fn is_busy(&self) -> bool {
-        self.directories.iter().any(|directory| directory.is_busy())
+        self.directories.iter().any(|directory| directory.is_on() && directory.is_busy())
     }
 
     /// Has records stay on disk that are in use in memory, whose reads are not seen here.

@@ -70,6 +70,11 @@ pub(super) fn read(files: &Files) -> io::Result<ForgottenObjects> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
         Err(error) => return Err(error),
     };
+    // Half a line is what a full disk leaves, and nobody was told that it is written. A whole one with a byte behind it has a damaged end.
+    let last = text.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+    if text[last..].split_last().is_some_and(|(_, line)| parse(line).is_none()) {
+        text.truncate(last);
+    }
     let mut forgotten = ForgottenObjects::default();
     for line in text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
         let tombstone = parse(line).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a tombstone is damaged"))?;

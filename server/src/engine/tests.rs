@@ -313,4 +313,5 @@ async fn reused_chunks_that_the_disk_has_lost_are_written_again() {
     disk.forget(None, &|_| true, || ()).await.1.unwrap();
     store.write_reused().await;
     assert!(disk.has_or_expects(&tiers.record));
+    assert!(disk.has_or_expects(&RecordKey { part: RecordPart::Footer, ..tiers.record.clone() }));
 }

@@ -184,7 +184,8 @@ impl Store {
         while self.disk.is_enabled() {
             tokio::time::sleep(CATCH_UP_INTERVAL).await;
             self.disk.retry_tombstones().await;
-            self.write_reused().await;
+            // A disk may stay busy for ever. The next pass skips what this one has written.
+            let _late = tokio::time::timeout(CATCH_UP_INTERVAL, self.write_reused()).await;
         }
     }
 
@@ -209,6 +210,7 @@ impl Store {
             if bytes > self.disk.capacity_bytes() / 2 {
                 return;
             }
+            self.catalog.footers().write_reused(&key.object.url);
             self.write_to_disk(&key, &entry, WriteReason::Reused, None);
         }
     }

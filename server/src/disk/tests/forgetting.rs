@@ -116,3 +116,13 @@ async fn tombstones_that_found_no_room_are_written_at_the_end() {
     cache.close().await;
     assert_eq!(read(&*open(directory.path(), CAPACITY).await, &key(0, 0, 0)).await, None);
 }
+
+#[tokio::test]
+async fn half_a_tombstone_costs_no_record() {
+    let directory = TempDir::new().unwrap();
+    let cache = open(directory.path(), CAPACITY).await;
+    write(&cache, &key(0, 0, 0), vec![1; 10], WriteReason::Reused);
+    cache.close().await;
+    std::fs::write(directory.path().join(DIRECTORY).join(tombstones::NAME), r#"123 {"url":"s3:"#).unwrap();
+    assert!(read(&*open(directory.path(), CAPACITY).await, &key(0, 0, 0)).await.is_some());
+}
