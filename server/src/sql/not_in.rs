@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::functions_aggregate::count::count;
 use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan, LogicalPlanBuilder, col, lit};
 
@@ -20,13 +20,24 @@ const VALUES: &str = "__not_in_values";
 pub(super) fn as_plain_joins(plan: LogicalPlan) -> Result<LogicalPlan> {
     plan.transform_up_with_subqueries(|plan| match plan {
         LogicalPlan::Join(join @ Join { null_aware: true, join_type: JoinType::LeftAnti, filter: None, .. })
-            if join.on.len() == 1 =>
+            if join.on.len() == 1 && !may_vary(&join.right)? =>
         {
             as_plain_join(join).map(Transformed::yes)
         }
         plan => Ok(Transformed::no(plan)),
     })
     .data()
+}
+
+/// Whether a second run of a subquery may have other rows.
+fn may_vary(subquery: &LogicalPlan) -> Result<bool> {
+    subquery.exists(|plan| {
+        let picks_rows = match plan {
+            LogicalPlan::Sort(sort) => sort.fetch.is_some(),
+            plan => matches!(plan, LogicalPlan::Limit(_) | LogicalPlan::Window(_)),
+        };
+        Ok(picks_rows || plan.expressions().iter().any(Expr::is_volatile))
+    })
 }
 
 fn as_plain_join(join: Join) -> Result<LogicalPlan> {
@@ -59,6 +70,17 @@ mod tests {
             let batches = context.execute_logical_plan(plan).await.unwrap().collect().await.unwrap();
             let ids = batches.iter().flat_map(|batch| batch.column(0).as_primitive::<Int64Type>().values());
             assert!(ids.eq(expected), "{sql}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_subquery_that_may_vary_runs_once() {
+        let context = SessionContext::new();
+        context.sql("CREATE TABLE t (k BIGINT) AS VALUES (1), (NULL)").await.unwrap();
+        for inner in ["LIMIT 1", "WHERE random() < 0.5"] {
+            let sql = format!("SELECT k FROM t WHERE k NOT IN (SELECT k FROM t {inner})");
+            let plan = context.sql(&sql).await.unwrap().into_optimized_plan().unwrap();
+            assert_eq!(as_plain_joins(plan.clone()).unwrap(), plan);
         }
     }
 }
