@@ -209,14 +209,14 @@ impl<'a> ObjectDescription<'a> {
     }
 
     fn groups(self) -> impl Iterator<Item = &'a RowGroupMetaData> {
-        self.object.row_groups.iter().map(move |group| self.footer.metadata.row_group(group.number as usize))
+        self.footer.metadata.row_groups().iter().filter(|group| group.num_rows() > 0)
     }
 
     /// The columns that an object's rows are sorted by. The footer states that for each row group by itself. Statistics have to show that the
     /// row groups follow each other in the same order.
     fn sorted_by(self) -> Option<Vec<SortedBy>> {
         let Self { plan, object, footer } = self;
-        let groups: Vec<_> = self.groups().filter(|group| group.num_rows() > 0).collect();
+        let groups: Vec<_> = self.groups().collect();
         let said = groups.first()?.sorting_columns()?;
         if groups.iter().any(|group| group.sorting_columns().is_none_or(|columns| columns != said)) {
             return None;

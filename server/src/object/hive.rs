@@ -1,7 +1,5 @@
 //! Hive-style `key=value/` directories as typed columns.
 
-use std::collections::BTreeMap;
-
 use arrow::datatypes::{DataType, Field};
 use chrono::NaiveDate;
 use datafusion::scalar::ScalarValue;
@@ -13,7 +11,8 @@ type HiveValue = Option<String>;
 /// The partition columns of a set of objects, in the order in which their directories nest.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HiveColumns {
-    fields: Vec<Field>,
+    /// A column has no type while all its values are NULL.
+    columns: Vec<(String, Option<DataType>)>,
 }
 
 /// The `key=value` directories of a key (its last segment, the file, aside).
@@ -33,33 +32,32 @@ impl HiveColumns {
     /// The columns of these keys. A column is `Int64` or `Date32` when every value reads as one, `Utf8` otherwise; where
     /// an object lacks the directory, its value is NULL.
     pub fn infer<'a>(keys: impl IntoIterator<Item = &'a str>) -> Self {
-        let mut names = Vec::new();
-        let mut types: BTreeMap<String, Option<DataType>> = BTreeMap::new();
+        let mut columns = Self::default();
         for key in keys {
-            for (name, value) in directories(key) {
-                if !types.contains_key(&name) {
-                    names.push(name.clone());
-                }
-                let so_far = types.entry(name).or_default();
-                if let Some(value) = value {
-                    let seen = type_of(&value);
-                    *so_far = Some(match so_far.take() {
-                        Some(earlier) if earlier != seen => DataType::Utf8,
-                        _ => seen,
-                    });
-                }
-            }
+            columns.add(key);
         }
-        let fields = names.into_iter().map(|name| {
-            let data_type = types.remove(&name).flatten().unwrap_or(DataType::Utf8);
-            Field::new(name, data_type, true)
-        });
-        Self { fields: fields.collect() }
+        columns
+    }
+
+    /// Takes one more key into account. Returns whether that adds a column, or changes a type.
+    pub fn add(&mut self, key: &str) -> bool {
+        let mut is_changed = false;
+        for (name, value) in directories(key) {
+            let seen = value.as_deref().map(type_of);
+            match self.columns.iter_mut().find(|(known, _)| *known == name) {
+                Some((_, so_far)) if seen.is_none() || *so_far == seen || *so_far == Some(DataType::Utf8) => continue,
+                Some((_, so_far @ None)) => *so_far = seen,
+                Some((_, so_far)) => *so_far = Some(DataType::Utf8),
+                None => self.columns.push((name, seen)),
+            }
+            is_changed = true;
+        }
+        is_changed
     }
 
     /// The columns.
-    pub fn fields(&self) -> &[Field] {
-        &self.fields
+    pub fn fields(&self) -> Vec<Field> {
+        self.columns.iter().map(|(name, data_type)| Field::new(name, data_type.clone().unwrap_or(DataType::Utf8), true)).collect()
     }
 }
 
@@ -96,8 +94,8 @@ mod tests {
     #[test]
     fn types_are_the_narrowest_that_hold_every_value() {
         let keys = ["t/year=2024/day=2024-01-02/k=1/a.parquet", "t/year=-5/day=2024-01-03/k=x%2Fy/b.parquet"];
-        let columns = HiveColumns::infer(keys);
-        let types: Vec<_> = columns.fields().iter().map(|f| (f.name().as_str(), f.data_type().clone())).collect();
+        let fields = HiveColumns::infer(keys).fields();
+        let types: Vec<_> = fields.iter().map(|f| (f.name().as_str(), f.data_type().clone())).collect();
         assert_eq!(types, [("year", DataType::Int64), ("day", DataType::Date32), ("k", DataType::Utf8)]);
         assert_eq!(value_of(keys[1], "year", &DataType::Int64), Some(ScalarValue::Int64(Some(-5))));
         assert_eq!(value_of(keys[1], "k", &DataType::Utf8), Some(ScalarValue::Utf8(Some("x/y".into()))));

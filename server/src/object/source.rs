@@ -118,6 +118,11 @@ impl ObjectRef {
         &self.url
     }
 
+    /// Its URL below its source's root. The directories above it are the operator's, and never partition values.
+    pub fn path_in_source(&self) -> &str {
+        &self.url[self.source().root().len()..]
+    }
+
     /// Canonical URL, shared.
     pub fn shared_url(&self) -> Arc<str> {
         Arc::clone(&self.url)

@@ -280,3 +280,15 @@ async fn a_statement_that_wants_any_few_rows_opens_few_objects() {
     assert_eq!(ask("SELECT c0 FROM 's3://lake/many/' ORDER BY c0 DESC LIMIT 1").await, [3_999]);
     cache.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_limit_changes_no_type_of_a_partition_column() {
+    let cache = Cache::start().await;
+    for zip in (0..200).map(|zip| format!("{zip:05}")).chain(["unknown".to_owned()]) {
+        cache.store.put(&format!("zip={zip}/a.parquet"), file(0, 10, 10, 1)).await;
+    }
+    let rows = cache.client.sql("SELECT zip FROM 's3://lake/' LIMIT 5").await.unwrap().collect().await.unwrap();
+    assert_eq!(rows[0].column(0).data_type(), &arrow::datatypes::DataType::Utf8);
+    assert_eq!(cache.server.engine().stats().resident_footers, 65);
+    cache.stop().await;
+}

@@ -76,8 +76,8 @@ pub(super) fn table_schema(footers: &[&FooterRef]) -> Result<Schema> {
             }
         }
     }
-    let hive = HiveColumns::infer(footers.iter().map(|footer| footer.path_in_source()));
-    fields.extend(hive.fields().iter().filter(|field| !positions.contains_key(field.name())).cloned());
+    let hive = HiveColumns::infer(footers.iter().map(|footer| footer.object.path_in_source()));
+    fields.extend(hive.fields().into_iter().filter(|field| !positions.contains_key(field.name())));
     Ok(Schema::new_with_metadata(fields, metadata))
 }
 
@@ -112,7 +112,7 @@ impl ColumnMapper {
             let value = match file_column(plan, footer, index, field)? {
                 Some(FileColumn::Typed(column)) => return Ok(ColumnSource::File(column)),
                 Some(FileColumn::AllNull) => None,
-                None => hive_value(footer.path_in_source(), field.name(), field.data_type()),
+                None => hive_value(footer.object.path_in_source(), field.name(), field.data_type()),
             };
             has_partition_values |= value.is_some();
             value.map_or_else(|| null_of(field, footer), Ok).map(ColumnSource::Constant)

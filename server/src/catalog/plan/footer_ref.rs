@@ -56,11 +56,6 @@ impl FooterRef {
             Some(HeldFooter::Opened(footer)) => footer.metadata.memory_size(),
         }
     }
-
-    /// The object's URL below its source's root. The directories above it are the operator's, and never partition values.
-    pub(super) fn path_in_source(&self) -> &str {
-        &self.object.url()[self.object.source().root().len()..]
-    }
 }
 
 impl Catalog {

@@ -3,6 +3,7 @@
 //! A scan's URL names one object, or those of a listing. A share's ticket names its objects itself.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use flightcache_proto::{Error, ErrorKind, ObjectShare, Result, ScanRequest, Share, Ticket, Version};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -13,7 +14,7 @@ use super::super::schema::FileSchema;
 use super::footer_ref::FooterRef;
 use crate::access::Caller;
 use crate::meter::ScanMeter;
-use crate::object::{ObjectRef, UrlTarget};
+use crate::object::{HiveColumns, ObjectRef, UrlTarget};
 
 /// The plan of a scan holds the footers of its objects if there are no more than this. A scan of more objects with a limit reads at least
 /// so many footers.
@@ -38,7 +39,8 @@ struct NamedObject {
 type NamedObjects = Box<dyn ExactSizeIterator<Item = NamedObject> + Send>;
 
 impl Catalog {
-    /// The objects that a ticket is of. If it has a limit and there are many objects, only the first of them that have enough rows.
+    /// The objects that a ticket is of. If it has a limit and there are many objects, only the first of them that have enough rows,
+    /// and those whose directories decide the types of partition columns.
     pub(super) async fn scanned_objects(
         self: &Arc<Self>,
         ticket: &Ticket,
@@ -51,8 +53,12 @@ impl Catalog {
         };
         let is_held = named.len() <= FEW_OBJECTS;
         let mut shortfall = LimitShortfall::new(ticket.request()).filter(|_| !is_held);
-        let mut reads = futures::stream::iter(named)
-            .map(|NamedObject { object, listed, share }| async move {
+        let (takes_all, has_enough, mut partitions) = (shortfall.is_none(), AtomicBool::new(false), HiveColumns::default());
+        let needed = named.enumerate().filter(|(at, named)| {
+            takes_all || partitions.add(named.object.path_in_source()) || *at < FEW_OBJECTS || !has_enough.load(Ordering::Relaxed)
+        });
+        let mut reads = futures::stream::iter(needed)
+            .map(|(_, NamedObject { object, listed, share })| async move {
                 let listed = listed.as_ref().map(|(version, at)| (version, *at));
                 let of_peers = self.footer_of_peers(&object, share.as_ref(), meter);
                 let footer = match self.footers.get(&object, listed, of_peers, meter).await {
@@ -64,14 +70,14 @@ impl Catalog {
                 };
                 Ok::<_, Error>(ScannedObject { footer: FooterRef::new(&footer, is_held), share })
             })
-            .buffered(FOOTERS_AT_A_TIME);
+            .buffered(FOOTERS_AT_A_TIME)
+            .boxed();
         let mut objects = Vec::new();
         while let Some(object) = reads.try_next().await? {
-            let has_enough = shortfall.as_mut().is_some_and(|shortfall| shortfall.is_covered_with(&object.footer));
-            objects.push(object);
-            if has_enough && objects.len() >= FEW_OBJECTS {
-                break;
+            if shortfall.as_mut().is_some_and(|shortfall| shortfall.is_covered_with(&object.footer)) {
+                has_enough.store(true, Ordering::Relaxed);
             }
+            objects.push(object);
         }
         Ok(objects)
     }
@@ -147,7 +153,7 @@ impl<'a> LimitShortfall<'a> {
     fn is_covered_with(&mut self, footer: &FooterRef) -> bool {
         self.rows = self.rows.saturating_sub(footer.rows);
         if self.last_schema.as_ref().is_none_or(|last| !Arc::ptr_eq(last, &footer.schema)) {
-            let is_partition = |name: &str| footer.path_in_source().contains(&format!("{name}="));
+            let is_partition = |name: &str| footer.object.path_in_source().contains(&format!("{name}="));
             self.columns.retain(|name| footer.schema.arrow.index_of(name).is_err() && !is_partition(name));
             self.last_schema = Some(Arc::clone(&footer.schema));
         }
