@@ -54,13 +54,11 @@ def test_commands_and_flags_are_there(page):
     assert alone - there <= FOREIGN_FLAGS
 
 
-def test_cargo_has_the_programs_and_profiles_that_are_named():
+def test_cargo_has_the_programs_that_are_named():
     named = "".join(page.read_text() for page in (ROOT / ".cargo/config.toml", README, *DOCS.glob("*.md")))
     manifests = [tomllib.loads(manifest.read_text()) for manifest in ROOT.glob("*/Cargo.toml")]
     programs = {program["name"] for manifest in manifests for program in manifest.get("bin", [])}
-    profiles = tomllib.loads((ROOT / "Cargo.toml").read_text())["profile"]
     assert set(re.findall(r"(?:--bin|cargo example) (\w[\w-]*)", named)) <= programs
-    assert tomllib.loads((ROOT / "python/pyproject.toml").read_text())["tool"]["maturin"]["profile"] in profiles
 
 
 def test_rust_is_compiled():

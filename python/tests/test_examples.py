@@ -51,16 +51,17 @@ def test_pages(server, trips, page):
 
 
 class Newcomer:
-    """Runs commands in a folder of their own. What they would build or install is there already."""
+    """Runs commands in a folder of their own. What they would build is there already."""
 
     def __init__(self, folder, env):
         self.folder, self.ran, self.started = folder, {}, []
-        (folder / "examples").symlink_to(ROOT / "examples")
-        # There pip finds all that it is asked for.
+        for name in ("examples", "python"):
+            (folder / name).symlink_to(ROOT / name)
+        # There pip finds the other packages that it is asked for.
         self.env = {**os.environ, **env, "PATH": f"{servers.BIN}:{os.environ['PATH']}", "PYTHONPATH": sysconfig.get_path("purelib")}
 
     def words(self, command):
-        command = servers.built(command).replace("pip install ./python ", "pip install ")
+        command = servers.built(command)
         assert "cargo " not in command, command
         return ["bash", "-euo", "pipefail", "-c", command]
 
