@@ -5,12 +5,15 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use flightcache_proto::{Error, ScanRequest, Ticket};
 
 use super::plan::{FooterRef, ObjectPlan, ScanPlan};
 use crate::memory::{Cache, CacheKey, Memory};
 
+/// Plans take this part of the capacity at most, unless one alone takes more. A plan is made again much sooner than a chunk is read again.
+const CAPACITY_SHARE: u64 = 16;
 /// Plans with longer filters are not kept: how much memory they take is not known well enough.
 const MAX_FILTER_BYTES: usize = 4 << 10;
 /// Estimated bytes of a plan, and of each field of its table.
@@ -32,16 +35,25 @@ impl CacheKey for TicketHash {
 pub(super) struct PlanCache {
     resident: Arc<Cache<TicketHash, CachedPlan, Error>>,
     hashes: RandomState,
+    total_bytes: Arc<AtomicU64>,
 }
 
 struct CachedPlan {
     ticket: Ticket,
     plan: Arc<ScanPlan>,
+    bytes: u64,
+    total_bytes: Arc<AtomicU64>,
+}
+
+impl Drop for CachedPlan {
+    fn drop(&mut self) {
+        self.total_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 impl PlanCache {
     pub(super) fn new(memory: &Arc<Memory>) -> Self {
-        Self { resident: Cache::new(memory, 4), hashes: RandomState::new() }
+        Self { resident: Cache::new(memory, 4), hashes: RandomState::new(), total_bytes: Arc::default() }
     }
 
     /// The plan of a ticket, if it was made on these footers.
@@ -73,8 +85,13 @@ impl PlanCache {
             return;
         }
         let hash = TicketHash(self.hashes.hash_one(ticket));
-        let kept = CachedPlan { ticket: ticket.clone(), plan: Arc::clone(plan) };
-        self.resident.put(&hash, request, kept, bytes_of(ticket, plan) as u64);
+        let bytes = bytes_of(ticket, plan) as u64;
+        self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let kept =
+            CachedPlan { ticket: ticket.clone(), plan: Arc::clone(plan), bytes, total_bytes: Arc::clone(&self.total_bytes) };
+        let max_bytes = self.resident.memory().capacity_bytes() / CAPACITY_SHARE;
+        while self.total_bytes.load(Ordering::Relaxed) > max_bytes && self.resident.evict_coldest() {}
+        self.resident.put(&hash, request, kept, bytes);
     }
 
     pub(super) fn clear(&self) {

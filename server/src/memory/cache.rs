@@ -104,6 +104,11 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         removed.is_some()
     }
 
+    /// Evicts one of its own entries, of those used once if there are any; whether there was one.
+    pub fn evict_coldest(&self) -> bool {
+        self.evict(Segment::Probation) || self.evict(Segment::Protected)
+    }
+
     /// An entry that is resident. Counts as no use.
     pub fn peek(&self, key: &K) -> Option<Pinned<V>> {
         self.with_partition(key, |partition| partition.peek(key))

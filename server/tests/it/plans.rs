@@ -292,3 +292,17 @@ async fn a_limit_changes_no_type_of_a_partition_column() {
     assert_eq!(cache.server.engine().stats().resident_footers, 65);
     cache.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plans_take_no_room_from_chunks() {
+    let cache = start().await;
+    cache.client.set_capacity(1 << 20).await.unwrap();
+    cache.values(URL, "c0").await.unwrap();
+    // Twice the capacity, together.
+    for value in 0..200 {
+        let request = filtered(&format!("c0 < {value}"));
+        assert!(Arc::ptr_eq(&plan(&cache, &request).await, &plan(&cache, &request).await));
+    }
+    assert_eq!(cache.server.engine().stats().resident_chunks, 4);
+    cache.stop().await;
+}
