@@ -147,7 +147,9 @@ impl Scanner {
         let _answered = rest.split_front(options.from);
         if options.first_rows {
             let files = file_columns(&plan, &sources);
-            if let Some((previews, first)) = self.store.previews(&group, &files, 1).await? {
+            if group.has_cheap_previews(&files)
+                && let Some((previews, first)) = self.store.previews(&group, &files, 1).await?
+            {
                 let mut rows = RowGroupRows::new(self, plan, sources, group, rest.split_front(first));
                 let columns = rows.open(Some(files.into_iter().zip(previews).collect())).await?;
                 rows.lease.put(DecodeState::Idle(columns));

@@ -33,8 +33,21 @@ const PAGE_SLACK_BYTES: u64 = 8 << 10;
 const PAGES_GROWTH: u64 = 4;
 /// Columns that take fewer bytes together are loaded whole.
 const MIN_LOAD_BYTES: u64 = 1 << 20;
+/// First pages are this part of their columns at most, …
+const MAX_SHARE: u64 = 2;
+/// … or this part if the whole columns are read as well.
+const MAX_REREAD_SHARE: u64 = 10;
 
 impl RowGroupRef {
+    /// Whether a scan of all rows loses little if it begins with previews, whose pages it then reads twice.
+    pub(crate) fn has_cheap_previews(&self, columns: &[usize]) -> bool {
+        self.first_pages_bytes(columns) <= self.fetched_bytes(columns) / MAX_REREAD_SHARE
+    }
+
+    fn first_pages_bytes(&self, columns: &[usize]) -> u64 {
+        read_bytes(&columns.iter().flat_map(|&column| self.first_pages(column, 1)).collect::<Vec<_>>())
+    }
+
     /// Rows that previews of all these columns should have.
     fn preview_rows(&self, columns: &[usize]) -> usize {
         let rows = self.rows().max(1) as u64;
@@ -87,9 +100,8 @@ impl Store {
 
     /// Rows that previews of columns should have, if previews are of use.
     fn preview_rows(&self, group: &RowGroupRef, columns: &[usize]) -> Option<usize> {
-        let first: Vec<Range<u64>> = columns.iter().flat_map(|&column| group.first_pages(column, 1)).collect();
         let all = group.fetched_bytes(columns);
-        let is_much_less = all >= MIN_LOAD_BYTES && read_bytes(&first) <= all / 2;
+        let is_much_less = all >= MIN_LOAD_BYTES && group.first_pages_bytes(columns) <= all / MAX_SHARE;
         (group.footer.id.is_some() && is_much_less && !self.is_near(group, columns)).then(|| group.preview_rows(columns))
     }
 

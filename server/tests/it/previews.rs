@@ -130,26 +130,37 @@ async fn the_first_rows_leave_before_the_last_bytes_are_there() {
     // Larger than what is read ahead: nobody would wait for less.
     let small = Settings { read_ahead: ByteSize::mib(2), ..settings() };
     let cache = Cache::with(small, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 500_000, 500_000, 3)).await;
+    cache.store.put("t.parquet", file(0, 1_400_000, 1_400_000, 2)).await;
     for transfer in [Transfer::Chunks, Transfer::Arrow] {
-        hold_longer_than(8 << 20, &cache.store);
+        hold_longer_than(4 << 20, &cache.store);
         let mut scan = cache.client.scan(URL).transfer(transfer).send().await.unwrap();
-        let first = first_batch(&mut scan, 8 << 20, &cache.store).await;
-        assert!((1..500_000).contains(&first.num_rows()));
+        let first = first_batch(&mut scan, 4 << 20, &cache.store).await;
+        assert!((1..1_400_000).contains(&first.num_rows()));
         let mut batches = vec![first];
         while let Some(batch) = scan.try_next().await.unwrap() {
             batches.push(batch);
         }
         let all = concat_batches(&scan.schema(), &batches).unwrap();
-        assert!(all.column(0).as_primitive::<Int64Type>().values().iter().copied().eq(0..500_000), "{transfer:?}");
+        assert!(all.column(0).as_primitive::<Int64Type>().values().iter().copied().eq(0..1_400_000), "{transfer:?}");
         assert_eq!(scan.stats().row_groups, 1);
         // Once it is there, it comes as it rests.
         cache.store.take_reads();
-        assert_eq!(cache.values(URL, "c0").await.unwrap().len(), 500_000);
+        assert_eq!(cache.values(URL, "c0").await.unwrap().len(), 1_400_000);
         assert_eq!(cache.store.take_reads(), []);
         cache.client.evict(URL).await.unwrap();
         cache.store.held.forget_permits(1);
     }
+    cache.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_row_group_of_few_pages_is_read_once() {
+    let cache = Cache::with(Settings { read_ahead: ByteSize::mib(2), ..settings() }, TestStore::new()).await;
+    let object = file(0, 500_000, 500_000, 3);
+    cache.store.put("t.parquet", object.clone()).await;
+    cache.client.scan(URL).send().await.unwrap().collect().await.unwrap();
+    let read = cache.server.engine().stats().store_bytes;
+    assert!(read < object.len() as u64 * 11 / 10, "{read} of {}", object.len());
     cache.stop().await;
 }
 
