@@ -66,7 +66,7 @@ impl Options {
             }
             (SideKind::Flightcache, servers) => {
                 let servers = match servers {
-                    Servers::Own(_) => format!("{count} in this process, {capacity} of decoded columns each"),
+                    Servers::Own(_) => format!("{count} in this process, {capacity} of memory each"),
                     Servers::Running(locations) => format!("running at {}", locations.join(", ")),
                 };
                 format!(

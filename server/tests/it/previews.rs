@@ -194,7 +194,7 @@ fn long_values(rows: usize) -> (RecordBatch, Bytes) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn previews_of_long_values_have_fewer_rows() {
-    const ROWS: usize = 200;
+    const ROWS: usize = 400;
     let memory = Settings { capacity: ByteSize::mib(256), read_ahead: ByteSize::mib(2), ..settings() };
     let cache = Cache::with(memory, TestStore::new()).await;
     let (table, file) = long_values(ROWS);
