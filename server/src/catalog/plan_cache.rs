@@ -86,10 +86,14 @@ impl PlanCache {
         }
         let hash = TicketHash(self.hashes.hash_one(ticket));
         let bytes = bytes_of(ticket, plan) as u64;
+        let capacity_bytes = self.resident.memory().capacity_bytes();
+        if bytes > capacity_bytes {
+            return;
+        }
         self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
         let kept =
             CachedPlan { ticket: ticket.clone(), plan: Arc::clone(plan), bytes, total_bytes: Arc::clone(&self.total_bytes) };
-        let max_bytes = self.resident.memory().capacity_bytes() / CAPACITY_SHARE;
+        let max_bytes = capacity_bytes / CAPACITY_SHARE;
         while self.total_bytes.load(Ordering::Relaxed) > max_bytes && self.resident.evict_coldest() {}
         self.resident.put(&hash, request, kept, bytes);
     }
