@@ -27,6 +27,8 @@ SKIPPED = ("aws", "cargo", "scp")
 # What makes a command quick here; everything else is run as it is written.
 SMALLER = [("bench generate", "bench generate --large-rows 3000 --small-rows 300"), ("--duration 10s", "--duration 1s")]
 SMALLER += [("replay --data", "replay --trace 1m repeat --speed 20 --data")]
+# The load is recorded, and replayed twice as fast with a connection a request. At rates that saturate the server, not all could connect.
+SMALLER += [("bench load", "bench load --rates 20,50")]
 
 
 @functools.cache
