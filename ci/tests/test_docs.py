@@ -127,6 +127,14 @@ def test_ec2(s3, tmp_path):
     assert all("<svg" in (tmp_path / f"{page}.html").read_text() for page in ("replay", "load", "simulate"))
 
 
+def test_load_finds_its_own_rates(tmp_path):
+    small = ["--file-rows", "300", "--latency", "0s", "--duration", "1s"]
+    subprocess.run([BIN / "flightcache-bench", "load", *small, "--json", tmp_path / "load.json"], check=True, timeout=240)
+    [load] = json.loads((tmp_path / "load.json").read_text())["loads"]
+    rates = [step["offered_per_s"] for step in load["steps"]]
+    assert [rate / rates[0] / 4 for rate in rates] == pytest.approx([0.25, 0.5, 0.8, 1.3], rel=0.02)
+
+
 def test_security(tmp_path):
     port = free_ports(2)
     env = {**os.environ, "PATH": f"{BIN}:{os.path.dirname(sys.executable)}:{os.environ['PATH']}"}
