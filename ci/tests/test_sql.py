@@ -221,9 +221,10 @@ class Shell:
     def type(self, text):
         os.write(self.terminal, text.encode())
 
-    def until(self, text):
+    def until(self, *texts):
+        """Reads up to one of these, and returns it."""
         deadline = time.monotonic() + 60
-        while text not in self.seen:
+        while not (text := next((text for text in texts if text in self.seen), None)):
             assert time.monotonic() < deadline and select.select([self.terminal], [], [], 60)[0], self.seen
             self.seen += os.read(self.terminal, 65536).decode(errors="replace")
             # Before each prompt, a terminal is asked where its cursor is.
@@ -231,11 +232,12 @@ class Shell:
                 self.seen = self.seen.replace("\x1b[6n", "")
                 self.type("\x1b[1;1R")
         self.seen = self.seen.split(text, 1)[1]
+        return text
 
-    def ask(self, typed, answer):
+    def ask(self, typed, *answers):
         self.until(self.PROMPT)
         self.type(typed)
-        self.until(answer)
+        return self.until(*answers)
 
 
 @pytest.fixture
@@ -254,8 +256,8 @@ def test_a_shell(shell, url, tmp_path):
     shell.ask(f"SELECT count(*) + 4710\rFROM '{url}' WHERE id = 1;\r", "4711")
     # What took several lines comes back as one.
     shell.ask("\x1b[A\r", "4711")
-    # So do the server's columns and tables, which the shell asked for when it began.
-    shell.ask("SELECT max(zon\t) + 4706 FROM tri\t;\r", "4712")
+    # So do the server's columns and tables, once the shell has learnt them in the background.
+    assert any(shell.ask("SELECT max(zon\t) + 4706 FROM tri\t;\r", "4712", "error") == "4712" for _ in range(100))
     shell.until(shell.PROMPT)
     shell.type("\\q\r")
     assert shell.process.wait(timeout=30) == 0

@@ -153,8 +153,11 @@ def test_a_store_that_stays_down_is_unavailable(start, proxy, url, table):
     proxy.take()
     with pytest.raises(flight.FlightUnavailableError):
         server.scan(url)
-    stats = server.act("stats")[0]
-    assert stats["in_flight_bytes"] == 0
+    # The loads of other row groups end behind the answer.
+    deadline = time.monotonic() + 10
+    while server.act("stats")[0]["in_flight_bytes"]:
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
 
 
 def test_a_store_that_stalls_is_given_up(start, proxy, url, table):

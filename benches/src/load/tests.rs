@@ -56,10 +56,13 @@ async fn a_stalled_answer_delays_no_other() {
 
 #[tokio::test]
 async fn a_stalled_server_shows_in_the_latencies_of_all_that_were_due_meanwhile() {
-    let opens = Instant::now() + SECOND;
-    let tally = hundred(LIMITS, |_| async move {
-        sleep_until(opens).await;
-        Ok(ANSWER)
+    let opens = std::sync::OnceLock::new();
+    let tally = hundred(LIMITS, |_| {
+        let opens = *opens.get_or_init(|| Instant::now() + SECOND);
+        async move {
+            sleep_until(opens).await;
+            Ok(ANSWER)
+        }
     })
     .await;
     assert_eq!((tally.answered(), tally.errors()), (100, 0));

@@ -188,7 +188,9 @@ async fn a_node_that_joins_plans_by_footers_of_who_had_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_node_that_drains_has_is_taken_over() {
-    let three = ThreeServers::start("drain", |settings| settings).await;
+    let mut three = ThreeServers::start("drain", |settings| settings).await;
+    let fullest = (0..3).max_by_key(|&at| three.owned(at)).unwrap();
+    three.servers.swap(fullest, 2);
     let reader = client(&three.servers[0]).await;
     assert!(scan(&reader).await.into_iter().eq(0..ROWS));
     let before = three.sum(|stats| stats.store_bytes);
@@ -504,13 +506,18 @@ async fn what_servers_ask_of_each_other_is_no_heat() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pull_ends_when_its_node_is_lost() {
     let store = Arc::new(TestStore::new());
-    store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
     let first = start(&node("lost", &[]), &store).await;
     // Where it says it is, somebody listens and says nothing.
     let mute = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let uri = format!("grpc+tcp://{}", mute.local_addr().unwrap());
     let second = start(&Settings { advertise: Some(uri), ..node("lost", &[&first]) }, &store).await;
-    converged(&[&first, &second]).await;
+    let map = converged(&[&first, &second]).await;
+    // Each of them owns one of the row groups that a scan begins with.
+    let is_own = |name: &str, group| {
+        map.owner(Slot::of(&format!("s3://lake/{name}"), Part::RowGroup(group))).id == first.cluster().node_id()
+    };
+    let name = (0..1_000).map(|at| format!("{at}.parquet")).find(|name| is_own(name, 0) && !is_own(name, 1)).unwrap();
+    store.put(&name, file(0, ROWS, 10_000, 4)).await;
     let engine = Arc::clone(first.engine());
     let lost = async {
         // Its own row groups are there; what it waits for is all that is left.
@@ -518,8 +525,8 @@ async fn a_pull_ends_when_its_node_is_lost() {
         assert!(second.shutdown().await);
     };
     let began = tokio::time::Instant::now();
-    let (rows, ()) = tokio::join!(whole(&first), lost);
-    assert!(rows.into_iter().eq(0..ROWS));
+    let (rows, ()) = tokio::join!(get(&first, format!(r#"{{"url": "s3://lake/{name}"}}"#)), lost);
+    assert!(values(&rows).into_iter().eq(0..ROWS));
     // A load may take half a minute to begin.
     assert!(began.elapsed() < Duration::from_secs(25), "{:?}", began.elapsed());
     assert!(engine.metrics().peer_pulls.with_label_values(&["load", "unavailable"]).get() > 0);

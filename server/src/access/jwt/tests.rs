@@ -9,6 +9,7 @@ use axum::routing::get;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use flightcache_proto::ErrorKind;
+use futures::FutureExt as _;
 use ring::hmac;
 use ring::rand::SystemRandom;
 use ring::signature::{
@@ -255,7 +256,7 @@ async fn unknown_keys_are_asked_for_once_a_minute() {
     tokio::time::advance(FETCH_INTERVAL).await;
     tokio::time::resume();
     let leaving = unknown(1_001);
-    assert!(tokio::time::timeout(Duration::ZERO, verify(&issuer, &leaving)).await.is_err());
+    assert!(verify(&issuer, &leaving).now_or_never().is_none());
     assert!(verify(&issuer, &unknown(1_002)).await.is_err());
     assert_eq!(service.fetches(), 2);
 }
