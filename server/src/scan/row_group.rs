@@ -36,6 +36,8 @@ const MAX_BATCH_ROWS: u64 = 128 * STEP_ROWS;
 const MIN_SET_BYTES: u64 = 256 << 10;
 /// So are those whose pieces save less than an eighth.
 const MIN_SAVED_SHARE: u64 = 8;
+/// Parquet pages that save less are left to the client to decode only up to this size. It cannot begin before it has all of them.
+const MAX_UNSHRUNK_BYTES: u64 = 8 << 20;
 
 /// A row group whose chunks are loaded.
 pub(super) enum OpenRowGroup {
@@ -305,7 +307,8 @@ fn is_faster_as_chunks(chunks: &[PinnedChunk]) -> bool {
         chunks.iter().map(|chunk| chunk.row_bytes().saturating_mul(chunk.rows() as u64)).fold(0, u64::saturating_add);
     let bytes: u64 = chunks.iter().map(|chunk| chunk.weight_bytes() as u64).sum();
     let is_smaller = bytes <= plain_bytes - plain_bytes / MIN_SAVED_SHARE;
-    plain_bytes >= MIN_SET_BYTES && (is_smaller || chunks.iter().any(|chunk| matches!(**chunk, Chunk::Parquet(_))))
+    let has_parquet = chunks.iter().any(|chunk| matches!(**chunk, Chunk::Parquet(_)));
+    plain_bytes >= MIN_SET_BYTES && (is_smaller || (has_parquet && bytes <= MAX_UNSHRUNK_BYTES))
 }
 
 /// The file columns of the answer, ascending and distinct.

@@ -76,12 +76,28 @@ fn many_types(rows: i64) -> RecordBatch {
 }
 
 fn parquet(batch: &RecordBatch, group_rows: usize) -> Bytes {
-    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(group_rows)).build();
+    written(batch, WriterProperties::builder().set_max_row_group_row_count(Some(group_rows)).build())
+}
+
+fn written(batch: &RecordBatch, properties: WriterProperties) -> Bytes {
     let mut bytes = Vec::new();
     let mut writer = ArrowWriter::try_new(&mut bytes, batch.schema(), Some(properties)).unwrap();
     writer.write(batch).unwrap();
     writer.close().unwrap();
     bytes.into()
+}
+
+/// One row group. The first column counts up. The others take three quarters of their 8 bytes a row, as Parquet and encoded.
+pub(crate) fn compressible(rows: i64, columns: usize) -> Bytes {
+    let columns = (0..columns).map(|column| {
+        let value = |row: i64| if column == 0 { row } else { row.wrapping_mul(0x1E37_79B9_7F4A_7C15) & 0xFFFF_FFFF_FFFF };
+        (format!("c{column}"), Arc::new((0..rows).map(value).collect::<Int64Array>()) as ArrayRef)
+    });
+    let deltas = WriterProperties::builder().set_dictionary_enabled(false).set_encoding(Encoding::DELTA_BINARY_PACKED);
+    written(
+        &RecordBatch::try_from_iter(columns).unwrap(),
+        deltas.set_column_encoding("c0".into(), Encoding::PLAIN).set_max_row_group_row_count(None).build(),
+    )
 }
 
 /// A scan's rows in one batch, and its figures.
@@ -169,6 +185,19 @@ async fn what_does_not_shrink_comes_as_arrow_once_it_is_decoded() {
     }
     cache.encoded(2).await;
     assert_eq!((as_chunks("c0").await, as_chunks("c1").await), (1, 0));
+    cache.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_row_groups_come_as_parquet_only_if_that_is_smaller() {
+    let cache = start().await;
+    for (name, table, as_chunks) in [("plain", file(0, 100_000, 100_000, 20), 0), ("packed", compressible(100_000, 20), 1)] {
+        assert!(table.len() > 10 << 20);
+        cache.store.put(&format!("{name}.parquet"), table).await;
+        let (rows, stats) = read(&cache, &format!("s3://lake/{name}.parquet"), None, Transfer::Chunks).await.unwrap();
+        assert_eq!(stats.row_groups_as_chunks, as_chunks, "{name}");
+        assert!(values(&[rows]).into_iter().eq(0..100_000));
+    }
     cache.stop().await;
 }
 
@@ -282,15 +311,15 @@ async fn messages_are_bounded_and_make_files_of_their_own() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_reader_holds_little_until_it_leaves() {
     let cache = start().await;
-    // One row group of 16 MB: more than the connection takes unread.
-    cache.store.put("t.parquet", file(0, 1_000_000, 1_000_000, 2)).await;
+    // One row group of 26 MB: more than the connection takes unread.
+    cache.store.put("t.parquet", compressible(1_000_000, 4)).await;
     let mut stream = raw(&cache, format!(r#"{{"url": "{URL}"}}"#)).await;
     let first = stream.try_next().await.unwrap().unwrap();
     assert!(ChunkSetPart::parse(&first.data_header).unwrap().is_none(), "the schema comes first");
     assert!(ChunkSetPart::parse(&stream.try_next().await.unwrap().unwrap().data_header).unwrap().is_some());
     let stats = || cache.server.engine().stats();
     until("a message waits", || stats().streaming_bytes > 0).await;
-    assert!(stats().streaming_bytes < 4 << 20 && stats().resident_chunks == 2, "{:?}", stats());
+    assert!(stats().streaming_bytes < 4 << 20 && stats().resident_chunks == 4, "{:?}", stats());
     // What it has not reached may go, and is read again.
     cache.client.evict(URL).await.unwrap();
     while stream.try_next().await.unwrap().is_some() {}
@@ -307,12 +336,7 @@ async fn a_slow_reader_holds_little_until_it_leaves() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_pauses_within_a_large_set_gives_its_memory_to_others() {
     const ROWS: i64 = 130_000;
-    // 25 MB. The first column counts up, and the others are encoded to three quarters.
-    let columns = (0..24).map(|column| {
-        let value = |row: i64| if column == 0 { row } else { row.wrapping_mul(0x1E37_79B9_7F4A_7C15) & 0xFFFF_FFFF_FFFF };
-        (format!("c{column}"), Arc::new((0..ROWS).map(value).collect::<Int64Array>()) as ArrayRef)
-    });
-    let table = parquet(&RecordBatch::try_from_iter(columns).unwrap(), ROWS as usize);
+    let table = compressible(ROWS, 24);
     // Some columns rest encoded and some as they were read, or all are encoded.
     for encoded in [12, 24] {
         let settings = Settings { capacity: ByteSize::mib(128), reserve: Some(ByteSize::mib(16)), ..settings() };

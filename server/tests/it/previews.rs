@@ -18,6 +18,7 @@ use parquet::basic::Compression;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaDataReader, ParquetMetaDataWriter};
 use parquet::file::properties::{WriterProperties, WriterVersion};
 
+use crate::chunk_sets::compressible;
 use crate::store::{Fate, TestStore};
 use crate::support::{Cache, file, settings, until, values};
 
@@ -130,22 +131,22 @@ async fn the_first_rows_leave_before_the_last_bytes_are_there() {
     // Larger than what is read ahead: nobody would wait for less.
     let small = Settings { read_ahead: ByteSize::mib(2), ..settings() };
     let cache = Cache::with(small, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 1_400_000, 1_400_000, 2)).await;
+    cache.store.put("t.parquet", compressible(1_800_000, 3)).await;
     for transfer in [Transfer::Chunks, Transfer::Arrow] {
         hold_longer_than(4 << 20, &cache.store);
         let mut scan = cache.client.scan(URL).transfer(transfer).send().await.unwrap();
         let first = first_batch(&mut scan, 4 << 20, &cache.store).await;
-        assert!((1..1_400_000).contains(&first.num_rows()));
+        assert!((1..1_800_000).contains(&first.num_rows()));
         let mut batches = vec![first];
         while let Some(batch) = scan.try_next().await.unwrap() {
             batches.push(batch);
         }
         let all = concat_batches(&scan.schema(), &batches).unwrap();
-        assert!(all.column(0).as_primitive::<Int64Type>().values().iter().copied().eq(0..1_400_000), "{transfer:?}");
-        assert_eq!(scan.stats().row_groups, 1);
+        assert!(all.column(0).as_primitive::<Int64Type>().values().iter().copied().eq(0..1_800_000), "{transfer:?}");
+        assert_eq!((scan.stats().row_groups, scan.stats().row_groups_as_chunks), (1, u64::from(transfer == Transfer::Chunks)));
         // Once it is there, it comes as it rests.
         cache.store.take_reads();
-        assert_eq!(cache.values(URL, "c0").await.unwrap().len(), 1_400_000);
+        assert_eq!(cache.values(URL, "c0").await.unwrap().len(), 1_800_000);
         assert_eq!(cache.store.take_reads(), []);
         cache.client.evict(URL).await.unwrap();
         cache.store.held.forget_permits(1);
