@@ -77,7 +77,7 @@ impl<'a> SegmentedLru<'a> {
                 None
             }
             // One thread, and each load ends at once.
-            Lookup::Wait(_) => None,
+            Lookup::Wait { .. } => None,
         }
     }
 

@@ -73,7 +73,7 @@ impl BloomFilterCache {
             let key = FilterKey { object: Arc::clone(object), row_group, leaf: leaf as u32 };
             match self.resident.lookup(&key, 0, true, &load) {
                 Lookup::Hit { entry: filter, .. } => filters.extend((**filter).clone().map(|filter| (leaf, filter))),
-                Lookup::Wait(flight) => coming.push((leaf, flight)),
+                Lookup::Wait { load, .. } => coming.push((leaf, load)),
                 Lookup::Lead(permit, flight) => {
                     permits.push((permit, range));
                     coming.push((leaf, flight));

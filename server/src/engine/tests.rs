@@ -100,6 +100,15 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
+#[tokio::test]
+async fn a_request_that_joins_a_load_has_the_chunk_encoded() {
+    let tiers = TieredEngine::new(20_000, ByteSize::mib(64)).await;
+    // Both look the chunk up before its load runs.
+    tokio::join!(tiers.read(1), tiers.read(2));
+    assert_eq!(tiers.group.meter.chunks_missed.load(std::sync::atomic::Ordering::Relaxed), 2);
+    until("it is encoded", || tiers.engine.stats().resident_encoded_bytes > 0).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn what_is_evicted_while_it_is_read_from_disk_stays_neither_in_memory_nor_on_disk() {
     // The clock stands still as long as a thread of the runtime is busy: no read takes too long.

@@ -77,12 +77,14 @@ impl<V, E: Clone> SharedLoad<V, E> {
 #[derive(Debug)]
 pub(super) struct InFlightLoad<V, E> {
     load: Weak<Inner<V, E>>,
+    /// The request that began it.
+    pub(super) request: u64,
     populate: Arc<AtomicBool>,
 }
 
 impl<V, E> InFlightLoad<V, E> {
-    pub(super) fn new(load: &SharedLoad<V, E>, populate: &Arc<AtomicBool>) -> Self {
-        Self { load: Arc::downgrade(&load.0), populate: Arc::clone(populate) }
+    pub(super) fn new(load: &SharedLoad<V, E>, request: u64, populate: &Arc<AtomicBool>) -> Self {
+        Self { load: Arc::downgrade(&load.0), request, populate: Arc::clone(populate) }
     }
 
     /// The load, unless everybody has left it.

@@ -22,7 +22,12 @@ pub enum Lookup<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 
         is_reused: bool,
     },
     /// Somebody is loading it.
-    Wait(SharedLoad<V, E>),
+    Wait {
+        /// The load.
+        load: SharedLoad<V, E>,
+        /// Whether another request began it.
+        is_reused: bool,
+    },
     /// The caller has to load it, in the task of the group it passed.
     Lead(Permit<K, V, E>, SharedLoad<V, E>),
 }
@@ -98,8 +103,10 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
             }
             return Lookup::Hit { entry: found.entry, is_reused: found.is_reused };
         }
-        if let Some(load) = partition.in_flight.get(key).and_then(|record| record.join(populate)) {
-            return Lookup::Wait(load);
+        if let Some(record) = partition.in_flight.get(key)
+            && let Some(load) = record.join(populate)
+        {
+            return Lookup::Wait { load, is_reused: record.request != request };
         }
         let (permit, load, record) = Permit::new(self, key.clone(), request, populate, group);
         partition.in_flight.insert(key.clone(), record);
@@ -109,7 +116,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     fn count(&self, found: &Lookup<K, V, E>) {
         let counted = match found {
             Lookup::Hit { .. } => &self.counters.hits,
-            Lookup::Wait(_) => {
+            Lookup::Wait { .. } => {
                 self.counters.joined.fetch_add(1, Ordering::Relaxed);
                 &self.counters.misses
             }
@@ -190,7 +197,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Pe
         let (sender, receiver) = oneshot::channel();
         let load = SharedLoad::new(receiver, group);
         let populate = Arc::new(AtomicBool::new(populate));
-        let record = InFlightLoad::new(&load, &populate);
+        let record = InFlightLoad::new(&load, request, &populate);
         let permit = Self { cache: Arc::clone(cache), key, request, populate, answer: Some(sender) };
         (permit, load, record)
     }

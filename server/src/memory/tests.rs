@@ -33,7 +33,7 @@ fn cache(capacity_bytes: u64, reserve_bytes: u64, partitions: usize, protected_s
 fn get(cache: &Arc<TestCache>, key: u64, request: u64, weight: u64) -> (bool, Pinned<u64>) {
     match cache.lookup(&Key(key), request, true, &LoadGroup::new()) {
         Lookup::Hit { entry, .. } => (true, entry),
-        Lookup::Wait(_) => panic!("nothing else loads {key}"),
+        Lookup::Wait { .. } => panic!("nothing else loads {key}"),
         Lookup::Lead(permit, _load) => (false, permit.complete(key, weight, None)),
     }
 }

@@ -20,8 +20,15 @@ const MAX_LOOKUPS: usize = 2;
 const PEER_PATIENCE: Duration = Duration::from_secs(2);
 
 pub(super) type ChunkPermit = Permit<ChunkKey, ResidentChunk, Error>;
-/// A resident chunk, or the load that brings it.
-type FoundChunk = Result<Pinned<ResidentChunk>, SharedLoad<ResidentChunk, Error>>;
+/// A resident chunk, or one that is being loaded.
+type FoundChunk = Result<Pinned<ResidentChunk>, PendingChunk>;
+
+/// A chunk that is being loaded.
+struct PendingChunk {
+    load: SharedLoad<ResidentChunk, Error>,
+    /// Another request began the load.
+    is_reused: bool,
+}
 
 impl ResidentChunk {
     pub(super) fn new(chunk: Chunk) -> Self {
@@ -96,13 +103,13 @@ impl Store {
                     }
                     Ok(entry)
                 }
-                Lookup::Wait(shared) => {
+                Lookup::Wait { load, is_reused } => {
                     has_joined = true;
-                    Err(shared)
+                    Err(PendingChunk { load, is_reused })
                 }
-                Lookup::Lead(permit, shared) => {
+                Lookup::Lead(permit, load) => {
                     permits.push(permit);
-                    Err(shared)
+                    Err(PendingChunk { load, is_reused: false })
                 }
             });
         }
@@ -135,7 +142,7 @@ impl Store {
     ///
     /// Who waits for memory holds none that others could wait for: what is resident is let go, and looked for again.
     async fn landed(
-        &self,
+        self: &Arc<Self>,
         group: &RowGroupRef,
         keys: &[ChunkKey],
         mut found: Vec<FoundChunk>,
@@ -148,14 +155,18 @@ impl Store {
             match found {
                 Ok(_) if is_waiting => let_go[at] = true,
                 Ok(entry) => chunks[at] = Some(entry),
-                Err(shared) => pending.push((at, shared)),
+                Err(chunk) => pending.push((at, chunk)),
             }
         }
-        for (at, shared) in pending {
-            chunks[at] = Some(shared.wait().await.map_err(|error| match error {
+        for (at, PendingChunk { load, is_reused }) in pending {
+            let entry = load.wait().await.map_err(|error| match error {
                 LoadError::Failed(error) => error,
                 LoadError::Abandoned => group.error(ErrorKind::Internal, "the load ended without an answer"),
-            })?);
+            })?;
+            if is_reused && !group.is_for_peer && self.is_in_memory(&keys[at], &entry) {
+                self.settle_later(&keys[at], &entry, group);
+            }
+            chunks[at] = Some(entry);
         }
         for (at, _) in let_go.iter().enumerate().filter(|(_, let_go)| **let_go) {
             chunks[at] = self.chunks.peek(&keys[at]);

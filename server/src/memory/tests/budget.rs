@@ -210,7 +210,7 @@ async fn stress(keys_per_request: usize, reserve: u64) {
                             assert_eq!(**entry, key.0);
                             pins.push(entry);
                         }
-                        Lookup::Wait(load) => loads.push((key, load)),
+                        Lookup::Wait { load, .. } => loads.push((key, load)),
                         Lookup::Lead(permit, load) => {
                             permits.push(permit);
                             loads.push((key, load));

@@ -15,13 +15,13 @@ type TestLoad = SharedLoad<u64, String>;
 fn lead(cache: &Arc<TestCache>, key: u64, populate: bool, group: &LoadGroup) -> (TestPermit, TestLoad) {
     match cache.lookup(&Key(key), 0, populate, group) {
         Lookup::Lead(permit, load) => (permit, load),
-        Lookup::Hit { .. } | Lookup::Wait(_) => panic!("{key} should have to be loaded"),
+        Lookup::Hit { .. } | Lookup::Wait { .. } => panic!("{key} should have to be loaded"),
     }
 }
 
 fn join(cache: &Arc<TestCache>, key: u64, populate: bool) -> TestLoad {
     match cache.lookup(&Key(key), 1, populate, &LoadGroup::new()) {
-        Lookup::Wait(load) => load,
+        Lookup::Wait { load, .. } => load,
         Lookup::Hit { .. } | Lookup::Lead(..) => panic!("{key} should be loading"),
     }
 }
@@ -53,7 +53,7 @@ async fn two_hundred_tasks_make_one_load() {
             let group = LoadGroup::new();
             match cache.lookup(&Key(5), request, true, &group) {
                 Lookup::Hit { entry, .. } => **entry,
-                Lookup::Wait(load) => **load.wait().await.unwrap(),
+                Lookup::Wait { load, .. } => **load.wait().await.unwrap(),
                 Lookup::Lead(permit, load) => {
                     group.spawn(async move {
                         loads.fetch_add(1, Ordering::Relaxed);
@@ -263,5 +263,15 @@ fn of_two_batches_one_leads_all_that_is_missing() {
             }
         });
         assert_eq!(led.into_inner(), keys.len());
+    }
+}
+
+#[tokio::test]
+async fn only_another_request_reuses_what_is_being_loaded() {
+    let cache = cache(100, 100, 1, 0.8);
+    let _loading = lead(&cache, 1, true, &LoadGroup::new());
+    for (request, expected) in [(0, false), (1, true)] {
+        let lookup = cache.lookup(&Key(1), request, true, &LoadGroup::new());
+        assert!(matches!(lookup, Lookup::Wait { is_reused, .. } if is_reused == expected), "{request}");
     }
 }
