@@ -12,8 +12,26 @@ use object_store::client::{
 };
 use prometheus::IntCounter;
 
-/// Where programs on an EC2 instance find its credentials. The library asks there when it was given none.
-pub(super) const INSTANCE_METADATA: &str = "169.254.169.254";
+/// The service that has the credentials of an EC2 instance. The library asks it when it was given none.
+#[derive(Clone, Debug)]
+pub(super) struct InstanceMetadata {
+    /// What the URLs of all its requests begin with.
+    prefix: Arc<str>,
+}
+
+impl InstanceMetadata {
+    /// The service at a configured endpoint, or else at EC2's own address.
+    pub(super) fn at(endpoint: Option<&str>) -> Self {
+        let prefix = format!("{}/latest/", endpoint.unwrap_or("http://169.254.169.254"));
+        // The library's requests have their URLs in normal form: without a default port, for one.
+        Self { prefix: url::Url::parse(&prefix).map_or(prefix, String::from).into() }
+    }
+
+    /// Whether a URL, or the message of an error, is about a request to this service.
+    pub(super) fn is_named_in(&self, text: &impl ToString) -> bool {
+        text.to_string().contains(&*self.prefix)
+    }
+}
 
 /// Counts the HTTP requests of one read, if it is among the extensions of the read's options.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +49,7 @@ impl Attempts {
 pub(super) struct CountingConnector {
     pub(super) requests: IntCounter,
     pub(super) retried: IntCounter,
+    pub(super) metadata: InstanceMetadata,
 }
 
 #[derive(Debug)]
@@ -38,6 +57,7 @@ struct CountingService {
     client: HttpClient,
     requests: IntCounter,
     retried: IntCounter,
+    metadata: InstanceMetadata,
     /// Whether any request was answered.
     has_answered: AtomicBool,
 }
@@ -45,8 +65,13 @@ struct CountingService {
 impl HttpConnector for CountingConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = ReqwestConnector::default().connect(options)?;
-        let (requests, retried) = (self.requests.clone(), self.retried.clone());
-        Ok(HttpClient::new(CountingService { client, requests, retried, has_answered: AtomicBool::new(false) }))
+        Ok(HttpClient::new(CountingService {
+            client,
+            requests: self.requests.clone(),
+            retried: self.retried.clone(),
+            metadata: self.metadata.clone(),
+            has_answered: AtomicBool::new(false),
+        }))
     }
 }
 
@@ -57,7 +82,7 @@ impl HttpService for CountingService {
         if let Some(attempts) = request.extensions().get::<Attempts>() {
             attempts.0.fetch_add(1, Ordering::Relaxed);
         }
-        let is_for_credentials = request.uri().host() == Some(INSTANCE_METADATA);
+        let is_for_credentials = self.metadata.is_named_in(request.uri());
         let response = self.client.execute(request).await;
         if response.is_ok() {
             self.has_answered.store(true, Ordering::Relaxed);
@@ -80,5 +105,18 @@ impl HttpService for CountingService {
                 error
             }))
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::InstanceMetadata;
+
+    #[test]
+    fn a_store_on_the_same_host_is_not_the_metadata_service() {
+        let metadata = InstanceMetadata::at(Some("http://127.0.0.1:9"));
+        assert!(metadata.is_named_in(&"Error performing PUT http://127.0.0.1:9/latest/api/token in 1ms"));
+        assert!(!metadata.is_named_in(&"http://127.0.0.1:9000/latest/a.parquet"));
+        assert!(InstanceMetadata::at(Some("http://LOCALHOST:80")).is_named_in(&"http://localhost/latest/api/token"));
     }
 }

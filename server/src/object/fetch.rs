@@ -15,8 +15,8 @@ use object_store::{GetOptions, GetRange, GetResult, GetResultPayload, ObjectMeta
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
-use super::connector::{Attempts, INSTANCE_METADATA};
-use super::source::ObjectRef;
+use super::connector::Attempts;
+use super::source::{ObjectRef, Source};
 use crate::meter::ScanMeter;
 use crate::metrics::Metrics;
 
@@ -150,7 +150,7 @@ impl ObjectRef {
             Err(error) if is_about_the_range(&error) && self.is_empty().await => {
                 Err(Error::new(ErrorKind::Corrupt, format!("{}: an empty object is no Parquet file", self.url)))
             }
-            Err(error) => Err(store_error(&self.url, &what, &error)),
+            Err(error) => Err(store_error(&self.source, &self.url, &what, &error)),
         }
     }
 
@@ -259,7 +259,7 @@ impl ObjectRef {
         };
         let what = format!("bytes {}..{}", range.start, range.end);
         let read = self.get(options, &what, limits, meter, |answer| fill(parts, answer, range)).await;
-        let (meta, parts) = read.map_err(|error| store_error(&self.url, &what, &error))?;
+        let (meta, parts) = read.map_err(|error| store_error(&self.source, &self.url, &what, &error))?;
         if let (Some(expected), Some(found)) = (version, Version::new(meta.e_tag.as_deref(), meta.version.as_deref())) {
             // Not every store honours If-Match.
             if matches!(expected, Version::ETag(_)) && *expected != found {
@@ -348,7 +348,7 @@ fn is_about_the_range(error: &object_store::Error) -> bool {
 }
 
 /// The typed error of a failed store operation.
-pub(super) fn store_error(url: &str, what: &str, error: &object_store::Error) -> Error {
+pub(super) fn store_error(of: &Source, url: &str, what: &str, error: &object_store::Error) -> Error {
     use object_store::Error as E;
     let kind = match error {
         E::NotFound { .. } => ErrorKind::NotFound,
@@ -357,7 +357,7 @@ pub(super) fn store_error(url: &str, what: &str, error: &object_store::Error) ->
         E::NotSupported { .. } | E::NotImplemented { .. } => ErrorKind::Unsupported,
         E::InvalidPath { .. } | E::UnknownConfigurationKey { .. } => ErrorKind::InvalidRequest,
         // The library has no type for it.
-        E::Generic { source, .. } if source.to_string().contains(INSTANCE_METADATA) => {
+        E::Generic { source, .. } if of.metadata.as_ref().is_some_and(|metadata| metadata.is_named_in(source)) => {
             return Error::new(ErrorKind::Denied, format!("{url} {what}: {NO_CREDENTIALS}"));
         }
         _ => ErrorKind::Unavailable,

@@ -66,7 +66,7 @@ pub(crate) async fn list(pattern: &Pattern, asked_at: Instant, mut grow: impl Fn
     let (mut objects, mut bytes) = (Vec::new(), 0);
     let prefix = (!pattern.prefix.as_ref().is_empty()).then_some(&pattern.prefix);
     let mut metas = pattern.source.store.list(prefix);
-    while let Some(meta) = metas.try_next().await.map_err(|e| store_error(&pattern.url, "listing", &e))? {
+    while let Some(meta) = metas.try_next().await.map_err(|e| store_error(&pattern.source, &pattern.url, "listing", &e))? {
         let object = pattern.source.object(meta.location);
         let wanted = match &pattern.glob {
             Some(glob) => glob.is_match(object.url()),

@@ -11,7 +11,7 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
 
-use super::connector::CountingConnector;
+use super::connector::{CountingConnector, InstanceMetadata};
 use super::freshness::Freshness;
 use super::local::LocalFiles;
 use super::url::{RequestUrl, UrlKind, scope_of};
@@ -42,6 +42,8 @@ pub struct Source {
     base: String,
     pub(super) store: Arc<dyn ObjectStore>,
     freshness: Freshness,
+    /// Where the store's client asks for credentials when it has none.
+    pub(super) metadata: Option<InstanceMetadata>,
 }
 
 /// An object within a source, whatever its version.
@@ -172,11 +174,22 @@ impl Pattern {
 impl SourceRegistry {
     /// Adds a root in S3 or on a local disk. Makes no request.
     pub fn with_source(self, source: &SourceConfig<'_>, metrics: &Metrics) -> Result<Self> {
-        self.with_store(source.url, open(source, metrics)?, source.freshness)
+        let (store, metadata) = open(source, metrics)?;
+        self.with_root(source.url, store, source.freshness, metadata)
     }
 
     /// Adds a root served by a store of the caller's, whose paths are the keys after `s3://bucket/` (or `file:///`).
-    pub fn with_store(mut self, url: &str, store: Arc<dyn ObjectStore>, freshness: Freshness) -> Result<Self> {
+    pub fn with_store(self, url: &str, store: Arc<dyn ObjectStore>, freshness: Freshness) -> Result<Self> {
+        self.with_root(url, store, freshness, None)
+    }
+
+    fn with_root(
+        mut self,
+        url: &str,
+        store: Arc<dyn ObjectStore>,
+        freshness: Freshness,
+        metadata: Option<InstanceMetadata>,
+    ) -> Result<Self> {
         let root = if url.ends_with('/') { url.to_owned() } else { format!("{url}/") };
         if RequestUrl::parse(&root)?.kind != UrlKind::Prefix {
             return Err(Error::invalid(format!("source {url:?} is not a plain prefix")));
@@ -186,7 +199,7 @@ impl SourceRegistry {
             Some(rest) => format!("s3://{}/", rest.split('/').next().unwrap_or_default()),
             None => "file:///".to_owned(),
         };
-        self.sources.push(Arc::new(Source { root, base, store, freshness }));
+        self.sources.push(Arc::new(Source { root, base, store, freshness, metadata }));
         // The longest root wins, so that a part of a bucket can have a freshness of its own.
         self.sources.sort_by_key(|source| std::cmp::Reverse(source.root.len()));
         Ok(self)
@@ -243,10 +256,11 @@ impl SourceRegistry {
     }
 }
 
-fn open(source: &SourceConfig<'_>, metrics: &Metrics) -> Result<Arc<dyn ObjectStore>> {
+fn open(source: &SourceConfig<'_>, metrics: &Metrics) -> Result<(Arc<dyn ObjectStore>, Option<InstanceMetadata>)> {
     let failed = |e: String| Error::invalid(format!("source {}: {e}", source.url));
     if let Some(root) = source.url.strip_prefix("file://") {
-        return Ok(Arc::new(LocalFiles::new(root.as_ref(), source.follows_links).map_err(|e| failed(e.to_string()))?));
+        let files = LocalFiles::new(root.as_ref(), source.follows_links).map_err(|e| failed(e.to_string()))?;
+        return Ok((Arc::new(files), None));
     }
     let bucket = source.url.strip_prefix("s3://").and_then(|rest| rest.split('/').next()).unwrap_or_default();
     let retry = RetryConfig { max_retries: source.retries, ..RetryConfig::default() };
@@ -254,17 +268,19 @@ fn open(source: &SourceConfig<'_>, metrics: &Metrics) -> Result<Arc<dyn ObjectSt
     let mut builder = AmazonS3Builder::from_env()
         .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), timeout)
         .with_retry(retry)
-        .with_bucket_name(bucket)
-        .with_http_connector(CountingConnector {
-            requests: metrics.store_http_requests.clone(),
-            retried: metrics.store_retries.clone(),
-        });
+        .with_bucket_name(bucket);
     for (key, value) in source.options {
         let key: AmazonS3ConfigKey = key.parse().map_err(|_| failed(format!("unknown S3 option `{key}`")))?;
         builder = builder.with_config(key, value);
     }
-    let store = builder.build().map_err(|e| failed(e.to_string()))?;
-    Ok(Arc::new(store))
+    let metadata = InstanceMetadata::at(builder.get_config_value(&AmazonS3ConfigKey::MetadataEndpoint).as_deref());
+    let connector = CountingConnector {
+        requests: metrics.store_http_requests.clone(),
+        retried: metrics.store_retries.clone(),
+        metadata: metadata.clone(),
+    };
+    let store = builder.with_http_connector(connector).build().map_err(|e| failed(e.to_string()))?;
+    Ok((Arc::new(store), Some(metadata)))
 }
 
 #[cfg(test)]
