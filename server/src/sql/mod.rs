@@ -9,7 +9,7 @@
 //!
 //! In a cluster, statements that read much run on all nodes (`stages/`).
 //!
-//! What a statement may take is bounded: its text (`statement.rs`), what one call makes (`scan/growth.rs`), what operators keep, in memory and
+//! What a statement may take is bounded: its text (`statement.rs`), what one call makes (`catalog/growth.rs`), what operators keep, in memory and
 //! on disk (`session.rs`, `compact_batches.rs`).
 //!
 //! It is read only: beside queries, only names may be made and dropped (`tables.rs`), which all servers are told of (`replicate_tables.rs`). A statement is all there is to a request:
