@@ -13,6 +13,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from lab.hosts import address_of
+from lab.metadata import confined
 from lab.seaweed import SeaweedFS
 
 FLIGHT, ADMIN, GOSSIP, S3 = 50051, 50052, 50053, 8333
@@ -47,7 +48,7 @@ class Store:
         popen = lambda command, **options: hosts.popen("store", command, **options)
         page = lambda _, port, path: hosts.http("store", port, path)
         self.server = SeaweedFS(self.directory / "store", address_of("store"), S3, popen, page)
-        self.env = {**os.environ, **self.server.env}
+        self.env = confined({**os.environ, **self.server.env})
 
     def put(self, tables, row_group_size):
         """Writes each as an object, and all, as pyarrow reads them back, to a file for clients to compare with."""

@@ -18,7 +18,10 @@ from pyarrow import fs
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "ci"))
 
+from lab.metadata import confine_this_process  # noqa: E402
 from lab.seaweed import SeaweedFS  # noqa: E402
+
+confine_this_process()
 
 DATA = ROOT / "server/tests/data"
 BIN = pathlib.Path(os.environ["CARGO_TARGET_DIR"]) / "debug"

@@ -1,9 +1,12 @@
 """Between the server and a real S3: how often it asks, and what it does when the store fails."""
 
 import concurrent.futures
+import contextlib
+import http.server
 import os
 import random
 import re
+import threading
 import time
 import urllib.request
 
@@ -174,12 +177,36 @@ def test_a_store_that_stalls_is_given_up(start, proxy, url, table):
     assert server.scan(url).equals(table)
 
 
-def test_a_server_without_credentials_says_so(monkeypatch):
-    for name in [name for name in os.environ if name.startswith("AWS_")]:
+class MetadataMock(http.server.BaseHTTPRequestHandler):
+    """A metadata endpoint without credentials: it responds with `server.status`, or closes the connection if that is `None`."""
+
+    def do_PUT(self):
+        self.server.requests.append((self.command, self.path))
+        if self.server.status:
+            self.send_error(self.server.status)
+
+    do_GET = do_PUT
+
+
+@pytest.mark.parametrize("behaviour", ["refuses", "closes", "404"])
+def test_a_server_without_credentials_says_so(monkeypatch, proxy, behaviour):
+    for name in [name for name in os.environ if name.startswith("AWS_") and "METADATA" not in name]:
         monkeypatch.delenv(name)
-    # Nobody answers on this port, on an EC2 instance either.
-    server = Server("--source", "s3://lake/", env={"AWS_METADATA_ENDPOINT": "http://169.254.169.254:9"})
-    with pytest.raises(flight.FlightUnauthorizedError, match="AWS_ACCESS_KEY_ID"):
-        server.scan("s3://lake/t.parquet")
-    assert metric(server, "store_http_requests_total") == 1
-    server.stop()
+    with contextlib.ExitStack() as stack:
+        mock = stack.enter_context(http.server.HTTPServer(("127.0.0.1", 0), MetadataMock, bind_and_activate=False))
+        mock.requests, mock.status = [], 404 if behaviour == "404" else None
+        # A socket that is bound and does not listen refuses connections.
+        mock.server_bind()
+        if behaviour != "refuses":
+            mock.server_activate()
+            threading.Thread(target=mock.serve_forever, daemon=True).start()
+            stack.callback(mock.shutdown)
+        env = {"AWS_METADATA_ENDPOINT": f"http://127.0.0.1:{mock.server_port}", "AWS_ENDPOINT_URL": proxy.endpoint, "AWS_ALLOW_HTTP": "true"}
+        proxy.take()
+        server = Server("--source", "s3://lake/", env=env)
+        stack.callback(server.stop)
+        with pytest.raises(flight.FlightUnauthorizedError, match="AWS_ACCESS_KEY_ID"):
+            server.scan("s3://lake/t.parquet")
+        assert metric(server, "store_http_requests_total") == 1
+        assert mock.requests == ([] if behaviour == "refuses" else [("PUT", "/latest/api/token")])
+        assert proxy.take() == []
