@@ -3,13 +3,10 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use flightcache_allocator as _;
 use flightcache_bench::{
     ask, disk_index, export, generate, import, load, quickstart, replay, restart, scans, simulate, sql, wire,
 };
-
-// Buffers of a MiB come and go with every answer: glibc gives each back to the system and faults it in anew.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 #[derive(Parser)]
 #[command(name = "flightcache-bench", version, about = "Benchmarks of Flightcache")]

@@ -17,15 +17,12 @@ use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 use flightcache::action::{SlotMapAnswer, SlotMapRequest};
 use flightcache::{Client, ConnectOptions, Error, ErrorKind, Populate, Result, ScanRequest, Transfer};
+use flightcache_allocator as _;
 use flightcache_server::settings::Flags;
 use futures::StreamExt as _;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::output::{Format, Target};
-
-// As the server has it: `serve` is one.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// As shells say it of a program that Ctrl-C ended.
 const INTERRUPTED: i32 = 130;

@@ -1,0 +1,23 @@
+//! The global allocator of Flightcache's programs: jemalloc, with its settings compiled in.
+//!
+//! A program opts in with `use flightcache_allocator as _;`. Libraries must not name this crate, so that their users keep the choice.
+//!
+//! Every response allocates and frees buffers of a MiB. glibc returns each to the system and faults it in again; jemalloc reuses them.
+
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// Keeps the resident set close to the memory that the cache accounts for. `_RJEM_MALLOC_CONF` overrides single settings at run time.
+///
+/// - `background_thread`, `dirty_decay_ms`, `muzzy_decay_ms`: a dedicated thread returns free memory to the system within a second.
+/// - `tcache_max`: threads cache only small freed blocks.
+/// - `cache_oblivious`: large blocks get no extra page.
+const SETTINGS: &std::ffi::CStr =
+    c"background_thread:true,dirty_decay_ms:1000,muzzy_decay_ms:0,tcache_max:4096,cache_oblivious:false";
+
+/// Replaces jemalloc's weak `const char *malloc_conf`, which it reads before the first allocation. `tikv-jemalloc-sys` adds the prefix.
+// SAFETY: a reference to a byte has the layout of a C pointer, the string ends with NUL, and jemalloc only reads it.
+#[allow(unsafe_code)]
+#[unsafe(export_name = "_rjem_malloc_conf")]
+#[used]
+static MALLOC_CONF: &u8 = &SETTINGS.to_bytes_with_nul()[0];
