@@ -48,6 +48,9 @@ pub(crate) fn info(objects: &[ObjectInfo]) -> Result<()> {
         }
         print_line(&format!("{groups}\n"))?;
     }
+    for (reason, files) in objects.iter().flat_map(|object| &object.left_out) {
+        print_line(&format!("left out: {files} ({reason})"))?;
+    }
     Ok(())
 }
 

@@ -196,7 +196,7 @@ impl Client {
 
     /// A table's description, which may have taken several messages.
     #[cfg(feature = "datafusion")]
-    pub(crate) async fn table_info(&self, request: &UrlRequest) -> Result<TableInfo> {
+    pub(crate) async fn table_info(&self, request: &impl Serialize) -> Result<TableInfo> {
         let answers = self.answers(action::TABLE, request).await?;
         let Some((first, more)) = answers.split_first() else {
             return Err(Error::internal(format!("{}: the server answered nothing", action::TABLE)));

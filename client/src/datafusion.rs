@@ -5,8 +5,8 @@ use std::sync::{Arc, PoisonError};
 use arrow::array::RecordBatch;
 pub use flightcache_datafusion::rules::{AggregatePushdown, Reroute, with_rules};
 pub use flightcache_datafusion::{Cache, CachedSource, CachedTable, SharedScanStats, answer_schema, to_datafusion};
-use flightcache_proto::action::{self, Bounds, BoundsRequest, SourcesInfo, TableInfo, UrlRequest};
-use flightcache_proto::{Error, ObjectShare, Part, Result, Share, Slot, SlotMap, Ticket};
+use flightcache_proto::action::{self, Bounds, BoundsRequest, SourcesInfo, TableInfo, TablePart, TableRequest, UrlRequest};
+use flightcache_proto::{Error, ErrorKind, ObjectShare, Part, Result, Share, Slot, SlotMap, Ticket};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
@@ -62,6 +62,19 @@ impl Cache for Client {
     fn table_now(&self, url: &str) -> BoxFuture<'static, Result<TableInfo>> {
         let (client, url) = (self.clone(), url.to_owned());
         async move { client.table_info(&UrlRequest { now: true, ..UrlRequest::new(url) }).await }.boxed()
+    }
+
+    fn table_part(&self, url: &str, part: TablePart) -> BoxFuture<'static, Result<TableInfo>> {
+        let client = self.clone();
+        let request = TableRequest { url: url.to_owned(), now: false, passed_on: false, part: Some(part) };
+        async move {
+            match client.table_info(&request).await {
+                // An older server knows no parts.
+                Err(error) if error.kind == ErrorKind::InvalidRequest => client.table_info(&UrlRequest::new(request.url)).await,
+                table => table,
+            }
+        }
+        .boxed()
     }
 
     fn bounds(&self, url: &str, column: &str) -> BoxFuture<'static, Result<Bounds>> {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::RecordBatch;
 use datafusion::common::DataFusionError;
-use flightcache_proto::action::{Bounds, SourcesInfo, TableInfo};
+use flightcache_proto::action::{Bounds, SourcesInfo, TableInfo, TablePart};
 use flightcache_proto::{Error, ErrorKind, Result, ScanStats, Share};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -17,6 +17,11 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
 
     /// The same, as the store has it now.
     fn table_now(&self, url: &str) -> BoxFuture<'static, Result<TableInfo>> {
+        self.table(url)
+    }
+
+    /// A part of what a URL or a table's name holds now. All of it, unless the cache can say less.
+    fn table_part(&self, url: &str, _part: TablePart) -> BoxFuture<'static, Result<TableInfo>> {
         self.table(url)
     }
 

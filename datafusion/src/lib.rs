@@ -16,6 +16,8 @@ pub mod aggregate;
 mod cache;
 #[cfg(feature = "codec")]
 pub mod codec;
+pub mod identifiers;
+mod literals;
 mod names;
 mod opener;
 mod order;
@@ -32,8 +34,10 @@ pub mod statistics;
 mod table;
 
 pub use cache::{Cache, SharedScanStats, to_datafusion};
+pub use literals::ExactLiterals;
 pub use names::answer_schema;
 pub use placeholders::number_placeholders;
+pub use prune::may_pass;
 pub use single_pass::single_pass;
 pub use source::CachedSource;
 pub use table::CachedTable;

@@ -1,7 +1,37 @@
-//! Schemas as Arrow IPC messages' metadata.
+//! Schemas as Arrow IPC messages' metadata, and what tables say in their metadata.
 
-use arrow::datatypes::Schema;
+use arrow::datatypes::{DataType, Field, Schema};
 use arrow::ipc::writer::{DictionaryTracker, IpcDataGenerator, IpcWriteOptions};
+use flightcache_proto::{Error, ErrorKind};
+use serde::{Deserialize, Serialize};
+
+/// The key of a field's metadata that names its extension type.
+pub const EXTENSION_NAME: &str = "ARROW:extension:name";
+/// Arrow's canonical extension type of UUIDs.
+pub const UUID: &str = "arrow.uuid";
+/// Arrow's canonical extension type of JSON.
+pub const JSON: &str = "arrow.json";
+
+/// The key of a schema's metadata that holds its [`SnapshotHeader`], as JSON.
+const SNAPSHOT: &str = "flightcache.snapshot";
+/// The key of a field's metadata that says why the column has no type.
+const CONFLICT: &str = "flightcache.conflict";
+/// Wider values cannot be sent.
+const MAX_FIXED_BYTES: u64 = 2 << 20;
+
+/// The state of a table that a schema is of.
+///
+/// It travels in the schema's metadata. Clients copy a table's schema into their tickets as it is, so those of any release carry it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SnapshotHeader {
+    /// Differs between two states of a table.
+    pub id: u64,
+    /// The names of the partition columns.
+    pub partitions: Vec<String>,
+    /// A user declared the types.
+    pub is_declared: bool,
+}
 
 pub fn write(schema: &Schema) -> Vec<u8> {
     let mut tracker = DictionaryTracker::new(false);
@@ -15,4 +45,58 @@ pub fn read(message: &[u8]) -> Result<Schema, String> {
     let schema = message.header_as_schema().ok_or("it is none")?;
     // The converter trusts its input to name types it knows.
     std::panic::catch_unwind(|| arrow::ipc::convert::fb_to_schema(schema)).map_err(|_| "it has unknown types".to_owned())
+}
+
+/// Writes a table's schema with the state that it is of.
+pub fn write_with_header(header: &SnapshotHeader, schema: &Schema) -> Vec<u8> {
+    let mut schema = schema.clone();
+    schema.metadata.extend(serde_json::to_string(header).map(|header| (SNAPSHOT.to_owned(), header)));
+    write(&schema)
+}
+
+/// Reads what [`write_with_header`] or [`write()`] wrote.
+pub fn read_with_header(message: &[u8]) -> Result<(SnapshotHeader, Schema), String> {
+    let mut schema = read(message)?;
+    let header = schema.metadata.remove(SNAPSHOT).map(|header| serde_json::from_str(&header)).transpose();
+    Ok((header.map_err(|e| format!("its snapshot cannot be read: {e}"))?.unwrap_or_default(), schema))
+}
+
+/// The field of a column whose files have no common type. Its type is `Null`, which any expression takes, so that a statement that uses the
+/// column gets as far as this message.
+pub fn conflicting_field(name: &str, message: String) -> Field {
+    Field::new(name, DataType::Null, true).with_metadata([(CONFLICT.to_owned(), message)].into())
+}
+
+/// The error of reading a column whose files have no common type; `None` for all other columns.
+pub fn conflict(field: &Field) -> Option<Error> {
+    field.metadata().get(CONFLICT).filter(|_| field.data_type().is_null()).map(Error::invalid)
+}
+
+/// Refuses types whose values are too wide to be sent, even if they are NULL.
+pub fn check_widths(schema: &Schema) -> Result<(), Error> {
+    match schema.fields().iter().find(|field| fixed_bytes(field.data_type()) > MAX_FIXED_BYTES) {
+        None => Ok(()),
+        Some(field) => {
+            let message = format!(
+                "column {:?}: each value takes {} bytes, the bound is {MAX_FIXED_BYTES}",
+                field.name(),
+                fixed_bytes(field.data_type())
+            );
+            Err(Error::new(ErrorKind::Unsupported, message))
+        }
+    }
+}
+
+/// The least bytes that a value takes, which a NULL takes as well. For lists, those of an element.
+pub fn fixed_bytes(data_type: &DataType) -> u64 {
+    match data_type {
+        DataType::FixedSizeBinary(width) => u64::from(width.unsigned_abs()),
+        DataType::FixedSizeList(field, len) => fixed_bytes(field.data_type()).saturating_mul(u64::from(len.unsigned_abs())),
+        DataType::Struct(fields) => fields.iter().map(|field| fixed_bytes(field.data_type())).fold(1, u64::saturating_add),
+        DataType::List(field) | DataType::LargeList(field) | DataType::ListView(field) | DataType::LargeListView(field) => {
+            fixed_bytes(field.data_type()).max(8)
+        }
+        DataType::Map(field, _) => fixed_bytes(field.data_type()).max(8),
+        other => other.primitive_width().unwrap_or(8) as u64,
+    }
 }

@@ -8,17 +8,21 @@ use datafusion::common::stats::Precision;
 use datafusion::common::{DFSchema, Result, Statistics, internal_err};
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::utils::conjunction;
-use flightcache_proto::Error;
-use flightcache_proto::action::{SourcesInfo, TableInfo, TableObject};
+use datafusion::physical_expr::PhysicalExpr;
+use flightcache_proto::action::{SourcesInfo, TableInfo, TableObject, TablePart};
+use flightcache_proto::{Error, ErrorKind};
 
 use crate::cache::{Cache, to_datafusion};
-use crate::{prune, schema, statistics};
+use crate::{predicate, prune, schema, statistics};
 
 /// A table as it was at one time.
 #[derive(Debug)]
 pub(crate) struct TableSnapshot {
     pub(crate) url: String,
+    /// Without the files' metadata, which is not true of what statements compute.
     pub(crate) schema: SchemaRef,
+    /// The server stated a snapshot, so it takes requests for parts of the table.
+    pub(crate) has_parts: bool,
     /// Of the predicates that the server reads.
     pub(crate) predicate_version: u32,
     /// Of the aggregations that it reads.
@@ -32,14 +36,58 @@ pub(crate) struct TableSnapshot {
 }
 
 impl TableSnapshot {
-    pub(crate) async fn ask(cache: &Arc<dyn Cache>, url: &str) -> Result<Self> {
-        let info = cache.table(url).await.map_err(to_datafusion)?;
-        Self::read(url, info)
+    /// What a table is opened with: all its objects, unless its columns may be declared or some object cannot be read.
+    pub(crate) async fn open(cache: &Arc<dyn Cache>, url: &str) -> Result<Self> {
+        let is_url = url.contains("://") && !url.starts_with('{');
+        let failed = match if is_url { Some(cache.table(url).await) } else { None } {
+            Some(Err(error)) if matches!(error.kind, ErrorKind::Corrupt | ErrorKind::Denied | ErrorKind::Unsupported) => {
+                Some(error)
+            }
+            Some(all) => return Self::read(url, all.map_err(to_datafusion)?),
+            None => None,
+        };
+        let info = cache.table_part(url, TablePart::Schema).await.map_err(|error| to_datafusion(failed.unwrap_or(error)))?;
+        let table = Self::read(url, info)?;
+        Ok(if table.objects.is_empty() { Self { statistics: Statistics::new_unknown(&table.schema), ..table } } else { table })
+    }
+
+    /// The table as it is now, with at least the objects that a scan of these columns and filters reads.
+    pub(crate) async fn for_scan(
+        &self,
+        cache: &Arc<dyn Cache>,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        state: &dyn Session,
+    ) -> Result<Self> {
+        let fields: Vec<_> = match projection {
+            Some(columns) => columns.iter().map(|&column| self.schema.field(column)).collect(),
+            None => self.schema.fields().iter().map(AsRef::as_ref).collect(),
+        };
+        let filtered =
+            filters.iter().flat_map(Expr::column_refs).filter_map(|column| self.schema.field_with_name(&column.name).ok());
+        if let Some(conflict) = fields.iter().copied().chain(filtered).find_map(schema::conflict) {
+            return Err(to_datafusion(conflict));
+        }
+        let info = if self.has_parts {
+            let columns = fields.iter().map(|field| field.name().clone()).collect();
+            let physical: Vec<_> = filters.iter().filter_map(|filter| self.physical(filter.clone(), state)).collect();
+            // As with dynamic filters, what cannot be said is left out.
+            let predicate = predicate::write([], &physical, &self.schema).flatten().map(|predicate| predicate.to_bytes());
+            cache.table_part(&self.url, TablePart::Scan { columns, predicate }).await
+        } else {
+            cache.table(&self.url).await
+        };
+        Self::read(&self.url, info.map_err(to_datafusion)?)
+    }
+
+    fn physical(&self, filter: Expr, state: &dyn Session) -> Option<Arc<dyn PhysicalExpr>> {
+        state.create_physical_expr(filter, &DFSchema::try_from(Arc::clone(&self.schema)).ok()?).ok()
     }
 
     pub(crate) fn read(url: &str, info: TableInfo) -> Result<Self> {
-        let schema =
-            schema::read(&info.schema).map_err(|e| to_datafusion(Error::internal(format!("{url}: the server's schema: {e}"))))?;
+        let unreadable = |e| to_datafusion(Error::internal(format!("{url}: the server's schema: {e}")));
+        let (header, schema) = schema::read_with_header(&info.schema).map_err(unreadable)?;
+        let schema = Schema::new(schema.fields);
         let mut of_objects = statistics::read(&schema, &info.statistics)?;
         if of_objects.len() != info.objects.len() {
             return internal_err!("{url}: statistics of {} objects for {}", of_objects.len(), info.objects.len());
@@ -50,6 +98,7 @@ impl TableSnapshot {
         }
         Ok(Self {
             url: url.to_owned(),
+            has_parts: header.id != 0,
             predicate_version: info.predicate_version,
             aggregation_version: info.aggregation_version,
             statistics: merged(of_objects.iter(), &schema)?,
@@ -62,12 +111,8 @@ impl TableSnapshot {
 
     /// Of each object, whether it may have rows that all of these are true for.
     pub(crate) fn may_pass(&self, filters: &[Expr], state: &dyn Session) -> Vec<bool> {
-        let physical = |filter| {
-            let schema = DFSchema::try_from(Arc::clone(&self.schema))?;
-            state.create_physical_expr(filter, &schema)
-        };
         // What cannot be evaluated here is evaluated where it can be.
-        let filter = conjunction(filters.iter().cloned()).and_then(|filter| physical(filter).ok());
+        let filter = conjunction(filters.iter().cloned()).and_then(|filter| self.physical(filter, state));
         filter.map_or_else(|| vec![true; self.objects.len()], |filter| prune::may_pass(filter, &self.schema, &self.of_objects))
     }
 
@@ -82,6 +127,7 @@ impl TableSnapshot {
     pub(crate) fn of_columns(url: &str, schema: SchemaRef, server: &SourcesInfo) -> Self {
         Self {
             url: url.to_owned(),
+            has_parts: false,
             predicate_version: server.predicate_version,
             aggregation_version: server.aggregation_version,
             ipc_schema: None,

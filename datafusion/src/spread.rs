@@ -7,6 +7,7 @@ use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_plan::ExecutionPlan;
+use flightcache_proto::ScanRequest;
 use flightcache_proto::action::TableObject;
 
 use crate::opener::{RowGroups, row_groups_of};
@@ -62,4 +63,12 @@ pub fn parts(plan: &dyn ExecutionPlan, count: usize, part: impl Fn(&str, u32) ->
         DataSourceExec::from_data_source(of_part) as Arc<dyn ExecutionPlan>
     };
     Ok((0..count).map(of_part).collect())
+}
+
+/// The scans of a cache below a plan, as requests over their tables. With each, whether filters that come later may spare it row groups.
+pub fn requests(plan: &dyn ExecutionPlan) -> Vec<(ScanRequest, bool)> {
+    match cached_scan(plan) {
+        Some((config, source)) => source.request(config.limit).into_iter().collect(),
+        None => plan.children().into_iter().flat_map(|child| requests(&**child)).collect(),
+    }
 }

@@ -37,9 +37,9 @@ pub struct CachedTable {
 }
 
 impl CachedTable {
-    /// Looks a URL up: an object, a prefix or a glob.
+    /// Looks a URL up: an object, a prefix or a glob. It may also be the name of a server's table.
     pub async fn open(cache: Arc<dyn Cache>, url: &str) -> Result<Self> {
-        let known = Arc::new(TableSnapshot::ask(&cache, url).await?);
+        let known = Arc::new(TableSnapshot::open(&cache, url).await?);
         Ok(Self {
             cache,
             url: url.to_owned(),
@@ -113,12 +113,15 @@ impl TableProvider for CachedTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let now = Arc::new(TableSnapshot::ask(&self.cache, &self.url).await?);
+        let now = Arc::new(self.known().for_scan(&self.cache, projection, filters, state).await?);
         if now.schema.fields() != self.schema.fields() {
             let message = format!("{}: it has another schema than when it was opened; open it again", self.url);
             return Err(to_datafusion(Error::new(ErrorKind::Changed, message)));
         }
-        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&now);
+        // With filters, it may be only some of the table's objects.
+        if filters.is_empty() {
+            *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&now);
+        }
         // Of objects without rows there is nothing to read, and no order to be known.
         let has_rows = |object: &TableObject| object.row_groups.iter().any(|(rows, _)| *rows > 0);
         let may_pass = now.may_pass(filters, state);

@@ -16,7 +16,7 @@ pub const SLOT_MAP: &str = "flightcache.slot_map";
 pub const INFO: &str = "flightcache.info";
 /// [`crate::ScanRequest`] → a stream of [`WarmProgress`].
 pub const WARM: &str = "flightcache.warm";
-/// [`UrlRequest`] → [`TableInfo`], then [`TableInfoPart`] for as long as there are any.
+/// [`UrlRequest`] or [`TableRequest`] → [`TableInfo`], then [`TableInfoPart`] for as long as there are any.
 pub const TABLE: &str = "flightcache.table";
 /// The sources, and what programs may ask of them → [`SourcesInfo`].
 pub const SOURCES: &str = "flightcache.sources";
@@ -36,9 +36,11 @@ pub const RENEWED: &str = "flightcache.renewed";
 pub const FOOTER: &str = "flightcache.footer";
 /// [`TablesRequest`], of one server to the others → `null`.
 pub const TABLES: &str = "flightcache.tables";
+/// [`CachedRequest`], of one server to another → whether it has all those chunks.
+pub const CACHED: &str = "flightcache.cached";
 
 /// Every action with one line for `ListActions`.
-pub const ALL: [(&str, &str); 14] = [
+pub const ALL: [(&str, &str); 15] = [
     (STATS, "Server-wide figures. In: nothing. Out: JSON."),
     (
         SLOT_MAP,
@@ -70,6 +72,10 @@ pub const ALL: [(&str, &str); 14] = [
     (
         TABLES,
         "Told by a server to the others: names of tables that were made or dropped. In: {\"tables\": [{\"name\", \"url\", \"at\"}]}. Out: null.",
+    ),
+    (
+        CACHED,
+        "Asked by a server of another: whether column chunks are in its memory or on its disks. In: {\"objects\"}. Out: true or false.",
     ),
 ];
 
@@ -119,6 +125,60 @@ impl UrlRequest {
     pub fn new(url: impl Into<String>) -> Self {
         Self { url: url.into(), now: false, passed_on: false }
     }
+}
+
+/// Input of [`TABLE`] that may ask for a part of the table. Servers that state no snapshot in a table's schema refuse the parts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TableRequest {
+    /// An object, a prefix ending in `/`, a glob, or a table's name.
+    pub url: String,
+    /// As [`UrlRequest::now`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub now: bool,
+    /// Without effect, as in a [`UrlRequest`] for this action.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub passed_on: bool,
+    /// Without it, all objects are described.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub part: Option<TablePart>,
+}
+
+/// A part of a table that a planner asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum TablePart {
+    /// Its schema, and no objects. Files that cannot be read are no error.
+    Schema,
+    /// At least the objects that a scan reads. If the scan will have to read from the store, the store confirms their versions first.
+    Scan {
+        /// The columns that it reads.
+        columns: Vec<String>,
+        /// A `flightcache.v1.Predicate` that its rows match.
+        #[serde(default, with = "crate::base64_bytes::optional", skip_serializing_if = "Option::is_none")]
+        predicate: Option<Vec<u8>>,
+    },
+}
+
+/// Input of [`CACHED`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CachedRequest {
+    /// The chunks that are asked about.
+    pub objects: Vec<ObjectChunks>,
+}
+
+/// The chunks of some columns in some row groups of an object.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObjectChunks {
+    /// Its canonical URL.
+    pub url: String,
+    /// See [`crate::ObjectId::footer`].
+    pub footer: u64,
+    /// Row groups, by number.
+    pub row_groups: Vec<u32>,
+    /// Root columns, by number.
+    pub columns: Vec<u32>,
 }
 
 /// Input of [`STATEMENTS`]. It may be left out.
@@ -560,6 +620,9 @@ pub struct ObjectInfo {
     pub row_groups: Vec<RowGroupInfo>,
     /// Bytes of its chunks that are resident, decoded.
     pub resident_bytes: u64,
+    /// With the first object of a prefix or a glob: how many files there are no part of the table, by reason.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub left_out: BTreeMap<String, u64>,
 }
 
 /// One column of an object.

@@ -11,6 +11,22 @@ pub fn is_plausible(bytes: &[u8]) -> bool {
     skip(&mut rest, STRUCT, MAX_DEPTH).is_some()
 }
 
+/// Whether the structure that the bytes begin with has a field of this id.
+pub fn has_field(bytes: &[u8], id: u64) -> bool {
+    let mut rest = bytes;
+    let mut last = 0_u64;
+    let mut next_id = || {
+        let head = byte(&mut rest).filter(|head| *head != 0)?;
+        // An id is a difference to the last one, or else a zigzag number of its own.
+        last = if head >> 4 == 0 { varint(&mut rest)? >> 1 } else { last + u64::from(head >> 4) };
+        if !BOOLEANS.contains(&(head & 15)) {
+            skip(&mut rest, head & 15, MAX_DEPTH)?;
+        }
+        Some(last)
+    };
+    std::iter::from_fn(&mut next_id).any(|found| found == id)
+}
+
 const BOOLEANS: [u8; 2] = [1, 2];
 const BYTE: u8 = 3;
 const VARINTS: [u8; 3] = [4, 5, 6];

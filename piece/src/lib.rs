@@ -14,6 +14,7 @@
 mod byte_segments;
 mod chunk;
 mod encoded;
+mod leaves;
 mod parquet;
 mod selection;
 mod size;
@@ -22,6 +23,7 @@ mod wire;
 pub use byte_segments::ByteSegments;
 pub use chunk::{Chunk, ColumnReader, Encoding, PIECE_ROWS, Piece, PieceList};
 pub use encoded::{Comparison, EncodedArray};
+pub use leaves::{children, leaf_types, map_children, map_leaves};
 pub use parquet::ParquetChunk;
 pub use selection::Selection;
 pub use size::{compact, copied_bytes, copied_bytes_with, copy, held_bytes};

@@ -1,5 +1,7 @@
 //! A column chunk as the Parquet bytes it was read as.
 
+mod two_readings;
+
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -13,7 +15,7 @@ use parquet::arrow::arrow_reader::{
     ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
 };
 use parquet::arrow::parquet_to_arrow_schema;
-use parquet::basic::{Encoding, LogicalType, Type as PhysicalType};
+use parquet::basic::{ConvertedType, Encoding, LogicalType, Type as PhysicalType};
 use parquet::column::page::{Page, PageReader as _};
 use parquet::errors::{ParquetError, Result as ParquetResult};
 use parquet::file::metadata::{
@@ -149,25 +151,47 @@ impl ParquetChunk {
         let Some(field) = own.fields().first().filter(|_| own.fields().len() == 1) else {
             return Err(Error::new(ErrorKind::Unsupported, "no Arrow type"));
         };
-        let hint = |field: Field| ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(vec![field])));
-        let hinted = hint(field.as_ref().clone().with_data_type(data_type.clone()));
-        let metadata = ArrowReaderMetadata::try_new(Arc::clone(&metadata), hinted)
+        let hinted = |field: Field| {
+            let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(vec![field])));
+            ArrowReaderMetadata::try_new(Arc::clone(&metadata), options)
+        };
+        let open = |metadata: ParquetResult<ArrowReaderMetadata>| {
+            let mut reader =
+                ParquetRecordBatchReaderBuilder::new_with_metadata(pages.clone(), metadata?).with_batch_size(step_rows);
+            if let Some(selection) = selection.for_parquet(self.rows) {
+                reader = reader.with_row_selection(selection);
+            }
+            reader.build()
+        };
+        let parquet = metadata.file_metadata().schema_descr();
+        let (reader, second) = if let Some((first, second)) = two_readings::readings(field, data_type, parquet) {
+            (open(hinted(first)), second.map(|second| open(hinted(second))))
+        } else {
+            let direct = match data_type {
+                // The library makes dictionaries of text only of columns that are annotated as plain text, which JSON is not.
+                DataType::Dictionary(_, values)
+                    if parquet.columns().iter().any(|leaf| leaf.converted_type() != ConvertedType::UTF8) =>
+                {
+                    values
+                }
+                other => other,
+            };
             // What the reader cannot give is cast.
-            .or_else(|_| ArrowReaderMetadata::try_new(metadata, ArrowReaderOptions::new()))
-            .map_err(|e| parquet_error(&e))?;
-        let mut reader = ParquetRecordBatchReaderBuilder::new_with_metadata(pages, metadata).with_batch_size(step_rows);
-        if let Some(selection) = selection.for_parquet(self.rows) {
-            reader = reader.with_row_selection(selection);
-        }
-        let reader = reader.build().map_err(|e| parquet_error(&e))?;
+            let plain = |_| ArrowReaderMetadata::try_new(Arc::clone(&metadata), ArrowReaderOptions::new());
+            (open(hinted(field.as_ref().clone().with_data_type(direct.clone())).or_else(plain)), None)
+        };
+        let reader = reader.map_err(|e| parquet_error(&e))?;
+        let second = second.transpose().map_err(|e| parquet_error(&e))?;
         let max_rows = if step_rows < batch_rows { step_rows.saturating_mul(MAX_STEPS) } else { usize::MAX };
-        Ok(ParquetReader { reader, data_type: data_type.clone(), decoded: None, left: selection.len(), max_rows })
+        Ok(ParquetReader { reader, second, data_type: data_type.clone(), decoded: None, left: selection.len(), max_rows })
     }
 }
 
 /// Rows of a chunk on their way into arrays.
 pub(crate) struct ParquetReader {
     reader: ParquetRecordBatchReader,
+    /// Reads the same rows as other types, see `two_readings.rs`.
+    second: Option<ParquetRecordBatchReader>,
     data_type: DataType,
     /// What was decoded beyond what was asked for.
     decoded: Option<ArrayRef>,
@@ -215,10 +239,13 @@ impl ParquetReader {
     /// A part that is not empty.
     fn decode(&mut self) -> Result<Option<ArrayRef>> {
         loop {
-            let Some(batch) = self.reader.next() else { return Ok(None) };
-            let (_, mut columns, rows) = batch.map_err(|e| arrow_error(&e))?.into_parts();
-            let array = columns.pop().ok_or_else(|| Error::new(ErrorKind::Unsupported, "no Arrow type"))?;
-            if rows == 0 {
+            let Some(mut array) = next_array(&mut self.reader)? else { return Ok(None) };
+            if let Some(second) = &mut self.second {
+                let second =
+                    next_array(second)?.ok_or_else(|| Error::new(ErrorKind::Corrupt, "two readings have different rows"))?;
+                array = two_readings::combined(&array, &second)?;
+            }
+            if array.is_empty() {
                 continue;
             }
             if *array.data_type() == self.data_type {
@@ -227,6 +254,12 @@ impl ParquetReader {
             return cast(&array, &self.data_type).map(Some).map_err(|e| Error::new(ErrorKind::Unsupported, e.to_string()));
         }
     }
+}
+
+fn next_array(reader: &mut ParquetRecordBatchReader) -> Result<Option<ArrayRef>> {
+    let Some(batch) = reader.next() else { return Ok(None) };
+    let (_, mut columns, _) = batch.map_err(|e| arrow_error(&e))?.into_parts();
+    columns.pop().map(Some).ok_or_else(|| Error::new(ErrorKind::Unsupported, "no Arrow type"))
 }
 
 /// Pages, as the Parquet reader wants them.

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use datafusion::catalog::{CatalogProvider as _, MemoryCatalogProvider, MemorySchemaProvider, SchemaProvider, TableProvider};
 use datafusion::common::{Result, plan_err};
+use datafusion::execution::FunctionRegistry as _;
 use datafusion::execution::context::{SQLOptions, SessionState};
 use datafusion::logical_expr::TableType;
 use datafusion::prelude::{DataFrame, SessionConfig, SessionContext};
@@ -15,7 +16,7 @@ use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::Tokenizer;
 use flightcache::Client;
 use flightcache::datafusion::{Cache, to_datafusion};
-use flightcache_datafusion::number_placeholders;
+use flightcache_datafusion::{ExactLiterals, identifiers, number_placeholders};
 
 /// A session whose tables are those that are registered, those that the server has names for, and any URL: `FROM 's3://lake/trips/*.parquet'`.
 #[derive(Clone)]
@@ -29,7 +30,9 @@ impl Engine {
         let config = SessionConfig::new().with_information_schema(true);
         let names = config.options().catalog.clone();
         let state = SessionContext::new_with_config(config).into_state_builder();
-        let session: SessionContext = flightcache::datafusion::with_rules(state, None).build().into();
+        let mut state = flightcache::datafusion::with_rules(state, None).build();
+        state.register_function_rewrite(Arc::new(ExactLiterals))?;
+        let session: SessionContext = state.into();
         let tables = Arc::new(SessionTables {
             client: client.clone(),
             registered: MemorySchemaProvider::new(),
@@ -51,7 +54,7 @@ impl Engine {
             let sources = Cache::sources(&self.tables.client).await.map_err(to_datafusion)?;
             *self.tables.of_server() = sources.tables;
         }
-        let plan = state.statement_to_plan(statement).await?;
+        let plan = identifiers::plan_statement(&state, statement, sql).await?;
         SQLOptions::new().with_allow_dml(false).verify_plan(&plan)?;
         self.session.execute_logical_plan(plan).await
     }

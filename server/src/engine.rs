@@ -1,5 +1,6 @@
 //! What a server does for those who ask: thin, over a catalog, a store and a scanner. None of the three knows it.
 
+mod confirm;
 #[cfg(test)]
 mod tests;
 
@@ -20,7 +21,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::access::Caller;
-use crate::catalog::{Catalog, CatalogConfig, Footer, ObjectPlan, PackedFooter, task_panicked};
+use crate::catalog::{Catalog, CatalogConfig, Footer, ObjectPlan, PackedFooter, Purpose, task_panicked};
 use crate::cluster::scaling::{self, NodeCounts};
 use crate::cluster::{Cluster, DrainedNode};
 use crate::disk::{DiskCache, DiskConfig};
@@ -246,13 +247,14 @@ impl Engine {
         caller: &Caller,
     ) -> Result<impl Stream<Item = Result<ObjectInfo>> + Send + use<>> {
         let meter = Arc::new(ScanMeter::default());
-        let plan = self.catalog.plan(&Ticket::Scan(ScanRequest::new(url)), caller, &meter).await?;
+        let plan = self.catalog.plan_for(Purpose::Show, &Ticket::Scan(ScanRequest::new(url)), caller, &meter).await?;
         let (engine, resident) = (Arc::clone(self), self.resident());
         Ok(async_stream::try_stream! {
+            let mut left_out = plan.snapshot.left_out.clone();
             for object in &plan.objects {
                 let footer = engine.catalog.open(&object.footer, &meter).await?;
                 let chunks = footer.id.as_ref().and_then(|id| resident.get(id));
-                yield object_info(&footer, chunks.unwrap_or(&HashMap::new()));
+                yield ObjectInfo { left_out: std::mem::take(&mut left_out), ..object_info(&footer, chunks.unwrap_or(&HashMap::new())) };
             }
         })
     }
@@ -309,11 +311,11 @@ impl Engine {
     ) -> impl Stream<Item = Result<WarmProgress>> + Send + use<> {
         let engine = Arc::clone(self);
         async_stream::try_stream! {
-            let plan = engine.catalog.plan(&Ticket::Scan(request), &caller, &meter).await?;
+            let plan = engine.plan_to_read(Purpose::Describe, &Ticket::Scan(request), &caller, &meter).await?;
             let (id, record) = engine.scanner.next_request();
             let columns = plan.read_columns();
             let each = |object: &ObjectPlan| {
-                let files: Vec<usize> = columns.iter().filter_map(|&column| object.columns[column].file_column()).collect();
+                let files = object.file_columns(&columns);
                 object.row_groups.iter().map(|group| (object.footer.clone(), group.number, files.clone())).collect::<Vec<_>>()
             };
             let loads: Vec<_> = plan.objects.iter().flat_map(each).collect();
@@ -324,13 +326,14 @@ impl Engine {
                 let url = footer.object.shared_url();
                 let record = record.as_ref().map(|record| record.row_group(&footer.traced(row_group)));
                 let load = async move {
-                    let footer = engine.catalog.open(&footer, &meter).await?;
+                    let planned = footer;
+                    let footer = engine.catalog.open(&planned, &meter).await?;
                     let populate = plan.request.populate;
                     let group = RowGroupRef { footer, row_group, request: id, populate, meter, record, is_for_peer: false };
                     if engine.store.warm_at_owner(&group, &files).await.is_ok() {
                         return Ok(());
                     }
-                    engine.store.chunks(&group, &files).await.map(drop)
+                    engine.store.chunks(&group, &files).await.map(drop).map_err(|error| engine.catalog.invalidate_after(error, &planned))
                 };
                 async move { AbortOnDropHandle::new(tokio::spawn(load)).await.unwrap_or_else(|panic| Err(task_panicked(&url, "warming", panic))) }
             }).buffered(WARM_AT_A_TIME);
@@ -646,5 +649,6 @@ fn object_info(footer: &Footer, chunks: &ResidentChunks) -> ObjectInfo {
         columns: footer.schema.fields().iter().enumerate().map(column).collect(),
         row_groups: row_groups.collect(),
         resident_bytes: chunks.values().sum(),
+        ..ObjectInfo::default()
     }
 }

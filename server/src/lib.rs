@@ -37,6 +37,7 @@ mod slow_requests;
 pub mod spans;
 pub mod sql;
 pub mod store;
+pub mod table;
 
 pub use server::Server;
 pub use settings::Settings;

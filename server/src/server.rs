@@ -284,7 +284,7 @@ impl Credentials for PeerCredentials {
 /// The sources of the settings. Makes no request.
 fn open_sources(settings: &Settings, metrics: &Metrics) -> Result<SourceRegistry> {
     settings.sources.iter().try_fold(SourceRegistry::default(), |sources, source| {
-        let source = SourceConfig {
+        let config = SourceConfig {
             url: &source.url,
             freshness: source.freshness.unwrap_or(settings.freshness),
             options: &source.options,
@@ -292,7 +292,7 @@ fn open_sources(settings: &Settings, metrics: &Metrics) -> Result<SourceRegistry
             retries: settings.store_retries,
             follows_links: settings.access.is_none(),
         };
-        sources.with_source(&source, metrics)
+        sources.with_source_of_unit(&config, source.int96.unwrap_or_default(), metrics)
     })
 }
 

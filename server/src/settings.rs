@@ -3,6 +3,7 @@
 //! Only the program and the server read them. Each room is handed what it needs to know.
 
 mod flags;
+mod tables;
 #[cfg(test)]
 mod tests;
 
@@ -193,9 +194,9 @@ pub struct Settings {
     #[arg(long = "source", env = "FLIGHTCACHE_SOURCE", value_name = "URL", num_args = 1.., value_delimiter = ' ')]
     #[serde(rename = "source", skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<SourceSettings>,
-    /// Tables of SQL: names, and the URLs they stand for.
+    /// Tables: names, and the URLs they stand for, or the texts of their [`TableDefinition`](crate::table::TableDefinition)s.
     #[arg(skip)]
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", with = "tables")]
     pub tables: BTreeMap<String, String>,
     /// What the object store charges, for the page on the admin port.
     #[arg(skip)]
@@ -221,6 +222,9 @@ pub struct SourceSettings {
     pub url: String,
     /// Staleness bound, if not the general one.
     pub freshness: Option<Freshness>,
+    /// The unit of INT96 timestamps: `us`, which is the default, or `ns`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub int96: Option<crate::object::Int96Unit>,
     /// S3 options by `object_store`'s names (`endpoint_url`, `region`, `access_key_id`, …), over the `AWS_*` variables.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub options: BTreeMap<String, String>,

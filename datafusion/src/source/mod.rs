@@ -26,7 +26,7 @@ use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
 use datafusion::physical_plan::sort_pushdown::SortOrderPushdownResult;
 use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan as _};
 use flightcache_proto::action::SourcesInfo;
-use flightcache_proto::{aggregation, predicate};
+use flightcache_proto::{ScanRequest, aggregation, predicate};
 
 use self::routed_files::RoutedFiles;
 pub(crate) use self::routed_files::file_url;
@@ -133,6 +133,21 @@ impl CachedSource {
     #[cfg(feature = "codec")]
     pub(crate) fn plain_table(&self) -> Option<&TableSnapshot> {
         (self.aggregate.is_none() && self.routed.is_none()).then_some(&*self.table)
+    }
+
+    /// What it reads of its table, and whether it has dynamic filters. `None` if it reads states, or the files of a native plan.
+    pub(crate) fn request(&self, limit: Option<usize>) -> Option<(ScanRequest, bool)> {
+        if self.aggregate.is_some() || self.routed.is_some() {
+            return None;
+        }
+        let names = self.projection.file_indices.iter().map(|&column| self.table.schema.field(column).name().clone());
+        let request = ScanRequest {
+            columns: Some(names.collect()),
+            predicate: write(&self.exact, [], &self.table.schema)?.map(|predicate| predicate.to_bytes()),
+            limit: limit.map(|limit| limit as u64),
+            ..ScanRequest::new(&self.table.url)
+        };
+        Some((request, !self.dynamic.is_empty()))
     }
 
     fn all_filters(&self) -> Option<Arc<dyn PhysicalExpr>> {

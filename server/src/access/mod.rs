@@ -41,6 +41,7 @@ use self::credentials::unauthenticated;
 pub use self::credentials::{bearer_of, digest_of};
 pub(crate) use self::jwt::is_trusted_url;
 pub use self::listener::{ConnectionInfo, SecureListener, SecureStream};
+pub(crate) use self::prefix::has_way_out;
 use self::rules::Rules;
 pub use self::settings::{AccessSettings, Role};
 pub use self::tls::{ClientCertificate, Port};

@@ -1,11 +1,31 @@
 //! What the URLs of a role cover.
 //!
 //! URLs are compared as text, by whole segments: `s3://lake/risk` covers `s3://lake/risk/a`, and not `s3://lake/risky`. Nothing is decoded
-//! or resolved. What another layer could read as a way out (`..`, `%2e`, empty segments, backslashes) is therefore covered by nothing.
+//! or resolved. What another layer could read as a way out (`..`, `%2e%2e`, `a%2F..`, empty segments, backslashes) is therefore covered by
+//! nothing.
+
+use std::borrow::Cow;
+
+use percent_encoding::percent_decode;
 
 const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
-/// Dots, separators and NUL, percent-encoded.
-const ENCODED: [&[u8]; 4] = [b"%2e", b"%2f", b"%5c", b"%00"];
+
+/// Whether a path has a segment `.` or `..`, or a NUL, as it stands or after any number of percent-decodings. `k=Asia%2FTokyo` has none.
+pub(crate) fn has_way_out(path: &str) -> bool {
+    /// No layer decodes as often. A path that still changes then is refused, which bounds the work.
+    const MAX_DECODINGS: usize = 4;
+    let mut bytes = Cow::Borrowed(path.as_bytes());
+    for _ in 0..=MAX_DECODINGS {
+        if bytes.contains(&0) || bytes.split(|byte| matches!(byte, b'/' | b'\\')).any(|segment| matches!(segment, b"." | b"..")) {
+            return true;
+        }
+        match Cow::from(percent_decode(&bytes)) {
+            Cow::Borrowed(_) => return false,
+            Cow::Owned(decoded) => bytes = Cow::Owned(decoded),
+        }
+    }
+    true
+}
 
 /// What everything that a URL stands for begins with: the URL itself; of a glob, its part before the first wildcard, up to the last `/`.
 /// None where the URL is ambiguous.
@@ -13,11 +33,9 @@ pub(super) fn literal_part(url: &str) -> Option<&str> {
     let (scheme, rest) = url.split_once("://")?;
     // Files have no host.
     let path = if scheme == "file" { rest.strip_prefix('/')? } else { rest };
-    let is_plain = |segment| !matches!(segment, "" | "." | "..");
-    let is_encoded = |bytes: &[u8]| ENCODED.iter().any(|encoded| bytes.eq_ignore_ascii_case(encoded));
-    if !path.is_empty() && !path.strip_suffix('/').unwrap_or(path).split('/').all(is_plain)
+    if !path.is_empty() && path.strip_suffix('/').unwrap_or(path).split('/').any(str::is_empty)
         || url.contains(|c: char| c == '\\' || c.is_control())
-        || url.as_bytes().windows(3).any(is_encoded)
+        || has_way_out(path)
     {
         return None;
     }
@@ -61,6 +79,12 @@ mod tests {
             ("s3://lake/risk/", "s3://lake/risk/*/../../hr/a", false),
             ("s3://lake/risk/", "s3://lake/risk/%2E%2e/hr/a", false),
             ("s3://lake/risk/", "s3://lake/risk/..%2fhr/a", false),
+            ("s3://lake/risk/", "s3://lake/risk/a%2F..%2F..%2Fhr/a", false),
+            ("s3://lake/risk/", "s3://lake/risk/%252e%252e/hr/a", false),
+            ("s3://lake/risk/", "s3://lake/risk/..%5Chr/a", false),
+            ("s3://lake/risk/", "s3://lake/risk%2Fa", false),
+            ("s3://lake/risk", "s3://lake/risk%2Fa", false),
+            ("s3://lake/risk/", "s3://lake/risk/k=Asia%2FTokyo/a%2eb", true),
             ("s3://lake/risk/", "s3://lake/risk//a", false),
             ("s3://lake/risk/", "s3://lake/risk/..\\hr", false),
             ("s3://lake/risk/", "S3://lake/risk/a", false),
@@ -73,7 +97,8 @@ mod tests {
     /// Segments, most of them alike, some of them ways out.
     fn segments() -> impl Strategy<Value = Vec<&'static str>> {
         let plain = prop::sample::select(vec!["risk", "risky", "ris", "a", "b.parquet"]);
-        let other = prop::sample::select(vec!["..", ".", "", "%2e%2E", "a%2Fb", "a\\b", "*", "ri*", "a?", "[ab]", "{risk,a}"]);
+        let other =
+            prop::sample::select(vec!["..", ".", "", "%2e%2E", "a%2Fb", "a%2F..", "a\\b", "*", "ri*", "a?", "[ab]", "{risk,a}"]);
         prop::collection::vec(prop_oneof![6 => plain, 1 => other], 1..5)
     }
 
@@ -89,7 +114,7 @@ mod tests {
             // That is how a prefix is written.
             prop_assume!(url.last() != Some(&""));
             let text = |segments: &[&str], is_prefix: bool| format!("s3://lake/{}{}", segments.join("/"), if is_prefix { "/" } else { "" });
-            let is_way_out = |segment: &&str| ["", ".", "..", "%2e%2E", "a%2Fb", "a\\b"].contains(segment);
+            let is_way_out = |segment: &&str| ["", ".", "..", "%2e%2E", "a%2F..", "a\\b"].contains(segment);
             let literal = url.iter().take_while(|segment| !segment.contains(WILDCARDS)).copied().collect::<Vec<_>>();
             let is_prefix = url_is_prefix || literal.len() < url.len();
             let expected = !url.iter().any(is_way_out)

@@ -5,14 +5,18 @@ use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
+use flightcache_datafusion::schema::check_widths;
 use flightcache_proto::{Error, ErrorKind, ObjectId, Result, Version, thrift};
 use parquet::DecodeResult;
 use parquet::arrow::parquet_to_arrow_schema;
 use parquet::errors::ParquetError;
-use parquet::file::metadata::{PageIndexPolicy, ParquetMetaData, ParquetMetaDataPushDecoder};
+use parquet::file::metadata::{
+    ColumnChunkMetaData, PageIndexPolicy, ParquetMetaData, ParquetMetaDataPushDecoder, RowGroupMetaData,
+};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::schema::{FileSchema, announced_schema, check_widths};
+use super::file_types::{Reading, retyped};
+use super::schema::{FileSchema, announced_schema};
 use crate::meter::ScanMeter;
 use crate::object::{ByteSegments, FetchLimits, ObjectRef, Suffix};
 
@@ -20,6 +24,10 @@ use crate::object::{ByteSegments, FetchLimits, ObjectRef, Suffix};
 pub(super) const MAX_METADATA_BYTES: u64 = 256 << 20;
 /// Longer values of fixed length could not be sent.
 const MAX_TYPE_LENGTH: i32 = 2 << 20;
+
+/// The field of Parquet's `FileMetaData` that names an encryption algorithm.
+const ENCRYPTION_FIELD: u64 = 8;
+const ENCRYPTED: &str = "the file is encrypted (Parquet modular encryption), which is not supported";
 
 /// One version of one object: what its footer says.
 pub struct Footer {
@@ -58,6 +66,25 @@ impl Footer {
     /// The leaf columns of root column `column`.
     pub fn leaves(&self, column: usize) -> Range<usize> {
         self.file_schema.leaves[column].clone()
+    }
+
+    /// How root column `column` is decoded.
+    pub fn reading(&self, column: usize) -> Reading {
+        self.file_schema.readings[column]
+    }
+
+    /// Whether a client of any release decodes the chunks of root column `column` as this server does, errors included.
+    pub(crate) fn may_send_chunks(&self, column: usize) -> bool {
+        self.reading(column) == Reading::Plain && !self.file_schema.is_encrypted
+    }
+
+    /// The error of data that cannot be decoded. Encrypted pages only look corrupt.
+    pub(crate) fn decode_error(&self, error: &Error) -> Error {
+        if error.kind == ErrorKind::Corrupt && self.file_schema.is_encrypted {
+            Error::new(ErrorKind::Unsupported, ENCRYPTED)
+        } else {
+            error.clone()
+        }
     }
 
     /// Rows of row group `index`.
@@ -151,6 +178,9 @@ impl Footer {
             Suffix::NotModified => return Ok(FooterRead::NotModified),
             Suffix::Read { bytes, size, version } => (bytes, size, version),
         };
+        if bytes.ends_with(b"PARE") {
+            return Err(Error::new(ErrorKind::Unsupported, format!("{}: {ENCRYPTED}", object.url())));
+        }
         let whole = (bytes.len() as u64 == size).then(|| bytes.clone());
         let mut pieces = vec![(size.saturating_sub(bytes.len() as u64), bytes)];
         // The decoder asks for bytes twice at most: for the footer's length, then for the footer.
@@ -214,12 +244,13 @@ impl Footer {
         metadata: ParquetMetaData,
         pieces: &[(u64, Bytes)],
     ) -> Result<(Self, Bytes)> {
+        let metadata = repaired(metadata);
         let file = metadata.file_metadata();
         let schema = parquet_to_arrow_schema(file.schema_descr(), file.key_value_metadata())
             // An embedded Arrow schema that does not fit the file is only a hint.
             .or_else(|_| parquet_to_arrow_schema(file.schema_descr(), None))
             .map_err(|error| parquet_error(object.url(), "schema", &error))?;
-        let schema = announced_schema(&schema);
+        let (schema, readings) = retyped(&announced_schema(&schema), file, object.source().int96());
         let descr = file.schema_descr_ptr();
         let mut leaves = vec![0..0; descr.root_schema().get_fields().len()];
         for leaf in 0..descr.num_columns() {
@@ -234,9 +265,31 @@ impl Footer {
         let own = footer_bytes(size, pieces).ok_or_else(|| Error::internal("a footer was parsed of bytes that are not there"))?;
         let id = version.map(|version| Arc::new(ObjectId { url: object.shared_url(), version, footer: xxh3_64(&own) }));
         let (schema, starts) = (Arc::new(schema), row_group_starts(&metadata));
-        let file_schema = Arc::new(FileSchema { arrow: Arc::clone(&schema), parquet: descr, leaves });
+        let file_schema = Arc::new(FileSchema {
+            arrow: Arc::clone(&schema),
+            parquet: descr,
+            leaves,
+            readings,
+            is_encrypted: thrift::has_field(&own, ENCRYPTION_FIELD),
+        });
         Ok((Self { object: object.clone(), id, size, metadata, schema, file_schema, starts, is_of_peer: false }, own))
     }
+}
+
+/// Metadata without dictionary offsets that cannot be any: some writers state 0 for none. The library takes a chunk to begin there.
+pub(super) fn repaired(metadata: ParquetMetaData) -> ParquetMetaData {
+    let is_wrong = |chunk: &ColumnChunkMetaData| chunk.dictionary_page_offset() == Some(0);
+    if !metadata.row_groups().iter().any(|group| group.columns().iter().any(is_wrong)) {
+        return metadata;
+    }
+    let mut builder = metadata.into_builder();
+    let mut groups = builder.take_row_groups();
+    for chunk in groups.iter_mut().flat_map(RowGroupMetaData::columns_mut).filter(|chunk| is_wrong(chunk)) {
+        if let Ok(repaired) = chunk.clone().into_builder().set_dictionary_page_offset(None).build() {
+            *chunk = repaired;
+        }
+    }
+    builder.set_row_groups(groups).build()
 }
 
 /// The first row of each row group, and behind the last one the number of rows.
@@ -292,9 +345,7 @@ fn check(metadata: &ParquetMetaData, size: u64, url: &str) -> Result<()> {
             return corrupt(format!("row group {index} has {} of {columns} columns", group.num_columns()));
         }
         for chunk in group.columns() {
-            let dictionary = chunk.dictionary_page_offset();
-            // Some writers state 0 for none.
-            let start = dictionary.filter(|offset| *offset != 0).unwrap_or(chunk.data_page_offset());
+            let start = chunk.dictionary_page_offset().unwrap_or(chunk.data_page_offset());
             let end = start.checked_add(chunk.compressed_size());
             let inside = start >= 0 && chunk.compressed_size() >= 0 && end.is_some_and(|end| end.unsigned_abs() <= size);
             if !inside || chunk.num_values() < 0 || chunk.uncompressed_size() < 0 {

@@ -4,30 +4,26 @@
 //! counts only if the store confirmed its version recently enough for what is asked here. Of the one on disk, nobody knows when that was:
 //! unless the source is immutable, or a listing names its version, the store is asked whether it changed.
 
-use std::collections::{HashMap, HashSet};
-use std::future::Future;
+use std::collections::HashSet;
 use std::num::NonZeroUsize;
-use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use flightcache_proto::action::OverwrittenObject;
-use flightcache_proto::{Error, Result, Version};
+use flightcache_proto::{Error, ObjectId, Result, Version};
 use futures::FutureExt as _;
-use futures::future::{BoxFuture, Shared, WeakShared};
+use futures::future::BoxFuture;
 use lru::LruCache;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tokio_util::task::AbortOnDropHandle;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::footer::{Footer, FooterRead};
 use super::packed::PackedFooter;
 use super::schema::SchemaInterner;
 use crate::disk::{DiskCache, RecordKey, RecordPart, WriteReason};
-use crate::memory::{Cache, CacheKey, Memory};
+use crate::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory, Permit, Pinned};
 use crate::meter::ScanMeter;
 use crate::object::{ByteSegments, FetchLimits, Freshness, MAX_OBJECTS, ObjectRef};
 
@@ -48,7 +44,10 @@ const LONG_AGO: Duration = Duration::from_hours(24 * 365 * 10);
 
 const PARTITIONS: usize = 8;
 
-type FooterFuture = Pin<Box<dyn Future<Output = Result<ConfirmedFooter>> + Send>>;
+type FooterPermit = Permit<Arc<str>, ResidentFooter, Error>;
+
+/// Takes an object that came whole with its footer, for the request of this number.
+type WholeObjectSink = Box<dyn Fn(&Arc<ObjectId>, Bytes, u64) + Send + Sync>;
 
 /// By URL.
 impl CacheKey for Arc<str> {
@@ -99,12 +98,11 @@ struct PeerFooterRead {
 
 /// The footers that are known.
 ///
-/// `state` guards map operations only, never I/O. Reads under way are shared futures that only their callers hold: when the
-/// last caller leaves, the read stops.
+/// Reads share the single flight of `memory/`: when the last caller leaves, the read stops. `state` guards map operations only, never I/O. It
+/// is held while footers are invalidated or written to disk, so that an invalidated footer is not written. It is taken before a partition's lock.
 pub struct FooterCache {
     resident: Arc<Cache<Arc<str>, ResidentFooter, Error>>,
-    /// Objects that came whole with their footers, until their data is asked for.
-    whole: Arc<Cache<Arc<str>, WholeObject, Error>>,
+    whole_objects: OnceLock<WholeObjectSink>,
     state: Mutex<State>,
     schemas: Arc<SchemaInterner>,
     disk: Arc<DiskCache>,
@@ -114,32 +112,17 @@ pub struct FooterCache {
 }
 
 struct State {
-    under_way: HashMap<Arc<str>, WeakShared<FooterFuture>>,
     /// What the objects of a directory were like.
     hints: LruCache<String, SizeHint>,
-    /// Grows with every eviction on request, so that a read begun before it is not kept.
-    generation: u64,
     /// When objects were forgotten, some of them by name: what others knew before is no use. And in which version.
     forgotten: LruCache<String, (Instant, Option<Version>)>,
     any_forgotten_at: Option<Instant>,
 }
 
 impl State {
-    /// A read under way. Of one that is over, whoever finds its answer too old would find the same again.
-    fn joinable(&self, url: &str) -> Option<Shared<FooterFuture>> {
-        self.under_way.get(url).and_then(WeakShared::upgrade).filter(|read| read.peek().is_none())
-    }
-
     fn forgotten_at(&self, url: &str) -> Option<Instant> {
         self.forgotten.peek(url).map(|(at, _)| *at).max(self.any_forgotten_at)
     }
-}
-
-struct WholeObject {
-    version: Version,
-    bytes: Bytes,
-    /// Row groups whose data was asked for.
-    taken: AtomicUsize,
 }
 
 #[derive(Clone, Copy)]
@@ -165,9 +148,14 @@ struct ResidentFooter {
 }
 
 impl ResidentFooter {
-    fn confirmed(&self) -> ConfirmedFooter {
-        let confirmed_at = *self.confirmed_at.lock().unwrap_or_else(PoisonError::into_inner);
-        ConfirmedFooter { footer: Arc::clone(&self.footer), confirmed_at }
+    fn confirmed_at(&self) -> Instant {
+        *self.confirmed_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a listing names its version, which confirms it as of that listing.
+    fn confirm_by(&self, listed: Option<(&Version, Instant)>) -> bool {
+        let listed = listed.filter(|(version, _)| self.footer.version() == Some(version));
+        listed.inspect(|(_, asked_at)| self.confirm(*asked_at)).is_some()
     }
 
     fn confirm(&self, at: Instant) {
@@ -176,8 +164,19 @@ impl ResidentFooter {
     }
 }
 
+/// One read of a footer.
+struct FooterLoad {
+    object: ObjectRef,
+    /// The resident footer, which is not fresh enough.
+    stale: Option<Pinned<ResidentFooter>>,
+    peer_read: Option<PeerFooterRead>,
+    may_be_whole: bool,
+    trusts_disk: bool,
+    began_at: Instant,
+    meter: Arc<ScanMeter>,
+}
+
 /// A footer, and when the request was sent that last confirmed its version.
-#[derive(Clone)]
 struct ConfirmedFooter {
     footer: Arc<PackedFooter>,
     confirmed_at: Instant,
@@ -192,16 +191,10 @@ impl FooterCache {
     ) -> (Arc<Self>, mpsc::Receiver<OverwrittenObject>) {
         let (renewed, receiver) = mpsc::channel(MAX_OVERWRITTEN);
         let hints = LruCache::new(NonZeroUsize::new(4_096).unwrap_or(NonZeroUsize::MIN));
-        let state = State {
-            under_way: HashMap::new(),
-            hints,
-            generation: 0,
-            forgotten: LruCache::new(MAX_FORGOTTEN),
-            any_forgotten_at: None,
-        };
+        let state = State { hints, forgotten: LruCache::new(MAX_FORGOTTEN), any_forgotten_at: None };
         let footers = Self {
             resident: Cache::new(memory, PARTITIONS),
-            whole: Cache::new(memory, 1),
+            whole_objects: OnceLock::new(),
             state: Mutex::new(state),
             schemas: Arc::default(),
             disk,
@@ -209,6 +202,11 @@ impl FooterCache {
             renewed,
         };
         (Arc::new(footers), receiver)
+    }
+
+    /// Has small objects that arrive whole with their footers handed to `sink`. Only the first call counts.
+    pub(crate) fn hand_whole_objects_to(&self, sink: impl Fn(&Arc<ObjectId>, Bytes, u64) + Send + Sync + 'static) {
+        let _ = self.whole_objects.set(Box::new(sink));
     }
 
     /// The footer of a version that the source's freshness lets us serve.
@@ -224,46 +222,27 @@ impl FooterCache {
     ) -> Result<Arc<PackedFooter>> {
         let freshness = object.source().freshness();
         let arrived_at = Instant::now();
-        // A version confirmed after this request arrived is as fresh as can be asked for. So is the one that its listing names.
-        let is_fresh = |ConfirmedFooter { footer, confirmed_at }: &ConfirmedFooter| {
-            *confirmed_at >= arrived_at
-                || freshness.covers(arrived_at.duration_since(*confirmed_at))
-                || listed.is_some_and(|(version, _)| footer.version() == Some(version))
+        let is_fresh = |known: &ResidentFooter| {
+            // A version confirmed after this request arrived is as fresh as can be asked for. So is the one that its listing names.
+            let is_listed = known.confirm_by(listed);
+            let confirmed_at = known.confirmed_at();
+            let is_outdated = listed.is_some_and(|(_, asked_at)| asked_at > confirmed_at);
+            is_listed || confirmed_at >= arrived_at || !is_outdated && freshness.covers(arrived_at.duration_since(confirmed_at))
         };
-        loop {
-            let read = {
-                let mut state = self.lock();
-                let known = self.resident.get(&object.shared_url(), meter.number()).map(|resident| {
-                    if let Some((version, asked_at)) = listed
-                        && resident.footer.version() == Some(version)
-                    {
-                        resident.confirm(asked_at);
-                    }
-                    resident.confirmed()
-                });
-                if let Some(known) = known.as_ref().filter(|known| is_fresh(known)) {
-                    return Ok(Arc::clone(&known.footer));
-                }
-                // Under `always` a read that began before this request may answer with what was true before it.
-                let join = freshness != Freshness::Always;
-                let read = join.then(|| state.joinable(object.url())).flatten();
-                // Of a listing's many objects, none would be kept until its data is asked for.
-                let may_be_whole = listed.is_none() && known.is_none();
-                read.unwrap_or_else(|| {
-                    let peer_read = known.is_none().then(|| {
-                        let forgotten_at = state.forgotten_at(object.url());
-                        PeerFooterRead::new(freshness, arrived_at, forgotten_at, listed, &of_peers)
-                    });
-                    let known = known.map(|known| known.footer);
-                    self.begin(&mut state, object, known, peer_read.flatten(), may_be_whole, meter)
-                })
-            };
-            let read = read.await?;
-            // A joined read may have begun earlier than the bound allows, or have been told what is older; then ask again.
-            if is_fresh(&read) {
-                return Ok(read.footer);
-            }
-        }
+        let peer_read = |forgotten_at| PeerFooterRead::new(freshness, arrived_at, forgotten_at, listed, &of_peers);
+        // Of a listing's many objects, none would be kept until its data is asked for.
+        self.usable(object, is_fresh, peer_read, listed.is_none(), meter).await
+    }
+
+    /// The footer of a version that the store has confirmed no earlier than `since`, whatever the source's freshness.
+    pub(crate) async fn confirmed_since(
+        self: &Arc<Self>,
+        object: &ObjectRef,
+        listed: Option<(&Version, Instant)>,
+        since: Instant,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Arc<PackedFooter>> {
+        self.usable(object, |known| known.confirm_by(listed) || known.confirmed_at() >= since, |_| None, false, meter).await
     }
 
     /// The footer of a version, told by its display form, for who knows that it is fresh enough. If it is not known here, or `of_peers`,
@@ -275,64 +254,104 @@ impl FooterCache {
         of_peers: impl Fn(PeerFooterQuery) -> PeerFooterFuture,
         meter: &Arc<ScanMeter>,
     ) -> Result<Arc<PackedFooter>> {
-        let read = {
-            let mut state = self.lock();
-            let known = self.resident.get(&object.shared_url(), meter.number()).map(|known| Arc::clone(&known.footer));
-            match known {
-                Some(footer) if footer.version().is_some_and(|known| known.to_string() == version) => return Ok(footer),
-                known => state.joinable(object.url()).unwrap_or_else(|| {
-                    let peer_read = known.is_none().then(|| {
-                        let query =
-                            PeerFooterQuery { version: Some(version.to_owned()), since: state.forgotten_at(object.url()) };
-                        PeerFooterRead { answer: of_peers(query.clone()), query, confirmed_at: None }
-                    });
-                    self.begin(&mut state, object, known, peer_read, false, meter)
-                }),
-            }
+        let arrived_at = Instant::now();
+        let is_it = |known: &ResidentFooter| {
+            known.footer.version().is_some_and(|known| known.to_string() == version) || known.confirmed_at() >= arrived_at
         };
-        Ok(read.await?.footer)
+        let peer_read = |forgotten_at| {
+            let query = PeerFooterQuery { version: Some(version.to_owned()), since: forgotten_at };
+            Some(PeerFooterRead { answer: of_peers(query.clone()), query, confirmed_at: None })
+        };
+        self.usable(object, is_it, peer_read, false, meter).await
     }
 
-    /// Begins a read that others may join.
-    fn begin(
+    /// The resident footer if it `is_usable`, or else the result of a read.
+    async fn usable(
         self: &Arc<Self>,
-        state: &mut State,
         object: &ObjectRef,
-        known: Option<Arc<PackedFooter>>,
-        peer_read: Option<PeerFooterRead>,
+        is_usable: impl Fn(&ResidentFooter) -> bool,
+        peer_read: impl Fn(Option<Instant>) -> Option<PeerFooterRead>,
         may_be_whole: bool,
         meter: &Arc<ScanMeter>,
-    ) -> Shared<FooterFuture> {
-        // What was forgotten, or seen overwritten, is asked of the store, whatever is on disk.
-        let (url, trusts_disk) = (object.shared_url(), state.forgotten_at(object.url()).is_none());
-        let (this, object, meter, generation) = (Arc::clone(self), object.clone(), Arc::clone(meter), state.generation);
-        let task = async move {
-            let on_disk = if known.is_none() { this.on_disk(&object).await } else { None };
-            if let Some(footer) = on_disk.clone().filter(|_| trusts_disk)
-                && let Some(confirmed_at) = confirmed_on_disk(&footer, peer_read.as_ref())
-            {
-                return Ok(this.keep(&object, ConfirmedFooter { footer, confirmed_at }, None, generation, &meter));
-            }
-            let answer = match peer_read {
-                Some(peer_read) => peer_read.read(&object, &this.schemas).await,
-                None => None,
+    ) -> Result<Arc<PackedFooter>> {
+        let abandoned = || Error::internal(format!("{}: reading its footer ended without a result", object.url()));
+        let mut has_waited = false;
+        loop {
+            let group = LoadGroup::new();
+            let (found, stale) = self.resident.lookup_usable(&object.shared_url(), meter.number(), &group, &is_usable);
+            let (load, is_own) = match found {
+                Lookup::Hit { entry, .. } => return Ok(Arc::clone(&entry.footer)),
+                Lookup::Wait { load, .. } => (load, false),
+                Lookup::Lead(permit, load) => {
+                    let forgotten_at = self.lock().forgotten_at(object.url());
+                    let read = FooterLoad {
+                        object: object.clone(),
+                        peer_read: stale.is_none().then(|| peer_read(forgotten_at)).flatten(),
+                        may_be_whole: may_be_whole && stale.is_none(),
+                        // What was invalidated, or seen overwritten, is asked of the store, whatever is on disk.
+                        trusts_disk: forgotten_at.is_none(),
+                        began_at: Instant::now(),
+                        stale,
+                        meter: Arc::clone(meter),
+                    };
+                    group.spawn(Arc::clone(self).load(read, permit));
+                    (load, true)
+                }
             };
-            if let Some(answer) = answer {
-                return Ok(this.keep(&object, answer, None, generation, &meter));
+            drop(group);
+            // A read that is joined may have begun before this request arrived. Under `always`, not even its failure counts then.
+            let may_be_too_old = !is_own && !has_waited && object.source().freshness() == Freshness::Always;
+            match load.wait().await {
+                Ok(read) if is_own || is_usable(&read) => return Ok(Arc::clone(&read.footer)),
+                Err(error) if !may_be_too_old => return Err(error.or_abandoned(abandoned)),
+                _ => has_waited = true,
             }
-            // One that another server told may have been forgotten because it is wrong: then the store has to tell it anew.
-            let on_disk = on_disk.filter(|footer| trusts_disk || !footer.is_of_peer);
-            this.read(object, known.or(on_disk), may_be_whole, generation, &meter).await
-        };
-        let task = AbortOnDropHandle::new(tokio::spawn(task));
-        let read: FooterFuture =
-            Box::pin(async move { task.await.unwrap_or_else(|e| Err(Error::internal(format!("footer read ended early: {e}")))) });
-        let read = read.shared();
-        state.under_way.retain(|_, read| read.upgrade().is_some());
-        if let Some(weak) = read.downgrade() {
-            state.under_way.insert(url, weak);
         }
-        read
+    }
+
+    /// The task of one read.
+    async fn load(self: Arc<Self>, mut load: FooterLoad, permit: FooterPermit) {
+        let (ConfirmedFooter { footer, confirmed_at }, whole) = match self.find(&mut load).await {
+            Ok(found) => found,
+            Err(error) => return permit.fail(error),
+        };
+        if let Some(stale) = load.stale.filter(|stale| Arc::ptr_eq(&stale.footer, &footer)) {
+            stale.confirm(confirmed_at);
+            return permit.answer_with(stale);
+        }
+        let weight_bytes = footer.weight_bytes() as u64;
+        let resident = ResidentFooter { footer: Arc::clone(&footer), confirmed_at: Mutex::new(confirmed_at) };
+        let Some(id) = &footer.id else { return permit.answer_with(self.resident.detached(resident, weight_bytes)) };
+        // Before the waiters wake: they ask for the data next.
+        if let (Some(bytes), Some(sink)) = (whole, self.whole_objects.get()) {
+            sink(id, bytes, load.meter.number());
+        }
+        let state = self.lock();
+        let is_invalidated = state.forgotten_at(&id.url).is_some_and(|at| at >= load.began_at);
+        permit.complete(resident, weight_bytes, None);
+        if !is_invalidated {
+            self.write_to_disk(&footer, WriteReason::Loaded);
+        }
+    }
+
+    /// A footer from the disk, from other servers or from the store; and the whole object, if that came with it.
+    async fn find(&self, load: &mut FooterLoad) -> Result<(ConfirmedFooter, Option<Bytes>)> {
+        let FooterLoad { object, stale, peer_read, may_be_whole, trusts_disk, meter, .. } = load;
+        let known = stale.as_ref().map(|stale| Arc::clone(&stale.footer));
+        let on_disk = if known.is_none() { self.on_disk(object).await } else { None };
+        if let Some(footer) = on_disk.clone().filter(|_| *trusts_disk)
+            && let Some(confirmed_at) = confirmed_on_disk(&footer, peer_read.as_ref())
+        {
+            return Ok((ConfirmedFooter { footer, confirmed_at }, None));
+        }
+        if let Some(peer_read) = peer_read.take()
+            && let Some(told) = peer_read.read(object, &self.schemas).await
+        {
+            return Ok((told, None));
+        }
+        // One that another server told may have been forgotten because it is wrong: then the store has to tell it anew.
+        let on_disk = on_disk.filter(|footer| *trusts_disk || !footer.is_of_peer);
+        self.read(object, known.or(on_disk), *may_be_whole, meter).await
     }
 
     /// The footer that is on disk, of whichever version.
@@ -365,18 +384,17 @@ impl FooterCache {
 
     async fn read(
         &self,
-        object: ObjectRef,
+        object: &ObjectRef,
         known: Option<Arc<PackedFooter>>,
         may_be_whole: bool,
-        generation: u64,
         meter: &ScanMeter,
-    ) -> Result<ConfirmedFooter> {
+    ) -> Result<(ConfirmedFooter, Option<Bytes>)> {
         let directory = object.url().rsplit_once('/').map_or("", |(directory, _)| directory).to_owned();
         let hint = self.lock().hints.get(&directory).copied();
         let hint_bytes = hint.map_or(DEFAULT_HINT_BYTES, |hint| hint.suffix_bytes(may_be_whole));
         let confirmed_at = Instant::now();
         let version = known.as_ref().and_then(|known| known.version());
-        let read = Footer::read(&object, version, hint_bytes, &self.limits, meter).await?;
+        let read = Footer::read(object, version, hint_bytes, &self.limits, meter).await?;
         let (footer, whole) = match (read, &known) {
             (FooterRead::Read { footer, own, whole }, _) => {
                 (Arc::new(PackedFooter::pack(*footer, own, &self.schemas).await?), whole)
@@ -396,60 +414,12 @@ impl FooterCache {
             tail_bytes = tail_bytes.max(footer.tail_bytes().next_multiple_of(4 << 10)).min(MAX_HINT_BYTES);
         }
         self.lock().hints.put(directory, SizeHint { tail_bytes, size: footer.size });
-        Ok(self.keep(&object, ConfirmedFooter { footer, confirmed_at }, whole, generation, meter))
-    }
-
-    /// Keeps what was read, unless it is no use to others.
-    fn keep(
-        &self,
-        object: &ObjectRef,
-        read: ConfirmedFooter,
-        whole: Option<Bytes>,
-        generation: u64,
-        meter: &ScanMeter,
-    ) -> ConfirmedFooter {
-        let ConfirmedFooter { footer, confirmed_at } = &read;
-        let state = self.lock();
-        let Some(version) = footer.version().filter(|_| state.generation == generation) else { return read };
-        let url = object.shared_url();
-        match self.resident.peek(&url) {
-            Some(known) if Arc::ptr_eq(&known.footer, footer) => known.confirm(*confirmed_at),
-            Some(known) if known.confirmed().confirmed_at > *confirmed_at => {}
-            _ => {
-                let resident = ResidentFooter { footer: Arc::clone(footer), confirmed_at: Mutex::new(*confirmed_at) };
-                self.resident.put(&url, meter.number(), resident, footer.weight_bytes() as u64);
-                self.write_to_disk(footer, WriteReason::Loaded);
-            }
-        }
-        if let Some(bytes) = whole {
-            let weight = bytes.len() as u64;
-            let whole = WholeObject { version: version.clone(), bytes, taken: AtomicUsize::new(0) };
-            self.whole.put(&url, meter.number(), whole, weight);
-        }
-        drop(state);
-        read
+        Ok((ConfirmedFooter { footer, confirmed_at }, whole))
     }
 
     /// A resident footer, for others, and when the request was sent that last confirmed its version.
     pub fn resident_of(&self, url: &str) -> Option<(Arc<PackedFooter>, Instant)> {
-        let ConfirmedFooter { footer, confirmed_at } = self.resident.peek(&url.into())?.confirmed();
-        Some((footer, confirmed_at))
-    }
-
-    /// Whether the bytes of an object came whole with this footer, and are there.
-    pub fn has_whole(&self, footer: &Footer) -> bool {
-        self.whole.peek(&footer.object.shared_url()).is_some_and(|whole| footer.version() == Some(&whole.version))
-    }
-
-    /// The bytes of an object that came whole with this footer, for whoever first asks for a row group's data.
-    pub fn take_whole(&self, footer: &Footer) -> Option<Bytes> {
-        let url = footer.object.shared_url();
-        let whole = self.whole.peek(&url)?;
-        let bytes = (footer.version() == Some(&whole.version)).then(|| whole.bytes.clone());
-        if bytes.is_none() || whole.taken.fetch_add(1, Ordering::Relaxed) + 1 >= footer.metadata.num_row_groups() {
-            self.whole.remove(&url);
-        }
-        bytes
+        self.resident.peek(&url.into()).map(|known| (Arc::clone(&known.footer), known.confirmed_at()))
     }
 
     /// Forgets one object, so that its next use asks the store: what others know of it already is not taken. Returns how many were
@@ -458,12 +428,19 @@ impl FooterCache {
         self.invalidate_urls(&HashSet::from([url]))
     }
 
-    /// The same if it is this very footer that is known of it; whether it was.
+    /// Invalidates an object if it is this very footer that is known of it. Returns whether it was.
     pub fn invalidate_footer(&self, footer: &Footer) -> bool {
-        let known = self.resident.peek(&footer.object.shared_url());
-        let is_this = known.is_some_and(|known| known.footer.id == footer.id && known.footer.is_of_peer == footer.is_of_peer);
+        self.invalidate_known(footer.id.as_deref(), footer.is_of_peer)
+    }
+
+    pub(super) fn invalidate_known(&self, id: Option<&ObjectId>, is_of_peer: bool) -> bool {
+        let Some(id) = id else { return false };
+        let is_this = self
+            .resident
+            .peek(&id.url)
+            .is_some_and(|known| known.footer.id.as_deref() == Some(id) && known.footer.is_of_peer == is_of_peer);
         if is_this {
-            self.invalidate(footer.object.url());
+            self.invalidate(&id.url);
         }
         is_this
     }
@@ -490,20 +467,14 @@ impl FooterCache {
         let _ = self.renewed.try_send(OverwrittenObject { url: url.to_owned(), version: version.map(ToString::to_string) });
     }
 
-    fn invalidate_urls(&self, urls: &HashSet<&str>) -> u64 {
+    pub(super) fn invalidate_urls(&self, urls: &HashSet<&str>) -> u64 {
         let mut state = self.lock();
         for &url in urls {
             let version = self.resident.peek(&url.into()).and_then(|known| known.footer.version().cloned());
             let crowded_out = state.forgotten.push(url.to_owned(), (Instant::now(), version)).filter(|(known, _)| known != url);
             state.any_forgotten_at = state.any_forgotten_at.max(crowded_out.map(|(_, (at, _))| at));
         }
-        Self::begin_anew(&mut state, |url| urls.contains(url));
-        let mut forgotten = 0;
-        for &url in urls {
-            self.whole.remove(&url.into());
-            forgotten += u64::from(self.resident.remove(&url.into()));
-        }
-        forgotten
+        urls.iter().map(|&url| u64::from(self.resident.remove(&url.into()))).sum()
     }
 
     /// Forgets every object whose URL matches, and whatever reads under way bring. Returns how many were resident.
@@ -511,15 +482,7 @@ impl FooterCache {
         let mut state = self.lock();
         // Not all that match are known by name.
         state.any_forgotten_at = Some(Instant::now());
-        Self::begin_anew(&mut state, &matches);
-        self.whole.remove_if(|url| matches(url));
         self.resident.remove_if(|url| matches(url)).0
-    }
-
-    /// What reads under way bring of objects that match is no use any more.
-    fn begin_anew(state: &mut State, matches: impl Fn(&str) -> bool) {
-        state.generation += 1;
-        state.under_way.retain(|url, _| !matches(url));
     }
 
     /// All resident footers.

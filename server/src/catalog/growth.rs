@@ -22,7 +22,7 @@ use datafusion::logical_expr::{
 };
 
 use self::measure::{Growth, MAX_CONSTANT_BYTES, check};
-use super::schema::fixed_bytes;
+use super::fixed_bytes;
 
 /// Bytes that a NULL may take of a type that values are cast to.
 const MAX_FIXED_BYTES: u64 = 4 << 10;

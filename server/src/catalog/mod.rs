@@ -1,54 +1,59 @@
 //! The catalog knows objects, their footers and their schemas. It makes a plan of a ticket: which row groups a scan reads.
 //!
 //! ```text
-//!  URL --sources, listings--> objects --footers.rs--> Footer --prune.rs, bloom.rs--> row groups
-//!  filter --predicate.rs--> Predicate                   |
-//!                                                       +--plan/--> ScanPlan
-//!                                                       +--table.rs--> schema and statistics, for query planners
+//!  URL --table/--> Snapshot --footers.rs--> Footer --statistics.rs, prune.rs, bloom.rs--> row groups
+//!  filter --predicate.rs--> Predicate         |
+//!                                             +--plan/--> ScanPlan
+//!                                             +--describe.rs--> schema and statistics, for query planners
 //! ```
 //!
-//! Reading order: [`footer`](Footer), `footers`, `schema`, `predicate`, `plan`.
+//! Reading order: [`footer`](Footer), `file_types`, `footers`, `predicate`, `plan`.
 
 mod aggregate;
 mod bloom;
+mod describe;
+mod file_types;
 mod footer;
 mod footers;
 mod growth;
-mod listing_cache;
 mod packed;
+mod partition_filter;
 mod plan;
 mod plan_cache;
 mod predicate;
 mod prune;
 mod schema;
-mod table;
+mod statistics;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use flightcache_proto::action::OverwrittenObject;
-use flightcache_proto::{Error, ErrorKind, ObjectId, ObjectShare, Result, SpanContext};
+use flightcache_proto::{ObjectId, ObjectShare, Result, SpanContext};
 use tokio::sync::mpsc;
 
 pub(crate) use self::aggregate::Aggregate;
 use self::bloom::BloomFilterCache;
+pub(crate) use self::describe::{Described, TableParts};
+pub use self::file_types::Reading;
 pub use self::footer::Footer;
 pub(crate) use self::footer::{panicked, task_panicked};
 pub use self::footers::{FooterCache, PeerFooter, PeerFooterFuture, PeerFooterQuery};
 pub(crate) use self::growth::GrowthBound;
-use self::listing_cache::ListingCache;
 pub use self::packed::{FooterSummary, PackedFooter};
 pub use self::plan::ScanPlan;
-pub(crate) use self::plan::{ColumnSource, ObjectPlan, versions};
+pub(crate) use self::plan::{MAX_SHARE_OBJECTS, ObjectPlan, OpenTable, Purpose, Unit, restart_on_change, schema_hash, versions};
 use self::plan_cache::PlanCache;
 use self::predicate::Planner;
 pub(crate) use self::predicate::{ColumnComparison, Predicate, on_deep_stack};
-pub use self::schema::{FileSchema, announced_schema, check_widths, fixed_bytes, sql_schema};
+pub use self::schema::{FileSchema, announced_schema, sql_schema};
 use crate::access::Caller;
 use crate::disk::DiskCache;
 use crate::memory::Memory;
 use crate::meter::ScanMeter;
 use crate::metrics::Metrics;
 use crate::object::{FetchLimits, ObjectRef, SourceRegistry, UrlTarget};
+use crate::table::Tables;
+pub use flightcache_datafusion::schema::{check_widths, fixed_bytes};
 
 pub struct CatalogConfig {
     pub sources: SourceRegistry,
@@ -73,8 +78,8 @@ pub trait PeerFooterSource: Send + Sync {
 
 /// Objects, footers and plans, cached in the server's memory.
 pub struct Catalog {
-    sources: SourceRegistry,
-    listings: ListingCache,
+    tables: Tables,
+    limits: FetchLimits,
     footers: Arc<FooterCache>,
     /// Receives objects that turn out overwritten, until [`Catalog::take_renewed`] hands it out.
     renewed: Mutex<Option<mpsc::Receiver<OverwrittenObject>>>,
@@ -90,8 +95,8 @@ impl Catalog {
         let CatalogConfig { sources, peers, disk } = config;
         let (footers, renewed) = FooterCache::new(memory, disk, limits.clone());
         Arc::new(Self {
-            sources,
-            listings: ListingCache::new(memory),
+            tables: Tables::new(sources, memory),
+            limits: limits.clone(),
             footers,
             renewed: Mutex::new(Some(renewed)),
             blooms: BloomFilterCache::new(memory, limits.clone()),
@@ -103,7 +108,11 @@ impl Catalog {
     }
 
     pub fn sources(&self) -> &SourceRegistry {
-        &self.sources
+        self.tables.sources()
+    }
+
+    pub fn tables(&self) -> &Tables {
+        &self.tables
     }
 
     pub(crate) fn footers(&self) -> &Arc<FooterCache> {
@@ -115,15 +124,13 @@ impl Catalog {
         self.renewed.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Refuses a URL that the caller may not read, or outside the sources. No I/O.
-    pub(crate) fn check_url(&self, url: &str, caller: &Caller) -> Result<()> {
-        self.sources.resolve(url, caller).map(drop)
-    }
-
     /// Evicts all that is known of an object, a prefix or a glob. Returns what the URL names, and how many footers were resident.
     pub(crate) fn evict(&self, url: &str, caller: &Caller) -> Result<(UrlTarget, u64)> {
-        let target = self.sources.resolve(url, caller)?;
-        self.listings.clear();
+        let target = match self.tables.resolve(url, caller)?.1 {
+            UrlTarget::Object(object) if self.is_directory(&object) => UrlTarget::Many(object.as_directory()),
+            target => target,
+        };
+        self.tables.invalidate_all();
         self.plans.clear();
         self.blooms.invalidate_if(|object| target.matches(&object.url));
         let footers = match &target {
@@ -133,34 +140,24 @@ impl Catalog {
         Ok((target, footers))
     }
 
+    /// Whether what is cached shows a URL to be that of a directory, without its closing slash.
+    fn is_directory(&self, object: &ObjectRef) -> bool {
+        let directory = object.as_directory();
+        self.footers.resident_of(object.url()).is_none()
+            && (self.tables.is_directory(object)
+                || self.footers.resident().iter().any(|footer| directory.matches(footer.object.url())))
+    }
+
     /// Evicts the footers of objects of which another server saw another version.
     pub(crate) fn invalidate_overwritten(&self, objects: &[OverwrittenObject]) {
         if self.footers.invalidate_overwritten(objects) > 0 {
-            self.listings.clear();
+            self.tables.invalidate_all();
         }
     }
 
     /// Evicts the Bloom filters of objects whose version matches.
     pub(crate) fn invalidate_bloom_filters(&self, matches: impl Fn(&ObjectId) -> bool) {
         self.blooms.invalidate_if(matches);
-    }
-
-    /// Handles an error of reading an object's data, which may be the fault of the footer that the data was read by.
-    ///
-    /// - The object was overwritten or deleted: its footer is evicted, here and on other servers.
-    /// - The data does not fit a footer that another server sent: the footer is evicted, and the error becomes `Changed`. Then the object is
-    ///   read again by a footer from the store, which shows whether the object itself is corrupt.
-    pub(crate) fn footer_error(&self, footer: &Footer, error: Error) -> Error {
-        use ErrorKind::{Changed, Corrupt, NotFound, Unsupported};
-        match error.kind {
-            Changed | NotFound => self.footers.invalidate_everywhere(footer.object.url()),
-            Corrupt | Unsupported if footer.is_of_peer => {
-                self.footers.invalidate_footer(footer);
-                return Error::new(Changed, format!("{} (by a footer that another server sent)", error.message));
-            }
-            _ => {}
-        }
-        error
     }
 
     /// Asks other servers for an object's footer. Of a share, it is asked for the version and the owners that the share names.

@@ -8,10 +8,12 @@ use bytes::Bytes;
 use flightcache_proto::{Error, ObjectId, Result, Version};
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataOptions, ParquetMetaDataReader};
 
-use super::footer::{Footer, MAX_METADATA_BYTES, panicked, parquet_error, row_group_starts};
+use super::footer::{Footer, MAX_METADATA_BYTES, panicked, parquet_error, repaired, row_group_starts};
 use super::schema::{FileSchema, SchemaInterner};
+use super::statistics;
 use crate::object::{ByteSegments, ObjectRef};
 use crate::record::TracedRowGroup;
+use crate::table::FileHead;
 
 /// Longer footers are packed and opened on blocking threads.
 const MAX_INLINE_BYTES: usize = 128 << 10;
@@ -30,11 +32,18 @@ pub struct FooterSummary {
     pub schema: Arc<FileSchema>,
     /// Another server told it, not the store.
     pub is_of_peer: bool,
+    /// What its table needs to know.
+    pub(crate) head: Arc<FileHead>,
 }
 
 impl FooterSummary {
     pub fn version(&self) -> Option<&Version> {
         self.id.as_ref().map(|id| &id.version)
+    }
+
+    /// How a root column is decoded; `None` if there is no such column.
+    pub(crate) fn reading(&self, column: usize) -> Option<super::Reading> {
+        self.schema.readings.get(column).copied()
     }
 
     /// A row group, as a trace names it.
@@ -86,6 +95,7 @@ impl PackedFooter {
             let bytes = zstd::bulk::compress(&own, ZSTD_LEVEL).map_err(|e| Error::internal(format!("packing a footer: {e}")))?;
             let (schema, schema_bytes) = known.share(&footer.file_schema);
             let summary = FooterSummary {
+                head: Arc::new(FileHead { schema: Arc::clone(&schema.arrow), ..statistics::head(&footer) }),
                 rows: footer.rows(),
                 object: footer.object,
                 id: footer.id,
@@ -93,8 +103,12 @@ impl PackedFooter {
                 schema,
                 is_of_peer: footer.is_of_peer,
             };
-            let weight_bytes =
-                bytes.len() + schema_bytes + 2 * summary.object.url().len() + size_of::<(Self, FooterSummary)>() + 256;
+            let weight_bytes = bytes.len()
+                + schema_bytes
+                + 2 * summary.object.url().len()
+                + size_of::<(Self, FooterSummary, FileHead)>()
+                + size_of_val(&*summary.head.null_columns)
+                + 256;
             Ok(Self { summary: Arc::new(summary), bytes, length, weight_bytes, opened: Mutex::default() })
         };
         beside(&url, length, pack).await
@@ -120,7 +134,7 @@ impl PackedFooter {
             let options = ParquetMetaDataOptions::new().with_schema(Arc::clone(&this.schema.parquet));
             let metadata = ParquetMetaDataReader::decode_metadata_with_options(&own, Some(&options));
             let metadata = metadata.map_err(|e| parquet_error(this.object.url(), "footer", &e))?;
-            let footer = Arc::new(this.summary.with_metadata(metadata));
+            let footer = Arc::new(this.summary.with_metadata(repaired(metadata)));
             *this.opened() = Arc::downgrade(&footer);
             Ok(footer)
         })

@@ -1,7 +1,7 @@
 //! Plans by ticket. Dashboards send the same requests again and again, and planning takes longer than reading a small answer.
 //!
-//! A plan depends on its ticket and on the footers, so it is looked up with both. The footers are validated before that, as fresh as their
-//! sources ask. A plan on another version of an object is not used.
+//! A plan depends on its ticket, its snapshot and the footers, so it is looked up with all three. Snapshot and footers are validated before that,
+//! as fresh as their sources ask. A plan on another snapshot, or on another version of an object, is not used.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use flightcache_proto::{Error, ScanRequest, Ticket};
 
-use super::plan::{FooterRef, ObjectPlan, ScanPlan};
+use super::plan::{FooterRef, ObjectPlan, Purpose, ScanPlan};
 use crate::memory::{Cache, CacheKey, Memory};
 
 /// Plans take this part of the capacity at most, unless one alone takes more. A plan is made again much sooner than a chunk is read again.
@@ -40,6 +40,7 @@ pub(super) struct PlanCache {
 
 struct CachedPlan {
     ticket: Ticket,
+    purpose: Purpose,
     plan: Arc<ScanPlan>,
     bytes: u64,
     total_bytes: Arc<AtomicU64>,
@@ -56,25 +57,28 @@ impl PlanCache {
         Self { resident: Cache::new(memory, 4), hashes: RandomState::new(), total_bytes: Arc::default() }
     }
 
-    /// The plan of a ticket, if it was made on these footers.
+    /// The plan of a ticket, if it was made on this snapshot and these footers.
     pub(super) fn get<'a>(
         &self,
         ticket: &Ticket,
+        purpose: Purpose,
         request: u64,
+        snapshot: u64,
         footers: impl ExactSizeIterator<Item = &'a FooterRef>,
     ) -> Option<Arc<ScanPlan>> {
         if is_never_kept(ticket.request()) {
             return None;
         }
-        let kept = self.resident.get(&TicketHash(self.hashes.hash_one(ticket)), request)?;
+        let kept = self.resident.get(&TicketHash(self.hashes.hash_one((ticket, purpose))), request)?;
         let objects = &kept.plan.objects;
         let is_same = objects.len() == footers.len()
             && objects.iter().zip(footers).all(|(object, footer)| footer.id.is_some() && object.footer.id == footer.id);
-        (is_same && kept.ticket == *ticket).then(|| Arc::clone(&kept.plan))
+        (is_same && kept.plan.snapshot.header.id == snapshot && kept.purpose == purpose && kept.ticket == *ticket)
+            .then(|| Arc::clone(&kept.plan))
     }
 
     /// Keeps a plan, unless it depends on the time of its request.
-    pub(super) fn keep(&self, ticket: &Ticket, request: u64, plan: &Arc<ScanPlan>) {
+    pub(super) fn keep(&self, ticket: &Ticket, purpose: Purpose, request: u64, plan: &Arc<ScanPlan>) {
         // A share's ticket states the time that `now()` means; a scan's does not.
         let is_of_now = match ticket {
             Ticket::Scan(_) => true,
@@ -84,15 +88,20 @@ impl PlanCache {
         if is_never_kept(&plan.request) || is_of_its_time {
             return;
         }
-        let hash = TicketHash(self.hashes.hash_one(ticket));
+        let hash = TicketHash(self.hashes.hash_one((ticket, purpose)));
         let bytes = bytes_of(ticket, plan) as u64;
         let capacity_bytes = self.resident.memory().capacity_bytes();
         if bytes > capacity_bytes {
             return;
         }
         self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let kept =
-            CachedPlan { ticket: ticket.clone(), plan: Arc::clone(plan), bytes, total_bytes: Arc::clone(&self.total_bytes) };
+        let kept = CachedPlan {
+            ticket: ticket.clone(),
+            purpose,
+            plan: Arc::clone(plan),
+            bytes,
+            total_bytes: Arc::clone(&self.total_bytes),
+        };
         let max_bytes = capacity_bytes / CAPACITY_SHARE;
         while self.total_bytes.load(Ordering::Relaxed) > max_bytes && self.resident.evict_coldest() {}
         self.resident.put(&hash, request, kept, bytes);
@@ -125,8 +134,12 @@ fn bytes_of(ticket: &Ticket, plan: &ScanPlan) -> usize {
         }
     };
     let filter = filter_bytes(request) * BYTES_PER_FILTER_BYTE;
-    let of_object =
-        |object: &ObjectPlan| object.footer.held_bytes() + size_of_val(&object.row_groups[..]) + size_of::<ObjectPlan>();
+    let of_object = |object: &ObjectPlan| {
+        // Objects of one partition share their mapping.
+        let columns = size_of_val(&object.columns[..]) / Arc::strong_count(&object.columns);
+        let deleted = object.deleted.as_ref().map_or(0, |deleted| deleted.weight_bytes());
+        object.footer.held_bytes() + size_of_val(&object.row_groups[..]) + size_of::<ObjectPlan>() + columns + deleted
+    };
     let fields = plan.table.fields().len() + plan.schema.fields().len();
     let objects = plan.objects.iter().map(of_object).sum::<usize>();
     PLAN_BYTES + fields * FIELD_BYTES + filter + request.url.len() + 2 * names(request) + parts + objects

@@ -13,15 +13,17 @@ use datafusion::execution::SessionState;
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite as _;
 use datafusion::logical_expr::simplify::SimplifyContext;
+use datafusion::logical_expr::utils::split_conjunction_owned;
 use datafusion::logical_expr::{Expr, Operator, Volatility};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::expressions::{BinaryExpr, Column, InListExpr, LikeExpr, Literal};
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
-use datafusion::prelude::SessionConfig;
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr as SqlExpr, ExprWithAlias};
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use flightcache_datafusion::ExactLiterals;
 use flightcache_piece::Comparison;
-use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
 
 use super::growth::GrowthBound;
 use crate::opaque::Opaque;
@@ -32,10 +34,7 @@ const MAX_FILTER_BYTES: usize = 1 << 20;
 
 /// Reads filters. Holds `DataFusion`'s functions and rules.
 pub(crate) struct Planner {
-    /// Unquoted identifiers are lower-cased, as `DataFusion` does by default.
-    folding: Opaque<SessionState>,
-    /// Identifiers are taken as they are written: `WatchID` works without quotes.
-    literal: Opaque<SessionState>,
+    state: Opaque<SessionState>,
 }
 
 /// Filters of more operators are refused. `a OR b OR c …` nests as deep as it is long, and recursion clones and drops it.
@@ -90,28 +89,35 @@ pub(crate) struct Predicate {
 
 impl Default for Planner {
     fn default() -> Self {
-        let state = |fold: bool| {
-            let config = SessionConfig::new().set_bool("datafusion.sql_parser.enable_ident_normalization", fold);
-            Opaque::new(SessionStateBuilder::new().with_config(config).with_default_features().build())
-        };
-        Self { folding: state(true), literal: state(false) }
+        Self { state: Opaque::new(SessionStateBuilder::new().with_default_features().build()) }
     }
 }
 
 impl Planner {
+    fn sql_expr(&self, sql: &str) -> Result<SqlExpr, DataFusionError> {
+        self.state.sql_to_expr(sql, &self.state.config_options().sql_parser.dialect)
+    }
+
+    /// Resolves the names of a SQL expression. An unquoted name finds a column of any letter case, if there is only one.
+    fn logical(&self, mut expr: SqlExpr, schema: &DFSchema) -> Result<Expr, DataFusionError> {
+        flightcache_datafusion::identifiers::spell_as_in(&mut expr, schema.fields());
+        self.state.create_logical_expr_from_sql_expr(ExprWithAlias { expr, alias: None }, schema)
+    }
+
     /// Makes a physical expression: types are coerced, constants are folded, and growing functions are bounded.
     fn physical(&self, expr: Expr, schema: &DFSchema, asked_at: DateTime<Utc>) -> Result<Arc<dyn PhysicalExpr>, DataFusionError> {
         let context = SimplifyContext::builder()
             .with_schema(Arc::new(schema.clone()))
-            .with_config_options(Arc::clone(self.folding.config_options()))
+            .with_config_options(Arc::clone(self.state.config_options()))
             .with_query_execution_start_time(Some(asked_at))
             .build();
         // First of all, as folding constants evaluates functions.
-        let options = self.folding.config_options();
+        let options = self.state.config_options();
         let expr = expr.transform_up(|expr| GrowthBound.rewrite(expr, schema, options))?.data;
+        let expr = expr.transform_up(|expr| ExactLiterals.rewrite(expr, schema, options))?.data;
         let simplifier = ExprSimplifier::new(context);
         let expr = simplifier.simplify(simplifier.coerce(expr, schema)?)?;
-        self.folding.create_physical_expr(expr, schema)
+        self.state.create_physical_expr(expr, schema)
     }
 }
 
@@ -128,10 +134,7 @@ impl Predicate {
     fn parse_checked(planner: &Arc<Planner>, sql: &str, table: &SchemaRef, asked_at_us: i64) -> Result<Self> {
         let invalid = |e: DataFusionError| Error::invalid(format!("filter {sql:?}: {}", e.strip_backtrace()));
         let schema = DFSchema::try_from(Arc::clone(table)).map_err(invalid)?;
-        let expr = planner.folding.create_logical_expr(sql, &schema).or_else(|folded| {
-            // The first error is the one to report: it speaks of the text by DataFusion's own rules.
-            planner.literal.create_logical_expr(sql, &schema).map_err(|_| folded)
-        });
+        let expr = planner.sql_expr(sql).and_then(|expr| planner.logical(expr, &schema));
         let expr = expr.map_err(|e| {
             if root_is_missing_column(&e) {
                 Error::new(ErrorKind::NotFound, format!("filter {sql:?}: {}", e.strip_backtrace()))
@@ -145,8 +148,7 @@ impl Predicate {
 
     /// Reads a `flightcache.v1.Predicate` over the columns of `table`.
     pub(crate) fn read(planner: &Arc<Planner>, bytes: &[u8], table: &SchemaRef, asked_at_us: i64) -> Result<Self> {
-        let expr = flightcache_datafusion::predicate::read(&flightcache_proto::predicate::Predicate::parse(bytes)?)?;
-        let expr = expr.transform(|expr| Ok(plain_literal(expr))).map_err(|e| Error::invalid(e.strip_backtrace()))?.data;
+        let expr = read_expr(bytes)?;
         // Lists are long, not deep.
         let mut expressions = 0;
         let _ = expr.apply(|_| {
@@ -159,6 +161,31 @@ impl Predicate {
         let mut predicate = read.map_err(|e| Error::new(e.kind, format!("predicate: {}", e.message)))?;
         predicate.is_deep = is_deep;
         Ok(predicate)
+    }
+
+    /// The conjuncts of a request's filter and predicate that can be bound to these columns alone.
+    pub(super) fn conjuncts_over(
+        planner: &Arc<Planner>,
+        request: &ScanRequest,
+        columns: &SchemaRef,
+        asked_at_us: i64,
+    ) -> Vec<Self> {
+        on_deep_stack(|| {
+            let Ok(schema) = DFSchema::try_from(Arc::clone(columns)) else { return Vec::new() };
+            let sent = request.predicate.as_deref().and_then(|bytes| read_expr(bytes).ok());
+            let mut conjuncts = sent.map(split_conjunction_owned).unwrap_or_default();
+            let sql = request.filter.as_deref().filter(|sql| check_size(sql).is_ok());
+            let mut left: Vec<SqlExpr> = sql.and_then(|sql| planner.sql_expr(sql).ok()).into_iter().collect();
+            while let Some(expr) = left.pop() {
+                match expr {
+                    SqlExpr::BinaryOp { left: a, op: BinaryOperator::And, right: b } => left.extend([*a, *b]),
+                    SqlExpr::Nested(inner) => left.push(*inner),
+                    other => conjuncts.extend(planner.logical(other, &schema)),
+                }
+            }
+            let bound = conjuncts.into_iter().filter_map(|expr| Self::of_checked(planner, expr, columns, asked_at_us).ok());
+            bound.map(|conjunct| Self { is_deep: true, ..conjunct }).collect()
+        })
     }
 
     pub(crate) fn and(self, other: Self) -> Result<Self> {
@@ -175,6 +202,15 @@ impl Predicate {
         if expr.is_volatile() {
             return Err(Error::invalid("volatile functions are not allowed"));
         }
+        let mut columns = Vec::new();
+        for column in expr.column_refs() {
+            let column = table.index_of(&column.name).map_err(|e| Error::new(ErrorKind::NotFound, e.to_string()))?;
+            if let Some(conflict) = flightcache_datafusion::schema::conflict(table.field(column)) {
+                return Err(conflict);
+            }
+            columns.push(column);
+        }
+        columns.sort_unstable();
         let schema = DFSchema::try_from(Arc::clone(table)).map_err(invalid)?;
         let asked_at = DateTime::from_timestamp_micros(asked_at_us).unwrap_or_default();
         let announced = planner.physical(expr.clone(), &schema, asked_at).map_err(invalid)?;
@@ -182,11 +218,6 @@ impl Predicate {
         if !matches!(data_type, DataType::Boolean | DataType::Null) {
             return Err(Error::invalid(format!("it is of type {data_type}, not boolean")));
         }
-        let mut columns = Vec::new();
-        for column in expr.column_refs() {
-            columns.push(table.index_of(&column.name).map_err(|e| Error::new(ErrorKind::NotFound, e.to_string()))?);
-        }
-        columns.sort_unstable();
         Ok(Self {
             expr: Opaque::new(expr),
             planner: Arc::clone(planner),
@@ -296,7 +327,7 @@ impl Predicate {
         let fields = self.columns.iter().zip(types).map(|(&column, data_type)| {
             let field = self.table.field(column);
             // Partition and merged columns may be NULL where the file says otherwise.
-            Field::new(field.name(), data_type.clone(), true)
+            Field::new(field.name(), data_type.clone(), true).with_metadata(field.metadata().clone())
         });
         Schema::new(fields.collect::<Vec<_>>())
     }
@@ -401,6 +432,11 @@ fn is_operator(token: &Token) -> bool {
         token,
         Token::Whitespace(_) | Token::Comma | Token::Number(..) | Token::SingleQuotedString(_) | Token::HexStringLiteral(_)
     )
+}
+
+fn read_expr(bytes: &[u8]) -> Result<Expr> {
+    let expr = flightcache_datafusion::predicate::read(&flightcache_proto::predicate::Predicate::parse(bytes)?)?;
+    Ok(expr.transform(|expr| Ok(plain_literal(expr))).map_err(|e| Error::invalid(e.strip_backtrace()))?.data)
 }
 
 /// Turns a string literal of any type into a plain string. Plain strings are coerced to whatever they are compared with. Views, which some

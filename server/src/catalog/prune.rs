@@ -1,5 +1,6 @@
 //! Pruning: statistics and Bloom filters rule out row groups before any of their data is read.
 
+use std::cell::RefCell;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -14,26 +15,26 @@ use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
 use flightcache_proto::{ErrorKind, Result};
 use futures::{StreamExt as _, TryStreamExt as _};
-use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use parquet::file::metadata::RowGroupMetaData;
 
 use super::bloom::BloomFilterCache;
 use super::footer::Footer;
+use super::statistics::{self, ColumnBounds};
 use crate::meter::ScanMeter;
+use crate::table::ColumnSource;
 
 /// Row groups whose Bloom filters are read at a time.
 const ROW_GROUPS_AT_A_TIME: usize = 16;
 
 /// The row groups of `candidates` that may hold a row for which `predicate` is true.
 ///
-/// `constants` are the values of columns that are not in the file (partition columns, missing columns), by name. What cannot
-/// be decided is kept.
+/// `sources` says where the columns of `schema` are in the file. What cannot be decided is kept.
 pub(super) async fn prune_row_groups(
     footer: &Arc<Footer>,
     candidates: Vec<u32>,
     predicate: &Arc<dyn PhysicalExpr>,
     schema: &SchemaRef,
-    constants: &[(String, ScalarValue)],
+    sources: &[ColumnSource],
     filters: &BloomFilterCache,
     meter: &Arc<ScanMeter>,
 ) -> Result<Vec<u32>> {
@@ -45,15 +46,18 @@ pub(super) async fn prune_row_groups(
     }
     let bounded = bounded_columns(predicate);
     let groups = candidates.iter().map(|&index| footer.metadata.row_group(index as usize)).collect();
-    let statistics = RowGroupStatistics { footer, schema, groups, constants, bounded };
-    let Ok(keep) = pruning.prune(&statistics) else { return Ok(candidates) };
+    let Ok(keep) = pruning.prune(&RowGroupStatistics { footer, schema, groups, sources, bounded, known: RefCell::default() })
+    else {
+        return Ok(candidates);
+    };
     let mut kept: Vec<u32> = candidates.into_iter().zip(keep).filter_map(|(index, keep)| keep.then_some(index)).collect();
     // Only columns of one leaf have a Bloom filter of their own.
     let columns: Vec<(String, usize)> = pruning
         .literal_columns()
         .into_iter()
         .filter_map(|name| {
-            let index = footer.schema.index_of(&name).ok()?;
+            // A Bloom filter has hashes of the file's own values.
+            let ColumnSource::File(index) = sources[schema.index_of(&name).ok()?] else { return None };
             let leaves = footer.leaves(index);
             // Bloom filters compare bits. Floats may be equal and differ in their bits: 0 and -0, and all NaN.
             let is_exact = !footer.schema.field(index).data_type().is_floating();
@@ -75,54 +79,38 @@ struct RowGroupStatistics<'a> {
     footer: &'a Footer,
     schema: &'a SchemaRef,
     groups: Vec<&'a RowGroupMetaData>,
-    constants: &'a [(String, ScalarValue)],
+    sources: &'a [ColumnSource],
     /// Columns whose NaN values never match the filter, see [`bounded_columns`].
     bounded: HashSet<String>,
+    /// The bounds of the column that was asked for last: the least and the greatest are asked for one after the other.
+    known: RefCell<Option<(usize, Option<ColumnBounds>)>>,
 }
 
 impl RowGroupStatistics<'_> {
-    fn constant(&self, column: &Column) -> Option<&ScalarValue> {
-        self.constants.iter().find(|(name, _)| *name == column.name).map(|(_, value)| value)
-    }
-
-    fn converter(&self, column: &Column) -> Option<StatisticsConverter<'_>> {
-        let field = self.footer.schema.field_with_name(&column.name).ok()?;
-        // If the table's type of a column differs from this file's, the statistics are of another type than the filter.
-        if self.schema.field_with_name(&column.name).ok()?.data_type() != field.data_type() {
+    fn bound(&self, column: &Column, which: fn(&ColumnBounds) -> &ArrayRef) -> Option<ArrayRef> {
+        let at = self.schema.index_of(&column.name).ok()?;
+        let source = &self.sources[at];
+        // Writers leave NaN out of statistics; comparisons do not.
+        if source.file_column().is_some()
+            && self.schema.field(at).data_type().is_floating()
+            && !self.bounded.contains(&column.name)
+        {
             return None;
         }
-        StatisticsConverter::try_new(&column.name, &self.footer.schema, self.footer.metadata.file_metadata().schema_descr()).ok()
-    }
-
-    /// Whether minimum and maximum of a column are by the same order as the filter's comparisons.
-    fn is_ordered(&self, column: &Column) -> bool {
-        let Ok(index) = self.footer.schema.index_of(&column.name) else { return false };
-        // Writers leave NaN out of statistics; comparisons do not.
-        if self.footer.schema.field(index).data_type().is_floating() && !self.bounded.contains(&column.name) {
-            return false;
-        }
-        // Old writers compared all bytes and unsigned numbers as signed.
-        let leaf = self.footer.leaves(index).start;
-        let is_sound = |group: &&RowGroupMetaData| {
-            group.column(leaf).statistics().is_none_or(|s| !s.is_min_max_deprecated() || s.is_min_max_backwards_compatible())
-        };
-        self.groups.iter().all(is_sound)
+        let mut known = self.known.borrow_mut();
+        known.take_if(|(known, _)| *known != at);
+        let (_, bounds) = known.get_or_insert_with(|| (at, statistics::bounds(self.footer, source, &self.groups)));
+        bounds.as_ref().map(which).cloned()
     }
 }
 
 impl PruningStatistics for RowGroupStatistics<'_> {
     fn min_values(&self, column: &Column) -> Option<ArrayRef> {
-        if let Some(value) = self.constant(column) {
-            return value.to_array_of_size(self.groups.len()).ok();
-        }
-        self.converter(column).filter(|_| self.is_ordered(column))?.row_group_mins(self.groups.iter().copied()).ok()
+        self.bound(column, |bounds| &bounds.least)
     }
 
     fn max_values(&self, column: &Column) -> Option<ArrayRef> {
-        if let Some(value) = self.constant(column) {
-            return value.to_array_of_size(self.groups.len()).ok();
-        }
-        self.converter(column).filter(|_| self.is_ordered(column))?.row_group_maxes(self.groups.iter().copied()).ok()
+        self.bound(column, |bounds| &bounds.greatest)
     }
 
     fn num_containers(&self) -> usize {
@@ -130,12 +118,8 @@ impl PruningStatistics for RowGroupStatistics<'_> {
     }
 
     fn null_counts(&self, column: &Column) -> Option<ArrayRef> {
-        if let Some(value) = self.constant(column) {
-            let nulls = self.groups.iter().map(|group| if value.is_null() { group.num_rows().unsigned_abs() } else { 0 });
-            return Some(Arc::new(UInt64Array::from_iter_values(nulls)));
-        }
-        let converter = self.converter(column)?.with_missing_null_counts_as_zero(false);
-        Some(Arc::new(converter.row_group_null_counts(self.groups.iter().copied()).ok()?))
+        let source = &self.sources[self.schema.index_of(&column.name).ok()?];
+        Some(Arc::new(statistics::null_counts(self.footer, source, &self.groups)?))
     }
 
     fn row_counts(&self) -> Option<ArrayRef> {

@@ -5,11 +5,11 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef};
-use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_piece::map_children;
 use parquet::schema::types::SchemaDescPtr;
 
-/// Wider rows cannot be sent.
-const MAX_FIXED_BYTES: u64 = 2 << 20;
+use super::file_types::Reading;
+
 /// Schemas that a new footer's schema is compared with.
 const KNOWN_SCHEMAS: usize = 64;
 
@@ -20,6 +20,10 @@ pub struct FileSchema {
     pub(super) parquet: SchemaDescPtr,
     /// The leaf columns of each root column.
     pub(super) leaves: Vec<Range<usize>>,
+    /// How each root column is decoded.
+    pub(super) readings: Vec<Reading>,
+    /// Its footer is plain text, and some of its columns are encrypted.
+    pub(super) is_encrypted: bool,
 }
 
 impl FileSchema {
@@ -73,52 +77,7 @@ fn replace_type(data_type: &DataType, other: &dyn Fn(&DataType) -> Option<DataTy
     if let Some(other_type) = other(data_type) {
         return replace_type(&other_type, other);
     }
-    let field = |field| replace_in_field(field, other);
-    match data_type {
-        DataType::List(item) => DataType::List(field(item)),
-        DataType::LargeList(item) => DataType::LargeList(field(item)),
-        DataType::ListView(item) => DataType::ListView(field(item)),
-        DataType::LargeListView(item) => DataType::LargeListView(field(item)),
-        DataType::FixedSizeList(item, len) => DataType::FixedSizeList(field(item), *len),
-        DataType::Struct(fields) => DataType::Struct(replace_in_fields(fields, other)),
-        DataType::Map(entries, sorted) => DataType::Map(field(entries), *sorted),
-        other => other.clone(),
-    }
-}
-
-/// Refuses types whose values are too wide to be sent, even if they are NULL.
-pub fn check_widths(schema: &Schema) -> Result<()> {
-    match schema.fields().iter().find(|field| fixed_bytes(field.data_type()) > MAX_FIXED_BYTES) {
-        None => Ok(()),
-        Some(field) => {
-            let message = format!(
-                "column {:?}: each value takes {} bytes, the bound is {MAX_FIXED_BYTES}",
-                field.name(),
-                fixed_bytes(field.data_type())
-            );
-            Err(Error::new(ErrorKind::Unsupported, message))
-        }
-    }
-}
-
-/// The least bytes that a value takes, which a NULL takes as well. For lists, those of an element.
-pub fn fixed_bytes(data_type: &DataType) -> u64 {
-    match data_type {
-        DataType::FixedSizeBinary(width) => u64::from(width.unsigned_abs()),
-        DataType::FixedSizeList(field, len) => fixed_bytes(field.data_type()).saturating_mul(u64::from(len.unsigned_abs())),
-        DataType::Struct(fields) => fields.iter().map(|field| fixed_bytes(field.data_type())).fold(1, u64::saturating_add),
-        DataType::List(field) | DataType::LargeList(field) | DataType::ListView(field) | DataType::LargeListView(field) => {
-            fixed_bytes(field.data_type()).max(8)
-        }
-        DataType::Map(field, _) => fixed_bytes(field.data_type()).max(8),
-        other => other.primitive_width().unwrap_or(8) as u64,
-    }
-}
-
-pub(super) fn schema_of_ticket(bytes: &[u8]) -> Result<Schema> {
-    let schema = flightcache_datafusion::schema::read(bytes).map_err(|e| Error::invalid(format!("ticket: its schema: {e}")))?;
-    check_widths(&schema)?;
-    Ok(schema)
+    map_children(data_type, |field| replace_in_field(field, other))
 }
 
 /// The schemas of the footers that were read last. Files of one table share them.
@@ -129,7 +88,12 @@ impl SchemaInterner {
     /// An equal schema that another footer has already, or this one; and how many bytes of memory it takes in addition.
     pub(super) fn share(&self, schema: &Arc<FileSchema>) -> (Arc<FileSchema>, usize) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_alike = |other: &Arc<FileSchema>| other.arrow.fields() == schema.arrow.fields() && other.parquet == schema.parquet;
+        let is_alike = |other: &Arc<FileSchema>| {
+            other.arrow.fields() == schema.arrow.fields()
+                && other.parquet == schema.parquet
+                && other.readings == schema.readings
+                && other.is_encrypted == schema.is_encrypted
+        };
         let alike = known.iter().enumerate().find_map(|(at, other)| Some((at, other.upgrade().filter(is_alike)?)));
         let (shared, bytes) = match alike {
             Some((at, other)) => {
@@ -138,8 +102,13 @@ impl SchemaInterner {
                     (other, 0)
                 } else {
                     let arrow = Schema::new_with_metadata(other.arrow.fields().clone(), schema.arrow.metadata().clone());
-                    let own =
-                        FileSchema { arrow: Arc::new(arrow), parquet: Arc::clone(&other.parquet), leaves: schema.leaves.clone() };
+                    let own = FileSchema {
+                        arrow: Arc::new(arrow),
+                        parquet: Arc::clone(&other.parquet),
+                        leaves: schema.leaves.clone(),
+                        readings: schema.readings.clone(),
+                        is_encrypted: schema.is_encrypted,
+                    };
                     let bytes = own.metadata_bytes() + size_of_val(&own.leaves[..]) + size_of::<FileSchema>();
                     (Arc::new(own), bytes)
                 }
@@ -154,6 +123,9 @@ impl SchemaInterner {
 
 #[cfg(test)]
 mod tests {
+    use flightcache_datafusion::schema::check_widths;
+    use flightcache_proto::ErrorKind;
+
     use super::*;
 
     #[test]

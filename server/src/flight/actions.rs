@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow_flight::Result as ActionResult;
 use flightcache_proto::action::{
     self, BoundsRequest, DrainRequest, SetCapacityRequest, SlotMapAnswer, SlotMapRequest, SourcesInfo, StatementsRequest,
-    UrlRequest,
+    TableRequest, UrlRequest,
 };
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
 use futures::StreamExt as _;
@@ -41,10 +41,10 @@ pub(super) async fn run(
             return Ok(infos.map(|info| to_result(&info?)).boxed());
         }
         action::TABLE => {
-            let request: UrlRequest = parse(name, body)?;
-            meter.describe("flightcache.url", &request.url);
-            let table = engine.catalog().table(&request.url, request.now, None, caller, meter).await;
-            let (table, more) = audited(caller, name, &request.url, table)?;
+            let request: TableRequest = parse(name, body)?;
+            let url = request.url.clone();
+            meter.describe("flightcache.url", &url);
+            let (table, more) = audited(caller, name, &url, engine.describe(request, caller, meter).await)?;
             let first = to_result(&table);
             return Ok(futures::stream::iter([first]).chain(more.map(|more| to_result(&more?))).boxed());
         }
@@ -90,6 +90,7 @@ pub(super) async fn run(
             vec![to_result(&statements)]
         }
         action::RENEWED => vec![to_result(&engine.invalidate_overwritten(&parse(name, body)?, caller).await?)],
+        action::CACHED => vec![to_result(&engine.has_cached(&parse(name, body)?, caller)?)],
         action::TABLES => vec![to_result(&sql.take_tables(&parse(name, body)?, caller)?)],
         action::FOOTER => {
             let FooterAnswer { head, bytes } = engine.peer_footer(&parse(name, body)?, caller)?;
@@ -99,7 +100,7 @@ pub(super) async fn run(
         action::WARM => {
             let request = ScanRequest::parse(body)?;
             describe(&request, meter);
-            caller.check_read(&request.url)?;
+            engine.catalog().tables().resolve(&request.url, caller)?;
             caller.audit(name, &request.url, 0, 0, "ok");
             return Ok(engine
                 .warm(request, caller.clone(), Arc::clone(meter))

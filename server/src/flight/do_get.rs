@@ -29,7 +29,7 @@ use super::sql;
 use super::status::count_failure;
 use crate::access::Caller;
 use crate::answer_report::{AnswerReport, Question};
-use crate::catalog::ScanPlan;
+use crate::catalog::{Purpose, ScanPlan};
 use crate::engine::Engine;
 use crate::meter::{ScanMeter, add_time};
 use crate::scan::{AnswerPart, Batch, ReadAt};
@@ -190,7 +190,7 @@ async fn open(
     meter: &Arc<ScanMeter>,
 ) -> Result<BoxStream<'static, Result<Message>>> {
     let started_at = Instant::now();
-    let plan = engine.catalog().plan(ticket, caller, meter).await?;
+    let plan = engine.plan_to_read(Purpose::Read, ticket, caller, meter).await?;
     // Column chunks are not compressed even if the request asks for it, as they are small already.
     let parts = engine.scanner().answer(Arc::clone(&plan), Arc::clone(meter), max_set_bytes, read_at);
     answer(engine, plan, caller, meter, started_at, parts)

@@ -73,7 +73,7 @@ impl FlightcacheService {
         let request = scan_of(&descriptor, bytes)?;
         describe(&request, meter);
         let url = request.url.clone();
-        let plan = self.engine.catalog().plan(&Ticket::Scan(request), caller, meter).await;
+        let plan = self.engine.plan_to_read(crate::catalog::Purpose::Read, &Ticket::Scan(request), caller, meter).await;
         let plan = audited(caller, "describe", &url, plan)?;
         let map = self.engine.slot_map();
         // Without a location, a share is to be had over the connection that told of it. The socket's path may mean something

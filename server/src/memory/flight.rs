@@ -19,6 +19,16 @@ pub enum LoadError<E> {
     Abandoned,
 }
 
+impl<E> LoadError<E> {
+    /// The load's own error, or the one that `abandoned` makes.
+    pub fn or_abandoned(self, abandoned: impl FnOnce() -> E) -> E {
+        match self {
+            Self::Failed(error) => error,
+            Self::Abandoned => abandoned(),
+        }
+    }
+}
+
 /// The task that several permits' loads share. Aborted when the last of those loads is dropped.
 #[derive(Clone, Debug, Default)]
 pub struct LoadGroup {

@@ -63,7 +63,28 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         found
     }
 
-    /// The same for a batch, in its order. Keys that follow each other in one partition are looked up under one lock: of two
+    /// Looks up a value that can go stale. A resident value that is not `is_usable` counts as missing, and stays resident until the load
+    /// replaces or confirms it. Also returns the value that was not usable.
+    ///
+    /// `is_usable` runs under a partition's lock and must not use the cache.
+    pub fn lookup_usable(
+        self: &Arc<Self>,
+        key: &K,
+        request: u64,
+        group: &LoadGroup,
+        is_usable: impl FnOnce(&V) -> bool,
+    ) -> (Lookup<K, V, E>, Option<Pinned<V>>) {
+        let (found, stale) = self.with_partition(key, |partition| match self.find(partition, key, request, true, group) {
+            Lookup::Hit { entry, .. } if !is_usable(&entry) => {
+                (self.join_or_lead(partition, key, request, true, group), Some(entry))
+            }
+            found => (found, None),
+        });
+        self.count(&found);
+        (found, stale)
+    }
+
+    /// Looks up a batch, in its order. Keys that follow each other in one partition are looked up under one lock: of two
     /// callers with the same keys, one leads all that is missing.
     ///
     /// Then [`LoadGroup::spawn`] one task for all that came back as [`Lookup::Lead`], without an await in between. One
@@ -103,6 +124,17 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
             }
             return Lookup::Hit { entry: found.entry, is_reused: found.is_reused };
         }
+        self.join_or_lead(partition, key, request, populate, group)
+    }
+
+    fn join_or_lead(
+        self: &Arc<Self>,
+        partition: &mut Partition<K, V, E>,
+        key: &K,
+        request: u64,
+        populate: bool,
+        group: &LoadGroup,
+    ) -> Lookup<K, V, E> {
         if let Some(record) = partition.in_flight.get(key)
             && let Some(load) = record.join(populate)
         {
@@ -219,6 +251,15 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Pe
             let _ = answer.send(Ok(Arc::clone(&entry)));
         }
         entry
+    }
+
+    /// Hands an existing entry to everyone who waits, and adds nothing to the cache: a resident entry that the load found still valid, or a
+    /// detached one.
+    pub fn answer_with(mut self, entry: Pinned<V>) {
+        self.remove_in_flight();
+        if let Some(answer) = self.answer.take() {
+            let _ = answer.send(Ok(entry));
+        }
     }
 
     /// Tells everyone who waits that the load failed. Nothing stays behind.

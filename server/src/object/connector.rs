@@ -4,13 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use async_trait::async_trait;
-use http_body_util::BodyExt as _;
+use http_body_util::{BodyExt as _, Limited};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
     ReqwestConnector,
 };
 use prometheus::IntCounter;
+
+use super::odd_keys::mark_keys;
+
+/// A page of a listing has 1,000 keys of 1,024 bytes at most.
+const MAX_PAGE_BYTES: usize = 64 << 20;
 
 /// The service that has the credentials of an EC2 instance. The library asks it when it was given none.
 #[derive(Clone, Debug)]
@@ -83,6 +88,7 @@ impl HttpService for CountingService {
             attempts.0.fetch_add(1, Ordering::Relaxed);
         }
         let is_for_credentials = self.metadata.is_named_in(request.uri());
+        let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type=2"));
         let response = self.client.execute(request).await;
         if response.is_ok() {
             self.has_answered.store(true, Ordering::Relaxed);
@@ -97,15 +103,29 @@ impl HttpService for CountingService {
         if is_retried {
             self.retried.inc();
         }
+        let response = response?;
+        if is_listing && response.status().is_success() {
+            return with_marked_keys(response).await.inspect_err(|_| self.retried.inc());
+        }
         // A body that breaks off is read on by a request for the rest.
         let retried = self.retried.clone();
-        Ok(response?.map(|body| {
+        Ok(response.map(|body| {
             HttpResponseBody::new(body.map_err(move |error| {
                 retried.inc();
                 error
             }))
         }))
     }
+}
+
+/// A page of a listing, whose keys the library can parse.
+async fn with_marked_keys(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let (head, body) = response.into_parts();
+    let page = Limited::new(body, MAX_PAGE_BYTES).collect().await.map_err(|error| match error.downcast::<HttpError>() {
+        Ok(error) => *error,
+        Err(error) => HttpError::new(HttpErrorKind::Decode, std::io::Error::other(error)),
+    })?;
+    Ok(HttpResponse::from_parts(head, mark_keys(&String::from_utf8_lossy(&page.to_bytes())).into()))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
 use super::connector::Attempts;
-use super::source::{ObjectRef, Source};
+use super::source::{Backend, ObjectRef, Source};
 use crate::meter::ScanMeter;
 use crate::metrics::Metrics;
 
@@ -299,7 +299,7 @@ impl ObjectRef {
         answer.map(|(meta, read, _)| (meta, read))
     }
 
-    async fn is_empty(&self) -> bool {
+    pub(crate) async fn is_empty(&self) -> bool {
         self.source.store.head(&self.path).await.is_ok_and(|meta| meta.size == 0)
     }
 }
@@ -357,7 +357,7 @@ pub(super) fn store_error(of: &Source, url: &str, what: &str, error: &object_sto
         E::NotSupported { .. } | E::NotImplemented { .. } => ErrorKind::Unsupported,
         E::InvalidPath { .. } | E::UnknownConfigurationKey { .. } => ErrorKind::InvalidRequest,
         // The library has no type for it.
-        E::Generic { source, .. } if of.metadata.as_ref().is_some_and(|metadata| metadata.is_named_in(source)) => {
+        E::Generic { source, .. } if matches!(&of.backend, Backend::S3 { metadata, .. } if metadata.is_named_in(source)) => {
             return Error::new(ErrorKind::Denied, format!("{url} {what}: {NO_CREDENTIALS}"));
         }
         _ => ErrorKind::Unavailable,

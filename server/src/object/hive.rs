@@ -2,35 +2,42 @@
 
 use arrow::datatypes::{DataType, Field};
 use chrono::NaiveDate;
-use datafusion::scalar::ScalarValue;
 use percent_encoding::percent_decode_str;
 
-/// One directory's value; `None` is `__HIVE_DEFAULT_PARTITION__`, NULL.
-type HiveValue = Option<String>;
+/// What writers call the directory of NULLs: Hive, Spark and pyarrow the first, `DuckDB` the second.
+const NULLS: [&str; 2] = ["__HIVE_DEFAULT_PARTITION__", "NULL"];
 
 /// The partition columns of a set of objects, in the order in which their directories nest.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HiveColumns {
-    /// A column has no type while all its values are NULL.
-    columns: Vec<(String, Option<DataType>)>,
+    /// A column has no readings while all its values are NULL.
+    columns: Vec<(String, Option<Readings>)>,
 }
 
-/// The `key=value` directories of a key (its last segment, the file, aside).
-fn directories(key: &str) -> impl Iterator<Item = (String, HiveValue)> {
+/// The types that all values of a column can be read as, so that no two of them merge.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Readings {
+    /// Each is a number that prints back the same: `7`, not `07` or `+7`.
+    is_number: bool,
+    /// Each has two digits, as months, days and hours do.
+    is_two_digits: bool,
+    is_date: bool,
+}
+
+/// The `key=value` directories of a key (its last segment, the file, aside). A value `None` is NULL.
+pub(crate) fn directories(key: &str) -> impl Iterator<Item = (String, Option<String>)> {
     let (directories, _file) = key.rsplit_once('/').unwrap_or(("", key));
     directories.split('/').filter_map(|segment| {
-        let (name, value) = segment.split_once('=')?;
-        if name.is_empty() {
-            return None;
-        }
-        let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        Some((decode(name), (value != "__HIVE_DEFAULT_PARTITION__").then(|| decode(value))))
+        let (name, value) = segment.split_once('=').filter(|(name, _)| !name.is_empty())?;
+        // A `%` that is no escape of UTF-8 stands for itself.
+        let decode = |text: &str| percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Into::into);
+        Some((decode(name), (!NULLS.contains(&value)).then(|| decode(value))))
     })
 }
 
 impl HiveColumns {
     /// The columns of these keys. A column is `Int64` or `Date32` when every value reads as one, `Utf8` otherwise; where
-    /// an object lacks the directory, its value is NULL.
+    /// an object lacks the directory, its value is NULL. Names that differ only in letter case are one column.
     pub fn infer<'a>(keys: impl IntoIterator<Item = &'a str>) -> Self {
         let mut columns = Self::default();
         for key in keys {
@@ -43,48 +50,56 @@ impl HiveColumns {
     pub fn add(&mut self, key: &str) -> bool {
         let mut is_changed = false;
         for (name, value) in directories(key) {
-            let seen = value.as_deref().map(type_of);
-            match self.columns.iter_mut().find(|(known, _)| *known == name) {
-                Some((_, so_far)) if seen.is_none() || *so_far == seen || *so_far == Some(DataType::Utf8) => continue,
-                Some((_, so_far @ None)) => *so_far = seen,
-                Some((_, so_far)) => *so_far = Some(DataType::Utf8),
-                None => self.columns.push((name, seen)),
-            }
-            is_changed = true;
+            let seen = value.as_deref().map(Readings::of);
+            let is_it = |known: &str| known == name || known.to_lowercase() == name.to_lowercase();
+            let Some((_, so_far)) = self.columns.iter_mut().find(|(known, _)| is_it(known)) else {
+                self.columns.push((name, seen));
+                is_changed = true;
+                continue;
+            };
+            let before = so_far.map(Readings::data_type);
+            *so_far = so_far.iter().copied().chain(seen).reduce(Readings::and);
+            is_changed |= before != so_far.map(Readings::data_type);
         }
         is_changed
     }
 
     /// The columns.
     pub fn fields(&self) -> Vec<Field> {
-        self.columns.iter().map(|(name, data_type)| Field::new(name, data_type.clone().unwrap_or(DataType::Utf8), true)).collect()
+        let field = |(name, readings): &(String, Option<Readings>)| {
+            Field::new(name, readings.map_or(DataType::Utf8, Readings::data_type), true)
+        };
+        self.columns.iter().map(field).collect()
     }
 }
 
-fn type_of(value: &str) -> DataType {
-    if value.parse::<i64>().is_ok() {
-        DataType::Int64
-    } else if date(value).is_some() {
-        DataType::Date32
-    } else {
-        DataType::Utf8
-    }
-}
-
-fn date(value: &str) -> Option<NaiveDate> {
-    (value.len() == 10).then(|| NaiveDate::parse_from_str(value, "%Y-%m-%d").ok())?
-}
-
-/// The value of a partition column for an object, or `None` where the key has no such directory.
-pub(crate) fn value_of(key: &str, name: &str, data_type: &DataType) -> Option<ScalarValue> {
-    let (_, value) = directories(key).filter(|(n, _)| n == name).last()?;
-    Some(match (data_type, value) {
-        (DataType::Int64, value) => ScalarValue::Int64(value.and_then(|v| v.parse().ok())),
-        (DataType::Date32, value) => {
-            ScalarValue::Date32(value.and_then(|v| date(&v)).map(arrow::datatypes::Date32Type::from_naive_date))
+impl Readings {
+    fn of(value: &str) -> Self {
+        Self {
+            is_number: value.parse::<i64>().is_ok_and(|number| number.to_string() == value),
+            is_two_digits: value.len() == 2 && value.bytes().all(|byte| byte.is_ascii_digit()),
+            is_date: value.len() == 10
+                && NaiveDate::parse_from_str(value, "%Y-%m-%d").is_ok_and(|date| date.to_string() == value),
         }
-        (_, value) => ScalarValue::Utf8(value),
-    })
+    }
+
+    fn and(self, other: Self) -> Self {
+        Self {
+            is_number: self.is_number && other.is_number,
+            is_two_digits: self.is_two_digits && other.is_two_digits,
+            is_date: self.is_date && other.is_date,
+        }
+    }
+
+    fn data_type(self) -> DataType {
+        if self.is_number || self.is_two_digits {
+            DataType::Int64
+        } else if self.is_date {
+            DataType::Date32
+        } else {
+            DataType::Utf8
+        }
+    }
 }
 
 #[cfg(test)]
@@ -92,22 +107,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn types_are_the_narrowest_that_hold_every_value() {
-        let keys = ["t/year=2024/day=2024-01-02/k=1/a.parquet", "t/year=-5/day=2024-01-03/k=x%2Fy/b.parquet"];
-        let fields = HiveColumns::infer(keys).fields();
-        let types: Vec<_> = fields.iter().map(|f| (f.name().as_str(), f.data_type().clone())).collect();
-        assert_eq!(types, [("year", DataType::Int64), ("day", DataType::Date32), ("k", DataType::Utf8)]);
-        assert_eq!(value_of(keys[1], "year", &DataType::Int64), Some(ScalarValue::Int64(Some(-5))));
-        assert_eq!(value_of(keys[1], "k", &DataType::Utf8), Some(ScalarValue::Utf8(Some("x/y".into()))));
-        assert_eq!(value_of(keys[0], "day", &DataType::Date32), Some(ScalarValue::Date32(Some(19_724))));
-        assert_eq!(value_of(keys[0], "none", &DataType::Utf8), None);
+    fn no_two_values_merge() {
+        for (values, expected) in [
+            (&["2024", "-5", "0"][..], DataType::Int64),
+            (&["04", "11", "00"], DataType::Int64),
+            (&["9", "10", "NULL", "__HIVE_DEFAULT_PARTITION__"], DataType::Int64),
+            (&["00420", "0420"], DataType::Utf8),
+            (&["00420"], DataType::Utf8),
+            (&["4", "04"], DataType::Utf8),
+            (&["04", "100"], DataType::Utf8),
+            (&["+5"], DataType::Utf8),
+            (&["-0", "0"], DataType::Utf8),
+            (&["9223372036854775808"], DataType::Utf8),
+            (&["2024-01-02", "2024-12-31"], DataType::Date32),
+            (&["2024-01-02", "2024-1-2"], DataType::Utf8),
+            (&["2024-01-02", "7"], DataType::Utf8),
+            (&["NULL"], DataType::Utf8),
+        ] {
+            let keys: Vec<String> = values.iter().map(|value| format!("t/k={value}/x=1.parquet")).collect();
+            assert_eq!(
+                HiveColumns::infer(keys.iter().map(String::as_str)).fields(),
+                [Field::new("k", expected, true)],
+                "{values:?}"
+            );
+        }
     }
 
     #[test]
-    fn default_partition_is_null_and_file_names_do_not_count() {
-        let columns = HiveColumns::infer(["k=__HIVE_DEFAULT_PARTITION__/x=1.parquet", "k=7/y.parquet"]);
-        assert_eq!(columns.fields(), [Field::new("k", DataType::Int64, true)]);
-        let null = value_of("k=__HIVE_DEFAULT_PARTITION__/x", "k", &DataType::Int64);
-        assert_eq!(null, Some(ScalarValue::Int64(None)));
+    fn values_are_decoded_once() {
+        let values: Vec<_> = directories("a=x%2Fy/b=%2520/c=100%FF/d=NULL/plain/e=1").map(|(_, value)| value).collect();
+        assert_eq!(values, [Some("x/y".to_owned()), Some("%20".to_owned()), Some("100%FF".to_owned()), None]);
+        assert_eq!(HiveColumns::infer(["Year=1/a", "year=2/a"]).fields().len(), 1);
     }
 }

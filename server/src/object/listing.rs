@@ -1,14 +1,18 @@
-//! What a prefix or a glob stands for, as its store lists it.
+//! The keys of a prefix or a glob, as its store lists them.
 
 use std::sync::Arc;
 
-use flightcache_proto::{Error, ErrorKind, Result, Version};
-use futures::TryStreamExt as _;
+use flightcache_proto::{Result, Version};
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStore as _};
 use tokio::time::Instant;
 
 use super::fetch::store_error;
-use super::source::{ObjectRef, Pattern, Source};
+use super::pattern::Pattern;
+use super::source::{Backend, ObjectRef, Source};
 
 /// Objects one prefix or glob may stand for.
 pub(crate) const MAX_OBJECTS: usize = 100_000;
@@ -27,14 +31,15 @@ pub struct Listing {
 
 /// There may be very many, so none has its URL, which follows from the source.
 #[derive(Debug)]
-struct ListedObject {
+pub(crate) struct ListedObject {
     path: Path,
     /// The version the listing stated.
-    version: Option<Version>,
+    pub(crate) version: Option<Version>,
+    pub(crate) size: u64,
 }
 
 impl ListedObject {
-    fn weight_bytes(&self) -> u64 {
+    pub(crate) fn weight_bytes(&self) -> u64 {
         let version = match &self.version {
             Some(Version::ETag(text) | Version::Id(text)) => text.len() + TEXT_OVERHEAD_BYTES,
             None => 0,
@@ -44,6 +49,12 @@ impl ListedObject {
 }
 
 impl Listing {
+    pub(crate) fn new(pattern: &Pattern, mut objects: Vec<ListedObject>, asked_at: Instant) -> Self {
+        objects.sort_by(|a, b| a.path.as_ref().cmp(b.path.as_ref()));
+        objects.shrink_to_fit();
+        Self { source: Arc::clone(&pattern.source), objects, asked_at }
+    }
+
     /// The number of objects.
     pub fn object_count(&self) -> usize {
         self.objects.len()
@@ -51,8 +62,21 @@ impl Listing {
 
     /// One of the objects, which are sorted by URL, and the version that the store stated.
     pub fn object(&self, at: usize) -> (ObjectRef, Option<Version>) {
-        let ListedObject { path, version } = &self.objects[at];
+        let ListedObject { path, version, .. } = &self.objects[at];
         (self.source.object(path.clone()), version.clone())
+    }
+
+    pub(crate) fn find(&self, object: &ObjectRef) -> Option<&ListedObject> {
+        self.objects.binary_search_by(|listed| listed.path.as_ref().cmp(object.key())).ok().map(|at| &self.objects[at])
+    }
+
+    pub(crate) fn listed(&self) -> &[ListedObject] {
+        &self.objects
+    }
+
+    /// As [`ObjectRef::path_in_source`], without making the object.
+    pub(crate) fn path_in_source(&self, at: usize) -> &str {
+        &self.objects[at].path.as_ref()[self.source.root().len() - self.source.base.len()..]
     }
 
     /// Bytes of memory it takes.
@@ -61,53 +85,42 @@ impl Listing {
     }
 }
 
-/// Asks the store for the objects of a pattern. `grow` is told how many bytes they take so far, and may refuse them.
-pub(crate) async fn list(pattern: &Pattern, asked_at: Instant, mut grow: impl FnMut(u64) -> Result<()>) -> Result<Listing> {
-    let (mut objects, mut bytes) = (Vec::new(), 0);
-    let prefix = (!pattern.prefix.as_ref().is_empty()).then_some(&pattern.prefix);
-    let mut metas = pattern.source.store.list(prefix);
-    while let Some(meta) = metas.try_next().await.map_err(|e| store_error(&pattern.source, &pattern.url, "listing", &e))? {
-        let object = pattern.source.object(meta.location);
-        let wanted = match &pattern.glob {
-            Some(glob) => glob.is_match(object.url()),
-            None => is_data_file(&object.url()[pattern.url.len().min(object.url().len())..]),
-        };
-        if wanted && object.url().starts_with(pattern.source.root()) && meta.size > 0 {
+/// All objects whose URLs start with a pattern's fixed beginning, each with its URL, in any order.
+pub(crate) fn list(pattern: &Pattern) -> impl Stream<Item = Result<(String, ListedObject)>> + Send {
+    let source = &pattern.source;
+    let beginning = &pattern.fixed_beginning()[source.base.len()..];
+    let (directory, name) = beginning.rsplit_once('/').unwrap_or(("", beginning));
+    let metas = match (&source.backend, Path::parse(directory)) {
+        (_, Err(error)) => futures::stream::iter([Err(error.into())]).boxed(),
+        (Backend::S3 { store, .. }, _) => pages(&**store, beginning),
+        (Backend::Files(files), Ok(directory)) => files.list_beginning(&directory, name),
+        (Backend::Other, Ok(path)) => source.store.list((!directory.is_empty()).then_some(&path)),
+    };
+    metas.map_err(|error| store_error(source, &pattern.url, "listing", &error)).try_filter_map(move |meta| {
+        let listed = meta.location.as_ref().starts_with(beginning).then(|| {
+            let url = [source.base.as_str(), meta.location.as_ref()].concat();
             let version = Version::new(meta.e_tag.as_deref(), meta.version.as_deref());
-            let listed = ListedObject { path: object.path, version };
-            bytes += listed.weight_bytes();
-            grow(bytes)?;
-            objects.push(listed);
-        }
-        if objects.len() > MAX_OBJECTS {
-            let message = format!("{}: more than {MAX_OBJECTS} objects; use a narrower prefix", pattern.url);
-            return Err(Error::new(ErrorKind::ResourceExhausted, message));
-        }
-    }
-    if objects.is_empty() {
-        return Err(Error::new(ErrorKind::NotFound, format!("{}: no Parquet objects there", pattern.url)));
-    }
-    objects.sort_by(|a, b| a.path.as_ref().cmp(b.path.as_ref()));
-    objects.shrink_to_fit();
-    Ok(Listing { source: Arc::clone(&pattern.source), objects, asked_at })
+            (url, ListedObject { path: meta.location, version, size: meta.size })
+        });
+        std::future::ready(Ok(listed))
+    })
 }
 
-/// Under a prefix, Parquet files count, except in hidden directories (`_delta_log`, `.tmp`) or with hidden names.
-fn is_data_file(key: &str) -> bool {
-    let hidden = |segment: &str| segment.starts_with('.') || segment.starts_with('_') && !segment.contains('=');
-    key.ends_with(".parquet") && !key.split('/').any(hidden)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::is_data_file;
-
-    #[test]
-    fn hidden_and_foreign_files_do_not_count() {
-        assert!(is_data_file("y=1/part-0.snappy.parquet"));
-        assert!(is_data_file("_k=1/a.parquet"));
-        for key in ["_SUCCESS", "_delta_log/1.parquet", ".tmp/a.parquet", "a.csv", "y=1/_metadata.parquet"] {
-            assert!(!is_data_file(key), "{key}");
+/// S3 lists keys by any beginning. The library's usual listing takes whole directories only.
+fn pages<'a>(store: &'a dyn PaginatedListStore, beginning: &'a str) -> BoxStream<'a, object_store::Result<ObjectMeta>> {
+    let metas = async_stream::try_stream! {
+        let mut page_token = None;
+        loop {
+            let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
+            let page = store.list_paginated((!beginning.is_empty()).then_some(beginning), options).await?;
+            for meta in page.result.objects {
+                yield meta;
+            }
+            page_token = page.page_token.filter(|token| !token.is_empty());
+            if page_token.is_none() {
+                break;
+            }
         }
-    }
+    };
+    metas.boxed()
 }

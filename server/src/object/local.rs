@@ -45,6 +45,33 @@ impl LocalFiles {
         let root = SourceDirectory { path: path.to_owned(), resolved: std::fs::canonicalize(path)?, follows_links };
         Ok(Self { files: LocalFileSystem::new(), root: Arc::new(root) })
     }
+
+    /// The files in and below those entries of a directory whose names begin with `name`.
+    pub(super) fn list_beginning(&self, directory: &Path, name: &str) -> BoxStream<'static, Result<ObjectMeta>> {
+        let (root, files) = (Arc::clone(&self.root), self.files.clone());
+        let directories = vec![(file_path(directory), name.to_owned())];
+        let locations = futures::stream::try_unfold(directories, move |mut directories| {
+            let root = Arc::clone(&root);
+            async move {
+                let Some((directory, name)) = directories.pop() else { return Ok::<_, Error>(None) };
+                let (files, below) = spawn_blocking(move || root.entries(&directory, &name)).await??;
+                directories.extend(below.into_iter().map(|directory| (directory, String::new())));
+                Ok(Some((futures::stream::iter(files.into_iter().map(Ok)), directories)))
+            }
+        });
+        let metas = locations.try_flatten().map_ok(move |location| {
+            let files = files.clone();
+            async move {
+                match files.head(&location).await {
+                    Ok(meta) => Ok(Some(meta)),
+                    // Gone meanwhile, or of a name that no object has.
+                    Err(Error::NotFound { .. } | Error::InvalidPath { .. }) => Ok(None),
+                    Err(error) => Err(error),
+                }
+            }
+        });
+        metas.try_buffer_unordered(FILES_AT_A_TIME).try_filter_map(|meta| std::future::ready(Ok(meta))).boxed()
+    }
 }
 
 impl SourceDirectory {
@@ -59,8 +86,8 @@ impl SourceDirectory {
         is_here.then_some(resolved)
     }
 
-    /// The files and the directories that lie directly in a directory.
-    fn entries(&self, directory: &FilePath) -> Result<(Vec<Path>, Vec<PathBuf>)> {
+    /// The files and the directories that lie directly in a directory, and whose names begin with `name`.
+    fn entries(&self, directory: &FilePath, name: &str) -> Result<(Vec<Path>, Vec<PathBuf>)> {
         let (mut files, mut directories) = (Vec::new(), Vec::new());
         let failed = |e| Error::Generic { store: "file", source: format!("{}: {e}", directory.display()).into() };
         if self.resolve(directory).is_none() {
@@ -74,6 +101,9 @@ impl SourceDirectory {
         };
         for entry in entries {
             let entry = entry.map_err(failed)?;
+            if !entry.file_name().as_encoded_bytes().starts_with(name.as_bytes()) {
+                continue;
+            }
             let path = entry.path();
             // Before anything is asked of what is behind it.
             if entry.file_type().map_err(failed)?.is_symlink() && !self.leads_on(directory, &path) {
@@ -122,29 +152,7 @@ impl ObjectStore for LocalFiles {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (root, files) = (Arc::clone(&self.root), self.files.clone());
-        let directories = vec![file_path(prefix.unwrap_or(&Path::default()))];
-        let locations = futures::stream::try_unfold(directories, move |mut directories| {
-            let root = Arc::clone(&root);
-            async move {
-                let Some(directory) = directories.pop() else { return Ok::<_, Error>(None) };
-                let (files, below) = spawn_blocking(move || root.entries(&directory)).await??;
-                directories.extend(below);
-                Ok(Some((futures::stream::iter(files.into_iter().map(Ok)), directories)))
-            }
-        });
-        let metas = locations.try_flatten().map_ok(move |location| {
-            let files = files.clone();
-            async move {
-                match files.head(&location).await {
-                    Ok(meta) => Ok(Some(meta)),
-                    // Gone meanwhile, or of a name that no object has.
-                    Err(Error::NotFound { .. } | Error::InvalidPath { .. }) => Ok(None),
-                    Err(error) => Err(error),
-                }
-            }
-        });
-        metas.try_buffer_unordered(FILES_AT_A_TIME).try_filter_map(|meta| std::future::ready(Ok(meta))).boxed()
+        self.list_beginning(prefix.unwrap_or(&Path::default()), "")
     }
 
     async fn list_with_delimiter(&self, _: Option<&Path>) -> Result<ListResult> {

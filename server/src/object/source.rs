@@ -6,15 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_proto::{Error, ErrorKind, Result};
-use globset::{GlobBuilder, GlobMatcher};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
+use serde::{Deserialize, Serialize};
 
 use super::connector::{CountingConnector, InstanceMetadata};
 use super::freshness::Freshness;
 use super::local::LocalFiles;
-use super::url::{RequestUrl, UrlKind, scope_of};
+use super::pattern::Pattern;
+use super::url::{RequestUrl, UrlKind, canonical, scope_of};
 use crate::access::Caller;
 use crate::metrics::Metrics;
 
@@ -39,11 +40,34 @@ pub struct Source {
     /// Canonical URL, ending in `/`.
     root: String,
     /// `s3://bucket/` or `file:///`: what stands before an object's key.
-    base: String,
+    pub(super) base: String,
     pub(super) store: Arc<dyn ObjectStore>,
     freshness: Freshness,
-    /// Where the store's client asks for credentials when it has none.
-    pub(super) metadata: Option<InstanceMetadata>,
+    pub(super) backend: Backend,
+    int96: Int96Unit,
+}
+
+/// What a kind of store offers beyond [`ObjectStore`].
+pub(super) enum Backend {
+    S3 {
+        store: Arc<AmazonS3>,
+        /// Where the store's client asks for credentials when it has none.
+        metadata: InstanceMetadata,
+    },
+    Files(Arc<LocalFiles>),
+    Other,
+}
+
+/// The unit in which the INT96 timestamps of Spark, Hive and Impala are read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Int96Unit {
+    /// Any year fits.
+    #[default]
+    #[serde(rename = "us")]
+    Microseconds,
+    /// The years 1677 to 2262 fit. Another value is an error.
+    #[serde(rename = "ns")]
+    Nanoseconds,
 }
 
 /// An object within a source, whatever its version.
@@ -60,17 +84,6 @@ pub enum UrlTarget {
     Object(ObjectRef),
     /// All objects under a prefix, or that match a glob.
     Many(Pattern),
-}
-
-/// A prefix or glob within a source.
-pub struct Pattern {
-    pub(super) source: Arc<Source>,
-    /// The request URL.
-    pub(super) url: String,
-    /// Where to list.
-    pub(super) prefix: Path,
-    /// Full URLs must match it; `None` for a prefix.
-    pub(super) glob: Option<GlobMatcher>,
 }
 
 /// Tells whether something holds of a URL.
@@ -107,6 +120,11 @@ impl Source {
         self.freshness
     }
 
+    /// The unit in which its INT96 timestamps are read.
+    pub fn int96(&self) -> Int96Unit {
+        self.int96
+    }
+
     /// The object at a store path.
     pub(super) fn object(self: &Arc<Self>, path: Path) -> ObjectRef {
         let url = [self.base.as_str(), path.as_ref()].concat().into();
@@ -135,6 +153,11 @@ impl ObjectRef {
         self.path.as_ref()
     }
 
+    /// The directory of the same name. Rights to an object's URL cover all below it.
+    pub(crate) fn as_directory(&self) -> Pattern {
+        Pattern::new(Arc::clone(&self.source), format!("{}/", self.url))
+    }
+
     /// The source it lies in.
     pub fn source(&self) -> &Arc<Source> {
         &self.source
@@ -151,36 +174,21 @@ impl UrlTarget {
     }
 }
 
-impl Pattern {
-    /// The URL that a request named.
-    pub fn url(&self) -> &str {
-        &self.url
-    }
-
-    /// The stated bound on staleness.
-    pub fn freshness(&self) -> Freshness {
-        self.source.freshness
-    }
-
-    /// Whether an object with this URL could belong to it. No I/O.
-    pub fn matches(&self, url: &str) -> bool {
-        match &self.glob {
-            Some(glob) => glob.is_match(url),
-            None => url.starts_with(&self.url),
-        }
-    }
-}
-
 impl SourceRegistry {
     /// Adds a root in S3 or on a local disk. Makes no request.
     pub fn with_source(self, source: &SourceConfig<'_>, metrics: &Metrics) -> Result<Self> {
-        let (store, metadata) = open(source, metrics)?;
-        self.with_root(source.url, store, source.freshness, metadata)
+        self.with_source_of_unit(source, Int96Unit::default(), metrics)
+    }
+
+    /// Adds a root whose INT96 timestamps are read in a given unit.
+    pub fn with_source_of_unit(self, source: &SourceConfig<'_>, int96: Int96Unit, metrics: &Metrics) -> Result<Self> {
+        let (store, backend) = open(&SourceConfig { url: &canonical(source.url), ..*source }, metrics)?;
+        self.with_root(source.url, store, source.freshness, backend, int96)
     }
 
     /// Adds a root served by a store of the caller's, whose paths are the keys after `s3://bucket/` (or `file:///`).
     pub fn with_store(self, url: &str, store: Arc<dyn ObjectStore>, freshness: Freshness) -> Result<Self> {
-        self.with_root(url, store, freshness, None)
+        self.with_root(url, store, freshness, Backend::Other, Int96Unit::default())
     }
 
     fn with_root(
@@ -188,8 +196,10 @@ impl SourceRegistry {
         url: &str,
         store: Arc<dyn ObjectStore>,
         freshness: Freshness,
-        metadata: Option<InstanceMetadata>,
+        backend: Backend,
+        int96: Int96Unit,
     ) -> Result<Self> {
+        let url = &*canonical(url);
         let root = if url.ends_with('/') { url.to_owned() } else { format!("{url}/") };
         if RequestUrl::parse(&root)?.kind != UrlKind::Prefix {
             return Err(Error::invalid(format!("source {url:?} is not a plain prefix")));
@@ -199,7 +209,7 @@ impl SourceRegistry {
             Some(rest) => format!("s3://{}/", rest.split('/').next().unwrap_or_default()),
             None => "file:///".to_owned(),
         };
-        self.sources.push(Arc::new(Source { root, base, store, freshness, metadata }));
+        self.sources.push(Arc::new(Source { root, base, store, freshness, backend, int96 }));
         // The longest root wins, so that a part of a bucket can have a freshness of its own.
         self.sources.sort_by_key(|source| std::cmp::Reverse(source.root.len()));
         Ok(self)
@@ -216,51 +226,60 @@ impl SourceRegistry {
     }
 
     /// What a URL stands for; denied, without any I/O, when the caller may not read all of it, or when it is outside every source;
-    /// unavailable when only other servers have its source. There is no other way from a URL to an object.
+    /// unavailable when only other servers have its source. Only this and [`SourceRegistry::object`] lead from a URL to an object.
     pub fn resolve(&self, url: &str, caller: &Caller) -> Result<UrlTarget> {
-        let request = RequestUrl::parse(url)?;
+        let url = &*canonical(url);
+        let kind = RequestUrl::parse(url)?.kind;
+        let is_open = |url: &str| caller.may_read(url) && self.sources.iter().any(|source| url.starts_with(&source.root));
+        // A directory without its closing slash, where the source or the caller's rights begin with the slash.
+        if kind == UrlKind::Object && !is_open(url) && is_open(&format!("{url}/")) {
+            return self.resolve(&format!("{url}/"), caller);
+        }
+        Ok(match kind {
+            UrlKind::Object => UrlTarget::Object(self.literal(url, caller)?),
+            UrlKind::Prefix | UrlKind::Glob => {
+                UrlTarget::Many(Pattern::new(Arc::clone(self.source_of(url, caller)?), url.to_owned()))
+            }
+        })
+    }
+
+    /// The object at exactly this URL, whose key is taken literally, wildcard characters too. Prefixes are refused.
+    pub fn object(&self, url: &str, caller: &Caller) -> Result<ObjectRef> {
+        let url = &*canonical(url);
+        RequestUrl::parse(url)?;
+        if url.ends_with('/') {
+            self.source_of(url, caller)?;
+            return Err(Error::invalid(format!("{url:?} is not one object")));
+        }
+        self.literal(url, caller)
+    }
+
+    fn literal(&self, url: &str, caller: &Caller) -> Result<ObjectRef> {
+        let source = self.source_of(url, caller)?;
+        let path = Path::parse(&url[source.base.len()..]);
+        Ok(source.object(path.map_err(|e| Error::invalid(format!("{url:?} is not a valid object key: {e}")))?))
+    }
+
+    /// The source of a checked URL that the caller may read. Sources and roles have no wildcard characters, so they cover a key with such
+    /// characters exactly if they cover its scope.
+    fn source_of(&self, url: &str, caller: &Caller) -> Result<&Arc<Source>> {
         let scope = scope_of(url);
         caller.check_read(scope)?;
-        let source = self.sources.iter().find(|source| scope.starts_with(&source.root));
-        let source = source.ok_or_else(|| {
+        self.sources.iter().find(|source| scope.starts_with(&source.root)).ok_or_else(|| {
             if self.is_elsewhere.as_ref().is_some_and(|is_elsewhere| is_elsewhere(scope)) {
                 let message = format!("{url:?} lies in a source that this server lacks: ask another one of its cluster");
                 return Error::new(ErrorKind::Unavailable, message);
             }
             Error::new(ErrorKind::Denied, format!("{url:?} is outside the declared sources"))
-        })?;
-        let path = |text: &str| {
-            Path::parse(&text[source.base.len()..]).map_err(|e| Error::invalid(format!("{url:?} is not a valid object key: {e}")))
-        };
-        if request.kind == UrlKind::Object {
-            return Ok(UrlTarget::Object(source.object(path(url)?)));
-        }
-        let glob = (request.kind == UrlKind::Glob)
-            .then(|| {
-                let glob = GlobBuilder::new(url).literal_separator(true).build();
-                let glob = glob.map_err(|e| Error::invalid(format!("{url:?} is not a valid glob: {e}")))?;
-                // The library trusts its own translation to be small enough to compile.
-                std::panic::catch_unwind(|| glob.compile_matcher())
-                    .map_err(|_| Error::invalid(format!("{url:?} is too large a glob")))
-            })
-            .transpose()?;
-        Ok(UrlTarget::Many(Pattern { source: Arc::clone(source), url: url.to_owned(), prefix: path(scope)?, glob }))
-    }
-
-    /// The object at exactly this URL; prefixes and globs are refused.
-    pub fn object(&self, url: &str, caller: &Caller) -> Result<ObjectRef> {
-        match self.resolve(url, caller)? {
-            UrlTarget::Object(object) => Ok(object),
-            UrlTarget::Many(_) => Err(Error::invalid(format!("{url:?} is not one object"))),
-        }
+        })
     }
 }
 
-fn open(source: &SourceConfig<'_>, metrics: &Metrics) -> Result<(Arc<dyn ObjectStore>, Option<InstanceMetadata>)> {
+fn open(source: &SourceConfig<'_>, metrics: &Metrics) -> Result<(Arc<dyn ObjectStore>, Backend)> {
     let failed = |e: String| Error::invalid(format!("source {}: {e}", source.url));
     if let Some(root) = source.url.strip_prefix("file://") {
-        let files = LocalFiles::new(root.as_ref(), source.follows_links).map_err(|e| failed(e.to_string()))?;
-        return Ok((Arc::new(files), None));
+        let files = Arc::new(LocalFiles::new(root.as_ref(), source.follows_links).map_err(|e| failed(e.to_string()))?);
+        return Ok((Arc::clone(&files) as _, Backend::Files(files)));
     }
     let bucket = source.url.strip_prefix("s3://").and_then(|rest| rest.split('/').next()).unwrap_or_default();
     let retry = RetryConfig { max_retries: source.retries, ..RetryConfig::default() };
@@ -279,8 +298,8 @@ fn open(source: &SourceConfig<'_>, metrics: &Metrics) -> Result<(Arc<dyn ObjectS
         retried: metrics.store_retries.clone(),
         metadata: metadata.clone(),
     };
-    let store = builder.with_http_connector(connector).build().map_err(|e| failed(e.to_string()))?;
-    Ok((Arc::new(store), Some(metadata)))
+    let store = Arc::new(builder.with_http_connector(connector).build().map_err(|e| failed(e.to_string()))?);
+    Ok((Arc::clone(&store) as _, Backend::S3 { store, metadata }))
 }
 
 #[cfg(test)]
@@ -311,12 +330,19 @@ mod tests {
             "s3://other/public/t",
             "file:///etc/passwd",
             "s3://lake/*/t",
-            "s3://lake/public",
+            "s3://lake/publi",
+            "s3://lake/public*",
+            "s3a://lake/private/t",
+            "s3://lake",
         ] {
             assert_eq!(sources.resolve(url, &everybody).map(|_| ()).unwrap_err().kind, ErrorKind::Denied, "{url}");
         }
         assert!(matches!(sources.resolve("s3://lake/public/**/*.parquet", &everybody), Ok(UrlTarget::Many(_))));
         assert!(sources.object("s3://lake/public/", &everybody).is_err());
+        assert!(
+            matches!(sources.resolve("s3a://lake/public", &everybody), Ok(UrlTarget::Many(all)) if all.url() == "s3://lake/public/")
+        );
+        assert_eq!(sources.object("s3://lake/public/a[1]*.parquet", &everybody).unwrap().key(), "public/a[1]*.parquet");
     }
 
     #[test]

@@ -1,9 +1,13 @@
 //! URLs of requests, checked before any I/O.
 //!
 //! Keys are taken literally, as the store has them: nothing is percent-decoded. What another layer could decode into a
-//! way out of a source (`..`, encoded separators) is therefore refused instead of interpreted.
+//! way out of a source (`..`, `%2e%2e`) is therefore refused instead of interpreted.
+
+use std::borrow::Cow;
 
 use flightcache_proto::{Error, ErrorKind, Result};
+
+use crate::access::has_way_out;
 
 /// A checked request URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +27,7 @@ pub(crate) enum UrlKind {
 /// Keys have at most 1,024 bytes; globs may need more.
 const MAX_URL_BYTES: usize = 4 << 10;
 
-const GLOB_CHARS: [char; 4] = ['*', '?', '[', '{'];
+pub(super) const GLOB_CHARS: [char; 4] = ['*', '?', '[', '{'];
 
 impl<'a> RequestUrl<'a> {
     /// Checks the shape; which source it belongs to is decided by [`super::SourceRegistry::resolve`].
@@ -41,16 +45,12 @@ impl<'a> RequestUrl<'a> {
         if rest.chars().any(|c| c.is_control() || c == '\\') {
             return denied("control characters and backslashes are not allowed");
         }
-        let lower = rest.to_ascii_lowercase();
-        if ["%2e", "%2f", "%5c", "%00"].iter().any(|encoded| lower.contains(encoded)) {
-            return denied("encoded separators and dots are not allowed");
-        }
         let (authority, key) = rest.split_once('/').unwrap_or((rest, ""));
         if scheme == "s3" && authority.is_empty() || scheme == "file" && !authority.is_empty() {
             return denied("the bucket or host part does not fit the scheme");
         }
-        if key.split('/').any(|segment| matches!(segment, "." | "..")) {
-            return denied("relative path segments are not allowed");
+        if has_way_out(rest) {
+            return denied("relative path segments are not allowed, nor encoded ones");
         }
         if key.contains("//") || key.starts_with('/') {
             return Err(Error::invalid(format!("{text:?}: empty path segments are not supported")));
@@ -63,6 +63,16 @@ impl<'a> RequestUrl<'a> {
             UrlKind::Object
         };
         Ok(Self { text, kind })
+    }
+}
+
+/// The one spelling of a URL: Hadoop's `s3a://` and `s3n://` are `s3://`, and a bucket alone ends in `/`.
+pub(crate) fn canonical(url: &str) -> Cow<'_, str> {
+    let Some((scheme @ ("s3" | "s3a" | "s3n"), rest)) = url.split_once("://") else { return url.into() };
+    match (scheme, rest.contains('/')) {
+        ("s3", true) => url.into(),
+        (_, true) => format!("s3://{rest}").into(),
+        (_, false) => format!("s3://{rest}/").into(),
     }
 }
 
@@ -88,6 +98,11 @@ mod tests {
         assert_eq!(kind("s3://lake/"), Ok(UrlKind::Prefix));
         assert_eq!(kind("s3://lake/trips/*.parquet"), Ok(UrlKind::Glob));
         assert_eq!(kind("file:///data/a b.parquet"), Ok(UrlKind::Object));
+        assert_eq!(kind("s3://lake/k=Asia%2FTokyo/a.parquet"), Ok(UrlKind::Object));
+        assert_eq!(
+            ["s3a://lake/t", "s3n://lake", "s3://lake", "file:///t"].map(canonical),
+            ["s3://lake/t", "s3://lake/", "s3://lake/", "file:///t"]
+        );
         assert_eq!(scope_of("s3://lake/trips/y=20?4/x*.parquet"), "s3://lake/trips/");
     }
 
@@ -97,8 +112,11 @@ mod tests {
             "s3://lake/../other/t.parquet",
             "s3://lake/a/./b",
             "s3://lake/%2e%2e/other",
-            "s3://lake/a%2Fb",
-            "s3://lake/a%5cb",
+            "s3://lake/a%2F..%2Fb",
+            "s3://lake/..%5cb",
+            "s3://lake/%252e%252E/b",
+            "s3://lake/a%00b",
+            "s3://../b",
             "s3://lake/a\\..\\b",
             "s3://lake/a\0b",
             "file://host/etc/passwd",

@@ -14,15 +14,15 @@ use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::ExecutionPlan;
 use flightcache_datafusion::single_pass;
-use flightcache_proto::{Error, ErrorKind, Result, Slot, Ticket};
+use flightcache_proto::{Error, ErrorKind, Result};
 use futures::stream::{BoxStream, SelectAll};
 use futures::{Stream, StreamExt as _};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{AnswerPart, Batch, ReadAt, Scanner, is_refusal};
-use crate::access::Caller;
-use crate::catalog::{Aggregate, ScanPlan, on_deep_stack, task_panicked};
+use super::owners::{OwnerRead, by_owner};
+use super::{AnswerPart, Batch, ReadAt, Scanner};
+use crate::catalog::{Aggregate, MAX_SHARE_OBJECTS, ScanPlan, on_deep_stack, task_panicked};
 use crate::meter::ScanMeter;
 
 /// Bytes that the groups of one answer may take.
@@ -36,71 +36,42 @@ const STATES_AHEAD: usize = 1;
 
 impl Scanner {
     /// The states of a scan's aggregate, of its owners each for its rows; in no order. Dropping the stream stops the work.
-    pub(super) fn states_of_all(
+    pub(super) fn states(
         self: &Arc<Self>,
-        plan: Arc<ScanPlan>,
-        aggregate: Arc<Aggregate>,
-        meter: Arc<ScanMeter>,
+        plan: &Arc<ScanPlan>,
+        aggregate: &Arc<Aggregate>,
+        meter: &Arc<ScanMeter>,
         read_at: ReadAt,
-    ) -> impl Stream<Item = Result<AnswerPart>> + Send + use<> {
-        let scanner = Arc::clone(self);
-        async_stream::try_stream! {
-            let (here, elsewhere) = match read_at {
-                ReadAt::Here => (None, Vec::new()),
-                ReadAt::Owners => {
-                    let (here, elsewhere) = plan.by_owner(|object, group| scanner.other_owner(object, group));
-                    (Some(here), elsewhere)
-                }
-            };
-            let mut states = SelectAll::new();
-            for (ticket, slot) in elsewhere {
-                states.push(scanner.states_elsewhere(ticket, slot, Arc::clone(&aggregate), Arc::clone(&meter)).boxed());
-            }
-            match here.map(Arc::new) {
-                // All of it is read here, also if that is nothing.
-                _ if states.is_empty() => states.push(scanner.states(plan, aggregate, meter).boxed()),
-                Some(here) if here.row_groups().next().is_some() => states.push(scanner.states(here, aggregate, meter).boxed()),
-                _ => {}
-            }
-            while let Some(part) = states.next().await {
-                yield part?;
+    ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
+        let (here, elsewhere) = by_owner(plan.units(), |unit| self.owner_of(&plan.objects[unit.object], unit.row_group, read_at));
+        let mut states = SelectAll::new();
+        for ((_, slot), units) in &elsewhere {
+            for units in units.chunks(MAX_SHARE_OBJECTS) {
+                let opening = OwnerRead::open(Arc::clone(self), plan.of_units(units), *slot, None, Arc::clone(meter));
+                let of_owner = async_stream::try_stream! {
+                    let mut read = opening.await?;
+                    while let Some(batch) = read.next().await? {
+                        yield batch;
+                    }
+                };
+                states.push(of_owner.boxed());
             }
         }
-    }
-
-    fn states_elsewhere(
-        self: &Arc<Self>,
-        ticket: Ticket,
-        slot: Slot,
-        aggregate: Arc<Aggregate>,
-        meter: Arc<ScanMeter>,
-    ) -> impl Stream<Item = Result<AnswerPart>> + Send + use<> {
-        let scanner = Arc::clone(self);
-        async_stream::try_stream! {
-            let answer = scanner.store.peers().ask_owner(&ticket, slot, &aggregate.schema, None, &meter).await;
-            if answer.as_ref().is_err_and(is_refusal) {
-                // Who may read the whole may read this part of it.
-                let plan = scanner.catalog.plan(&ticket, &Caller::everybody(), &meter).await?;
-                for await part in scanner.states(plan, aggregate, meter) {
-                    yield part?;
-                }
-                return;
-            }
-            let mut answer = answer?;
-            while let Some(rows) = answer.next().await? {
-                meter.rows.fetch_add(rows.num_rows() as u64, Ordering::Relaxed);
-                yield AnswerPart::Batch(Batch { rows, held: None });
-            }
+        // An aggregate over no rows has states too.
+        if elsewhere.is_empty() || !here.is_empty() {
+            let plan = if elsewhere.is_empty() { Arc::clone(plan) } else { Arc::new(plan.of_units(&here)) };
+            states.push(self.states_here(plan, Arc::clone(aggregate), Arc::clone(meter)).boxed());
         }
+        states
     }
 
     /// The states of a scan's aggregate over its rows, all of which are read here. Dropping the stream stops the work.
-    pub(super) fn states(
+    fn states_here(
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,
         aggregate: Arc<Aggregate>,
         meter: Arc<ScanMeter>,
-    ) -> impl Stream<Item = Result<AnswerPart>> + Send + use<> {
+    ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
         let scanner = Arc::clone(self);
         async_stream::try_stream! {
             let url = plan.request.url.clone();
@@ -123,11 +94,10 @@ impl Scanner {
             let mut counted_us = 0;
             while let Some(batch) = made.recv().await {
                 let rows = batch.map_err(|e| failed(&url, &e))?;
-                meter.rows.fetch_add(rows.num_rows() as u64, Ordering::Relaxed);
                 let spent = exec.metrics().and_then(|metrics| metrics.elapsed_compute()).unwrap_or_default() as u64 / 1_000;
                 meter.aggregate_us.fetch_add(spent.saturating_sub(counted_us), Ordering::Relaxed);
                 counted_us = spent;
-                yield AnswerPart::Batch(Batch { rows, held: None });
+                yield Batch { rows, held: None };
             }
             making.await.map_err(|panic| task_panicked(&url, "aggregating", panic))?;
         }
@@ -161,15 +131,10 @@ fn rows_of(
     plan: &Arc<ScanPlan>,
     meter: &Arc<ScanMeter>,
 ) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
-    let parts = scanner.parts(Arc::clone(plan), Arc::clone(meter), 0, ReadAt::Here);
-    let meter = Arc::clone(meter);
+    let parts = scanner.units(Arc::clone(plan), Arc::clone(meter), 0, ReadAt::Here);
     let batches = async_stream::try_stream! {
-        for await part in parts {
-            let AnswerPart::Batch(Batch { rows, held }) = part.map_err(flightcache_datafusion::to_datafusion)? else {
-                Err(DataFusionError::Internal("chunks were not asked for".into()))?
-            };
-            // The scan counted them as sent.
-            meter.rows.fetch_sub(rows.num_rows() as u64, Ordering::Relaxed);
+        for await (_, part) in parts {
+            let Batch { rows, held } = part.and_then(AnswerPart::into_batch).map_err(flightcache_datafusion::to_datafusion)?;
             yield rows;
             drop(held);
             // If all chunks are resident, nothing here ever waits. Other tasks need this thread too.

@@ -1,20 +1,18 @@
 //! Scanning: a plan becomes record batches, with its filter, limit and aggregate applied.
 //!
 //! ```text
-//!  ScanPlan --stream.rs--> row groups, opened ahead of the reader and answered in order
-//!                |            |
-//!                |         row_group.rs: filter.rs finds the matching rows, then the answer's columns are read for those
-//!                |            |
-//!                |            +--> batches, or column chunks as they are cached --> the answer
-//!                |                    |
-//!                |                    +--aggregate.rs--> states of partial aggregates, if the request asks for them
-//!                +--rows.rs--> batches of single rows, if the request names row numbers
+//!  ScanPlan --execution.rs: starts over after an overwrite--+--stream.rs--> units, opened ahead of the reader and answered in order
+//!                                                           +--rows.rs--> single rows, if the request names row numbers
+//!                                                           +--aggregate.rs--> states of a partial aggregate over stream.rs
+//!  each unit --owners.rs--> read at its owner, or here: row_group.rs finds the rows (filter.rs), then reads the answer's columns
 //! ```
 //!
-//! Reading order: `stream`, `row_group`, `filter`, then `rows` and `aggregate`.
+//! Reading order: `execution`, `stream`, `owners`, `row_group`, `filter`, then `rows` and `aggregate`.
 
 mod aggregate;
+mod execution;
 mod filter;
+mod owners;
 mod row_group;
 mod rows;
 mod stream;
@@ -23,21 +21,17 @@ use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use arrow::array::{ArrayRef, RecordBatch};
-use datafusion::common::ScalarValue;
-use flightcache_proto::{Error, ErrorKind, Result, Slot};
-use futures::future::Either;
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow::datatypes::SchemaRef;
+use flightcache_proto::{Error, Result};
 use futures::{Stream, StreamExt as _};
 
 pub use self::rows::{PickedRows, RowReader};
-use crate::catalog::{Catalog, ObjectPlan, ScanPlan};
+use crate::catalog::{Catalog, ScanPlan};
 use crate::meter::ScanMeter;
 use crate::metrics::Metrics;
 use crate::record::{Recorder, RequestRecord};
 use crate::store::{ChunkSet, Store};
-
-/// Times that a scan starts objects over before it fails.
-const MAX_RESTARTS: usize = 5;
 
 /// A batch of an answer.
 pub struct Batch {
@@ -107,40 +101,21 @@ impl Scanner {
         meter: Arc<ScanMeter>,
         read_at: ReadAt,
     ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
-        self.answer(plan, meter, 0, read_at).map(|part| match part? {
-            AnswerPart::Batch(batch) => Ok(batch),
-            AnswerPart::Chunks(_) => Err(Error::internal("chunks were not asked for")),
-        })
+        self.answer(plan, meter, 0, read_at).map(|part| part?.into_batch())
     }
+}
 
-    /// The same for a client that may take column chunks as well, in sets of up to so many bytes.
-    pub fn answer(
-        self: &Arc<Self>,
-        plan: Arc<ScanPlan>,
-        meter: Arc<ScanMeter>,
-        max_set_bytes: u64,
-        read_at: ReadAt,
-    ) -> impl Stream<Item = Result<AnswerPart>> + Send + use<> {
-        match plan.aggregate.clone() {
-            Some(aggregate) => Either::Left(self.states_of_all(plan, aggregate, meter, read_at)),
-            None => Either::Right(self.parts(plan, meter, max_set_bytes, read_at)),
+impl AnswerPart {
+    fn into_batch(self) -> Result<Batch> {
+        match self {
+            Self::Batch(batch) => Ok(batch),
+            Self::Chunks(_) => Err(Error::internal("chunks were not asked for")),
         }
     }
-
-    /// The preferred owner of a row group and its slot, if this server is none of the slot's owners. What has no version is read here: another
-    /// server could not tell whether it is the same.
-    fn other_owner(&self, object: &ObjectPlan, row_group: u32) -> Option<(String, Slot)> {
-        object.footer.version()?;
-        self.store.peers().other_owner(object.footer.object.url(), row_group)
-    }
 }
 
-/// Whether another server did not answer, or knows no such source: then this one reads for itself.
-fn is_refusal(error: &Error) -> bool {
-    matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Denied)
-}
-
-/// A column that has one value in all of its rows.
-fn constant(value: &ScalarValue, rows: usize) -> Result<ArrayRef> {
-    value.to_array_of_size(rows).map_err(|e| Error::internal(e.to_string()))
+fn record_batch(schema: &SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    RecordBatch::try_new_with_options(Arc::clone(schema), arrays, &options)
+        .map_err(|e| Error::internal(format!("assembling a batch: {e}")))
 }

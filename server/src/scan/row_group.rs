@@ -1,9 +1,9 @@
 //! One row group of a scan.
 //!
-//! 1. The filter's columns are loaded, and `filter.rs` finds the rows that match. Without a match, nothing else is loaded.
+//! 1. The filter's columns are loaded, and `filter.rs` finds the rows that match and are not deleted. Without a match, nothing else is loaded.
 //! 2. The answer's columns are loaded.
 //! 3. If all rows are asked for and the client takes column chunks, the chunks are sent in the form in which they are cached.
-//! 4. Otherwise the selected rows are decoded, a batch at a time.
+//! 4. Otherwise the selected rows are decoded, a batch at a time, and converted to the table's types.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -11,17 +11,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow::array::ArrayRef;
 use flightcache_piece::{Chunk, ColumnReader, Selection, held_bytes};
 use flightcache_proto::{Error, Result};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Batch, Scanner, constant};
-use crate::catalog::{ColumnSource, ScanPlan, panicked};
+use super::owners::OwnerRead;
+use super::{Batch, Scanner, record_batch};
+use crate::catalog::{ScanPlan, panicked};
 use crate::memory::Lease;
 use crate::meter::add_time;
-use crate::store::peers::OwnerRows;
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
+use crate::table::ColumnSource;
 
 /// Batches have about so many bytes as Arrow. Measured to be the fastest on the wire.
 const TARGET_BATCH_BYTES: u64 = 1 << 20;
@@ -45,23 +46,10 @@ pub(super) enum OpenRowGroup {
     NoMatch,
     /// Rows, some at a time.
     Rows(Box<RowGroupRows>),
-    /// The first rows of a large row group, and their number. The others are not loaded yet.
-    First(Box<RowGroupRows>, usize),
     /// Rows that another owner sends.
-    Elsewhere(Box<OwnerRows>),
+    Elsewhere(Box<OwnerRead>),
     /// All rows, as column chunks in the form in which they are cached.
     Chunks(Box<RowGroupSets>),
-}
-
-/// How a row group is to be read.
-#[derive(Clone, Copy)]
-pub(super) struct RowGroupOptions {
-    /// The first row to read.
-    pub(super) from: usize,
-    /// Bytes of the largest set of column chunks that the client takes; 0 if it takes none.
-    pub(super) max_set_bytes: u64,
-    /// The answer begins with this row group, which is large. So its first rows may come alone, before the others are loaded.
-    pub(super) first_rows: bool,
 }
 
 /// The selected rows of a row group that were not answered yet.
@@ -71,7 +59,8 @@ pub(super) struct RowGroupOptions {
 pub(super) struct RowGroupRows {
     scanner: Arc<Scanner>,
     plan: Arc<ScanPlan>,
-    sources: Arc<Vec<ColumnSource>>,
+    /// An index into the plan's objects.
+    object: usize,
     group: RowGroupRef,
     rest: Selection,
     batch_rows: usize,
@@ -81,7 +70,7 @@ pub(super) struct RowGroupRows {
 /// A row group that is sent as column chunks.
 pub(super) struct RowGroupSets {
     /// The rows that were not sent yet. They are sent as batches if chunks were taken away while the reader paused.
-    rest: RowGroupRows,
+    pub(super) rest: RowGroupRows,
     lease: Lease<std::vec::IntoIter<ChunkSet>>,
 }
 
@@ -99,8 +88,9 @@ impl RowGroupSets {
         let _sent = self.rest.rest.split_front(rows);
     }
 
-    pub(super) fn into_rest(self) -> RowGroupRows {
-        self.rest
+    /// The last set was not sent in full. Its rows and all later ones come as batches.
+    pub(super) fn abandon(&mut self) {
+        self.lease.take();
     }
 }
 
@@ -126,62 +116,47 @@ impl Scanner {
     pub(super) async fn open_row_group(
         self: Arc<Self>,
         plan: Arc<ScanPlan>,
-        sources: Arc<Vec<ColumnSource>>,
+        object: usize,
         group: RowGroupRef,
-        options: RowGroupOptions,
+        max_set_bytes: u64,
     ) -> Result<OpenRowGroup> {
         let rows = group.rows();
-        let mut rest = Selection::all(rows);
-        if options.from == 0 {
-            group.meter.row_groups.fetch_add(1, Ordering::Relaxed);
-        }
+        let sources = &plan.objects[object].columns;
+        group.meter.row_groups.fetch_add(1, Ordering::Relaxed);
+        let mut mask = plan.objects[object].deleted.as_ref().map(|deleted| deleted.live(group.footer.row_range(group.row_group)));
         if let Some(predicate) = &plan.predicate {
-            rest = Selection::matching(self.matching(predicate, &sources, &group).await?);
-            if rest.is_empty() {
-                self.metrics.row_groups_pruned.inc();
-                group.meter.row_groups_pruned.fetch_add(1, Ordering::Relaxed);
-                return Ok(OpenRowGroup::NoMatch);
-            }
-        } else if let Some(limit) = plan.request.limit {
+            mask = Some(self.matching(predicate, sources, mask, &group).await?);
+        }
+        let mut rest = mask.map_or_else(|| Selection::all(rows), Selection::matching);
+        if rest.is_empty() {
+            self.metrics.row_groups_pruned.inc();
+            group.meter.row_groups_pruned.fetch_add(1, Ordering::Relaxed);
+            return Ok(OpenRowGroup::NoMatch);
+        }
+        if let (None, Some(limit)) = (&plan.predicate, plan.request.limit) {
             rest.truncate(usize::try_from(limit).unwrap_or(rows));
         }
         let is_whole = rest.len() == rows && plan.request.limit.is_none() && !plan.output.is_empty();
-        let _answered = rest.split_front(options.from);
-        if options.first_rows {
-            let files = file_columns(&plan, &sources);
-            if group.has_cheap_previews(&files)
-                && let Some((previews, first)) = self.store.previews(&group, &files, 1).await?
-            {
-                let mut rows = RowGroupRows::new(self, plan, sources, group, rest.split_front(first));
-                let columns = rows.open(Some(files.into_iter().zip(previews).collect())).await?;
-                rows.lease.put(DecodeState::Idle(columns));
-                return Ok(OpenRowGroup::First(Box::new(rows), first));
-            }
-        }
-        let files: Option<Vec<usize>> = plan.output.iter().map(|&column| sources[column].file_column()).collect();
+        let as_chunk = |&column: &usize| match sources[column] {
+            ColumnSource::File(column) if group.footer.may_send_chunks(column) => Some(column),
+            _ => None,
+        };
+        let files: Option<Vec<usize>> = plan.output.iter().map(as_chunk).collect();
+        let lease = self.store.memory().lease();
+        let mut rows = RowGroupRows { scanner: Arc::clone(&self), plan, object, group, rest, batch_rows: 1, lease };
         let mut looked_up = None;
-        if options.max_set_bytes > 0
-            && is_whole
-            && let Some(files) = files
-        {
-            let chunks = Arc::new(self.store.chunks(&group, &files).await?);
+        if let Some(files) = files.filter(|_| max_set_bytes > 0 && is_whole) {
+            let chunks = Arc::new(self.store.chunks(&rows.group, &files).await?);
             if is_faster_as_chunks(&chunks)
-                && let Some(mut sets) = group.chunk_sets(&chunks, options.max_set_bytes)
+                && let Some(sets) = rows.group.chunk_sets(&chunks, max_set_bytes)
             {
-                if let Some(first) = sets.first_mut() {
-                    first.skipped_rows = options.from;
-                }
-                group.meter.row_groups_as_chunks.fetch_add(1, Ordering::Relaxed);
+                rows.group.meter.row_groups_as_chunks.fetch_add(1, Ordering::Relaxed);
                 let lease = self.store.memory().lease();
                 lease.put(sets.into_iter());
-                return Ok(OpenRowGroup::Chunks(Box::new(RowGroupSets {
-                    rest: RowGroupRows::new(self, plan, sources, group, rest),
-                    lease,
-                })));
+                return Ok(OpenRowGroup::Chunks(Box::new(RowGroupSets { rest: rows, lease })));
             }
             looked_up = Some(files.into_iter().zip(chunks.iter().cloned()).collect());
         }
-        let mut rows = RowGroupRows::new(self, plan, sources, group, rest);
         // The first batch is decoded only when the reader asks for it. Decoded batches of all row groups ahead would take much memory.
         let columns = rows.open(looked_up).await?;
         rows.lease.put(DecodeState::Idle(columns));
@@ -190,30 +165,21 @@ impl Scanner {
 }
 
 impl RowGroupRows {
-    /// The rows `rest` of a row group, whose chunks are not opened yet.
-    fn new(
-        scanner: Arc<Scanner>,
-        plan: Arc<ScanPlan>,
-        sources: Arc<Vec<ColumnSource>>,
-        group: RowGroupRef,
-        rest: Selection,
-    ) -> Self {
-        let lease = scanner.store.memory().lease();
-        Self { scanner, plan, sources, group, rest, batch_rows: 1, lease }
+    fn sources(&self) -> impl Iterator<Item = &ColumnSource> {
+        self.plan.output.iter().map(|&column| &self.plan.objects[self.object].columns[column])
     }
 
     /// Opens readers that begin with the next batch. `looked_up` has the chunks by file column; without it, they are loaded.
     async fn open(&mut self, looked_up: Option<HashMap<usize, PinnedChunk>>) -> Result<ColumnReaders> {
-        let files = file_columns(&self.plan, &self.sources);
+        let files = self.plan.objects[self.object].file_columns(&self.plan.output);
         let chunks = match looked_up {
             Some(mut chunks) => files.iter().filter_map(|column| chunks.remove(column)).collect(),
             None => self.scanner.store.first_rows(&self.group, &files, self.rest.range().end).await?,
         };
         let is_slow = chunks.iter().any(|chunk| matches!(**chunk, Chunk::Parquet(_)));
-        let constants = self.plan.output.iter().filter_map(|&column| match &self.sources[column] {
-            ColumnSource::Constant(value) => Some(value.size() as u64),
-            ColumnSource::File(_) => None,
-        });
+        let constants = self
+            .sources()
+            .filter_map(|source| if let ColumnSource::Constant(value) = source { Some(value.size() as u64) } else { None });
         let row_bytes = chunks.iter().map(|chunk| chunk.row_bytes()).chain(constants).fold(1, u64::saturating_add);
         let target = if is_slow { TARGET_DECODED_BYTES } else { TARGET_BATCH_BYTES };
         let steps = (target / row_bytes / STEP_ROWS).max(1) * STEP_ROWS;
@@ -221,15 +187,11 @@ impl RowGroupRows {
         let open = |(&column, chunk): (&usize, &PinnedChunk)| {
             let data_type = self.group.footer.schema.field(column).data_type();
             let reader = ColumnReader::open(chunk, &self.rest, self.batch_rows, data_type);
-            Ok((column, reader.map_err(|error| self.failed(column, &error))?))
+            Ok((column, reader.map_err(|error| self.group.column_error(column, &error))?))
         };
         let readers = files.iter().zip(&chunks).map(open).collect::<Result<Vec<_>>>()?;
         self.batch_rows = readers.iter().map(|(_, reader)| reader.max_rows()).fold(self.batch_rows, usize::min);
         Ok(ColumnReaders { readers, held: Arc::new(chunks), is_slow })
-    }
-
-    fn failed(&self, column: usize, error: &Error) -> Error {
-        self.scanner.catalog.footer_error(&self.group.footer, self.group.column_error(column, error))
     }
 
     fn next_rows(&self) -> Selection {
@@ -249,11 +211,10 @@ impl RowGroupRows {
     }
 
     /// The next rows; `None` after the last.
-    pub(super) async fn next_batch(&mut self) -> Option<Result<Batch>> {
-        if self.rest.is_empty() { None } else { Some(self.next_rows_as_batch().await) }
-    }
-
-    async fn next_rows_as_batch(&mut self) -> Result<Batch> {
+    pub(super) async fn next_batch(&mut self) -> Result<Option<Batch>> {
+        if self.rest.is_empty() {
+            return Ok(None);
+        }
         let decoded = match self.lease.take() {
             Some(DecodeState::Decoding(task)) => {
                 let what = format!("row group {}", self.group.row_group);
@@ -266,25 +227,18 @@ impl RowGroupRows {
                 self.read(columns).await
             }
         };
-        let (arrays, columns) = decoded.map_err(|error| self.scanner.catalog.footer_error(&self.group.footer, error))?;
+        let (arrays, columns) = decoded?;
         let rows = self.rest.split_front(self.batch_rows).len();
-        let files: Vec<usize> = columns.readers.iter().map(|(column, _)| *column).collect();
-        let held: Arc<dyn Any + Send + Sync> = Arc::new(self.scanner.store.memory().charge(held_bytes(&arrays) as u64));
+        let read = |file: usize| {
+            let at = columns.readers.binary_search_by_key(&file, |(column, _)| *column);
+            Ok(Arc::clone(&arrays[at.map_err(|_| Error::internal("a column was not read"))?]))
+        };
+        let output = self.sources().map(|source| self.group.values(source, rows, read)).collect::<Result<Vec<_>>>()?;
+        let held: Arc<dyn Any + Send + Sync> = Arc::new(self.scanner.store.memory().charge(held_bytes(&output) as u64));
         if !self.rest.is_empty() {
             self.put(columns);
         }
-        let output = self.plan.output.iter().zip(self.plan.schema.fields()).map(|(&column, field)| match &self.sources[column] {
-            ColumnSource::Constant(value) => constant(value, rows),
-            ColumnSource::File(column) => {
-                let at = files.binary_search(column).map_err(|_| Error::internal("a column was not read"))?;
-                debug_assert_eq!(arrays[at].data_type(), field.data_type());
-                Ok(Arc::clone(&arrays[at]))
-            }
-        });
-        let options = RecordBatchOptions::new().with_row_count(Some(rows));
-        let batch = RecordBatch::try_new_with_options(Arc::clone(&self.plan.schema), output.collect::<Result<_>>()?, &options);
-        let batch = batch.map_err(|e| Error::internal(format!("{}: assembling a batch: {e}", self.plan.request.url)))?;
-        Ok(Batch { rows: batch, held: Some(held) })
+        Ok(Some(Batch { rows: record_batch(&self.plan.schema, output, rows)?, held: Some(held) }))
     }
 
     /// Decodes the next rows: here if that is quick, and beside the async threads otherwise.
@@ -309,14 +263,6 @@ fn is_faster_as_chunks(chunks: &[PinnedChunk]) -> bool {
     let is_smaller = bytes <= plain_bytes - plain_bytes / MIN_SAVED_SHARE;
     let has_parquet = chunks.iter().any(|chunk| matches!(**chunk, Chunk::Parquet(_)));
     plain_bytes >= MIN_SET_BYTES && (is_smaller || (has_parquet && bytes <= MAX_UNSHRUNK_BYTES))
-}
-
-/// The file columns of the answer, ascending and distinct.
-fn file_columns(plan: &ScanPlan, sources: &[ColumnSource]) -> Vec<usize> {
-    let mut columns: Vec<usize> = plan.output.iter().filter_map(|&column| sources[column].file_column()).collect();
-    columns.sort_unstable();
-    columns.dedup();
-    columns
 }
 
 fn read_all(readers: &mut [(usize, ColumnReader)], next: &Selection, group: &RowGroupRef) -> Result<Vec<ArrayRef>> {

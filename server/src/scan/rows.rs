@@ -11,23 +11,25 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch, RecordBatchOptions, UInt32Array, UInt64Array};
+use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch, UInt32Array, UInt64Array};
 use arrow::compute::{concat_batches, filter_record_batch, take_record_batch};
 use arrow::datatypes::{DataType, SchemaRef};
 use arrow::error::ArrowError;
 use flightcache_piece::{compact, copied_bytes, held_bytes};
-use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Slot, Ticket};
-use futures::future::{BoxFuture, try_join_all};
-use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
+use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Ticket};
+use futures::future::try_join_all;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
-use super::{Batch, MAX_RESTARTS, ReadAt, Scanner, constant, is_refusal};
+use super::owners::{OwnerRead, by_owner};
+use super::{Batch, ReadAt, Scanner, record_batch as batch};
 use crate::access::Caller;
-use crate::catalog::{ColumnSource, Footer, ObjectPlan, ScanPlan, fixed_bytes, panicked};
+use crate::catalog::{Footer, ScanPlan, fixed_bytes, panicked};
 use crate::memory::Charge;
 use crate::meter::ScanMeter;
 use crate::object::UrlTarget;
 use crate::record::RequestRecord;
 use crate::store::RowGroupRef;
+use crate::table::ColumnSource;
 
 /// Row groups that rows are picked from at a time.
 const ROW_GROUPS_AT_A_TIME: usize = 4;
@@ -87,14 +89,12 @@ pub struct PickedRows {
     pub held: Charge,
 }
 
-/// Row groups and offsets in each, ascending.
-type Located = Vec<(u32, Vec<u32>)>;
-
-/// Rows that another owner picks.
-struct RowsElsewhere {
-    owner: String,
-    slot: Slot,
-    located: Located,
+/// The requested rows of one row group, ascending.
+struct LocatedRows<'a> {
+    row_group: u32,
+    offsets: Vec<u32>,
+    /// Their numbers in the request, which do not count deleted rows.
+    numbers: &'a [u64],
 }
 
 impl RowReader {
@@ -169,11 +169,6 @@ impl DistinctRows {
     }
 }
 
-fn batch(schema: &SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
-    let options = RecordBatchOptions::new().with_row_count(Some(rows));
-    RecordBatch::try_new_with_options(Arc::clone(schema), arrays, &options).map_err(|e| Error::internal(e.to_string()))
-}
-
 /// An upper bound on the bytes of an array's longest value.
 fn longest_value_bytes(array: &ArrayRef) -> u64 {
     let longest = |offsets: &mut dyn Iterator<Item = u64>| offsets.max().unwrap_or(0) + 8;
@@ -199,19 +194,9 @@ impl Scanner {
     ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
         let scanner = Arc::clone(self);
         async_stream::try_stream! {
-            let mut object = plan.objects[0].clone();
-            let mut restarts = 0;
             let (request, record) = scanner.next_request();
             let mut rows = plan.request.rows.as_deref().unwrap_or_default();
-            let mut answer = loop {
-                match scanner.answer_rows(&plan, &object, rows, &meter, (request, record.as_ref()), read_at).await {
-                    Err(error) if error.kind == ErrorKind::Changed && object.whole && restarts < MAX_RESTARTS => {
-                        restarts += 1;
-                        object = scanner.catalog.replan_object(&plan, &object, &meter).await?;
-                    }
-                    answer => break answer?,
-                }
-            };
+            let mut answer = scanner.answer_rows(&plan, rows, &meter, (request, record.as_ref()), read_at).await?;
             let lease = scanner.store.memory().lease();
             let mut left = plan.request.limit.unwrap_or(u64::MAX);
             loop {
@@ -227,7 +212,6 @@ impl Scanner {
                         batch = batch.slice(0, left as usize);
                     }
                     left -= batch.num_rows() as u64;
-                    meter.rows.fetch_add(batch.num_rows() as u64, Ordering::Relaxed);
                     if batch.num_rows() == 0 {
                         kept = Some(answer);
                     } else if picked <= answer.step {
@@ -247,7 +231,7 @@ impl Scanner {
                 }
                 // Who got to the end of what was picked may get further.
                 let next = rows.len().min(if at == picked { 2 * at } else { at });
-                answer = scanner.answer_rows(&plan, &object, &rows[..next], &meter, (request, None), read_at).await?;
+                answer = scanner.answer_rows(&plan, &rows[..next], &meter, (request, None), read_at).await?;
             }
         }
     }
@@ -262,8 +246,8 @@ impl Scanner {
 
     /// Reads the rows of many reads together. `counts` says how many of `rows` belong to each read.
     ///
-    /// Returns `None` if the reads have to be run as scans, one by one: they have a filter or a limit, are of several objects, are too large, or
-    /// go into the access trace.
+    /// Returns `None` if the reads have to be run as scans, one by one: they have a filter or a limit, are of several objects, are too large, go
+    /// into the access trace, or met an overwrite.
     pub async fn read_rows(
         self: &Arc<Self>,
         reads: &RowReader,
@@ -275,18 +259,15 @@ impl Scanner {
         if !reads.is_plain() || self.recorder.is_some() {
             return Ok(None);
         }
-        let mut restarts = 0;
-        loop {
+        let read = async {
             let Some(planned) = self.planned(reads, caller, meter).await? else { return Ok(None) };
             let width = planned.plan.output.len().max(1) as u64;
             if rows.len() as u64 > MAX_JOINED_ROWS || rows.len() as u64 * width > MAX_JOINED_VALUES.max(width) {
                 return Ok(None);
             }
-            match self.read_joined(&planned, counts, rows, meter).await {
-                Err(error) if error.kind == ErrorKind::Changed && restarts < MAX_RESTARTS => restarts += 1,
-                read => return read,
-            }
-        }
+            self.read_joined(&planned, counts, rows, meter).await
+        };
+        read.await.or_else(|error| if error.kind == ErrorKind::Changed { Ok(None) } else { Err(error) })
     }
 
     /// The last plan if its footer is still current, or a new one; `None` if the URL names several objects.
@@ -296,18 +277,18 @@ impl Scanner {
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<Option<RowReadPlan>> {
-        // Rights may have changed since it was planned.
-        caller.check_read(&reads.request.url)?;
-        if let Some(planned) = reads.planned() {
+        if let Some(planned) = reads.planned().filter(|planned| planned.footer.object.url() == reads.request.url) {
+            // Rights may have changed since it was planned.
+            caller.check_read(&reads.request.url)?;
             let footer = self.catalog.footer(&planned.footer.object, meter).await?;
             if Arc::ptr_eq(&footer, &planned.footer) {
                 return Ok(Some(planned));
             }
-        } else if !matches!(self.catalog.sources().resolve(&reads.request.url, caller)?, UrlTarget::Object(_)) {
+        } else if !matches!(self.catalog.tables().resolve(&reads.request.url, caller)?.1, UrlTarget::Object(_)) {
             return Ok(None);
         }
         let plan = self.catalog.plan(&Ticket::Scan(reads.request.clone()), caller, meter).await?;
-        let object = plan.objects.first().ok_or_else(|| Error::internal("a plan without its object"))?;
+        let Some(object) = plan.objects.first().filter(|_| plan.snapshot.is_one_object) else { return Ok(None) };
         let footer = self.catalog.open(&object.footer, meter).await?;
         let planned = RowReadPlan { footer, plan };
         *reads.last() = Some(LastPlan::new(&planned));
@@ -321,15 +302,13 @@ impl Scanner {
         rows: &[u64],
         meter: &Arc<ScanMeter>,
     ) -> Result<Option<PickedRows>> {
-        let (plan, total) = (&planned.plan, planned.footer.rows());
+        let (plan, total) = (&planned.plan, planned.plan.objects[0].rows());
         let mut counts: Vec<Result<u32>> = counts.iter().map(|&count| Ok(count)).collect();
         let mut there = std::borrow::Cow::Borrowed(rows);
         if rows.iter().any(|&row| row >= total) {
             there = retain_there(&mut counts, rows, total, &plan.request.url).into();
         }
-        // `planned` made sure that the plan has an object.
-        let answer =
-            self.answer_rows(plan, &plan.objects[0], &there, meter, (self.next_request().0, None), ReadAt::Owners).await?;
+        let answer = self.answer_rows(plan, &there, meter, (self.next_request().0, None), ReadAt::Owners).await?;
         // The rows are much longer than estimated, and do not fit one batch.
         if answer.step < answer.rows() {
             return Ok(None);
@@ -343,97 +322,79 @@ impl Scanner {
     async fn answer_rows(
         self: &Arc<Self>,
         plan: &Arc<ScanPlan>,
-        object: &ObjectPlan,
         rows: &[u64],
         meter: &Arc<ScanMeter>,
         (request, record): (u64, Option<&Arc<RequestRecord>>),
         read_at: ReadAt,
     ) -> Result<DistinctRows> {
-        let (footer, read) = (self.catalog.open(&object.footer, meter).await?, plan.read_columns());
+        // Planning has made sure that there is one object, and that it has these rows.
+        let object = &plan.objects[0];
+        let outdated = |error: Error| self.catalog.invalidate_after(error, &object.footer);
+        let footer = self.catalog.open(&object.footer, meter).await.map_err(outdated)?;
+        let read = plan.read_columns();
         let schema: SchemaRef = Arc::new(plan.table.project(&read).map_err(|e| Error::internal(e.to_string()))?);
-        if let Some(row) = rows.iter().find(|&&row| row >= footer.rows()) {
-            return Err(Error::invalid(format!("{}: no row {row} any more", plan.request.url)));
-        }
-        let mut distinct = rows.to_vec();
+        let mut sorted = rows.to_vec();
         if !rows.is_sorted_by(|a, b| a < b) {
-            distinct.sort_unstable();
-            distinct.dedup();
+            sorted.sort_unstable();
+            sorted.dedup();
         }
-        let mut located = footer.locate(&distinct);
-        let elsewhere = match read_at {
-            ReadAt::Here => Vec::new(),
-            ReadAt::Owners => self.take_others(object, &mut located),
+        let positions = object.deleted.as_ref().map(|deleted| deleted.positions(&sorted));
+        let mut left = &sorted[..];
+        let located = footer.locate(positions.as_ref().unwrap_or(&sorted)).into_iter().map(|(row_group, offsets)| LocatedRows {
+            row_group,
+            numbers: left.split_off(..offsets.len()).unwrap_or_default(),
+            offsets,
+        });
+        let (here, elsewhere) = by_owner(located, |rows| self.owner_of(object, rows.row_group, read_at));
+        // What other owners pick comes behind what is picked here.
+        let distinct: Vec<u64> =
+            here.iter().chain(elsewhere.iter().flat_map(|(_, rows)| rows)).flat_map(|rows| rows.numbers).copied().collect();
+        let answer_bytes = AtomicU64::new(0);
+        let counted = |rows: RecordBatch| {
+            self.count_answer_bytes(&plan.request.url, &answer_bytes, held_bytes(rows.columns())).map(|()| rows)
         };
-        if !elsewhere.is_empty() {
-            // What other owners pick comes behind what is picked here.
-            let others = elsewhere.iter().flat_map(|rows| &rows.located);
-            distinct = located.iter().chain(others).flat_map(|rows| numbers(&footer, rows)).collect();
-        }
-        // Of all that is picked, here and elsewhere.
-        let answer_bytes = Arc::new(AtomicU64::new(0));
-        let mut others: Vec<BoxFuture<'static, Result<RecordBatch>>> = Vec::new();
-        for RowsElsewhere { slot, located, .. } in elsewhere {
-            let groups = located.iter().map(|(group, _)| *group).collect();
-            let rows: Vec<u64> = located.iter().flat_map(|rows| numbers(&footer, rows)).collect();
-            let count = rows.len();
-            let ticket = plan.rows_ticket(object, &schema, groups, rows);
-            let (scanner, meter, schema) = (Arc::clone(self), Arc::clone(meter), Arc::clone(&schema));
-            let (sources, columns, footer) = (Arc::clone(&object.columns), read.clone(), Arc::clone(&footer));
-            let (populate, answer_bytes) = (plan.request.populate, Arc::clone(&answer_bytes));
-            others.push(
-                async move {
-                    let refused = match scanner.pick_elsewhere(&ticket, slot, count, &schema, &answer_bytes, &meter).await {
-                        Err(error) if is_refusal(&error) => error,
-                        picked => return picked,
-                    };
-                    tracing::debug!(url = ticket.request().url, cause = %refused, "rows are picked here instead of at their owner");
-                    let mut picked = Vec::with_capacity(located.len());
-                    for (row_group, offsets) in located {
-                        let (footer, meter) = (Arc::clone(&footer), Arc::clone(&meter));
-                        let group = RowGroupRef { footer, row_group, request, populate, meter, record: None, is_for_peer: false };
-                        let (sources, columns) = (Arc::clone(&sources), columns.clone());
-                        let rows = scanner.pick(sources, columns, Arc::clone(&schema), group, offsets).await?;
-                        scanner.count_answer_bytes(&ticket.request().url, &answer_bytes, held_bytes(rows.columns()))?;
-                        picked.push(rows);
-                    }
-                    concat_batches(&schema, &picked).map_err(|e| Error::internal(format!("row read: {e}")))
+        let mut others = Vec::new();
+        for ((_, slot), located) in &elsewhere {
+            let units: Vec<_> = plan.units().filter(|unit| located.iter().any(|rows| rows.row_group == unit.row_group)).collect();
+            let numbers: Vec<u64> = located.iter().flat_map(|rows| rows.numbers).copied().collect();
+            let opening = OwnerRead::open(Arc::clone(self), plan.of_rows(&units, numbers)?, *slot, None, Arc::clone(meter));
+            others.push(async {
+                let mut read = opening.await?;
+                let mut picked = Vec::new();
+                while let Some(batch) = read.next().await? {
+                    picked.push(counted(batch.rows)?);
                 }
-                .boxed(),
-            );
+                Ok(picked)
+            });
         }
-        let others = try_join_all(others);
-        let columns = read.clone();
-        let picks = located.into_iter().map(|(row_group, offsets)| {
+        let mut picks = Vec::new();
+        for LocatedRows { row_group, offsets, numbers } in here {
+            let record = record.map(|record| record.row_group(&object.footer.traced(row_group)));
+            // The trace tells how many rows of the answer are of this row group. With a filter, that is not known.
+            if let Some(record) = record.as_ref().filter(|_| plan.predicate.is_none()) {
+                let limit = plan.request.limit.unwrap_or(u64::MAX).min(rows.len() as u64) as usize;
+                record.rows(rows[..limit].iter().filter(|row| numbers.binary_search(row).is_ok()).count() as u64);
+            }
+            let populate = plan.request.populate;
             let group = RowGroupRef {
                 footer: Arc::clone(&footer),
                 row_group,
                 request,
-                populate: plan.request.populate,
+                populate,
                 meter: Arc::clone(meter),
-                record: record.map(|record| record.row_group(&object.footer.traced(row_group))),
+                record,
                 is_for_peer: false,
             };
-            // The trace tells how many rows of the answer are of this row group. With a filter, that is not known.
-            if let Some(record) = group.record.as_ref().filter(|_| plan.predicate.is_none()) {
-                let limit = plan.request.limit.unwrap_or(u64::MAX).min(rows.len() as u64) as usize;
-                let here = footer.row_range(row_group);
-                record.rows(rows[..limit].iter().filter(|row| here.contains(row)).count() as u64);
-            }
-            self.pick(Arc::clone(&object.columns), columns.clone(), Arc::clone(&schema), group, offsets)
-        });
-        let mut picks = futures::stream::iter(picks).buffered(ROW_GROUPS_AT_A_TIME);
-        let here = async {
-            let mut picked = Vec::new();
-            while let Some(rows) = picks.try_next().await? {
-                self.count_answer_bytes(&plan.request.url, &answer_bytes, held_bytes(rows.columns()))?;
-                picked.push(rows);
-            }
-            Ok(picked)
-        };
-        let (mut picked, others) = futures::try_join!(here, others)?;
-        picked.extend(others);
+            picks.push(self.pick(Arc::clone(&object.columns), read.clone(), Arc::clone(&schema), group, offsets));
+        }
+        let picks = futures::stream::iter(picks).buffered(ROW_GROUPS_AT_A_TIME).map(|rows| counted(rows.map_err(outdated)?));
+        let (mut picked, others) = futures::try_join!(picks.try_collect::<Vec<_>>(), try_join_all(others))?;
+        picked.extend(others.into_iter().flatten());
         let all = if picked.len() == 1 { Ok(picked.swap_remove(0)) } else { concat_batches(&schema, &picked) };
         let all = all.map_err(|e| Error::internal(format!("{}: row read: {e}", plan.request.url)))?;
+        if all.num_rows() != distinct.len() {
+            return Err(Error::internal(format!("{}: {} rows came of {}", plan.request.url, all.num_rows(), distinct.len())));
+        }
         let places = (distinct != rows).then(|| {
             let mut known: Vec<(u64, u64)> = distinct.iter().copied().zip(0..).collect();
             known.sort_unstable();
@@ -444,51 +405,6 @@ impl Scanner {
         let step = (MAX_BATCH_BYTES / longest).clamp(1, MAX_BATCH_ROWS) as usize;
         let charge = self.store.memory().charge(held_bytes(all.columns()) as u64);
         Ok(DistinctRows { distinct: all, read, places, step, charge })
-    }
-
-    /// Takes out the rows of row groups that other servers own, by owner.
-    fn take_others(&self, object: &ObjectPlan, located: &mut Located) -> Vec<RowsElsewhere> {
-        let mut elsewhere: Vec<RowsElsewhere> = Vec::new();
-        located.retain_mut(|(group, offsets)| {
-            let Some((owner, slot)) = self.other_owner(object, *group) else { return true };
-            let rows = (*group, std::mem::take(offsets));
-            match elsewhere.iter_mut().find(|known| known.owner == owner) {
-                Some(known) => known.located.push(rows),
-                None => elsewhere.push(RowsElsewhere { owner, slot, located: vec![rows] }),
-            }
-            false
-        });
-        elsewhere
-    }
-
-    /// Has another owner pick rows.
-    async fn pick_elsewhere(
-        &self,
-        ticket: &Ticket,
-        slot: Slot,
-        count: usize,
-        schema: &SchemaRef,
-        answer_bytes: &AtomicU64,
-        meter: &Arc<ScanMeter>,
-    ) -> Result<RecordBatch> {
-        let url = &ticket.request().url;
-        let mut answer = self.store.peers().ask_owner(ticket, slot, schema, None, meter).await?;
-        let (mut picked, mut counted) = (Vec::new(), 0);
-        // What an owner sent before it was lost is picked here, and counted then.
-        let uncount = |bytes: u64| _ = answer_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        while let Some(batch) = answer.next().await.inspect_err(|_| uncount(counted))? {
-            // Columns that came in one message share its memory.
-            let bytes = held_bytes(batch.columns());
-            self.count_answer_bytes(url, answer_bytes, bytes)?;
-            counted += bytes as u64;
-            picked.push(batch);
-        }
-        let picked = concat_batches(schema, &picked).map_err(|e| Error::internal(format!("{url}: row read: {e}")))?;
-        if picked.num_rows() != count {
-            let message = format!("{url}: {} rows came of {count} from another server", picked.num_rows());
-            return Err(Error::internal(message));
-        }
-        Ok(picked)
     }
 
     /// Adds rows that were picked to those of the same answer, and refuses what is too much together.
@@ -521,31 +437,22 @@ impl Scanner {
         let of_group = group.clone();
         let pick = move || {
             let mut chunks = chunks.iter();
-            let column = |(&column, field): (&usize, &Arc<arrow::datatypes::Field>)| match &sources[column] {
-                ColumnSource::Constant(value) => constant(value, offsets.len()),
-                ColumnSource::File(file) => {
-                    let chunk = chunks.next().ok_or_else(|| Error::internal("a column was not read"))?;
-                    chunk.pick(&offsets, field.data_type()).map_err(|error| group.column_error(*file, &error))
-                }
+            let mut pick = |file: usize| {
+                let chunk = chunks.next().ok_or_else(|| Error::internal("it was not read"))?;
+                chunk.pick(&offsets, group.footer.schema.field(file).data_type())
             };
-            let arrays = read.iter().zip(schema.fields()).map(column).collect::<Result<_>>()?;
+            let arrays =
+                read.iter().map(|&column| group.values(&sources[column], offsets.len(), &mut pick)).collect::<Result<_>>()?;
             batch(&schema, arrays, offsets.len())
         };
-        let picked = if is_short {
+        if is_short {
             pick()
         } else {
             let what = format!("row group {}", of_group.row_group);
             let task = tokio::task::spawn_blocking(pick);
             task.await.unwrap_or_else(|panic| Err(panicked(of_group.footer.object.url(), &what, panic)))
-        };
-        picked.map_err(|error| self.catalog.footer_error(&of_group.footer, error))
+        }
     }
-}
-
-/// The numbers of rows of a row group.
-fn numbers(footer: &Footer, (group, offsets): &(u32, Vec<u32>)) -> impl Iterator<Item = u64> {
-    let start = footer.row_range(*group).start;
-    offsets.iter().map(move |offset| start + u64::from(*offset))
 }
 
 /// The rows of all reads whose rows the object has. The counts of the other reads become errors.

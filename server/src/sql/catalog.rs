@@ -11,8 +11,9 @@ use datafusion::logical_expr::TableType;
 use flightcache_datafusion::CachedTable;
 
 use super::local::LocalCache;
-use super::tables::{CATALOG, ResolvedTable, SCHEMA, TableRegistry};
+use super::{CATALOG, SCHEMA};
 use crate::log::excerpt;
+use crate::table::{NamedDefinition, TableDefinition, TableRegistry};
 
 /// Tells `DataFusion`'s settings, which are the operator's business: directories, for instance.
 const SETTINGS_TABLE: &str = "df_settings";
@@ -45,7 +46,8 @@ impl StatementSchema {
 
     /// What the statement reads.
     pub(super) fn urls(&self) -> Vec<String> {
-        let mut urls: Vec<String> = self.lock().by_url.keys().cloned().collect();
+        let mut urls: Vec<String> =
+            self.lock().by_url.keys().filter_map(|text| Some(TableDefinition::parse(text).ok()?.url().to_owned())).collect();
         urls.sort_unstable();
         urls
     }
@@ -55,7 +57,16 @@ impl StatementSchema {
         self.cache.invalidate();
     }
 
-    /// An object, a prefix or a glob.
+    /// The metadata of the files of a table that the statement has opened.
+    pub(super) fn file_metadata(&self, name: &str) -> Option<HashMap<String, String>> {
+        self.cache.file_metadata(&self.named(name)?.text)
+    }
+
+    pub(super) fn cache(&self) -> &LocalCache {
+        &self.cache
+    }
+
+    /// An object, a prefix or a glob, or a definition's text.
     pub(super) async fn open(&self, url: &str) -> PlanResult<Arc<dyn TableProvider>> {
         if let Some(table) = self.lock().by_url.get(url) {
             return Ok(Arc::clone(table));
@@ -64,13 +75,18 @@ impl StatementSchema {
         Ok(Arc::clone(self.lock().by_url.entry(url.to_owned()).or_insert(table)))
     }
 
-    fn named(&self, name: &str) -> Option<ResolvedTable> {
+    fn named(&self, name: &str) -> Option<NamedDefinition> {
+        let caller = self.cache.caller();
         if is_url(name) {
-            return Some(ResolvedTable { url: name.to_owned(), is_created: false });
+            return Some(NamedDefinition { text: name.to_owned(), is_created: false });
         }
-        let given = self.given.get(name).map(|url| ResolvedTable { url: url.clone(), is_created: true });
-        // Of others' tables not even the names are there.
-        given.or_else(|| self.tables.get(name)).filter(|table| self.cache.caller().may_read(&table.url))
+        match self.given.get(name) {
+            // Of others' tables not even the names are there.
+            Some(text) => {
+                TableDefinition::may_read(text, caller).then(|| NamedDefinition { text: text.clone(), is_created: true })
+            }
+            None => self.tables.get(name, caller),
+        }
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, OpenTables> {
@@ -93,14 +109,14 @@ impl SchemaProvider for StatementSchema {
     fn table_names(&self) -> Vec<String> {
         let caller = self.cache.caller();
         let mut names = self.tables.names(caller);
-        names.extend(self.given.iter().filter(|(_, url)| caller.may_read(url)).map(|(name, _)| name.clone()));
+        names.extend(self.given.iter().filter(|(_, text)| TableDefinition::may_read(text, caller)).map(|(name, _)| name.clone()));
         names.sort_unstable();
         names.dedup();
         names
     }
 
     async fn table(&self, name: &str) -> PlanResult<Option<Arc<dyn TableProvider>>, DataFusionError> {
-        let Some(ResolvedTable { url, is_created }) = self.named(name) else { return Ok(None) };
+        let Some(NamedDefinition { text: url, is_created }) = self.named(name) else { return Ok(None) };
         let table = self.open(&url).await?;
         if is_created {
             self.lock().created.insert(name.to_owned(), url);

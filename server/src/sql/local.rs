@@ -1,15 +1,14 @@
 //! The cache as the tables of one statement see it: in this process, without a network and without an encoding.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use arrow::array::RecordBatch;
 use flightcache_datafusion::{Cache, SharedScanStats};
-use flightcache_proto::action::{Bounds, TableInfo};
-use flightcache_proto::{Error, ErrorKind, Result, ScanStats, Share, Ticket};
+use flightcache_proto::action::{Bounds, TableInfo, TablePart};
+use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, ScanStats, Share, Ticket};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
@@ -18,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::error::with_kind_in_text;
 use crate::access::Caller;
+use crate::catalog::{Described, OpenTable, Purpose};
 use crate::engine::Engine;
 use crate::meter::ScanMeter;
 use crate::scan::{Batch, ReadAt};
@@ -42,6 +42,8 @@ pub(super) struct LocalCache {
 
 #[derive(Default)]
 struct TableLookups {
+    open: HashMap<String, Arc<OpenTable>>,
+    /// The tables that were described with all their objects.
     tables: HashMap<String, TableInfo>,
     /// The version of each of their objects.
     versions: HashMap<String, Option<String>>,
@@ -63,21 +65,81 @@ impl LocalCache {
     /// Forgets what was looked up, some of which turned out overwritten; the next statement asks the store.
     pub(super) fn invalidate(&self) {
         let looked_up = std::mem::take(&mut *self.looked_up());
-        for (url, table) in &looked_up.tables {
-            self.engine.catalog().invalidate_table(url, table);
+        self.engine.catalog().invalidate_objects(looked_up.versions.keys().map(String::as_str));
+    }
+
+    /// Fails with `Changed` if a scan would find that out only after rows have left. See [`Engine::confirm`].
+    pub(super) async fn confirm(&self, scan: ScanRequest, may_skip: bool, since: tokio::time::Instant) -> Result<()> {
+        let cache = self.clone();
+        self.at_io(async move {
+            let open = cache.open(&scan.url).await?;
+            // What is wrong with the scan is for the scan itself to report.
+            let Ok(plan) = cache.engine.catalog().plan_table(&open, &Ticket::Scan(scan), Purpose::Describe).await else {
+                return Ok(());
+            };
+            if plan.row_groups().nth(1).is_none() {
+                Ok(())
+            } else {
+                cache.engine.confirm(&plan, may_skip, since, &cache.meter).await
+            }
+        })
+        .await
+    }
+
+    /// The metadata of the files of a table that was described.
+    pub(super) fn file_metadata(&self, url: &str) -> Option<HashMap<String, String>> {
+        Some(flightcache_datafusion::schema::read_with_header(&self.looked_up().tables.get(url)?.schema).ok()?.1.metadata)
+    }
+
+    async fn at_io<T: Send + 'static>(&self, work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
+        AbortOnDropHandle::new(self.io.spawn(work)).await.unwrap_or_else(|_| Err(Error::internal("planning panicked")))
+    }
+
+    async fn open(&self, url: &str) -> Result<Arc<OpenTable>> {
+        if let Some(open) = self.looked_up().open.get(url) {
+            return Ok(Arc::clone(open));
         }
+        let open = Arc::new(self.engine.catalog().open_table(url, &self.caller, &self.meter).await?);
+        Ok(Arc::clone(self.looked_up().open.entry(url.to_owned()).or_insert(open)))
+    }
+
+    fn described(&self, url: &str, part: Option<TablePart>) -> BoxFuture<'static, Result<TableInfo>> {
+        let (cache, url) = (self.clone(), url.to_owned());
+        async move {
+            if let Some(table) = cache.looked_up().tables.get(&url) {
+                return Ok(table.clone());
+            }
+            let what = Described::of(part, cache.limit);
+            let is_whole = matches!(what, Described::Objects(_));
+            let (asking, asked) = (cache.clone(), url.clone());
+            let ask = async move {
+                let (mut table, mut more) =
+                    asking.engine.catalog().describe(&*asking.open(&asked).await?, what, &asking.meter).await?;
+                while let Some(more) = more.try_next().await? {
+                    table.extend(more);
+                }
+                Ok(table)
+            };
+            let table = cache.at_io(ask).await?;
+            if is_whole { cache.keep(url, table) } else { cache.check_versions(&table).map(|()| table) }
+        }
+        .boxed()
     }
 
     /// Takes a table up, unless another mention was first: then that one's version is the one.
     fn keep(&self, url: String, table: TableInfo) -> Result<TableInfo> {
+        if let Some(kept) = self.looked_up().tables.get(&url) {
+            return Ok(kept.clone());
+        }
+        self.check_versions(&table)?;
+        Ok(self.looked_up().tables.entry(url).or_insert(table).clone())
+    }
+
+    /// Fails if another table of the statement has one of these objects in another version.
+    fn check_versions(&self, table: &TableInfo) -> Result<()> {
         let mut looked_up = self.looked_up();
-        let TableLookups { tables, versions } = &mut *looked_up;
-        let kept = match tables.entry(url) {
-            Entry::Occupied(kept) => return Ok(kept.get().clone()),
-            Entry::Vacant(place) => place.insert(table).clone(),
-        };
-        for object in &kept.objects {
-            let known = versions.entry(object.url.clone()).or_insert_with(|| object.version.clone());
+        for object in &table.objects {
+            let known = looked_up.versions.entry(object.url.clone()).or_insert_with(|| object.version.clone());
             if *known != object.version {
                 let message = format!("{}: overwritten while the statement was planned", object.url);
                 drop(looked_up);
@@ -85,7 +147,7 @@ impl LocalCache {
                 return Err(Error::new(ErrorKind::Changed, message));
             }
         }
-        Ok(kept)
+        Ok(())
     }
 
     fn looked_up(&self) -> MutexGuard<'_, TableLookups> {
@@ -101,38 +163,18 @@ impl std::fmt::Debug for LocalCache {
 
 impl Cache for LocalCache {
     fn table(&self, url: &str) -> BoxFuture<'static, Result<TableInfo>> {
-        let (cache, url) = (self.clone(), url.to_owned());
-        async move {
-            let known = cache.looked_up().tables.get(&url).cloned();
-            if let Some(table) = known {
-                return Ok(table);
-            }
-            let (engine, meter, asked) = (Arc::clone(&cache.engine), Arc::clone(&cache.meter), url.clone());
-            let (caller, limit) = (cache.caller.clone(), cache.limit);
-            let ask = async move {
-                let (mut table, more) = engine.catalog().table(&asked, false, limit, &caller, &meter).await?;
-                let mut more = std::pin::pin!(more);
-                while let Some(more) = more.try_next().await? {
-                    table.extend(more);
-                }
-                Ok(table)
-            };
-            let asking = AbortOnDropHandle::new(cache.io.spawn(ask));
-            let table = asking.await.unwrap_or_else(|_| Err(Error::internal(format!("{url}: planning panicked"))))?;
-            cache.keep(url, table)
-        }
-        .boxed()
+        self.described(url, None)
+    }
+
+    fn table_part(&self, url: &str, part: TablePart) -> BoxFuture<'static, Result<TableInfo>> {
+        self.described(url, Some(part))
     }
 
     fn bounds(&self, url: &str, column: &str) -> BoxFuture<'static, Result<Bounds>> {
-        let (engine, io, url, column) = (Arc::clone(&self.engine), self.io.clone(), url.to_owned(), column.to_owned());
-        let caller = self.caller.clone();
-        async move {
-            let asked = url.clone();
-            let asking = AbortOnDropHandle::new(io.spawn(async move { engine.catalog().bounds(&asked, &column, &caller).await }));
-            asking.await.unwrap_or_else(|_| Err(Error::internal(format!("{url}: planning panicked"))))
-        }
-        .boxed()
+        let (cache, url, column) = (self.clone(), url.to_owned(), column.to_owned());
+        let asking = self.clone();
+        async move { cache.at_io(async move { asking.engine.catalog().bounds(&url, &column, &asking.caller).await }).await }
+            .boxed()
     }
 
     fn read(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch>> {

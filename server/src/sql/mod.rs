@@ -12,13 +12,14 @@
 //! What a statement may take is bounded: its text (`statement.rs`), what one call makes (`catalog/growth.rs`), what operators keep, in memory and
 //! on disk (`session.rs`, `compact_batches.rs`).
 //!
-//! It is read only: beside queries, only names may be made and dropped (`tables.rs`), which all servers are told of (`replicate_tables.rs`). A statement is all there is to a request:
+//! It is read only: beside queries, only names may be made and dropped (`table/names.rs`), which all servers are told of (`replicate_tables.rs`). A statement is all there is to a request:
 //! no session, nothing kept for a client ([`Handle`]) but, while an answer is read, how to cancel it (`statement_registry.rs`).
 
 mod bare_limit;
 mod catalog;
 mod compact_batches;
 mod error;
+mod file_metadata;
 mod full_sorts;
 mod handle;
 mod joins;
@@ -34,7 +35,6 @@ mod stages;
 mod statement;
 mod statement_registry;
 mod subqueries;
-mod tables;
 mod turns;
 
 use std::collections::BTreeMap;
@@ -47,11 +47,17 @@ pub use run::StatementStream;
 pub use session::{PreparedStatement, Sql};
 pub(crate) use stages::PATH as TASKS_PATH;
 pub use statement::MAX_SQL_BYTES;
-pub use tables::{CATALOG, MAX_NAME_BYTES, SCHEMA};
+
+pub use crate::table::MAX_NAME_BYTES;
+
+/// The one catalog.
+pub const CATALOG: &str = "flightcache";
+/// Its one schema, beside `information_schema`.
+pub const SCHEMA: &str = "public";
 
 #[derive(Clone, Debug)]
 pub struct SqlConfig {
-    /// Tables: names, and the URLs they stand for.
+    /// Tables: names, and the URLs they stand for, or the texts of their [`TableDefinition`](crate::table::TableDefinition)s.
     pub tables: BTreeMap<String, String>,
     /// Memory for all running statements together, beyond the cache.
     pub memory_bytes: u64,

@@ -20,8 +20,8 @@ use crate::access::Caller;
 const PATIENCE: Duration = Duration::from_secs(2);
 /// After which the ones that were not reached are told again.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Names in one message, which gRPC bounds: 2 MiB of the longest.
-const MAX_A_MESSAGE: usize = 500;
+/// Bytes of names and definitions in one message, which gRPC bounds.
+const MESSAGE_BYTES: usize = 1 << 20;
 const SERVERS_AT_A_TIME: usize = 16;
 
 /// A node, as long as it runs.
@@ -82,7 +82,9 @@ impl Sql {
 
     async fn send_tables(&self, node: &Node, map: &SlotMap, since: u64) -> (NodeRun, Result<()>) {
         let send = async {
-            for tables in self.tables.since(since).chunks(MAX_A_MESSAGE) {
+            let tables = self.tables.since(since);
+            let longest = tables.iter().map(|table| table.name.len() + table.url.as_ref().map_or(0, String::len) + 64).max();
+            for tables in tables.chunks((MESSAGE_BYTES / longest.unwrap_or(1)).max(1)) {
                 let body = serde_json::to_vec(&TablesRequest { tables: tables.to_vec() });
                 let body = body.map_err(|e| Error::internal(e.to_string()))?;
                 self.engine.peers().act_on(node, map, action::TABLES, body, PATIENCE).await?;

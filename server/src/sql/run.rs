@@ -9,9 +9,10 @@ use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::common::DataFusionError;
 use datafusion::physical_plan::execute_stream;
+use datafusion::sql::parser::Statement as Parsed;
 use flightcache_proto::{Error, ErrorKind, Result};
-use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -24,6 +25,7 @@ use super::session::{PlannedStatement, Sql, panicked};
 use super::stages::{ReadyPlan, analyze};
 use super::statement::Statement;
 use crate::access::Caller;
+use crate::catalog::restart_on_change;
 use crate::log::excerpt;
 use crate::meter::ScanMeter;
 
@@ -35,7 +37,7 @@ const BATCHES_AHEAD: usize = 2;
 /// How often, and after which time each, it is looked whether memory is free.
 const FREE_LOOKS: usize = 500;
 const FREE_PAUSE: Duration = Duration::from_millis(10);
-/// Times a statement is begun anew because an object turned out overwritten, or a node was lost, as long as nothing was sent.
+/// Times a statement is begun anew because a node was lost, as long as nothing was sent.
 const MAX_RESTARTS: usize = 3;
 /// Times a statement runs with operators that spill: at first, what another one is about to free may be in its way. The last time it has as few
 /// operators as can be, as all of them share the memory: in few partitions, on this node alone.
@@ -78,6 +80,7 @@ impl Sql {
                 stopped: stopped.clone(),
                 nodes: Vec::new(),
                 has_sent: false,
+                began_at: Instant::now(),
             };
             // Whatever it waits for: its reader may not come back.
             let ended = stopped.run_until_cancelled(sql.run_all(&handle, &caller, &mut run)).await;
@@ -136,10 +139,27 @@ impl Sql {
             }
         };
         let _turn = self.turn(caller).await?;
+        let mut attempt = (self, handle, &*statement, caller, run);
+        let once = restart_on_change(
+            &mut attempt,
+            |(sql, handle, statement, caller, run)| sql.run_query(handle, statement, caller, run).boxed(),
+            |(.., run)| !run.has_sent,
+        );
+        once.await
+    }
+
+    /// Runs a query on the versions that it is planned with. It runs again if memory was short, or a node was lost.
+    async fn run_query(
+        self: &Arc<Self>,
+        handle: &Handle,
+        statement: &Parsed,
+        caller: &Caller,
+        run: &mut StatementRun,
+    ) -> Result<()> {
         let (mut restarts, mut lost, mut spilling_runs) = (0, HashSet::new(), 0);
         loop {
             run.nodes.clear();
-            let planned = self.plan(handle, (*statement).clone(), caller, &run.meter, spilling_runs > 0).await;
+            let planned = self.plan(handle, statement.clone(), caller, &run.meter, spilling_runs > 0).await;
             let is_last_run = spilling_runs == MAX_SPILLING_RUNS;
             let ended = match planned.map(|planned| if is_last_run { planned.in_few_partitions() } else { planned }) {
                 Ok(planned) => run.stream(&planned, self, &lost).await.inspect_err(|error| {
@@ -150,13 +170,6 @@ impl Sql {
                 Err(error) => Err(error),
             };
             match ended {
-                Err(error) if error.kind == ErrorKind::Changed => {
-                    if run.has_sent || restarts == MAX_RESTARTS {
-                        return Err(error);
-                    }
-                    restarts += 1;
-                    tracing::info!(cause = excerpt(&error.message), "overwritten while it was read: starting the statement over");
-                }
                 Err(error) if spilling_runs < MAX_SPILLING_RUNS && !run.has_sent && is_out_of_memory(&error) => {
                     spilling_runs += 1;
                     if spilling_runs == MAX_SPILLING_RUNS {
@@ -206,12 +219,13 @@ struct StatementRun {
     /// Those that run it, if it is not this one alone.
     nodes: Vec<String>,
     has_sent: bool,
+    began_at: Instant,
 }
 
 impl StatementRun {
     fn begin(&mut self, schema: &SchemaRef, urls: Vec<String>) -> Result<()> {
         match &self.schema {
-            Some(told) if told != schema => {
+            Some(told) if told.fields() != schema.fields() => {
                 return Err(Error::new(ErrorKind::Changed, "the answer's schema changed while the statement ran"));
             }
             Some(_) => {}
@@ -231,7 +245,7 @@ impl StatementRun {
         let ended = self.stopped.child_token();
         let _running = ended.clone().drop_guard();
         let ReadyPlan { plan, context, nodes, is_analyzed, tasks: _tasks } =
-            planned.ready(sql.stages.as_ref(), lost, &ended).await.map_err(failed)?;
+            planned.ready(sql.stages.as_ref(), lost, &ended, self.began_at).await.map_err(failed)?;
         self.nodes = nodes;
         let schema = planned.schema();
         self.begin(&schema, planned.names.urls())?;

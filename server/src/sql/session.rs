@@ -17,12 +17,14 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::explain::ExplainExec;
 use datafusion::prelude::SessionConfig;
 use datafusion::sql::parser::Statement as Parsed;
-use flightcache_datafusion::answer_schema;
+use flightcache_datafusion::{ExactLiterals, answer_schema, identifiers, spread, to_datafusion};
 use flightcache_proto::action::{self, PassedOn, StatementInfo, StatementsRequest};
 use flightcache_proto::{Error, ErrorKind, Result};
+use futures::FutureExt as _;
 use http::{Request, Response};
 use object_store::memory::InMemory;
 use tokio::runtime::Handle as IoHandle;
@@ -42,15 +44,15 @@ use super::runtime::SqlRuntime;
 use super::stages::{ReadyPlan, Stages};
 use super::statement::{Statement, refused_plan};
 use super::statement_registry::StatementRegistry;
-use super::tables::{CATALOG, SCHEMA, TableRegistry};
 use super::turns::{Turn, Turns};
-use super::{SqlConfig, not_in, size, subqueries};
+use super::{CATALOG, SCHEMA, SqlConfig, file_metadata, not_in, size, subqueries};
 use crate::access::Caller;
-use crate::catalog::{GrowthBound, sql_schema};
+use crate::catalog::{GrowthBound, restart_on_change, sql_schema};
 use crate::engine::Engine;
 use crate::log::excerpt;
 use crate::meter::ScanMeter;
 use crate::opaque::Opaque;
+use crate::table::{TableRegistry, metadata_of_part};
 
 /// Memory that a sort keeps for merging what it spilled, at most: as by default.
 const MAX_SPILL_RESERVATION_BYTES: usize = 10 << 20;
@@ -158,6 +160,7 @@ impl Sql {
             .with_physical_optimizer_rules(rules(Vec::new()))
             .build();
         base.register_function_rewrite(Arc::new(GrowthBound)).map_err(|e| Error::internal(e.strip_backtrace()))?;
+        base.register_function_rewrite(Arc::new(ExactLiterals)).map_err(|e| Error::internal(e.strip_backtrace()))?;
         let joining_on_disk = base.config().clone().set_bool("datafusion.optimizer.prefer_hash_join", false);
         let spilling = SessionStateBuilder::new_from_existing(base.clone())
             .with_config(joining_on_disk)
@@ -167,9 +170,11 @@ impl Sql {
             let share = config.memory_bytes as usize / config.statements;
             Stages::new(Arc::clone(&engine), &base, Arc::clone(&runtime_env), io.clone(), min_bytes, share)
         });
+        let tables = Arc::clone(engine.catalog().tables().names());
+        tables.configure(config.tables.clone());
         Ok(Arc::new(Self {
             engine,
-            tables: Arc::new(TableRegistry::new(config.tables.clone())),
+            tables,
             base: Opaque::new(base),
             spilling: Opaque::new(spilling),
             runtime_env,
@@ -201,16 +206,16 @@ impl Sql {
         self.tables.names(caller)
     }
 
-    /// The same, and the URLs they stand for.
+    /// The same, and what they stand for: a URL, or the text of a definition with declared columns.
     pub fn table_urls(&self, caller: &Caller) -> BTreeMap<String, String> {
-        let url = |name: String| self.tables.get(&name).map(|table| (name, table.url));
+        let url = |name: String| self.tables.get(&name, caller).map(|table| (name, table.text));
         self.table_names(caller).into_iter().filter_map(url).collect()
     }
 
     pub async fn table_schema(&self, name: &str, caller: &Caller) -> Result<SchemaRef> {
-        let named = self.tables.get(name).filter(|table| caller.may_read(&table.url));
+        let named = self.tables.get(name, caller);
         let named = named.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no table {name:?}")))?;
-        let table = self.names(&Handle::default(), None, caller, &Arc::default()).open(&named.url).await;
+        let table = self.names(&Handle::default(), None, caller, &Arc::default()).open(&named.text).await;
         let table = table.map_err(|e| from_datafusion(&e))?;
         Ok(Arc::new(sql_schema(&datafusion::catalog::TableProvider::schema(&*table))))
     }
@@ -264,7 +269,13 @@ impl Sql {
                 }
             };
             let _permit = sql.soon(sql.planning.acquire(), "are planned").await?;
-            let planned = sql.plan(&handle, *statement, &caller, &meter, false).await?;
+            let mut planning = (&sql, &handle, *statement, &caller, &meter);
+            let planned = restart_on_change(
+                &mut planning,
+                |(sql, handle, statement, caller, meter)| sql.plan(handle, statement.clone(), caller, meter, false).boxed(),
+                |_| true,
+            );
+            let planned = planned.await?;
             if to_run {
                 planned.check_bound()?;
             }
@@ -380,7 +391,7 @@ impl Sql {
         // What `now()` means in it.
         state.mark_start_execution();
         let failed = |error: DataFusionError| from_datafusion(&error);
-        let plan = state.statement_to_plan(statement).await.map_err(failed)?;
+        let plan = identifiers::plan_statement(&state, statement, &handle.sql).await.map_err(failed)?;
         size::check(&plan).map_err(failed)?;
         let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
         read_only.verify_plan(&plan).map_err(|error| refused_plan(&error.strip_backtrace()))?;
@@ -421,7 +432,7 @@ impl Sql {
             Statement::DropTable { .. } => caller.check_manage_all(sources()),
             Statement::CreateTable { url, .. } => {
                 caller.check_manage_all(sources())?;
-                self.engine.catalog().check_url(url, caller)
+                self.engine.catalog().tables().resolve(url, caller).map(drop)
             }
         }
     }
@@ -475,7 +486,11 @@ fn runtime_env(config: &SqlConfig) -> Result<Arc<RuntimeEnv>> {
 impl PlannedStatement {
     /// Of the answer.
     pub(super) fn schema(&self) -> SchemaRef {
-        Arc::new(sql_schema(&answer_schema(&self.plan)))
+        let fields = sql_schema(&answer_schema(&self.plan)).fields;
+        // Only a table's own rows keep their files' metadata. Their order is not that of a file.
+        let metadata = file_metadata::table_of(&self.plan).and_then(|name| self.names.file_metadata(name));
+        let metadata = metadata_of_part(metadata.unwrap_or_default(), Some(&fields), false);
+        Arc::new(Schema::new_with_metadata(fields, metadata))
     }
 
     pub(super) fn check_bound(&self) -> Result<()> {
@@ -499,6 +514,7 @@ impl PlannedStatement {
         stages: Option<&Stages>,
         lost: &HashSet<String>,
         ended: &CancellationToken,
+        began_at: tokio::time::Instant,
     ) -> Result<ReadyPlan, DataFusionError> {
         let optimised = match &self.plan {
             explain @ LogicalPlan::Explain(_) => self.state.optimize(explain)?,
@@ -507,6 +523,12 @@ impl PlannedStatement {
         let joins_in_memory = self.state.config_options().optimizer.prefer_hash_join;
         let optimised = if joins_in_memory { optimised } else { not_in::as_plain_joins(optimised)? };
         let plan = end_joins_with(ended, self.physical(&optimised).await?)?;
+        // A statement whose rows all come at its end can still start over when it meets an overwrite.
+        if plan.properties().emission_type != EmissionType::Final {
+            for (scan, may_skip) in spread::requests(&*plan) {
+                self.names.cache().confirm(scan, may_skip, began_at).await.map_err(to_datafusion)?;
+            }
+        }
         let Some(stages) = stages else { return Ok(ReadyPlan::here(plan, &self.state)) };
         if let (LogicalPlan::Explain(explain), Some(told)) = (&self.plan, plan.downcast_ref::<ExplainExec>()) {
             let explained = self.state.optimize(&explain.plan)?;

@@ -7,15 +7,16 @@ use datafusion::common::TableReference;
 use datafusion::sql::parser::{CreateExternalTable, DFParserBuilder, Statement as Parsed};
 use datafusion::sql::planner::object_name_to_table_reference;
 use datafusion::sql::sqlparser::ast::{
-    DataType as SqlType, Expr as SqlExpr, FunctionArg, FunctionArgExpr, ObjectName, ObjectType, Query, Statement as Sql,
-    TableFactor, UnaryOperator, Visit as _, Visitor, visit_relations,
+    ColumnDef, ColumnOption, DataType as SqlType, Expr as SqlExpr, FunctionArg, FunctionArgExpr, ObjectName, ObjectType, Query,
+    Statement as Sql, TableFactor, UnaryOperator, Visit as _, Visitor, visit_relations,
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::error::from_datafusion;
-use super::tables::{CATALOG, SCHEMA};
+use super::{CATALOG, SCHEMA};
+use crate::table::TableDefinition;
 
 pub const MAX_SQL_BYTES: usize = 1 << 20;
 /// Plans nest as deep as chains of operators are long, and are dropped by recursion. Literals and commas do not count.
@@ -30,6 +31,7 @@ pub(super) enum Statement {
     Query(Box<Parsed>),
     CreateTable {
         name: String,
+        /// The text of its [`TableDefinition`].
         url: String,
         if_not_exists: bool,
         or_replace: bool,
@@ -191,8 +193,6 @@ fn is_constant(argument: &FunctionArg) -> bool {
 
 fn create_table(create: CreateExternalTable) -> Result<Statement> {
     let extras = [
-        (!create.columns.is_empty(), "a list of columns: the files have their schema"),
-        (!create.table_partition_cols.is_empty(), "PARTITIONED BY: directories named key=value are columns by themselves"),
         (!create.order_exprs.is_empty(), "WITH ORDER"),
         (!create.options.is_empty(), "OPTIONS: sources are declared in the server's settings"),
         (!create.constraints.is_empty(), "constraints"),
@@ -208,6 +208,20 @@ fn create_table(create: CreateExternalTable) -> Result<Statement> {
     if name.contains("://") {
         return Err(Error::invalid(format!("{name:?} is a URL; it needs no other name")));
     }
+    let plain = |column: &&ColumnDef| {
+        column
+            .options
+            .iter()
+            .all(|option| matches!(option.option, ColumnOption::Null | ColumnOption::NotNull | ColumnOption::Comment(_)))
+    };
+    if let Some(column) = create.columns.iter().find(|column| !plain(column)) {
+        return Err(Error::new(
+            ErrorKind::Unsupported,
+            format!("CREATE EXTERNAL TABLE does not take defaults or constraints: {column}"),
+        ));
+    }
+    let columns = create.columns.iter().map(|column| format!("{} {}", column.name, column.data_type)).collect();
+    let url = TableDefinition::new(&url, columns, create.table_partition_cols)?.to_string();
     Ok(Statement::CreateTable { name, url, if_not_exists: create.if_not_exists, or_replace: create.or_replace })
 }
 
@@ -278,7 +292,7 @@ mod tests {
             "CREATE TABLE t (a int)",
             "CREATE TABLE t AS SELECT 1",
             "CREATE VIEW v AS SELECT 1",
-            "CREATE EXTERNAL TABLE t (a int) STORED AS PARQUET LOCATION 's3://lake/t/'",
+            "CREATE EXTERNAL TABLE t (a int DEFAULT 7) STORED AS PARQUET LOCATION 's3://lake/t/'",
             "CREATE EXTERNAL TABLE t STORED AS CSV LOCATION 's3://lake/t/'",
             "CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION 's3://lake/t/' OPTIONS ('aws.secret_access_key' 'x')",
             "DROP VIEW v",

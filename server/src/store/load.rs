@@ -11,7 +11,7 @@ use flightcache_proto::{Error, ErrorKind, Populate, Result};
 use super::peers::PulledChunk;
 use super::{CHUNK_OVERHEAD_BYTES, ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store};
 use crate::disk::WriteReason;
-use crate::memory::{LoadError, LoadGroup, Lookup, Permit, Pinned, Reservation, ReserveError, SharedLoad};
+use crate::memory::{LoadGroup, Lookup, Permit, Pinned, Reservation, ReserveError, SharedLoad};
 use crate::object::ByteSegments;
 
 /// So often a request looks for chunks while the loads that it joins find no memory. Then it reads them for itself.
@@ -159,10 +159,8 @@ impl Store {
             }
         }
         for (at, PendingChunk { load, is_reused }) in pending {
-            let entry = load.wait().await.map_err(|error| match error {
-                LoadError::Failed(error) => error,
-                LoadError::Abandoned => group.error(ErrorKind::Internal, "the load ended without an answer"),
-            })?;
+            let abandoned = || group.error(ErrorKind::Internal, "the load ended without an answer");
+            let entry = load.wait().await.map_err(|error| error.or_abandoned(abandoned))?;
             if is_reused && !group.is_for_peer && self.is_in_memory(&keys[at], &entry) {
                 self.settle_later(&keys[at], &entry, group);
             }
@@ -249,7 +247,7 @@ impl Store {
         }
         let columns: Vec<usize> = left.iter().map(|permit| permit.key().column as usize).collect();
         // What came with the footer tells nothing of the store.
-        let asks_store = !self.catalog.footers().has_whole(&group.footer);
+        let asks_store = !self.whole_objects.has(&group.footer);
         let started = Instant::now();
         let hand_over = |column: usize, permit: ChunkPermit, chunk: Result<ParquetChunk>| {
             let share = reservation.split(group.weight_bytes(&[column]));
@@ -296,14 +294,13 @@ impl Store {
     ) {
         let footer = &group.footer;
         let chunk_of = |column: usize, pages: Result<ByteSegments>| {
-            let pages = pages.map_err(|error| self.catalog.footer_error(footer, error))?;
-            let chunk = ParquetChunk::new(&footer.metadata, group.row_group as usize, column, footer.leaves(column), pages);
-            chunk.map_err(|error| self.catalog.footer_error(footer, group.column_error(column, &error)))
+            let chunk = ParquetChunk::new(&footer.metadata, group.row_group as usize, column, footer.leaves(column), pages?);
+            chunk.map_err(|error| group.column_error(column, &error))
         };
         let mut read = |(column, with): (usize, T), pages: Result<ByteSegments>| done(column, with, chunk_of(column, pages));
         let with_ranges = |(column, with): (usize, T)| ((column, with), group.ranges(&[column]));
         let waiting: Vec<_> = columns.into_iter().map(with_ranges).collect();
-        let Some(object) = self.catalog.footers().take_whole(footer) else {
+        let Some(object) = self.whole_objects.take(footer) else {
             return footer.object.read(footer.version(), waiting, &self.limits, &group.meter, read).await;
         };
         let object = ByteSegments::whole(object);
@@ -343,7 +340,7 @@ impl Store {
     /// Chunks that other servers have; none where there are none to ask.
     async fn pulled(&self, group: &RowGroupRef, columns: &[usize], transit: Reservation) -> HashMap<usize, PulledChunk> {
         // What came with the footer need not be asked for.
-        if self.catalog.footers().has_whole(&group.footer) {
+        if self.whole_objects.has(&group.footer) {
             return HashMap::new();
         }
         self.peers.pull(group, columns, transit).await

@@ -16,11 +16,13 @@ mod on_disk;
 pub(crate) mod peers;
 mod preview;
 mod tier_times;
+mod whole_objects;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
+use arrow::array::ArrayRef;
 use flightcache_piece::Chunk;
 use flightcache_proto::{Error, ErrorKind, ObjectId, Part, Populate, Result, Slot};
 use tokio::sync::Semaphore;
@@ -28,7 +30,8 @@ use tokio::sync::Semaphore;
 pub use self::chunk_set::ChunkSet;
 use self::peers::PeerPool;
 use self::tier_times::TierTimes;
-use crate::catalog::{Catalog, Footer};
+use self::whole_objects::WholeObjects;
+use crate::catalog::{Catalog, Footer, Reading};
 use crate::cluster::Cluster;
 use crate::disk::DiskCache;
 use crate::memory::{Cache, CacheKey, Entry, Memory, Pinned, ReserveError};
@@ -36,6 +39,7 @@ use crate::meter::ScanMeter;
 use crate::metrics::Metrics;
 use crate::object::{FetchLimits, read_bytes};
 use crate::record::{ColumnLookup, RowGroupRecord};
+use crate::table::ColumnSource;
 
 /// What a resident chunk takes beside its data: keys, list links and headers, roughly.
 const CHUNK_OVERHEAD_BYTES: u64 = 512;
@@ -49,6 +53,8 @@ pub struct ChunkKey {
     pub row_group: u32,
     /// Root column.
     pub column: u32,
+    /// How the column is decoded.
+    pub reading: Reading,
     /// No more than its first rows.
     pub is_preview: bool,
 }
@@ -89,6 +95,7 @@ type ChunkCache = Cache<ChunkKey, ResidentChunk, Error>;
 /// Column chunks, in tiers.
 pub struct Store {
     chunks: Arc<ChunkCache>,
+    whole_objects: WholeObjects,
     memory: Arc<Memory>,
     catalog: Arc<Catalog>,
     limits: FetchLimits,
@@ -127,7 +134,13 @@ impl RowGroupRef {
     }
 
     fn key(&self, object: &Arc<ObjectId>, column: usize) -> ChunkKey {
-        ChunkKey { object: Arc::clone(object), row_group: self.row_group, column: column as u32, is_preview: false }
+        ChunkKey {
+            object: Arc::clone(object),
+            row_group: self.row_group,
+            column: column as u32,
+            reading: self.footer.reading(column),
+            is_preview: false,
+        }
     }
 
     /// Bytes that are read for these columns, the gaps between them included.
@@ -166,7 +179,20 @@ impl RowGroupRef {
 
     /// The error of a column's bytes, which names the column.
     pub(crate) fn column_error(&self, column: usize, error: &Error) -> Error {
+        let error = self.footer.decode_error(error);
         self.error(error.kind, &format!("column {:?}: {}", self.footer.schema.field(column).name(), error.message))
+    }
+
+    /// The values of a table's column in some of its rows, given how to `read` a root column of the file. Errors name the column.
+    pub(crate) fn values(
+        &self,
+        source: &ColumnSource,
+        rows: usize,
+        read: impl FnOnce(usize) -> Result<ArrayRef>,
+    ) -> Result<ArrayRef> {
+        source
+            .values(rows, read)
+            .map_err(|error| source.file_column().map_or_else(|| error.clone(), |column| self.column_error(column, &error)))
     }
 
     pub(crate) fn no_memory(&self, error: &ReserveError) -> Error {
@@ -188,8 +214,12 @@ impl Store {
         let cores = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
         let chunks = Cache::new(memory, partitions);
         disk.keep_in_use(on_disk::is_resident(&chunks, catalog.footers()));
+        let whole_objects = WholeObjects::new(memory);
+        let sink = whole_objects.clone();
+        catalog.footers().hand_whole_objects_to(move |object, bytes, request| sink.put(object, bytes, request));
         Arc::new(Self {
             chunks,
+            whole_objects,
             memory: Arc::clone(memory),
             catalog: Arc::clone(catalog),
             limits,
@@ -240,6 +270,7 @@ impl Store {
         urls: Option<&[&str]>,
         matches: impl Fn(&ObjectId) -> bool + Send + Sync,
     ) -> ((u64, u64), Result<()>) {
+        self.whole_objects.invalidate_if(&matches);
         // Memory at once; and together with the disk, once all of that is known, what was on its way from one to the other.
         let in_memory = || self.chunks.remove_if(|key| matches(&key.object));
         let at_once = in_memory();

@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 use arrow::buffer::Buffer;
 use flightcache_piece::{Chunk, read_chunks, write_chunks};
 use flightcache_proto::Error;
+use flightcache_proto::action::ObjectChunks;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
 use super::load::ChunkPermit;
 use super::{ChunkCache, ChunkKey, ResidentChunk, RowGroupRef, Store};
-use crate::catalog::FooterCache;
+use crate::catalog::{FooterCache, Reading};
 use crate::disk::{RecordKey, RecordPart, WriteReason};
 use crate::memory::{Pinned, Reservation};
 
@@ -24,9 +25,12 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(10);
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
+/// A record's column has the chunk's reading in its bits from this one up. A plain reading is 0, so all records that have none are plain.
+const READING_BIT: u32 = 30;
+
 impl ChunkKey {
     fn to_record(&self) -> RecordKey {
-        let part = RecordPart::Chunk { row_group: self.row_group, column: self.column };
+        let part = RecordPart::Chunk { row_group: self.row_group, column: self.column | (self.reading as u32) << READING_BIT };
         RecordKey { object: Arc::clone(&self.object), part }
     }
 }
@@ -42,7 +46,15 @@ pub(super) fn is_resident(
         let RecordPart::Chunk { row_group, column } = record.part else {
             return footers.upgrade().is_some_and(|footers| footers.resident_of(&record.object.url).is_some());
         };
-        let key = ChunkKey { object: Arc::clone(&record.object), row_group, column, is_preview: false };
+        let readings = [Reading::Plain, Reading::Retyped, Reading::CheckedNanoseconds];
+        let Some(reading) = readings.into_iter().find(|reading| *reading as u32 == column >> READING_BIT) else { return false };
+        let key = ChunkKey {
+            object: Arc::clone(&record.object),
+            row_group,
+            column: column % (1 << READING_BIT),
+            reading,
+            is_preview: false,
+        };
         chunks.upgrade().is_some_and(|chunks| chunks.peek(&key).is_some())
     }
 }
@@ -56,7 +68,7 @@ impl Store {
         reservation: &mut Reservation,
     ) -> Vec<ChunkPermit> {
         // What came with the footer is in memory.
-        if !self.disk.is_enabled() || self.catalog.footers().has_whole(&group.footer) {
+        if !self.disk.is_enabled() || self.whole_objects.has(&group.footer) {
             return permits;
         }
         let (mut missing, mut found, mut bytes) = (Vec::new(), Vec::new(), 0);
@@ -140,11 +152,31 @@ impl Store {
     /// Whether chunks of all these columns can be had without the store.
     pub(super) fn is_near(&self, group: &RowGroupRef, columns: &[usize]) -> bool {
         let Some(object) = &group.footer.id else { return false };
-        let is_near = |&column: &usize| {
-            let key = group.key(object, column);
-            self.chunks.peek(&key).is_some() || self.disk.record_bytes(&key.to_record()).is_some()
+        columns.iter().all(|&column| self.has(&group.key(object, column)))
+    }
+
+    fn has(&self, key: &ChunkKey) -> bool {
+        self.chunks.peek(key).is_some() || self.disk.record_bytes(&key.to_record()).is_some()
+    }
+
+    /// The row groups of a request that lack a chunk here, in memory and on disk.
+    pub(crate) fn uncached_row_groups(&self, chunks: &ObjectChunks) -> Vec<u32> {
+        let footer = self.catalog.footers().resident_of(&chunks.url).map(|(footer, _)| footer);
+        let is_cached = |row_group: u32| {
+            let footer = footer.as_ref()?;
+            let object = footer.id.as_ref().filter(|id| id.footer == chunks.footer)?;
+            let key = |column: u32| {
+                Some(ChunkKey {
+                    object: Arc::clone(object),
+                    row_group,
+                    column,
+                    reading: footer.reading(column as usize)?,
+                    is_preview: false,
+                })
+            };
+            chunks.columns.iter().all(|&column| key(column).is_some_and(|key| self.has(&key))).then_some(())
         };
-        columns.iter().all(is_near)
+        chunks.row_groups.iter().copied().filter(|&row_group| is_cached(row_group).is_none()).collect()
     }
 
     /// Whether an entry is what is in memory of its chunk.

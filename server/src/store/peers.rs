@@ -36,7 +36,7 @@ use tokio::time::timeout;
 
 pub(crate) use self::answer::PeerAnswer;
 pub(crate) use self::footers::{FooterAnswer, resident_footer};
-pub(crate) use self::owners::OwnerRows;
+pub(crate) use self::owners::OwnerAnswer;
 pub(super) use self::pull::PulledChunk;
 use self::rate::Rate;
 use crate::cluster::Cluster;

@@ -1,11 +1,9 @@
-//! Previews: the first rows of a row group that is not resident. `LIMIT 10` needs no more, and a scan of a large row group begins with them
-//! while the rest is being read.
+//! Previews: the first rows of a row group that is not resident. `LIMIT 10` needs no more.
 //!
 //! 1. The footer's estimates say how many rows a preview should have (`Store::preview_rows`).
 //! 2. The first page of each column is read. The footer does not say how long pages are, so their length is estimated by what writers do.
 //! 3. Columns whose bytes end before the last of these rows are read anew, with four times as many pages.
-//! 4. A column whose values prove much longer than estimated has fewer rows. Callers learn how many rows all columns have, or get whole
-//!    chunks if that is not enough.
+//! 4. A column whose values prove much longer than estimated has fewer rows. If that is not enough, whole chunks are loaded.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -33,17 +31,10 @@ const PAGE_SLACK_BYTES: u64 = 8 << 10;
 const PAGES_GROWTH: u64 = 4;
 /// Columns that take fewer bytes together are loaded whole.
 const MIN_LOAD_BYTES: u64 = 1 << 20;
-/// First pages are this part of their columns at most, …
+/// First pages are this part of their columns at most.
 const MAX_SHARE: u64 = 2;
-/// … or this part if the whole columns are read as well.
-const MAX_REREAD_SHARE: u64 = 10;
 
 impl RowGroupRef {
-    /// Whether a scan of all rows loses little if it begins with previews, whose pages it then reads twice.
-    pub(crate) fn has_cheap_previews(&self, columns: &[usize]) -> bool {
-        self.first_pages_bytes(columns) <= self.fetched_bytes(columns) / MAX_REREAD_SHARE
-    }
-
     fn first_pages_bytes(&self, columns: &[usize]) -> u64 {
         read_bytes(&columns.iter().flat_map(|&column| self.first_pages(column, 1)).collect::<Vec<_>>())
     }
@@ -78,27 +69,16 @@ impl Store {
         columns: &[usize],
         rows: usize,
     ) -> Result<Vec<PinnedChunk>> {
-        match self.previews(group, columns, rows).await? {
-            Some((previews, _)) => Ok(previews),
-            None => self.found_or_loaded(group, columns, false).await,
+        if self.preview_rows(group, columns).is_some_and(|expected| rows <= expected) {
+            let previews = self.found_or_loaded(group, columns, true).await?;
+            if previews.iter().all(|preview| rows <= preview.rows()) {
+                return Ok(previews);
+            }
         }
+        self.found_or_loaded(group, columns, false).await
     }
 
-    /// Previews of columns, and how many rows all of them have. `None` if that is less than `min_rows`, or if previews are of no use: the
-    /// columns are resident, or not much longer than their first pages.
-    pub(crate) async fn previews(
-        self: &Arc<Self>,
-        group: &RowGroupRef,
-        columns: &[usize],
-        min_rows: usize,
-    ) -> Result<Option<(Vec<PinnedChunk>, usize)>> {
-        let Some(expected) = self.preview_rows(group, columns).filter(|&expected| min_rows <= expected) else { return Ok(None) };
-        let previews = self.found_or_loaded(group, columns, true).await?;
-        let rows = previews.iter().map(|preview| preview.rows()).fold(expected, usize::min);
-        Ok((min_rows <= rows).then_some((previews, rows)))
-    }
-
-    /// Rows that previews of columns should have, if previews are of use.
+    /// Rows that previews of columns should have. `None` if the columns are cached, or not much longer than their first pages.
     fn preview_rows(&self, group: &RowGroupRef, columns: &[usize]) -> Option<usize> {
         let all = group.fetched_bytes(columns);
         let is_much_less = all >= MIN_LOAD_BYTES && group.first_pages_bytes(columns) <= all / MAX_SHARE;
@@ -137,7 +117,7 @@ impl Store {
         let (footer, mut read) = (&group.footer, Vec::new());
         let keep = |permit: ChunkPermit, bytes: Result<ByteSegments>| match bytes {
             Ok(bytes) => read.push((permit, bytes)),
-            Err(error) => permit.fail(self.catalog.footer_error(footer, error)),
+            Err(error) => permit.fail(error),
         };
         footer.object.read(footer.version(), waiting, &self.limits, &group.meter, keep).await;
         let mut too_short = Vec::new();
@@ -154,7 +134,7 @@ impl Store {
                     permit.complete(resident, weight, None);
                 }
                 Ok(None) => too_short.push(permit),
-                Err(error) => permit.fail(self.catalog.footer_error(footer, error)),
+                Err(error) => permit.fail(error),
             }
         }
         too_short

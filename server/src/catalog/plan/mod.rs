@@ -1,51 +1,36 @@
 //! What a scan reads, decided before anything is read: which row groups of which object versions, and the schema it answers with.
 //!
 //! ```text
-//!  Ticket --objects.rs--> objects and their footers --planning.rs--> ScanPlan --shares.rs--> tickets of its shares
-//!                                                        |
-//!                              columns.rs: the table's schema, and where its columns come from in each object
+//!  Ticket --table/--> Snapshot --objects.rs--> files and their footers --planning.rs--> ScanPlan --shares.rs--> tickets of its shares
 //! ```
 //!
-//! Reading order: [`ScanPlan`], `planning`, `objects`, `columns`, `shares`.
+//! Reading order: [`ScanPlan`], `planning`, `objects`, `shares`, `changes`.
 
-mod columns;
+mod changes;
+mod footer_reads;
 mod footer_ref;
 mod objects;
 mod planning;
 mod shares;
 
 use std::any::Any;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::SchemaRef;
-use datafusion::common::ScalarValue;
+use flightcache_datafusion::schema::{self, SnapshotHeader};
 use flightcache_proto::action::TableInfoPart;
 use flightcache_proto::{Error, Result, ScanRequest};
 use xxhash_rust::xxh3::Xxh3Default;
 
+pub(crate) use self::changes::restart_on_change;
 pub(crate) use self::footer_ref::FooterRef;
+pub(crate) use self::objects::{OpenTable, Purpose};
+pub(crate) use self::shares::{MAX_SHARE_OBJECTS, schema_hash};
 use super::aggregate::Aggregate;
 use super::footer::Footer;
 use super::predicate::Predicate;
-
-/// Where a table column's values come from in one object.
-#[derive(Clone, Debug)]
-pub(crate) enum ColumnSource {
-    /// A root column of the file.
-    File(usize),
-    /// The same for all rows: a partition value, or NULL where the file lacks the column.
-    Constant(ScalarValue),
-}
-
-impl ColumnSource {
-    /// The root column of the file, if it is one.
-    pub(crate) fn file_column(&self) -> Option<usize> {
-        match self {
-            Self::File(column) => Some(*column),
-            Self::Constant(_) => None,
-        }
-    }
-}
+use crate::table::{ColumnSource, DeletedRows, LeftOut, TableDefinition};
 
 /// Everything that is decided about a scan before its data is read.
 pub struct ScanPlan {
@@ -64,12 +49,25 @@ pub struct ScanPlan {
     pub(crate) versions: u64,
     /// The time that `now()` means in its filter, in microseconds since 1970.
     asked_at_us: i64,
-    /// The table's schema was given by a ticket or merged from several objects, so columns are found by name.
-    pub(crate) spans_objects: bool,
+    pub(crate) snapshot: Arc<PlannedSnapshot>,
+    /// A request has checked whether its versions need confirming (`engine/confirm.rs`).
+    pub(crate) was_confirmed: AtomicBool,
     /// See [`ScanPlan::answer_format`].
     answer_format: OnceLock<Arc<dyn Any + Send + Sync>>,
     /// What query planners are told of its objects. Set by the first request for it, if it is not much.
     pub(super) described: OnceLock<Arc<[TableInfoPart]>>,
+}
+
+/// The snapshot that a plan is of.
+pub(crate) struct PlannedSnapshot {
+    pub(crate) header: SnapshotHeader,
+    /// The table, with its canonical URL; `None` if a ticket named the objects.
+    pub(crate) definition: Option<TableDefinition>,
+    /// One object determines the schema, so tickets need not carry it.
+    pub(crate) is_one_object: bool,
+    pub(crate) left_out: LeftOut,
+    /// See [`ScanPlan::ticket_schema`].
+    ticket_schema: OnceLock<Vec<u8>>,
 }
 
 #[derive(Clone)]
@@ -77,6 +75,7 @@ pub(crate) struct ObjectPlan {
     pub(crate) footer: FooterRef,
     /// Where the values of each table column come from.
     pub(crate) columns: Arc<Vec<ColumnSource>>,
+    pub(crate) deleted: Option<Arc<DeletedRows>>,
     pub(crate) row_groups: Vec<RowGroupPlan>,
     /// Row groups that statistics and Bloom filters ruled out.
     pub(crate) pruned: u64,
@@ -88,6 +87,7 @@ pub(crate) struct ObjectPlan {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RowGroupPlan {
     pub(crate) number: u32,
+    /// Without the deleted ones.
     pub(crate) rows: u64,
     /// Estimated bytes of the answer's columns as Arrow.
     pub(crate) decoded_bytes: u64,
@@ -95,7 +95,81 @@ pub(crate) struct RowGroupPlan {
     pub(crate) compressed_bytes: u64,
 }
 
+/// One row group of one object of a plan: what is placed at an owner, and scanned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Unit {
+    /// An index into the plan's objects.
+    pub(crate) object: usize,
+    /// An index into that object's planned row groups.
+    at: usize,
+    pub(crate) row_group: u32,
+}
+
+impl ObjectPlan {
+    /// The root columns of the file that these columns of the table are read from, ascending and distinct.
+    pub(crate) fn file_columns(&self, columns: &[usize]) -> Vec<usize> {
+        let mut files: Vec<usize> = columns.iter().filter_map(|&column| self.columns[column].file_column()).collect();
+        files.sort_unstable();
+        files.dedup();
+        files
+    }
+
+    /// The rows of the object, without the deleted ones.
+    pub(crate) fn rows(&self) -> u64 {
+        self.deleted.as_ref().map_or(self.footer.rows, |deleted| deleted.live_rows())
+    }
+
+    /// The rows of a row group, without the deleted ones.
+    pub(crate) fn row_group_rows(&self, footer: &Footer, row_group: u32) -> u64 {
+        let live = self.deleted.as_ref().map(|deleted| deleted.live(footer.row_range(row_group)).count_set_bits());
+        live.unwrap_or_else(|| footer.row_group_rows(row_group)) as u64
+    }
+}
+
 impl ScanPlan {
+    /// Its units, in the order of their rows.
+    pub(crate) fn units(&self) -> impl Iterator<Item = Unit> {
+        let of_object = |(object, plan): (usize, &ObjectPlan)| {
+            plan.row_groups
+                .iter()
+                .enumerate()
+                .map(move |(at, group)| Unit { object, at, row_group: group.number })
+                .collect::<Vec<_>>()
+        };
+        self.objects.iter().enumerate().flat_map(of_object)
+    }
+
+    /// The same plan for some of its units, which are in the plan's order.
+    pub(crate) fn of_units(&self, units: &[Unit]) -> Self {
+        let of_object = |units: &[Unit]| {
+            let ObjectPlan { footer, columns, deleted, row_groups, .. } = &self.objects[units[0].object];
+            ObjectPlan {
+                footer: footer.clone(),
+                columns: Arc::clone(columns),
+                deleted: deleted.clone(),
+                row_groups: units.iter().map(|unit| row_groups[unit.at]).collect(),
+                pruned: 0,
+                whole: false,
+            }
+        };
+        self.of_objects(units.chunk_by(|a, b| a.object == b.object).map(of_object).collect())
+    }
+
+    /// The plan of single rows that lie in these units, with all columns that this plan reads, and without its filter.
+    pub(crate) fn of_rows(&self, units: &[Unit], rows: Vec<u64>) -> Result<Self> {
+        let part = self.of_units(units).of_columns(self.read_columns())?;
+        // Where all columns are read, two of them may have the same name.
+        let columns = part.request.columns.clone().filter(|names| names.len() < self.table.fields().len());
+        let request =
+            ScanRequest { columns, rows: Some(rows), populate: self.request.populate, ..ScanRequest::new(&self.request.url) };
+        Ok(Self { request, predicate: None, ..part })
+    }
+
+    /// The table's schema with its snapshot, as tickets and planners get it.
+    pub(crate) fn ticket_schema(&self) -> &[u8] {
+        self.snapshot.ticket_schema.get_or_init(|| schema::write_with_header(&self.snapshot.header, &self.table))
+    }
+
     /// What answers derive from the plan's schema: `make` derives it once, and later answers by the same plan share it.
     pub fn answer_format<T: Any + Send + Sync>(&self, make: impl FnOnce() -> Result<T>) -> Result<Arc<T>> {
         if let Some(Ok(made)) = self.answer_format.get().map(|made| Arc::clone(made).downcast()) {
@@ -169,6 +243,8 @@ impl ScanPlan {
             predicate: self.predicate.clone(),
             aggregate: self.aggregate.clone(),
             objects,
+            snapshot: Arc::clone(&self.snapshot),
+            was_confirmed: AtomicBool::new(false),
             answer_format: OnceLock::new(),
             described: OnceLock::new(),
             ..*self
@@ -177,7 +253,7 @@ impl ScanPlan {
 }
 
 /// A hash of objects' URLs and versions; zero if an object has no version.
-pub(crate) fn versions(objects: &[ObjectPlan]) -> u64 {
+pub(crate) fn versions<'a>(objects: impl IntoIterator<Item = &'a ObjectPlan>) -> u64 {
     let mut hasher = Xxh3Default::new();
     for object in objects {
         let Some(version) = object.footer.version() else { return 0 };

@@ -1,124 +1,233 @@
 //! Planning: a ticket becomes a plan.
 //!
-//! 1. `objects.rs` finds the ticket's objects and their footers, as fresh as their sources ask.
-//! 2. A plan that was made for the same ticket on the same footers is used again (`plan_cache.rs`).
-//! 3. Otherwise the table's schema follows from the footers, and filter and aggregate are bound to it.
+//! 1. `table/` finds the ticket's snapshot, and `objects.rs` the footers of its files, as fresh as their sources ask.
+//! 2. A plan that was made for the same ticket on the same snapshot and footers is used again (`plan_cache.rs`).
+//! 3. Otherwise filter and aggregate are bound to the snapshot's schema.
 //! 4. In each object, statistics and Bloom filters rule out row groups (`prune.rs`).
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Fields, Schema, SchemaRef};
+use flightcache_datafusion::schema::conflict;
 use flightcache_proto::{Error, ErrorKind, ObjectShare, Result, ScanRequest, Share, Ticket};
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 
 use super::super::Catalog;
 use super::super::aggregate::Aggregate;
 use super::super::footer::Footer;
-use super::super::footers::no_peers;
+use super::super::partition_filter::RequestFilter;
 use super::super::predicate::Predicate;
 use super::super::prune::prune_row_groups;
-use super::super::schema::schema_of_ticket;
-use super::columns::{ColumnMapper, output_columns, table_schema};
-use super::footer_ref::FooterRef;
-use super::objects::{FOOTERS_AT_A_TIME, ScannedObject};
+use super::changes::restart_on_change;
+use super::footer_reads::FooterReads;
+use super::objects::{OpenTable, Purpose, ScannedObject, bare_limit, with_footers};
 use super::shares::answer_hash;
-use super::{ColumnSource, ObjectPlan, RowGroupPlan, ScanPlan, versions};
+use super::{ObjectPlan, PlannedSnapshot, RowGroupPlan, ScanPlan, versions};
 use crate::access::Caller;
 use crate::meter::ScanMeter;
 use crate::object::ObjectRef;
+use crate::table::{
+    ColumnMapper, ColumnSource, FOOTERS_AT_A_TIME, FooterReader as _, Snapshot, TableDefinition, Wanted, column_position,
+    metadata_of_part,
+};
 
-/// Times a scan is planned anew because an object turned out overwritten or deleted meanwhile.
-const MAX_REPLANS: usize = 3;
 const MAX_ROW_NUMBERS: usize = 1_000_000;
+/// An error about an unknown column lists no more columns than this.
+const MAX_LISTED_COLUMNS: usize = 20;
+
+/// What a plan is made of, beside its snapshot.
+#[derive(Clone, Copy)]
+struct Planning<'a> {
+    ticket: &'a Ticket,
+    purpose: Purpose,
+    /// `None` if the ticket names the objects.
+    definition: Option<&'a TableDefinition>,
+    footers: &'a FooterReads,
+    asked_at_us: i64,
+    /// Another server's share is of one row group mostly, so its plan is not cached.
+    is_cached: bool,
+}
 
 impl Catalog {
-    /// Plans a scan, or one share of it. A plan that was made for the same ticket holds while the footers are the same.
+    /// Plans a scan, or one share of it. A plan that was made for the same ticket holds while snapshot and footers are the same.
     /// Tickets confer no rights: the caller needs the right to every object that the ticket names.
     pub async fn plan(self: &Arc<Self>, ticket: &Ticket, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Arc<ScanPlan>> {
+        self.plan_for(Purpose::Read, ticket, caller, meter).await
+    }
+
+    pub(crate) async fn plan_for(
+        self: &Arc<Self>,
+        purpose: Purpose,
+        ticket: &Ticket,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Arc<ScanPlan>> {
         let started = std::time::Instant::now();
-        let mut replans = 0;
-        let plan = loop {
-            let error = match self.plan_once(ticket, caller, meter).await {
-                Ok(plan) => break plan,
-                Err(error) => error,
-            };
-            // The plan may have used an old listing or footer, of objects that were deleted or overwritten. Both are invalidated by now.
-            let may_succeed_now = match (error.kind, ticket) {
-                (ErrorKind::Changed, _) => true,
-                (ErrorKind::NotFound, Ticket::Scan(request)) => self.listings.invalidate(&request.url),
-                _ => false,
-            };
-            if !may_succeed_now || replans == MAX_REPLANS {
-                return Err(error);
-            }
-            replans += 1;
-        };
+        let mut planning = (self, ticket, caller, meter);
+        // A share names its objects and versions, so planning it again finds the same.
+        let plan = restart_on_change(
+            &mut planning,
+            |(catalog, ticket, caller, meter)| catalog.plan_once(ticket, purpose, caller, meter).boxed(),
+            |(_, ticket, ..)| !matches!(ticket, Ticket::Share(share) if share.objects.iter().all(|object| object.row_groups.is_some())),
+        );
+        let plan = plan.await?;
+        self.count_plan(&plan, started, meter);
+        Ok(plan)
+    }
+
+    pub(in super::super) fn count_plan(&self, plan: &ScanPlan, started: std::time::Instant, meter: &ScanMeter) {
         self.count_pruned(plan.objects.iter().map(|object| object.pruned).sum(), meter);
         meter.versions.store(plan.versions, Ordering::Relaxed);
         self.metrics.plan_seconds.observe(started.elapsed().as_secs_f64());
         meter.stage("plan", started, &[]);
-        Ok(plan)
     }
 
-    async fn plan_once(self: &Arc<Self>, ticket: &Ticket, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Arc<ScanPlan>> {
-        let objects = self.scanned_objects(ticket, caller, meter).await?;
-        if let Some(plan) = self.plans.get(ticket, meter.number(), objects.iter().map(|object| &object.footer)) {
-            return Ok(plan);
+    pub(super) async fn plan_once(
+        self: &Arc<Self>,
+        ticket: &Ticket,
+        purpose: Purpose,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Arc<ScanPlan>> {
+        match ticket {
+            Ticket::Scan(request) => self.plan_table(&self.open_table(&request.url, caller, meter).await?, ticket, purpose).await,
+            Ticket::Share(share) => self.plan_share(ticket, share, false, caller, meter).await,
         }
-        // A request begins in its connection's task, and moves to one of its own when it first waits (`flight/port.rs`). Planning may take
-        // long without ever waiting, if all footers are resident. So it waits here, or it would hold up the connection's other requests.
-        tokio::task::yield_now().await;
-        let plan = Arc::new(self.plan_objects(ticket, objects, meter).await?);
-        self.plans.keep(ticket, meter.number(), &plan);
-        Ok(plan)
     }
 
-    /// Plans a share that another server asks for. Such a share is of one row group mostly, so its plan is not kept.
+    /// Plans a share that another server asks for.
     pub(crate) async fn plan_for_peer(
         self: &Arc<Self>,
         ticket: &Ticket,
         share: &Share,
         caller: &Caller,
         meter: &Arc<ScanMeter>,
-    ) -> Result<ScanPlan> {
-        let objects = self.objects_for_peer(share, caller, meter).await?;
-        let plan = self.plan_objects(ticket, objects, meter).await?;
+    ) -> Result<Arc<ScanPlan>> {
+        let plan = self.plan_share(ticket, share, true, caller, meter).await?;
         meter.versions.store(plan.versions, Ordering::Relaxed);
+        Ok(plan)
+    }
+
+    async fn plan_share(
+        self: &Arc<Self>,
+        ticket: &Ticket,
+        share: &Share,
+        is_for_peer: bool,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Arc<ScanPlan>> {
+        let footers = &FooterReads::of_share(self, share, is_for_peer, meter);
+        let snapshot = self.tables.of_share(share, caller, footers).await?;
+        let asked_at_us = if share.asked_at_us == 0 { chrono::Utc::now().timestamp_micros() } else { share.asked_at_us };
+        let planning =
+            Planning { ticket, purpose: Purpose::Read, definition: None, footers, asked_at_us, is_cached: !is_for_peer };
+        self.plan_snapshot(snapshot, planning).await
+    }
+
+    /// Plans a scan of a table that is open.
+    pub(crate) async fn plan_table(
+        self: &Arc<Self>,
+        open: &OpenTable,
+        ticket: &Ticket,
+        purpose: Purpose,
+    ) -> Result<Arc<ScanPlan>> {
+        let OpenTable { table, footers } = open;
+        let request = ticket.request();
+        let asked_at_us = chrono::Utc::now().timestamp_micros();
+        let filter = RequestFilter { planner: &self.planner, request, asked_at_us };
+        // Row numbers are of one object, whatever the filter.
+        let is_filtered = (request.filter.is_some() || request.predicate.is_some()) && request.rows.is_none();
+        let wanted = Wanted {
+            names_columns: request.columns.is_some(),
+            rows: bare_limit(request),
+            filter: is_filtered.then_some(&filter as _),
+        };
+        let planning = Planning { ticket, purpose, definition: Some(table.definition()), footers, asked_at_us, is_cached: true };
+        let snapshot = table.snapshot(wanted, footers).await?;
+        let is_partial = snapshot.is_partial;
+        match self.plan_snapshot(snapshot, planning).await {
+            // A file that was not opened may have the column.
+            Err(error) if error.kind == ErrorKind::NotFound && is_partial => {
+                self.plan_snapshot(
+                    table.snapshot(Wanted { names_columns: false, rows: None, ..wanted }, footers).await?,
+                    planning,
+                )
+                .await
+            }
+            plan => plan,
+        }
+    }
+
+    async fn plan_snapshot(self: &Arc<Self>, mut snapshot: Snapshot, planning: Planning<'_>) -> Result<Arc<ScanPlan>> {
+        let Planning { ticket, purpose, footers, asked_at_us, is_cached, .. } = planning;
+        let request = ticket.request();
+        let mut files = std::mem::take(&mut snapshot.files);
+        if files.iter().any(|file| file.statistics.is_some())
+            && let Some(predicate) = self.bind_predicate(request, snapshot.schema(), asked_at_us)?
+        {
+            let unknown = Arc::new(datafusion::common::Statistics::new_unknown(snapshot.schema()));
+            let statistics: Vec<_> = files.iter().map(|file| Arc::clone(file.statistics.as_ref().unwrap_or(&unknown))).collect();
+            let mut may_pass =
+                flightcache_datafusion::may_pass(Arc::clone(predicate.announced()), snapshot.schema(), &statistics).into_iter();
+            files.retain(|_| may_pass.next().unwrap_or(true));
+        }
+        let shares = if let Ticket::Share(share) = ticket { &share.objects[..] } else { &[] };
+        let left_out = (purpose == Purpose::Show).then_some(&mut snapshot.left_out);
+        let objects = with_footers(files, shares, bare_limit(request), left_out, footers).await?;
+        // What is left out may change while snapshot and footers do not.
+        let is_cached = is_cached && purpose != Purpose::Show;
+        let number = footers.meter().number();
+        if is_cached
+            && let Some(plan) = self.plans.get(ticket, purpose, number, snapshot.id, objects.iter().map(|object| &object.footer))
+        {
+            return Ok(plan);
+        }
+        // A request begins in its connection's task, and moves to one of its own when it first waits (`flight/port.rs`). Planning may take
+        // long without ever waiting, if all footers are resident. So it waits here, or it would hold up the connection's other requests.
+        tokio::task::yield_now().await;
+        let plan = Arc::new(self.plan_objects(snapshot, objects, planning).await?);
+        if is_cached {
+            self.plans.keep(ticket, purpose, number, &plan);
+        }
         Ok(plan)
     }
 
     async fn plan_objects(
         self: &Arc<Self>,
-        ticket: &Ticket,
+        snapshot: Snapshot,
         objects: Vec<ScannedObject>,
-        meter: &Arc<ScanMeter>,
+        planning: Planning<'_>,
     ) -> Result<ScanPlan> {
-        let (request, share) = match ticket {
-            Ticket::Scan(request) => (request.clone(), None),
-            Ticket::Share(share) => (share.scan.clone(), Some(share)),
-        };
-        let asked_at_us =
-            share.map(|share| share.asked_at_us).filter(|at| *at != 0).unwrap_or_else(|| chrono::Utc::now().timestamp_micros());
-        let given_schema = share.and_then(|share| share.schema.as_deref()).map(schema_of_ticket).transpose()?;
-        let spans_objects = given_schema.is_some() || objects.len() > 1;
-        let table = match given_schema {
-            Some(schema) => Arc::new(schema),
-            None => Arc::new(table_schema(&objects.iter().map(|object| &object.footer).collect::<Vec<_>>())?),
-        };
+        let Planning { ticket, purpose, definition, footers, asked_at_us, .. } = planning;
+        let request = ticket.request().clone();
+        let table = Arc::clone(snapshot.schema());
         let output = output_columns(&request, &table)?;
-        let schema = Arc::new(table.project(&output).map_err(|e| Error::internal(e.to_string()))?);
-        if share.is_some_and(|share| share.schema_hash != 0 && share.schema_hash != answer_hash(&request, &schema)) {
+        let schema = answer_schema(&request, &table, &output);
+        if matches!(ticket, Ticket::Share(share) if share.schema_hash != 0 && share.schema_hash != answer_hash(&request, &schema))
+        {
             let message =
                 format!("{}: the answer's schema changed since the ticket was made; ask for the flight again", request.url);
             return Err(Error::new(ErrorKind::Changed, message));
+        }
+        if purpose == Purpose::Read
+            && let Some(conflict) = schema.fields().iter().find_map(|field| conflict(field))
+        {
+            return Err(conflict);
         }
         let predicate = self.bind_predicate(&request, &table, asked_at_us)?.map(Arc::new);
         let aggregate = request.aggregation.as_ref().map(|bytes| Aggregate::read(bytes, &schema)).transpose()?.map(Arc::new);
         if aggregate.is_some() && (request.limit.is_some() || request.rows.is_some()) {
             return Err(Error::invalid(format!("{}: neither limits nor row numbers go with aggregates", request.url)));
         }
-        check_row_numbers(&request, &objects)?;
+        let mapper = snapshot.mapper();
+        let snapshot = Arc::new(PlannedSnapshot {
+            header: snapshot.header(),
+            definition: definition.cloned(),
+            is_one_object: snapshot.is_one_object,
+            left_out: snapshot.left_out,
+            ticket_schema: OnceLock::new(),
+        });
         let mut plan = ScanPlan {
             request,
             schema,
@@ -129,16 +238,20 @@ impl Catalog {
             objects: Vec::new(),
             versions: 0,
             asked_at_us,
-            spans_objects,
+            snapshot,
+            was_confirmed: false.into(),
             answer_format: OnceLock::new(),
             described: OnceLock::new(),
         };
-        let mapper = ColumnMapper::default();
-        let planned = futures::stream::iter(objects).map(|object| self.plan_object(&plan, object, &mapper, meter));
+        let planned = futures::stream::iter(objects).map(|object| self.plan_object(&plan, object, &mapper, footers.meter()));
         let planned = planned.buffered(FOOTERS_AT_A_TIME).try_collect().await?;
         plan.objects = planned;
         plan.versions = versions(&plan.objects);
+        plan.check_row_numbers()?;
         plan.stop_at_limit();
+        if purpose == Purpose::Read {
+            plan.check_columns()?;
+        }
         Ok(plan)
     }
 
@@ -161,65 +274,38 @@ impl Catalog {
         mapper: &ColumnMapper,
         meter: &Arc<ScanMeter>,
     ) -> Result<ObjectPlan> {
-        let ScannedObject { mut footer, share } = object;
+        let ScannedObject { file, mut footer, share } = object;
         // Where all footers are resident, nothing else here waits: others get this thread after some hundred objects.
         tokio::task::coop::consume_budget().await;
-        let opened = self.open(&footer, meter).await?;
+        let opened = self.open(&footer, meter).await.map_err(|error| self.invalidate_after(error, &footer))?;
         footer.keep_opened(&opened);
         let requested = requested_row_groups(&opened, share.as_ref())?;
         let whole = requested.is_none();
         let mut row_groups = requested.unwrap_or_else(|| (0..opened.metadata.num_row_groups() as u32).collect());
-        let columns = mapper.map(plan, &footer)?;
+        let columns = mapper.map(&file, &footer.head);
         row_groups.retain(|&group| opened.row_group_rows(group) > 0);
         let mut pruned = 0;
         if let (Some(predicate), None) = (&plan.predicate, &plan.request.rows) {
-            let constants: Vec<_> = columns
-                .iter()
-                .enumerate()
-                .filter_map(|(column, source)| match source {
-                    ColumnSource::Constant(value) => Some((plan.table.field(column).name().clone(), value.clone())),
-                    ColumnSource::File(_) => None,
-                })
-                .collect();
             let before = row_groups.len();
             let left =
-                prune_row_groups(&opened, row_groups, predicate.announced(), &plan.table, &constants, &self.blooms, meter).await;
-            row_groups = left.map_err(|error| self.footer_error(&opened, error))?;
+                prune_row_groups(&opened, row_groups, predicate.announced(), &plan.table, &columns, &self.blooms, meter).await;
+            row_groups = left.map_err(|error| self.invalidate_after(error, &footer))?;
             pruned = (before - row_groups.len()) as u64;
         }
-        let read = plan.read_columns();
+        let deleted = match file.deleted.as_ref().filter(|_| !row_groups.is_empty()) {
+            Some(deleted) => Some(deleted.load(footer.rows).await?),
+            None => None,
+        };
+        let mut object = ObjectPlan { footer, columns, deleted, row_groups: Vec::new(), pruned, whole };
+        let read = object.file_columns(&plan.read_columns());
         let planned = |number: u32| RowGroupPlan {
             number,
-            rows: opened.row_group_rows(number) as u64,
-            decoded_bytes: plan.decoded_bytes(&columns, &opened, number),
-            compressed_bytes: {
-                let files = read.iter().filter_map(|&column| columns[column].file_column());
-                files.map(|column| opened.compressed_bytes(number, column)).fold(0, u64::saturating_add)
-            },
+            rows: object.row_group_rows(&opened, number),
+            decoded_bytes: plan.decoded_bytes(&object.columns, &opened, number),
+            compressed_bytes: read.iter().map(|&column| opened.compressed_bytes(number, column)).fold(0, u64::saturating_add),
         };
-        let row_groups = row_groups.into_iter().map(planned).collect();
-        Ok(ObjectPlan { footer, columns, row_groups, pruned, whole })
-    }
-
-    /// Plans an object again that was found overwritten, on its current version.
-    pub(crate) async fn replan_object(
-        self: &Arc<Self>,
-        plan: &ScanPlan,
-        old: &ObjectPlan,
-        meter: &Arc<ScanMeter>,
-    ) -> Result<ObjectPlan> {
-        let object = old.footer.object.clone();
-        self.footers.invalidate(object.url());
-        let footer = self.footers.get(&object, None, no_peers, meter).await?;
-        // The answer's schema was announced, and its columns were found by their place in the old version.
-        if !plan.spans_objects && footer.schema.arrow.fields() != old.footer.schema.arrow.fields() {
-            let message = format!("{}: overwritten while it was read, by one of another schema", object.url());
-            return Err(Error::new(ErrorKind::Changed, message));
-        }
-        let object = ScannedObject { footer: FooterRef::new(&footer, true), share: None };
-        let renewed = self.plan_object(plan, object, &ColumnMapper::default(), meter).await?;
-        self.count_pruned(renewed.pruned, meter);
-        Ok(renewed)
+        object.row_groups = row_groups.into_iter().map(planned).filter(|group| group.rows > 0).collect();
+        Ok(object)
     }
 
     /// The footer of an object, as fresh as its source asks.
@@ -229,6 +315,37 @@ impl Catalog {
 }
 
 impl ScanPlan {
+    /// Fails if an object whose rows are read has a column that cannot be read as the table's.
+    fn check_columns(&self) -> Result<()> {
+        let read = self.read_columns();
+        for object in self.objects.iter().filter(|object| !object.row_groups.is_empty()) {
+            for &column in &read {
+                if let ColumnSource::Unreadable(_, error) = &object.columns[column] {
+                    return Err(Error::new(error.kind, format!("{}: {}", object.footer.object.url(), error.message)));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_row_numbers(&self) -> Result<()> {
+        let ScanRequest { url, rows: Some(rows), .. } = &self.request else { return Ok(()) };
+        let [object] = &self.objects[..] else {
+            return Err(Error::invalid(format!("{url}: row numbers need exactly one object, there are {}", self.objects.len())));
+        };
+        if rows.len() > MAX_ROW_NUMBERS {
+            return Err(Error::new(
+                ErrorKind::ResourceExhausted,
+                format!("{} row numbers; at most {MAX_ROW_NUMBERS} a scan", rows.len()),
+            ));
+        }
+        let there = object.rows();
+        match rows.iter().find(|&&row| row >= there) {
+            Some(row) => Err(Error::invalid(format!("{url}: no row {row}, there are {there}"))),
+            None => Ok(()),
+        }
+    }
+
     /// Without a filter, row groups beyond the limit need not be opened.
     fn stop_at_limit(&mut self) {
         let (Some(mut left), None, None) = (self.request.limit, &self.predicate, &self.request.rows) else { return };
@@ -257,19 +374,26 @@ fn requested_row_groups(footer: &Footer, share: Option<&ObjectShare>) -> Result<
     }
 }
 
-fn check_row_numbers(request: &ScanRequest, objects: &[ScannedObject]) -> Result<()> {
-    let Some(rows) = &request.rows else { return Ok(()) };
-    let [ScannedObject { footer, .. }] = objects else {
-        return Err(Error::invalid(format!("{}: row numbers need exactly one object, there are {}", request.url, objects.len())));
+/// The columns that a request names, as indexes into the table's schema; all of them if it names none.
+fn output_columns(request: &ScanRequest, table: &Schema) -> Result<Vec<usize>> {
+    let Some(names) = &request.columns else { return Ok((0..table.fields().len()).collect()) };
+    let find = |name: &String| {
+        column_position(table.fields(), name).ok_or_else(|| {
+            let known: Vec<_> = table.fields().iter().take(MAX_LISTED_COLUMNS).map(|field| field.name().as_str()).collect();
+            let more = if table.fields().len() > MAX_LISTED_COLUMNS { ", …" } else { "" };
+            Error::new(ErrorKind::NotFound, format!("{}: no column {name:?}; there are {}{more}", request.url, known.join(", ")))
+        })
     };
-    if rows.len() > MAX_ROW_NUMBERS {
-        return Err(Error::new(
-            ErrorKind::ResourceExhausted,
-            format!("{} row numbers; at most {MAX_ROW_NUMBERS} a scan", rows.len()),
-        ));
+    names.iter().map(find).collect()
+}
+
+/// The schema of a scan's rows, with the files' metadata as far as it is true of them.
+fn answer_schema(request: &ScanRequest, table: &Schema, output: &[usize]) -> SchemaRef {
+    let fields: Fields = output.iter().map(|&column| Arc::clone(&table.fields()[column])).collect();
+    if request.aggregation.is_some() {
+        return Arc::new(Schema::new(fields));
     }
-    match rows.iter().find(|&&row| row >= footer.rows) {
-        Some(row) => Err(Error::invalid(format!("{}: no row {row}, there are {}", request.url, footer.rows))),
-        None => Ok(()),
-    }
+    let keeps_rows = request.filter.is_none() && request.predicate.is_none() && request.rows.is_none() && request.limit.is_none();
+    let metadata = metadata_of_part(table.metadata().clone(), request.columns.is_some().then_some(&fields), keeps_rows);
+    Arc::new(Schema::new_with_metadata(fields, metadata))
 }

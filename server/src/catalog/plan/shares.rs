@@ -1,17 +1,13 @@
 //! Cutting a plan into shares, which clients read concurrently and from several servers.
 
-use std::collections::HashMap;
-use std::sync::Arc;
-
 use arrow::datatypes::Schema;
-use flightcache_datafusion::schema;
 use flightcache_proto::{ObjectShare, Part, ScanRequest, Share, Slot, SlotMap, Ticket, aggregation};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{ObjectPlan, ScanPlan};
 
 /// Objects one share may name: tickets stay small.
-const MAX_SHARE_OBJECTS: usize = 4_096;
+pub(crate) const MAX_SHARE_OBJECTS: usize = 4_096;
 /// Bytes that all shares of a scan may take if it is cut by owner. They travel in one message, of which clients take 4 MiB.
 const MAX_SHARES_BYTES: usize = 2 << 20;
 /// Bytes of a share, apart from the request, the schema, the object's URL and the owners' locations.
@@ -26,19 +22,10 @@ impl ScanPlan {
     pub fn shares(&self, map: &SlotMap, target_bytes: u64, max_shares: u64) -> Vec<(Ticket, Slot)> {
         let target = target_bytes.max(self.estimated_bytes() / max_shares.max(1) + 1);
         let is_whole = self.request.limit.is_some() || self.request.rows.is_some();
-        let schema = self.spans_objects.then(|| schema::write(&self.table));
-        let is_cut_by_owner = self.may_cut_by_owner(map, schema.as_ref().map_or(0, Vec::len));
-        let new_share = |slot: Slot| {
-            let share = Share {
-                scan: self.request.clone(),
-                objects: Vec::new(),
-                epoch: map.epoch(),
-                schema: schema.clone(),
-                schema_hash: answer_hash(&self.request, &self.schema),
-                asked_at_us: self.asked_at_us,
-            };
-            (share, slot)
-        };
+        let empty =
+            Share { epoch: map.epoch(), schema_hash: answer_hash(&self.request, &self.schema), ..self.share_of(Vec::new()) };
+        let is_cut_by_owner = self.may_cut_by_owner(map, empty.schema.as_ref().map_or(0, Vec::len));
+        let new_share = |slot: Slot| (empty.clone(), slot);
         let mut shares: Vec<(Share, Slot)> = Vec::new();
         let mut filled_bytes = 0;
         for object in &self.objects {
@@ -80,68 +67,36 @@ impl ScanPlan {
             share.objects.push(ObjectShare { row_groups, ..object.share(Vec::new()) });
             shares.push((share, slot));
         }
+        if shares.is_empty() {
+            return vec![(Ticket::Scan(self.request.clone()), Slot::of(&self.request.url, Part::Footer))];
+        }
+        // Only a scan that is not cut can have more objects than a share may name. Its ticket is the request itself.
+        let ticket = |share: Share| {
+            if share.objects.len() > MAX_SHARE_OBJECTS { Ticket::Scan(self.request.clone()) } else { Ticket::Share(share) }
+        };
         shares.into_iter().map(|(share, slot)| (ticket(share), slot)).collect()
     }
 
-    /// The ticket of one row group, for another server that reads it for this one's users.
-    pub(crate) fn row_group_ticket(&self, object: &ObjectPlan, row_group: u32) -> Ticket {
-        self.relayed_ticket(&self.request, vec![object.share(vec![row_group])])
+    /// The ticket of all its units, for another server that reads them for this one's users. The reader checks the answer's schema itself.
+    pub(crate) fn relayed_ticket(&self) -> Ticket {
+        let objects =
+            self.objects.iter().map(|object| object.share(object.row_groups.iter().map(|group| group.number).collect()));
+        let mut share = self.share_of(objects.collect());
+        share.scan.compression = None;
+        Ticket::Share(share)
     }
 
-    /// The ticket of single rows, with these columns of the table, which are all in these row groups of the plan's one object.
-    pub(crate) fn rows_ticket(&self, object: &ObjectPlan, columns: &Schema, row_groups: Vec<u32>, rows: Vec<u64>) -> Ticket {
-        // Where all columns are read, two of them may have the same name.
-        let names = || columns.fields().iter().map(|field| field.name().clone()).collect();
-        let columns = (columns.fields().len() < self.table.fields().len()).then(names);
-        let rows =
-            ScanRequest { columns, rows: Some(rows), populate: self.request.populate, ..ScanRequest::new(&self.request.url) };
-        self.relayed_ticket(&rows, vec![object.share(row_groups)])
-    }
-
-    fn relayed_ticket(&self, request: &ScanRequest, objects: Vec<ObjectShare>) -> Ticket {
-        Ticket::Share(Share {
-            scan: ScanRequest { compression: None, ..request.clone() },
+    /// A share of some objects. It names the table by its canonical URL, and carries the snapshot's schema and id.
+    pub(super) fn share_of(&self, objects: Vec<ObjectShare>) -> Share {
+        let url = self.snapshot.definition.as_ref().map_or(self.request.url.as_str(), |table| table.url()).to_owned();
+        Share {
+            scan: ScanRequest { url, ..self.request.clone() },
             objects,
             epoch: 0,
-            schema: self.spans_objects.then(|| schema::write(&self.table)),
-            // Whoever gets the answer looks at its schema.
+            schema: (!self.snapshot.is_one_object).then(|| self.ticket_schema().to_vec()),
             schema_hash: 0,
             asked_at_us: self.asked_at_us,
-        })
-    }
-
-    /// Cuts the scan of an aggregate, whose answer has no order, into what is read here and a ticket for each other owner. `owner` names a row
-    /// group's, unless it is to be read here.
-    pub(crate) fn by_owner(&self, owner: impl Fn(&ObjectPlan, u32) -> Option<(String, Slot)>) -> (Self, Vec<(Ticket, Slot)>) {
-        let mut here = Vec::new();
-        let mut elsewhere: HashMap<String, (Slot, Vec<ObjectShare>)> = HashMap::new();
-        let mut tickets = Vec::new();
-        for object in &self.objects {
-            let mut groups_here = Vec::new();
-            let mut groups_elsewhere: HashMap<String, (Slot, Vec<u32>)> = HashMap::new();
-            for group in &object.row_groups {
-                match owner(object, group.number) {
-                    None => groups_here.push(*group),
-                    Some((owner, slot)) => groups_elsewhere.entry(owner).or_insert((slot, Vec::new())).1.push(group.number),
-                }
-            }
-            for (owner, (slot, row_groups)) in groups_elsewhere {
-                let (_, objects) = elsewhere.entry(owner).or_insert((slot, Vec::new()));
-                objects.push(object.share(row_groups));
-                if objects.len() == MAX_SHARE_OBJECTS {
-                    tickets.push((self.relayed_ticket(&self.request, std::mem::take(objects)), slot));
-                }
-            }
-            if !groups_here.is_empty() {
-                let whole = object.whole && groups_here.len() == object.row_groups.len();
-                let (footer, columns) = (object.footer.clone(), Arc::clone(&object.columns));
-                here.push(ObjectPlan { footer, columns, row_groups: groups_here, pruned: 0, whole });
-            }
         }
-        for (slot, objects) in elsewhere.into_values().filter(|(_, objects)| !objects.is_empty()) {
-            tickets.push((self.relayed_ticket(&self.request, objects), slot));
-        }
-        (self.of_objects(here), tickets)
     }
 
     /// Whether a message has room for a share of each row group. That is the most there can be if they are cut by owner.
@@ -156,7 +111,7 @@ impl ScanPlan {
 
 impl ObjectPlan {
     /// Some of its row groups, as a ticket names them.
-    fn share(&self, row_groups: Vec<u32>) -> ObjectShare {
+    pub(super) fn share(&self, row_groups: Vec<u32>) -> ObjectShare {
         ObjectShare {
             url: self.footer.object.url().to_owned(),
             version: self.footer.version().map(ToString::to_string),
@@ -165,18 +120,13 @@ impl ObjectPlan {
     }
 }
 
-/// The ticket of a share. Only a scan that is not cut can have more objects than a share may name; its ticket is the request itself.
-fn ticket(share: Share) -> Ticket {
-    if share.objects.len() > MAX_SHARE_OBJECTS { Ticket::Scan(share.scan) } else { Ticket::Share(share) }
-}
-
 /// A hash of what is answered: for rows, of their schema; for an aggregate's states, of the aggregate.
 pub(super) fn answer_hash(request: &ScanRequest, schema: &Schema) -> u64 {
     request.aggregation.as_deref().map_or_else(|| schema_hash(schema), aggregation::schema_hash)
 }
 
 /// A hash of names, types and nullability.
-fn schema_hash(schema: &Schema) -> u64 {
+pub(crate) fn schema_hash(schema: &Schema) -> u64 {
     let mut hasher = Xxh3Default::new();
     for field in schema.fields() {
         hasher.update(format!("{:?} {} {};", field.name(), field.data_type(), field.is_nullable()).as_bytes());

@@ -149,7 +149,7 @@ impl ScanQueue {
 /// The steps of a ticket's scan, ending with one that says how it ended.
 fn steps(engine: Arc<Engine>, ticket: Ticket, caller: Caller, meter: Arc<ScanMeter>) -> impl Stream<Item = ScanStep> + Send {
     let steps = async_stream::stream! {
-        let plan = match engine.catalog().plan(&ticket, &caller, &meter).await {
+        let plan = match engine.plan_to_read(crate::catalog::Purpose::Read, &ticket, &caller, &meter).await {
             Ok(plan) => plan,
             Err(error) => {
                 yield ScanStep::Failed(error);

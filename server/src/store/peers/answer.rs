@@ -7,7 +7,7 @@ use flightcache_proto::{Error, ErrorKind, PeerRequestKind, Result, ScanRequest, 
 
 use super::{moved, slot_of};
 use crate::access::Caller;
-use crate::catalog::ScanPlan;
+use crate::catalog::{Reading, ScanPlan};
 use crate::meter::ScanMeter;
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
 
@@ -65,7 +65,7 @@ impl Store {
             return Err(Error::invalid("servers ask each other for shares of one row group"));
         };
         self.check_request(share, kind)?;
-        let plan = Arc::new(self.catalog.plan_for_peer(ticket, share, caller, meter).await?);
+        let plan = self.catalog.plan_for_peer(ticket, share, caller, meter).await?;
         let nothing = || Error::new(ErrorKind::NotFound, format!("{}: nothing of it is resident", share.scan.url));
         let object = plan.objects.first().ok_or_else(nothing)?;
         let row_group = object.row_groups.first().ok_or_else(nothing)?.number;
@@ -81,9 +81,13 @@ impl Store {
             record: None,
             is_for_peer: true,
         };
+        // A server that states no schema would take the chunks for the Parquet library's types.
+        if share.schema_hash == 0 && columns.iter().any(|&column| group.footer.reading(column) != Reading::Plain) {
+            return Err(group.error(ErrorKind::Unsupported, "the asking server reads its columns as other types"));
+        }
         match kind {
             PeerRequestKind::Warm => {
-                self.chunks(&group, &columns).await?;
+                self.chunks(&group, &columns).await.map_err(|error| self.catalog.invalidate_after(error, &object.footer))?;
                 Ok(PeerAnswer { plan, group, columns, chunks: AnswerChunks::Nothing })
             }
             PeerRequestKind::Load => Ok(PeerAnswer { plan, group, columns, chunks: AnswerChunks::Loaded }),
@@ -108,7 +112,10 @@ impl PeerAnswer {
         let chunks = match self.chunks {
             AnswerChunks::Nothing => return Ok(Vec::new()),
             AnswerChunks::Resident(chunks) => chunks,
-            AnswerChunks::Loaded => store.chunks(&self.group, &self.columns).await?,
+            AnswerChunks::Loaded => {
+                let chunks = store.chunks(&self.group, &self.columns).await;
+                chunks.map_err(|error| store.catalog.invalidate_after(error, &self.plan.objects[0].footer))?
+            }
         };
         let sets = self.group.chunk_sets(&Arc::new(chunks), MAX_SET_BYTES);
         sets.ok_or_else(|| self.group.error(ErrorKind::Unsupported, "too large to be sent as it rests"))

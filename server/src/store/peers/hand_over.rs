@@ -131,6 +131,7 @@ mod tests {
             object: Arc::clone(object),
             row_group,
             column,
+            reading: crate::catalog::Reading::Plain,
             is_preview: false,
         };
         let chunks = [key(&b, 7, 2), key(&a, 7, 1), key(&b, 7, 0), key(&b, 0, 0), key(&a, 7, 0)];

@@ -2,26 +2,32 @@
 //!
 //! The owners are asked as the client library asks them: another one where one fails, and on from where an answer broke off.
 
+use std::collections::HashMap;
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
 use flightcache::peer::OwnerReader;
 use flightcache::receive::{Frame, HeldBytes, Payload, ReceiveMemory, SETS_AHEAD};
 use flightcache_piece::held_bytes;
-use flightcache_proto::{Error, ErrorKind, Part, Result, ScanStats, Slot, Ticket};
+use flightcache_proto::action::{self, CachedRequest, ObjectChunks};
+use flightcache_proto::{Error, ErrorKind, Node, Part, Result, ScanStats, Slot, Ticket};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::PeerPool;
-use crate::memory::{Charge, Lease, Memory};
+use crate::memory::{Charge, Memory};
 use crate::meter::ScanMeter;
 
 /// Bytes of an answer that may be on their way here while nobody reads them.
 pub(super) const UNREAD_BYTES: u32 = 2 << 20;
 /// Answers that are asked for ahead of their readers, by all scans together. The one that a reader needs next is asked for in any case.
 pub(super) const ANSWERS_AHEAD: usize = 32;
+
+/// How long an owner may take to say what it has. The store confirms a version sooner.
+const CACHED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// An answer of another server. Dropping it stops the work there.
 pub(crate) struct OwnerAnswer {
@@ -31,20 +37,6 @@ pub(crate) struct OwnerAnswer {
     first: Option<(RecordBatch, Charge)>,
     counted: CountedStats,
     _ahead: Option<OwnedSemaphorePermit>,
-}
-
-/// The rows of a row group that another owner reads.
-///
-/// Between two batches, the answer is a lease. If the reader pauses and others need the memory, the answer is dropped. The next batch then begins
-/// with asking again, and passes over the rows that the reader has.
-pub(crate) struct OwnerRows {
-    peers: Arc<PeerPool>,
-    ticket: Ticket,
-    slot: Slot,
-    schema: SchemaRef,
-    meter: Arc<ScanMeter>,
-    read_rows: usize,
-    lease: Lease<OwnerAnswer>,
 }
 
 /// What another server tells of its answer. Added to the reader's figures when it is dropped.
@@ -71,7 +63,38 @@ impl PeerPool {
         (!is_own).then(|| (map.owner(slot).id.clone(), slot))
     }
 
-    /// Leave to ask for an answer ahead of its reader.
+    /// Whether the preferred owners of these row groups have all these chunks. They load whatever any other server reads.
+    pub(crate) async fn have_owners_cached(&self, objects: Vec<ObjectChunks>) -> bool {
+        let map = self.cluster.slot_map();
+        let mut requests: HashMap<&str, (&Node, CachedRequest)> = HashMap::new();
+        for object in &objects {
+            for &row_group in &object.row_groups {
+                let owner = map.owner(Slot::of(&object.url, Part::RowGroup(row_group)));
+                if map.nodes().len() < 2 || owner.id == self.cluster.node_id() {
+                    return false;
+                }
+                let asked = &mut requests.entry(&owner.id).or_insert((owner, CachedRequest::default())).1.objects;
+                match asked.last_mut().filter(|last| last.url == object.url) {
+                    Some(last) => last.row_groups.push(row_group),
+                    None => asked.push(ObjectChunks {
+                        row_groups: vec![row_group],
+                        url: object.url.clone(),
+                        columns: object.columns.clone(),
+                        ..*object
+                    }),
+                }
+            }
+        }
+        let map = &map;
+        let answers = requests.into_values().map(|(owner, request)| async move {
+            let answer =
+                self.act_on(owner, map, action::CACHED, serde_json::to_vec(&request).ok()?, CACHED_TIMEOUT).await.ok()?;
+            serde_json::from_slice::<bool>(answer.first()?).ok()
+        });
+        futures::future::join_all(answers.collect::<Vec<_>>()).await.into_iter().all(|answer| answer == Some(true))
+    }
+
+    /// Tries to acquire a permit to prefetch a remote row group.
     pub(crate) fn ahead(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.answers_ahead).try_acquire_owned().ok()
     }
@@ -144,42 +167,6 @@ impl OwnerAnswer {
                 let other =
                     |e| Error::new(ErrorKind::Changed, format!("an owner answers with another schema than was planned: {e}"));
                 return batch.map(Some).map_err(other);
-            }
-        }
-        Ok(None)
-    }
-}
-
-impl OwnerRows {
-    /// Asks an owner of the row group's slot, and waits for the first rows.
-    pub(crate) async fn open(
-        peers: Arc<PeerPool>,
-        ticket: Ticket,
-        slot: Slot,
-        schema: SchemaRef,
-        ahead: Option<OwnedSemaphorePermit>,
-        meter: Arc<ScanMeter>,
-    ) -> Result<Self> {
-        let answer = peers.ask_owner(&ticket, slot, &schema, ahead, &meter).await?;
-        let lease = peers.memory.lease();
-        lease.put(answer);
-        Ok(Self { peers, ticket, slot, schema, meter, read_rows: 0, lease })
-    }
-
-    /// The next rows; `None` after the last.
-    pub(crate) async fn next(&mut self) -> Result<Option<RecordBatch>> {
-        let (mut answer, mut known_rows) = match self.lease.take() {
-            Some(answer) => (answer, 0),
-            None => (self.peers.ask_owner(&self.ticket, self.slot, &self.schema, None, &self.meter).await?, self.read_rows),
-        };
-        while let Some(rows) = answer.next().await? {
-            let known = known_rows.min(rows.num_rows());
-            known_rows -= known;
-            let rows = rows.slice(known, rows.num_rows() - known);
-            if rows.num_rows() > 0 {
-                self.read_rows += rows.num_rows();
-                self.lease.put(answer);
-                return Ok(Some(rows));
             }
         }
         Ok(None)

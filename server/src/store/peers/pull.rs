@@ -17,7 +17,7 @@ use futures::FutureExt as _;
 use tokio::time::{Instant, timeout};
 
 use super::{PeerConnection, PeerPool, STALL};
-use crate::catalog::Footer;
+use crate::catalog::{Footer, schema_hash};
 use crate::memory::Reservation;
 use crate::store::{CHUNK_OVERHEAD_BYTES, RowGroupRef};
 
@@ -150,7 +150,8 @@ pub(super) fn ticket(group: &RowGroupRef, columns: &[usize], kind: PeerRequestKi
         objects: vec![object],
         epoch,
         schema: None,
-        schema_hash: 0,
+        // A server that reads these columns as other types refuses.
+        schema_hash: schema_hash(&footer.schema.project(columns).ok()?),
         asked_at_us: 0,
     }))
 }

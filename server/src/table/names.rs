@@ -1,22 +1,18 @@
-//! Names for URLs: from the settings, and made at run time.
+//! Names for tables: from the settings, and made at run time. Each stands for a [`TableDefinition`], as text.
 //!
-//! What is made at run time is so on all servers of a cluster: each keeps, for every name, what was said last of it anywhere. Of two
-//! sayings the later one holds, so that servers that were told the same know the same, in whatever order they were told.
+//! Names that are made at run time replicate to all servers of a cluster as a last-writer-wins map, so the order in which a server learns of
+//! changes does not matter.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use flightcache_proto::action::NamedTable;
 use flightcache_proto::{Error, ErrorKind, Result};
 use tokio::sync::watch;
 
+use super::definition::{MAX_DEFINITION_BYTES, TableDefinition};
 use crate::access::Caller;
 use crate::cluster::now_ms;
-
-/// The one catalog.
-pub const CATALOG: &str = "flightcache";
-/// Its one schema, beside `information_schema`.
-pub const SCHEMA: &str = "public";
 
 /// Tables made at run time, at most; and names of which it is known that they were dropped.
 const MAX_CREATED: usize = 1_000;
@@ -33,8 +29,8 @@ const MAX_URL_BYTES: usize = 4 << 10;
 ///
 /// The lock guards map operations only.
 #[derive(Debug, Default)]
-pub(super) struct TableRegistry {
-    configured: BTreeMap<String, String>,
+pub(crate) struct TableRegistry {
+    configured: OnceLock<BTreeMap<String, String>>,
     created: Mutex<RuntimeTables>,
     /// How many changes there were.
     version: watch::Sender<u64>,
@@ -90,29 +86,38 @@ impl RuntimeTables {
 
 /// What a name stands for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ResolvedTable {
-    pub(super) url: String,
+pub(crate) struct NamedDefinition {
+    /// The definition's text.
+    pub(crate) text: String,
     /// Made at run time: other servers may not know it.
-    pub(super) is_created: bool,
+    pub(crate) is_created: bool,
 }
 
 impl TableRegistry {
-    pub(super) fn new(configured: BTreeMap<String, String>) -> Self {
-        Self { configured, ..Self::default() }
+    /// Takes the names of the settings. Only the first call counts.
+    pub(crate) fn configure(&self, configured: BTreeMap<String, String>) {
+        let _ = self.configured.set(configured);
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<ResolvedTable> {
-        if let Some(url) = self.configured.get(name) {
-            return Some(ResolvedTable { url: url.clone(), is_created: false });
-        }
-        self.created().url(name).map(|url| ResolvedTable { url: url.to_owned(), is_created: true })
+    fn configured(&self) -> &BTreeMap<String, String> {
+        static NONE: BTreeMap<String, String> = BTreeMap::new();
+        self.configured.get().unwrap_or(&NONE)
+    }
+
+    /// What a name stands for, if the caller may read that.
+    pub(crate) fn get(&self, name: &str, caller: &Caller) -> Option<NamedDefinition> {
+        let named = match self.configured().get(name) {
+            Some(text) => NamedDefinition { text: text.clone(), is_created: false },
+            None => NamedDefinition { text: self.created().url(name)?.to_owned(), is_created: true },
+        };
+        TableDefinition::may_read(&named.text, caller).then_some(named)
     }
 
     /// Names of the tables that the caller may read, ascending.
-    pub(super) fn names(&self, caller: &Caller) -> Vec<String> {
+    pub(crate) fn names(&self, caller: &Caller) -> Vec<String> {
         let created = self.created();
         let made = created.records.iter().filter_map(|(name, record)| Some((name, record.url.as_ref()?)));
-        let readable = self.configured.iter().chain(made).filter(|(_, url)| caller.may_read(url));
+        let readable = self.configured().iter().chain(made).filter(|(_, text)| TableDefinition::may_read(text, caller));
         let mut names: Vec<String> = readable.map(|(name, _)| name.clone()).collect();
         drop(created);
         names.sort_unstable();
@@ -121,10 +126,10 @@ impl TableRegistry {
     }
 
     /// Names a URL. The same name for the same URL is no error: a request may come twice.
-    pub(super) fn create(&self, name: &str, url: &str, if_not_exists: bool, or_replace: bool) -> Result<()> {
+    pub(crate) fn create(&self, name: &str, url: &str, if_not_exists: bool, or_replace: bool) -> Result<()> {
         check_lengths(name, Some(url))?;
         let exists = |url: &str| Err(Error::invalid(format!("table {name:?} exists already: it is {url}")));
-        if let Some(known) = self.configured.get(name) {
+        if let Some(known) = self.configured().get(name) {
             return if known == url || if_not_exists { Ok(()) } else { exists(known) };
         }
         self.change(|created| {
@@ -143,8 +148,8 @@ impl TableRegistry {
     }
 
     /// Forgets a name that was made at run time.
-    pub(super) fn remove(&self, name: &str, if_exists: bool) -> Result<()> {
-        if self.configured.contains_key(name) {
+    pub(crate) fn remove(&self, name: &str, if_exists: bool) -> Result<()> {
+        if self.configured().contains_key(name) {
             let message = format!("table {name:?} comes from the server's settings and cannot be dropped");
             return Err(Error::new(ErrorKind::Denied, message));
         }
@@ -160,7 +165,7 @@ impl TableRegistry {
 
     /// Takes what another server knows. Of what is no name, no URL or no time, nothing is taken; names beyond
     /// [`MAX_REPLICATED`] are not.
-    pub(super) fn take(&self, tables: &[NamedTable]) -> Result<()> {
+    pub(crate) fn take(&self, tables: &[NamedTable]) -> Result<()> {
         if tables.len() > MAX_REPLICATED + MAX_CREATED {
             return Err(Error::invalid(format!("{} names of tables; at most {}", tables.len(), MAX_REPLICATED + MAX_CREATED)));
         }
@@ -185,24 +190,24 @@ impl TableRegistry {
     }
 
     /// What was said since a change, for others.
-    pub(super) fn since(&self, version: u64) -> Vec<NamedTable> {
+    pub(crate) fn since(&self, version: u64) -> Vec<NamedTable> {
         let created = self.created();
         let later = created.records.iter().filter(|(_, record)| record.version > version);
         later.map(|(name, record)| NamedTable { name: name.clone(), url: record.url.clone(), at: record.at }).collect()
     }
 
     /// How many changes there were.
-    pub(super) fn version(&self) -> watch::Receiver<u64> {
+    pub(crate) fn version(&self) -> watch::Receiver<u64> {
         self.version.subscribe()
     }
 
     /// How many of them all other servers know.
-    pub(super) fn replicated(&self) -> watch::Receiver<u64> {
+    pub(crate) fn replicated(&self) -> watch::Receiver<u64> {
         self.replicated.subscribe()
     }
 
     /// All other servers know what there was until this change.
-    pub(super) fn set_replicated(&self, version: u64) {
+    pub(crate) fn set_replicated(&self, version: u64) {
         self.replicated.send_replace(version);
     }
 
@@ -225,7 +230,10 @@ fn check_lengths(name: &str, url: Option<&str>) -> Result<()> {
         return Err(Error::invalid(format!("a table's name of {} bytes; at most {MAX_NAME_BYTES}", name.len())));
     }
     match url {
-        Some(url) if url.len() > MAX_URL_BYTES => {
+        Some(text) if text.len() > MAX_DEFINITION_BYTES => {
+            Err(Error::invalid(format!("a table's definition of {} bytes; at most {MAX_DEFINITION_BYTES}", text.len())))
+        }
+        Some(url) if url.len() > MAX_URL_BYTES && !url.starts_with('{') => {
             Err(Error::invalid(format!("a URL of {} bytes; at most {MAX_URL_BYTES}", url.len())))
         }
         _ => Ok(()),
@@ -240,14 +248,18 @@ mod tests {
 
     #[test]
     fn names_are_made_and_dropped() {
-        let tables = TableRegistry::new([("fixed".to_owned(), "s3://lake/f/".to_owned())].into());
+        let tables = TableRegistry::default();
+        tables.configure([("fixed".to_owned(), "s3://lake/f/".to_owned())].into());
         tables.create("t", "s3://lake/a/", false, false).unwrap();
         tables.create("t", "s3://lake/a/", false, false).unwrap();
         assert!(tables.create("t", "s3://lake/b/", false, false).unwrap_err().message.contains("s3://lake/a/"));
         tables.create("t", "s3://lake/b/", true, false).unwrap();
-        assert_eq!(tables.get("t"), Some(ResolvedTable { url: "s3://lake/a/".into(), is_created: true }));
+        assert_eq!(
+            tables.get("t", &Caller::everybody()),
+            Some(NamedDefinition { text: "s3://lake/a/".into(), is_created: true })
+        );
         tables.create("t", "s3://lake/b/", false, true).unwrap();
-        assert_eq!(tables.get("t").unwrap().url, "s3://lake/b/");
+        assert_eq!(tables.get("t", &Caller::everybody()).unwrap().text, "s3://lake/b/");
         assert_eq!(tables.names(&Caller::everybody()), ["fixed", "t"]);
         tables.remove("t", false).unwrap();
         assert_eq!(tables.remove("t", false).unwrap_err().kind, ErrorKind::NotFound);
@@ -292,7 +304,7 @@ mod tests {
             }
             for name in ["a", "b", "c"] {
                 let last = said.iter().filter(|said| said.name == name).max_by_key(|said| (said.at, &said.url));
-                prop_assert_eq!(one.get(name).map(|named| named.url), last.and_then(|last| last.url.clone()));
+                prop_assert_eq!(one.get(name, &Caller::everybody()).map(|named| named.text), last.and_then(|last| last.url.clone()));
             }
         }
     }
@@ -304,16 +316,16 @@ mod tests {
         // A clock that is ahead is no reason why what is said after it should not hold.
         let ahead = now_ms() + 1_000_000;
         one.take(&[named("t", Some("s3://lake/b/"), ahead)]).unwrap();
-        assert_eq!(one.get("t").unwrap().url, "s3://lake/b/");
+        assert_eq!(one.get("t", &Caller::everybody()).unwrap().text, "s3://lake/b/");
         let version = *one.version().borrow();
         one.remove("t", false).unwrap();
         assert_eq!(one.since(version), [named("t", None, ahead + 1)], "nothing else is told again");
         other.create("t", "s3://lake/c/", false, false).unwrap();
         other.take(&one.since(0)).unwrap();
-        assert_eq!(other.get("t"), None);
+        assert_eq!(other.get("t", &Caller::everybody()), None);
         other.create("t", "s3://lake/d/", false, false).unwrap();
         one.take(&other.since(0)).unwrap();
-        assert_eq!(one.get("t").unwrap().url, "s3://lake/d/");
+        assert_eq!(one.get("t", &Caller::everybody()).unwrap().text, "s3://lake/d/");
         let version = *one.version().borrow();
         one.take(&other.since(0)).unwrap();
         assert!(!one.version().has_changed().unwrap() && *one.version().borrow() == version, "it knew that");

@@ -4,24 +4,24 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, BooleanArray};
-use arrow::datatypes::DataType;
+use arrow::array::{Array as _, ArrayRef};
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, ScalarValue, Statistics};
 use flightcache_datafusion::schema;
-use flightcache_proto::action::{Bounds, SortedBy, SourcesInfo, TableInfo, TableInfoPart, TableObject};
+use flightcache_proto::action::{Bounds, SortedBy, SourcesInfo, TableInfo, TableInfoPart, TableObject, TablePart};
 use flightcache_proto::{Error, Result, ScanRequest, Ticket, aggregation, predicate};
-use futures::{Stream, TryStreamExt as _};
-use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
-use parquet::basic::{SortOrder, Type as PhysicalType};
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use parquet::basic::SortOrder;
 use parquet::file::metadata::{RowGroupMetaData, SortingColumn};
 
-use super::Catalog;
 use super::footer::Footer;
-use super::plan::{ColumnSource, ObjectPlan, ScanPlan};
+use super::plan::{ObjectPlan, OpenTable, Purpose, ScanPlan};
+use super::{Catalog, statistics};
 use crate::access::Caller;
 use crate::meter::ScanMeter;
 use crate::object::UrlTarget;
+use crate::table::ColumnSource;
 
 /// Estimated bytes of a part's objects, and a bound on its statistics. Together they stay well below 4 MiB, which is the longest message that
 /// plain clients take.
@@ -29,11 +29,35 @@ const PART_BYTES: usize = 1 << 20;
 /// A plan keeps the parts that describe it if there are no more than this.
 const MAX_KEPT_PARTS: usize = 4;
 
+/// How much of a table is described.
+#[derive(Clone, Debug)]
+pub(crate) enum Described {
+    /// Its schema, and no objects.
+    Schema,
+    /// Its objects: all, or as many as so many rows take.
+    Objects(Option<u64>),
+    /// Its objects, except for some that a `flightcache.v1.Predicate` over its partition columns rules out.
+    Matching(Vec<u8>),
+}
+
+impl Described {
+    /// What a planner's request asks for. If any so many rows answer its statement, that is its `limit`.
+    pub(crate) fn of(part: Option<TablePart>, limit: Option<u64>) -> Self {
+        match part {
+            Some(TablePart::Schema) => Self::Schema,
+            Some(TablePart::Scan { predicate: Some(predicate), .. }) => Self::Matching(predicate),
+            _ => Self::Objects(limit),
+        }
+    }
+}
+
+pub(crate) type TableParts = BoxStream<'static, Result<TableInfoPart>>;
+
 impl Catalog {
     /// The sources that the caller may read, and the versions of predicates and aggregations that the server takes.
     pub fn sources_info(&self, caller: &Caller) -> SourcesInfo {
         SourcesInfo {
-            sources: self.sources.iter().flat_map(|source| caller.readable_within(source.root())).collect(),
+            sources: self.sources().iter().flat_map(|source| caller.readable_within(source.root())).collect(),
             predicate_version: predicate::VERSION,
             aggregation_version: aggregation::VERSION,
             ..SourcesInfo::default()
@@ -52,23 +76,74 @@ impl Catalog {
         meter: &Arc<ScanMeter>,
     ) -> Result<(TableInfo, impl Stream<Item = Result<TableInfoPart>> + Send + use<>)> {
         if now {
-            let target = self.sources.resolve(url, caller)?;
-            self.listings.invalidate(url);
-            if let UrlTarget::Object(object) = target {
-                self.footers.invalidate(object.url());
-            }
+            self.invalidate_url(url, caller)?;
         }
-        let plan = self.plan(&Ticket::Scan(ScanRequest { limit, ..ScanRequest::new(url) }), caller, meter).await?;
-        let mut parts = Box::pin(Arc::clone(self).described(Arc::clone(&plan), Arc::clone(meter)));
-        let first = parts.try_next().await?.unwrap_or_default();
+        self.describe(&self.open_table(url, caller, meter).await?, Described::Objects(limit), meter).await
+    }
+
+    /// Has the next request for a table ask the store.
+    pub(crate) fn invalidate_url(&self, table: &str, caller: &Caller) -> Result<()> {
+        let (definition, target) = self.tables.resolve(table, caller)?;
+        self.tables.invalidate(definition.url());
+        if !matches!(target, UrlTarget::Many(pattern) if pattern.url().ends_with('/')) {
+            self.footers.invalidate(definition.url());
+        }
+        Ok(())
+    }
+
+    /// Describes a table that is open.
+    pub(crate) async fn describe(
+        self: &Arc<Self>,
+        open: &OpenTable,
+        what: Described,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<(TableInfo, TableParts)> {
         let table = TableInfo {
             predicate_version: predicate::VERSION,
             aggregation_version: aggregation::VERSION,
-            schema: schema::write(&plan.table),
-            spans_objects: plan.spans_objects,
+            spans_objects: true,
+            ..TableInfo::default()
+        };
+        let all = ScanRequest::new(open.table().definition().to_string());
+        let started = std::time::Instant::now();
+        let plan = match what {
+            Described::Schema => {
+                let (header, schema) = open.schema().await?;
+                let statistics = write_statistics(&all.url, &schema, &[])?;
+                return Ok((
+                    TableInfo { schema: schema::write_with_header(&header, &schema), statistics, ..table },
+                    futures::stream::empty().boxed(),
+                ));
+            }
+            Described::Objects(limit) => {
+                self.plan_table(open, &Ticket::Scan(ScanRequest { limit, ..all }), Purpose::Describe).await?
+            }
+            Described::Matching(predicate) => {
+                // All objects are described once for all filters, unless that would open files in vain, or fail.
+                let of_all = if open.table().definition().is_declared() {
+                    None
+                } else {
+                    self.plan_table(open, &Ticket::Scan(all.clone()), Purpose::Describe).await.ok()
+                };
+                match of_all {
+                    Some(plan) => plan,
+                    None => {
+                        self.plan_table(open, &Ticket::Scan(ScanRequest { predicate: Some(predicate), ..all }), Purpose::Describe)
+                            .await?
+                    }
+                }
+            }
+        };
+        self.count_plan(&plan, started, meter);
+        let mut parts = Arc::clone(self).described(Arc::clone(&plan), Arc::clone(meter)).boxed();
+        let first = parts.try_next().await?.unwrap_or_default();
+        let table = TableInfo {
+            schema: plan.ticket_schema().to_vec(),
+            spans_objects: !plan.snapshot.is_one_object,
             objects: first.objects,
             objects_total: plan.objects.len() as u64,
             statistics: first.statistics,
+            ..table
         };
         Ok((table, parts))
     }
@@ -108,7 +183,7 @@ impl Catalog {
     async fn described_from(self: &Arc<Self>, plan: &ScanPlan, start: usize, meter: &Arc<ScanMeter>) -> Result<TableInfoPart> {
         let (mut objects, mut statistics, mut bytes) = (Vec::new(), Vec::new(), 0);
         for object in &plan.objects[start..] {
-            let footer = self.open(&object.footer, meter).await?;
+            let footer = self.open(&object.footer, meter).await.map_err(|error| self.invalidate_after(error, &object.footer))?;
             let described = ObjectDescription { plan, object, footer: &footer };
             objects.push(described.object());
             statistics.push(described.statistics());
@@ -119,10 +194,7 @@ impl Catalog {
                 break;
             }
         }
-        let write = |statistics: &[Statistics]| {
-            let written = flightcache_datafusion::statistics::write(&plan.table, statistics);
-            written.map_err(|e| Error::internal(format!("{}: {}", plan.request.url, e.strip_backtrace())))
-        };
+        let write = |statistics: &[Statistics]| write_statistics(&plan.request.url, &plan.table, statistics);
         let mut written = write(&statistics)?;
         // Bounds of strings may be longer than estimated.
         while written.len() > PART_BYTES && objects.len() > 1 {
@@ -132,16 +204,6 @@ impl Catalog {
         Ok(TableInfoPart { objects, statistics: written })
     }
 
-    /// Invalidates the objects of a table after some turned out overwritten. Whoever plans the table next gets current versions.
-    pub(crate) fn invalidate_table(&self, url: &str, table: &TableInfo) {
-        self.listings.invalidate(url);
-        for object in &table.objects {
-            self.footers.invalidate(&object.url);
-        }
-    }
-}
-
-impl Catalog {
     /// Least and greatest values of a column of one object, by row group, as far as its statistics tell.
     pub async fn bounds(self: &Arc<Self>, url: &str, column: &str, caller: &Caller) -> Result<Bounds> {
         let request = ScanRequest { columns: Some(vec![column.to_owned()]), ..ScanRequest::new(url) };
@@ -153,13 +215,9 @@ impl Catalog {
             )));
         };
         let footer = self.open(&object.footer, &Arc::default()).await?;
-        let groups = footer.metadata.row_groups();
+        let groups: Vec<_> = footer.metadata.row_groups().iter().collect();
         let data_type = plan.table.field(*column).data_type();
-        let known = match &object.columns[*column] {
-            ColumnSource::File(column) => converter(&footer, *column, data_type)
-                .and_then(|converter| Some((converter.row_group_mins(groups).ok()?, converter.row_group_maxes(groups).ok()?))),
-            ColumnSource::Constant(_) => None,
-        };
+        let known = statistics::bounds(&footer, &object.columns[*column], &groups).map(|bounds| (bounds.least, bounds.greatest));
         let (least, greatest) = known.unwrap_or_else(|| {
             let unknown = arrow::array::new_null_array(data_type, groups.len());
             (Arc::clone(&unknown), unknown)
@@ -168,6 +226,11 @@ impl Catalog {
         let bounds = written.map_err(|e| Error::internal(format!("{url}: {}", e.strip_backtrace())))?;
         Ok(Bounds { version: object.footer.version().map(ToString::to_string), bounds })
     }
+}
+
+fn write_statistics(url: &str, schema: &arrow::datatypes::Schema, statistics: &[Statistics]) -> Result<Vec<u8>> {
+    flightcache_datafusion::statistics::write(schema, statistics)
+        .map_err(|e| Error::internal(format!("{url}: {}", e.strip_backtrace())))
 }
 
 /// Where a row group begins.
@@ -192,7 +255,7 @@ impl<'a> ObjectDescription<'a> {
             version: footer.version().map(ToString::to_string),
             bytes: footer.size,
             row_groups: (0..footer.metadata.num_row_groups() as u32)
-                .map(|group| (footer.row_group_rows(group) as u64, plan.decoded_bytes(&object.columns, footer, group)))
+                .map(|group| (object.row_group_rows(footer, group), plan.decoded_bytes(&object.columns, footer, group)))
                 .collect(),
             offsets: footer.metadata.row_groups().iter().map(offset).collect(),
             columns: footer.schema.fields().len() as u64,
@@ -235,12 +298,9 @@ impl<'a> ObjectDescription<'a> {
         let mut sorted_by: Vec<_> = said.iter().map_while(column).collect();
         if groups.len() > 1 {
             let first = *sorted_by.first()?;
-            let ColumnSource::File(column) = object.columns[first.column as usize] else { return None };
-            let data_type = plan.table.field(first.column as usize).data_type();
-            let converter = converter(footer, column, data_type)?;
-            let (least, greatest) =
-                (converter.row_group_mins(groups.iter().copied()).ok()?, converter.row_group_maxes(groups.iter().copied()).ok()?);
-            let nulls = converter.row_group_null_counts(groups.iter().copied()).ok()?;
+            let source = &object.columns[first.column as usize];
+            let statistics::ColumnBounds { least, greatest, .. } = statistics::bounds(footer, source, &groups)?;
+            let nulls = statistics::null_counts(footer, source, &groups)?;
             if nulls.null_count() + least.null_count() + greatest.null_count() > 0
                 || nulls.values().iter().any(|&nulls| nulls > 0)
             {
@@ -266,23 +326,24 @@ impl<'a> ObjectDescription<'a> {
     }
 
     fn of_column(self, column: usize) -> ColumnStatistics {
-        let rows: usize = self.groups().map(|group| group.num_rows() as usize).sum();
-        let data_type = self.plan.table.field(column).data_type();
-        let of_width = data_type.primitive_width().map(|width| Precision::Exact(width * rows));
-        let known = match &self.object.columns[column] {
+        let rows = self.object.rows() as usize;
+        let source = &self.object.columns[column];
+        let known = match source {
             ColumnSource::Constant(value) => ColumnStatistics {
                 null_count: Precision::Exact(if value.is_null() { rows } else { 0 }),
                 min_value: Precision::Exact(value.clone()),
                 max_value: Precision::Exact(value.clone()),
                 ..ColumnStatistics::new_unknown()
             },
-            ColumnSource::File(file_column) => {
-                let known = self.of_chunks(*file_column, data_type);
-                known.unwrap_or_else(ColumnStatistics::new_unknown).with_byte_size(self.uncompressed(*file_column))
+            ColumnSource::File(column) | ColumnSource::Converted(column, _) => {
+                let known = self.of_chunks(source).with_byte_size(self.uncompressed(*column));
+                // The footer counts deleted rows too.
+                if self.object.deleted.is_some() { known.to_inexact() } else { known }
             }
+            ColumnSource::Unreadable(..) => ColumnStatistics::new_unknown(),
         };
-        match of_width {
-            Some(bytes) => known.with_byte_size(bytes),
+        match self.plan.table.field(column).data_type().primitive_width() {
+            Some(width) => known.with_byte_size(Precision::Exact(width * rows)),
             None => known,
         }
     }
@@ -297,79 +358,38 @@ impl<'a> ObjectDescription<'a> {
         Precision::Inexact(bytes as usize)
     }
 
-    fn of_chunks(self, column: usize, data_type: &DataType) -> Option<ColumnStatistics> {
-        let footer = self.footer;
-        let converter = converter(footer, column, data_type)?;
-        let leaf = footer.leaves(column).start;
-        let parquet = footer.metadata.file_metadata().schema_descr();
-        let null_counts = converter.row_group_null_counts(self.groups()).ok()?;
-        let null_count = if null_counts.null_count() == 0 {
-            Precision::Exact(null_counts.values().iter().sum::<u64>() as usize)
+    fn of_chunks(self, source: &ColumnSource) -> ColumnStatistics {
+        let groups: Vec<_> = self.groups().collect();
+        let Some(nulls) = statistics::null_counts(self.footer, source, &groups) else { return ColumnStatistics::new_unknown() };
+        let null_count = if nulls.null_count() == 0 {
+            Precision::Exact(nulls.values().iter().sum::<u64>() as usize)
         } else {
             Precision::Absent
         };
-        // Old writers compared everything as signed numbers, or as they pleased.
-        let column = parquet.column(leaf);
-        let is_signed_number = column.sort_order() == SortOrder::SIGNED
-            && matches!(column.physical_type(), PhysicalType::BOOLEAN | PhysicalType::INT32 | PhysicalType::INT64);
-        let is_sound = self
-            .groups()
-            .all(|group| group.column(leaf).statistics().is_none_or(|s| !s.is_min_max_deprecated() || is_signed_number));
-        // Row groups of nothing but NULLs have no least value, and need none.
-        let all_null: Vec<bool> =
-            self.groups().zip(null_counts.iter()).map(|(group, nulls)| nulls == Some(group.num_rows().unsigned_abs())).collect();
-        let fold = |values: ArrayRef, exact: BooleanArray, is_better: fn(&ScalarValue, &ScalarValue) -> bool| {
-            let mut best: Option<ScalarValue> = None;
-            let mut is_exact = !data_type.is_floating();
-            for (at, &is_empty) in all_null.iter().enumerate() {
-                let value = ScalarValue::try_from_array(&values, at).ok()?;
-                if value.is_null() && is_empty {
-                    continue;
-                }
-                if value.is_null() {
-                    return None;
-                }
-                is_exact &= exact.is_valid(at) && exact.value(at) || !is_text(data_type);
-                if best.as_ref().is_none_or(|best| is_better(&value, best)) {
-                    best = Some(value);
-                }
-            }
-            // Writers leave NaN out; it is greater than all numbers.
-            Some(best.map_or(Precision::Absent, |best| if is_exact { Precision::Exact(best) } else { Precision::Inexact(best) }))
+        let Some(bounds) = statistics::bounds(self.footer, source, &groups) else {
+            return ColumnStatistics { null_count, ..ColumnStatistics::new_unknown() };
         };
-        let min = || {
-            let values = converter.row_group_mins(self.groups()).ok()?;
-            fold(values, converter.row_group_is_min_value_exact(self.groups()).ok()?, |a, b| a < b)
+        let fold = |values: &ArrayRef, is_exact: bool, better: Ordering| {
+            // Row groups of nothing but NULLs have no least value, and need none.
+            let with_values = groups
+                .iter()
+                .zip(&nulls)
+                .enumerate()
+                .filter(|(_, (group, nulls))| *nulls != Some(group.num_rows().unsigned_abs()));
+            let values: Option<Vec<ScalarValue>> = with_values
+                .map(|(at, _)| ScalarValue::try_from_array(values, at).ok().filter(|value| !value.is_null()))
+                .collect();
+            let best = values
+                .into_iter()
+                .flatten()
+                .reduce(|best, value| if value.partial_cmp(&best) == Some(better) { value } else { best });
+            best.map_or(Precision::Absent, if is_exact { Precision::Exact } else { Precision::Inexact })
         };
-        let max = || {
-            let values = converter.row_group_maxes(self.groups()).ok()?;
-            fold(values, converter.row_group_is_max_value_exact(self.groups()).ok()?, |a, b| a > b)
-        };
-        let bounded = |value: Option<Precision<ScalarValue>>| match value {
-            Some(value) if is_sound => value,
-            _ => Precision::Absent,
-        };
-        Some(ColumnStatistics {
+        ColumnStatistics {
             null_count,
-            min_value: bounded(min()),
-            max_value: bounded(max()),
+            min_value: fold(&bounds.least, bounds.is_least_exact, Ordering::Less),
+            max_value: fold(&bounds.greatest, bounds.is_greatest_exact, Ordering::Greater),
             ..ColumnStatistics::new_unknown()
-        })
+        }
     }
-}
-
-/// Converts the statistics of a root column that is a single leaf.
-fn converter<'a>(footer: &'a Footer, column: usize, data_type: &DataType) -> Option<StatisticsConverter<'a>> {
-    let leaves = footer.leaves(column);
-    if leaves.len() != 1 || data_type.is_nested() {
-        return None;
-    }
-    let parquet = footer.metadata.file_metadata().schema_descr();
-    let converter = StatisticsConverter::from_column_index(leaves.start, footer.schema.field(column), parquet).ok()?;
-    Some(converter.with_missing_null_counts_as_zero(false))
-}
-
-/// Types whose least and greatest values writers may cut short.
-fn is_text(data_type: &DataType) -> bool {
-    data_type.is_string() || data_type.is_binary() || matches!(data_type, DataType::FixedSizeBinary(_))
 }

@@ -1,0 +1,70 @@
+//! The leaves of nested types. Their order is that of a Parquet column's leaves.
+
+use std::sync::Arc;
+
+use arrow::array::ArrayData;
+use arrow::datatypes::{DataType, Field, FieldRef};
+use arrow::error::ArrowError;
+
+/// The fields directly within a type.
+pub fn children(data_type: &DataType) -> &[FieldRef] {
+    use DataType::{FixedSizeList, LargeList, LargeListView, List, ListView, Map, Struct};
+    match data_type {
+        List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _) | Map(item, _) => {
+            std::slice::from_ref(item)
+        }
+        Struct(fields) => fields,
+        _ => &[],
+    }
+}
+
+/// A type with each field directly within it replaced.
+pub fn map_children(data_type: &DataType, mut replace: impl FnMut(&FieldRef) -> FieldRef) -> DataType {
+    match data_type {
+        DataType::List(item) => DataType::List(replace(item)),
+        DataType::LargeList(item) => DataType::LargeList(replace(item)),
+        DataType::ListView(item) => DataType::ListView(replace(item)),
+        DataType::LargeListView(item) => DataType::LargeListView(replace(item)),
+        DataType::FixedSizeList(item, len) => DataType::FixedSizeList(replace(item), *len),
+        DataType::Map(entries, is_sorted) => DataType::Map(replace(entries), *is_sorted),
+        DataType::Struct(fields) => DataType::Struct(fields.iter().map(replace).collect()),
+        leaf => leaf.clone(),
+    }
+}
+
+/// A field with each of its leaves replaced, in order.
+pub fn map_leaves(field: &Field, replace: &mut dyn FnMut(&Field) -> Field) -> Field {
+    if !field.data_type().is_nested() {
+        return replace(field);
+    }
+    field.clone().with_data_type(map_children(field.data_type(), |child| Arc::new(map_leaves(child, replace))))
+}
+
+/// The types of a type's leaves, in order.
+pub fn leaf_types(data_type: &DataType) -> Vec<&DataType> {
+    if !data_type.is_nested() {
+        return vec![data_type];
+    }
+    children(data_type).iter().flat_map(|child| leaf_types(child.data_type())).collect()
+}
+
+/// Combines two arrays of the same shape. `combine` is given the leaves whose types differ; all else is the first array's.
+pub(crate) fn zip_leaves(
+    first: ArrayData,
+    second: &ArrayData,
+    combine: &dyn Fn(ArrayData, &ArrayData) -> Result<ArrayData, ArrowError>,
+) -> Result<ArrayData, ArrowError> {
+    if first.data_type() == second.data_type() {
+        return Ok(first);
+    }
+    if !first.data_type().is_nested() {
+        return combine(first, second);
+    }
+    let pairs = first.child_data().iter().zip(second.child_data());
+    let combined = pairs.map(|(first, second)| zip_leaves(first.clone(), second, combine)).collect::<Result<Vec<_>, _>>()?;
+    let mut types = combined.iter().map(ArrayData::data_type);
+    let data_type = map_children(first.data_type(), |child| {
+        Arc::new(child.as_ref().clone().with_data_type(types.next().unwrap_or(child.data_type()).clone()))
+    });
+    first.into_builder().data_type(data_type).child_data(combined).build()
+}

@@ -1,0 +1,77 @@
+//! The Arrow types of a file's columns, where the Parquet library's own would lose something.
+//!
+//! | Parquet | the library | here |
+//! |---|---|---|
+//! | INT96 | nanoseconds, which wrap around outside the years 1677 to 2262 | microseconds, or checked nanoseconds |
+//! | INTERVAL | days and milliseconds | months too |
+//! | UUID, JSON | plain bytes and text | Arrow's extension types |
+
+use arrow::datatypes::{DataType, Field, IntervalUnit, Schema, TimeUnit};
+use flightcache_datafusion::schema::{EXTENSION_NAME, JSON, UUID};
+use flightcache_piece::map_leaves;
+use parquet::arrow::ARROW_SCHEMA_META_KEY;
+use parquet::basic::{ConvertedType, LogicalType, Type as PhysicalType};
+use parquet::file::metadata::FileMetaData;
+use parquet::schema::types::ColumnDescriptor;
+
+use crate::object::Int96Unit;
+
+/// How a column is decoded. It is part of a chunk's key, in memory and on disk: a chunk of one reading is never taken for another.
+///
+/// Only a `Plain` column travels to clients as a chunk, since older clients decode all chunks by the library's types.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Reading {
+    /// As the library's type.
+    #[default]
+    Plain = 0,
+    /// As another type.
+    Retyped = 1,
+    /// With INT96 as nanoseconds, and values out of range as errors.
+    CheckedNanoseconds = 2,
+}
+
+/// A file's schema with the types of this module, and the reading of each root column.
+pub(super) fn retyped(schema: &Schema, file: &FileMetaData, int96: Int96Unit) -> (Schema, Vec<Reading>) {
+    // Arrow's writers store an interval of months or of days, and say in their own schema which one it is.
+    let has_arrow_schema = file.key_value_metadata().into_iter().flatten().any(|entry| entry.key == ARROW_SCHEMA_META_KEY);
+    let mut leaves = file.schema_descr().columns().iter();
+    let retype = |field: &std::sync::Arc<Field>| {
+        let mut has_nanoseconds = false;
+        let retyped = map_leaves(field, &mut |leaf| {
+            let Some(parquet) = leaves.next() else { return leaf.clone() };
+            match (parquet.physical_type(), leaf.data_type()) {
+                (PhysicalType::INT96, DataType::Timestamp(TimeUnit::Nanosecond, zone)) => {
+                    has_nanoseconds |= int96 == Int96Unit::Nanoseconds;
+                    let unit = if int96 == Int96Unit::Nanoseconds { TimeUnit::Nanosecond } else { TimeUnit::Microsecond };
+                    leaf.clone().with_data_type(DataType::Timestamp(unit, zone.clone()))
+                }
+                (_, DataType::Interval(_)) if !has_arrow_schema => {
+                    leaf.clone().with_data_type(DataType::Interval(IntervalUnit::MonthDayNano))
+                }
+                _ => with_extension(leaf, parquet),
+            }
+        });
+        let reading = match (has_nanoseconds, retyped.data_type() == field.data_type()) {
+            (true, _) => Reading::CheckedNanoseconds,
+            (false, true) => Reading::Plain,
+            (false, false) => Reading::Retyped,
+        };
+        (retyped, reading)
+    };
+    let (fields, readings): (Vec<_>, Vec<_>) = schema.fields().iter().map(retype).unzip();
+    (Schema::new_with_metadata(fields, schema.metadata().clone()), readings)
+}
+
+fn with_extension(leaf: &Field, parquet: &ColumnDescriptor) -> Field {
+    let name = match (parquet.logical_type_ref(), leaf.data_type()) {
+        (Some(LogicalType::Uuid), DataType::FixedSizeBinary(16)) => UUID,
+        (_, text) if text.is_string() && parquet.converted_type() == ConvertedType::JSON => JSON,
+        _ => return leaf.clone(),
+    };
+    let mut leaf = leaf.clone();
+    if !leaf.metadata().contains_key(EXTENSION_NAME) {
+        leaf.metadata_mut()
+            .extend([(EXTENSION_NAME.to_owned(), name.to_owned()), ("ARROW:extension:metadata".to_owned(), String::new())]);
+    }
+    leaf
+}

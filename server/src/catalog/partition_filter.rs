@@ -1,0 +1,31 @@
+//! A scan's filter as far as partition values decide it, before the table's schema is known.
+//!
+//! Of `day = '2031-04-05' AND price > 3`, the first conjunct can be bound to the partition columns alone. The second cannot, and is ignored.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::buffer::BooleanBuffer;
+use flightcache_proto::ScanRequest;
+
+use super::predicate::{Planner, Predicate};
+use crate::table::PartitionFilter;
+
+pub(super) struct RequestFilter<'a> {
+    pub(super) planner: &'a Arc<Planner>,
+    pub(super) request: &'a ScanRequest,
+    pub(super) asked_at_us: i64,
+}
+
+impl PartitionFilter for RequestFilter<'_> {
+    fn may_match(&self, values: &RecordBatch, unknown: &[BooleanBuffer]) -> BooleanBuffer {
+        let files = values.num_rows();
+        let conjuncts = Predicate::conjuncts_over(self.planner, self.request, values.schema_ref(), self.asked_at_us);
+        conjuncts.iter().fold(BooleanBuffer::new_set(files), |may_match, conjunct| {
+            let arrays = conjunct.columns().iter().map(|&column| Arc::clone(values.column(column))).collect();
+            // An error is for the scan itself to report, if it meets it.
+            let Ok(matches) = conjunct.evaluate(arrays, files) else { return may_match };
+            &may_match & &conjunct.columns().iter().fold(matches.values().clone(), |matches, &column| &matches | &unknown[column])
+        })
+    }
+}

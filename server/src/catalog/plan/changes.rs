@@ -1,0 +1,155 @@
+//! What happens when an object turns out overwritten or deleted under a plan.
+//!
+//! 1. The read that finds it fails. [`Catalog::invalidate_after`] drops what was cached of the object, and makes the error `Changed`.
+//! 2. [`restart_on_change`] starts the work over, unless rows have left that this would repeat or contradict.
+//! 3. [`Catalog::confirm`] makes that rare: it asks the store before the first row leaves, if a later row would have to come from there.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use flightcache_proto::{Error, ErrorKind, ObjectShare, Result, ScanRequest, Ticket};
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, TryStreamExt as _};
+use tokio::time::Instant;
+
+use super::super::Catalog;
+use super::super::packed::FooterSummary;
+use super::{ObjectPlan, ScanPlan};
+use crate::access::Caller;
+use crate::log::excerpt;
+use crate::meter::ScanMeter;
+use crate::object::{Freshness, ObjectRef};
+use crate::table::FOOTERS_AT_A_TIME;
+
+/// Times that one piece of work starts over before it fails.
+const MAX_RESTARTS: usize = 5;
+
+/// Runs `attempt`, and again while it fails with `Changed` and `may_restart`. Planning, scans and statements all start over here.
+pub(crate) async fn restart_on_change<S: Send, T>(
+    state: &mut S,
+    attempt: impl for<'a> Fn(&'a mut S) -> BoxFuture<'a, Result<T>>,
+    may_restart: impl Fn(&S) -> bool,
+) -> Result<T> {
+    for _ in 0..MAX_RESTARTS {
+        match attempt(state).await {
+            Err(error) if error.kind == ErrorKind::Changed && may_restart(state) => {
+                tracing::info!(cause = excerpt(&error.message), "an object changed while it was read: starting over");
+            }
+            done => return done,
+        }
+    }
+    attempt(state).await
+}
+
+impl Catalog {
+    /// Invalidates what a failed read of an object's data shows to be outdated. Returns the error to report.
+    ///
+    /// - The object was overwritten or deleted: its footer and the listings that name it go, here and on other servers.
+    /// - The data does not fit a footer that another server sent: the footer goes. Then the object is read again by a footer from the store,
+    ///   which shows whether the object itself is corrupt.
+    pub(crate) fn invalidate_after(&self, error: Error, footer: &FooterSummary) -> Error {
+        match error.kind {
+            ErrorKind::NotFound => self.deleted(&footer.object),
+            ErrorKind::Changed => {
+                self.invalidate_object(&footer.object);
+                error
+            }
+            ErrorKind::Corrupt | ErrorKind::Unsupported if footer.is_of_peer => {
+                self.footers.invalidate_known(footer.id.as_deref(), true);
+                Error::new(ErrorKind::Changed, format!("{} (by a footer that another server sent)", error.message))
+            }
+            _ => error,
+        }
+    }
+
+    /// Invalidates an object that a listing, a plan or a ticket names and the store no longer has. Returns the error to report.
+    pub(super) fn deleted(&self, object: &ObjectRef) -> Error {
+        self.invalidate_object(object);
+        Error::new(
+            ErrorKind::Changed,
+            format!("{}: no such object any more; it was deleted since the scan was planned", object.url()),
+        )
+    }
+
+    /// Invalidates objects on this server alone, and the listings that name them, when one of them has turned out outdated. The server that
+    /// found that reports the one that changed.
+    pub(crate) fn invalidate_objects<'a>(&self, urls: impl Iterator<Item = &'a str>) {
+        let urls: HashSet<&str> = urls.collect();
+        self.footers.invalidate_urls(&urls);
+        self.tables.invalidate_around(&urls);
+    }
+
+    fn invalidate_object(&self, object: &ObjectRef) {
+        self.footers.invalidate_everywhere(object.url());
+        self.tables.invalidate(object.url());
+    }
+
+    /// Plans a scan again on the current versions: all of it, or its objects from `first` on. The answer's schema has to stay.
+    pub(crate) async fn replan(
+        self: &Arc<Self>,
+        plan: &ScanPlan,
+        first: Option<usize>,
+        limit: Option<u64>,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Arc<ScanPlan>> {
+        let ticket = match (&plan.snapshot.definition, first) {
+            (Some(table), None) => Ticket::Scan(ScanRequest { url: table.to_string(), ..plan.request.clone() }),
+            (_, first) => {
+                let followed = |object: &ObjectPlan| {
+                    let share = object.share(object.row_groups.iter().map(|group| group.number).collect());
+                    if object.whole { ObjectShare { row_groups: None, ..share } } else { share }
+                };
+                let mut share = plan.share_of(plan.objects[first.unwrap_or(0)..].iter().map(followed).collect());
+                share.scan.limit = limit;
+                Ticket::Share(share)
+            }
+        };
+        // The caller's rights were checked for this URL, and they cover whatever it comes to stand for.
+        let again = self.plan_once(&ticket, super::Purpose::Read, &Caller::everybody(), meter).await?;
+        if again.schema.fields() != plan.schema.fields() {
+            let message = format!("{}: overwritten while it was read, by one of another schema", plan.request.url);
+            return Err(Error::new(ErrorKind::Changed, message));
+        }
+        Ok(again)
+    }
+
+    /// Whether the store may have changed under a plan since the request that began at `since` last heard from it.
+    pub(crate) fn is_unconfirmed(&self, plan: &ScanPlan, since: Instant) -> bool {
+        let is_unconfirmed = |object: &ObjectPlan| {
+            let object = &object.footer;
+            // An immutable object may still be deleted from its directory.
+            let may_change = object.object.source().freshness() != Freshness::Immutable || !plan.snapshot.is_one_object;
+            may_change
+                && object.id.is_some()
+                && self.footers.resident_of(object.object.url()).is_none_or(|(_, confirmed_at)| confirmed_at < since)
+        };
+        plan.objects.iter().filter(|object| !object.row_groups.is_empty()).any(is_unconfirmed)
+    }
+
+    /// Fails with `Changed` unless the store has confirmed the planned versions no earlier than `since`. That takes one listing, or one
+    /// conditional read for a single object.
+    pub(crate) async fn confirm(self: &Arc<Self>, plan: &ScanPlan, since: Instant, meter: &Arc<ScanMeter>) -> Result<()> {
+        let objects: Vec<&FooterSummary> =
+            plan.objects.iter().filter(|object| !object.row_groups.is_empty()).map(|object| &*object.footer).collect();
+        let listing = match &plan.snapshot.definition {
+            Some(table) if objects.len() > 1 => self.tables.versions_since(table.url(), since, meter).await?,
+            _ => None,
+        };
+        let listing = listing.as_ref();
+        let confirm = |planned: &'_ FooterSummary| {
+            let (object, id) = (planned.object.clone(), planned.id.clone());
+            async move {
+                let listed = listing.map(|listing| listing.of(&object)).transpose().map_err(|_| self.deleted(&object))?;
+                match self.footers.confirmed_since(&object, listed.flatten(), since, meter).await {
+                    Err(error) if error.kind == ErrorKind::NotFound => Err(self.deleted(&object)),
+                    Ok(current) if current.id != id => {
+                        Err(Error::new(ErrorKind::Changed, format!("{}: overwritten since it was cached", object.url())))
+                    }
+                    current => current.map(drop),
+                }
+            }
+        };
+        let confirmations: Vec<_> = objects.into_iter().map(confirm).collect();
+        futures::stream::iter(confirmations).buffer_unordered(FOOTERS_AT_A_TIME).try_collect().await
+    }
+}

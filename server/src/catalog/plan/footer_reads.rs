@@ -1,0 +1,112 @@
+//! The footers that one request reads. Each is looked up once, so all that the request plans is of one version of each object.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use flightcache_proto::{Error, ErrorKind, ObjectShare, Result, Share};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+
+use super::super::Catalog;
+use super::footer_ref::FooterRef;
+use crate::meter::ScanMeter;
+use crate::object::ObjectRef;
+use crate::table::{DataFile, FileHead, FooterReader};
+
+const PARQUET_MAGIC: &[u8] = b"PAR1";
+
+pub(super) struct FooterReads {
+    catalog: Arc<Catalog>,
+    meter: Arc<ScanMeter>,
+    /// What a share's ticket says of its objects, by URL.
+    shares: HashMap<String, ObjectShare>,
+    /// The ticket is another server's. That server has validated the versions, so the store is not asked whether they are current.
+    is_for_peer: bool,
+    /// By URL. The lock guards map operations only.
+    read: Mutex<HashMap<Arc<str>, Result<FooterRef>>>,
+}
+
+impl FooterReads {
+    pub(super) fn new(catalog: &Arc<Catalog>, meter: &Arc<ScanMeter>) -> Self {
+        Self {
+            catalog: Arc::clone(catalog),
+            meter: Arc::clone(meter),
+            shares: HashMap::new(),
+            is_for_peer: false,
+            read: Mutex::default(),
+        }
+    }
+
+    pub(super) fn of_share(catalog: &Arc<Catalog>, share: &Share, is_for_peer: bool, meter: &Arc<ScanMeter>) -> Self {
+        let shares = share.objects.iter().map(|object| (object.url.clone(), object.clone())).collect();
+        Self { shares, is_for_peer, ..Self::new(catalog, meter) }
+    }
+
+    /// The footer of a file. The plan holds it, unless it `is_of_many`.
+    pub(super) async fn footer(&self, file: &DataFile, is_of_many: bool) -> Result<FooterRef> {
+        if let Some(known) = self.lock().get(file.object.url()) {
+            return known.clone();
+        }
+        let footer = self.read(file, is_of_many).await;
+        self.lock().entry(file.object.shared_url()).or_insert(footer).clone()
+    }
+
+    async fn read(&self, file: &DataFile, is_of_many: bool) -> Result<FooterRef> {
+        let Self { catalog, meter, .. } = self;
+        let object = &file.object;
+        let share = self.shares.get(object.url());
+        let of_peers = catalog.footer_of_peers(object, share, meter);
+        let asked_at = tokio::time::Instant::now();
+        let named = share.and_then(|share| share.version.as_deref());
+        let footer = match named {
+            Some(version) if self.is_for_peer => catalog.footers.of_version(object, version, of_peers, meter).await,
+            None if self.is_for_peer => Err(Error::invalid("servers ask each other for versions, which they name")),
+            _ => catalog.footers.get(object, file.listed.as_ref().map(|(version, at)| (version, *at)), of_peers, meter).await,
+        };
+        let footer = match (footer, named) {
+            // The ticket may be of a version that this server has not seen yet.
+            (Ok(known), Some(named))
+                if !self.is_for_peer && known.version().is_some_and(|version| version.to_string() != named) =>
+            {
+                catalog.footers.confirmed_since(object, None, asked_at, meter).await
+            }
+            (footer, _) => footer,
+        };
+        match footer {
+            Err(error) if error.kind == ErrorKind::NotFound && (file.size.is_some() || share.is_some()) => {
+                Err(catalog.deleted(object))
+            }
+            footer => Ok(FooterRef::new(&footer?, !is_of_many)),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, Result<FooterRef>>> {
+        self.read.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl FooterReader for FooterReads {
+    fn head<'a>(&'a self, file: &'a DataFile, is_of_many: bool) -> BoxFuture<'a, Result<Arc<FileHead>>> {
+        async move { Ok(Arc::clone(&self.footer(file, is_of_many).await?.head)) }.boxed()
+    }
+
+    fn begins_as_parquet<'a>(&'a self, file: &'a DataFile) -> BoxFuture<'a, Result<bool>> {
+        let magic = 0..PARQUET_MAGIC.len() as u64;
+        async move {
+            if file.size.is_some_and(|size| size < magic.end) {
+                return Ok(false);
+            }
+            let bytes = file.object.ranges(None, std::slice::from_ref(&magic), &self.catalog.limits, &self.meter).await?;
+            Ok(bytes.get(magic).is_some_and(|bytes| bytes == PARQUET_MAGIC))
+        }
+        .boxed()
+    }
+
+    fn is_empty<'a>(&'a self, object: &'a ObjectRef) -> BoxFuture<'a, bool> {
+        object.is_empty().boxed()
+    }
+
+    fn meter(&self) -> &Arc<ScanMeter> {
+        &self.meter
+    }
+}

@@ -1,0 +1,188 @@
+//! What a footer's statistics say of a column, as far as they can be trusted. Pruning, `min` and `max`, orderings and bounds all ask here.
+
+use std::sync::Arc;
+
+use arrow::array::{Array as _, ArrayRef, BooleanArray, UInt64Array, make_comparator};
+use arrow::compute::{SortOptions, nullif};
+use arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::ScalarValue;
+use flightcache_piece::leaf_types;
+use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
+use parquet::basic::{ColumnOrder, ConvertedType, SortOrder, Type as PhysicalType};
+use parquet::file::metadata::{FileMetaData, RowGroupMetaData};
+use parquet::file::statistics::Statistics;
+
+use super::footer::Footer;
+use crate::table::{ColumnSource, FileHead};
+
+/// The least and the greatest value of a column in some row groups, in the table's type. NULL where they are unknown.
+///
+/// Bounds of floats say nothing of NaN, which writers leave out.
+pub(super) struct ColumnBounds {
+    pub(super) least: ArrayRef,
+    pub(super) greatest: ArrayRef,
+    /// All known bounds are values of the column.
+    pub(super) is_least_exact: bool,
+    pub(super) is_greatest_exact: bool,
+}
+
+/// Whether the bounds in a chunk's statistics were found by the order in which we compare its values.
+///
+/// The rules are those of `parquet.thrift`, at `Statistics` and `ColumnOrder`.
+fn are_bounds_trusted(file: &FileMetaData, leaf: usize, statistics: &Statistics) -> bool {
+    let column = file.schema_descr().column(leaf);
+    let is_bytes = matches!(column.physical_type(), PhysicalType::BYTE_ARRAY | PhysicalType::FIXED_LEN_BYTE_ARRAY);
+    // The deprecated fields were filled by signed comparison of the physical values, byte by byte for byte arrays.
+    let is_signed_number =
+        column.physical_type() == PhysicalType::BOOLEAN || !is_bytes && column.sort_order() == SortOrder::SIGNED;
+    // Before Arrow 4, its C++ writer compared decimals as unsigned bytes (PARQUET-1655).
+    let is_old_cpp_decimal = is_bytes
+        && column.converted_type() == ConvertedType::DECIMAL
+        && file.created_by().is_some_and(|writer| writer.starts_with("parquet-cpp version"));
+    match file.column_orders().map_or(Some(&ColumnOrder::UNDEFINED), |orders| orders.get(leaf)) {
+        _ if column.sort_order() == SortOrder::UNDEFINED || is_old_cpp_decimal => false,
+        Some(ColumnOrder::TYPE_DEFINED_ORDER(_)) if !statistics.is_min_max_deprecated() => true,
+        Some(ColumnOrder::TYPE_DEFINED_ORDER(_) | ColumnOrder::UNDEFINED) => is_signed_number,
+        Some(ColumnOrder::UNKNOWN) | None => false,
+    }
+}
+
+/// The leaf of a root column that is not nested, and a converter of its statistics.
+fn converter(footer: &Footer, column: usize) -> Option<(usize, StatisticsConverter<'_>)> {
+    let field = footer.schema.field(column);
+    let leaves = Some(footer.leaves(column)).filter(|leaves| leaves.len() == 1 && !field.data_type().is_nested())?;
+    let converter =
+        StatisticsConverter::from_column_index(leaves.start, field, footer.metadata.file_metadata().schema_descr()).ok()?;
+    Some((leaves.start, converter.with_missing_null_counts_as_zero(false)))
+}
+
+/// The bounds of a table's column in row groups of a file.
+pub(super) fn bounds(footer: &Footer, source: &ColumnSource, groups: &[&RowGroupMetaData]) -> Option<ColumnBounds> {
+    match source {
+        ColumnSource::File(column) => file_bounds(footer, *column, groups),
+        ColumnSource::Converted(column, conversion) => {
+            let bounds = file_bounds(footer, *column, groups)?;
+            let (least, is_exact) = conversion.apply_to_bounds(&bounds.least)?;
+            let (greatest, _) = conversion.apply_to_bounds(&bounds.greatest)?;
+            Some(ColumnBounds {
+                least,
+                greatest,
+                is_least_exact: is_exact && bounds.is_least_exact,
+                is_greatest_exact: is_exact && bounds.is_greatest_exact,
+            })
+        }
+        ColumnSource::Constant(value) => {
+            let values = value.to_array_of_size(groups.len()).ok()?;
+            Some(ColumnBounds { least: Arc::clone(&values), greatest: values, is_least_exact: true, is_greatest_exact: true })
+        }
+        ColumnSource::Unreadable(..) => None,
+    }
+}
+
+fn file_bounds(footer: &Footer, column: usize, groups: &[&RowGroupMetaData]) -> Option<ColumnBounds> {
+    let (leaf, converter) = converter(footer, column)?;
+    let file = footer.metadata.file_metadata();
+    let statistics = |at: usize| groups[at].column(leaf).statistics();
+    let is_trusted: Vec<bool> =
+        (0..groups.len()).map(|at| statistics(at).is_some_and(|known| are_bounds_trusted(file, leaf, known))).collect();
+    if !is_trusted.contains(&true) {
+        return None;
+    }
+    // The converter panics on a decimal of more bytes than its type has.
+    let converted = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        Some((converter.row_group_mins(groups.iter().copied()).ok()?, converter.row_group_maxes(groups.iter().copied()).ok()?))
+    }));
+    let (mut least, mut greatest) = converted.ok()??;
+    let data_type = footer.schema.field(column).data_type();
+    if data_type.is_floating() {
+        least = float_bounds(&least, -0.0)?;
+        greatest = float_bounds(&greatest, 0.0)?;
+    }
+    let compare = make_comparator(&least, &greatest, SortOptions::default()).ok()?;
+    // A writer that met NaN has compared other values with it, so one NaN spoils both bounds.
+    let is_spoiled =
+        |at: usize| if least.is_valid(at) && greatest.is_valid(at) { compare(at, at).is_gt() } else { data_type.is_floating() };
+    let is_unknown: BooleanArray = (0..groups.len()).map(|at| Some(!is_trusted[at] || is_spoiled(at))).collect();
+    let least = nullif(&least, &is_unknown).ok()?;
+    let greatest = nullif(&greatest, &is_unknown).ok()?;
+    // Writers may cut long text short, and say whether they did.
+    let is_text = data_type.is_string() || data_type.is_binary() || matches!(data_type, DataType::FixedSizeBinary(_));
+    let is_exact = |values: &ArrayRef, is_said: fn(&Statistics) -> bool| {
+        !data_type.is_floating()
+            && (!is_text || (0..groups.len()).all(|at| values.is_null(at) || statistics(at).is_some_and(is_said)))
+    };
+    Some(ColumnBounds {
+        is_least_exact: is_exact(&least, Statistics::min_is_exact),
+        is_greatest_exact: is_exact(&greatest, Statistics::max_is_exact),
+        least,
+        greatest,
+    })
+}
+
+/// Bounds of floats with NaN as unknown, and with `zero` for either zero: writers take the two for equal, and comparisons here may not.
+fn float_bounds(bounds: &ArrayRef, zero: f64) -> Option<ArrayRef> {
+    use arrow::array::{AsArray as _, Float64Array};
+    let doubles = arrow::compute::cast(bounds, &DataType::Float64).ok()?;
+    let doubles = doubles.as_primitive::<arrow::datatypes::Float64Type>().iter();
+    let widened: Float64Array =
+        doubles.map(|bound| bound.filter(|bound| !bound.is_nan()).map(|bound| if bound == 0.0 { zero } else { bound })).collect();
+    arrow::compute::cast(&widened, bounds.data_type()).ok()
+}
+
+/// The number of NULLs of a table's column in row groups of a file. NULL where it is unknown.
+pub(super) fn null_counts(footer: &Footer, source: &ColumnSource, groups: &[&RowGroupMetaData]) -> Option<UInt64Array> {
+    let of_constant =
+        |is_null: bool| groups.iter().map(|group| if is_null { group.num_rows().unsigned_abs() } else { 0 }).collect();
+    match source {
+        ColumnSource::File(column) if footer.schema.field(*column).data_type().is_null() => Some(of_constant(true)),
+        ColumnSource::File(column) | ColumnSource::Converted(column, _) => {
+            converter(footer, *column)?.1.row_group_null_counts(groups.iter().copied()).ok()
+        }
+        ColumnSource::Constant(value) => Some(of_constant(ScalarValue::is_null(value))),
+        ColumnSource::Unreadable(..) => None,
+    }
+}
+
+/// What a table needs to know of a footer.
+pub(super) fn head(footer: &Footer) -> FileHead {
+    let groups = || footer.metadata.row_groups().iter().filter(|group| group.num_rows() > 0);
+    let is_all_null = |group: &RowGroupMetaData, leaf: usize| {
+        let chunk = group.column(leaf);
+        let has_no_bounds = |known: &&Statistics| known.min_bytes_opt().is_none() && known.max_bytes_opt().is_none();
+        chunk.statistics().filter(has_no_bounds).and_then(Statistics::null_count_opt) == Some(chunk.num_values().unsigned_abs())
+    };
+    let is_null = |column: &usize| {
+        !footer.schema.field(*column).data_type().is_nested()
+            && groups().all(|group| footer.leaves(*column).all(|leaf| is_all_null(group, leaf)))
+    };
+    let fits_nanoseconds = |group: &RowGroupMetaData, leaf: usize, unit: TimeUnit| {
+        let nanos = match unit {
+            TimeUnit::Second => 1_000_000_000,
+            TimeUnit::Millisecond => 1_000_000,
+            TimeUnit::Microsecond => 1_000,
+            TimeUnit::Nanosecond => return true,
+        };
+        match group.column(leaf).statistics() {
+            _ if is_all_null(group, leaf) => true,
+            Some(known @ Statistics::Int64(values)) if are_bounds_trusted(footer.metadata.file_metadata(), leaf, known) => {
+                [values.min_opt(), values.max_opt()]
+                    .iter()
+                    .all(|bound| bound.is_some_and(|bound| bound.checked_mul(nanos).is_some()))
+            }
+            _ => false,
+        }
+    };
+    let is_far = |column: &usize| {
+        let mut leaves = footer.leaves(*column).zip(leaf_types(footer.schema.field(*column).data_type()));
+        leaves.any(|(leaf, data_type)| matches!(data_type, DataType::Timestamp(unit, _) if !groups().all(|group| fits_nanoseconds(group, leaf, *unit))))
+    };
+    let columns = 0..footer.schema.fields().len();
+    FileHead {
+        id: footer.id.clone(),
+        schema: Arc::clone(&footer.schema),
+        rows: footer.rows(),
+        null_columns: columns.clone().filter(is_null).collect(),
+        far_columns: columns.filter(is_far).collect(),
+        pandas_hash: std::sync::OnceLock::new(),
+    }
+}

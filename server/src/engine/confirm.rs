@@ -1,0 +1,128 @@
+//! Confirming versions before the first row leaves.
+//!
+//! A scan whose chunks are all cached answers from the version that it planned on, within the source's freshness. One that has to read some
+//! from the store would fail there if the object was overwritten meanwhile, perhaps after rows have left. So it asks the store first.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use flightcache_proto::action::{CachedRequest, ObjectChunks, TableInfo, TablePart, TableRequest};
+use flightcache_proto::{ErrorKind, Result, ScanRequest, Ticket};
+use futures::FutureExt as _;
+use tokio::time::Instant;
+
+use super::Engine;
+use crate::access::Caller;
+use crate::catalog::{Described, ObjectPlan, Purpose, ScanPlan, TableParts, restart_on_change};
+use crate::meter::ScanMeter;
+
+impl Engine {
+    /// Plans a scan whose rows are about to be read. A share's versions were confirmed when its scan was planned.
+    pub(crate) async fn plan_to_read(
+        &self,
+        purpose: Purpose,
+        ticket: &Ticket,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Arc<ScanPlan>> {
+        let since = Instant::now();
+        let mut planning = (self, ticket, caller, meter);
+        let plan = restart_on_change(
+            &mut planning,
+            |(engine, ticket, caller, meter)| {
+                async move {
+                    let plan = engine.catalog.plan_for(purpose, ticket, caller, meter).await?;
+                    // A single unit is loaded before its rows leave, and so are single rows. Then a scan can still start over.
+                    let is_at_risk =
+                        plan.row_groups().nth(1).is_some() && plan.request.rows.is_none() || purpose != Purpose::Read;
+                    if is_at_risk && matches!(ticket, Ticket::Scan(_)) {
+                        engine.confirm(&plan, false, since, meter).await?;
+                    }
+                    Ok(plan)
+                }
+                .boxed()
+            },
+            |(_, ticket, ..)| matches!(ticket, Ticket::Scan(_)),
+        );
+        plan.await
+    }
+
+    /// Describes a table to a client's planner. Its statements cannot start over, so a scan's versions are confirmed here.
+    pub(crate) async fn describe(
+        &self,
+        request: TableRequest,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<(TableInfo, TableParts)> {
+        let TableRequest { url, now, part, .. } = request;
+        if now {
+            self.catalog.invalidate_url(&url, caller)?;
+        }
+        let since = Instant::now();
+        let mut describing = (self, url, part, caller, meter);
+        let described = restart_on_change(
+            &mut describing,
+            |(engine, url, part, caller, meter)| {
+                async move {
+                    let open = engine.catalog.open_table(url, caller, meter).await?;
+                    if let Some(TablePart::Scan { columns, predicate }) = part.clone() {
+                        let scan =
+                            Ticket::Scan(ScanRequest { columns: Some(columns), predicate, ..ScanRequest::new(url.as_str()) });
+                        // What is wrong with the scan is for the scan itself to report.
+                        if let Ok(plan) = engine.catalog.plan_table(&open, &scan, Purpose::Describe).await {
+                            engine.confirm(&plan, true, since, meter).await?;
+                        }
+                    }
+                    engine.catalog.describe(&open, Described::of(part.clone(), None), meter).await
+                }
+                .boxed()
+            },
+            |_| true,
+        );
+        described.await
+    }
+
+    /// Fails with `Changed` if the plan needs chunks that no server has cached, and the store has other versions than it had before `since`.
+    ///
+    /// A filter leaves chunks unread for good: those of other columns, in row groups without a match. They count only the first time that a plan
+    /// is used, or each repeat would ask the store. If the scan `may_skip` row groups by filters that the plan lacks, that holds for all chunks.
+    pub(crate) async fn confirm(&self, plan: &ScanPlan, may_skip: bool, since: Instant, meter: &Arc<ScanMeter>) -> Result<()> {
+        let columns = match (plan.was_confirmed.load(Ordering::Relaxed), &plan.predicate) {
+            (true, _) if may_skip || plan.request.limit.is_some() => return Ok(()),
+            (true, Some(predicate)) => predicate.columns().to_vec(),
+            _ => plan.read_columns(),
+        };
+        if self.catalog.is_unconfirmed(plan, since) && !self.is_cached(plan, &columns).await {
+            match self.catalog.confirm(plan, since, meter).await {
+                Err(error) if error.kind == ErrorKind::Changed => return Err(error),
+                // The scan meets any other failure itself, if it does need the store.
+                _ => {}
+            }
+        }
+        plan.was_confirmed.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Whether this server or their owners have the chunks of these columns, in all units of a plan.
+    async fn is_cached(&self, plan: &ScanPlan, columns: &[usize]) -> bool {
+        let missing_here = |object: &ObjectPlan| {
+            let chunks = ObjectChunks {
+                url: object.footer.object.url().to_owned(),
+                footer: object.footer.id.as_ref()?.footer,
+                row_groups: object.row_groups.iter().map(|group| group.number).collect(),
+                columns: object.file_columns(columns).into_iter().map(|column| column as u32).collect(),
+            };
+            Some(ObjectChunks { row_groups: self.store.uncached_row_groups(&chunks), ..chunks })
+                .filter(|missing| !missing.row_groups.is_empty())
+        };
+        let missing: Vec<ObjectChunks> =
+            plan.objects.iter().filter(|object| !object.row_groups.is_empty()).filter_map(missing_here).collect();
+        missing.is_empty() || self.peers.have_owners_cached(missing).await
+    }
+
+    /// Whether this server has all the chunks that another one asks about.
+    pub(crate) fn has_cached(&self, request: &CachedRequest, caller: &Caller) -> Result<bool> {
+        caller.check_server()?;
+        Ok(request.objects.iter().all(|chunks| self.store.uncached_row_groups(chunks).is_empty()))
+    }
+}

@@ -1,0 +1,84 @@
+//! Keys that S3 allows and `object_store` cannot name: with empty segments (`a//b`), `.` or `..` segments, or control characters.
+//!
+//! The library fails a whole listing for one such key. So these keys are marked in the store's response before the library parses it. A
+//! marked key cannot be read, but a table that it is no part of can.
+
+use std::borrow::Cow;
+
+/// Begins each segment that the library would refuse. A noncharacter: Unicode reserves it for internal use.
+const MARK: char = '\u{fdd0}';
+
+/// The key as the store has it, if it was marked. Control characters stay replaced.
+pub(crate) fn unreadable_key(url: &str) -> Option<String> {
+    url.contains(MARK).then(|| url.replace(MARK, ""))
+}
+
+/// Marks the odd keys in the XML of a listing.
+pub(super) fn mark_keys(xml: &str) -> String {
+    let mut marked = String::with_capacity(xml.len());
+    let mut rest = xml;
+    while let Some((before, after)) = rest.split_once("<Key>")
+        && let Some((key, after)) = after.split_once("</Key>")
+    {
+        marked.extend([before, "<Key>"]);
+        // A closing slash is a directory's marker, which the library takes.
+        let (key, end) = key.strip_suffix('/').map_or((key, ""), |key| (key, "/"));
+        for (at, segment) in key.split('/').enumerate() {
+            marked.extend([if at == 0 { "" } else { "/" }, &mark_segment(segment)]);
+        }
+        marked.extend([end, "</Key>"]);
+        rest = after;
+    }
+    marked + rest
+}
+
+fn mark_segment(segment: &str) -> Cow<'_, str> {
+    if matches!(segment, "" | "." | "..") {
+        return format!("{MARK}{segment}").into();
+    }
+    if !segment.contains("&#") && !segment.contains(|c: char| c.is_ascii_control()) {
+        return segment.into();
+    }
+    let replacement = format!("{MARK}{}", char::REPLACEMENT_CHARACTER);
+    let mut parts = segment.split("&#");
+    let mut marked = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        match part.split_once(';').filter(|(number, _)| is_control(number)) {
+            Some((_, after)) => marked.extend([replacement.as_str(), after]),
+            None => marked.extend(["&#", part]),
+        }
+    }
+    marked.replace(|c: char| c.is_ascii_control(), &replacement).into()
+}
+
+/// Whether the number of an XML character reference, `13` or `xD`, is that of a control character.
+fn is_control(number: &str) -> bool {
+    let code = number.strip_prefix('x').map_or_else(|| number.parse(), |hex| u8::from_str_radix(hex, 16));
+    code.is_ok_and(|code| code.is_ascii_control())
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::path::Path;
+
+    use super::*;
+
+    fn marked(key: &str) -> String {
+        let xml = mark_keys(&format!("<Contents><Key>{key}</Key><Size>1</Size></Contents>"));
+        xml.strip_prefix("<Contents><Key>").unwrap().strip_suffix("</Key><Size>1</Size></Contents>").unwrap().to_owned()
+    }
+
+    #[test]
+    fn odd_keys_become_paths_and_others_stay() {
+        for key in ["t/a.parquet", "t/k=1/", "a&amp;b/it&#39;s", "größe/.hidden"] {
+            assert_eq!((marked(key).as_str(), unreadable_key(key)), (key, None));
+        }
+        for key in ["t//a", "/t/a", "t/./a", "t/../a", "t//"] {
+            assert!(Path::parse(marked(key)).is_ok(), "{key}");
+            assert_eq!(unreadable_key(&marked(key)).as_deref(), Some(key));
+        }
+        for key in ["t/Icon&#13;", "t/Icon&#xD;", "t/Icon\r"] {
+            assert_eq!(unreadable_key(&marked(key)).as_deref(), Some("t/Icon\u{fffd}"));
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Running a plan. If an object turns out overwritten or deleted, the scan is planned again:
+//!
+//! - all of it, on a new listing, if nothing was sent yet;
+//! - from that object on, if only rows of earlier objects were sent.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use flightcache_proto::Result;
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, Stream, StreamExt as _};
+
+use super::{AnswerPart, ReadAt, Scanner};
+use crate::catalog::{ObjectPlan, ScanPlan, restart_on_change, versions};
+use crate::meter::ScanMeter;
+
+/// The parts of an answer, each with the index of its object. That is 0 where rows do not come object by object.
+pub(super) type Parts = BoxStream<'static, (usize, Result<AnswerPart>)>;
+
+struct Execution {
+    scanner: Arc<Scanner>,
+    plan: Arc<ScanPlan>,
+    meter: Arc<ScanMeter>,
+    max_set_bytes: u64,
+    read_at: ReadAt,
+    /// The parts that are left, or the object at which they failed.
+    parts: Result<Parts, usize>,
+    /// The objects that were finished by earlier plans.
+    finished: Vec<ObjectPlan>,
+    /// The object of this plan whose rows were sent last.
+    sent_of: Option<usize>,
+    /// Rows that the limit still allows.
+    left: Option<u64>,
+}
+
+impl Scanner {
+    /// As [`Scanner::execute`], for a client that may take column chunks as well, in sets of up to so many bytes.
+    pub fn answer(
+        self: &Arc<Self>,
+        plan: Arc<ScanPlan>,
+        meter: Arc<ScanMeter>,
+        max_set_bytes: u64,
+        read_at: ReadAt,
+    ) -> impl Stream<Item = Result<AnswerPart>> + Send + use<> {
+        let parts = Ok(self.parts(&plan, &meter, max_set_bytes, read_at));
+        let left = plan.request.limit;
+        let mut run = Execution {
+            scanner: Arc::clone(self),
+            plan,
+            meter,
+            max_set_bytes,
+            read_at,
+            parts,
+            finished: Vec::new(),
+            sent_of: None,
+            left,
+        };
+        async_stream::try_stream! {
+            while let Some(part) = restart_on_change(&mut run, |run| run.next().boxed(), Execution::may_restart).await? {
+                let (rows, is_abandoned) = match &part {
+                    AnswerPart::Batch(batch) => (batch.rows.num_rows() as u64, None),
+                    AnswerPart::Chunks(set) => (set.rows as u64, Some(Arc::clone(&set.is_abandoned))),
+                };
+                run.meter.rows.fetch_add(rows, Ordering::Relaxed);
+                run.left = run.left.map(|left| left.saturating_sub(rows));
+                yield part;
+                // Its rows come again, and are counted again.
+                if is_abandoned.is_some_and(|is_abandoned| is_abandoned.load(Ordering::Relaxed)) {
+                    run.meter.rows.fetch_sub(rows, Ordering::Relaxed);
+                }
+            }
+        }
+    }
+
+    /// One run of a plan. It ends with its first error.
+    pub(super) fn parts(
+        self: &Arc<Self>,
+        plan: &Arc<ScanPlan>,
+        meter: &Arc<ScanMeter>,
+        max_set_bytes: u64,
+        read_at: ReadAt,
+    ) -> Parts {
+        let plan = Arc::clone(plan);
+        let meter = Arc::clone(meter);
+        let unordered = |batch: Result<_>| (0, batch.map(AnswerPart::Batch));
+        match plan.aggregate.clone() {
+            Some(aggregate) => self.states(&plan, &aggregate, &meter, read_at).map(unordered).boxed(),
+            None if plan.request.rows.is_some() => self.rows(plan, meter, read_at).map(unordered).boxed(),
+            None => self.units(plan, meter, max_set_bytes, read_at).boxed(),
+        }
+    }
+}
+
+impl Execution {
+    async fn next(&mut self) -> Result<Option<AnswerPart>> {
+        if let Err(failed) = self.parts {
+            self.replan(failed).await?;
+        }
+        let Ok(parts) = &mut self.parts else { return Ok(None) };
+        let Some((object, part)) = parts.next().await else { return Ok(None) };
+        match part {
+            Ok(_) => self.sent_of = Some(object),
+            Err(_) => self.parts = Err(object),
+        }
+        part.map(Some)
+    }
+
+    fn may_restart(&self) -> bool {
+        let Err(failed) = self.parts else { return false };
+        // A ticket's row groups are those of one version.
+        self.sent_of.is_none_or(|sent| sent < failed) && self.plan.objects.get(failed).is_some_and(|object| object.whole)
+    }
+
+    async fn replan(&mut self, failed: usize) -> Result<()> {
+        let first = self.sent_of.map(|_| failed);
+        let plan = self.scanner.catalog.replan(&self.plan, first, self.left, &self.meter).await?;
+        self.finished.extend_from_slice(&self.plan.objects[..first.unwrap_or(0)]);
+        self.meter.versions.store(versions(self.finished.iter().chain(&plan.objects)), Ordering::Relaxed);
+        self.parts = Ok(self.scanner.parts(&plan, &self.meter, self.max_set_bytes, self.read_at));
+        self.plan = plan;
+        self.sent_of = None;
+        Ok(())
+    }
+}

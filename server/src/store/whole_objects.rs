@@ -1,0 +1,54 @@
+//! Small objects that arrived whole with their footers. They are kept until their row groups are loaded, which then takes no request.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use flightcache_proto::{Error, ObjectId};
+
+use crate::catalog::Footer;
+use crate::memory::{Cache, CacheKey, Memory};
+
+#[derive(Clone)]
+pub(super) struct WholeObjects(Arc<Cache<Arc<ObjectId>, WholeObject, Error>>);
+
+struct WholeObject {
+    bytes: Bytes,
+    /// Row groups that were loaded from it.
+    taken: AtomicUsize,
+}
+
+impl CacheKey for Arc<ObjectId> {
+    fn partition_hash(&self) -> u64 {
+        self.footer
+    }
+}
+
+impl WholeObjects {
+    pub(super) fn new(memory: &Arc<Memory>) -> Self {
+        Self(Cache::new(memory, 1))
+    }
+
+    pub(super) fn put(&self, object: &Arc<ObjectId>, bytes: Bytes, request: u64) {
+        let weight_bytes = bytes.len() as u64;
+        self.0.put(object, request, WholeObject { bytes, taken: AtomicUsize::new(0) }, weight_bytes);
+    }
+
+    pub(super) fn has(&self, footer: &Footer) -> bool {
+        footer.id.as_ref().is_some_and(|id| self.0.peek(id).is_some())
+    }
+
+    /// The object's bytes, for the load of one row group. They leave memory with the last one.
+    pub(super) fn take(&self, footer: &Footer) -> Option<Bytes> {
+        let id = footer.id.as_ref()?;
+        let whole = self.0.peek(id)?;
+        if whole.taken.fetch_add(1, Ordering::Relaxed) + 1 >= footer.metadata.num_row_groups() {
+            self.0.remove(id);
+        }
+        Some(whole.bytes.clone())
+    }
+
+    pub(super) fn invalidate_if(&self, matches: impl Fn(&ObjectId) -> bool) {
+        self.0.remove_if(|id| matches(id));
+    }
+}

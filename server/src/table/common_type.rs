@@ -1,0 +1,214 @@
+//! The type that a column has in a table, when its files disagree.
+//!
+//! Types widen within a kind, and integers widen to decimals and doubles. Only the last can lose anything: integers beyond 2^53 are rounded.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::datatypes::{
+    DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType, Field, FieldRef, Fields, IntervalUnit, TimeUnit,
+};
+use flightcache_piece::children;
+
+use super::mapping::by_name;
+
+/// A double has so many decimal digits exactly.
+const DOUBLE_DIGITS: u8 = 15;
+
+/// The field that holds the values of both. It has the first one's name, and the metadata that both agree on.
+///
+/// `is_far` says that some timestamps may not fit nanoseconds. Then nanoseconds give way to microseconds.
+pub(super) fn common_field(a: &Field, b: &Field, is_far: bool) -> Option<Field> {
+    let metadata: HashMap<String, String> = match (a.data_type(), b.data_type()) {
+        (DataType::Null, _) => b.metadata().clone(),
+        (_, DataType::Null) => a.metadata().clone(),
+        _ => a
+            .metadata()
+            .iter()
+            .filter(|(key, value)| b.metadata().get(*key) == Some(value))
+            .map(|(k, v)| (k.clone(), v.clone()))
+            .collect(),
+    };
+    let is_nullable = a.is_nullable() || b.is_nullable() || a.data_type().is_null() || b.data_type().is_null();
+    Some(Field::new(a.name(), common_type(a.data_type(), b.data_type(), is_far)?, is_nullable).with_metadata(metadata))
+}
+
+/// The type that holds the values of both; `None` if there is none.
+pub(super) fn common_type(a: &DataType, b: &DataType, is_far: bool) -> Option<DataType> {
+    use DataType::{Date32, Date64, Duration, Interval, Map, Null, Struct, Time32, Time64, Timestamp};
+    Some(match (a, b) {
+        _ if a == b => a.clone(),
+        (Null, other) | (other, Null) => other.clone(),
+        _ if a.is_numeric() && b.is_numeric() => common_number(a, b)?,
+        _ if is_bytes(a) && is_bytes(b) => common_bytes(a, b),
+        (Timestamp(a, a_zone), Timestamp(b, b_zone)) => {
+            let zone = match (a_zone, b_zone) {
+                _ if a_zone == b_zone => a_zone.clone(),
+                // With any zone, values are instants since 1970 in UTC.
+                (Some(_), Some(_)) => Some("UTC".into()),
+                _ => return None,
+            };
+            let finest = *a.max(b);
+            Timestamp(if is_far && a != b { finest.min(TimeUnit::Microsecond) } else { finest }, zone)
+        }
+        (Date32 | Date64, Date32 | Date64) => Date64,
+        (Time32(a) | Time64(a), Time32(b) | Time64(b)) => match *a.max(b) {
+            unit @ (TimeUnit::Second | TimeUnit::Millisecond) => Time32(unit),
+            unit => Time64(unit),
+        },
+        (Duration(a), Duration(b)) => Duration(*a.max(b)),
+        (Interval(_), Interval(_)) => Interval(IntervalUnit::MonthDayNano),
+        (Struct(a), Struct(b)) => Struct(common_fields(a, b, is_far)?),
+        (Map(a, a_is_sorted), Map(b, b_is_sorted)) => {
+            // Writers have several names for a map's keys and values.
+            let pairs = children(a.data_type()).iter().zip(children(b.data_type()));
+            let entries = pairs.map(|(a, b)| common_field(a, b, is_far)).collect::<Option<Fields>>()?;
+            Map(Arc::new(Field::new(a.name(), Struct(entries), false)), *a_is_sorted && *b_is_sorted)
+        }
+        _ if is_list(a) && is_list(b) => common_list(a, b, Arc::new(common_field(&children(a)[0], &children(b)[0], is_far)?)),
+        _ => return None,
+    })
+}
+
+pub(super) fn is_list(data_type: &DataType) -> bool {
+    use DataType::{FixedSizeList, LargeList, LargeListView, List, ListView};
+    matches!(data_type, List(_) | LargeList(_) | ListView(_) | LargeListView(_) | FixedSizeList(..))
+}
+
+pub(super) fn is_bytes(data_type: &DataType) -> bool {
+    data_type.is_string() || data_type.is_binary() || matches!(data_type, DataType::FixedSizeBinary(_))
+}
+
+fn common_fields(a: &Fields, b: &Fields, is_far: bool) -> Option<Fields> {
+    let in_b = by_name(a, b);
+    let optional = |field: &FieldRef| field.as_ref().clone().with_nullable(true);
+    let common = a.iter().zip(&in_b).map(|(field, at)| match at {
+        Some(at) => common_field(field, &b[*at], is_far),
+        None => Some(optional(field)),
+    });
+    let added = b.iter().enumerate().filter(|(at, _)| !in_b.contains(&Some(*at))).map(|(_, field)| Some(optional(field)));
+    common.chain(added).collect()
+}
+
+fn common_list(a: &DataType, b: &DataType, item: FieldRef) -> DataType {
+    use DataType::{FixedSizeList, LargeList, LargeListView, List};
+    match (a, b) {
+        (FixedSizeList(_, a), FixedSizeList(_, b)) if a == b => FixedSizeList(item, *a),
+        (LargeList(_) | LargeListView(_), _) | (_, LargeList(_) | LargeListView(_)) => LargeList(item),
+        _ => List(item),
+    }
+}
+
+/// Text beside bytes is bytes, which hold both.
+fn common_bytes(a: &DataType, b: &DataType) -> DataType {
+    let is_large = [a, b].iter().any(|data_type| matches!(data_type, DataType::LargeUtf8 | DataType::LargeBinary));
+    match (a.is_string() && b.is_string(), is_large) {
+        (true, false) => DataType::Utf8,
+        (true, true) => DataType::LargeUtf8,
+        (false, false) => DataType::Binary,
+        (false, true) => DataType::LargeBinary,
+    }
+}
+
+fn common_number(a: &DataType, b: &DataType) -> Option<DataType> {
+    let wider = if a.primitive_width() >= b.primitive_width() { a } else { b };
+    if a.is_floating() && b.is_floating()
+        || a.is_signed_integer() && b.is_signed_integer()
+        || a.is_unsigned_integer() && b.is_unsigned_integer()
+    {
+        return Some(wider.clone());
+    }
+    if a.is_floating() || b.is_floating() {
+        let fits = |number: &DataType| {
+            !number.is_decimal() || digits(number).is_some_and(|(whole, scale)| whole + scale <= DOUBLE_DIGITS.into())
+        };
+        return (fits(a) && fits(b)).then_some(DataType::Float64);
+    }
+    if a.is_integer() && b.is_integer() {
+        let signed_bytes = |number: &DataType| Some(number.primitive_width()? * if number.is_signed_integer() { 1 } else { 2 });
+        match signed_bytes(a).max(signed_bytes(b))? {
+            2 => return Some(DataType::Int16),
+            4 => return Some(DataType::Int32),
+            8 => return Some(DataType::Int64),
+            _ => {}
+        }
+    }
+    let (a_whole, a_scale) = digits(a)?;
+    let (b_whole, b_scale) = digits(b)?;
+    let scale = a_scale.max(b_scale);
+    let precision = u8::try_from(a_whole.max(b_whole) + scale).ok().filter(|digits| *digits <= DECIMAL256_MAX_PRECISION)?;
+    let is_long = precision > DECIMAL128_MAX_PRECISION || matches!(wider, DataType::Decimal256(..));
+    let decimal = if is_long { DataType::Decimal256 } else { DataType::Decimal128 };
+    Some(decimal(precision, scale.try_into().ok()?))
+}
+
+/// The decimal digits that an exact number has before and after its point.
+pub(super) fn digits(number: &DataType) -> Option<(i16, i16)> {
+    use DataType::{Decimal32, Decimal64, Decimal128, Decimal256, Int8, Int16, Int32, Int64, UInt8, UInt16, UInt32, UInt64};
+    Some(match number {
+        Int8 | UInt8 => (3, 0),
+        Int16 | UInt16 => (5, 0),
+        Int32 | UInt32 => (10, 0),
+        Int64 => (19, 0),
+        UInt64 => (20, 0),
+        Decimal32(precision, scale)
+        | Decimal64(precision, scale)
+        | Decimal128(precision, scale)
+        | Decimal256(precision, scale) => (i16::from(*precision) - i16::from(*scale), i16::from(*scale)),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn common(a: &str, b: &str, is_far: bool) -> Option<DataType> {
+        let (a, b) = (a.parse().unwrap(), b.parse().unwrap());
+        let common = common_type(&a, &b, is_far);
+        assert_eq!(common, common_type(&b, &a, is_far), "{a} and {b}");
+        common
+    }
+
+    #[test]
+    fn types_widen_and_never_overflow() {
+        for (a, b, expected) in [
+            ("Int8", "Int64", "Int64"),
+            ("UInt8", "Int8", "Int16"),
+            ("UInt32", "Int64", "Int64"),
+            ("UInt32", "Int16", "Int64"),
+            ("UInt64", "Int8", "Decimal128(20, 0)"),
+            ("Int32", "Float32", "Float64"),
+            ("Float16", "Float32", "Float32"),
+            ("Decimal128(5, 4)", "Decimal128(10, 2)", "Decimal128(12, 4)"),
+            ("Decimal128(38, 0)", "Decimal128(38, 10)", "Decimal256(48, 10)"),
+            ("Decimal128(5, 2)", "Int64", "Decimal128(21, 2)"),
+            ("Decimal128(9, 2)", "Float32", "Float64"),
+            ("Utf8View", "Utf8", "Utf8"),
+            ("Utf8", "LargeBinary", "LargeBinary"),
+            ("Timestamp(ms, \"+00:00\")", "Timestamp(ns, \"Etc/UTC\")", "Timestamp(ns, \"UTC\")"),
+            ("Time32(ms)", "Time64(µs)", "Time64(µs)"),
+            ("List(Null)", "LargeList(Utf8)", "LargeList(Utf8)"),
+            ("FixedSizeList(2 x Int32)", "FixedSizeList(3 x Int64)", "List(Int64)"),
+        ] {
+            assert_eq!(common(a, b, false), Some(expected.parse().unwrap()), "{a} and {b}");
+        }
+        assert_eq!(common("Timestamp(ms)", "Timestamp(ns)", true), Some(DataType::Timestamp(TimeUnit::Microsecond, None)));
+    }
+
+    #[test]
+    fn other_kinds_have_no_common_type() {
+        for (a, b) in [
+            ("Int64", "Utf8"),
+            ("Boolean", "Int8"),
+            ("Timestamp(µs)", "Timestamp(µs, \"UTC\")"),
+            ("Date32", "Timestamp(µs)"),
+            ("Decimal128(38, 10)", "Float64"),
+            ("Decimal256(76, 0)", "Decimal256(76, 1)"),
+            ("List(Int64)", "List(Utf8)"),
+            ("List(Int64)", "Int64"),
+        ] {
+            assert_eq!(common(a, b, false), None, "{a} and {b}");
+        }
+    }
+}

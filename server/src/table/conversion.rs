@@ -1,0 +1,175 @@
+//! Conversions from a file's type to its table's. They run after the cache, whose chunks stay in the file's type.
+
+use std::sync::Arc;
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _, StructArray, make_array, new_null_array};
+use arrow::compute::{CastOptions, cast_with_options};
+use arrow::datatypes::{DataType, Fields, TimeUnit};
+use arrow::error::ArrowError;
+use datafusion::common::ScalarValue;
+use flightcache_piece::{children, map_children};
+use flightcache_proto::{Error, Result};
+
+use super::common_type::{common_type, digits, is_bytes, is_list};
+use super::mapping::{MappingRules, absent_value};
+
+/// How the values of a column in a file become those of the table.
+#[derive(Debug)]
+pub struct Conversion {
+    from: DataType,
+    to: DataType,
+    step: Step,
+}
+
+#[derive(Debug)]
+enum Step {
+    Keep,
+    /// The file's type is `Null`.
+    Nulls,
+    /// A cast that fails on overflow.
+    Cast(Loss),
+    /// A struct's fields, in the table's order.
+    Fields(Fields, Vec<FieldSource>),
+    /// A list's elements, or a map's entries.
+    Items(Box<Conversion>),
+}
+
+/// What a cast can do to values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Loss {
+    /// Distinct values stay distinct, and keep their order.
+    None,
+    /// Values keep their order, and some may become equal.
+    Rounds,
+    /// A value that does not survive is an error.
+    Refused,
+}
+
+#[derive(Debug)]
+enum FieldSource {
+    File(usize, Conversion),
+    Constant(ScalarValue),
+}
+
+impl Conversion {
+    /// The conversion between two types; `None` if it could misread values.
+    pub fn between(from: &DataType, to: &DataType, rules: &MappingRules) -> Option<Self> {
+        let step = match (from, to) {
+            _ if from == to => Step::Keep,
+            (DataType::Null, _) => Step::Nulls,
+            (DataType::Struct(from), DataType::Struct(to)) => Self::fields(from, to, rules.find(to, from), rules)?,
+            (DataType::Map(from, _), DataType::Map(to, _)) => {
+                let (DataType::Struct(from_entry), DataType::Struct(to_entry)) = (from.data_type(), to.data_type()) else {
+                    return None;
+                };
+                let by_position = (0..to_entry.len()).map(|at| (at < from_entry.len()).then_some(at)).collect();
+                let step = Self::fields(from_entry, to_entry, by_position, rules)?;
+                Step::Items(Box::new(Self { from: from.data_type().clone(), to: to.data_type().clone(), step }))
+            }
+            _ if is_list(from) && is_list(to) => {
+                Step::Items(Box::new(Self::between(children(from)[0].data_type(), children(to)[0].data_type(), rules)?))
+            }
+            _ if from.is_nested() || to.is_nested() => return None,
+            _ => Step::Cast(loss(from, to, rules.is_declared)?),
+        };
+        Some(Self { from: from.clone(), to: to.clone(), step })
+    }
+
+    fn fields(from: &Fields, to: &Fields, found: Vec<Option<usize>>, rules: &MappingRules) -> Option<Step> {
+        let sources = to.iter().zip(found).map(|(field, found)| match found {
+            Some(at) => Some(FieldSource::File(at, Self::between(from[at].data_type(), field.data_type(), rules)?)),
+            None => absent_value(field, rules).ok().map(FieldSource::Constant),
+        });
+        Some(Step::Fields(to.clone(), sources.collect::<Option<_>>()?))
+    }
+
+    /// Values of the file as values of the table.
+    pub fn apply(&self, array: &ArrayRef) -> Result<ArrayRef> {
+        self.convert(array)
+            .map_err(|e| Error::invalid(format!("a value of type {} does not fit the table's {}: {e}", self.from, self.to)))
+    }
+
+    /// Least or greatest values of the file as those of the table, and whether they are still exact; `None` if they no longer bound it.
+    pub fn apply_to_bounds(&self, bounds: &ArrayRef) -> Option<(ArrayRef, bool)> {
+        let Step::Cast(loss @ (Loss::None | Loss::Rounds)) = self.step else { return None };
+        Some((cast(bounds, &self.to).ok()?, loss == Loss::None))
+    }
+
+    /// A constant of the table's type in the file's, if all comparisons with it give the same result there.
+    pub fn constant_in_file(&self, value: &ArrayRef) -> Option<ArrayRef> {
+        let Step::Cast(Loss::None) = self.step else { return None };
+        let in_file = cast(value, &self.from).ok()?;
+        (*cast(&in_file, &self.to).ok()? == **value).then_some(in_file)
+    }
+
+    /// Whether it only changes how text is stored.
+    pub fn is_of_text(&self) -> bool {
+        self.from.is_string() && self.to.is_string()
+    }
+
+    fn convert(&self, array: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+        match &self.step {
+            Step::Keep => Ok(Arc::clone(array)),
+            Step::Nulls => Ok(new_null_array(&self.to, array.len())),
+            Step::Cast(loss) => {
+                let converted = cast(array, &self.to)?;
+                if *loss == Loss::Refused && *cast(&converted, &self.from)? != **array {
+                    let message = "it has finer digits than the table's unit; declare the column's type to choose the unit";
+                    return Err(ArrowError::CastError(message.to_owned()));
+                }
+                Ok(converted)
+            }
+            Step::Fields(fields, sources) => {
+                let array = array.as_struct();
+                let columns = sources.iter().map(|source| match source {
+                    FieldSource::File(at, conversion) => conversion.convert(array.column(*at)),
+                    FieldSource::Constant(value) => Ok(value.to_array_of_size(array.len())?),
+                });
+                let columns = columns.collect::<Result<_, _>>()?;
+                Ok(Arc::new(StructArray::try_new_with_length(fields.clone(), columns, array.nulls().cloned(), array.len())?))
+            }
+            Step::Items(items) => {
+                // First the table's kind of list around the file's items, then the items.
+                let around = map_children(&self.to, |_| Arc::clone(&children(&self.from)[0]));
+                let is_same_kind = around == self.from || matches!(around, DataType::Map(..));
+                let lists = if is_same_kind { array.to_data() } else { cast(array, &around)?.to_data() };
+                let converted = items.convert(&make_array(lists.child_data()[0].clone()))?;
+                lists.into_builder().data_type(self.to.clone()).child_data(vec![converted.to_data()]).build().map(make_array)
+            }
+        }
+    }
+}
+
+/// What a cast between two flat types can do to values; `None` if it is not made.
+fn loss(from: &DataType, to: &DataType, is_declared: bool) -> Option<Loss> {
+    use DataType::{Date32, Date64, Duration, Time32, Time64, Timestamp};
+    let of_units = |from: &TimeUnit, to: &TimeUnit| match (from <= to, is_declared) {
+        (true, _) => Loss::None,
+        (false, true) => Loss::Rounds,
+        (false, false) => Loss::Refused,
+    };
+    match (from, to) {
+        (Timestamp(from, from_zone), Timestamp(to, to_zone)) if is_declared || from_zone.is_some() == to_zone.is_some() => {
+            Some(of_units(from, to))
+        }
+        _ if common_type(from, to, false).as_ref() == Some(to) => {
+            Some(if to.is_floating() && !from.is_floating() { Loss::Rounds } else { Loss::None })
+        }
+        _ if !is_declared => None,
+        (Time32(from) | Time64(from), Time32(to) | Time64(to)) | (Duration(from), Duration(to)) => Some(of_units(from, to)),
+        (Date64, Date32) => Some(Loss::Rounds),
+        (Date32, Timestamp(..)) => Some(Loss::None),
+        _ if is_bytes(from) && is_bytes(to) => Some(Loss::None),
+        // A narrower number keeps all digits after the point, and overflow is an error.
+        _ => (digits(from)?.1 <= digits(to)?.1).then_some(Loss::None),
+    }
+}
+
+/// A cast that fails on overflow, and shifts no timestamp: one without a zone is taken for UTC.
+fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
+    let options = CastOptions { safe: false, ..CastOptions::default() };
+    let DataType::Timestamp(unit, _) = to else { return cast_with_options(array, to, &options) };
+    let zone = if let DataType::Timestamp(_, zone) = array.data_type() { zone.clone() } else { None };
+    let in_unit = cast_with_options(array, &DataType::Timestamp(*unit, zone), &options)?;
+    in_unit.to_data().into_builder().data_type(to.clone()).build().map(make_array)
+}

@@ -1,0 +1,183 @@
+//! What a table's name stands for: a URL, and perhaps declared columns.
+//!
+//! Settings, handles and other servers have a definition as text. Without declarations that is the URL. With them it is JSON:
+//! `{"url": "s3://lake/sales/", "columns": ["id BIGINT", "net DECIMAL(12, 2)"], "partitioned_by": ["day DATE"]}`.
+
+use std::fmt;
+
+use arrow::datatypes::{DataType, Field};
+use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::parser::{Parser, ParserError};
+use datafusion::sql::sqlparser::tokenizer::Token;
+use flightcache_proto::{Error, ErrorKind, Result};
+use serde::{Deserialize, Serialize};
+
+use super::sql_types;
+use crate::access::Caller;
+use crate::object::canonical;
+
+/// Longer definitions are refused: 3,000 columns with names of 10 letters fit.
+pub(super) const MAX_DEFINITION_BYTES: usize = 64 << 10;
+/// Types that nest deeper are refused, as they are parsed and dropped by recursion.
+const MAX_TYPE_BRACKETS: usize = 256;
+
+/// A table's URL, and the columns that a user declared.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TableDefinition {
+    url: String,
+    /// Each as in SQL: a name and a type.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    columns: Vec<String>,
+    /// Each a name, and perhaps a type.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    partitioned_by: Vec<String>,
+}
+
+/// The declared columns of a table.
+#[derive(Debug, Default)]
+pub(super) struct Declaration {
+    /// In order, partition columns included. One of type `Null` is a partition column whose type follows from its values.
+    pub(super) fields: Vec<Field>,
+    /// Not only partition columns are declared, so the files add no columns.
+    pub(super) is_complete: bool,
+}
+
+impl TableDefinition {
+    /// A checked definition. Each column is a name and a type as in SQL. A partition column may lack its type.
+    pub fn new(url: &str, columns: Vec<String>, partitioned_by: Vec<String>) -> Result<Self> {
+        let definition = Self { url: canonical(url).into_owned(), columns, partitioned_by };
+        definition.declaration()?;
+        Ok(definition)
+    }
+
+    /// Reads the text form. The columns are checked when they are used.
+    pub fn parse(text: &str) -> Result<Self> {
+        if !text.starts_with('{') {
+            return Ok(Self { url: canonical(text).into_owned(), ..Self::default() });
+        }
+        if text.len() > MAX_DEFINITION_BYTES {
+            return Err(Error::invalid(format!("a table's definition of {} bytes; at most {MAX_DEFINITION_BYTES}", text.len())));
+        }
+        let definition: Self = serde_json::from_str(text).map_err(|e| Error::invalid(format!("a table's definition: {e}")))?;
+        let url = canonical(&definition.url).into_owned();
+        Ok(Self { url, ..definition })
+    }
+
+    /// The definition, if its columns are valid.
+    pub fn checked(self) -> Result<Self> {
+        Self::new(&self.url, self.columns, self.partitioned_by)
+    }
+
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Whether it declares any column.
+    pub fn is_declared(&self) -> bool {
+        !self.columns.is_empty() || !self.partitioned_by.is_empty()
+    }
+
+    /// Whether a caller may read the table that a definition's text stands for. Its URL may lack a directory's closing slash.
+    pub fn may_read(text: &str, caller: &Caller) -> bool {
+        Self::parse(text).is_ok_and(|Self { url, .. }| caller.may_read(&url) || caller.may_read(&format!("{url}/")))
+    }
+
+    /// The same columns at another URL.
+    pub(super) fn at(self, url: &str) -> Self {
+        Self { url: url.to_owned(), ..self }
+    }
+
+    pub(super) fn declaration(&self) -> Result<Declaration> {
+        let mut fields: Vec<Field> = Vec::new();
+        let place = |fields: &[Field], field: &Field| fields.iter().position(|known| known.name() == field.name());
+        for text in &self.columns {
+            let field = column(text)?;
+            if field.data_type().is_null() {
+                return Err(Error::invalid(format!("column {text:?} needs a type, as in \"id BIGINT\"")));
+            }
+            if place(&fields, &field).is_some() {
+                return Err(Error::invalid(format!("column {:?} is declared twice", field.name())));
+            }
+            fields.push(field);
+        }
+        let mut partitions = 0;
+        for text in &self.partitioned_by {
+            let field = column(text)?;
+            partitions += 1;
+            match fields.iter().find(|known| known.name().eq_ignore_ascii_case(field.name())) {
+                None => fields.push(field),
+                Some(known) if field.data_type().is_null() || field.data_type() == known.data_type() => {}
+                Some(_) => return Err(Error::invalid(format!("column {:?} is declared with two types", field.name()))),
+            }
+        }
+        Ok(Declaration { is_complete: fields.len() > partitions, fields })
+    }
+}
+
+/// The text form.
+impl fmt::Display for TableDefinition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_declared() {
+            f.write_str(&serde_json::to_string(self).map_err(|_| fmt::Error)?)
+        } else {
+            f.write_str(&self.url)
+        }
+    }
+}
+
+/// A name and a type as in SQL; of type `Null` without one. The name keeps its letter case.
+fn column(text: &str) -> Result<Field> {
+    if text.matches(['(', '[', '<']).count() > MAX_TYPE_BRACKETS {
+        return Err(Error::invalid(format!("a column's type has more than {MAX_TYPE_BRACKETS} brackets")));
+    }
+    let parse = || {
+        let mut parser = Parser::new(&GenericDialect {}).try_with_sql(text)?;
+        let name = parser.parse_identifier()?.value;
+        let sql = (parser.peek_token().token != Token::EOF).then(|| parser.parse_data_type()).transpose()?;
+        parser.expect_token(&Token::EOF)?;
+        Ok((name, sql))
+    };
+    let (name, sql) = parse().map_err(|e: ParserError| Error::invalid(format!("column {text:?}: {e}")))?;
+    let Some(sql) = sql else { return Ok(Field::new(name, DataType::Null, true)) };
+    sql_types::field(&name, &sql)
+        .ok_or_else(|| Error::new(ErrorKind::Unsupported, format!("column {name:?}: the type {sql} is not supported")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn defined(columns: &[&str], partitions: &[&str]) -> Result<TableDefinition> {
+        let owned = |texts: &[&str]| texts.iter().map(ToString::to_string).collect();
+        TableDefinition::new("s3a://lake/t/", owned(columns), owned(partitions))
+    }
+
+    #[test]
+    fn text_forms_round_trip() {
+        assert_eq!(defined(&[], &[]).unwrap().to_string(), "s3://lake/t/");
+        let definition =
+            defined(&["Id BIGINT", "\"net price\" DECIMAL(12, 2)", "tags VARCHAR[]", "day DATE"], &["day", "hour"]).unwrap();
+        assert_eq!(TableDefinition::parse(&definition.to_string()).unwrap(), definition);
+        let declaration = definition.declaration().unwrap();
+        let names: Vec<_> = declaration.fields.iter().map(|field| field.name().as_str()).collect();
+        assert_eq!((names, declaration.is_complete), (vec!["Id", "net price", "tags", "day", "hour"], true));
+        assert!(!defined(&["k VARCHAR"], &["k"]).unwrap().declaration().unwrap().is_complete);
+    }
+
+    #[test]
+    fn mistakes_name_their_column() {
+        for (columns, partitions) in [
+            (&["price"][..], &[][..]),
+            (&["price MONEY"], &[]),
+            (&["price INT", "price INT"], &[]),
+            (&["price INT, b INT"], &[]),
+            (&["price DECIMAL(99, 2)"], &[]),
+            (&["price INT"], &["price DATE"]),
+        ] {
+            let error = defined(columns, partitions).unwrap_err();
+            assert!(error.message.contains("price"), "{error}");
+        }
+        assert!(defined(&[&format!("a INT{}", "[]".repeat(10_000))], &[]).is_err());
+    }
+}

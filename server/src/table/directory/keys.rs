@@ -1,0 +1,196 @@
+//! Which keys of a listing are the files of a table.
+
+use std::collections::BTreeMap;
+
+use flightcache_proto::{Error, ErrorKind, Result};
+
+use crate::object::{KeyMatch, ListedObject, MAX_OBJECTS, Pattern, unreadable_key};
+use crate::table::LeftOut;
+
+const PARQUET_EXTENSIONS: [&str; 3] = ["parquet", "parq", "pq"];
+const CODEC_SUFFIXES: [&str; 11] = ["br", "brotli", "gz", "gzip", "lz4", "lz4_raw", "lzo", "snappy", "sz", "zst", "zstd"];
+/// A longer end of a name is no extension.
+const MAX_EXTENSION_BYTES: usize = 12;
+
+const HIDDEN: &str = "hidden: a name begins with _ or .";
+const EMPTY: &str = "empty, or a directory's marker";
+const OTHER_EXTENSION: &str = "not an extension of Parquet";
+const ODD_KEY: &str = "the key has an empty or relative segment, or a control character";
+pub(super) const NOT_PARQUET: &str = "not Parquet";
+
+/// Sorts the keys of a listing as they arrive.
+pub(super) struct KeySorter<'a> {
+    pattern: &'a Pattern,
+    by_match: BTreeMap<KeyMatch, SortedKeys>,
+    /// Set once a directory that the pattern names has turned out a table of another format.
+    other_format: Option<Error>,
+}
+
+/// The keys that belong to a pattern in one way.
+#[derive(Default)]
+pub(super) struct SortedKeys {
+    pub(super) objects: Vec<ListedObject>,
+    pub(super) left_out: LeftOut,
+    /// The pattern names the files or their extension, so each has to be Parquet.
+    pub(super) are_named: bool,
+    refusal: Option<Error>,
+}
+
+#[derive(PartialEq, Eq)]
+enum Extension {
+    Parquet,
+    None,
+    Other,
+}
+
+impl<'a> KeySorter<'a> {
+    pub(super) fn new(pattern: &'a Pattern) -> Self {
+        Self { pattern, by_match: BTreeMap::new(), other_format: None }
+    }
+
+    /// Takes one key. Returns the bytes of memory that it adds.
+    pub(super) fn add(&mut self, url: &str, object: ListedObject) -> Result<u64> {
+        let pattern = self.pattern;
+        let Some((kind, below)) = pattern.key_match(url) else { return Ok(0) };
+        if kind == KeyMatch::InDirectory && self.other_format.is_none() {
+            self.other_format = other_format(url, below);
+        }
+        let keys = self.by_match.entry(kind).or_default();
+        keys.are_named = kind == KeyMatch::Exact || kind == KeyMatch::Glob && pattern.names_its_extension();
+        let is_of_wildcards = matches!(kind, KeyMatch::Glob | KeyMatch::InMatchedDirectory);
+        let mut matched = url[pattern.scope().len()..url.len() - below.len()].split('/');
+        let odd_key = unreadable_key(url);
+        let reason = if below.split('/').any(is_hidden)
+            || is_of_wildcards && matched.any(|name| is_hidden(name) && !pattern.spells_out(name))
+        {
+            HIDDEN
+        } else if object.size == 0 {
+            EMPTY
+        } else if !below.is_empty() && extension(url) == Extension::Other {
+            OTHER_EXTENSION
+        } else if let Some(key) = odd_key {
+            if keys.are_named || has_parquet_extension(url) {
+                let message = format!("{key:?} cannot be read: {ODD_KEY}; rename it, or name the other files by a glob");
+                keys.refusal = Some(Error::new(ErrorKind::Unsupported, message));
+            }
+            ODD_KEY
+        } else if keys.objects.len() == MAX_OBJECTS {
+            let message = format!("{}: more than {MAX_OBJECTS} objects; use a narrower prefix", pattern.url());
+            let error = Error::new(ErrorKind::ResourceExhausted, message);
+            // Files that the glob matches may still come, and then its directories do not count.
+            if kind != KeyMatch::InMatchedDirectory || pattern.url().ends_with('/') {
+                return Err(self.other_format.take().unwrap_or(error));
+            }
+            keys.refusal = Some(error);
+            return Ok(0);
+        } else {
+            let bytes = object.weight_bytes();
+            keys.objects.push(object);
+            return Ok(bytes);
+        };
+        *keys.left_out.entry(reason.to_owned()).or_default() += 1;
+        Ok(0)
+    }
+
+    /// The keys of the first kind of match that has files.
+    pub(super) fn finish(self) -> Result<SortedKeys> {
+        if let Some(error) = self.other_format {
+            return Err(error);
+        }
+        let mut left_out = LeftOut::new();
+        for mut keys in self.by_match.into_values() {
+            if let Some(error) = keys.refusal {
+                return Err(error);
+            }
+            if !keys.objects.is_empty() {
+                return Ok(keys);
+            }
+            left_out.append(&mut keys.left_out);
+        }
+        Err(self.pattern.glob_error().cloned().unwrap_or_else(|| no_files(self.pattern.url(), &left_out)))
+    }
+}
+
+pub(super) fn no_files(url: &str, left_out: &LeftOut) -> Error {
+    let reasons: Vec<String> = left_out.iter().map(|(reason, count)| format!("; {count} left out ({reason})")).collect();
+    Error::new(ErrorKind::NotFound, format!("{url}: no Parquet objects there{}", reasons.concat()))
+}
+
+pub(super) fn has_parquet_extension(url: &str) -> bool {
+    extension(url) == Extension::Parquet
+}
+
+fn is_hidden(name: &str) -> bool {
+    name.starts_with('.') || name.starts_with('_') && !name.contains('=')
+}
+
+/// The extension of a URL's last segment, before a codec's suffix. Numbers are none, as in `part.0001`.
+fn extension(url: &str) -> Extension {
+    let name = url.rsplit('/').next().unwrap_or_default();
+    let is_among = |known: &[&str], end: &str| known.iter().any(|known| end.eq_ignore_ascii_case(known));
+    let name = name.rsplit_once('.').filter(|(_, end)| is_among(&CODEC_SUFFIXES, end)).map_or(name, |(name, _)| name);
+    let Some((_, end)) = name.rsplit_once('.') else { return Extension::None };
+    let is_word = end.bytes().all(|byte| byte.is_ascii_alphanumeric()) && end.bytes().any(|byte| byte.is_ascii_alphabetic());
+    if is_among(&PARQUET_EXTENSIONS, end) {
+        Extension::Parquet
+    } else if is_word && end.len() <= MAX_EXTENSION_BYTES {
+        Extension::Other
+    } else {
+        Extension::None
+    }
+}
+
+/// The refusal of a directory that is, or holds, a table of another format, if a key shows that. Its Parquet files include dead rows.
+fn other_format(url: &str, below: &str) -> Option<Error> {
+    let (directories, name) = below.rsplit_once('/')?;
+    let mut table = url.len() - below.len();
+    for directory in directories.split('/') {
+        let format = match directory {
+            "_delta_log" => "a Delta",
+            ".hoodie" => "a Hudi",
+            "metadata" if name.ends_with(".metadata.json") || name.ends_with(".metadata.json.gz") => "an Iceberg",
+            // Its files are left out, with their dead rows.
+            _ if is_hidden(directory) => return None,
+            _ => {
+                table += directory.len() + 1;
+                continue;
+            }
+        };
+        let table = &url[..table];
+        let message = format!(
+            "{table} is {format} table, which is not supported: its Parquet files include deleted and replaced rows. \
+             The glob {table}**/*.parquet reads these raw files"
+        );
+        return Some(Error::new(ErrorKind::Unsupported, message));
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extensions_are_told_apart() {
+        for name in ["a.parquet", "a.snappy.parquet", "A.PARQUET", "a.0.parq", "a.pq", "a.parquet.gz", "a.Parquet.ZSTD"] {
+            assert!(extension(name) == Extension::Parquet, "{name}");
+        }
+        for name in ["000001_0", "v1.2/000001_0", "part.0001", "000000_0.snappy", "2031.04.05_ab-cd", "a."] {
+            assert!(extension(name) == Extension::None, "{name}");
+        }
+        for name in ["a.csv", "a.csv.gz", "a.parquet.crc", "a.parquet.tmp", "README.md"] {
+            assert!(extension(name) == Extension::Other, "{name}");
+        }
+    }
+
+    #[test]
+    fn other_formats_are_named_with_their_directory() {
+        let refusal = |below: &str| other_format(&format!("s3://lake/t/{below}"), below).map(|error| error.message);
+        assert!(refusal("_delta_log/0.json").unwrap().starts_with("s3://lake/t/ is a Delta table"));
+        assert!(refusal("a/b/.hoodie/hoodie.properties").unwrap().starts_with("s3://lake/t/a/b/ is a Hudi table"));
+        assert!(refusal("metadata/v1.gz.metadata.json").unwrap().contains("an Iceberg table"));
+        for below in ["metadata/notes.json", "_old/_delta_log/0.json", "a.parquet", "k=_delta_log/a"] {
+            assert_eq!(refusal(below), None);
+        }
+    }
+}

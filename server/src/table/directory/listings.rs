@@ -1,0 +1,295 @@
+//! Listings of prefixes and globs. They are cached in the server's memory, and concurrent requests share one.
+//!
+//! The size of a listing is unknown until it ends. So listings in flight may take a small part of the memory, all together, and one that finds
+//! no room there fails.
+
+use std::collections::HashSet;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use arrow::datatypes::Field;
+use flightcache_proto::{Error, ErrorKind, Result, Version};
+use futures::TryStreamExt as _;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::Xxh3Default;
+
+use super::keys::{KeySorter, SortedKeys};
+use crate::memory::{Cache, Charge, LoadGroup, Lookup, Memory, Pinned};
+use crate::meter::ScanMeter;
+use crate::object::{HiveColumns, Listing, ObjectRef, Pattern, fixed_beginning, list};
+use crate::table::LeftOut;
+
+/// The part of capacity and reserve that listings in flight may take.
+const IN_FLIGHT_SHARE: u64 = 8;
+const PARTITIONS: usize = 4;
+
+/// The files of a prefix or a glob.
+#[derive(Debug)]
+pub(in crate::table) struct ListedFiles {
+    /// The canonical URL.
+    pub(super) url: String,
+    pub(super) listing: Listing,
+    /// A hash of the keys, versions and sizes.
+    pub(super) id: u64,
+    pub(super) partitions: Vec<Field>,
+    pub(super) left_out: LeftOut,
+    /// See [`SortedKeys::are_named`].
+    pub(super) are_named: bool,
+    /// For each file, whether it has turned out not to be Parquet.
+    pub(super) is_not_parquet: Box<[AtomicBool]>,
+}
+
+/// The versions that a listing states.
+pub(crate) struct ListedVersions(pub(in crate::table) Pinned<ListedFiles>);
+
+impl ListedVersions {
+    /// What the listing says of an object; an error of the kind `Changed` if it lacks the object.
+    pub(crate) fn of(&self, object: &ObjectRef) -> Result<Option<(&Version, Instant)>> {
+        let listing = &self.0.listing;
+        let listed = listing
+            .find(object)
+            .ok_or_else(|| Error::new(ErrorKind::Changed, format!("{}: deleted since it was listed", object.url())))?;
+        Ok(listed.version.as_ref().map(|version| (version, listing.asked_at)))
+    }
+}
+
+/// Listings by the URL that requests name.
+pub(in crate::table) struct ListingCache {
+    resident: Arc<Cache<Arc<str>, ListedFiles, Error>>,
+    in_flight_bytes: Arc<AtomicU64>,
+}
+
+impl ListingCache {
+    pub(in crate::table) fn new(memory: &Arc<Memory>) -> Self {
+        Self { resident: Cache::new(memory, PARTITIONS), in_flight_bytes: Arc::default() }
+    }
+
+    /// The files of a pattern: as fresh as its source asks, or by a listing that was requested no earlier than `since`.
+    pub(in crate::table) async fn list(
+        &self,
+        key: Arc<str>,
+        pattern: Pattern,
+        since: Option<Instant>,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Pinned<ListedFiles>> {
+        let arrived_at = Instant::now();
+        let ttl = pattern.freshness().listing_ttl();
+        let is_fresh = |files: &ListedFiles| match since {
+            Some(since) => files.listing.asked_at >= since,
+            None => files.listing.asked_at >= arrived_at || arrived_at.duration_since(files.listing.asked_at) < ttl,
+        };
+        let mut has_waited = false;
+        loop {
+            let group = LoadGroup::new();
+            let load = match self.resident.lookup_usable(&key, meter.number(), &group, is_fresh).0 {
+                Lookup::Hit { entry, .. } => return Ok(entry),
+                Lookup::Wait { load, .. } => load,
+                Lookup::Lead(permit, load) => {
+                    let growing = GrowingListing::new(self);
+                    let meter = Arc::clone(meter);
+                    group.spawn(async move {
+                        match read(&pattern, growing, &meter).await {
+                            Ok(files) => {
+                                let weight_bytes = files.listing.weight_bytes() + files.is_not_parquet.len() as u64;
+                                permit.complete(files, weight_bytes, None);
+                            }
+                            Err(error) => permit.fail(error),
+                        }
+                    });
+                    drop(group);
+                    return load.wait().await.map_err(|error| error.or_abandoned(|| abandoned(&key)));
+                }
+            };
+            // The first listing that a request joins may have begun before it arrived. A second one has not.
+            match load.wait().await {
+                Ok(files) if is_fresh(&files) => return Ok(files),
+                Err(error) if has_waited => return Err(error.or_abandoned(|| abandoned(&key))),
+                _ => has_waited = true,
+            }
+        }
+    }
+
+    /// Whether a listing of this URL is cached that is as fresh as its source asks.
+    pub(in crate::table) fn is_fresh(&self, key: &Arc<str>, pattern_ttl: std::time::Duration) -> bool {
+        self.resident.peek(key).is_some_and(|files| files.listing.asked_at.elapsed() < pattern_ttl)
+    }
+
+    pub(in crate::table) fn contains(&self, key: &Arc<str>) -> bool {
+        self.resident.peek(key).is_some()
+    }
+
+    /// Invalidates the listings that these URLs may be in, or be of.
+    pub(in crate::table) fn invalidate_around(&self, urls: &HashSet<&str>) {
+        self.resident.remove_if(|key| urls.iter().any(|url| url.starts_with(fixed_beginning(key))));
+    }
+
+    pub(in crate::table) fn clear(&self) {
+        self.resident.remove_if(|_| true);
+    }
+}
+
+fn abandoned(url: &str) -> Error {
+    Error::internal(format!("{url}: its listing ended without a result"))
+}
+
+async fn read(pattern: &Pattern, mut growing: GrowingListing, meter: &ScanMeter) -> Result<ListedFiles> {
+    let asked_at = Instant::now();
+    let sorted = async {
+        let mut keys = pin!(list(pattern));
+        let mut sorter = KeySorter::new(pattern);
+        while let Some((url, object)) = keys.try_next().await? {
+            growing.grow(sorter.add(&url, object)?, pattern.url())?;
+        }
+        sorter.finish()
+    };
+    let sorted = sorted.await;
+    meter.store_request("list objects", asked_at.into_std(), pattern.url(), "all", &[]);
+    let SortedKeys { objects, left_out, are_named, .. } = sorted?;
+    let listing = Listing::new(pattern, objects, asked_at);
+    let mut id = Xxh3Default::new();
+    for (at, object) in listing.listed().iter().enumerate() {
+        id.update(format!("{} {:?} {};", listing.path_in_source(at), object.version, object.size).as_bytes());
+    }
+    Ok(ListedFiles {
+        url: pattern.url().to_owned(),
+        id: id.digest(),
+        partitions: HiveColumns::infer((0..listing.object_count()).map(|at| listing.path_in_source(at))).fields(),
+        left_out,
+        are_named,
+        is_not_parquet: listing.listed().iter().map(|_| AtomicBool::new(false)).collect(),
+        listing,
+    })
+}
+
+/// Accounts for a listing while it is read.
+struct GrowingListing {
+    memory: Arc<Memory>,
+    in_flight_bytes: Arc<AtomicU64>,
+    used_bytes: u64,
+    charged_bytes: u64,
+    charges: Vec<Charge>,
+}
+
+impl GrowingListing {
+    fn new(cache: &ListingCache) -> Self {
+        Self {
+            memory: Arc::clone(cache.resident.memory()),
+            in_flight_bytes: Arc::clone(&cache.in_flight_bytes),
+            used_bytes: 0,
+            charged_bytes: 0,
+            charges: Vec::new(),
+        }
+    }
+
+    /// Makes room for so many more bytes, or refuses the listing.
+    fn grow(&mut self, bytes: u64, url: &str) -> Result<()> {
+        self.used_bytes += bytes;
+        if self.used_bytes <= self.charged_bytes {
+            return Ok(());
+        }
+        // Somewhat more, so that this is seldom.
+        let more_bytes = self.used_bytes + self.used_bytes / 4 - self.charged_bytes;
+        self.charged_bytes += more_bytes;
+        let room_bytes = self.memory.capacity_bytes().saturating_add(self.memory.reserve_bytes()) / IN_FLIGHT_SHARE;
+        if self.in_flight_bytes.fetch_add(more_bytes, Ordering::Relaxed) + more_bytes > room_bytes {
+            let message = format!(
+                "{url}: there is no room for its listing in the {room_bytes} bytes that listings may take; use a narrower prefix, or ask later"
+            );
+            return Err(Error::new(ErrorKind::ResourceExhausted, message));
+        }
+        self.charges.push(self.memory.charge(more_bytes));
+        Ok(())
+    }
+}
+
+impl Drop for GrowingListing {
+    fn drop(&mut self) {
+        self.in_flight_bytes.fetch_sub(self.charged_bytes, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use object_store::memory::InMemory;
+    use object_store::path::Path;
+    use object_store::{ObjectStoreExt as _, PutPayload};
+
+    use super::*;
+    use crate::access::Caller;
+    use crate::memory::{MemoryConfig, SegmentedLru};
+    use crate::object::{Freshness, SourceRegistry, UrlTarget};
+
+    const OBJECTS: usize = 1_000;
+    /// A prefix of all objects, and one of a tenth of them.
+    const MANY: &str = "s3://lake/many/";
+    const FEW: &str = "s3://lake/many/7/";
+
+    struct Lake {
+        listings: ListingCache,
+        sources: SourceRegistry,
+    }
+
+    impl Lake {
+        async fn new(capacity_bytes: u64) -> Self {
+            let store = InMemory::new();
+            for at in 0..OBJECTS {
+                store.put(&Path::from(format!("many/{}/{at}.parquet", at % 10)), PutPayload::from_static(b"rows")).await.unwrap();
+            }
+            let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(store), Freshness::Immutable).unwrap();
+            let policy = Box::new(SegmentedLru { protected_share: 0.8 });
+            let memory =
+                Memory::new(MemoryConfig { capacity_bytes, reserve_bytes: 0, reserve_timeout: Duration::from_secs(1), policy });
+            Self { listings: ListingCache::new(&memory), sources }
+        }
+
+        async fn list(&self, url: &str) -> Result<Pinned<ListedFiles>> {
+            let Ok(UrlTarget::Many(pattern)) = self.sources.resolve(url, &Caller::everybody()) else {
+                panic!("{url} is a prefix")
+            };
+            self.listings.list(url.into(), pattern, None, &Arc::default()).await
+        }
+    }
+
+    #[tokio::test]
+    async fn listings_are_accounted_and_leave_when_the_memory_is_needed() {
+        let lake = Lake::new(8 << 20).await;
+        let memory = Arc::clone(lake.listings.resident.memory());
+        let first = lake.list(MANY).await.unwrap();
+        let usage = memory.usage();
+        assert_eq!((usage.resident, usage.total()), (first.weight_bytes(), first.weight_bytes()));
+        assert!((100..200).contains(&(first.weight_bytes() / OBJECTS as u64)), "{} bytes", first.weight_bytes());
+        let urls: Vec<String> = (0..first.listing.object_count()).map(|at| first.listing.object(at).0.url().to_owned()).collect();
+        assert!(urls.len() == OBJECTS && urls.is_sorted() && urls[0] == "s3://lake/many/0/0.parquet");
+        assert!(Arc::ptr_eq(&first, &lake.list(MANY).await.unwrap()));
+        drop(first);
+        memory.set_capacity(0);
+        assert_eq!(memory.usage().total(), 0);
+        memory.set_capacity(8 << 20);
+        assert_eq!(lake.list(MANY).await.unwrap().listing.object_count(), OBJECTS);
+    }
+
+    #[tokio::test]
+    async fn a_listing_that_has_no_room_is_refused_and_leaves_nothing() {
+        // An eighth is enough for some hundred objects.
+        let lake = Lake::new(256 << 10).await;
+        let error = lake.list(MANY).await.unwrap_err();
+        assert!(error.kind == ErrorKind::ResourceExhausted && error.message.starts_with("s3://lake/many/: "), "{error}");
+        assert_eq!(lake.listings.resident.memory().usage().total(), 0);
+        assert_eq!(lake.list(FEW).await.unwrap().listing.object_count(), OBJECTS / 10);
+    }
+
+    #[tokio::test]
+    async fn a_changed_object_invalidates_the_listings_that_it_is_in() {
+        let lake = Lake::new(8 << 20).await;
+        let many = lake.list(MANY).await.unwrap();
+        let few = lake.list(FEW).await.unwrap();
+        lake.listings.invalidate_around(&["s3://lake/many/3/3.parquet"].into());
+        assert!(!Arc::ptr_eq(&many, &lake.list(MANY).await.unwrap()));
+        assert!(Arc::ptr_eq(&few, &lake.list(FEW).await.unwrap()));
+        lake.listings.clear();
+        assert!(!Arc::ptr_eq(&few, &lake.list(FEW).await.unwrap()));
+    }
+}

@@ -1,0 +1,160 @@
+//! The schema of a directory: what its files and its `key=value` directories have together.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use flightcache_datafusion::schema::conflicting_field;
+
+use super::super::common_type::{common_field, common_type};
+use super::super::definition::Declaration;
+use super::super::file_metadata;
+use super::super::mapping::{by_name, partition_value, position};
+use super::super::snapshot::{DataFile, FileHead};
+
+/// A file, and what its footer says.
+pub(super) type OpenedFile = (DataFile, Arc<FileHead>);
+
+/// A column while the files are merged.
+struct MergedColumn<'a> {
+    field: FieldRef,
+    /// The first file with values in it, and its type there. Until there is one, the type is provisional.
+    first: Option<(&'a str, &'a DataType)>,
+    conflict: Option<String>,
+}
+
+/// The files' columns in the order in which they first appear, then the partition columns that no file has.
+///
+/// A column is nullable if some file says so, or lacks it. A column without a common type is kept, and fails the scans that use it.
+pub(super) fn merged(files: &[OpenedFile], partitions: &[Field], declared: &Declaration) -> SchemaRef {
+    if let ([(_, head)], []) = (files, partitions)
+        && declared.fields.is_empty()
+    {
+        return Arc::clone(&head.schema);
+    }
+    let mut fields = file_columns(files);
+    for partition in partitions {
+        match position(&fields, partition.name()) {
+            Some(at) => fields[at] = Arc::new(with_partition(&fields[at], partition, files)),
+            None => fields.push(Arc::new(partition.clone())),
+        }
+    }
+    for field in declared_fields(declared, partitions) {
+        match position(&fields, field.name()) {
+            Some(at) => fields[at] = Arc::new(field),
+            None => fields.push(Arc::new(field)),
+        }
+    }
+    let heads: Vec<_> = files.iter().map(|(_, head)| head).collect();
+    Arc::new(Schema::new_with_metadata(fields, file_metadata::common(&heads)))
+}
+
+/// The declared columns. Partition columns without a type get the one of their values.
+pub(super) fn declared_fields(declared: &Declaration, partitions: &[Field]) -> Vec<Field> {
+    let typed = |field: &Field| {
+        if !field.data_type().is_null() {
+            return field.clone();
+        }
+        let inferred = partitions.iter().find(|partition| partition.name().to_lowercase() == field.name().to_lowercase());
+        field.clone().with_data_type(inferred.map_or(DataType::Utf8, |partition| partition.data_type().clone()))
+    };
+    declared.fields.iter().map(typed).collect()
+}
+
+fn file_columns(files: &[OpenedFile]) -> Vec<FieldRef> {
+    let far_names = |(_, head): &OpenedFile| {
+        head.far_columns.iter().map(|&column| head.schema.field(column).name().to_lowercase()).collect::<Vec<_>>()
+    };
+    let far: HashSet<String> = files.iter().flat_map(far_names).collect();
+    let mut columns: Vec<MergedColumn<'_>> = Vec::new();
+    let mut seen = HashSet::new();
+    // Files without rows come last: they only add columns.
+    let (with_rows, without_rows): (Vec<_>, Vec<_>) = files.iter().partition(|(_, head)| head.rows > 0);
+    for (file, head) in with_rows.into_iter().chain(without_rows) {
+        let is_first = seen.is_empty();
+        // Files of one schema share its fields.
+        if !seen.insert((head.schema.fields().as_ptr(), &head.null_columns, head.rows == 0)) {
+            continue;
+        }
+        let fields = head.schema.fields();
+        let known: Vec<FieldRef> = columns.iter().map(|column| Arc::clone(&column.field)).collect();
+        let values_of = |at: usize| {
+            let data_type = fields[at].data_type();
+            (head.rows > 0 && !data_type.is_null() && !head.null_columns.contains(&at)).then(|| (file.object.url(), data_type))
+        };
+        let mut is_new = vec![true; fields.len()];
+        for (column, found) in columns.iter_mut().zip(by_name(&known, fields)) {
+            match found {
+                Some(at) => {
+                    is_new[at] = false;
+                    column.merge(&fields[at], values_of(at), head.rows, &far);
+                }
+                None if head.rows > 0 => column.field = nullable(&column.field),
+                None => {}
+            }
+        }
+        for (at, field) in fields.iter().enumerate().filter(|(at, _)| is_new[*at]) {
+            let field = if is_first { Arc::clone(field) } else { nullable(field) };
+            columns.push(MergedColumn { field, first: values_of(at), conflict: None });
+        }
+    }
+    let finish = |column: MergedColumn<'_>| {
+        column
+            .conflict
+            .map_or_else(|| Arc::clone(&column.field), |message| Arc::new(conflicting_field(column.field.name(), message)))
+    };
+    columns.into_iter().map(finish).collect()
+}
+
+impl<'a> MergedColumn<'a> {
+    /// Takes the field of one more file. `values` names the file, unless the column has no values there.
+    fn merge(&mut self, field: &FieldRef, values: Option<(&'a str, &'a DataType)>, rows: u64, far: &HashSet<String>) {
+        let renamed = |name: &String| Arc::new(field.as_ref().clone().with_name(name).with_nullable(true));
+        match (self.first, values) {
+            (None, None) if self.field.data_type().is_null() => self.field = renamed(self.field.name()),
+            (_, None) if rows > 0 => self.field = nullable(&self.field),
+            (_, None) => {}
+            (None, Some(_)) => {
+                self.field = renamed(self.field.name());
+                self.first = values;
+            }
+            (Some(_), Some(_)) if self.conflict.is_some() || self.field == *field => {}
+            (Some(first), Some(other)) => match common_field(&self.field, field, far.contains(&field.name().to_lowercase())) {
+                Some(common) => self.field = Arc::new(common),
+                None => self.conflict = Some(no_common_type(self.field.name(), first, other)),
+            },
+        }
+    }
+}
+
+/// The field of a column that some files have, and that others have as a directory.
+fn with_partition(field: &Field, partition: &Field, files: &[OpenedFile]) -> Field {
+    let name = partition.name().to_lowercase();
+    let has_column = |head: &FileHead| position(head.schema.fields(), field.name()).is_some();
+    let misfit = files.iter().filter(|(_, head)| head.rows > 0 && !has_column(head)).find(|(file, _)| {
+        file.partition_values()
+            .iter()
+            .any(|(other, value)| other.to_lowercase() == name && partition_value(field, value).is_err())
+    });
+    let Some((misfit, _)) = misfit.filter(|_| flightcache_datafusion::schema::conflict(field).is_none()) else {
+        return field.clone();
+    };
+    common_type(field.data_type(), partition.data_type(), false).map_or_else(
+        || {
+            let first = files.iter().find(|(_, head)| has_column(head)).map_or("", |(file, _)| file.object.url());
+            let message = no_common_type(field.name(), (first, field.data_type()), (misfit.object.url(), partition.data_type()));
+            conflicting_field(field.name(), message)
+        },
+        |common| Field::new(field.name(), common, true),
+    )
+}
+
+fn nullable(field: &FieldRef) -> FieldRef {
+    if field.is_nullable() { Arc::clone(field) } else { Arc::new(field.as_ref().clone().with_nullable(true)) }
+}
+
+fn no_common_type(name: &str, (a_url, a): (&str, &DataType), (b_url, b): (&str, &DataType)) -> String {
+    format!(
+        "column {name:?} is {a} in {a_url} and {b} in {b_url}, which have no common type: leave the column out, or read the files apart"
+    )
+}

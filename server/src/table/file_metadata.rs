@@ -1,0 +1,64 @@
+//! The key-value metadata of files, as far as it is still true of a table or of a part of it.
+//!
+//! Only pandas' entry describes rows: its range index numbers those of one whole file, in their order. The entry's other parts describe columns.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::datatypes::Fields;
+use serde_json::Value;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::snapshot::FileHead;
+
+type Metadata = HashMap<String, String>;
+
+const PANDAS: &str = "pandas";
+
+/// The entries that all files with rows agree on.
+pub(super) fn common(heads: &[&Arc<FileHead>]) -> Metadata {
+    let with_rows: Vec<_> = heads.iter().filter(|head| head.rows > 0).collect();
+    let Some((first, others)) = with_rows.split_first() else {
+        return heads.first().map(|head| head.schema.metadata().clone()).unwrap_or_default();
+    };
+    let mut metadata = first.schema.metadata().clone();
+    if others.is_empty() {
+        return metadata;
+    }
+    metadata.retain(|key, value| {
+        let agrees = |other: &FileHead| {
+            other.schema.metadata().get(key) == Some(value) || key == PANDAS && pandas_hash(other) == pandas_hash(first)
+        };
+        others.iter().all(|other| agrees(other))
+    });
+    of_part(metadata, None, false)
+}
+
+/// What is still true where only some columns are kept (`None`: all), or where the rows are not all of them in their order.
+pub(crate) fn of_part(mut metadata: Metadata, columns: Option<&Fields>, keeps_rows: bool) -> Metadata {
+    if columns.is_none() && keeps_rows {
+        return metadata;
+    }
+    if let Some(pandas) = metadata.remove(PANDAS).and_then(|text| pandas_of_part(&text, columns, keeps_rows)) {
+        metadata.insert(PANDAS.to_owned(), pandas.to_string());
+    }
+    metadata
+}
+
+fn pandas_of_part(text: &str, columns: Option<&Fields>, keeps_rows: bool) -> Option<Value> {
+    let mut pandas: Value = serde_json::from_str(text).ok()?;
+    let is_kept = |name: &str| columns.is_none_or(|columns| columns.find(name).is_some());
+    // An index is the name of a column, or a range.
+    pandas.get_mut("index_columns")?.as_array_mut()?.retain(|index| index.as_str().map_or(keeps_rows, is_kept));
+    let described = pandas.get_mut("columns")?.as_array_mut()?;
+    described.retain(|column| column.get("field_name").or(column.get("name")).and_then(Value::as_str).is_none_or(is_kept));
+    Some(pandas)
+}
+
+/// A hash of what pandas' entry says of a file's columns; zero without an entry.
+fn pandas_hash(head: &FileHead) -> u64 {
+    *head.pandas_hash.get_or_init(|| {
+        let pandas = head.schema.metadata().get(PANDAS).and_then(|text| pandas_of_part(text, None, false));
+        pandas.map_or(0, |pandas| xxh3_64(format!("{} {}", pandas["index_columns"], pandas["columns"]).as_bytes()))
+    })
+}

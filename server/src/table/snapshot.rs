@@ -1,0 +1,122 @@
+//! One state of a table, in whichever format.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock, OnceLock};
+
+use arrow::datatypes::SchemaRef;
+use datafusion::common::{ScalarValue, Statistics};
+use flightcache_datafusion::schema::SnapshotHeader;
+use flightcache_proto::{ObjectId, Version};
+use tokio::time::Instant;
+
+use super::deleted_rows::DeletedRowsSource;
+use super::mapping::{ColumnMapper, MappingRules};
+use crate::object::{ObjectRef, hive_directories};
+
+/// One state of a table: an id, a schema and files.
+pub struct Snapshot {
+    /// Differs between two states of a table. Zero if a ticket states none.
+    pub id: u64,
+    /// The files that a scan may need, in the order of their rows.
+    pub files: Vec<DataFile>,
+    /// How the table's columns are found in its files.
+    pub rules: MappingRules,
+    /// The names of the partition columns.
+    pub partitions: Vec<String>,
+    pub left_out: LeftOut,
+    /// Some files were not opened, and they may have columns that the schema lacks.
+    pub is_partial: bool,
+    /// The table is one object, which determines the schema. Tickets need not carry it.
+    pub is_one_object: bool,
+    /// A cached plan makes the schema unnecessary, so it is made on first use.
+    schema: LazyLock<SchemaRef, Box<dyn FnOnce() -> SchemaRef + Send>>,
+}
+
+/// How many files of a directory are no part of its table, by reason.
+pub type LeftOut = BTreeMap<String, u64>;
+
+/// A Parquet file of a snapshot.
+#[derive(Clone)]
+pub struct DataFile {
+    pub object: ObjectRef,
+    /// The version that a listing stated, and when the listing was requested.
+    pub listed: Option<(Version, Instant)>,
+    /// Its size in bytes, if that is known without opening it.
+    pub size: Option<u64>,
+    pub partition_values: PartitionValues,
+    /// Statistics of the table's columns, if the format has them without opening the file.
+    pub statistics: Option<Arc<Statistics>>,
+    pub deleted: Option<Arc<dyn DeletedRowsSource>>,
+}
+
+/// The values of the partition columns in one file.
+#[derive(Clone, Debug)]
+pub enum PartitionValues {
+    /// The `key=value` directories of its key have them, as text.
+    InPath,
+    /// The format states them, by column name.
+    Stated(Arc<[(String, ScalarValue)]>),
+}
+
+/// What a table needs to know of a file's footer.
+#[derive(Debug)]
+pub struct FileHead {
+    /// The object and its version, if the store states one.
+    pub id: Option<Arc<ObjectId>>,
+    /// One field for each root column.
+    pub schema: SchemaRef,
+    pub rows: u64,
+    /// Root columns that statistics show to be all NULL. Writers pick any type for those.
+    pub null_columns: Box<[usize]>,
+    /// Root columns with timestamps that may lie outside the range of nanoseconds, the years 1677 to 2262.
+    pub far_columns: Box<[usize]>,
+    /// See `file_metadata::pandas_hash`.
+    pub(crate) pandas_hash: OnceLock<u64>,
+}
+
+impl Snapshot {
+    /// A snapshot without partitions, whose columns are found by name.
+    pub fn new(id: u64, files: Vec<DataFile>, schema: impl FnOnce() -> SchemaRef + Send + 'static) -> Self {
+        Self {
+            id,
+            files,
+            rules: MappingRules::default(),
+            partitions: Vec::new(),
+            left_out: LeftOut::new(),
+            is_partial: false,
+            is_one_object: false,
+            schema: LazyLock::new(Box::new(schema)),
+        }
+    }
+
+    pub fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    /// What tickets carry of it, beside the schema.
+    pub fn header(&self) -> SnapshotHeader {
+        SnapshotHeader { id: self.id, partitions: self.partitions.clone(), is_declared: self.rules.is_declared }
+    }
+
+    /// Finds the table's columns in its files.
+    pub fn mapper(&self) -> ColumnMapper {
+        ColumnMapper::new(Arc::clone(self.schema()), self.rules.clone())
+    }
+}
+
+impl DataFile {
+    /// A file of a directory, of which only the key is known.
+    pub fn new(object: ObjectRef) -> Self {
+        Self { object, listed: None, size: None, partition_values: PartitionValues::InPath, statistics: None, deleted: None }
+    }
+
+    /// Its partition values by column name. Of two with the same name, the later one holds.
+    pub(super) fn partition_values(&self) -> Vec<(String, ScalarValue)> {
+        match &self.partition_values {
+            PartitionValues::InPath => {
+                hive_directories(self.object.path_in_source()).map(|(name, value)| (name, ScalarValue::Utf8(value))).collect()
+            }
+            PartitionValues::Stated(values) => values.to_vec(),
+        }
+    }
+}
