@@ -20,6 +20,8 @@ from conftest import BIN, ROOT, built, free_ports
 README = ROOT / "README.md"
 DOCS = ROOT / "docs"
 EC2 = DOCS / "ec2.md"
+MANUAL = [README, *sorted(DOCS.glob("*.md")), *sorted(DOCS.glob("benchmarks/*.md"))]
+PAGES = sorted({*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *ROOT.glob("deploy/*/*.md"), ROOT / "python/README.md", ROOT / "traces/original/README.md"})
 # Flags of Helm and Java.
 FOREIGN_FLAGS = {"--set", "--add-opens"}
 # What cannot be run here: instances, a build that is done already, a copy to another machine.
@@ -38,7 +40,59 @@ def flags_of(program, *subcommand):
     return set(re.findall(r"--[a-z-]+", done.stdout))
 
 
-@pytest.mark.parametrize("page", [README, *sorted(DOCS.glob("*.md"))], ids=lambda page: str(page.relative_to(ROOT)))
+def name_of(page):
+    return str(page.relative_to(ROOT))
+
+
+def prose(page):
+    return re.sub(r"```.*?```", "", page.read_text(), flags=re.DOTALL)
+
+
+def links(page):
+    """The targets of a page's links within the repository."""
+    return [link for link in re.findall(r"\]\(([^)]+)\)", prose(page)) if "://" not in link]
+
+
+def exists(link, page):
+    """Whether the link's file exists, with the heading that the link names."""
+    path, _, anchor = link.partition("#")
+    target = page.parent / path if path else page
+    if not anchor or not target.is_file():
+        return target.exists() and not anchor
+    headings = re.findall(r"^#+ (.+)", prose(target), re.MULTILINE)
+    return anchor in {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@functools.cache
+def repository_files():
+    listed = subprocess.check_output(["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"], cwd=ROOT, text=True)
+    return [name for name in listed.split("\0") if (ROOT / name).is_file()]
+
+
+@pytest.mark.parametrize("page", PAGES, ids=name_of)
+def test_links_reach_their_files_and_headings(page):
+    assert [link for link in links(page) if not exists(link, page)] == []
+
+
+@pytest.mark.parametrize("page", PAGES, ids=name_of)
+def test_paths_of_source_files_exist(page):
+    """A page may shorten a path at its beginning, as in `memory/lease.rs`."""
+    named = re.findall(r"`([a-z][\w./-]*\.(?:rs|py|proto))`", prose(page))
+    assert [path for path in named if not any(f"/{name}".endswith(f"/{path}") for name in repository_files())] == []
+
+
+def test_links_from_code_reach_their_pages():
+    code = [ROOT / name for name in repository_files() if not name.endswith(".md")]
+    named = {link for file in code for link in re.findall(r"(?<![\w/])docs/[\w/-]+\.md(?:#[\w-]+)?", file.read_text(errors="replace"))}
+    assert named and [link for link in named if not exists(link, README)] == []
+
+
+@pytest.mark.parametrize("index, folder", [(README, DOCS), (DOCS / "benchmarks/README.md", DOCS / "benchmarks")], ids=["docs", "benchmarks"])
+def test_the_index_links_every_page(index, folder):
+    assert set(folder.glob("*.md")) - {index} <= {index.parent / link for link in links(index)}
+
+
+@pytest.mark.parametrize("page", MANUAL, ids=name_of)
 def test_commands_and_flags_are_there(page):
     text = page.read_text()
     commands = [line for block in re.findall(r"```sh\n(.*?)```", text, re.DOTALL) for line in block.replace("\\\n", " ").splitlines()]
@@ -57,7 +111,7 @@ def test_commands_and_flags_are_there(page):
 
 
 def test_cargo_has_the_programs_that_are_named():
-    named = "".join(page.read_text() for page in (ROOT / ".cargo/config.toml", README, *DOCS.glob("*.md")))
+    named = "".join(page.read_text() for page in (ROOT / ".cargo/config.toml", *MANUAL))
     manifests = [tomllib.loads(manifest.read_text()) for manifest in ROOT.glob("*/Cargo.toml")]
     programs = {program["name"] for manifest in manifests for program in manifest.get("bin", [])}
     assert set(re.findall(r"(?:--bin|cargo example) (\w[\w-]*)", named)) <= programs
