@@ -6,8 +6,10 @@ import subprocess
 import datafusion
 import pyarrow as pa
 import pytest
-from conftest import BIN
+from conftest import BIN, ROOT
 from deltalake import DeltaTable, write_deltalake
+
+pytestmark = pytest.mark.slow
 
 PAYERS = ["card", "cash", "on account: Möbius 100%"]
 
@@ -16,6 +18,12 @@ def trips(first, count, **more):
     ids = range(first, first + count)
     columns = {"id": ids, "payer": [PAYERS[k % 3] for k in ids], "fare": [None if k % 7 == 3 else k / 4 for k in ids]}
     return pa.table(columns | {name: [of(k) for k in ids] for name, of in more.items()})
+
+
+@pytest.fixture(scope="module", autouse=True)
+def example():
+    """The example is outside the workspace, and compiles DataFusion a second time."""
+    subprocess.run(["cargo", "build", "--quiet", "--locked", "--manifest-path", ROOT / "examples/delta/Cargo.toml"], cwd=ROOT, check=True)
 
 
 @pytest.fixture(scope="module")
