@@ -17,7 +17,8 @@ class SeaweedFS:
         credentials = [{"accessKey": "testkey", "secretKey": "testsecret"}]
         actions = ["Admin", "Read", "Write", "List"]
         config.write_text(json.dumps({"identities": [{"name": "test", "credentials": credentials, "actions": actions}]}))
-        names = ["s3.port", "master.port", "master.port.grpc", "volume.port", "volume.port.grpc", "filer.port", "filer.port.grpc", "s3.port.grpc"]
+        names = ["s3.port", "master.port", "master.port.grpc", "volume.port", "volume.port.grpc", "filer.port", "filer.port.grpc", "s3.port.grpc",
+                 "admin.port", "admin.port.grpc"]
         flags = [f"-{name}={port + at}" for at, name in enumerate(names)]
         self.log = open(directory / "log", "wb")
         self.process = popen(

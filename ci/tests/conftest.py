@@ -1,5 +1,6 @@
 """A real S3 server and real Flightcache servers for the tests, each on ports of its own."""
 
+import hashlib
 import json
 import os
 import pathlib
@@ -23,8 +24,19 @@ from lab.seaweed import SeaweedFS  # noqa: E402
 
 confine_this_process()
 
-DATA = ROOT / "server/tests/data"
 BIN = pathlib.Path(os.environ["CARGO_TARGET_DIR"]) / "debug"
+PORT_BLOCK = 32
+RESERVATIONS = []
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    """xdist hands a test that ended its worker to the next worker, again and again. It has been reported as failed: skip it there."""
+    if hasattr(item.config, "workerinput"):
+        started = pathlib.Path(item.config.option.basetemp).parent / hashlib.sha256(item.nodeid.encode()).hexdigest()
+        if started.exists():
+            pytest.skip("it ended a worker before")
+        started.touch()
 
 
 def built(command):
@@ -34,22 +46,33 @@ def built(command):
     return re.sub(r"cargo run --locked --bin (\S+)( --)?", r"\1", command)
 
 
+def seed(base):
+    """The seed of a test's random input. PROPTEST_RNG_SEED picks others, as it does for Rust's property tests."""
+    return base + int(os.environ.get("PROPTEST_RNG_SEED", 0))
+
+
 def free_ports(count):
-    """A block of consecutive ports nobody listens on."""
-    for base in range(21_000, 60_000, count):
-        sockets = []
+    """The first of `count` consecutive ports, TCP and UDP, that are reserved until this process ends.
+
+    They lie outside the range from which the kernel serves port 0 and outgoing connections. Other test processes respect the reservation,
+    which is a socket in the abstract namespace.
+    """
+    assert count <= PORT_BLOCK
+    low, high = map(int, pathlib.Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split())
+    for base in [*range(10_000, low - PORT_BLOCK, PORT_BLOCK), *range(high + 1, 65_536 - PORT_BLOCK, PORT_BLOCK)]:
+        reservation = socket.socket(socket.AF_UNIX)
         try:
+            reservation.bind(f"\0flightcache-test-ports-{base}")
             for port in range(base, base + count):
-                s = socket.socket()
-                sockets.append(s)
-                s.bind(("127.0.0.1", port))
-            return base
+                for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+                    with socket.socket(type=kind) as probe:
+                        probe.bind(("127.0.0.1", port))
         except OSError:
+            reservation.close()
             continue
-        finally:
-            for s in sockets:
-                s.close()
-    raise RuntimeError("no free ports")
+        RESERVATIONS.append(reservation)
+        return base
+    raise RuntimeError(f"no {count} free ports outside the ephemeral range {low}-{high}")
 
 
 class S3(SeaweedFS):
@@ -100,7 +123,13 @@ def s3():
 
 
 @pytest.fixture(scope="session")
-def server(s3):
-    server = Server("--source", "s3://lake/", "--source", f"file://{DATA}/", "--capacity", "256MiB", "--freshness", "always", env=s3.env)
+def files(tmp_path_factory):
+    """The local directory that `server` has as a source."""
+    return tmp_path_factory.mktemp("files")
+
+
+@pytest.fixture(scope="session")
+def server(s3, files):
+    server = Server("--source", "s3://lake/", "--source", f"file://{files}/", "--capacity", "256MiB", "--freshness", "always", env=s3.env)
     yield server
     server.stop()

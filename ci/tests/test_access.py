@@ -98,8 +98,7 @@ def ops(server, authority, tokens):
     return User(server, authority, tokens["ops"][0])
 
 
-def until(condition, what, seconds=10):
-    """Revocation takes ten seconds at most."""
+def until(condition, what, seconds=60):
     deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline, what

@@ -3,7 +3,6 @@
 import json
 import os
 import signal
-import socket
 import subprocess
 import time
 import urllib.request
@@ -11,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pyarrow as pa
 import pytest
-from conftest import BIN, Server
+from conftest import BIN, Server, free_ports
 from test_scans import parquet
 
 
@@ -22,14 +21,9 @@ def cli(server, *args, check=True):
 
 
 def free_udp(count):
-    """Gossip addresses nobody listens on."""
-    sockets = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in range(count)]
-    for s in sockets:
-        s.bind(("127.0.0.1", 0))
-    addresses = [f"127.0.0.1:{s.getsockname()[1]}" for s in sockets]
-    for s in sockets:
-        s.close()
-    return addresses
+    """Gossip addresses that are reserved for this process."""
+    base = free_ports(count)
+    return [f"127.0.0.1:{base + at}" for at in range(count)]
 
 
 def nodes(server):
@@ -37,7 +31,7 @@ def nodes(server):
 
 
 def until(condition):
-    deadline = time.monotonic() + 60
+    deadline = time.monotonic() + 180
     while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.1)
@@ -76,7 +70,7 @@ def pair(s3, tmp_path, request):
             server.stop()
 
 
-@pytest.mark.parametrize("pair", ["60s"], indirect=True)
+@pytest.mark.parametrize("pair", ["1h"], indirect=True)
 def test_nodes_slots_drain(pair, s3):
     first, second = pair
     both = {first.uri, second.uri}
@@ -105,24 +99,19 @@ def test_nodes_slots_drain(pair, s3):
     assert failed.returncode == 1 and "nobody" in failed.stderr
     again = json.loads(cli(second, "drain", drained, "--json").stdout)
     assert again["state"] == "draining"
-    # It leaves with a farewell, long before its silence would tell.
+    # Only its farewell can end this wait: with a bound of an hour, its silence would tell after half an hour at the earliest.
     second.stop()
-    began = time.monotonic()
     until(lambda: set(nodes(first)) == {first.uri})
-    assert time.monotonic() - began < 15
 
 
-def test_a_killed_node_is_gone_within_the_bound_and_comes_back(pair, s3, tmp_path):
+def test_a_killed_node_is_gone_and_comes_back(pair, s3, tmp_path):
+    """server/src/cluster/tests.rs checks the detection bound, on a simulated clock."""
     first, second = pair
     until(lambda: all(node["state"] == "active" for node in nodes(first).values()) and len(nodes(first)) == 2)
     name = nodes(first)[second.uri]["id"]
-    time.sleep(2)
     second.process.send_signal(signal.SIGKILL)
     second.process.wait()
-    began = time.monotonic()
     until(lambda: set(nodes(first)) == {first.uri})
-    # The bound is 5 s; the rest is the command line's own.
-    assert time.monotonic() - began < 7
     [gossip] = free_udp(1)
     again = Server("--source", "s3://lake/", "--cluster", "test", "--gossip", gossip, "--seed", first.gossip,
                    "--data-directory", tmp_path / "1", env=s3.env)
@@ -131,35 +120,35 @@ def test_a_killed_node_is_gone_within_the_bound_and_comes_back(pair, s3, tmp_pat
     again.stop()
 
 
-def test_a_node_that_stands_still_holds_nobody_for_long(pair, s3):
+def test_requests_give_up_a_node_that_stands_still(pair, s3):
     first, second = pair
-    until(lambda: all(node["state"] == "active" for node in nodes(first).values()) and len(nodes(first)) == 2)
-    name = nodes(first)[second.uri]["id"]
     for at in range(4):
         s3.put(f"shared/{at}.parquet", parquet(pa.table({"v": range(1_000)})))
     statement = "SELECT v % 7 AS k, count(*) AS n FROM 's3://lake/shared/' GROUP BY 1 ORDER BY 1"
-    until(lambda: "tasks=2" in cli(first, "sql", f"EXPLAIN {statement}").stdout)
     expected = cli(first, "sql", statement, "--format", "csv").stdout
     pool = ThreadPoolExecutor()
-    second.process.send_signal(signal.SIGSTOP)
-    try:
-        began = time.monotonic()
-        # All begin while the first still believes in the second.
-        answered = subprocess.Popen([BIN / "flightcache", "--server", first.uri, "sql", statement, "--format", "csv"], stdout=subprocess.PIPE, text=True)
-        evicted = subprocess.Popen([BIN / "flightcache", "--server", first.uri, "evict", "s3://lake/cluster/"], stderr=subprocess.PIPE, text=True)
-        # A plain client asks the first one only, which asks the second for what that owns.
-        read = pool.submit(first.scan, "s3://lake/shared/")
-        stats = json.loads(cli(first, "stats", "--cluster", "--json").stdout)
-        assert "uptime_s" in json.dumps(stats) and name in json.dumps(stats)
-        # Once it is lost, there is nobody left to be told, and the first does it all alone.
-        error = evicted.communicate()[1]
-        assert evicted.returncode == 0, error
-        assert answered.communicate()[0] == expected
-        assert read.result().num_rows == 4_000
-        # The bound is 5 s; who is lost is asked every 3 s. The connections would last for 30 s.
-        assert time.monotonic() - began < 20
-    finally:
-        second.process.send_signal(signal.SIGCONT)
+    # The requests must begin while the first node still has the second in its slot map. If they come too late, the round is repeated.
+    for _ in range(5):
+        until(lambda: [node["state"] for node in nodes(first).values()] == ["active", "active"])
+        until(lambda: "tasks=2" in cli(first, "sql", f"EXPLAIN {statement}").stdout)
+        second.process.send_signal(signal.SIGSTOP)
+        try:
+            answered = pool.submit(cli, first, "sql", statement, "--format", "csv")
+            evicted = pool.submit(cli, first, "evict", "s3://lake/cluster/")
+            # A plain client asks the first one only, which asks the second for what that owns.
+            read = pool.submit(first.scan, "s3://lake/shared/")
+            stats = {told["node"]["uri"]: told for told in json.loads(cli(first, "stats", "--cluster", "--json").stdout)}
+            # Once it is lost, there is nobody left to be told, and the first does it all alone.
+            assert evicted.result().returncode == 0
+            assert answered.result().stdout == expected
+            assert read.result().num_rows == 4_000
+        finally:
+            second.process.send_signal(signal.SIGCONT)
+        if second.uri in stats:
+            break
+    assert "uptime_s" in stats[first.uri]["stats"]
+    # Failure detection ended the request, not the timeout of its connection.
+    assert "its cluster has lost it" in stats[second.uri]["error"]
 
 
 def test_what_nodes_should_not_tell_is_logged(misplaced):

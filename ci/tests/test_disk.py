@@ -9,6 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 from conftest import Server
+from conftest import seed as varied
 
 
 def parquet(seed, rows=200_000):
@@ -23,7 +24,7 @@ def start(s3, disk, *args, disk_capacity="512MiB"):
     return Server("--source", "s3://lake/", "--disk", str(disk), "--disk-capacity", disk_capacity, *args, env=s3.env)
 
 
-def until(condition, seconds=60):
+def until(condition, seconds=180):
     deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline, "not in time"
@@ -53,7 +54,7 @@ def test_a_killed_server_finds_again_what_two_requests_used(s3, tmp_path):
 def test_servers_that_are_killed_under_load_tell_nothing_wrong(s3, tmp_path):
     # Each object changes between two lives of the server, and under its readers.
     versions = [parquet(seed) for seed in range(6)]
-    choice = random.Random(7)
+    choice = random.Random(varied(7))
     for life in range(6):
         # Small segments: they are finished while it lives.
         server = start(s3, tmp_path, "--capacity", "8MiB", "--freshness", "always", disk_capacity="64MiB")

@@ -1,6 +1,7 @@
 """How chunks rest, and how answers travel: all answers are alike."""
 
 import json
+import random
 import subprocess
 import time
 import urllib.request
@@ -8,54 +9,64 @@ import urllib.request
 import pyarrow as pa
 import pyarrow.flight as flight
 import pytest
-from conftest import BIN, DATA, Server
-from test_parquet_testing import FILES, REFUSED, same
+from conftest import BIN, Server, seed
+from samples import HUGE, WRITTEN, apache, place
+from test_parquet_testing import REFUSED, same
 from test_scans import parquet
 
 ROWS = 200_000
 
 
 @pytest.fixture(scope="module")
-def cache():
-    server = Server("--source", f"file://{DATA}/", env={})
+def cache(files):
+    server = Server("--source", f"file://{files}/", env={})
     yield server
     server.stop()
 
 
 @pytest.fixture(scope="module")
 def url(s3):
+    # Random values: periodic ones compress so well in Parquet that their chunks are not encoded.
+    chance = random.Random(seed(0))
     return s3.put("forms/t.parquet", parquet(pa.table({
         "id": range(ROWS),
-        "station": [f"station-{i % 40}" for i in range(ROWS)],
-        "note": [f"paid for trip no. {i * i % 9_973}" if i % 7 else None for i in range(ROWS)],
-        "tags": [[i % 5, None] for i in range(ROWS)],
+        "station": [f"station-{chance.randrange(40)}" for _ in range(ROWS)],
+        "note": [f"paid for trip no. {chance.randrange(10**6)}" if i % 7 else None for i in range(ROWS)],
+        "tags": [[chance.randrange(10**6), None] for _ in range(ROWS)],
     })))
 
 
-def until_encoded(server):
-    """What is read again is encoded in the background: waits until no more chunks are."""
-    before = None
-    while (now := server.act("stats")[0]["chunks_encoded"]) != before:
-        before = now
+def until_encoded(server, url, before, chunks):
+    """Scans until `chunks` more chunks are encoded than `before`. A second use of a chunk has it encoded in the background."""
+    deadline = time.monotonic() + 60
+    while (encoded := chunks_encoded(server) - before) < chunks:
+        assert time.monotonic() < deadline, f"{encoded} of {chunks} chunks were encoded"
+        server.scan(url)
         time.sleep(0.05)
 
 
-# Not the one row of a gigabyte, which takes its time.
-EVERY = [path for path in FILES if path.name not in REFUSED and not path.name.startswith("large_string_map")]
+def chunks_encoded(server):
+    return server.act("stats")[0]["chunks_encoded"]
 
 
-@pytest.mark.parametrize("path", EVERY, ids=lambda path: path.name)
-def test_every_file_is_the_same_once_it_is_encoded(cache, server, path):
+def resident_chunks(server, url):
+    return sum(column["resident_chunks"] for column in server.act("info", {"url": url})[0]["columns"])
+
+
+# So many chunks of a file stay Parquet, because they would grow too much (`MAX_GROWTH` in server/src/store/encode.rs).
+NOT_ENCODED = {"only-nulls.parquet": 1, "only-nulls-v2.parquet": 1}
+
+
+@pytest.mark.parametrize("sample", [*WRITTEN, *(file for file in apache() if file.id not in {*REFUSED, HUGE})])
+def test_every_file_is_the_same_once_it_is_encoded(cache, files, sample):
+    path = place(sample, files)
     url = f"file://{path}"
-    try:
-        expected = server.scan(url)
-    except (flight.FlightError, pa.ArrowException) as error:
-        with pytest.raises(type(error)):
-            cache.scan(url)
-        return
-    for _ in range(2):
-        assert same(cache.scan(url), expected)
-    until_encoded(cache)
+    before = chunks_encoded(cache)
+    # Decoded from Parquet: test_parquet_testing.py compares that with pyarrow.
+    expected = cache.scan(url)
+    chunks = resident_chunks(cache, url) - NOT_ENCODED.get(path.name, 0)
+    assert chunks > 0 or expected.num_rows == 0
+    until_encoded(cache, url, before, chunks)
     assert same(cache.scan(url), expected)
     if expected.num_rows > 2 and expected.num_columns:
         rows = [expected.num_rows - 1, 0, 1, 0]
@@ -76,15 +87,18 @@ def served_bytes(server):
     return int(next(line.split()[1] for line in metrics.splitlines() if line.startswith("flightcache_served_bytes_total ")))
 
 
-def test_chunks_are_smaller_and_the_same(server, url, tmp_path):
+def test_chunks_are_smaller_and_the_same(s3, url, tmp_path, request):
+    # A server of its own, so that the count of encoded chunks is that of this object.
+    server = Server("--source", "s3://lake/", env=s3.env)
+    request.addfinalizer(server.stop)
     arrow, arrow_bytes = get(server, url, "arrow", tmp_path)
-    assert arrow.num_rows == ROWS
+    assert arrow.num_rows == ROWS and chunks_encoded(server) == 0
     # As read, and encoded.
-    for _ in range(2):
+    for encoded in (0, arrow.num_columns):
+        until_encoded(server, url, 0, encoded)
         chunks, chunks_bytes = get(server, url, "chunks", tmp_path)
         assert same(chunks, arrow) and chunks.schema.equals(arrow.schema)
         assert chunks_bytes < arrow_bytes / 1.5, (chunks_bytes, arrow_bytes)
-        until_encoded(server)
 
 
 def test_what_rests_is_told(server, url):
@@ -103,7 +117,7 @@ def test_what_rests_is_told(server, url):
 
 def test_compressed_answers_are_smaller_and_the_same(server, s3):
     table = pa.table({"id": pa.array(range(ROWS)), "s": [f"station-{i % 40}" for i in range(ROWS)]})
-    url = s3.put("forms/t.parquet", parquet(table))
+    url = s3.put("forms/compressed.parquet", parquet(table))
     sizes = {}
     for codec in (None, "lz4", "zstd"):
         scan = {"url": url} | ({"compression": codec} if codec else {})

@@ -8,9 +8,11 @@ import time
 
 import pyarrow as pa
 import pytest
-from conftest import BIN
+from conftest import BIN, seed
 from lab.cluster import Asker, Cluster, Store, until
 from lab.hosts import CLIENTS, Hosts, missing
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
 SERVERS = ("s1", "s2", "s3")
 # Within this a crash is seen (`--detection-bound`); and what the rest of an answer may take beyond it, on a machine that is busy with other things:
@@ -31,7 +33,7 @@ def store(tmp_path_factory):
     with Hosts() as hosts:
         store = Store(hosts, tmp_path_factory.mktemp("lab"))
         # 24 row groups, so that each server owns some: numbers, strings, and nulls.
-        chance = random.Random(6)
+        chance = random.Random(seed(6))
         rows = range(24_000)
         store.put([
             pa.table({

@@ -6,7 +6,7 @@ import threading
 import numpy as np
 import pyarrow as pa
 import pyarrow.flight
-from conftest import Server
+from conftest import Server, seed
 from test_scans import parquet
 
 MIB = 1 << 20
@@ -23,7 +23,7 @@ def test_rss_stays_bounded_under_churn(s3):
     """Twenty objects of 16 MiB decoded, a tenth of which fits."""
     capacity, reserve = 32 * MIB, 96 * MIB
     server = Server("--source", "s3://lake/", "--capacity", str(capacity), "--reserve", str(reserve), env=s3.env)
-    rng = np.random.default_rng(1)
+    rng = np.random.default_rng(seed(1))
     urls = []
     for i in range(20):
         columns = {f"c{c}": rng.random(262_144) for c in range(8)}

@@ -1,12 +1,10 @@
-"""Every file of the parquet-testing sample through the server, value by value against pyarrow reading the file itself."""
+"""Every sample file through the server, value by value against pyarrow reading the file itself."""
 
 import pyarrow as pa
 import pyarrow.flight as flight
 import pyarrow.parquet as pq
 import pytest
-from conftest import DATA
-
-FILES = sorted((DATA / "parquet-testing").glob("*/*.parquet"))
+from samples import WRITTEN, apache, damaged, place
 
 # pyarrow reads these although they are corrupt, or reads what arrow-rs cannot; the server says so instead.
 REFUSED = {
@@ -41,12 +39,14 @@ def url_of(request, s3):
     return lambda path: s3.put(f"parquet-testing/{path.name}", path.read_bytes())
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda path: path.name)
-def test_file(server, url_of, path):
+@pytest.mark.parametrize("sample", [*WRITTEN, *apache()])
+def test_file(server, files, url_of, sample):
+    path = place(sample, files)
     url = url_of(path)
     try:
         theirs = pq.read_table(path)
     except (OSError, pa.ArrowException):
+        assert sample not in WRITTEN
         theirs = None
     if theirs is None or path.name in REFUSED:
         with pytest.raises((flight.FlightError, pa.ArrowException)) as error:
@@ -66,5 +66,11 @@ def test_file(server, url_of, path):
         assert same(server.scan(url, compression=codec), theirs), codec
 
 
-def test_the_sample_is_there():
-    assert len(FILES) == 36
+@pytest.mark.parametrize("name", damaged())
+def test_a_damaged_file_is_refused(server, files, url_of, name):
+    path = files / f"{name}.parquet"
+    path.write_bytes(damaged()[name])
+    with pytest.raises((flight.FlightError, pa.ArrowException), match=path.name) as error:
+        server.scan(url_of(path))
+    assert "DATA_LOSS" in str(error.value) or "gRPC code 15" in str(error.value), error.value
+    assert server.act("stats"), "the server is alive"

@@ -11,6 +11,7 @@ import pyarrow.compute as pc
 import pyarrow.flight as flight
 import pyarrow.parquet as pq
 import pytest
+from conftest import seed
 from test_parquet_testing import same
 
 ROWS = 50_000
@@ -24,7 +25,7 @@ def parquet(table, **options):
 
 @pytest.fixture(scope="module")
 def table():
-    rng = np.random.default_rng(7)
+    rng = np.random.default_rng(seed(7))
     null = rng.random(ROWS) < 0.1
     words = np.array(["alpha", "beta", "gamma", "Delta", "épsilon", ""])
     zone = pa.timestamp("us", "Europe/Zurich")

@@ -12,7 +12,7 @@ import pyarrow.csv
 import pyarrow.flight as flight
 import pyarrow.parquet as pq
 import pytest
-from conftest import BIN, DATA, Server
+from conftest import BIN, Server
 from test_scans import parquet
 
 
@@ -186,7 +186,3 @@ def test_cli_management(server, url):
     assert b"hit rate" in cli(server, "stats").stdout
     assert b"16383" in cli(server, "slots", "--ranges").stdout
     assert b"2 chunks" in cli(server, "evict", url).stdout
-
-
-def test_the_data_is_licensed():
-    assert "Apache License" in (DATA / "parquet-testing/LICENSE.txt").read_text()

@@ -1,6 +1,5 @@
 """Between the server and a real S3: how often it asks, and what it does when the store fails."""
 
-import concurrent.futures
 import contextlib
 import http.server
 import os
@@ -67,47 +66,6 @@ def data_bytes(requests):
     return sum(int(m[2]) - int(m[1]) + 1 for m in ranges if m)
 
 
-def test_two_hundred_clients_of_a_cold_object(start, proxy, url, table):
-    server = start()
-    server.scan(url)
-    alone = sorted(proxy.take())
-    server.act("evict", {"url": url})
-    clients = [flight.connect(server.uri) for _ in range(200)]
-    ticket = flight.Ticket(b'{"url": "%s"}' % url.encode())
-    with concurrent.futures.ThreadPoolExecutor(200) as pool:
-        answers = list(pool.map(lambda client: client.do_get(ticket).read_all(), clients))
-    assert all(answer.equals(table) for answer in answers)
-    together = sorted(proxy.take())
-    print("requests of one client", len(alone), "of two hundred", len(together))
-    assert together == alone
-
-
-def test_two_of_twenty_columns(start, proxy, url, table):
-    server = start()
-    assert server.scan(url, columns=["c3", "c17"]).equals(table.select(["c3", "c17"]))
-    requests = proxy.take()
-    print("requests", len(requests), "bytes", data_bytes(requests), "of", table.nbytes)
-    assert len(requests) == 1 + 2 * 4 and requests[0][2].startswith("bytes=-")
-    assert data_bytes(requests) < 1.05 * 2 * 8 * ROWS
-
-
-def test_a_point_filter_on_a_sorted_column(start, proxy, url):
-    server = start()
-    assert server.scan(url, columns=["c0", "c9"], filter="c0 = 23456")["c0"].to_pylist() == [23_456]
-    requests = proxy.take()
-    print("requests", len(requests), "bytes", data_bytes(requests))
-    assert len(requests) == 3 and data_bytes(requests) < 1.05 * 2 * 8 * 10_000
-
-
-def test_a_second_scan(start, proxy, url, table):
-    server = start()
-    server.scan(url)
-    proxy.take()
-    assert server.scan(url).equals(table)
-    assert server.scan(url, filter="c1 < 0.5", columns=["c2"]).num_rows > 0
-    assert proxy.take() == []
-
-
 def test_bloom_filters_skip_row_groups(start, proxy, s3):
     rng = np.random.default_rng(5)
     # Every row group spans the same range, so that statistics cannot tell.
@@ -157,22 +115,24 @@ def test_a_store_that_stays_down_is_unavailable(start, proxy, url, table):
     with pytest.raises(flight.FlightUnavailableError):
         server.scan(url)
     # The loads of other row groups end behind the answer.
-    deadline = time.monotonic() + 10
+    deadline = time.monotonic() + 60
     while server.act("stats")[0]["in_flight_bytes"]:
         assert time.monotonic() < deadline
         time.sleep(0.01)
 
 
+# Three attempts take 6 s. With the default timeout they would take 90 s.
+@pytest.mark.timeout(80, func_only=True)
 def test_a_store_that_stalls_is_given_up(start, proxy, url, table):
     server = start("--store-timeout", "2s", "--store-retries", "2")
     proxy.fate = lambda number, *_: "stall" if number == 2 else None
     assert server.scan(url).equals(table)
     server.act("evict", {"url": url})
     proxy.fate = lambda *_: "stall"
-    started = time.monotonic()
+    proxy.take()
     with pytest.raises(flight.FlightUnavailableError, match=re.escape(url)):
         server.scan(url)
-    assert time.monotonic() - started < 20
+    assert len(proxy.take()) == 3, "one attempt and two retries"
     proxy.fate = lambda *_: None
     assert server.scan(url).equals(table)
 

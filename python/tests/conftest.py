@@ -25,7 +25,8 @@ def load(name, path):
 
 servers = load("servers", "ci/tests/conftest.py")
 proxy = load("proxy", "ci/tests/proxy.py")
-s3, server = servers.s3, servers.server
+s3, files, server = servers.s3, servers.files, servers.server
+pytest_runtest_setup = servers.pytest_runtest_setup
 
 import flightcache  # noqa: E402
 
@@ -45,7 +46,7 @@ def values(table):
 
 @pytest.fixture(scope="session")
 def table():
-    rng = np.random.default_rng(7)
+    rng = np.random.default_rng(servers.seed(7))
     null = rng.random(ROWS) < 0.1
     words = np.array(["alpha", "beta", "gamma", "Delta", "épsilon", ""])
     floats = np.where(rng.random(ROWS) < 0.05, np.nan, rng.normal(size=ROWS))

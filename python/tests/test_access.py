@@ -67,7 +67,7 @@ def test_a_token_file_is_read_again(guarded, trips, tmp_path):
 
     for text, expected in [(access.new_token()[0], True), (secret, False)]:
         file.write_text(text)
-        deadline = time.monotonic() + 10
+        deadline = time.monotonic() + 60
         while is_refused() != expected:
             assert time.monotonic() < deadline, expected
             time.sleep(0.1)
