@@ -28,6 +28,7 @@ pub mod meter;
 pub mod metrics;
 pub mod object;
 mod opaque;
+mod plan_version;
 pub mod program;
 pub mod record;
 pub mod scan;

@@ -8,6 +8,8 @@ use subtle::ConstantTimeEq as _;
 use uuid::Uuid;
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::plan_version::PLAN_VERSION;
+
 /// Bytes of settings that are told one by one: gossip passes on what fits a datagram. Of the others a digest is told.
 const MAX_SETTINGS_BYTES: usize = 8 << 10;
 /// Names of settings that are sources: this, and the source's root without its last `/`.
@@ -20,7 +22,8 @@ const OTHER_SETTINGS: &str = "other settings";
 /// What a node tells the others of itself beside its place in the slot map.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
-    /// Of its program.
+    /// The version of its program and of its plan encoding. Nodes of every release share SQL plans only if this field is equal, so the
+    /// encoding must not move to a field of its own.
     pub version: String,
     /// Settings that ought to be the same everywhere, by name.
     pub settings: BTreeMap<String, String>,
@@ -53,7 +56,7 @@ impl Profile {
         settings.extend(sources.map(|digest| (OTHER_SOURCES.to_owned(), digest)));
         let others = digest(others.iter().flat_map(|(name, value)| [name, value]));
         settings.extend(others.map(|digest| (OTHER_SETTINGS.to_owned(), digest)));
-        Self { version: env!("CARGO_PKG_VERSION").to_owned(), settings, key: Uuid::new_v4().to_string() }
+        Self { version: PLAN_VERSION.clone(), settings, key: Uuid::new_v4().to_string() }
     }
 
     /// What to show to the node.
@@ -148,6 +151,14 @@ mod tests {
         assert_eq!(ours.differences(&ours), []);
         let newer = Profile { version: "99.0.0".to_owned(), ..ours.clone() };
         assert_eq!(ours.differences(&newer).len(), 1);
+    }
+
+    #[test]
+    fn a_node_that_names_no_plan_encoding_has_another_version() {
+        let released: Profile = serde_json::from_str(r#"{"version": "0.1.0", "settings": {}, "key": "k"}"#).unwrap();
+        let [difference] = &profile(&[]).differences(&released)[..] else { panic!("only the version differs") };
+        assert_eq!(difference.setting, "version");
+        assert!(difference.here.as_ref().unwrap().contains(datafusion::DATAFUSION_VERSION));
     }
 
     #[test]

@@ -68,6 +68,7 @@ use crate::access::Caller;
 use crate::engine::Engine;
 use crate::log::excerpt;
 use crate::meter::ScanMeter;
+use crate::plan_version::PLAN_VERSION;
 
 /// Where other nodes' calls arrive.
 pub(crate) const PATH: &str = "/worker.WorkerService/";
@@ -128,7 +129,7 @@ impl Stages {
     ) -> Self {
         let sessions = TaskSessions::new(Arc::clone(&engine), base, io.clone());
         let worker =
-            Worker::from_session_builder(sessions.clone()).with_runtime_env(runtime_env).with_version(env!("CARGO_PKG_VERSION"));
+            Worker::from_session_builder(sessions.clone()).with_runtime_env(runtime_env).with_version(PLAN_VERSION.as_str());
         let service = Routes::new(worker.clone().into_worker_server()).prepare();
         let buffer_bytes = memory / BUFFER_SHARE;
         Self { engine, sessions, worker, io, service, min_bytes, buffer_bytes }
