@@ -22,6 +22,9 @@ pub fn run(flags: &Flags) -> ExitCode {
         Err(error) => return fail(&error.message, 2),
     };
     if flags.print_config {
+        for warning in settings.warnings() {
+            eprintln!("warning: {warning}");
+        }
         return match settings.to_toml() {
             Ok(toml) => {
                 print!("{toml}");
@@ -55,6 +58,9 @@ pub fn run(flags: &Flags) -> ExitCode {
         let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| tracing::field::display(backtrace));
         tracing::error!(backtrace, "{panic}");
     }));
+    for warning in settings.warnings() {
+        tracing::warn!("{warning}");
+    }
     // Connections are open files, and so are batches that wait on disk between two operators. A process has 1,024 at most, unless it asks for more.
     if let Err(error) = rlimit::increase_nofile_limit(u64::MAX) {
         tracing::warn!(%error, "the limit of open files stays as it is");

@@ -207,6 +207,14 @@ pub struct Settings {
     /// Who may do what, and how that is found out.
     #[arg(skip)]
     pub access: Option<AccessSettings>,
+    /// Ignored, with a warning: the server chooses the encoding of each chunk.
+    #[arg(long, env = "FLIGHTCACHE_RESIDENCY", value_name = "FORM", help_heading = "Obsolete")]
+    #[serde(skip_serializing)]
+    pub residency: Option<String>,
+    /// Ignored, with a warning: footers count against the capacity of the cache.
+    #[arg(long, env = "FLIGHTCACHE_FOOTER_CAPACITY", value_name = "BYTES", help_heading = "Obsolete")]
+    #[serde(skip_serializing)]
+    pub footer_capacity: Option<ByteSize>,
     /// The file that they were read of.
     #[arg(skip)]
     #[serde(skip)]
@@ -295,6 +303,8 @@ impl Default for Settings {
             prices: Prices::default(),
             open: false,
             access: None,
+            residency: None,
+            footer_capacity: None,
             file: None,
         }
     }
@@ -349,6 +359,15 @@ impl Settings {
     /// [`Settings::gossip`], or its default.
     pub fn gossip_addr(&self) -> SocketAddr {
         self.gossip.unwrap_or(SocketAddr::new(self.listen.ip(), GOSSIP_PORT))
+    }
+
+    /// One warning for each obsolete setting that is set.
+    pub fn warnings(&self) -> impl Iterator<Item = &'static str> {
+        let obsolete = [
+            (self.residency.is_some(), "residency is obsolete and ignored: the server chooses the encoding of each chunk"),
+            (self.footer_capacity.is_some(), "footer_capacity is obsolete and ignored: footers count against capacity"),
+        ];
+        obsolete.into_iter().filter_map(|(is_set, warning)| is_set.then_some(warning))
     }
 
     /// The settings as TOML, secrets masked: those of source options, and headers for a collector.
