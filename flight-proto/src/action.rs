@@ -461,6 +461,8 @@ pub struct Stats {
     pub chunks_missed: u64,
     /// Of the misses: those that joined a load already under way.
     pub chunks_joined: u64,
+    /// Times a chunk was decoded from Parquet pages for the rows of a response.
+    pub chunks_decoded: u64,
     /// Chunks that were encoded because a second request used them.
     pub chunks_encoded: u64,
     /// Chunks evicted for space.
@@ -525,6 +527,7 @@ sum_of_stats!(
     chunks_hit,
     chunks_missed,
     chunks_joined,
+    chunks_decoded,
     chunks_encoded,
     evictions,
     disk_capacity_bytes,

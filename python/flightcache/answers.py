@@ -66,6 +66,8 @@ class Stats(TypedDict):
     """Chunk look-ups that missed (joined loads included)."""
     chunks_joined: int
     """Of the misses: those that joined a load already under way."""
+    chunks_decoded: int
+    """Times a chunk was decoded from Parquet pages for the rows of a response."""
     chunks_encoded: int
     """Chunks that were encoded because a second request used them."""
     evictions: int

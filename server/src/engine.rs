@@ -528,6 +528,7 @@ impl Engine {
             chunks_hit: chunks.hits,
             chunks_missed: chunks.misses,
             chunks_joined: chunks.joined,
+            chunks_decoded: self.metrics.decoded_chunks.get(),
             chunks_encoded: self.metrics.encoded_chunks.get(),
             evictions: chunks.evictions,
             disk_capacity_bytes: disk.capacity_bytes,

@@ -63,6 +63,7 @@ metrics! {
         chunk_hits: "flightcache_chunk_hits_total", "Chunk look-ups that hit";
         chunk_misses: "flightcache_chunk_misses_total", "Chunk look-ups that missed, joined loads included";
         chunk_joins: "flightcache_chunk_joins_total", "Chunk look-ups that joined a load under way";
+        decoded_chunks: "flightcache_decoded_chunks_total", "Times a chunk was decoded from Parquet pages for the rows of a response";
         encoded_chunks: "flightcache_encoded_chunks_total", "Chunks that were encoded because a second request used them";
         evictions: "flightcache_cache_evictions_total", "Chunks evicted for space";
         rejections: "flightcache_cache_rejections_total", "Loaded chunks that were not kept";

@@ -224,6 +224,8 @@ impl RowGroupRows {
             Ok((column, reader.map_err(|error| self.failed(column, &error))?))
         };
         let readers = files.iter().zip(&chunks).map(open).collect::<Result<Vec<_>>>()?;
+        let parquet_chunks = chunks.iter().filter(|chunk| matches!(***chunk, Chunk::Parquet(_))).count();
+        self.scanner.store.metrics().decoded_chunks.inc_by(parquet_chunks as u64);
         self.batch_rows = readers.iter().map(|(_, reader)| reader.max_rows()).fold(self.batch_rows, usize::min);
         Ok(ColumnReaders { readers, held: Arc::new(chunks), is_slow })
     }
