@@ -24,6 +24,7 @@ mod previews;
 mod pushdown;
 mod random_types;
 mod record;
+mod released;
 mod requests;
 mod reroute;
 mod resting;

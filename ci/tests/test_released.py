@@ -1,0 +1,154 @@
+"""What was released keeps working: its surface, its files and its tickets. `ci/released/README.md` describes the samples."""
+
+import contextlib
+import json
+import shutil
+import time
+import tomllib
+
+import grpc
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+import pytest
+from conftest import BIN, ROOT, Server
+from pyarrow import flight
+from sample_store import sample_store
+from surface import run, surface
+
+RELEASED = ROOT / "ci/released"
+SAMPLE = RELEASED / "5792b31"
+WIRE = SAMPLE / "wire"
+
+
+@pytest.fixture
+def store():
+    kept = (SAMPLE / "kept.parquet").read_bytes()
+    with sample_store({"kept.parquet": kept, "gone.parquet": kept, "types.parquet": (WIRE / "types.parquet").read_bytes()}) as store:
+        yield store
+
+
+@contextlib.contextmanager
+def serving(store, *flags, env=None, log=None):
+    server = Server("--source", "s3://lake/", *flags, env=store.env | (env or {}), log=log)
+    try:
+        yield server
+    finally:
+        server.stop()
+
+
+def stats(server):
+    return server.act("stats")[0]
+
+
+def test_nothing_of_the_released_surface_disappears():
+    released = set((RELEASED / "surface.txt").read_text().splitlines())
+    assert {line.split()[0] for line in released} == {"action", "command", "encoding", "flag", "metric", "python", "route", "setting"}
+    assert sorted(released - surface(BIN, ROOT)) == []
+
+
+def test_the_disk_answers_without_the_store_and_its_tombstone_holds(store, tmp_path):
+    shutil.copytree(SAMPLE / "disk", tmp_path / "disk")
+    expected = pq.read_table(SAMPLE / "kept.parquet")
+    # The second start opens what the first one left.
+    for _ in range(2):
+        store.reads.clear()
+        with serving(store, "--disk", tmp_path / "disk", "--disk-capacity", "256MiB") as server:
+            # The server reads the disk's index after it is ready.
+            deadline = time.monotonic() + 60
+            while not stats(server)["disk_records"]:
+                assert time.monotonic() < deadline, "no record of the disk was restored"
+                time.sleep(0.01)
+            assert server.scan("s3://lake/kept.parquet").to_pylist() == expected.to_pylist()
+            assert store.reads == []
+            assert stats(server)["chunks_from_disk"] == 2 * expected.num_columns
+
+            assert server.scan("s3://lake/gone.parquet", columns=["small"], populate="never")["small"] == expected["small"]
+            assert set(store.reads) == {"gone.parquet"}
+            assert stats(server)["chunks_from_disk"] == 2 * expected.num_columns
+
+
+def test_the_data_directory_keeps_the_identity(store, tmp_path):
+    shutil.copytree(SAMPLE / "data", tmp_path / "data")
+    before = json.loads((SAMPLE / "data/node.json").read_text())
+    with serving(store, "--cluster", "lake", "--gossip", "127.0.0.1:0", "--data-directory", tmp_path / "data") as server:
+        [slot_map] = server.act("slot_map")
+    assert [node["id"] for node in slot_map["nodes"]] == [before["uuid"]]
+    assert slot_map["epoch"] >= before["epoch"]
+    after = json.loads((tmp_path / "data/node.json").read_text())
+    assert after["uuid"] == before["uuid"] and after["incarnation"] > before["incarnation"]
+
+
+def test_the_trace_is_read():
+    exported = run(BIN / "flightcache-bench", "export", SAMPLE / "trace.jsonl", "-")
+    assert exported.returncode == 0, exported.stderr
+    recorded = [json.loads(line) for line in (SAMPLE / "trace.jsonl").read_text().splitlines()]
+    assert [json.loads(line) for line in exported.stdout.splitlines()] == recorded
+
+
+@pytest.mark.parametrize("name", ["server.toml", "changed.toml"])
+def test_a_configuration_keeps_its_meaning(name):
+    def within(released, now):
+        """`now` without the keys that were added since."""
+        if isinstance(released, dict):
+            return {key: within(value, now[key]) for key, value in released.items()}
+        return [within(*pair) for pair in zip(released, now, strict=True)] if isinstance(released, list) else now
+
+    printed = run(BIN / "flightcache-server", "--config", SAMPLE / name, "--print-config")
+    assert (printed.returncode, printed.stderr) == (0, "")
+    released = tomllib.loads((SAMPLE / name).read_text())
+    assert within(released, tomllib.loads(printed.stdout)) == released
+
+
+@pytest.mark.parametrize("way", ["flags", "variables", "keys"])
+def test_obsolete_settings_are_accepted_with_a_warning(store, tmp_path, way):
+    (tmp_path / "old.toml").write_text('residency = "auto"\nfooter_capacity = "128.0 MiB"\n')
+    flags, env = {
+        "flags": (["--residency", "parquet", "--footer-capacity", "64MiB"], {}),
+        "variables": ([], {"FLIGHTCACHE_RESIDENCY": "arrow", "FLIGHTCACHE_FOOTER_CAPACITY": "1000000"}),
+        "keys": (["--config", tmp_path / "old.toml"], {}),
+    }[way]
+    with (tmp_path / "log").open("w") as log, serving(store, *flags, env=env, log=log) as server:
+        assert server.scan("s3://lake/types.parquet", columns=["id"]).num_rows == 3000
+    print_config = [BIN / "flightcache", "serve", "--source", "s3://lake/", "--print-config"]
+    printed = run(*print_config, *flags, **env)
+    for warnings in ((tmp_path / "log").read_text(), printed.stderr):
+        assert "residency is obsolete" in warnings and "footer_capacity is obsolete" in warnings
+    assert printed.stdout == run(*print_config).stdout != ""
+
+
+def test_chunks_decoded_counts_chunks_that_are_decoded_from_parquet(store):
+    with serving(store) as server:
+        assert stats(server)["chunks_decoded"] == 0
+        server.scan("s3://lake/kept.parquet", columns=["id", "price", "text"])
+        # Three columns of two row groups.
+        assert stats(server)["chunks_decoded"] == 6
+
+
+def redeem(server, name):
+    return server.client.do_get(flight.Ticket((WIRE / f"{name}.ticket").read_bytes())).read_all()
+
+
+def test_tickets_are_redeemed(store):
+    rows = pq.read_table(WIRE / "types.parquet")
+    is_selected = pc.field("kind").isin(["bus", "tram"]) & (pc.field("id") < 20) & pc.starts_with(pc.field("text"), "trip")
+    expected = {
+        "share": rows.select(["text", "id"]).take(list(range(1, 3000, 500))).to_pylist(),
+        "scan": rows.select(["id", "price"]).slice(10, 3).to_pylist(),
+        "rows": rows.select(["id", "text"]).take([2999, 0, 7]).to_pylist(),
+        "predicate-1": rows.filter(is_selected).select(["id"]).to_pylist(),
+        "flight-sql": [{"last": 2999}],
+    }
+    assert {path.stem for path in WIRE.glob("*.ticket")} == {*expected, "aggregation-1"}
+    with serving(store) as server:
+        assert {name: redeem(server, name).to_pylist() for name in expected} == expected
+        states = redeem(server, "aggregation-1")
+    groups = rows.group_by("kind").aggregate([("id", "sum"), ("text", "count")])
+    assert sorted(tuple(row.values()) for row in states.to_pylist()) == sorted(tuple(row.values()) for row in groups.to_pylist())
+
+
+def test_a_client_of_version_2_still_gets_chunk_sets(store):
+    ticket = flight.Ticket(b'{"url": "s3://lake/types.parquet"}').serialize()
+    with serving(store) as server, grpc.insecure_channel(server.uri.removeprefix("grpc+tcp://")) as channel:
+        do_get = channel.unary_stream("/arrow.flight.protocol.FlightService/DoGet")
+        _schema, first, *_ = do_get(ticket, metadata=[("flightcache-accept", "chunks=2")])
+    assert b"FCCS" in first[:8]
