@@ -1,8 +1,9 @@
-//! `sql`: the queries of TPC-H and `ClickBench` through each door of the cache, against plain `DataFusion` over the same Parquet:
-//! the same answers, and what they take.
+//! `sql`: the queries of TPC-H, of web analytics or of a file through each door of the cache, against plain `DataFusion` over the
+//! same Parquet: the same answers, and what they take.
 
 mod answer;
 mod kill;
+mod script;
 mod side;
 mod suite;
 #[cfg(test)]
@@ -24,7 +25,7 @@ use crate::report::{Sql, SqlQuery, SqlSide};
 use answer::QueryAnswer;
 use kill::{Expected, ask_and_kill};
 use side::Side;
-use suite::{Query, Suite};
+use suite::{Query, QuerySet, Suite};
 
 /// What is asked, and of whom.
 #[derive(Args, Clone, Debug)]
@@ -36,6 +37,10 @@ pub struct Options {
     /// Which queries.
     #[arg(long, value_enum, default_value = "tpch")]
     pub suite: Suite,
+    /// Ask the statements of this file over the suite's tables, such as your own copy of the suite's published queries. A semicolon
+    /// ends each statement. They run as written, on the column types of the Parquet files.
+    #[arg(long, value_name = "PATH")]
+    pub query_file: Option<PathBuf>,
     /// Only these of them, counted from 1.
     #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
     pub queries: Vec<usize>,
@@ -101,11 +106,11 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     if options.kill && options.servers == 1 {
         return Err("--kill needs several --servers: one has to go on".into());
     }
+    let QuerySet { name, queries } = options.suite.queries(options.query_file.as_deref(), &options.queries)?;
     options.output.create()?;
-    let queries = options.suite.queries(&options.queries)?;
     let mut sides = side::start(&options).await?;
     let mut report = output::report("Flightcache: SQL");
-    report.notes = notes(&options);
+    report.notes = notes(&options, &name, queries.len());
     report.notes.iter().for_each(|note| println!("{note}"));
 
     let mut turns = vec![vec![Vec::new(); queries.len()]; sides.len()];
@@ -119,7 +124,7 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
             for turn in 0..sides.len() {
                 // Plain first in the first pass, for what to expect; then each is first in turn.
                 let of = (turn + pass) % sides.len();
-                progress.set_message(format!("{} of {}: {}", query.number, options.suite.name(), sides[of].name));
+                progress.set_message(format!("{} of {name}: {}", query.number, sides[of].name));
                 let (answer, took) = timed(&mut sides[of], query).await?;
                 turns[of][at].push(took);
                 progress.inc(1);
@@ -145,7 +150,7 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     progress.finish_and_clear();
 
     let measured = Sql {
-        suite: options.suite.name().to_owned(),
+        suite: name,
         queries: queries.iter().map(|query| query.number as u64).collect(),
         sides: sides.iter().zip(&turns).map(|(side, turns)| measured(side, turns)).collect(),
     };
@@ -201,11 +206,10 @@ async fn timed(side: &mut Side, query: &Query) -> Result<(QueryAnswer, Turn), Bo
     Ok((answer, Turn { elapsed, cpu, moved_bytes, store_requests }))
 }
 
-fn notes(options: &Options) -> Vec<String> {
+fn notes(options: &Options, name: &str, queries: usize) -> Vec<String> {
     vec![
         format!(
-            "{} over {}; {}. Each cache has {} of {} of memory{}, and {} for SQL.{}",
-            options.suite.title(),
+            "{name}: {queries} queries over {}; {}. Each cache has {} of {} of memory{}, and {} for SQL.{}",
             options.data,
             options.distance.describe(),
             if options.servers == 1 { "one server".to_owned() } else { format!("{} servers", options.servers) },

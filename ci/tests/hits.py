@@ -1,4 +1,4 @@
-"""A table of web analytics with the columns that ClickBench's queries ask for, made up: many rows for few values, as in life."""
+"""A table of web analytics with column names and types of the public `hits` data set, made up: many rows for few values, as in life."""
 
 import numpy as np
 import pyarrow as pa
@@ -10,12 +10,11 @@ INT16 = (
     "AdvEngineID IsArtifical WindowClientWidth WindowClientHeight ClientTimeZone SilverlightVersion1 IsLink IsDownload IsNotBounce IsOldCounter "
     "IsEvent IsParameter DontCountHits WithHash Age Sex Income Interests Robotness HistoryLength HTTPError SocialSourceNetworkID ParamCurrencyID HasGCLID"
 ).split()
-INT32 = "ClientIP RegionID RefererRegionID URLRegionID IPNetworkID CodeVersion HID RemoteIP WindowName OpenerName SendTiming FetchTiming CLID".split()
-INT64 = "WatchID FUniqID ParamPrice RefererHash URLHash".split()
-STRINGS = "FlashMinor2 UserAgentMinor MobilePhoneModel Params PageCharset OriginalURL HitColor BrowserLanguage BrowserCountry SocialAction UTMSource FromTag".split()
-# What the queries look for.
-USER = 435090932899640449
-URL_HASH, REFERER_HASH = 2868770270353813622, 3594120000172545465
+INT32 = "ClientIP RegionID RefererRegionID URLRegionID IPNetworkID CodeVersion HID RemoteIP WindowName OpenerName SendTiming CLID".split()
+INT64 = "WatchID FUniqID ParamPrice".split()
+STRINGS = "FlashMinor2 UserAgentMinor MobilePhoneModel Params PageCharset OriginalURL HitColor BrowserLanguage BrowserCountry SocialAction UTMSource UTMMedium UTMCampaign FromTag".split()
+FLAGS = {"IsRefresh": 0.1, "IsMobile": 0.3, "IsLink": 0.1, "IsNotBounce": 0.6, "HasGCLID": 0.01, "CookieEnable": 0.95, "JavascriptEnable": 0.98}
+TIMINGS = "DNSTiming ConnectTiming ResponseStartTiming ResponseEndTiming FetchTiming".split()
 
 
 def write(path, rows=30_000, seed=7):
@@ -31,20 +30,26 @@ def write(path, rows=30_000, seed=7):
         columns[name] = pa.array(random.integers(-(2**62), 2**62, rows))
     for name in STRINGS:
         columns[name] = pa.array([f"{name}-{value}" if value else "" for value in skewed(60)])
-    columns["IsRefresh"] = columns["DontCountHits"] = pa.array((random.random(rows) < 0.1).astype(np.int16))
+    for name, share in FLAGS.items():
+        columns[name] = pa.array((random.random(rows) < share).astype(np.int16))
+    for name in TIMINGS:
+        columns[name] = pa.array(random.lognormal(4, 1.3, rows).astype(np.int32))
+    for name in ("WindowClientWidth", "WindowClientHeight"):
+        columns[name] = pa.array(random.integers(300, 2_000, rows).astype(np.int16))
     columns["IsDownload"] = pa.array(np.zeros(rows, np.int16))
     columns["TraficSourceID"] = pa.array(random.integers(-1, 9, rows).astype(np.int16))
-    columns["CounterID"] = pa.array(random.choice([62, 17, 38], rows, p=[0.6, 0.3, 0.1]).astype(np.int32))
-    columns["EventDate"] = pa.array(random.integers(15_880, 15_920, rows).astype(np.uint16))
-    columns["EventTime"] = pa.array(random.integers(1_372_000_000, 1_375_400_000, rows))
-    users = skewed(2_000) * 7_919 - 5_000
-    users[rows // 2] = USER
-    columns["UserID"] = pa.array(users)
-    hosts = ["google.ru", "www.google.com", "example.com", "yandex.ru", "lib.example.org"]
-    address = lambda: [f"http://{hosts[value % 5]}/page/{value}?q={value % 13}" if value else "" for value in skewed(3_000)]
-    columns["URL"], columns["Referer"] = pa.array(address()), pa.array(address())
-    columns["Title"] = pa.array([f"{['Google', 'Новости', 'Weather'][value % 3]} {value}" if value else "" for value in skewed(500)])
-    columns["SearchPhrase"] = pa.array([f"phrase {value} карта" if value > 1 else "" for value in skewed(900)])
-    for name, value in {"URLHash": URL_HASH, "RefererHash": REFERER_HASH}.items():
-        columns[name] = pa.array(np.where(random.random(rows) < 0.3, value, columns[name].to_numpy()))
+    columns["CounterID"] = pa.array(random.choice([101, 205, 309], rows, p=[0.6, 0.3, 0.1]).astype(np.int32))
+    times = random.integers(1_700_000_000, 1_703_400_000, rows)
+    columns["EventTime"] = pa.array(times)
+    columns["EventDate"] = pa.array((times // 86_400).astype(np.uint16))
+    columns["ClientEventTime"] = pa.array(times + random.normal(0, 40_000, rows).astype(np.int64))
+    columns["UserID"] = pa.array(skewed(2_000) * 7_919 - 5_000)
+    hosts = ["http://shop.example", "https://www.shop.example", "http://example.com", "https://news.example", "http://lib.example.org"]
+    address = lambda page: f"{hosts[page % 5]}/part{page % 7}/{page}?{'q' if page % 11 else 'sid'}={page % 13}" if page else ""
+    for name in ("URL", "Referer"):
+        pages = skewed(3_000)
+        columns[name] = pa.array([address(page) for page in pages])
+        columns[f"{name}Hash"] = pa.array(random.integers(-(2**62), 2**62, 3_000)[pages])
+    columns["Title"] = pa.array([f"{['Offers', 'Новости', 'Weather'][value % 3]} {value}" if value else "" for value in skewed(500)])
+    columns["SearchPhrase"] = pa.array([f"phrase {value}{' карта' * (value % 3)}" if value > 1 else "" for value in skewed(900)])
     parquet.write_table(pa.table(columns), path, row_group_size=rows // 4)

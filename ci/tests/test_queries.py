@@ -1,4 +1,4 @@
-"""The queries of TPC-H and ClickBench: each door of the cache answers them as plain DataFusion does that reads the same Parquet."""
+"""The queries of TPC-H and of web analytics: each door of the cache answers them as plain DataFusion does that reads the same Parquet."""
 
 import json
 import os
@@ -15,12 +15,20 @@ DOORS = ("--doors", "provider,rule,flight-sql", "--rounds", "1")
 THREE_SERVERS = ("--doors", "flight-sql", "--rounds", "2", "--servers", "3", "--sql-one-node", "1B", "--sql-memory", "128MiB", "--kill")
 
 
+def generate_tpch(directory, scale):
+    generator = pathlib.Path(os.environ["FLIGHTCACHE_VENV"]) / "bin/tpchgen-cli"
+    subprocess.run([generator, "parquet", "-s", scale, "-o", directory], check=True, capture_output=True)
+    return directory
+
+
 @pytest.fixture(scope="module")
 def tpch(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("tpch")
-    generator = pathlib.Path(os.environ["FLIGHTCACHE_VENV"]) / "bin/tpchgen-cli"
-    subprocess.run([generator, "parquet", "-s", "0.1", "-o", directory], check=True, capture_output=True)
-    return directory
+    return generate_tpch(tmp_path_factory.mktemp("tpch"), "0.1")
+
+
+@pytest.fixture(scope="module")
+def small_tpch(tmp_path_factory):
+    return generate_tpch(tmp_path_factory.mktemp("small-tpch"), "0.01")
 
 
 @pytest.fixture(scope="module")
@@ -40,10 +48,15 @@ def ask(suite, data, *options):
 
 
 # A cache of everything, and of about a tenth of it.
+@pytest.mark.slow
 @pytest.mark.parametrize("capacity", ["1GiB", "16MiB"])
-def test_tpch(tpch, capacity, tmp_path):
+def test_tpch(tpch, capacity):
+    ask("tpch", tpch, *DOORS, "--capacity", capacity)
+
+
+def test_tpch_through_each_door(small_tpch, tmp_path):
     figures = tmp_path / "figures.json"
-    ask("tpch", tpch, *DOORS, "--capacity", capacity, "--json", figures)
+    ask("tpch", small_tpch, *DOORS, "--json", figures)
     [suite] = json.loads(figures.read_text())["sql"]
     [provider] = [side for side in suite["sides"] if side["name"] == "provider"]
     moved = [query["warm_bytes"] for query in provider["queries"]]
@@ -51,13 +64,37 @@ def test_tpch(tpch, capacity, tmp_path):
     assert 0 < moved[0] < 20_000 and 0 < moved[5] < 2_000, moved
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("capacity", ["1GiB", "2MiB"])
-def test_clickbench(clickbench, capacity):
+def test_web_analytics(clickbench, capacity):
     ask("clickbench", clickbench, *DOORS, "--capacity", capacity)
 
 
-@pytest.mark.parametrize("suite", ["tpch", "clickbench"])
-def test_three_servers(suite, request):
-    told = ask(suite, request.getfixturevalue(suite), *THREE_SERVERS)
+def test_our_own_queries_are_named_as_such(clickbench, tmp_path):
+    figures, page = tmp_path / "figures.json", tmp_path / "report.html"
+    told = ask("clickbench", clickbench, *DOORS, "--capacity", "2MiB", "--queries", "1,10,24,31,42", "--json", figures, "--html", page)
+    [suite] = json.loads(figures.read_text())["sql"]
+    for output in (told, suite["suite"], page.read_text()):
+        assert "own queries, not ClickBench" in output
+
+
+def test_a_query_file_takes_their_place(clickbench, tmp_path):
+    file = tmp_path / "mine.sql"
+    file.write_bytes(b'\xef\xbb\xbf-- Mine.\r\nSELECT max("Age") FROM hits;\r\n\r\nSELECT "OS"\r\nFROM hits LIMIT 3;\r\n')
+    told = ask("clickbench", clickbench, "--rounds", "1", "--query-file", file)
+    assert f"Query file {file}: 2 queries" in told and "own queries" not in told
+
+
+@pytest.mark.parametrize(
+    "suite, data, options, least",
+    [
+        ("tpch", "small_tpch", ("--queries", "1,3,5,10,13,18"), 5),
+        pytest.param("tpch", "tpch", (), 20, marks=pytest.mark.slow),
+        pytest.param("clickbench", "clickbench", (), 20, marks=pytest.mark.slow),
+    ],
+    ids=["some", "tpch", "web_analytics"],
+)
+def test_three_servers(suite, data, options, least, request):
+    told = ask(suite, request.getfixturevalue(data), *THREE_SERVERS, *options)
     [parts] = re.findall(r"its servers ran (\[.*\]) parts", told)
-    assert min(json.loads(parts)) > 20 and "a server was killed" in told, told
+    assert min(json.loads(parts)) > least and "a server was killed" in told, told

@@ -1,4 +1,4 @@
-"""TPC-H (of scale factor FLIGHTCACHE_TEST_SCALE) and ClickBench (over FLIGHTCACHE_TEST_HITS, or a table made up) through both engines, cold and
+"""TPC-H (of scale factor FLIGHTCACHE_TEST_SCALE) and web analytics (over FLIGHTCACHE_TEST_HITS, or a table made up) through both engines, cold and
 warm, with a cache of FLIGHTCACHE_TEST_CAPACITY, against the `datafusion` package's over the files themselves."""
 
 import os
@@ -93,6 +93,7 @@ def check(suite, count, files, server, urls):
     assert cache.stats()["chunks_hit"] > 0 and compared > count // 2
 
 
+@pytest.mark.slow
 def test_tpch(s3, server, tmp_path):
     subprocess.run([pathlib.Path(sys.executable).parent / "tpchgen-cli", "parquet", "-s", os.environ.get("FLIGHTCACHE_TEST_SCALE", "0.01"), "-o", tmp_path], check=True, capture_output=True)
     files = {path.stem: path for path in sorted(tmp_path.glob("*.parquet"))}
@@ -100,12 +101,12 @@ def test_tpch(s3, server, tmp_path):
     check("tpch", 22, files, server, urls)
 
 
-def test_clickbench(s3, server, tmp_path):
+def test_web_analytics(s3, server, tmp_path):
     path = pathlib.Path(os.environ.get("FLIGHTCACHE_TEST_HITS", tmp_path / "hits.parquet"))
     if not path.exists():
         hits.write(path)
     urls = {"hits": s3.put("hits/hits.parquet", path.read_bytes())}
-    check("clickbench", 43, {"hits": path}, server, urls)
+    check("web_analytics", 43, {"hits": path}, server, urls)
 
 
 def test_the_bench_asks_through_this_package(tmp_path):

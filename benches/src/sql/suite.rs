@@ -1,14 +1,27 @@
 //! Suites of queries and their tables.
 
+use std::path::Path;
+
 use clap::ValueEnum;
+use datafusion::sql::parser::DFParser;
+
+use super::script::{self, Statement};
 
 /// Queries over tables of one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Suite {
     /// 22 queries over 8 tables, as `tpchgen-cli parquet` makes them.
     Tpch,
-    /// 43 queries over `hits`.
+    /// The table `hits`: the queries of --query-file, or else Flightcache's own queries of web analytics.
     Clickbench,
+}
+
+/// The queries of one run.
+#[derive(Debug)]
+pub(super) struct QuerySet {
+    /// Says whose queries they are, in all output.
+    pub(super) name: String,
+    pub(super) queries: Vec<Query>,
 }
 
 /// A query of a suite.
@@ -20,18 +33,6 @@ pub(super) struct Query {
 }
 
 impl Suite {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Tpch => "TPC-H",
-            Self::Clickbench => "ClickBench",
-        }
-    }
-
-    /// With its number of queries.
-    pub(super) fn title(self) -> String {
-        format!("{}'s {} queries", self.name(), self.all().count())
-    }
-
     pub(super) fn tables(self) -> &'static [&'static str] {
         match self {
             Self::Tpch => &["customer", "lineitem", "nation", "orders", "part", "partsupp", "region", "supplier"],
@@ -39,29 +40,49 @@ impl Suite {
         }
     }
 
-    fn all(self) -> impl Iterator<Item = &'static str> {
-        let text = match self {
-            Self::Tpch => include_str!("tpch.sql"),
-            Self::Clickbench => include_str!("clickbench.sql"),
+    /// The queries with these numbers, or all, from `file` or else built in.
+    pub(super) fn queries(self, file: Option<&Path>, numbers: &[usize]) -> Result<QuerySet, String> {
+        let (name, statements) = match (file, self) {
+            (Some(path), _) => {
+                let statements = read(path).map_err(|cause| format!("--query-file {}: {cause}", path.display()))?;
+                (format!("Query file {}", path.display()), statements)
+            }
+            (None, Self::Tpch) => ("TPC-H".to_owned(), script::statements(include_str!("tpch.sql"))?),
+            (None, Self::Clickbench) => (
+                "Web analytics (Flightcache's own queries, not ClickBench's)".to_owned(),
+                script::statements(include_str!("web_analytics.sql"))?,
+            ),
         };
-        text.split(";\n").map(str::trim).filter(|sql| !sql.is_empty())
-    }
-
-    /// Those of these numbers, or all.
-    pub(super) fn queries(self, numbers: &[usize]) -> Result<Vec<Query>, String> {
-        let all: Vec<Query> = (1..).zip(self.all()).map(|(number, sql)| Query { number, sql: sql.to_owned() }).collect();
-        if let Some(number) = numbers.iter().find(|number| !(1..=all.len()).contains(number)) {
-            return Err(format!("{} has no query {number}, but 1 to {}", self.name(), all.len()));
+        if let Some(number) = numbers.iter().find(|number| !(1..=statements.len()).contains(number)) {
+            return Err(format!("{name} has no query {number}, but 1 to {}", statements.len()));
         }
-        Ok(all.into_iter().filter(|query| numbers.is_empty() || numbers.contains(&query.number)).collect())
+        let all = (1..).zip(statements).map(|(number, Statement { sql, .. })| Query { number, sql });
+        Ok(QuerySet { name, queries: all.filter(|query| numbers.is_empty() || numbers.contains(&query.number)).collect() })
     }
+}
+
+/// Reads a user's file and checks its syntax, so that a mistake shows before any server starts.
+fn read(path: &Path) -> Result<Vec<Statement>, String> {
+    let statements = script::statements(&std::fs::read_to_string(path).map_err(|error| error.to_string())?)?;
+    if statements.is_empty() {
+        return Err("the file holds no statement".to_owned());
+    }
+    for Statement { line, sql } in &statements {
+        DFParser::parse_sql(sql).map_err(|error| {
+            format!("the statement that starts on line {line} is not valid (a semicolon ends each statement): {error}")
+        })?;
+    }
+    Ok(statements)
 }
 
 impl Query {
     /// The query without its limit, if it has one.
     pub(super) fn unlimited(&self) -> Option<String> {
-        let last = self.sql.rfind("LIMIT ").or_else(|| self.sql.rfind("limit "))?;
-        // The last clause, not one of a query inside.
-        (!self.sql[last..].contains(')')).then(|| self.sql[..last].trim_end().to_owned())
+        let lower = self.sql.to_ascii_lowercase();
+        let (last, keyword) = lower.rmatch_indices("limit").next()?;
+        let (before, after) = (&self.sql[..last], &self.sql[last + keyword.len()..]);
+        let is_keyword = before.ends_with(|c: char| c.is_whitespace() || c == ')') && after.starts_with(char::is_whitespace);
+        // The last clause: neither one of a query inside, nor a word in quotes.
+        (is_keyword && !after.contains([')', '\'', '"'])).then(|| before.trim_end().to_owned())
     }
 }

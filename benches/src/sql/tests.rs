@@ -20,12 +20,55 @@ fn answer(names: &[&str], numbers: &[f64]) -> QueryAnswer {
 
 #[test]
 fn suites_are_whole() {
-    for (suite, count) in [(Suite::Tpch, 22), (Suite::Clickbench, 43)] {
-        let queries = suite.queries(&[]).unwrap();
-        assert_eq!(queries.len(), count);
-        assert_eq!(suite.queries(&[count, 2]).unwrap().iter().map(|query| query.number).collect::<Vec<_>>(), [2, count]);
-        assert!(suite.queries(&[count + 1]).unwrap_err().contains("1 to"));
+    for (suite, count, name) in [(Suite::Tpch, 22, "TPC-H"), (Suite::Clickbench, 43, "Flightcache's own queries")] {
+        let all = suite.queries(None, &[]).unwrap();
+        assert_eq!(all.queries.len(), count);
+        assert!(all.name.contains(name), "{}", all.name);
+        let some = suite.queries(None, &[count, 2]).unwrap().queries;
+        assert_eq!(some.iter().map(|query| query.number).collect::<Vec<_>>(), [2, count]);
+        assert!(suite.queries(None, &[count + 1]).unwrap_err().contains("1 to"));
     }
+}
+
+fn statements_of_file(bytes: impl AsRef<[u8]>) -> Result<Vec<String>, String> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), bytes).unwrap();
+    let set = Suite::Clickbench.queries(Some(file.path()), &[])?;
+    assert_eq!(set.name, format!("Query file {}", file.path().display()));
+    Ok(set.queries.into_iter().map(|query| query.sql).collect())
+}
+
+#[test]
+fn a_query_file_is_read_as_editors_save_it() {
+    for text in [
+        "SELECT 1;\nSELECT 2;\n",
+        "SELECT 1; SELECT 2",
+        "\u{feff}SELECT 1;\r\n\r\nSELECT 2;\r\n",
+        "-- it's; first\nSELECT 1; -- one\n\n;\n/* two;\n */ SELECT/**/2 -- the end",
+    ] {
+        assert_eq!(statements_of_file(text).unwrap(), ["SELECT 1", "SELECT 2"], "{text:?}");
+    }
+    assert_eq!(statements_of_file("SELECT a\r\nFROM t\r\nLIMIT 1;").unwrap(), ["SELECT a\nFROM t\nLIMIT 1"]);
+    let quoted = r#"SELECT 'a;--b''/*\1', "c;""é" - 1 / 2 FROM t"#;
+    assert_eq!(statements_of_file(format!("{quoted};\n")).unwrap(), [quoted]);
+}
+
+#[test]
+fn a_bad_query_file_is_named_with_its_fault() {
+    for (bytes, fault) in [
+        (&b""[..], "holds no statement"),
+        (b"\xef\xbb\xbf-- nothing\r\n;\r\n", "holds no statement"),
+        (b"SELECT 1;\nSELECT 'a;\n", "line 2: a quote is not closed"),
+        (b"SELECT 1;\n\n/*/ SELECT 2;", "line 3: a comment is not closed"),
+        (b"SELECT 1;\n-- two\nSELECT a FROM t\nSELECT b FROM t\n", "starts on line 3 is not valid"),
+        (b"\xff\xfeS\0", "UTF-8"),
+    ] {
+        let error = statements_of_file(bytes).unwrap_err();
+        assert!(error.starts_with("--query-file /") && error.contains(fault), "{error}");
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let error = Suite::Clickbench.queries(Some(&directory.path().join("none.sql")), &[]).unwrap_err();
+    assert!(error.contains("none.sql: No such file"), "{error}");
 }
 
 #[test]
@@ -34,6 +77,9 @@ fn the_last_limit_is_the_querys_own() {
     assert_eq!(unlimited("select a from t order by a\nlimit 10"), Some("select a from t order by a".to_owned()));
     assert_eq!(unlimited("SELECT a FROM t LIMIT 10 OFFSET 5"), Some("SELECT a FROM t".to_owned()));
     assert_eq!(unlimited("select * from (select a from t limit 10)"), None);
+    assert_eq!(unlimited("select a from t Limit\n10"), Some("select a from t".to_owned()));
+    assert_eq!(unlimited("select rate_limit from t"), None);
+    assert_eq!(unlimited("select a from t where b = 'no limit here'"), None);
     assert_eq!(unlimited("select 1"), None);
 }
 
@@ -62,11 +108,10 @@ fn answers_differ_by_rows_and_by_the_order_they_are_sorted_in() {
 async fn every_side_answers_and_leaves_its_figures() {
     let directory = tempfile::tempdir().unwrap();
     let store = LocalFileSystem::new_with_prefix(directory.path()).unwrap();
-    // What queries 4, 20 and 21 ask for.
-    let users: ArrayRef =
-        Arc::new(Int64Array::from_iter_values((0..1_000).map(|at| if at == 7 { 435_090_932_899_640_449 } else { at % 90 })));
-    let urls: ArrayRef =
-        Arc::new(StringArray::from_iter_values((0..1_000).map(|at| format!("http://{}/{at}", ["google", "example"][at % 2]))));
+    let users: ArrayRef = Arc::new(Int64Array::from_iter_values((0..1_000).map(|at| at % 90)));
+    let urls: ArrayRef = Arc::new(StringArray::from_iter_values(
+        (0..1_000).map(|at| format!("http://{}/{at}", ["shop.example", "news.example"][at % 2])),
+    ));
     let batch = RecordBatch::try_from_iter([("UserID", users), ("URL", urls)]).unwrap();
     let mut file = Vec::new();
     let mut writer = ArrowWriter::try_new(&mut file, batch.schema(), None).unwrap();
@@ -74,13 +119,23 @@ async fn every_side_answers_and_leaves_its_figures() {
     writer.close().unwrap();
     store.put(&Path::from("hits.parquet"), file.into()).await.unwrap();
 
+    let query_file = directory.path().join("queries.sql");
+    let statements = [
+        r#"select "UserID" % 7 as bucket, max("URL") as page from hits group by bucket order by bucket"#,
+        "select column_of_no_table from hits",
+        r#"select "URL" from hits where "UserID" between 3 and 5 limit 4"#,
+        r#"select sum("UserID") as total from hits where "URL" like 'http://shop.%'"#,
+    ];
+    std::fs::write(&query_file, statements.join(";\n")).unwrap();
+
     let json = directory.path().join("report.json");
     let data = directory.path().to_str().unwrap().to_owned();
     let options = Options {
         local: Some(data.clone()),
         data,
         suite: Suite::Clickbench,
-        queries: vec![4, 20, 21],
+        query_file: Some(query_file.clone()),
+        queries: vec![1, 3, 4],
         // Python's needs its package, and has a test beside it.
         doors: vec![side::QueryPath::Plain, side::QueryPath::Provider, side::QueryPath::Rule, side::QueryPath::FlightSql],
         python: None,
@@ -99,7 +154,8 @@ async fn every_side_answers_and_leaves_its_figures() {
     run(options).await.unwrap();
     let report: crate::report::Report = serde_json::from_slice(&std::fs::read(json).unwrap()).unwrap();
     let [sql] = &report.sql[..] else { panic!("{report:?}") };
-    assert_eq!(sql.queries, [4, 20, 21]);
+    assert_eq!(sql.queries, [1, 3, 4]);
+    assert_eq!(sql.suite, format!("Query file {}", query_file.display()));
     let provider = sql.sides.iter().find(|side| side.name == "provider").unwrap();
     assert!(provider.queries.iter().all(|query| query.warm_ms > 0.0 && query.cold_ms > 0.0));
     assert!(provider.total().cold_store_requests > 0 && provider.total().last_store_requests == 0);
