@@ -26,7 +26,8 @@ use futures::TryStreamExt as _;
 use object_store::GetRange;
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Encoding;
-use parquet::file::properties::WriterProperties;
+use parquet::file::metadata::ParquetMetaDataReader;
+use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use tonic::transport::Endpoint;
 
 use crate::store::{Fate, TestStore};
@@ -204,21 +205,29 @@ async fn large_row_groups_come_as_parquet_only_if_that_is_smaller() {
 #[tokio::test(flavor = "multi_thread")]
 async fn values_that_share_their_beginnings_come_whatever_they_state() {
     let cache = start().await;
-    let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/parquet-testing/data/delta_encoding_required_column.parquet");
-    cache.store.put("t.parquet", std::fs::read(sample).unwrap()).await;
-    let (rows, _) = read(&cache, URL, None, Transfer::Chunks).await.unwrap();
-    assert_eq!(rows.columns(), read(&cache, URL, None, Transfer::Arrow).await.unwrap().0.columns());
-    assert_eq!(rows.num_rows(), 100);
-    let delta = WriterProperties::builder().set_dictionary_enabled(false).set_encoding(Encoding::DELTA_BYTE_ARRAY).build();
-    let mut bytes = Vec::new();
-    let text: ArrayRef = Arc::new(StringArray::from_iter_values((0..100_000).map(|row| format!("station-{row}"))));
-    let table = RecordBatch::try_from_iter([("s", text)]).unwrap();
-    let mut writer = ArrowWriter::try_new(&mut bytes, table.schema(), Some(delta)).unwrap();
-    writer.write(&table).unwrap();
-    writer.close().unwrap();
-    cache.store.put("u.parquet", bytes).await;
-    let (rows, stats) = read(&cache, "s3://lake/u.parquet", None, Transfer::Chunks).await.unwrap();
-    assert_eq!((rows.columns(), stats.row_groups_as_chunks), (table.columns(), 1));
+    // Without statistics a file does not state how long its values are once decoded.
+    for statistics in [EnabledStatistics::None, EnabledStatistics::Page] {
+        for count in [100, 100_000] {
+            let text = |prefix: &str| StringArray::from_iter_values((0..count).map(|row| format!("{prefix}-{row}")));
+            let long = text(&"station".repeat(8));
+            let table =
+                RecordBatch::try_from_iter([("s", Arc::new(text("station")) as ArrayRef), ("long", Arc::new(long))]).unwrap();
+            let delta = WriterProperties::builder().set_dictionary_enabled(false).set_encoding(Encoding::DELTA_BYTE_ARRAY);
+            let bytes = written(&table, delta.set_statistics_enabled(statistics).build());
+            let footer = ParquetMetaDataReader::new().parse_and_finish(&bytes).unwrap();
+            let is_stated = footer.row_group(0).column(0).unencoded_byte_array_data_bytes().is_some();
+            assert_eq!(is_stated, statistics == EnabledStatistics::Page);
+            let name = format!("{statistics:?}-{count}.parquet");
+            cache.store.put(&name, bytes).await;
+            for transfer in [Transfer::Chunks, Transfer::Arrow] {
+                let (rows, stats) = read(&cache, &format!("s3://lake/{name}"), None, transfer).await.unwrap();
+                assert!(rows.columns() == table.columns(), "{name}, {transfer:?}");
+                if is_stated && count == 100_000 && transfer == Transfer::Chunks {
+                    assert_eq!(stats.row_groups_as_chunks, 1);
+                }
+            }
+        }
+    }
     cache.stop().await;
 }
 

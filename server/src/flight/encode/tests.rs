@@ -3,6 +3,7 @@
 mod files;
 mod generated;
 mod views;
+mod written;
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};

@@ -1,6 +1,8 @@
-//! The sample files: random rows of random columns, as a scan cuts and filters them.
+//! Parquet files: random rows of random columns, as a scan cuts and filters them.
+//!
+//! The tests write files of their own. They also read those of Apache's parquet-testing, from the folder that
+//! `FLIGHTCACHE_TEST_PARQUET_TESTING` names.
 
-use std::path::Path;
 use std::sync::LazyLock;
 
 use arrow::array::{BooleanArray, UInt32Array};
@@ -14,36 +16,53 @@ use crate::catalog::announced_schema;
 
 const ROWS: usize = 1_500;
 
-/// What the files hold, as it is announced, with the strings' declared types and as views.
-static FILES: LazyLock<Vec<(String, RecordBatch)>> = LazyLock::new(|| {
-    let mut batches = Vec::new();
-    for folder in ["data", "bad_data"] {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/parquet-testing").join(folder);
-        for file in std::fs::read_dir(folder).unwrap() {
-            let path = file.unwrap().path();
-            let name = path.file_name().unwrap().to_string_lossy().into_owned();
-            // The large map is one row of a gigabyte.
-            if name.ends_with(".parquet") && !name.starts_with("large_string_map") {
-                batches.extend(read(&path, false).map(|batch| (name.clone(), batch)));
-                batches.extend(read(&path, true).map(|batch| (format!("{name}, views"), batch)));
-            }
+const CORPUS_VARIABLE: &str = "FLIGHTCACHE_TEST_PARQUET_TESTING";
+
+/// Our own files, and those of parquet-testing if they are there.
+static FILES: LazyLock<Vec<(String, RecordBatch)>> =
+    LazyLock::new(|| own_batches().into_iter().chain(corpus_batches().unwrap_or_default()).collect());
+
+/// What a file holds, as it is announced, with the strings' declared types and as views.
+fn batches(name: &str, file: &Bytes) -> impl Iterator<Item = (String, RecordBatch)> + use<> {
+    let declared = read(file, false).map(|batch| (name.to_owned(), batch));
+    declared.into_iter().chain(read(file, true).map(|batch| (format!("{name}, views"), batch)))
+}
+
+fn own_batches() -> Vec<(String, RecordBatch)> {
+    let files = written::files(ROWS);
+    let all: Vec<_> = files.iter().flat_map(|(name, file)| batches(name, file)).collect();
+    assert_eq!(all.len(), 2 * files.len(), "each file is read both ways");
+    all
+}
+
+fn corpus_batches() -> Option<Vec<(String, RecordBatch)>> {
+    let folder = std::env::var_os(CORPUS_VARIABLE).filter(|folder| !folder.is_empty())?;
+    let entries = std::fs::read_dir(&folder).unwrap_or_else(|e| panic!("{CORPUS_VARIABLE}={}: {e}", folder.display()));
+    let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+    // A seed picks files by their position.
+    paths.sort();
+    let mut all = Vec::new();
+    for path in paths {
+        let name = path.file_name().unwrap().to_string_lossy();
+        // The large map is one row of a gigabyte.
+        if name.ends_with(".parquet") && !name.starts_with("large_string_map") {
+            all.extend(batches(&name, &std::fs::read(&path).unwrap().into()));
         }
     }
-    assert!(batches.len() > 50, "{}", batches.len());
-    batches
-});
+    assert!(!all.is_empty(), "{CORPUS_VARIABLE}={} holds no Parquet file", folder.display());
+    Some(all)
+}
 
 /// The first rows of a file; none if it is too broken to be read.
-fn read(path: &Path, views: bool) -> Option<RecordBatch> {
-    let file = std::fs::File::open(path).unwrap();
+fn read(file: &Bytes, views: bool) -> Option<RecordBatch> {
     let read = || -> Result<RecordBatch, Box<dyn std::error::Error>> {
         let options = ArrowReaderOptions::new();
-        let mut metadata = ArrowReaderMetadata::load(&file, options.clone())?;
+        let mut metadata = ArrowReaderMetadata::load(file, options.clone())?;
         if views {
             let fields: Fields = metadata.schema().fields().iter().map(with_views).collect();
-            metadata = ArrowReaderMetadata::load(&file, options.with_schema(Arc::new(Schema::new(fields))))?;
+            metadata = ArrowReaderMetadata::load(file, options.with_schema(Arc::new(Schema::new(fields))))?;
         }
-        let reader = ParquetRecordBatchReaderBuilder::new_with_metadata(file.try_clone()?, metadata);
+        let reader = ParquetRecordBatchReaderBuilder::new_with_metadata(file.clone(), metadata);
         let batch = reader.with_batch_size(ROWS).build()?.next().ok_or("it is empty")??;
         let announced = Arc::new(announced_schema(&batch.schema()));
         let columns = batch.columns().iter().zip(announced.fields()).map(|(column, field)| cast(column, field.data_type()));
@@ -118,10 +137,38 @@ proptest! {
     }
 }
 
-#[test]
-fn every_sample_comes_whole() {
-    for (name, batch) in FILES.iter() {
+fn come_whole(batches: &[(String, RecordBatch)]) {
+    for (name, batch) in batches {
         println!("{name}");
         same(std::slice::from_ref(batch), None);
+    }
+}
+
+#[test]
+fn every_type_of_every_encoding_comes_whole() {
+    come_whole(&own_batches());
+}
+
+#[test]
+fn what_is_read_of_a_damaged_file_comes_whole() {
+    const DAMAGES: usize = 16;
+    let (_, plain) = written::files(100).swap_remove(0);
+    let footer_bytes = u32::from_le_bytes(plain[plain.len() - 8..][..4].try_into().unwrap()) as usize;
+    let data_bytes = plain.len() - footer_bytes - 12;
+    let mut readable = Vec::new();
+    for at in (0..DAMAGES).map(|step| 4 + step * data_bytes / DAMAGES) {
+        let mut damaged = plain.to_vec();
+        damaged[at] ^= 0x55;
+        readable.extend(batches(&format!("damaged at {at}"), &damaged.into()));
+    }
+    assert!((1..2 * DAMAGES).contains(&readable.len()), "the reader notices some damage, not all: {}", readable.len());
+    come_whole(&readable);
+}
+
+#[test]
+fn every_file_of_parquet_testing_comes_whole() {
+    match corpus_batches() {
+        Some(batches) => come_whole(&batches),
+        None => eprintln!("skipped: {CORPUS_VARIABLE} does not name the folder `data` of parquet-testing"),
     }
 }
