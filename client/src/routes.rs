@@ -376,19 +376,22 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use futures::future::join_all;
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
 
     /// Routes that know of a server that takes connections and says nothing.
-    async fn mute() -> (TcpListener, Routes, Connection) {
+    async fn mute() -> ((TcpListener, TcpSocket), Routes, Connection) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let uri = format!("grpc://{}", listener.local_addr().unwrap());
-        let routes = Routes::new("grpc://127.0.0.1:1", &ConnectOptions::default()).unwrap();
+        // Bound and not listening: the seed refuses connections.
+        let seed = TcpSocket::new_v4().unwrap();
+        seed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let routes = Routes::new(&format!("grpc://{}", seed.local_addr().unwrap()), &ConnectOptions::default()).unwrap();
         let map = SlotMap::single(1, Node { id: "a".to_owned(), uri: Some(uri), ..Node::default() });
         let server = routes.connection(&map, &map.nodes()[0]).unwrap();
         *lock(&routes.map) = Some(CachedMap { map: Arc::new(map), is_stale: false, names_suspect: false });
-        (listener, routes, server)
+        ((listener, seed), routes, server)
     }
 
     #[tokio::test(start_paused = true)]

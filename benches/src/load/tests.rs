@@ -1,6 +1,5 @@
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 use clap::Parser;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -32,25 +31,28 @@ where
 
 #[tokio::test]
 async fn a_stalled_answer_delays_no_other() {
-    let (asked, asked_at_stall_end) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let asked = tokio::sync::watch::Sender::new(0);
     let ask = |request| {
-        asked.fetch_add(1, Ordering::Relaxed);
-        let (asked, at_stall_end) = (Arc::clone(&asked), Arc::clone(&asked_at_stall_end));
+        asked.send_modify(|asked| *asked += 1);
+        let mut asked = asked.subscribe();
         async move {
             if request == 2 {
-                sleep(2 * SECOND).await;
-                at_stall_end.store(asked.load(Ordering::Relaxed), Ordering::Relaxed);
+                // It stalls until all others are sent, and a second more.
+                let all = tokio::time::timeout(60 * SECOND, asked.wait_for(|asked| *asked == 100)).await.is_ok();
+                assert!(all, "others wait for this one");
+                sleep(SECOND).await;
             }
             Ok(ANSWER)
         }
     };
+    let began = Instant::now();
     let tally = hundred(LIMITS, ask).await;
+    let took = began.elapsed();
     assert_eq!((tally.requests, tally.answered(), tally.errors()), (100, 100, 0));
-    assert_eq!(asked_at_stall_end.load(Ordering::Relaxed), 100, "all were sent while one stalled");
-    assert!(tally.latency_ms(1.0) >= 2_000.0 && tally.latency_ms(0.5) < 1_000.0, "{:?}", tally.step());
+    assert!(tally.latency_ms(1.0) >= 1_950.0 && tally.latency_ms(0.5) < tally.latency_ms(1.0) - 500.0, "{:?}", tally.step());
     // The rate is over the time until the last answer.
     let step = tally.step();
-    assert!((30.0..50.0).contains(&step.achieved_per_s), "{step:?}");
+    assert!((100.0 / took.as_secs_f64()..51.0).contains(&step.achieved_per_s), "{step:?}");
     assert!((step.mb_per_s - step.achieved_per_s / 1e3).abs() < 1e-9);
 }
 

@@ -18,7 +18,8 @@ fn parse(args: &[&str]) -> Result<Options, String> {
 
 /// Requests for whole objects, skewed towards the first; sizes by object.
 fn random_trace(seed: u64, requests: u64, sizes: &[u64]) -> Trace {
-    let mut random = StdRng::seed_from_u64(seed);
+    let of_run = std::env::var("PROPTEST_RNG_SEED").map_or(0, |seed| seed.parse::<u64>().unwrap());
+    let mut random = StdRng::seed_from_u64(seed ^ of_run.rotate_left(32));
     let access = |request| {
         let object = random.random_range(0..sizes.len()).min(random.random_range(0..sizes.len()));
         Access::whole_object(request, request, object.to_string(), sizes[object], 1)

@@ -151,6 +151,14 @@ impl Drop for Open {
     }
 }
 
+/// A location that refuses connections. The socket is bound but does not listen: while it lives, no other test gets its port.
+pub(crate) fn deserted() -> (tokio::net::TcpSocket, String) {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+    let location = format!("grpc://{}", socket.local_addr().unwrap());
+    (socket, location)
+}
+
 impl Fake {
     pub(crate) async fn start() -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();

@@ -240,9 +240,7 @@ async fn where_nobody_answers_it_is_asked_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_that_is_gone_has_the_other_asked_at_once() {
     let low = Fake::start().await;
-    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-    let deserted = format!("grpc://{}", listener.local_addr().unwrap());
-    drop(listener);
+    let (_port, deserted) = crate::fake::deserted();
     low.answer_map(&shared(1, Some(low.uri()), Some(deserted)));
     low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
     low.answer_get("a", rows([1]));

@@ -3,16 +3,10 @@
 use flightcache::{Client, ErrorKind};
 use tokio::net::TcpListener;
 
-use crate::fake::{Fake, HIGH, LOW, Step, URL, endpoint, failure, halves, plan, rows, then, values, whole};
+use crate::fake::{Fake, HIGH, LOW, Step, URL, deserted, endpoint, failure, halves, plan, rows, then, values, whole};
 
 async fn scan(client: &Client) -> Vec<i64> {
     values(&client.scan(URL).send().await.unwrap().collect().await.unwrap())
-}
-
-/// A location at which nobody listens.
-async fn deserted() -> String {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-    format!("grpc://{}", listener.local_addr().unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -142,7 +136,8 @@ async fn a_plan_that_moved_is_asked_of_the_new_owner() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_that_cannot_be_reached_is_looked_up_again() {
     let (low, high) = (Fake::start().await, Fake::start().await);
-    low.answer_map(&halves(1, Some(low.uri()), Some(deserted().await)));
+    let (_port, location) = deserted();
+    low.answer_map(&halves(1, Some(low.uri()), Some(location)));
     low.answer_map(&halves(2, Some(low.uri()), Some(high.uri())));
     low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
     high.answer_get("a", rows([7]));
@@ -179,7 +174,7 @@ async fn connecting_is_tried_again_up_to_the_bound() {
     assert_eq!(fake.connect().await.slot_map().await.unwrap().epoch(), 1);
     assert_eq!(fake.counts().maps, 4, "thrice to connect and once by the test");
 
-    let location = deserted().await;
+    let (_port, location) = deserted();
     let error = Client::connect(&location).await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Unavailable);
     assert!(error.message.contains(&location), "{error}");

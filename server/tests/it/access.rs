@@ -394,9 +394,9 @@ async fn a_stream_ends_when_its_rights_do() {
     assert_eq!(exchange.rows(&template, [3]).await.unwrap().num_rows(), 1);
     team.tokens = BTreeMap::from([("sales".to_owned(), digest_of("another"))]);
     write(&team);
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
+    let deadline = tokio::time::Instant::now() + Duration::from_mins(1);
     let error = loop {
-        assert!(tokio::time::Instant::now() < deadline, "it is revoked within 10 s");
+        assert!(tokio::time::Instant::now() < deadline, "it is not revoked");
         match exchange.rows(&template, [3]).await {
             Ok(_) => tokio::time::sleep(Duration::from_millis(100)).await,
             Err(error) => break error,

@@ -19,7 +19,6 @@ use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
-use proptest::test_runner::TestRunner;
 
 use crate::support::Cache;
 
@@ -341,7 +340,7 @@ fn statements() -> impl Strategy<Value = String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn aggregates_are_what_datafusion_makes_of_the_files() {
-    let mut runner = TestRunner::deterministic();
+    let mut runner = crate::support::runner();
     let statements = statements();
     let mut pushed = 0;
     for partitions in 1..=3 {

@@ -16,6 +16,8 @@ use crate::support::{file, settings, until, values};
 const URL: &str = "s3://lake/t.parquet";
 
 /// Rounds as short as loopback allows, and a bound that holds while the machine is busy.
+///
+/// Each test needs a `name` of its own: gossip for a stopped node may reach a node of another test that got the same port.
 pub(crate) fn node(name: &str, seeds: &[&Server]) -> Settings {
     let seeds = seeds.iter().filter_map(|seed| seed.cluster().gossip_addr());
     Settings {
@@ -55,9 +57,11 @@ pub(crate) async fn converged(servers: &[&Server]) -> Arc<SlotMap> {
 async fn three_servers_share_the_slots_and_hand_them_on() {
     let store = Arc::new(TestStore::new());
     store.put("t.parquet", file(0, 40_000, 10_000, 2)).await;
-    let first = start(&node("lake", &[]), &store).await;
-    let second = start(&node("lake", &[&first]), &store).await;
-    let third = start(&node("lake", &[&first]), &store).await;
+    // No node is given up for its silence while the test runs: one that is gone has said so.
+    let patient = |seeds: &[&Server]| Settings { detection_bound: Duration::from_hours(1), ..node("slots", seeds) };
+    let first = start(&patient(&[]), &store).await;
+    let second = start(&patient(&[&first]), &store).await;
+    let third = start(&patient(&[&first]), &store).await;
     let map = converged(&[&first, &second, &third]).await;
     assert!(map.slots_owned().iter().all(|owned| (4_900..6_000).contains(&owned.preferred)), "{:?}", map.slots_owned());
     // Each tells the same, over Flight, where it is reached.
@@ -99,9 +103,7 @@ async fn three_servers_share_the_slots_and_hand_them_on() {
     until("it is gone", || [&first, &second].iter().all(|server| server.engine().slot_map().nodes().len() == 2)).await;
     drop(reader);
     assert!(second.shutdown().await);
-    let began = tokio::time::Instant::now();
     converged(&[&first]).await;
-    assert!(began.elapsed() < Duration::from_secs(4), "it said farewell");
     assert!(first.shutdown().await);
 }
 
@@ -141,8 +143,8 @@ async fn strangers_gossip_changes_nothing() {
 async fn a_data_directory_keeps_the_name_and_is_for_one() {
     let store = Arc::new(TestStore::new());
     let directory = tempfile::tempdir().unwrap();
-    let first = start(&node("lake", &[]), &store).await;
-    let named = Settings { data_directory: Some(directory.path().to_owned()), ..node("lake", &[&first]) };
+    let first = start(&node("named", &[]), &store).await;
+    let named = Settings { data_directory: Some(directory.path().to_owned()), ..node("named", &[&first]) };
     let second = start(&named, &store).await;
     let before = converged(&[&first, &second]).await;
     let error = Server::start_with(&named, SourceRegistry::default(), Arc::new(Metrics::new().unwrap())).await.err().unwrap();

@@ -25,7 +25,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Streaming};
 
 use crate::store::{Fate, TestStore};
-use crate::support::{Cache, file, settings, until, values};
+use crate::support::{Cache, ManualClock, file, settings, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 
@@ -276,8 +276,9 @@ async fn a_future_that_is_dropped_gives_its_scan_up() {
     cache.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_reader_that_stalls_stops_the_work() {
+    let mut clock = ManualClock::stop();
     let cache = Cache::start().await;
     cache.store.put("t.parquet", file(0, 20_000, 20_000, 8)).await;
     let mut raw = Raw::open(&cache, ExchangeFormat::Protobuf).await;
@@ -295,13 +296,9 @@ async fn a_reader_that_stalls_stops_the_work() {
         }
     });
     let served = || cache.server.engine().metrics().served_rows.get();
-    until("answers are made", || served() > 0).await;
-    let (mut before, mut same) = (0, 0);
-    while same < 20 {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-        same = if served() == before { same + 1 } else { 0 };
-        before = served();
-    }
+    clock.until("answers are made", || served() > 0).await;
+    let before = clock.until_idle(served).await;
+    clock.resume();
     assert!(before < asked * 8_192 / 4, "{before} rows were made for a reader that takes none");
     assert!(!asking.is_finished(), "requests are taken though no answers are");
     assert!(cache.server.engine().stats().in_flight_bytes < 8 << 20);
@@ -320,9 +317,10 @@ async fn a_reader_that_stalls_stops_the_work() {
     cache.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn who_takes_no_answer_for_long_is_ended_and_who_asks_nothing_is_not() {
-    let impatient = Settings { reader_timeout: Duration::from_millis(300), ..settings() };
+    let mut clock = ManualClock::stop();
+    let impatient = Settings { reader_timeout: Duration::from_secs(4), ..settings() };
     let cache = Cache::with(impatient, TestStore::new()).await;
     cache.store.put("t.parquet", file(0, 3_000_000, 100_000, 2)).await;
     let mut idle = Raw::open(&cache, ExchangeFormat::Protobuf).await;
@@ -333,19 +331,24 @@ async fn who_takes_no_answer_for_long_is_ended_and_who_asks_nothing_is_not() {
     let mut raw = Raw::open(&cache, ExchangeFormat::Protobuf).await;
     raw.ask(r#"{"scans": [{"tag": 1, "scan": {"url": "s3://lake/t.parquet"}}]}"#).await;
     let active = || cache.server.engine().metrics().active_scans.get();
-    until("the scan is under way", || active() == 1).await;
-    until("it is ended", || active() == 0).await;
+    clock.until("the scan is under way", || active() == 1).await;
+    clock.until_idle(|| cache.server.engine().metrics().served_rows.get()).await;
+    clock.advance(Duration::from_secs(2)).await;
+    assert_eq!(active(), 1, "the timeout is not over");
+    clock.advance(Duration::from_secs(3)).await;
+    clock.until("it is ended", || active() == 0).await;
     let ended = loop {
         match raw.answers.message().await {
             Ok(message) => assert!(message.is_some(), "it ends with an error"),
             Err(status) => break status,
         }
     };
-    assert!(ended.message().contains("took nothing for 300ms"), "{ended}");
+    assert!(ended.message().contains("took nothing for 4s"), "{ended}");
 
     idle.ask(r#"{"rows": [{"template": 1, "tags": [8], "rows": [4]}]}"#).await;
     while !idle.next().await.1.tags.contains(&8) {}
     assert_eq!(idle.end().await.code(), Code::Ok);
+    clock.resume();
     drop(raw);
     cache.settled().await;
     cache.stop().await;

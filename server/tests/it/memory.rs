@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use tonic::transport::Endpoint;
 
 use crate::store::TestStore;
-use crate::support::{Cache, file, settings, until, values};
+use crate::support::{Cache, ManualClock, file, settings, until, values};
 
 fn small(capacity: ByteSize, reserve: ByteSize) -> Settings {
     Settings { capacity, reserve: Some(reserve), ..settings() }
@@ -115,26 +115,38 @@ async fn row_groups_wait_for_memory_in_the_order_of_their_scan() {
     cache.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_stalled_reader_holds_little_and_lets_go() {
-    let cache = Cache::with(small(ByteSize::mib(8), ByteSize::mib(16)), TestStore::new()).await;
+/// MiB that are read of a file of 61 MiB for a reader that takes one batch, once the server can go no further.
+async fn mib_read_for_a_stalled_reader(settings: Settings) -> u64 {
+    let mut clock = ManualClock::stop();
+    let cache = Cache::with(settings, TestStore::new()).await;
     cache.store.put("t.parquet", file(0, 4_000_000, 100_000, 2)).await;
     let mut stream = cache.client.scan("s3://lake/t.parquet").send().await.unwrap();
     assert!(stream.try_next().await.unwrap().is_some());
     let read = || cache.server.engine().stats().store_bytes;
-    let mut before = 0;
-    // The reader stalls: soon nothing more is read for it.
-    loop {
-        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
-        if std::mem::replace(&mut before, read()) == read() {
-            break;
-        }
+    let stalled_at = clock.until_idle(read).await;
+    clock.resume();
+    // Only the reader held the scan back.
+    while read() == stalled_at {
+        assert!(stream.try_next().await.unwrap().is_some(), "all {stalled_at} bytes were read for a reader that stalls");
     }
-    // What the server may hold, a stream's window of 16 MiB, and what the kernel and the reader's channel buffer.
-    assert!(before < 52 << 20, "{before} of 64 MB were read for a reader that stalls");
     drop(stream);
     cache.settled().await;
     cache.stop().await;
+    stalled_at >> 20
+}
+
+#[tokio::test]
+async fn a_stalled_reader_holds_little_and_lets_go() {
+    // A stream's window of 16 MiB is full. Beyond it: what the server may hold, and what the reader's channel buffers.
+    let read = mib_read_for_a_stalled_reader(small(ByteSize::mib(8), ByteSize::mib(16))).await;
+    assert!((16..52).contains(&read), "{read} MiB");
+}
+
+#[tokio::test]
+async fn a_stalled_reader_stops_its_scan_though_memory_is_free() {
+    let ample = Settings { read_ahead: ByteSize::mib(2), ..small(ByteSize::mib(256), ByteSize::mib(256)) };
+    let read = mib_read_for_a_stalled_reader(ample).await;
+    assert!((16..36).contains(&read), "{read} MiB");
 }
 
 #[tokio::test(flavor = "multi_thread")]

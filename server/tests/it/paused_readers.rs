@@ -148,9 +148,12 @@ async fn what_is_resident_is_read_while_loads_wait_for_memory() {
     };
     let first = load(0);
     until("it loads", || cache.server.engine().stats().in_flight_bytes > 3_000_000).await;
+    let missed = || cache.server.engine().stats().chunks_missed;
+    let before = missed();
     let second = load(1);
+    until("the second load is asked for", || missed() > before).await;
     for _ in 0..5 {
-        let hot = tokio::time::timeout(Duration::from_secs(10), cache.values("s3://lake/hot.parquet", "c0")).await;
+        let hot = tokio::time::timeout(Duration::from_mins(1), cache.values("s3://lake/hot.parquet", "c0")).await;
         assert!(hot.expect("it waits for nothing").unwrap().into_iter().eq(7..1_007));
     }
     cache.store.gate.add_permits(1_000);

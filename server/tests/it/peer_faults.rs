@@ -36,14 +36,14 @@ use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
+use tokio::task::JoinHandle;
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::cluster::node;
+use crate::cluster::{converged, node};
 use crate::store::{Fate, TestStore, shared};
-use crate::support::{file, settings, until, values};
+use crate::support::{ManualClock, file, settings, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 const ROWS: i64 = 40_000;
@@ -53,6 +53,7 @@ fn sources(store: &Arc<TestStore>, settings: &Settings) -> SourceRegistry {
 }
 
 /// An engine under test, to which all slots belong to another node.
+#[derive(Clone)]
 struct NonOwner {
     engine: Arc<Engine>,
     store: Arc<TestStore>,
@@ -98,10 +99,23 @@ impl NonOwner {
 
     /// All rows, right; whatever was asked of the owner ended in `status`, and all came from the store.
     async fn scan_of_store(&self, status: &str) {
-        let rows = values(&self.scan().await.unwrap());
+        self.check_is_of_store(values(&self.scan().await.unwrap()), status).await;
+    }
+
+    /// Scans in a task of its own, while the test moves the clock.
+    fn spawn_scan(&self) -> JoinHandle<Vec<i64>> {
+        let this = self.clone();
+        tokio::spawn(async move { values(&this.scan().await.unwrap()) })
+    }
+
+    /// Requests for row groups that ended in `status`.
+    fn loads(&self, status: &str) -> u64 {
+        self.engine.metrics().peer_pulls.with_label_values(&["load", status]).get()
+    }
+
+    async fn check_is_of_store(&self, rows: Vec<i64>, status: &str) {
         assert!(rows.into_iter().eq(0..ROWS), "{status}");
-        let pulls = self.engine.metrics().peer_pulls.with_label_values(&["load", status]).get();
-        assert_eq!(pulls, 4, "{status}: {}", self.engine.metrics().render().unwrap());
+        assert_eq!(self.loads(status), 4, "{status}: {}", self.engine.metrics().render().unwrap());
         let stats = self.engine.stats();
         assert_eq!((stats.chunks_pulled, stats.resident_chunks), (0, 16), "{status}");
         self.settled().await;
@@ -226,8 +240,8 @@ async fn nobody_waits_for_the_memory_of_another_server() {
     let second = read(URL);
     until("a row group is asked for", || stats().chunks_missed >= 6).await;
     let asking = NonOwner::new(&settings(), owner.uri()).await;
-    let asked = tokio::time::timeout(Duration::from_secs(20), asking.scan_of_store("resource_exhausted")).await;
-    asked.expect("it does not wait for what waits there");
+    // Had it waited for the owner's loads, it would have given up with `unavailable`.
+    asking.scan_of_store("resource_exhausted").await;
     owner.release();
     assert_eq!(values(&first.await.unwrap()).len(), 250_000);
     assert!(values(&second.await.unwrap()).into_iter().eq(0..ROWS));
@@ -269,7 +283,7 @@ async fn a_footer_that_does_not_fit_the_object_is_read_anew() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_read_by_a_wrong_footer_is_nothing_to_the_right_one() {
-    let owner = Owner::of(node("footer", &[]), compressed()).await;
+    let owner = Owner::of(node("wrong-footer", &[]), compressed()).await;
     drop(owner.server.engine().info(URL, &Caller::everybody()).await.unwrap());
     let asking = NonOwner::new(&settings(), owner.uri()).await;
     // It was planned before that turned out, and reads after it.
@@ -290,43 +304,61 @@ async fn mute() -> (TcpListener, String) {
     (listener, uri)
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn an_owner_that_says_nothing_is_given_up() {
+    let mut clock = ManualClock::stop();
     let (_listener, uri) = mute().await;
     let asking = NonOwner::new(&settings(), uri).await;
-    let asked_at = Instant::now();
-    asking.scan_of_store("unavailable").await;
-    let waited = asked_at.elapsed();
-    assert!(waited <= Duration::from_secs(35), "{waited:?}");
+    let scan = asking.spawn_scan();
+    // Each request is counted here just before it is sent.
+    let requests = || asking.engine.metrics().peer_wait_seconds.get_sample_count();
+    clock.until("the footer is asked for", || requests() == 1).await;
+    clock.until_idle(requests).await;
+    clock.advance(Duration::from_secs(3)).await;
+    clock.until("the row groups are asked for", || requests() == 5).await;
+    clock.until_idle(requests).await;
+    clock.advance(Duration::from_secs(30)).await;
+    clock.until("the owner is given up", || scan.is_finished()).await;
+    clock.resume();
+    asking.check_is_of_store(scan.await.unwrap(), "unavailable").await;
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn an_owner_that_hangs_is_given_up() {
+    let mut clock = ManualClock::stop();
     let owner = Owner::start(file(0, ROWS, 10_000, 4)).await;
     owner.hold().await;
     let asking = NonOwner::new(&settings(), owner.uri()).await;
-    let asked_at = Instant::now();
-    asking.scan_of_store("unavailable").await;
-    let waited = asked_at.elapsed();
-    assert!((Duration::from_secs(25)..=Duration::from_secs(35)).contains(&waited), "{waited:?}");
+    let scan = asking.spawn_scan();
+    clock.until("the owner loads all row groups", || owner.server.engine().stats().chunks_missed == 16).await;
+    clock.advance(Duration::from_secs(29)).await;
+    assert_eq!(asking.loads("unavailable"), 0, "a load may take half a minute");
+    clock.advance(Duration::from_secs(1)).await;
+    clock.until("the owner is given up", || scan.is_finished()).await;
+    clock.resume();
+    asking.check_is_of_store(scan.await.unwrap(), "unavailable").await;
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn what_would_wait_too_long_for_the_rate_is_read_from_the_store() {
+    let mut clock = ManualClock::stop();
     let object = file(0, 8 * 200_000, 200_000, 4);
     let owner = Owner::start(object.clone()).await;
-    let slow = Settings { peer_bandwidth: Some(ByteSize::mib(8)), ..settings() };
+    let slow = Settings { peer_bandwidth: Some(ByteSize::mib(8)), read_ahead: ByteSize::mib(64), ..settings() };
     let asking = NonOwner::of(&slow, owner.uri(), object).await;
-    // Row groups of 6.1 MiB and a rate of 8 MiB a second: the first come in the burst, some wait, the rest are refused.
-    let asked_at = Instant::now();
-    assert!(values(&asking.scan().await.unwrap()).into_iter().eq(0..8 * 200_000));
-    let waited = asked_at.elapsed();
-    let metrics = asking.engine.metrics();
-    let (refused, ok) = (metrics.peer_refusals.get(), metrics.peer_pulls.with_label_values(&["load", "ok"]).get());
-    assert!(refused > 0 && ok > 2 && refused + ok == 8, "{refused} refused, {ok} came");
-    assert!(metrics.peer_wait_seconds.get_sample_sum() > 0.0);
-    assert!(waited <= Duration::from_secs(4), "{waited:?}");
-    assert!(asking.engine.stats().pulled_bytes as f64 <= 9.0 * 2.0_f64.powi(20) * (waited.as_secs_f64() + 2.0));
+    let refused = || asking.engine.metrics().peer_refusals.get();
+    // Row groups of 6.1 MiB at 8 MiB a second: two come in the burst, two wait 0.5 s and 1.3 s, and four would wait more than 2 s.
+    let scan = asking.spawn_scan();
+    clock.until("the burst has come", || asking.loads("ok") >= 2 && refused() >= 4).await;
+    assert_eq!(clock.until_idle(|| asking.loads("ok")).await, 2);
+    clock.advance(Duration::from_millis(600)).await;
+    clock.until("the third has come", || asking.loads("ok") >= 3).await;
+    assert_eq!(clock.until_idle(|| asking.loads("ok")).await, 3);
+    clock.advance(Duration::from_millis(700)).await;
+    clock.until("the scan ends", || scan.is_finished()).await;
+    assert!(scan.await.unwrap().into_iter().eq(0..8 * 200_000));
+    assert_eq!((asking.loads("ok"), refused()), (4, 4));
+    assert!(asking.engine.metrics().peer_wait_seconds.get_sample_sum() > 1.5);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -356,46 +388,42 @@ async fn a_pull_ends_with_the_scan_it_is_for() {
     assert!(owner.server.shutdown().await);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn what_is_overwritten_is_stale_no_longer_than_its_bound_whoever_knows_it_not() {
-    // Two servers that never hear of each other: one takes the other for the owner of all slots, which takes itself for alone. So
-    // neither is told what the other sees, and what the other knows is asked for all the same.
-    const TTL: Duration = Duration::from_millis(1_500);
+    // Servers that never hear of each other: two take the third for the owner of all slots, which takes itself for alone. So none
+    // is told what another sees, and what the owner knows is asked for all the same.
+    const TTL: Duration = Duration::from_secs(5);
     let settings = Settings { freshness: Freshness::Ttl(TTL), ..settings() };
-    let store = Arc::new(TestStore::new());
-    store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
-    let of_owner = Settings { freshness: settings.freshness, ..node("split", &[]) };
-    let owner = Owner::over(&of_owner, Arc::clone(&store)).await;
-    let asking = || NonOwner::over(&settings, owner.uri(), Arc::clone(&store));
-    let alone = Client::connect(&owner.uri().replace("grpc+tcp", "grpc")).await.unwrap();
-    let (newer, began) = (file(7, ROWS, 10_000, 4), Instant::now());
-    let of_owner = async || values(&alone.scan(URL).send().await.unwrap().collect().await.unwrap());
-    assert!(of_owner().await.into_iter().eq(0..ROWS));
-    let known = asking();
-    let (mut told, mut stale, mut fresh, mut is_soon) = (0, 0, 0, false);
-    assert!(values(&known.scan().await.unwrap()).into_iter().eq(0..ROWS));
-    store.put("t.parquet", newer).await;
-    let overwritten_at = Instant::now();
-    // One that knows it, and one after the other that know nothing.
-    while fresh < 9 {
-        let new = asking();
-        for side in [&known, &new] {
-            let asked_after = overwritten_at.elapsed();
-            let rows = values(&side.scan().await.unwrap());
-            let is_new = rows[0] == 7;
-            // Otherwise the bound is over already, on a machine that is busy.
-            is_soon |= began.elapsed() < TTL / 2;
-            assert!(rows.into_iter().eq(if is_new { 7..ROWS + 7 } else { 0..ROWS }), "rows of two versions");
-            assert!(is_new || asked_after < TTL, "{asked_after:?} after it was overwritten");
-            (stale, fresh) = (stale + usize::from(!is_new), fresh + usize::from(asked_after >= TTL));
+    // The first to read after the bound has to find the new version by itself.
+    for first in 0..3 {
+        let store = Arc::new(TestStore::new());
+        store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
+        let owner = Owner::over(&Settings { freshness: settings.freshness, ..node("split", &[]) }, Arc::clone(&store)).await;
+        converged(&[&owner.server]).await;
+        let mut clock = ManualClock::stop();
+        let [known, new] = [(); 2].map(|()| NonOwner::over(&settings, owner.uri(), Arc::clone(&store)));
+        let alone = Client::connect(&owner.uri()).await.unwrap();
+        let read = async |side: usize| match side {
+            0 => values(&known.scan().await.unwrap()),
+            1 => values(&new.scan().await.unwrap()),
+            _ => values(&alone.scan(URL).send().await.unwrap().collect().await.unwrap()),
+        };
+        assert!(read(2).await.into_iter().eq(0..ROWS));
+        store.put("t.parquet", file(7, ROWS, 10_000, 4)).await;
+
+        clock.advance(TTL * 4 / 5).await;
+        assert!(read(0).await.into_iter().eq(0..ROWS), "within the bound the owner's version is taken");
+        assert_eq!(known.engine.metrics().peer_pulls.with_label_values(&["footer", "ok"]).get(), 1);
+
+        // The bound counts from when the owner asked the store, not from when the owner was asked.
+        clock.advance(TTL / 5).await;
+        for side in (0..3).map(|turn| (first + turn) % 3) {
+            assert!(read(side).await.into_iter().eq(7..ROWS + 7), "side {side} is stale, with side {first} first");
         }
-        let asked_after = overwritten_at.elapsed();
-        assert!(of_owner().await[0] == 7 || asked_after < TTL, "{asked_after:?}");
-        told += new.engine.metrics().peer_pulls.with_label_values(&["footer", "ok"]).get();
+        clock.resume();
+        drop((known, new, alone));
+        assert!(owner.server.shutdown().await);
     }
-    assert!(told > 0 && (stale > 0 || !is_soon), "{told} footers were told, {stale} answers were of what was there before");
-    drop(alone);
-    assert!(owner.server.shutdown().await);
 }
 
 /// Stands between servers, and sends those that ask for chunks away so many times each.

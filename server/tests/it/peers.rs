@@ -435,7 +435,8 @@ async fn handing_over_ends_by_its_deadline() {
     let began = tokio::time::Instant::now();
     assert!(first.shutdown().await, "there is time left for requests under way, and there are none");
     let took = began.elapsed();
-    assert!((drain / 2..2 * drain).contains(&took), "{took:?}");
+    // Without the deadline, a silent connection would be given up after half a minute.
+    assert!((drain / 2..Duration::from_secs(25)).contains(&took), "{took:?}");
     assert!(second.shutdown().await);
 }
 

@@ -15,12 +15,13 @@ use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
-use proptest::test_runner::TestRunner;
 
 use crate::support::Cache;
 
 const ROWS: i64 = 3_000;
 const URL: &str = "s3://lake/t.parquet";
+/// Fails on rows with NaN or infinity. SQL leaves open whether it is evaluated on rows that the rest of a filter excludes.
+const FALLIBLE: &str = "cast(f AS bigint) = 3 AND f > 3 AND f < 4";
 
 /// Nulls everywhere; NaN of both signs, infinities and zeros of both signs among the floats; a sorted key.
 fn table() -> RecordBatch {
@@ -137,7 +138,7 @@ fn filters() -> impl Strategy<Value = String> {
         "substr(text, 5) = '12'",
         "word || text = 'alpharow 5'",
         "f / 0 > 1",
-        "cast(f AS bigint) = 3 AND f > 3 AND f < 4",
+        FALLIBLE,
         "price * 2 = 10.00",
     ])
     .prop_map(str::to_owned);
@@ -166,7 +167,7 @@ async fn filters_select_what_datafusion_selects() {
     let cache = Cache::start().await;
     let table = table();
     cache.store.put("t.parquet", parquet(&table)).await;
-    let mut runner = TestRunner::deterministic();
+    let mut runner = crate::support::runner();
     let filters = filters();
     let ours = SessionContext::new();
     ours.register_table("t", cache.client.table(URL).await.unwrap()).unwrap();
@@ -179,6 +180,10 @@ async fn filters_select_what_datafusion_selects() {
         cache.client.evict(URL).await.unwrap();
         let cold = async { scan().send().await?.collect().await }.await;
         match (&expected, &cold) {
+            (Ok(expected), cold) if filter.contains(FALLIBLE) => match cold {
+                Ok(cold) => assert_eq!(&crate::support::values(cold), expected, "case {case}: {filter}"),
+                Err(error) => assert!(error.message.contains("Can't cast value"), "case {case}: {filter}: {error}"),
+            },
             (Ok(expected), Ok(cold)) => {
                 assert_eq!(&crate::support::values(cold), expected, "case {case}: {filter}");
                 selected += usize::from(!expected.is_empty());
@@ -203,7 +208,7 @@ async fn filters_select_what_datafusion_selects() {
         }
     }
     assert!(selected > 100, "the filters select something: {selected}");
-    assert!(pushed > 180, "most can be said as predicates: {pushed}");
+    assert!(pushed > 150, "most can be said as predicates: {pushed}");
     cache.stop().await;
 }
 

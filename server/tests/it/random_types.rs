@@ -36,6 +36,7 @@ impl Random {
     fn of_seed(seed: u64) -> Self {
         let mut bytes = [7; 32];
         bytes[..8].copy_from_slice(&seed.to_le_bytes());
+        bytes[8..16].copy_from_slice(&crate::support::seed().to_le_bytes());
         Self(TestRng::from_seed(RngAlgorithm::ChaCha, &bytes))
     }
 
@@ -296,14 +297,12 @@ async fn ask(context: &SessionContext, filter: &Expr) -> (Result<Vec<i64>, Strin
     (ids, shown)
 }
 
-/// `FLIGHTCACHE_TEST_SEEDS=100..200` draws others.
+/// `PROPTEST_RNG_SEED` draws others.
 #[tokio::test(flavor = "multi_thread")]
 async fn random_predicates_over_random_types_select_what_datafusion_selects() {
-    let seeds = std::env::var("FLIGHTCACHE_TEST_SEEDS").unwrap_or_else(|_| "0..8".to_owned());
-    let (first, end) = seeds.split_once("..").expect("FLIGHTCACHE_TEST_SEEDS is like 0..8");
     let (mut asked, mut failed, mut selected, mut pushed) = (0, 0, 0, 0);
     let cache = Cache::start().await;
-    for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
+    for seed in 0..8 {
         let mut random = Random::of_seed(seed);
         let table = random.table();
         cache.store.put("t.parquet", parquet(&table)).await;

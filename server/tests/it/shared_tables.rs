@@ -37,7 +37,12 @@ async fn tables_that_are_made_and_dropped_on_one_node_are_so_on_all() {
     let mut asked = clients(&three);
     // A change is known everywhere when it is answered, unless somebody takes seconds to be told.
     let mut prompt = 0;
-    for at in 0..6 {
+    let deadline = tokio::time::Instant::now() + Duration::from_mins(1);
+    for at in 0..usize::MAX {
+        if prompt == 6 {
+            break;
+        }
+        assert!(tokio::time::Instant::now() < deadline, "only {prompt} of {at} changes were replicated in time");
         let name = format!("n{at}");
         let began = tokio::time::Instant::now();
         sql::ask(&mut asked[at % 3], &create(&name, "other")).await.unwrap();
@@ -47,7 +52,6 @@ async fn tables_that_are_made_and_dropped_on_one_node_are_so_on_all() {
             prompt += 1;
         }
     }
-    assert!(prompt > 0);
     sql::ask(&mut asked[0], &create("t", "t")).await.unwrap();
     sql::ask(&mut asked[1], &create("u", "other")).await.unwrap();
     for client in &mut asked {

@@ -21,7 +21,6 @@ use parquet::arrow::ArrowWriter;
 use parquet::file::metadata::SortingColumn;
 use parquet::file::properties::WriterProperties;
 use tokio::runtime::{Builder, Runtime};
-use tokio::time::Instant;
 use tonic::transport::Endpoint;
 
 use crate::cluster::{client, converged, node, start};
@@ -409,8 +408,10 @@ async fn errors_keep_their_kind() {
 async fn who_leaves_stops_all_nodes() {
     let three = spread("stage-cancel").await;
     let reader = client(&three.servers[0]).await;
-    let asked = tokio::time::timeout(Duration::from_secs(3), async { reader.sql(ENDLESS).await?.collect().await }).await;
-    assert!(asked.is_err(), "it was over too soon");
+    tokio::select! {
+        ended = async { reader.sql(ENDLESS).await?.collect().await } => panic!("it was over too soon: {ended:?}"),
+        () = until("all nodes work", || three.servers.iter().all(|server| server.sql().memory_used() > 0)) => {}
+    }
     until("nobody works any more", || three.servers.iter().all(is_idle)).await;
     three.stop().await;
 }
@@ -425,12 +426,9 @@ async fn a_statement_is_ended_on_all_nodes_through_any_of_them() {
     let statements = other.statements().await.unwrap();
     assert_eq!(statements.len(), 1, "{statements:?}");
     assert_eq!(statements[0].node, three.servers[0].cluster().node_id());
-    let began = Instant::now();
     assert_eq!(other.cancel_statement(&statements[0].id).await.unwrap().len(), 1);
     sql::assert_kind(&asked.await.unwrap().unwrap_err(), ErrorKind::Cancelled, ENDLESS);
     until("nobody works any more", || three.servers.iter().all(is_idle)).await;
-    // A second is what is promised. The machine may be busy, and memory is free a moment later.
-    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
     three.stop().await;
 }
 

@@ -19,6 +19,7 @@ use futures::TryStreamExt as _;
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
+use proptest::test_runner::{Config, RngSeed, TestRunner};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
@@ -142,6 +143,82 @@ pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
         assert!(tokio::time::Instant::now() < deadline, "{what}: not within a minute");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+}
+
+/// A clock that moves only when the test moves it, however long sockets and other threads take.
+///
+/// tokio's paused clock alone is not enough: it jumps to the next timer whenever all tasks wait, also if they wait for a socket. It
+/// does not jump while a blocking task runs, so this type keeps one running. It needs a runtime of one thread, and [`until`] waits
+/// forever under it: use [`ManualClock::until`].
+pub(crate) struct ManualClock {
+    /// The blocking task ends when this is dropped.
+    hold: std::sync::mpsc::Sender<()>,
+}
+
+impl ManualClock {
+    pub(crate) fn stop() -> Self {
+        tokio::time::pause();
+        Self::held()
+    }
+
+    fn held() -> Self {
+        let (hold, released) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || released.recv());
+        Self { hold }
+    }
+
+    /// Goes back to real time.
+    pub(crate) fn resume(self) {
+        tokio::time::resume();
+        drop(self.hold);
+    }
+
+    /// Moves the clock, and runs the tasks whose timers expire.
+    pub(crate) async fn advance(&mut self, time: Duration) {
+        tokio::time::advance(time).await;
+        self.until_idle(|| 0).await;
+    }
+
+    /// Waits until a condition holds; fails when it does not within a minute of real time.
+    pub(crate) async fn until(&self, what: &str, condition: impl Fn() -> bool) {
+        let began = std::time::Instant::now();
+        while !condition() {
+            assert!(began.elapsed() < Duration::from_mins(1), "{what}: not within a minute");
+            tokio::task::spawn_blocking(|| std::thread::sleep(Duration::from_millis(1))).await.unwrap();
+        }
+    }
+
+    /// Waits until no task can go on, and returns `progress` at that point.
+    ///
+    /// Without the hold, a sleep ends only when no task is ready and no blocking task runs, so a slow machine is not taken for an
+    /// idle one. Each sleep also polls the sockets, and moves the clock by a millisecond.
+    pub(crate) async fn until_idle(&mut self, progress: impl Fn() -> u64) -> u64 {
+        const IDLE_TURNS: u32 = 50;
+        self.hold = std::sync::mpsc::channel().0;
+        let mut last = progress();
+        let mut idle_turns = 0;
+        while idle_turns < IDLE_TURNS {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            let now = progress();
+            idle_turns = if now == last { idle_turns + 1 } else { 0 };
+            last = now;
+        }
+        *self = Self::held();
+        last
+    }
+}
+
+/// The seed of random tests: `PROPTEST_RNG_SEED`, or 0.
+pub(crate) fn seed() -> u64 {
+    match Config::default().rng_seed {
+        RngSeed::Fixed(seed) => seed,
+        RngSeed::Random => 0,
+    }
+}
+
+/// Draws values from strategies, by [`seed`].
+pub(crate) fn runner() -> TestRunner {
+    TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed()), ..Config::default() })
 }
 
 /// Asks the admin port: a method and a path, lines of headers, a body. Returns the status, the head and the body.

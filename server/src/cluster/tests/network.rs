@@ -49,13 +49,14 @@ pub(super) struct Network {
 
 impl Network {
     pub(super) fn new(seed: u64) -> Arc<Self> {
+        let of_run = std::env::var("PROPTEST_RNG_SEED").map_or(0, |seed| seed.parse::<u64>().unwrap());
         Arc::new(Self {
             faults: Mutex::default(),
             sockets: Mutex::default(),
             stopped: watch::Sender::default(),
             breaking: Mutex::default(),
             names: Mutex::default(),
-            seed,
+            seed: seed ^ of_run.rotate_left(32),
             sent: AtomicU64::new(0),
             began_ms: 1_700_000_000_000,
             began: Instant::now(),
