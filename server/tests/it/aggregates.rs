@@ -97,6 +97,8 @@ impl Sessions {
         let config = || SessionConfig::new().with_target_partitions(partitions);
         // Statistics of floats leave NaN out, and native scans believe them.
         let unbelieving = config().with_collect_statistics(false).set_bool("datafusion.execution.parquet.pruning", false);
+        // The dynamic filter of `max(a), max(b + 1)` is made of `a` alone, and skips rows that the other maximum needs.
+        let unbelieving = unbelieving.set_bool("datafusion.optimizer.enable_aggregate_dynamic_filter_pushdown", false);
         let (ruled, ours, plain) =
             (with_rule(config()), SessionContext::new_with_config(config()), SessionContext::new_with_config(unbelieving));
         for context in [&ruled, &ours] {
@@ -112,9 +114,9 @@ impl Sessions {
         let plan = self.ruled.sql(sql).await.unwrap().create_physical_plan().await.unwrap();
         let ruled = datafusion::physical_plan::collect(Arc::clone(&plan), self.ruled.task_ctx()).await;
         let ruled = ruled.map(|batches| sorted(&batches)).map_err(|e| e.to_string());
-        for context in [&self.ours, &self.plain] {
+        for (name, context) in [("without the rule", &self.ours), ("files", &self.plain)] {
             let answer = context.sql(sql).await.unwrap().collect().await.map(|batches| sorted(&batches));
-            assert_eq!(ruled.as_ref().ok(), answer.as_ref().ok(), "{sql}: {ruled:?} {answer:?}\n{}", shown(&plan));
+            assert_eq!(ruled.as_ref().ok(), answer.as_ref().ok(), "{sql}, {name}: {ruled:?} {answer:?}\n{}", shown(&plan));
         }
         (plan, ruled.ok())
     }
