@@ -19,8 +19,8 @@ OF_TARGET = {"namespace", "job", "instance"}
 
 
 def registered():
-    """Labels by time series, as server/src/metrics.rs registers them."""
-    text = (ROOT / "server/src/metrics.rs").read_text()
+    """Labels by time series, as server/src/telemetry/metrics.rs registers them."""
+    text = (ROOT / "server/src/telemetry/metrics.rs").read_text()
     registry = re.search(r"^metrics! \{\n(.*?)^\}", text, re.M | re.S)[1]
     series = {}
     for kind, metrics in re.findall(r"^    (\w+) \{\n(.*?)^    \}", registry, re.M | re.S):

@@ -26,14 +26,14 @@ use crate::cluster::scaling::{self, NodeCounts};
 use crate::cluster::{Cluster, DrainedNode};
 use crate::disk::{DiskCache, DiskConfig};
 use crate::memory::{Memory, MemoryConfig, SegmentedLru};
-use crate::meter::ScanMeter;
-use crate::metrics::Metrics;
 use crate::object::{FetchLimits, SourceRegistry, UrlTarget};
-use crate::record::Recorder;
 use crate::scan::Scanner;
-use crate::slow_requests::SlowRequests;
 use crate::store::peers::{FooterAnswer, PeerAnswer, PeerPool, STALL, resident_footer};
 use crate::store::{RowGroupRef, Store};
+use crate::telemetry::meter::ScanMeter;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::record::Recorder;
+use crate::telemetry::slow_requests::SlowRequests;
 
 /// How long another node may take to say that it drains.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,9 +11,9 @@ use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::access::AUDIT_TARGET;
-use crate::log::LogWriter;
 use crate::server::Server;
 use crate::settings::{Flags, LogFormat, Settings};
+use crate::telemetry::log::LogWriter;
 
 /// Runs a server until it is told to stop, or prints its settings.
 pub fn run(flags: &Flags) -> ExitCode {

@@ -24,12 +24,12 @@ use crate::cluster::{Cluster, ClusterConfig, Environment, GossipKeys, GossipTimi
 use crate::connections::stop_requested;
 use crate::engine::{Engine, EngineConfig};
 use crate::flight::{FlightPort, FlightcacheService, PortBounds, UnixSocket, serve};
-use crate::metrics::Metrics;
 use crate::object::{SourceConfig, SourceRegistry};
-use crate::record::Recorder;
 use crate::settings::{Settings, host_of};
-use crate::spans::SpanExporter;
 use crate::sql::Sql;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::record::Recorder;
+use crate::telemetry::spans::SpanExporter;
 
 /// Requests are not larger.
 const MAX_REQUEST_BYTES: usize = 16 << 20;
@@ -284,7 +284,7 @@ impl Credentials for PeerCredentials {
 /// The sources of the settings. Makes no request.
 fn open_sources(settings: &Settings, metrics: &Metrics) -> Result<SourceRegistry> {
     settings.sources.iter().try_fold(SourceRegistry::default(), |sources, source| {
-        let config = SourceConfig {
+        let source = SourceConfig {
             url: &source.url,
             freshness: source.freshness.unwrap_or(settings.freshness),
             options: &source.options,
@@ -292,7 +292,7 @@ fn open_sources(settings: &Settings, metrics: &Metrics) -> Result<SourceRegistry
             retries: settings.store_retries,
             follows_links: settings.access.is_none(),
         };
-        sources.with_source_of_unit(&config, source.int96.unwrap_or_default(), metrics)
+        sources.with_source(&source, metrics)
     })
 }
 

@@ -3,6 +3,7 @@
 //! Only the program and the server read them. Each room is handed what it needs to know.
 
 mod flags;
+mod sources;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -224,17 +225,14 @@ pub struct Settings {
 
 /// One source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(from = "sources::SourceEntry", into = "sources::SourceEntry")]
 pub struct SourceSettings {
     /// `s3://bucket/prefix/` or `file:///directory/`.
     pub url: String,
     /// Staleness bound, if not the general one.
     pub freshness: Option<Freshness>,
-    /// The unit of INT96 timestamps: `us`, which is the default, or `ns`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub int96: Option<crate::object::Int96Unit>,
-    /// S3 options by `object_store`'s names (`endpoint_url`, `region`, `access_key_id`, …), over the `AWS_*` variables.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    /// S3 options by `object_store`'s names (`endpoint_url`, `region`, `access_key_id`, …), over the `AWS_*` variables. Also
+    /// `int96`, for any store: the unit of INT96 timestamps, `us` or `ns`.
     pub options: BTreeMap<String, String>,
 }
 

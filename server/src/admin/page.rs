@@ -27,11 +27,11 @@ use serde::{Deserialize, Serialize};
 use super::history::{History, Sample};
 use super::{Deadline, Prices};
 use crate::access::{Access, Caller, ConnectionInfo};
-use crate::answer_report::{AnswerReport, Question};
 use crate::engine::{Hottest, TierCounts};
-use crate::meter::ScanMeter;
-use crate::slow_requests::SlowRequest;
 use crate::sql::{Handle, MAX_SQL_BYTES, Sql};
+use crate::telemetry::answer_report::{AnswerReport, Question};
+use crate::telemetry::meter::ScanMeter;
+use crate::telemetry::slow_requests::SlowRequest;
 
 const HTML: &str = include_str!("page/index.html");
 const CSS: &str = include_str!("page/page.css");

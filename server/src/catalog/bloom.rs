@@ -9,8 +9,8 @@ use parquet::bloom_filter::Sbbf;
 
 use super::footer::Footer;
 use crate::memory::{Cache, CacheKey, LoadError, LoadGroup, Lookup, Memory, Permit};
-use crate::meter::ScanMeter;
 use crate::object::FetchLimits;
+use crate::telemetry::meter::ScanMeter;
 
 /// Filters larger than this are not worth reading.
 const MAX_BYTES: u64 = 16 << 20;

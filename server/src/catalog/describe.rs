@@ -19,9 +19,9 @@ use super::footer::Footer;
 use super::plan::{ObjectPlan, OpenTable, Purpose, ScanPlan};
 use super::{Catalog, statistics};
 use crate::access::Caller;
-use crate::meter::ScanMeter;
 use crate::object::UrlTarget;
 use crate::table::ColumnSource;
+use crate::telemetry::meter::ScanMeter;
 
 /// Estimated bytes of a part's objects, and a bound on its statistics. Together they stay well below 4 MiB, which is the longest message that
 /// plain clients take.

@@ -17,8 +17,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::file_types::{Reading, retyped};
 use super::schema::{FileSchema, announced_schema};
-use crate::meter::ScanMeter;
 use crate::object::{ByteSegments, FetchLimits, ObjectRef, Suffix};
+use crate::telemetry::meter::ScanMeter;
 
 /// Metadata larger than this is refused.
 pub(super) const MAX_METADATA_BYTES: u64 = 256 << 20;

@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use flightcache_proto::action::OverwrittenObject;
 use flightcache_proto::{Error, ObjectId, Result, Version};
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use lru::LruCache;
 use tokio::sync::mpsc;
@@ -24,8 +23,8 @@ use super::packed::PackedFooter;
 use super::schema::SchemaInterner;
 use crate::disk::{DiskCache, RecordKey, RecordPart, WriteReason};
 use crate::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory, Permit, Pinned};
-use crate::meter::ScanMeter;
 use crate::object::{ByteSegments, FetchLimits, Freshness, MAX_OBJECTS, ObjectRef};
+use crate::telemetry::meter::ScanMeter;
 
 /// First guess for the suffix read: the footers, page index included, of most files.
 const DEFAULT_HINT_BYTES: u64 = 64 << 10;
@@ -82,11 +81,6 @@ impl PeerFooterQuery {
 
 /// Asks others. Nothing begins before it is polled.
 pub type PeerFooterFuture = BoxFuture<'static, Option<PeerFooter>>;
-
-/// Where only the store is to be asked.
-pub(super) fn no_peers(_: PeerFooterQuery) -> PeerFooterFuture {
-    std::future::ready(None).boxed()
-}
 
 /// What is asked of others, and what they are believed.
 struct PeerFooterRead {

@@ -49,10 +49,10 @@ pub use self::schema::{FileSchema, announced_schema, sql_schema};
 use crate::access::Caller;
 use crate::disk::DiskCache;
 use crate::memory::Memory;
-use crate::meter::ScanMeter;
-use crate::metrics::Metrics;
 use crate::object::{FetchLimits, ObjectRef, SourceRegistry, UrlTarget};
 use crate::table::Tables;
+use crate::telemetry::meter::ScanMeter;
+use crate::telemetry::metrics::Metrics;
 pub use flightcache_datafusion::schema::{check_widths, fixed_bytes};
 
 pub struct CatalogConfig {

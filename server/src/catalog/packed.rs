@@ -12,8 +12,8 @@ use super::footer::{Footer, MAX_METADATA_BYTES, panicked, parquet_error, repaire
 use super::schema::{FileSchema, SchemaInterner};
 use super::statistics;
 use crate::object::{ByteSegments, ObjectRef};
-use crate::record::TracedRowGroup;
 use crate::table::FileHead;
+use crate::telemetry::record::TracedRowGroup;
 
 /// Longer footers are packed and opened on blocking threads.
 const MAX_INLINE_BYTES: usize = 128 << 10;

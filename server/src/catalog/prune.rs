@@ -20,8 +20,8 @@ use parquet::file::metadata::RowGroupMetaData;
 use super::bloom::BloomFilterCache;
 use super::footer::Footer;
 use super::statistics::{self, ColumnBounds};
-use crate::meter::ScanMeter;
 use crate::table::ColumnSource;
+use crate::telemetry::meter::ScanMeter;
 
 /// Row groups whose Bloom filters are read at a time.
 const ROW_GROUPS_AT_A_TIME: usize = 16;

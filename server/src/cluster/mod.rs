@@ -52,7 +52,7 @@ pub use self::profile::Profile;
 pub use self::seal::GossipKeys;
 use self::seeds::Resolver;
 use self::view::{ExtraOwners, Member};
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 /// Rounds of gossip until the others have heard what a node says, as a rule.
 const ROUNDS_TO_HEAR: u32 = 3;

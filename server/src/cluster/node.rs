@@ -19,7 +19,7 @@ use super::profile::Profile;
 use super::socket::{GossipSocket, OpenTransport, SealedSocket};
 use super::view::{Member, PublishedEpoch, View};
 use super::{ClusterConfig, Environment};
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 /// Rounds of gossip after which a node that found nobody takes itself for the first.
 const ROUNDS_ALONE: u32 = 10;

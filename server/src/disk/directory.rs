@@ -26,7 +26,7 @@ use super::write_limit::WriteBudget;
 use super::writer::{Command, RecordParts, WriteRequest, Writer, WriterProgress};
 use super::{RecordKey, RecordPart};
 use crate::memory::Memory;
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 /// Segments of a large directory.
 const MAX_SEGMENT_BYTES: u64 = 64 << 20;

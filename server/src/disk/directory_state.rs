@@ -15,7 +15,7 @@ use super::segment;
 use super::tombstones::{self, TombstoneFile};
 use super::write_limit::WriteBudget;
 use crate::memory::Memory;
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 /// Whether a record is in use in memory.
 pub(super) type InUse = Box<dyn Fn(&RecordKey) -> bool + Send + Sync>;

@@ -48,7 +48,7 @@ use self::files::Files;
 use self::write_limit::WriteBudget;
 pub use self::write_limit::WriteLimit;
 use crate::memory::{DiskAdmission, Memory};
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 /// The directory within the one that is configured, which may be the root of a device.
 const DIRECTORY: &str = "flightcache";

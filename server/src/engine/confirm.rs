@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::Engine;
 use crate::access::Caller;
 use crate::catalog::{Described, ObjectPlan, Purpose, ScanPlan, TableParts, restart_on_change};
-use crate::meter::ScanMeter;
+use crate::telemetry::meter::ScanMeter;
 
 impl Engine {
     /// Plans a scan whose rows are about to be read. A share's versions were confirmed when its scan was planned.

@@ -15,10 +15,10 @@ use serde::de::DeserializeOwned;
 
 use super::do_get::describe;
 use crate::access::Caller;
-use crate::log::excerpt;
-use crate::meter::ScanMeter;
 use crate::sql::Sql;
 use crate::store::peers::FooterAnswer;
+use crate::telemetry::log::excerpt;
+use crate::telemetry::meter::ScanMeter;
 
 /// Answers one action. What planning and loading take for it is counted by `meter`.
 pub(super) async fn run(

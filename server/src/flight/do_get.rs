@@ -28,12 +28,12 @@ use super::response::{AnyBody, response_of};
 use super::sql;
 use super::status::count_failure;
 use crate::access::Caller;
-use crate::answer_report::{AnswerReport, Question};
 use crate::catalog::{Purpose, ScanPlan};
 use crate::engine::Engine;
-use crate::meter::{ScanMeter, add_time};
 use crate::scan::{AnswerPart, Batch, ReadAt};
 use crate::sql::Sql;
+use crate::telemetry::answer_report::{AnswerReport, Question};
+use crate::telemetry::meter::{ScanMeter, add_time};
 
 /// Large enough for a million row numbers.
 const MAX_TICKET_BYTES: usize = 16 << 20;

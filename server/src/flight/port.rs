@@ -40,9 +40,9 @@ use super::write_buffer::BufferedStream;
 use crate::access::{Access, Caller, ConnectionInfo};
 use crate::connections::{serve_connections, stop_requested};
 use crate::engine::Engine;
-use crate::meter::ScanMeter;
-use crate::spans::SpanQueue;
 use crate::sql::{self, Sql};
+use crate::telemetry::meter::ScanMeter;
+use crate::telemetry::spans::SpanQueue;
 
 const DO_GET_PATH: &str = "/arrow.flight.protocol.FlightService/DoGet";
 const HEALTH_PATH: &str = "/grpc.health.v1.Health/";

@@ -6,8 +6,8 @@ use flightcache_proto::ErrorKind;
 use flightcache_proto::error::ERROR_KIND_METADATA;
 use http::HeaderMap;
 
-use crate::meter::ScanMeter;
-use crate::spans::RequestTrace;
+use crate::telemetry::meter::ScanMeter;
+use crate::telemetry::spans::RequestTrace;
 
 /// The span of a request. It ends when this is dropped.
 pub(super) struct RequestSpan {

@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::message::Message;
 use super::status::status;
-use crate::meter::ScanMeter;
+use crate::telemetry::meter::ScanMeter;
 
 pub(super) type AnyBody = UnsyncBoxBody<Message, Box<dyn std::error::Error + Send + Sync>>;
 

@@ -24,9 +24,9 @@ use super::status::{count_failure, status};
 use crate::access::{Caller, bearer_of};
 use crate::catalog::PackedFooter;
 use crate::engine::Engine;
-use crate::log::excerpt;
-use crate::meter::ScanMeter;
 use crate::sql::Sql;
+use crate::telemetry::log::excerpt;
+use crate::telemetry::meter::ScanMeter;
 
 /// Decoded bytes one endpoint's share aims at.
 const SHARE_BYTES: u64 = 256 << 20;

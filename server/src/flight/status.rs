@@ -4,8 +4,8 @@ use flightcache_proto::Error;
 use flightcache_proto::error::ERROR_KIND_METADATA;
 use tonic::{Code, Status};
 
-use crate::log::excerpt;
-use crate::metrics::Metrics;
+use crate::telemetry::log::excerpt;
+use crate::telemetry::metrics::Metrics;
 
 /// Trailers are bounded, by 8 KiB in some clients; percent-encoding may triple a message.
 const MAX_MESSAGE_BYTES: usize = 2 << 10;

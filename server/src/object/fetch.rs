@@ -17,8 +17,8 @@ use tokio::task::spawn_blocking;
 
 use super::connector::Attempts;
 use super::source::{Backend, ObjectRef, Source};
-use crate::meter::ScanMeter;
-use crate::metrics::Metrics;
+use crate::telemetry::meter::ScanMeter;
+use crate::telemetry::metrics::Metrics;
 
 /// Ranges closer than this are read in one request: at 100 MB/s the gap costs 2.6 ms, a request some 30 ms and money.
 const COALESCE_GAP_BYTES: u64 = 256 << 10;

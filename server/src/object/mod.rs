@@ -27,5 +27,6 @@ pub(crate) use listing::{ListedObject, MAX_OBJECTS, list};
 pub(crate) use odd_keys::unreadable_key;
 pub use pattern::Pattern;
 pub(crate) use pattern::{KeyMatch, fixed_beginning};
+pub(crate) use source::INT96_OPTION;
 pub use source::{Int96Unit, ObjectRef, Source, SourceConfig, SourceRegistry, UrlTarget};
 pub(crate) use url::canonical;

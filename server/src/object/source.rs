@@ -9,7 +9,6 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
-use serde::{Deserialize, Serialize};
 
 use super::connector::{CountingConnector, InstanceMetadata};
 use super::freshness::Freshness;
@@ -17,7 +16,10 @@ use super::local::LocalFiles;
 use super::pattern::Pattern;
 use super::url::{RequestUrl, UrlKind, canonical, scope_of};
 use crate::access::Caller;
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
+
+/// The option of a source that chooses its [`Int96Unit`].
+pub(crate) const INT96_OPTION: &str = "int96";
 
 /// How a declared root is reached.
 pub struct SourceConfig<'a> {
@@ -25,7 +27,7 @@ pub struct SourceConfig<'a> {
     pub url: &'a str,
     /// Bound on staleness.
     pub freshness: Freshness,
-    /// S3 options by `object_store`'s names, over the `AWS_*` variables.
+    /// S3 options by `object_store`'s names, over the `AWS_*` variables; and `int96`, for any store.
     pub options: &'a BTreeMap<String, String>,
     /// Time that one request may take, its body included.
     pub timeout: Duration,
@@ -59,14 +61,12 @@ pub(super) enum Backend {
 }
 
 /// The unit in which the INT96 timestamps of Spark, Hive and Impala are read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Int96Unit {
     /// Any year fits.
     #[default]
-    #[serde(rename = "us")]
     Microseconds,
     /// The years 1677 to 2262 fit. Another value is an error.
-    #[serde(rename = "ns")]
     Nanoseconds,
 }
 
@@ -177,11 +177,13 @@ impl UrlTarget {
 impl SourceRegistry {
     /// Adds a root in S3 or on a local disk. Makes no request.
     pub fn with_source(self, source: &SourceConfig<'_>, metrics: &Metrics) -> Result<Self> {
-        self.with_source_of_unit(source, Int96Unit::default(), metrics)
-    }
-
-    /// Adds a root whose INT96 timestamps are read in a given unit.
-    pub fn with_source_of_unit(self, source: &SourceConfig<'_>, int96: Int96Unit, metrics: &Metrics) -> Result<Self> {
+        let int96 = match source.options.get(INT96_OPTION).map(String::as_str) {
+            None | Some("us") => Int96Unit::Microseconds,
+            Some("ns") => Int96Unit::Nanoseconds,
+            Some(other) => {
+                return Err(Error::invalid(format!("source {}: int96 is {other:?}; it has to be \"us\" or \"ns\"", source.url)));
+            }
+        };
         let (store, backend) = open(&SourceConfig { url: &canonical(source.url), ..*source }, metrics)?;
         self.with_root(source.url, store, source.freshness, backend, int96)
     }
@@ -288,7 +290,7 @@ fn open(source: &SourceConfig<'_>, metrics: &Metrics) -> Result<(Arc<dyn ObjectS
         .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), timeout)
         .with_retry(retry)
         .with_bucket_name(bucket);
-    for (key, value) in source.options {
+    for (key, value) in source.options.iter().filter(|(key, _)| *key != INT96_OPTION) {
         let key: AmazonS3ConfigKey = key.parse().map_err(|_| failed(format!("unknown S3 option `{key}`")))?;
         builder = builder.with_config(key, value);
     }

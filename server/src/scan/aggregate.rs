@@ -23,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::owners::{OwnerRead, by_owner};
 use super::{AnswerPart, Batch, ReadAt, Scanner};
 use crate::catalog::{Aggregate, MAX_SHARE_OBJECTS, ScanPlan, on_deep_stack, task_panicked};
-use crate::meter::ScanMeter;
+use crate::telemetry::meter::ScanMeter;
 
 /// Bytes that the groups of one answer may take.
 const MAX_BYTES: usize = 32 << 20;

@@ -12,7 +12,7 @@ use futures::{FutureExt as _, Stream, StreamExt as _};
 
 use super::{AnswerPart, ReadAt, Scanner};
 use crate::catalog::{ObjectPlan, ScanPlan, restart_on_change, versions};
-use crate::meter::ScanMeter;
+use crate::telemetry::meter::ScanMeter;
 
 /// The parts of an answer, each with the index of its object. That is 0 where rows do not come object by object.
 pub(super) type Parts = BoxStream<'static, (usize, Result<AnswerPart>)>;

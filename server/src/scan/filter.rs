@@ -19,9 +19,9 @@ use flightcache_proto::{Error, Result};
 
 use super::Scanner;
 use crate::catalog::{ColumnComparison, Predicate, panicked};
-use crate::meter::add_time;
 use crate::store::{PinnedChunk, RowGroupRef};
 use crate::table::ColumnSource;
+use crate::telemetry::meter::add_time;
 
 /// Rows that are decoded and evaluated at a time, unless they are estimated to take more than [`TARGET_BYTES`].
 const STEP_ROWS: usize = 64 << 10;

@@ -28,10 +28,10 @@ use futures::{Stream, StreamExt as _};
 
 pub use self::rows::{PickedRows, RowReader};
 use crate::catalog::{Catalog, ScanPlan};
-use crate::meter::ScanMeter;
-use crate::metrics::Metrics;
-use crate::record::{Recorder, RequestRecord};
 use crate::store::{ChunkSet, Store};
+use crate::telemetry::meter::ScanMeter;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::record::{Recorder, RequestRecord};
 
 /// A batch of an answer.
 pub struct Batch {

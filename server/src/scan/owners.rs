@@ -11,8 +11,8 @@ use super::execution::Parts;
 use super::{Batch, ReadAt, Scanner};
 use crate::catalog::{ObjectPlan, ScanPlan};
 use crate::memory::Lease;
-use crate::meter::ScanMeter;
 use crate::store::peers::OwnerAnswer;
+use crate::telemetry::meter::ScanMeter;
 
 /// Another server that owns a unit, and the unit's slot.
 pub(super) type Owner = (String, Slot);
@@ -26,7 +26,7 @@ pub(super) struct OwnerRead {
     part: Arc<ScanPlan>,
     slot: Slot,
     meter: Arc<ScanMeter>,
-    lease: Lease<OwnerAnswer>,
+    lease: Lease<Box<OwnerAnswer>>,
     /// What is being read, unless it is in the lease.
     source: Option<Source>,
     delivered_rows: usize,
@@ -34,7 +34,7 @@ pub(super) struct OwnerRead {
 }
 
 enum Source {
-    Owner(OwnerAnswer),
+    Owner(Box<OwnerAnswer>),
     Here(Parts),
 }
 
@@ -88,7 +88,7 @@ impl OwnerRead {
         let ticket = self.part.relayed_ticket();
         let answer =
             self.scanner.store.peers().ask_owner(&ticket, self.slot, self.part.answer_schema(), ahead, &self.meter).await;
-        answer.map(Source::Owner).or_else(|error| self.fall_back(error))
+        answer.map(Box::new).map(Source::Owner).or_else(|error| self.fall_back(error))
     }
 
     /// Goes on here if no owner answered, or none knows the source.

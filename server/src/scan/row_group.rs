@@ -20,9 +20,9 @@ use super::owners::OwnerRead;
 use super::{Batch, Scanner, record_batch};
 use crate::catalog::{ScanPlan, panicked};
 use crate::memory::Lease;
-use crate::meter::add_time;
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
 use crate::table::ColumnSource;
+use crate::telemetry::meter::add_time;
 
 /// Batches have about so many bytes as Arrow. Measured to be the fastest on the wire.
 const TARGET_BATCH_BYTES: u64 = 1 << 20;

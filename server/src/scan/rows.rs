@@ -25,11 +25,11 @@ use super::{Batch, ReadAt, Scanner, record_batch as batch};
 use crate::access::Caller;
 use crate::catalog::{Footer, ScanPlan, fixed_bytes, panicked};
 use crate::memory::Charge;
-use crate::meter::ScanMeter;
 use crate::object::UrlTarget;
-use crate::record::RequestRecord;
 use crate::store::RowGroupRef;
 use crate::table::ColumnSource;
+use crate::telemetry::meter::ScanMeter;
+use crate::telemetry::record::RequestRecord;
 
 /// Row groups that rows are picked from at a time.
 const ROW_GROUPS_AT_A_TIME: usize = 4;

@@ -15,9 +15,9 @@ use super::row_group::OpenRowGroup;
 use super::{AnswerPart, ReadAt, Scanner};
 use crate::catalog::{ScanPlan, Unit, task_panicked};
 use crate::eager_task::{self, EagerTask};
-use crate::meter::{ScanMeter, add_time};
-use crate::record::{RequestRecord, RowGroupRecord};
 use crate::store::RowGroupRef;
+use crate::telemetry::meter::{ScanMeter, add_time};
+use crate::telemetry::record::{RequestRecord, RowGroupRecord};
 
 /// Units that one scan opens ahead of its reader.
 const MAX_AHEAD: usize = 8;

@@ -12,8 +12,8 @@ use flightcache_datafusion::CachedTable;
 
 use super::local::LocalCache;
 use super::{CATALOG, SCHEMA};
-use crate::log::excerpt;
 use crate::table::{NamedDefinition, TableDefinition, TableRegistry};
+use crate::telemetry::log::excerpt;
 
 /// Tells `DataFusion`'s settings, which are the operator's business: directories, for instance.
 const SETTINGS_TABLE: &str = "df_settings";

@@ -19,8 +19,8 @@ use super::error::with_kind_in_text;
 use crate::access::Caller;
 use crate::catalog::{Described, OpenTable, Purpose};
 use crate::engine::Engine;
-use crate::meter::ScanMeter;
 use crate::scan::{Batch, ReadAt};
+use crate::telemetry::meter::ScanMeter;
 
 /// Rows that operators are given at a time.
 const SLICE_ROWS: usize = 8_192;
@@ -247,9 +247,9 @@ mod tests {
 
     use super::*;
     use crate::cluster::Cluster;
-    use crate::metrics::Metrics;
     use crate::object::SourceRegistry;
     use crate::settings::Settings;
+    use crate::telemetry::metrics::Metrics;
 
     #[tokio::test]
     async fn urls_that_overlap_have_to_agree() {

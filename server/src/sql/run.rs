@@ -26,8 +26,8 @@ use super::stages::{ReadyPlan, analyze};
 use super::statement::Statement;
 use crate::access::Caller;
 use crate::catalog::restart_on_change;
-use crate::log::excerpt;
-use crate::meter::ScanMeter;
+use crate::telemetry::log::excerpt;
+use crate::telemetry::meter::ScanMeter;
 
 /// Rows that operators are given at a time.
 const SLICE_ROWS: usize = 8_192;

@@ -49,10 +49,10 @@ use super::{CATALOG, SCHEMA, SqlConfig, file_metadata, not_in, size, subqueries}
 use crate::access::Caller;
 use crate::catalog::{GrowthBound, restart_on_change, sql_schema};
 use crate::engine::Engine;
-use crate::log::excerpt;
-use crate::meter::ScanMeter;
 use crate::opaque::Opaque;
 use crate::table::{TableRegistry, metadata_of_part};
+use crate::telemetry::log::excerpt;
+use crate::telemetry::meter::ScanMeter;
 
 /// Memory that a sort keeps for merging what it spilled, at most: as by default.
 const MAX_SPILL_RESERVATION_BYTES: usize = 10 << 20;

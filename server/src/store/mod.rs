@@ -35,11 +35,11 @@ use crate::catalog::{Catalog, Footer, Reading};
 use crate::cluster::Cluster;
 use crate::disk::DiskCache;
 use crate::memory::{Cache, CacheKey, Entry, Memory, Pinned, ReserveError};
-use crate::meter::ScanMeter;
-use crate::metrics::Metrics;
 use crate::object::{FetchLimits, read_bytes};
-use crate::record::{ColumnLookup, RowGroupRecord};
 use crate::table::ColumnSource;
+use crate::telemetry::meter::ScanMeter;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::record::{ColumnLookup, RowGroupRecord};
 
 /// What a resident chunk takes beside its data: keys, list links and headers, roughly.
 const CHUNK_OVERHEAD_BYTES: u64 = 512;

@@ -41,7 +41,7 @@ pub(super) use self::pull::PulledChunk;
 use self::rate::Rate;
 use crate::cluster::Cluster;
 use crate::memory::Memory;
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 /// Row groups asked of one server at a time.
 const PULLS: usize = 16;

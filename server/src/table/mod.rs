@@ -45,8 +45,8 @@ pub(crate) use self::names::{NamedDefinition, TableRegistry};
 pub use self::snapshot::{DataFile, FileHead, LeftOut, PartitionValues, Snapshot};
 use crate::access::Caller;
 use crate::memory::Memory;
-use crate::meter::ScanMeter;
 use crate::object::{ObjectRef, SourceRegistry, UrlTarget};
+use crate::telemetry::meter::ScanMeter;
 
 /// Reads what a table's format needs to know of its files.
 pub trait FooterReader: Sync {

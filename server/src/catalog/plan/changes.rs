@@ -16,10 +16,10 @@ use super::super::Catalog;
 use super::super::packed::FooterSummary;
 use super::{ObjectPlan, ScanPlan};
 use crate::access::Caller;
-use crate::log::excerpt;
-use crate::meter::ScanMeter;
 use crate::object::{Freshness, ObjectRef};
 use crate::table::FOOTERS_AT_A_TIME;
+use crate::telemetry::log::excerpt;
+use crate::telemetry::meter::ScanMeter;
 
 /// Times that one piece of work starts over before it fails.
 const MAX_RESTARTS: usize = 5;

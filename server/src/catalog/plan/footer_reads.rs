@@ -9,9 +9,9 @@ use futures::future::BoxFuture;
 
 use super::super::Catalog;
 use super::footer_ref::FooterRef;
-use crate::meter::ScanMeter;
 use crate::object::ObjectRef;
 use crate::table::{DataFile, FileHead, FooterReader};
+use crate::telemetry::meter::ScanMeter;
 
 const PARQUET_MAGIC: &[u8] = b"PAR1";
 

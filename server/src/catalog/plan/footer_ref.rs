@@ -10,7 +10,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use super::super::Catalog;
 use super::super::footer::Footer;
 use super::super::packed::{FooterSummary, PackedFooter};
-use crate::meter::ScanMeter;
+use crate::telemetry::meter::ScanMeter;
 
 /// A footer, which the plan holds or finds again.
 #[derive(Clone)]

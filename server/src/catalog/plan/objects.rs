@@ -11,8 +11,8 @@ use super::super::Catalog;
 use super::footer_reads::FooterReads;
 use super::footer_ref::FooterRef;
 use crate::access::Caller;
-use crate::meter::ScanMeter;
 use crate::table::{DataFile, FEW_FILES, FOOTERS_AT_A_TIME, LeftOut, Table};
+use crate::telemetry::meter::ScanMeter;
 
 /// A table as one request sees it. All plans on it are of one listing, and of one version of each object.
 pub(crate) struct OpenTable {

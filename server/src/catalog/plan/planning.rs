@@ -25,12 +25,12 @@ use super::objects::{OpenTable, Purpose, ScannedObject, bare_limit, with_footers
 use super::shares::answer_hash;
 use super::{ObjectPlan, PlannedSnapshot, RowGroupPlan, ScanPlan, versions};
 use crate::access::Caller;
-use crate::meter::ScanMeter;
 use crate::object::ObjectRef;
 use crate::table::{
     ColumnMapper, ColumnSource, FOOTERS_AT_A_TIME, FooterReader as _, Snapshot, TableDefinition, Wanted, column_position,
     metadata_of_part,
 };
+use crate::telemetry::meter::ScanMeter;
 
 const MAX_ROW_NUMBERS: usize = 1_000_000;
 /// An error about an unknown column lists no more columns than this.

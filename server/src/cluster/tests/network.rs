@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::super::{Cluster, ClusterConfig, Environment, GossipTiming, Identity, Profile};
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 /// The default, which is what is promised.

@@ -13,7 +13,7 @@ use super::super::codec::tests::greeting;
 use super::super::socket::SealedSocket;
 use super::super::{Cluster, ClusterConfig, Environment, GossipKeys, GossipTiming, Identity, Profile, now_ms};
 use super::network::until;
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);

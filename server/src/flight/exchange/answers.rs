@@ -11,8 +11,8 @@ use flightcache_proto::{Error, Result};
 
 use super::super::message::{Frame, MemoryGuard, Message};
 use super::schemas::AnnouncedSchemas;
-use crate::meter::{ScanMeter, add_time};
-use crate::metrics::Metrics;
+use crate::telemetry::meter::{ScanMeter, add_time};
+use crate::telemetry::metrics::Metrics;
 
 /// Messages that wait for the connection, and counts of the requests that they answer.
 pub(super) struct AnswerQueue {

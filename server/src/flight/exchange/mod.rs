@@ -43,7 +43,7 @@ use super::status::count_failure;
 use crate::access::{Access, Caller};
 use crate::connections::stop_requested;
 use crate::engine::Engine;
-use crate::meter::ScanMeter;
+use crate::telemetry::meter::ScanMeter;
 
 /// No message is read while so many requests are not answered, …
 const MAX_OUTSTANDING: usize = 4_096;

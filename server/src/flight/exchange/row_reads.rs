@@ -14,8 +14,8 @@ use super::super::request_memory::{RequestBudget, RequestBytes, parsed_bytes};
 use crate::access::Caller;
 use crate::eager_task::{self, EagerTask};
 use crate::engine::Engine;
-use crate::meter::ScanMeter;
 use crate::scan::{PickedRows, RowReader};
+use crate::telemetry::meter::ScanMeter;
 
 /// What the row reads of a template have in common, and the memory that it takes.
 pub(super) struct Template {

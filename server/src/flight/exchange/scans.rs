@@ -16,9 +16,9 @@ use super::row_reads::Template;
 use crate::access::Caller;
 use crate::eager_task;
 use crate::engine::Engine;
-use crate::meter::ScanMeter;
-use crate::metrics::Metrics;
 use crate::scan::{Batch, ReadAt};
+use crate::telemetry::meter::ScanMeter;
+use crate::telemetry::metrics::Metrics;
 
 pub(super) struct QueuedScan {
     pub(super) tag: u64,

@@ -15,8 +15,8 @@ use prost::Message as _;
 use super::super::encode::encapsulated_schema;
 use super::{command, is_flight_sql};
 use crate::access::Caller;
-use crate::meter::ScanMeter;
 use crate::sql::{Handle, Sql};
+use crate::telemetry::meter::ScanMeter;
 
 /// Every action that is answered, with what it does.
 pub(in super::super) const ACTIONS: [(&str, &str); 9] = [

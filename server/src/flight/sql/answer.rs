@@ -13,9 +13,9 @@ use super::super::encode::Encoder;
 use super::super::message::Message;
 use super::{command, metadata, unsupported};
 use crate::access::Caller;
-use crate::answer_report::{AnswerReport, Question};
-use crate::meter::{ScanMeter, add_time};
 use crate::sql::{Handle, Sql, StatementStream};
+use crate::telemetry::answer_report::{AnswerReport, Question};
+use crate::telemetry::meter::{ScanMeter, add_time};
 
 /// Runs a ticket's statement and opens its stream. Dropping the stream stops the work.
 pub(in super::super) async fn open(

@@ -16,8 +16,8 @@ use futures::StreamExt as _;
 
 use super::super::MAX_FRAME_BYTES;
 use crate::access::Caller;
-use crate::log::excerpt;
 use crate::sql::{CATALOG, MAX_NAME_BYTES, MAX_SQL_BYTES, SCHEMA, Sql};
+use crate::telemetry::log::excerpt;
 
 const TABLE: &str = "TABLE";
 const TABLES_AT_A_TIME: usize = 8;

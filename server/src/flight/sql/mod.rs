@@ -23,8 +23,8 @@ pub(super) use put::put;
 
 use super::encode::encapsulated_schema;
 use crate::access::Caller;
-use crate::meter::ScanMeter;
 use crate::sql::{Handle, PreparedStatement, Sql};
+use crate::telemetry::meter::ScanMeter;
 
 /// How the type URLs of all Flight SQL messages begin.
 const TYPE_URL: &[u8] = b"type.googleapis.com/arrow.flight.protocol.sql.";

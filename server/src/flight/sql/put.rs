@@ -12,8 +12,8 @@ use tonic::Streaming;
 
 use super::{command, is_flight_sql, unsupported};
 use crate::access::Caller;
-use crate::meter::ScanMeter;
 use crate::sql::{Handle, Parameters, Sql};
+use crate::telemetry::meter::ScanMeter;
 
 /// Answers a `DoPut`: the new handle of a prepared statement, or that no row was changed.
 pub(in super::super) async fn put(

@@ -33,7 +33,7 @@ use url::Url;
 use super::KEY_HEADER;
 use crate::cluster::Cluster;
 use crate::engine::Engine;
-use crate::meter::ScanMeter;
+use crate::telemetry::meter::ScanMeter;
 
 /// How long a task waits until it is asked for its rows. Those that it reads from wait for as long again, and all are asked in time.
 const MAX_WAIT: Duration = Duration::from_mins(1);

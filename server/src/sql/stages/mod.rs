@@ -66,9 +66,9 @@ use self::worker::{CALL, TaskCall, TaskSessions};
 use super::error::from_datafusion;
 use crate::access::Caller;
 use crate::engine::Engine;
-use crate::log::excerpt;
-use crate::meter::ScanMeter;
 use crate::plan_version::PLAN_VERSION;
+use crate::telemetry::log::excerpt;
+use crate::telemetry::meter::ScanMeter;
 
 /// Where other nodes' calls arrive.
 pub(crate) const PATH: &str = "/worker.WorkerService/";

@@ -23,7 +23,7 @@ use super::codec::PlanCodec;
 use crate::access::Caller;
 use crate::catalog::GrowthBound;
 use crate::engine::Engine;
-use crate::meter::ScanMeter;
+use crate::telemetry::meter::ScanMeter;
 
 /// A task groups so many rows of a partition before it may find that of no use, and send rows as they are. That is ten times `DataFusion`'s own
 /// number, whose rows cross no network.

@@ -8,8 +8,8 @@ use flightcache_proto::{Error, ErrorKind, PeerRequestKind, Result, ScanRequest, 
 use super::{moved, slot_of};
 use crate::access::Caller;
 use crate::catalog::{Reading, ScanPlan};
-use crate::meter::ScanMeter;
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
+use crate::telemetry::meter::ScanMeter;
 
 /// What another server is sent of a row group.
 pub(crate) struct PeerAnswer {

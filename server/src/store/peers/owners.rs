@@ -19,7 +19,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::PeerPool;
 use crate::memory::{Charge, Memory};
-use crate::meter::ScanMeter;
+use crate::telemetry::meter::ScanMeter;
 
 /// Bytes of an answer that may be on their way here while nobody reads them.
 pub(super) const UNREAD_BYTES: u32 = 2 << 20;

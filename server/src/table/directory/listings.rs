@@ -16,9 +16,9 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use super::keys::{KeySorter, SortedKeys};
 use crate::memory::{Cache, Charge, LoadGroup, Lookup, Memory, Pinned};
-use crate::meter::ScanMeter;
 use crate::object::{HiveColumns, Listing, ObjectRef, Pattern, fixed_beginning, list};
 use crate::table::LeftOut;
+use crate::telemetry::meter::ScanMeter;
 
 /// The part of capacity and reserve that listings in flight may take.
 const IN_FLIGHT_SHARE: u64 = 8;

@@ -15,16 +15,14 @@ use crate::object::{Listing, hive_directories};
 /// The files of a listing that may match a filter, judged by these partition columns.
 pub(super) fn may_match(listing: &Listing, columns: &[Field], filter: &dyn PartitionFilter) -> BooleanBuffer {
     let files = listing.object_count();
-    let names: Vec<String> = columns.iter().map(|column| column.name().to_lowercase()).collect();
-    // By column and file. The outer `None` is a file without that directory, which may have the column itself.
-    let mut texts: Vec<Vec<Option<Option<String>>>> = vec![vec![None; files]; columns.len()];
-    for at in 0..files {
-        for (name, value) in hive_directories(listing.path_in_source(at)) {
-            if let Some(column) = names.iter().position(|known| *known == name.to_lowercase()) {
-                texts[column][at] = Some(value);
-            }
-        }
-    }
+    let of_column = |column: &Field| {
+        let name = column.name().to_lowercase();
+        let value =
+            |at: usize| hive_directories(listing.path_in_source(at)).filter(|(other, _)| other.to_lowercase() == name).last();
+        // The outer `None` is a file without that directory, which may have the column itself.
+        (0..files).map(|at| value(at).map(|(_, text)| text)).collect::<Vec<Option<Option<String>>>>()
+    };
+    let texts: Vec<_> = columns.iter().map(of_column).collect();
     let typed = columns.iter().zip(&texts).filter_map(|(field, texts)| {
         let array: ArrayRef = Arc::new(texts.iter().map(|text| text.as_ref()?.as_deref()).collect::<StringArray>());
         let values = cast(&array, field.data_type()).ok()?;

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::access::Caller;
 use crate::cluster::now_ms;
-use crate::log::excerpt;
+use crate::telemetry::log::excerpt;
 
 const KEPT: usize = 50;
 const KEPT_FOR: Duration = Duration::from_hours(1);

@@ -8,8 +8,11 @@ use flightcache_proto::ErrorKind;
 use crate::access::Caller;
 use crate::catalog::ScanPlan;
 use crate::engine::Engine;
-use crate::log::excerpt;
-use crate::meter::ScanMeter;
+use crate::telemetry::log::excerpt;
+use crate::telemetry::meter::ScanMeter;
+
+/// Operators filter the log by this name, so it does not follow the module's path.
+const LOG_TARGET: &str = "flightcache_server::answer_report";
 
 pub(crate) enum Question {
     Scan(Arc<ScanPlan>),
@@ -66,7 +69,7 @@ impl Drop for AnswerReport {
         match &self.question {
             Question::Scan(plan) => {
                 let request = &plan.request;
-                tracing::info!(
+                tracing::info!(target: LOG_TARGET,
                     url = excerpt(&request.url),
                     columns = plan.schema.fields().len(),
                     filter = request.filter.as_deref().map_or("", excerpt),
@@ -94,7 +97,7 @@ impl Drop for AnswerReport {
                 self.caller.audit("scan", &request.url, stats.rows, stats.bytes, status);
             }
             Question::Statement { text, urls } => {
-                tracing::info!(
+                tracing::info!(target: LOG_TARGET,
                     sql = excerpt(text),
                     status,
                     rows = stats.rows,

@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 
 pub(crate) use self::export::SpanExporter;
 use self::otlp::{KeyValue, Span, Status};
-use crate::log::excerpt;
+use crate::telemetry::log::excerpt;
 
 /// Spans of stages that one request may have. Of one that reads thousands of row groups, the others would tell nothing new.
 const MAX_STAGES: usize = 256;

@@ -13,6 +13,9 @@ use tokio::sync::oneshot;
 use super::Queue;
 use super::request::{LineBatch, TraceLine};
 
+/// Operators filter the log by this name, so it does not follow the module's path.
+const LOG_TARGET: &str = "flightcache_server::record::writer";
+
 /// Text is written when there is this much of it, or when it is old enough.
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -91,7 +94,7 @@ impl<W: Output> TraceWriter<W> {
         for line in batch.lines {
             let (url, row_group) = (line.url.clone(), line.row_group);
             if let Err(problem) = push(access(batch.request, line), &mut self.text) {
-                tracing::info!(url, row_group, %problem, "a request cannot be recorded");
+                tracing::info!(target: LOG_TARGET, url, row_group, %problem, "a request cannot be recorded");
                 self.text.truncate(start);
                 return self.queue.drop_request(&batch.dropped);
             }
@@ -110,7 +113,7 @@ impl<W: Output> TraceWriter<W> {
                 // The last line may be there in part.
                 let is_whole = self.output.cut(self.written_bytes).is_ok();
                 let bytes = self.written_bytes;
-                tracing::error!(%error, bytes, is_whole, "the access trace cannot be written: recording ends");
+                tracing::error!(target: LOG_TARGET, %error, bytes, is_whole, "the access trace cannot be written: recording ends");
             }
         }
         self.text.clear();

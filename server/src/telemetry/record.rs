@@ -37,6 +37,9 @@ pub(crate) use self::request::{ColumnLookup, RequestRecord, RowGroupRecord, Trac
 use self::request::{LineBatch, RequestLines};
 use self::writer::{Output, TraceWriter, WriterCommand};
 
+/// Operators filter the log by this name, so it does not follow the module's path.
+const LOG_TARGET: &str = "flightcache_server::record";
+
 /// How long [`Recorder::close`] waits for the writer.
 const CLOSE_WAIT: Duration = Duration::from_secs(5);
 /// A full queue is logged once in this time.
@@ -134,7 +137,7 @@ impl Recorder {
         let (written, done) = oneshot::channel();
         // Without a writer there is nothing to wait for.
         if self.messages.send(WriterCommand::Close(written)).is_ok() && tokio::time::timeout(CLOSE_WAIT, done).await.is_err() {
-            tracing::warn!("the end of the access trace could not be written in time");
+            tracing::warn!(target: LOG_TARGET, "the end of the access trace could not be written in time");
         }
     }
 
@@ -166,7 +169,7 @@ impl Recorder {
         let mut warned_at = lock(&self.warned_at);
         if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             *warned_at = Some(Instant::now());
-            tracing::warn!(dropped = self.queue.dropped.get(), "the access trace cannot be written as fast as requests come");
+            tracing::warn!(target: LOG_TARGET, dropped = self.queue.dropped.get(), "the access trace cannot be written as fast as requests come");
         }
     }
 }

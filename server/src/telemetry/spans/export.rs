@@ -24,7 +24,10 @@ use tonic_prost::ProstCodec;
 
 use super::SpanQueue;
 use super::otlp::{ExportResponse, KeyValue, PartialSuccess, Resource, ResourceSpans, ScopeSpans, Span};
-use crate::log::excerpt;
+use crate::telemetry::log::excerpt;
+
+/// Operators filter the log by this name, so it does not follow the module's path.
+const LOG_TARGET: &str = "flightcache_server::spans::export";
 
 /// Spans that wait to be sent. One takes a kilobyte, or ten with long statements.
 const MAX_QUEUED: usize = 4_096;
@@ -159,7 +162,7 @@ impl Export {
     /// Says why spans were not taken, unless it was the same with those before.
     fn warn(&mut self, cause: &str) {
         if !std::mem::replace(&mut self.is_failing, true) {
-            tracing::warn!(
+            tracing::warn!(target: LOG_TARGET,
                 cause = excerpt(cause),
                 "the collector does not take spans: those that it does not take soon are dropped"
             );

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use flightcache_proto::{ScanStats, SpanContext};
 
-use crate::spans::RequestTrace;
+use crate::telemetry::spans::RequestTrace;
 
 /// One more for each meter.
 #[derive(Debug)]
