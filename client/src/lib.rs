@@ -33,6 +33,7 @@ pub mod datafusion;
 mod direct;
 pub mod exchange;
 mod hedge;
+mod memory;
 pub mod peer;
 mod planned;
 pub mod receive;

@@ -128,7 +128,7 @@ pub struct Engine {
     peers: Arc<PeerPool>,
     handed_over: OnceCell<()>,
     metrics: Arc<Metrics>,
-    slow_requests: SlowRequests,
+    slow_requests: Arc<SlowRequests>,
     started_at: std::time::Instant,
 }
 
@@ -158,7 +158,7 @@ impl Engine {
         let store = Store::new(&memory, config.partitions, &catalog, disk, limits, Arc::clone(&peers), Arc::clone(&metrics));
         let scanner = Scanner::new(&catalog, &store, Arc::clone(&metrics), config.read_ahead_bytes, recorder);
         let (handed_over, started_at) = (OnceCell::new(), std::time::Instant::now());
-        let slow_requests = SlowRequests::default();
+        let slow_requests = Arc::new(SlowRequests::default());
         Ok(Arc::new(Self { catalog, store, scanner, peers, handed_over, metrics, slow_requests, started_at }))
     }
 
@@ -183,7 +183,7 @@ impl Engine {
     }
 
     /// The slowest requests of late.
-    pub(crate) fn slow_requests(&self) -> &SlowRequests {
+    pub(crate) fn slow_requests(&self) -> &Arc<SlowRequests> {
         &self.slow_requests
     }
 

@@ -16,7 +16,7 @@ use tonic::transport::{Channel, Error};
 use tonic::{Code, Status};
 use tower::Service;
 
-use super::Credentials;
+use super::credentials::Credentials;
 
 /// Calls of this service have one request each, but for exchanges.
 const FLIGHT_PATH: &str = "/arrow.flight.protocol.FlightService/";

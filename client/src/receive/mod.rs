@@ -15,7 +15,6 @@ mod flat;
 #[cfg(test)]
 mod tests;
 
-use std::any::Any;
 use std::sync::Arc;
 
 use arrow::buffer::Buffer;
@@ -44,6 +43,7 @@ pub use self::decode::Payload;
 use crate::connect::DO_EXCHANGE_PATH;
 pub use crate::connection::MAX_MESSAGE_BYTES;
 use crate::connection::{Connection, LaneGuard};
+pub use crate::memory::{HeldBytes, ReceiveMemory};
 use crate::retry::from_status;
 
 const DO_GET_PATH: &str = "/arrow.flight.protocol.FlightService/DoGet";
@@ -57,18 +57,6 @@ pub enum Transfer {
     /// As Arrow, ready to be used.
     Arrow,
 }
-
-/// Accounts for what answers hold before their reader has it: chunk sets as they are put together, and the rows that are decoded of them.
-pub trait ReceiveMemory: std::fmt::Debug + Send + Sync {
-    /// Bytes of the largest chunk set that is taken of an answer that begins now. It holds up to [`SETS_AHEAD`] of them.
-    fn max_set_bytes(&self) -> u64;
-
-    /// Counts bytes until what it returns is dropped.
-    fn hold(&self, bytes: u64) -> HeldBytes;
-}
-
-/// Keeps bytes accounted.
-pub type HeldBytes = Box<dyn Any + Send + Sync>;
 
 /// An answer that is being received. Dropping it cancels the call.
 #[derive(Debug)]

@@ -259,7 +259,7 @@ async fn answer(sql: &Arc<Sql>, text: String, caller: &Caller) -> Result<SqlAnsw
     let (started, meter) = (Instant::now(), Arc::new(ScanMeter::default()));
     let mut stream = sql.run(Handle::of(text.trim_end_matches([';', ' ', '\n'])), caller, &meter).await?;
     let question = Question::Statement { text, urls: stream.urls };
-    let mut report = AnswerReport::new(question, sql.engine(), caller, &meter, started);
+    let mut report = AnswerReport::new(question, sql.engine().metrics(), sql.engine().slow_requests(), caller, &meter, started);
     let column = |field: &Arc<arrow::datatypes::Field>| AnswerColumn {
         name: field.name().clone(),
         is_number: field.data_type().is_numeric(),

@@ -177,7 +177,7 @@ async fn open_for_peer(
             }
         }
     };
-    answer(engine, plan, caller, meter, started_at, parts)
+    answer(engine, &plan, caller, meter, started_at, parts)
 }
 
 /// Plans a ticket's scan and opens its stream. The meter goes on counting while the stream is read.
@@ -193,7 +193,7 @@ async fn open(
     let plan = engine.plan_to_read(Purpose::Read, ticket, caller, meter).await?;
     // Column chunks are not compressed even if the request asks for it, as they are small already.
     let parts = engine.scanner().answer(Arc::clone(&plan), Arc::clone(meter), max_set_bytes, read_at);
-    answer(engine, plan, caller, meter, started_at, parts)
+    answer(engine, &plan, caller, meter, started_at, parts)
 }
 
 /// The frames of a part that is being sent.
@@ -213,7 +213,7 @@ impl OutgoingPart {
 
 fn answer<P: Stream<Item = Result<AnswerPart>> + Send + 'static>(
     engine: &Arc<Engine>,
-    plan: Arc<ScanPlan>,
+    plan: &ScanPlan,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
     started_at: Instant,
@@ -223,7 +223,8 @@ fn answer<P: Stream<Item = Result<AnswerPart>> + Send + 'static>(
     let (compression, url) = (plan.request.compression, plan.request.url.clone());
     let encoder = Encoder::with_format(&plan.answer_format(|| StreamFormat::new(plan.answer_schema(), compression))?);
     let metrics = Arc::clone(engine.metrics());
-    let report = AnswerReport::new(Question::Scan(plan), engine, caller, meter, started_at);
+    let question = Question::Scan { url: url.clone(), filter: plan.request.filter.clone(), columns: plan.schema.fields().len() };
+    let report = AnswerReport::new(question, &metrics, engine.slow_requests(), caller, meter, started_at);
     let mut parts = Box::pin(parts);
     let meter = Arc::clone(meter);
     let cpu = compression.map(|_| Arc::clone(engine.cpu()));

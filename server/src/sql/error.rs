@@ -21,6 +21,11 @@ fn from_text(text: &str) -> Option<Error> {
     Some(Error::new(kind, message))
 }
 
+/// The error of a statement that was cancelled.
+pub(super) fn cancelled() -> Error {
+    Error::new(ErrorKind::Cancelled, "the statement was cancelled")
+}
+
 /// Whether operators needed more memory than there is for all statements: as `DataFusion`'s pools say it.
 pub(super) fn is_out_of_memory(error: &Error) -> bool {
     error.kind == ErrorKind::ResourceExhausted && error.message.contains("Failed to allocate additional")

@@ -24,7 +24,7 @@ use datafusion_proto::protobuf::PhysicalExprNode;
 use flightcache_datafusion::to_datafusion;
 use tokio_util::sync::CancellationToken;
 
-use super::run::cancelled;
+use super::error::cancelled;
 
 /// Has joins yield after some batches. By itself a plan yields where it reads, and a join may make a thousand batches of one that it reads.
 ///

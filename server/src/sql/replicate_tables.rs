@@ -13,7 +13,7 @@ use flightcache_proto::{Error, ErrorKind, Node, Result, SlotMap};
 use futures::StreamExt as _;
 use tokio::time::{sleep, timeout};
 
-use super::Sql;
+use super::session::Sql;
 use crate::access::Caller;
 
 /// How long a server may take to be told.

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::compact_batches::own;
-use super::error::{from_datafusion, is_between_nodes, is_out_of_memory};
+use super::error::{cancelled, from_datafusion, is_between_nodes, is_out_of_memory};
 use super::handle::Handle;
 use super::session::{PlannedStatement, Sql, panicked};
 use super::stages::{ReadyPlan, analyze};
@@ -298,8 +298,4 @@ fn conform(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
 
 fn timed_out(timeout: Duration) -> Error {
     Error::new(ErrorKind::ResourceExhausted, format!("the statement took longer than {timeout:?}, which is as long as one may"))
-}
-
-pub(super) fn cancelled() -> Error {
-    Error::new(ErrorKind::Cancelled, "the statement was cancelled")
 }

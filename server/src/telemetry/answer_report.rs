@@ -6,16 +6,16 @@ use std::time::Instant;
 use flightcache_proto::ErrorKind;
 
 use crate::access::Caller;
-use crate::catalog::ScanPlan;
-use crate::engine::Engine;
 use crate::telemetry::log::excerpt;
 use crate::telemetry::meter::ScanMeter;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::slow_requests::SlowRequests;
 
 /// Operators filter the log by this name, so it does not follow the module's path.
 const LOG_TARGET: &str = "flightcache_server::answer_report";
 
 pub(crate) enum Question {
-    Scan(Arc<ScanPlan>),
+    Scan { url: String, filter: Option<String>, columns: usize },
     Statement { text: String, urls: Vec<String> },
 }
 
@@ -24,7 +24,8 @@ pub(crate) struct AnswerReport {
     question: Question,
     caller: Caller,
     meter: Arc<ScanMeter>,
-    engine: Arc<Engine>,
+    metrics: Arc<Metrics>,
+    slow_requests: Arc<SlowRequests>,
     started_at: Instant,
     /// Until something else is known: the stream was dropped.
     outcome: Option<ErrorKind>,
@@ -34,17 +35,25 @@ impl AnswerReport {
     /// Of an answer that is about to be read.
     pub(crate) fn new(
         question: Question,
-        engine: &Arc<Engine>,
+        metrics: &Arc<Metrics>,
+        slow_requests: &Arc<SlowRequests>,
         caller: &Caller,
         meter: &Arc<ScanMeter>,
         started_at: Instant,
     ) -> Self {
         match question {
-            Question::Scan(_) => engine.metrics().active_scans.inc(),
-            Question::Statement { .. } => engine.metrics().active_statements.inc(),
+            Question::Scan { .. } => metrics.active_scans.inc(),
+            Question::Statement { .. } => metrics.active_statements.inc(),
         }
-        let (caller, meter, engine) = (caller.clone(), Arc::clone(meter), Arc::clone(engine));
-        Self { question, caller, meter, engine, started_at, outcome: Some(ErrorKind::Cancelled) }
+        Self {
+            question,
+            caller: caller.clone(),
+            meter: Arc::clone(meter),
+            metrics: Arc::clone(metrics),
+            slow_requests: Arc::clone(slow_requests),
+            started_at,
+            outcome: Some(ErrorKind::Cancelled),
+        }
     }
 
     /// It was read to its end, or failed.
@@ -58,21 +67,20 @@ impl Drop for AnswerReport {
         let stats = self.meter.snapshot();
         let elapsed = self.started_at.elapsed();
         let status = self.outcome.map_or("ok", ErrorKind::as_str);
-        let metrics = self.engine.metrics();
+        let metrics = &self.metrics;
         let (active, seconds, method) = match &self.question {
-            Question::Scan(_) => (&metrics.active_scans, &metrics.scan_seconds, "do_get"),
+            Question::Scan { .. } => (&metrics.active_scans, &metrics.scan_seconds, "do_get"),
             Question::Statement { .. } => (&metrics.active_statements, &metrics.statement_seconds, "sql"),
         };
         active.dec();
         seconds.observe(elapsed.as_secs_f64());
         metrics.requests.with_label_values(&[method, status]).inc();
         match &self.question {
-            Question::Scan(plan) => {
-                let request = &plan.request;
+            Question::Scan { url, filter, columns } => {
                 tracing::info!(target: LOG_TARGET,
-                    url = excerpt(&request.url),
-                    columns = plan.schema.fields().len(),
-                    filter = request.filter.as_deref().map_or("", excerpt),
+                    url = excerpt(url),
+                    columns = *columns,
+                    filter = filter.as_deref().map_or("", excerpt),
                     status,
                     rows = stats.rows,
                     bytes = stats.bytes,
@@ -91,10 +99,10 @@ impl Drop for AnswerReport {
                     elapsed_us = elapsed.as_micros() as u64,
                     "do_get"
                 );
-                let filter = request.filter.as_ref().map_or(String::new(), |filter| format!(" where {}", excerpt(filter)));
-                let text = format!("{}{filter}", excerpt(&request.url));
-                self.engine.slow_requests().add(&text, &self.caller, status, elapsed, stats);
-                self.caller.audit("scan", &request.url, stats.rows, stats.bytes, status);
+                let filter = filter.as_ref().map_or(String::new(), |filter| format!(" where {}", excerpt(filter)));
+                let text = format!("{}{filter}", excerpt(url));
+                self.slow_requests.add(&text, &self.caller, status, elapsed, stats);
+                self.caller.audit("scan", url, stats.rows, stats.bytes, status);
             }
             Question::Statement { text, urls } => {
                 tracing::info!(target: LOG_TARGET,
@@ -110,7 +118,7 @@ impl Drop for AnswerReport {
                     elapsed_us = elapsed.as_micros() as u64,
                     "sql"
                 );
-                self.engine.slow_requests().add(text, &self.caller, status, elapsed, stats);
+                self.slow_requests.add(text, &self.caller, status, elapsed, stats);
                 self.caller.audit(text, &urls.join(" "), stats.rows, stats.bytes, status);
             }
         }

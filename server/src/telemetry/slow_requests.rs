@@ -2,13 +2,12 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use flightcache_proto::ScanStats;
 use serde::Serialize;
 
 use crate::access::Caller;
-use crate::cluster::now_ms;
 use crate::telemetry::log::excerpt;
 
 const KEPT: usize = 50;
@@ -47,7 +46,8 @@ impl SlowRequests {
             return;
         }
         let (caller_name, text) = (caller.name().to_owned(), excerpt(text).to_owned());
-        let request = SlowRequest { caller: caller_name, text, status, ended_at_ms: now_ms(), elapsed_ms, stats };
+        let ended_at_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
+        let request = SlowRequest { caller: caller_name, text, status, ended_at_ms, elapsed_ms, stats };
         self.lock().push((Instant::now(), caller.clone(), request));
         self.forget();
     }

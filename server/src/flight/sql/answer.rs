@@ -45,7 +45,7 @@ pub(in super::super) async fn open(
     let mut encoder = Encoder::new(&answer.schema, None)?;
     let metrics = Arc::clone(sql.engine().metrics());
     let question = Question::Statement { text, urls: answer.urls };
-    let report = AnswerReport::new(question, sql.engine(), caller, meter, started_at);
+    let report = AnswerReport::new(question, sql.engine().metrics(), sql.engine().slow_requests(), caller, meter, started_at);
     let meter = Arc::clone(meter);
     let mut batches = answer.batches;
     let messages = async_stream::stream! {

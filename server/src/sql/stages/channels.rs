@@ -30,11 +30,12 @@ use tokio_util::task::AbortOnDropHandle;
 use tower::util::ServiceExt as _;
 use url::Url;
 
-use super::KEY_HEADER;
 use crate::cluster::Cluster;
 use crate::engine::Engine;
 use crate::telemetry::meter::ScanMeter;
 
+/// A node's key, in the headers of calls to it.
+pub(super) const KEY_HEADER: &str = "flightcache-node-key";
 /// How long a task waits until it is asked for its rows. Those that it reads from wait for as long again, and all are asked in time.
 const MAX_WAIT: Duration = Duration::from_mins(1);
 

@@ -58,6 +58,7 @@ use url::Url;
 
 pub(super) use self::analyze::analyze;
 use self::analyze::nodes_of_tasks;
+use self::channels::KEY_HEADER;
 use self::free::FreeOnDrop;
 use self::merge::{merge_on_each_node, merges_as_they_come};
 use self::one_node::needs_one_node;
@@ -72,8 +73,6 @@ use crate::telemetry::meter::ScanMeter;
 
 /// Where other nodes' calls arrive.
 pub(crate) const PATH: &str = "/worker.WorkerService/";
-/// A node's key, in the headers of calls to it.
-const KEY_HEADER: &str = "flightcache-node-key";
 /// A node that does not answer within this time is lost.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a node looks whether it is where it says, after it began to serve.
