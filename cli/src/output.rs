@@ -308,8 +308,8 @@ fn cells(batches: &[RecordBatch], column: usize, rows: usize, cell_chars: usize)
 }
 
 fn short(text: &str, chars: usize) -> String {
-    let text = printable(text);
-    if text.chars().count() <= chars { text } else { text.chars().take(chars - 1).chain(['…']).collect() }
+    let is_short = text.chars().nth(chars).is_none();
+    if is_short { printable(text) } else { printable(&text.chars().take(chars - 1).chain(['…']).collect::<String>()) }
 }
 
 /// Text that does nothing to a terminal but show.

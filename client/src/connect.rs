@@ -35,10 +35,10 @@ pub use self::credentials::Credentials;
 use self::credentials::{Token, TokenFile};
 pub(crate) use self::location::Location;
 use self::tls::{TlsConnector, TlsFiles};
-use crate::receive::ReceiveMemory;
+use crate::memory::ReceiveMemory;
 
-/// A server's messages, of 2 MiB at most, come in one frame each, but at a window's edge: then their bodies need not be put
-/// together.
+/// A server's messages have 2 MiB at most, unless they hold one large row. They come in one frame each, but at a window's edge: then
+/// their bodies need not be put together.
 const MAX_FRAME_BYTES: u32 = 4 << 20;
 const STREAM_WINDOW_BYTES: u32 = 16 << 20;
 /// The largest there is: the streams' windows bound what is unread. A connection's window would let streams that wait for their

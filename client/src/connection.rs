@@ -10,11 +10,12 @@ use flightcache_proto::{Result, action};
 use tokio::time::Instant;
 
 use crate::connect::{AuthorizedChannel, ConnectOptions, Location, PROBE_INTERVAL, SILENCE};
-use crate::receive::ReceiveMemory;
+use crate::memory::ReceiveMemory;
 use crate::retry::from_status;
 
-/// The largest message that is accepted, of any method.
-pub const MAX_MESSAGE_BYTES: usize = 16 << 20;
+/// The largest message that is accepted, of any method: a row of [`MAX_ROW_BYTES`](flightcache_proto::scan::MAX_ROW_BYTES) with its
+/// metadata and padding.
+pub const MAX_MESSAGE_BYTES: usize = 128 << 20;
 /// How long a server may take to answer a ping. That is within [`SILENCE`], of which it is the end.
 pub(crate) const PING_TIMEOUT: Duration = PROBE_INTERVAL;
 /// How long a server that could not be reached is asked last, if it does not answer meanwhile: several times what its cluster takes to

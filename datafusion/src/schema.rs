@@ -16,7 +16,7 @@ pub const JSON: &str = "arrow.json";
 const SNAPSHOT: &str = "flightcache.snapshot";
 /// The key of a field's metadata that says why the column has no type.
 const CONFLICT: &str = "flightcache.conflict";
-/// Wider values cannot be sent.
+/// Wider values are refused: each row of a batch takes as much, even if it is NULL.
 const MAX_FIXED_BYTES: u64 = 2 << 20;
 
 /// The state of a table that a schema is of.

@@ -18,6 +18,9 @@ use crate::pb;
 /// Bytes of the largest chunk set: what a client has to hold before it can decode the first row.
 pub const MAX_SET_BYTES: u64 = 128 << 20;
 
+/// Clients refuse a chunk set whose mean row is estimated to take more than this, so such rows are sent as record batches.
+pub const MAX_MEAN_ROW_BYTES: u64 = 64 << 20;
+
 /// Buffers of a chunk set begin at multiples of this.
 pub const ALIGNMENT_BYTES: usize = 64;
 

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Error, Result};
 use crate::pb;
 
+/// Bytes that one row of a response may take as Arrow, uncompressed. Only the columns that are returned count.
+pub const MAX_ROW_BYTES: usize = 100 << 20;
+
 /// Whether what a scan reads may stay in the cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

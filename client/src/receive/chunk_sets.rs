@@ -6,15 +6,16 @@ use std::sync::{Arc, Mutex};
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::buffer::{Buffer, MutableBuffer};
 use arrow::datatypes::{DataType, SchemaRef};
-use flightcache_piece::{Chunk, ColumnReader, PieceList, Selection, held_bytes, read_chunks};
-use flightcache_proto::chunks::{ChunkSetPart, MAX_SET_BYTES};
+use flightcache_piece::{Chunk, ColumnReader, PieceList, Selection, check_row_limit, held_bytes, read_chunks};
+use flightcache_proto::chunks::{ChunkSetPart, MAX_MEAN_ROW_BYTES, MAX_SET_BYTES};
+use flightcache_proto::scan::MAX_ROW_BYTES;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{HeldBytes, ReceiveMemory};
+use crate::memory::{HeldBytes, ReceiveMemory};
 
 /// Chunk sets that an answer holds at most: one is being read, the others are decoded until their reader comes.
 pub const SETS_AHEAD: usize = 4;
@@ -194,8 +195,8 @@ impl ChunkSetDecoder {
         let total = usize::try_from(announced.rows).map_err(|_| malformed(announced, "too many rows"))?;
         let chunks = read_chunks(set, total, &types).map_err(failed)?;
         let row_bytes = chunks.iter().map(Chunk::row_bytes).fold(1, u64::saturating_add);
-        if row_bytes > MAX_BATCH_BYTES {
-            let message = format!("{what}: a row takes more than {MAX_BATCH_BYTES} bytes");
+        if row_bytes > MAX_MEAN_ROW_BYTES {
+            let message = format!("{what}: the mean row of a chunk set takes more than {MAX_MEAN_ROW_BYTES} bytes");
             return Err(Error::new(ErrorKind::ResourceExhausted, message));
         }
         let rows = (TARGET_BATCH_BYTES / row_bytes).clamp(*BATCH_ROWS.start(), *BATCH_ROWS.end());
@@ -245,6 +246,10 @@ impl ChunkSetDecoder {
         let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
         let batch = RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options);
         let batch = batch.map_err(|e| Error::new(ErrorKind::Corrupt, format!("{}: {e}", self.what)))?;
+        // Measuring rows takes a pass over views; few batches are large enough to need it.
+        if batch.get_array_memory_size() > MAX_ROW_BYTES {
+            check_row_limit(&batch).map_err(failed)?;
+        }
         let held = self.account.as_ref().map(|(memory, _)| memory.hold(held_bytes(batch.columns()) as u64));
         Ok((batch, held))
     }

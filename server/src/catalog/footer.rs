@@ -22,7 +22,7 @@ use crate::telemetry::meter::ScanMeter;
 
 /// Metadata larger than this is refused.
 pub(super) const MAX_METADATA_BYTES: u64 = 256 << 20;
-/// Longer values of fixed length could not be sent.
+/// Longer values of fixed length are refused: each row of a batch takes as much, even if it is NULL.
 const MAX_TYPE_LENGTH: i32 = 2 << 20;
 
 /// The field of Parquet's `FileMetaData` that names an encryption algorithm.

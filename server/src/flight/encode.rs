@@ -11,14 +11,14 @@ use arrow::ipc::writer::{IpcWriteOptions, StreamEncoder};
 use arrow_flight::{IpcMessage, SchemaAsIpc};
 use bytes::Bytes;
 use flightcache_datafusion::schema;
-use flightcache_piece::{copied_bytes, copy};
+use flightcache_piece::{check_row_limit, copied_bytes, copy};
 use flightcache_proto::{Compression, Error, ErrorKind, Result};
 
 use super::batch::{BatchWriter, Measure, is_plain, message_bytes};
 use super::message::{Body, Frame};
 use super::views::Slack;
 
-/// No encoded message is larger. gRPC clients accept 4 MiB by default.
+/// No encoded message is larger, unless it holds a single row. gRPC clients accept 4 MiB by default.
 pub const MAX_FRAME_BYTES: usize = 2 << 20;
 /// What is aimed at: measured best on the wire.
 const TARGET_FRAME_BYTES: usize = 1 << 20;
@@ -84,9 +84,10 @@ impl Encoder {
         self.format.schema()
     }
 
-    /// The frames of a batch, in row order: as few as stay near the target, none above the bound.
+    /// The frames of a batch, in row order: as few as stay near the target.
     ///
-    /// A single row that exceeds the bound is an error: no split can make it fit.
+    /// A row that exceeds [`MAX_FRAME_BYTES`] gets a frame of its own. A row above
+    /// [`MAX_ROW_BYTES`](flightcache_proto::scan::MAX_ROW_BYTES) is an error.
     pub fn batch(&mut self, batch: &RecordBatch) -> Result<Vec<Frame>> {
         let mut frames = Vec::new();
         let rows = batch.num_rows();
@@ -100,32 +101,42 @@ impl Encoder {
         Ok(frames)
     }
 
+    /// Adds the frames of some rows, which are halved until they fit a frame or are a single row.
     fn push(&mut self, batch: &RecordBatch, frames: &mut Vec<Frame>) -> Result<()> {
         let rows = batch.num_rows();
-        let mut frame = self.encode(batch, Slack::Half)?;
-        if frame.len() + ENVELOPE_BYTES > MAX_FRAME_BYTES {
-            if !self.format.is_plain {
-                frame = self.encode(&copied(batch, |_| true)?, Slack::None)?;
-            } else if rows == 1 {
-                frame = self.encode(batch, Slack::None)?;
-            }
-        }
-        if frame.len() + ENVELOPE_BYTES <= MAX_FRAME_BYTES {
+        if let Some(frame) = self.encode_within_bound(batch)? {
             frames.push(frame);
-            return Ok(());
+        } else if rows == 1 {
+            check_row_limit(batch)?;
+            frames.push(self.encode_tightly(batch)?);
+        } else {
+            self.push(&batch.slice(0, rows / 2), frames)?;
+            self.push(&batch.slice(rows / 2, rows - rows / 2), frames)?;
         }
-        if rows == 1 {
-            let widest = batch.columns().iter().zip(batch.schema_ref().fields()).max_by_key(|(array, _)| copied_bytes(*array));
-            let name = widest.map_or("", |(_, field)| field.name());
-            let message = format!(
-                "one row holds {} bytes, more than a message's bound of {MAX_FRAME_BYTES}; its widest column is {name:?}",
-                frame.len()
-            );
-            return Err(Error::new(ErrorKind::ResourceExhausted, message));
+        Ok(())
+    }
+
+    /// One frame of all rows; `None` if it would exceed [`MAX_FRAME_BYTES`].
+    fn encode_within_bound(&mut self, batch: &RecordBatch) -> Result<Option<Frame>> {
+        let fits = |frame: &Frame| frame.len() + ENVELOPE_BYTES <= MAX_FRAME_BYTES;
+        if self.format.is_plain {
+            return Ok(Some(self.encode(batch, Slack::Half)?).filter(fits));
         }
-        drop(frame);
-        self.push(&batch.slice(0, rows / 2), frames)?;
-        self.push(&batch.slice(rows / 2, rows - rows / 2), frames)
+        // Measured first: a large row would otherwise be copied and compressed again at each halving.
+        if batch.columns().iter().map(|column| copied_bytes(column)).sum::<usize>() > MAX_FRAME_BYTES {
+            return Ok(None);
+        }
+        let frame = self.encode(batch, Slack::Half)?;
+        Ok(if fits(&frame) { Some(frame) } else { Some(self.encode_tightly(batch)?).filter(fits) })
+    }
+
+    /// A frame without bytes that none of its rows refers to.
+    fn encode_tightly(&mut self, batch: &RecordBatch) -> Result<Frame> {
+        if self.format.is_plain {
+            return self.encode(batch, Slack::None);
+        }
+        // `encode` copies the columns that have views.
+        self.encode(&copied(batch, |data_type| !has_views(data_type))?, Slack::None)
     }
 
     fn encode(&mut self, batch: &RecordBatch, slack: Slack) -> Result<Frame> {

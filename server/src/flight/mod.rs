@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  port.rs: connections --+--> do_get.rs: one answer ---------------------+
-//!                         +--> exchange/: many requests over one stream --+--> encode.rs, chunk_set.rs: frames of at most 2 MiB
+//!                         +--> exchange/: many requests over one stream --+--> encode.rs, chunk_set.rs: frames of at most 2 MiB, or of one row
 //!                         +--> service.rs: all other methods, by tonic                          |
 //!                                                                                               +--> message.rs: gRPC messages
 //!  sql/: the commands and tickets of Flight SQL, over crate::sql

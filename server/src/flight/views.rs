@@ -16,7 +16,7 @@ use super::message::GATHER_BYTES;
 const MAX_INLINE_BYTES: u32 = 12;
 /// Buffers of so many times the views' bytes are taken for those of the rows alone.
 const MAX_HELD_SHARE: usize = 4;
-/// Bytes of a buffer for copied values. Messages are not longer. A longer value gets a buffer of its own.
+/// Bytes of a buffer for copied values. Messages of several rows are not longer. A longer value gets a buffer of its own.
 const MAX_COPIED_BYTES: usize = 2 << 20;
 
 /// How many bytes may be sent that no row refers to.

@@ -13,6 +13,7 @@ use std::time::Instant;
 
 use arrow::array::ArrayRef;
 use flightcache_piece::{Chunk, ColumnReader, Selection, held_bytes};
+use flightcache_proto::chunks::MAX_MEAN_ROW_BYTES;
 use flightcache_proto::{Error, Result};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -39,6 +40,19 @@ const MIN_SET_BYTES: u64 = 256 << 10;
 const MIN_SAVED_SHARE: u64 = 8;
 /// Parquet pages that save less are left to the client to decode only up to this size. It cannot begin before it has all of them.
 const MAX_UNSHRUNK_BYTES: u64 = 8 << 20;
+
+impl RowGroupRef {
+    /// The values of a table's column in some of its rows, given how to `read` a root column of the file. Errors name the column.
+    pub(super) fn values(
+        &self,
+        source: &ColumnSource,
+        rows: usize,
+        read: impl FnOnce(usize) -> Result<ArrayRef>,
+    ) -> Result<ArrayRef> {
+        let named = |error: Error| source.file_column().map_or_else(|| error.clone(), |column| self.column_error(column, &error));
+        source.values(rows, read).map_err(named)
+    }
+}
 
 /// A row group whose chunks are loaded.
 pub(super) enum OpenRowGroup {
@@ -148,6 +162,7 @@ impl Scanner {
         if let Some(files) = files.filter(|_| max_set_bytes > 0 && is_whole) {
             let chunks = Arc::new(self.store.chunks(&rows.group, &files).await?);
             if is_faster_as_chunks(&chunks)
+                && chunks.iter().map(|chunk| chunk.row_bytes()).fold(1, u64::saturating_add) <= MAX_MEAN_ROW_BYTES
                 && let Some(sets) = rows.group.chunk_sets(&chunks, max_set_bytes)
             {
                 rows.group.meter.row_groups_as_chunks.fetch_add(1, Ordering::Relaxed);

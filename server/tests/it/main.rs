@@ -10,6 +10,7 @@ mod exchange;
 mod faults;
 mod footers;
 mod hostile;
+mod large_rows;
 mod memory;
 mod owners;
 mod page;

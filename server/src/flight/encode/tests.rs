@@ -17,6 +17,7 @@ use arrow::ipc::writer::StreamWriter;
 use arrow_flight::FlightData;
 use arrow_flight::decode::{DecodedPayload, FlightDataDecoder};
 use bytes::{Buf as _, Bytes};
+use flightcache_proto::scan::MAX_ROW_BYTES;
 use futures::StreamExt as _;
 use http_body_util::StreamBody;
 
@@ -197,13 +198,25 @@ async fn every_layout_stays_within_the_bound() {
 }
 
 #[test]
-fn a_row_that_cannot_fit_is_refused_by_name() {
-    let huge = BinaryArray::from(vec![&vec![7_u8; 3 << 20][..]]);
+fn a_row_above_the_limit_is_refused_by_name() {
+    let huge = BinaryArray::from(vec![&vec![7_u8; MAX_ROW_BYTES][..]]);
     // One of many rows, whose buffer is longer than the blob.
     let number = Int64Array::from_iter_values(0..1 << 20).slice(7, 1);
     let columns: [(&str, ArrayRef); 2] = [("n", Arc::new(number)), ("blob", Arc::new(huge))];
     let batch = RecordBatch::try_from_iter(columns).unwrap();
-    let error = Encoder::new(&batch.schema(), None).unwrap().batch(&batch).unwrap_err();
-    assert_eq!(error.kind, ErrorKind::ResourceExhausted);
-    assert!(error.message.contains("blob"), "{error}");
+    for compression in [None, Some(Compression::Zstd)] {
+        let error = Encoder::new(&batch.schema(), compression).unwrap().batch(&batch).unwrap_err();
+        assert_eq!(error.kind, ErrorKind::ResourceExhausted);
+        assert!(error.message.contains("blob") && error.message.contains("100 MiB"), "{error}");
+    }
+}
+
+#[test]
+fn a_row_at_the_limit_is_one_frame() {
+    let offsets_bytes = 2 * size_of::<i32>();
+    let blob: ArrayRef = Arc::new(BinaryArray::from(vec![&vec![7_u8; MAX_ROW_BYTES - offsets_bytes][..]]));
+    let batch = RecordBatch::try_from_iter([("blob", blob)]).unwrap();
+    let frames = Encoder::new(&batch.schema(), None).unwrap().batch(&batch).unwrap();
+    assert_eq!(frames.iter().map(Frame::rows).collect::<Vec<_>>(), [1]);
+    assert!((MAX_ROW_BYTES..flightcache::receive::MAX_MESSAGE_BYTES).contains(&frames[0].len()));
 }

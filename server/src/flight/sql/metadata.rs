@@ -11,10 +11,10 @@ use arrow_flight::sql::{
     Command, CommandGetTables, Nullable, Searchable, SqlInfo, SqlNullOrdering, SqlOuterJoinsSupportLevel,
     SqlSupportedCaseSensitivity, SqlSupportedTransaction, SqlTransactionIsolationLevel, XdbcDataType,
 };
+use flightcache_proto::scan::MAX_ROW_BYTES;
 use flightcache_proto::{Error, Result};
 use futures::StreamExt as _;
 
-use super::super::MAX_FRAME_BYTES;
 use crate::access::Caller;
 use crate::sql::{CATALOG, MAX_NAME_BYTES, MAX_SQL_BYTES, SCHEMA, Sql};
 use crate::telemetry::log::excerpt;
@@ -188,8 +188,7 @@ fn info() -> Result<&'static SqlInfoData> {
         for bound in SqlInfo::SqlMaxBinaryLiteralLength as u32..=SqlInfo::SqlMaxUsernameLength as u32 {
             info.append(bound, 0_i64);
         }
-        // A row goes in one message.
-        info.append(SqlInfo::SqlMaxRowSize, MAX_FRAME_BYTES as i64);
+        info.append(SqlInfo::SqlMaxRowSize, MAX_ROW_BYTES as i64);
         info.append(SqlInfo::SqlMaxRowSizeIncludesBlobs, true);
         info.append(SqlInfo::SqlMaxStatementLength, MAX_SQL_BYTES as i64);
         info.append(SqlInfo::SqlMaxTableNameLength, MAX_NAME_BYTES as i64);
