@@ -40,9 +40,9 @@ fn roomy(settings: Settings) -> Settings {
 }
 
 /// Texts of 100 bytes, and one of `bytes` bytes whose blocks of 1 KiB all differ.
-fn texts(bytes: usize) -> Vec<Option<String>> {
+fn texts(rows: usize, bytes: usize) -> Vec<Option<String>> {
     let large = || (0..bytes >> 10).map(|block| format!("{block:08}").repeat(128)).collect();
-    (0..ROWS).map(|row| (row % 50 != 3).then(|| if row == LARGE { large() } else { format!("{row:0100}") })).collect()
+    (0..rows).map(|row| (row % 50 != 3).then(|| if row == LARGE { large() } else { format!("{row:0100}") })).collect()
 }
 
 fn table(values: ArrayRef) -> RecordBatch {
@@ -122,7 +122,7 @@ async fn check_routes(server: &Server, rows: &RecordBatch) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_values_of_each_layout_arrive_cold_and_encoded() {
-    let texts = texts(5 << 20);
+    let texts = texts(ROWS, 5 << 20);
     let blobs = || texts.iter().map(|text| text.as_ref().map(String::as_bytes));
     let views: ArrayRef = Arc::new(StringViewArray::from_iter(texts.clone()));
     let field = Arc::new(Field::new("text", views.data_type().clone(), true));
@@ -149,7 +149,7 @@ async fn large_values_of_each_layout_arrive_cold_and_encoded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_of_64_mib_arrives() {
-    let rows = table(Arc::new(StringArray::from(texts(64 << 20))));
+    let rows = table(Arc::new(StringArray::from(texts(ROWS, 64 << 20))));
     let cache = serve(&rows, Compression::SNAPPY).await;
     check_routes(&cache.server, &rows).await;
     // Alone in its row group, it is more than a chunk set may hold in a mean row.
@@ -162,12 +162,11 @@ async fn a_value_of_64_mib_arrives() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_rows_pass_between_servers() {
-    // Above the window of a stream, and above what a partial aggregate keeps.
-    let rows = table(Arc::new(StringArray::from(texts(40 << 20))));
+    // The large row exceeds the window of a stream and what a partial aggregate keeps. A table of few rows is not cut into stages.
+    let rows = table(Arc::new(StringArray::from(texts(40_000, 40 << 20))));
     for (name, sql_one_node) in [("large-rows-owners", ByteSize::gib(1)), ("large-rows-stages", ByteSize::b(1))] {
         let three = ThreeServers::start(name, |settings| Settings { sql_one_node, ..roomy(settings) }).await;
-        // A scan of one row group is not cut into stages.
-        three.store.put("large.parquet", parquet(&rows, Compression::UNCOMPRESSED, 10)).await;
+        three.store.put("large.parquet", parquet(&rows, Compression::UNCOMPRESSED, 4_000)).await;
         until("all know each other", || three.servers.iter().all(|server| server.cluster().has_profiles(3))).await;
         for server in &three.servers {
             assert_rows(&plain(server, "").await, &rows, "scan");
@@ -183,7 +182,7 @@ async fn large_rows_pass_between_servers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_row_above_the_limit_fails_only_requests_that_return_it() {
-    let rows = table(Arc::new(StringArray::from(texts(MAX_ROW_BYTES))));
+    let rows = table(Arc::new(StringArray::from(texts(ROWS, MAX_ROW_BYTES))));
     let cache = serve(&rows, Compression::SNAPPY).await;
     let client = &cache.client;
     let errors = [
