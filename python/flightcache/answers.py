@@ -132,7 +132,14 @@ class RowGroupInfo(TypedDict):
     """Column chunks resident."""
 
 
-class ObjectInfo(TypedDict):
+class _OptionalObjectInfo(TypedDict, total=False):
+    """The keys that an `ObjectInfo` may lack. Python 3.10 has no `NotRequired`."""
+
+    left_out: dict[str, int]
+    """With the first object of a prefix or a glob: how many files there are no part of the table, by reason. Missing if there are none."""
+
+
+class ObjectInfo(_OptionalObjectInfo):
     """One object."""
 
     url: str
