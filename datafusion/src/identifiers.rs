@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use arrow::datatypes::Fields;
+use arrow::datatypes::{DataType, FieldRef, Fields};
 use datafusion::common::{Column, DataFusionError, Result, SchemaError, TableReference, plan_datafusion_err};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
@@ -15,55 +15,80 @@ use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, dialect_from_
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Word};
+use flightcache_piece::children;
 
-use crate::number_placeholders;
+use crate::{number_placeholders, schema, to_datafusion};
 
 /// Spells the unquoted names of an expression over one table as its columns are spelled. Of several that match, the one as written is taken.
 pub fn spell_as_in(expr: &mut Expr, columns: &Fields) {
-    let spell = |name: &mut Ident| {
-        let folded = name.value.to_lowercase();
-        if name.quote_style.is_some() || columns.find(&folded).is_some() {
-            return;
-        }
-        let alike: Vec<&String> =
-            columns.iter().map(|field| field.name()).filter(|other| other.to_lowercase() == folded).collect();
-        if let Some(spelled) = alike.iter().find(|other| alike.len() == 1 || ***other == name.value) {
-            *name = Ident::with_quote('"', *spelled);
-        }
-    };
     let _ = visit_expressions_mut(expr, |expr| {
         match expr {
-            Expr::Identifier(name) => spell(name),
-            Expr::CompoundIdentifier(names) => names.first_mut().into_iter().for_each(spell),
+            Expr::Identifier(name) => drop(spell(name, columns)),
+            Expr::CompoundIdentifier(names) => {
+                let mut fields = Some(columns);
+                for name in names {
+                    let found = fields.and_then(|fields| spell(name, fields));
+                    fields =
+                        found.and_then(|field| if let DataType::Struct(inner) = field.data_type() { Some(inner) } else { None });
+                }
+            }
             _ => {}
         }
         ControlFlow::<()>::Continue(())
     });
 }
 
+/// Spells a name as the field that it finds.
+fn spell<'a>(name: &mut Ident, fields: &'a Fields) -> Option<&'a FieldRef> {
+    let folded = if name.quote_style.is_some() { name.value.clone() } else { name.value.to_lowercase() };
+    let exact = fields.find(&folded).map(|(_, field)| field);
+    if exact.is_some() || name.quote_style.is_some() {
+        return exact;
+    }
+    let alike: Vec<&FieldRef> = fields.iter().filter(|field| field.name().to_lowercase() == folded).collect();
+    let found = *alike.iter().find(|field| alike.len() == 1 || *field.name() == name.value)?;
+    *name = Ident::with_quote('"', found.name());
+    Some(found)
+}
+
 /// Plans a statement that was parsed from `sql`.
 ///
 /// Where the planner finds no column for an unquoted name, that word is spelled as the one column that matches, and the statement is planned
 /// again. The planner's own errors say which word and which columns, so scopes are those of SQL. Each round quotes at least one word.
+///
+/// A statement that cannot be planned and names a column without a common type fails with that conflict.
 pub async fn plan_statement(state: &SessionState, statement: Statement, sql: &str) -> Result<LogicalPlan> {
     let tables = state.resolve_table_references(&statement)?;
     let first = match state.statement_to_plan(statement).await {
-        Err(error) if is_about_a_name(&error) => error,
+        Err(error) => error,
         planned => return planned,
     };
-    let mut all_columns = Vec::new();
+    let mut fields = Vec::new();
     for table in tables {
         if let Ok(schema) = state.schema_for_ref(table.clone())
             && let Ok(Some(provider)) = schema.table(table.table()).await
         {
-            all_columns.extend(provider.schema().fields().iter().map(|field| field.name().clone()));
+            fields.extend(provider.schema().fields().iter().cloned());
         }
     }
+    let all_columns: Vec<String> = fields.iter().map(|field| field.name().clone()).collect();
+    let nested = nested_names(&fields);
     let mut state = state.clone();
     state.config_mut().options_mut().sql_parser.collect_spans = true;
     let dialect = || dialect_from_str(state.config_options().sql_parser.dialect).unwrap_or_else(|| Box::new(GenericDialect));
     let mut tokens = Tokenizer::new(&*dialect(), sql).tokenize_with_location().map_err(ParserError::from)?;
     number_placeholders(&mut tokens);
+    let is_named = |field: &&FieldRef| {
+        let folded = field.name().to_lowercase();
+        tokens.iter().any(|token| matches!(&token.token, Token::Word(word) if word.value.to_lowercase() == folded))
+    };
+    let conflicting = fields.iter().filter(|field| field.data_type().is_null());
+    if let Some(conflict) = conflicting.filter(is_named).find_map(|field| schema::conflict(field)) {
+        return Err(to_datafusion(conflict));
+    }
+    if !is_about_a_name(&first) {
+        return Err(first);
+    }
     let mut is_first = true;
     loop {
         let statement = parse(tokens.clone(), &*dialect())?;
@@ -75,11 +100,20 @@ pub async fn plan_statement(state: &SessionState, statement: Statement, sql: &st
         for (column, valid) in missing_columns(&error) {
             is_changed |= respell(&mut tokens, column, valid, &all_columns);
         }
-        if !is_changed && !respell_unique(&mut tokens, &error, &all_columns) {
+        if !is_changed && ![&all_columns, &nested].iter().any(|names| respell_unique(&mut tokens, &error, names)) {
             return Err(if is_first { first } else { error });
         }
         is_first = false;
     }
+}
+
+/// The names of the fields within columns, at any depth.
+fn nested_names(columns: &[FieldRef]) -> Vec<String> {
+    let within = |column: &FieldRef| {
+        let fields = children(column.data_type());
+        fields.iter().map(|field| field.name().clone()).chain(nested_names(fields)).collect::<Vec<_>>()
+    };
+    columns.iter().flat_map(within).collect()
 }
 
 fn parse(tokens: Vec<TokenWithSpan>, dialect: &dyn Dialect) -> Result<Statement> {
@@ -173,7 +207,7 @@ mod tests {
     async fn columns(sql: &str) -> Result<Vec<String>> {
         let session = SessionContext::new();
         for create in [
-            r#"CREATE TABLE trips ("VendorID" INT, "Fee" INT, "Date" DATE, "Place" STRUCT<city VARCHAR>)"#,
+            r#"CREATE TABLE trips ("VendorID" INT, "Fee" INT, "Date" DATE, "Place" STRUCT<city VARCHAR, "Zip" INT>)"#,
             r#"CREATE TABLE vendors (vendorid INT, "FEE" INT, "Ab" INT, "AB" INT)"#,
         ] {
             session.sql(create).await?;
@@ -197,6 +231,7 @@ mod tests {
             ("SELECT date FROM trips WHERE date > DATE '2031-01-01'", &["Date"]),
             ("SELECT 1 AS x FROM trips t WHERE EXISTS (SELECT 1 FROM vendors v WHERE v.vendorid = t.VendorID)", &["x"]),
             ("SELECT place.city AS c, t.Place.city AS d FROM trips t", &["c", "d"]),
+            ("SELECT Place.ZIP AS z FROM trips", &["z"]),
             ("SELECT * EXCLUDE (VendorID, place) FROM trips", &["Fee", "Date"]),
             (r#"SELECT "VendorID" AS VendorID FROM trips"#, &["vendorid"]),
         ] {

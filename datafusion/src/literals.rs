@@ -1,4 +1,4 @@
-//! Constants that are compared with timestamps, dates and UUIDs mean what they say.
+//! Constants that are compared with timestamps, dates, times and UUIDs mean what they say, and a UUID casts to its text.
 //!
 //! `DataFusion` takes timestamp literals for nanoseconds, which end in 2262, and then cuts them to the column's unit. Here a constant is
 //! computed exactly, and the comparison is rewritten to the column's own type. With a column `t` of milliseconds:
@@ -11,20 +11,21 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array as _, AsArray as _};
+use arrow::array::{Array as _, AsArray as _, make_array};
 use arrow::datatypes::{DataType, Int64Type, TimeUnit};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
+use datafusion::functions::expr_fn::{encode, regexp_replace};
 use datafusion::logical_expr::expr::{Between, BinaryExpr, Cast, InList, TryCast};
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::simplify::SimplifyContext;
-use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, binary_expr, lit};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, binary_expr, cast, lit};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 
 use crate::schema::{EXTENSION_NAME, UUID};
 
-const NANOS_A_DAY: i128 = 86_400_000_000_000;
+const NANOS_A_DAY: i64 = 86_400_000_000_000;
 
 /// Rewrites literals and comparisons before types are coerced. Register it with `register_function_rewrite`.
 #[derive(Debug)]
@@ -39,7 +40,7 @@ impl FunctionRewrite for ExactLiterals {
         let rewriter = Rewriter { schema, config };
         let rewritten = match &expr {
             Expr::Cast(Cast { expr: text, field }) | Expr::TryCast(TryCast { expr: text, field }) => {
-                far_timestamp(text, field.data_type())
+                far_timestamp(text, field.data_type()).or_else(|| rewriter.uuid_text(text, field.data_type()))
             }
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => {
                 match (rewriter.comparison(left, *op, right)?, op.swap()) {
@@ -133,11 +134,27 @@ impl Rewriter<'_> {
 
     /// The type of an expression over columns, if it is one whose comparisons with constants are rewritten.
     fn column_type(&self, column: &Expr, constant: &Expr) -> Option<DataType> {
+        use DataType::{Date32, FixedSizeBinary, Time32, Time64, Timestamp};
         if !column.any_column_refs() || constant.any_column_refs() || constant.contains_outer() {
             return None;
         }
         let data_type = column.get_type(self.schema).ok()?;
-        matches!(data_type, DataType::Timestamp(..) | DataType::Date32 | DataType::FixedSizeBinary(16)).then_some(data_type)
+        matches!(data_type, Timestamp(..) | Date32 | Time32(_) | Time64(_) | FixedSizeBinary(16)).then_some(data_type)
+    }
+
+    fn is_uuid(&self, expr: &Expr) -> bool {
+        expr.to_field(self.schema).is_ok_and(|(_, field)| {
+            *field.data_type() == DataType::FixedSizeBinary(16)
+                && field.metadata().get(EXTENSION_NAME).is_some_and(|name| name == UUID)
+        })
+    }
+
+    /// A cast of a UUID to text, as functions that every server has.
+    fn uuid_text(&self, uuid: &Expr, to: &DataType) -> Option<Expr> {
+        (to.is_string() && self.is_uuid(uuid)).then(|| {
+            let digits = encode(cast(uuid.clone(), DataType::Binary), lit("hex"));
+            cast(regexp_replace(digits, lit("^(.{8})(.{4})(.{4})(.{4})"), lit("${1}-${2}-${3}-${4}-"), None), to.clone())
+        })
     }
 
     /// Where a constant lies among the values of a column; `None` if that is left to `DataFusion`.
@@ -145,6 +162,9 @@ impl Rewriter<'_> {
         let Ok(of_constant) = constant.get_type(self.schema) else { return Ok(None) };
         let is_rewritten = match (data_type, &of_constant) {
             (DataType::FixedSizeBinary(_), text) => text.is_string(),
+            (DataType::Time32(_) | DataType::Time64(_), other) => {
+                other.is_string() || matches!(other, DataType::Time32(_) | DataType::Time64(_))
+            }
             // A column without a zone would be shifted to the constant's.
             (DataType::Timestamp(_, None) | DataType::Date32, DataType::Timestamp(_, Some(zone))) => {
                 matches!(&**zone, "UTC" | "+00:00")
@@ -158,14 +178,9 @@ impl Rewriter<'_> {
         };
         if let DataType::FixedSizeBinary(_) = data_type {
             let text = value.try_as_str().flatten().unwrap_or_default();
-            let is_uuid = || {
-                column
-                    .to_field(self.schema)
-                    .is_ok_and(|(_, field)| field.metadata().get(EXTENSION_NAME).is_some_and(|name| name == UUID))
-            };
             return match uuid(text) {
                 Some(bytes) => Ok(Some(Place::At(ScalarValue::FixedSizeBinary(16, Some(bytes.to_vec()))))),
-                None if is_uuid() => plan_err!("{text:?} is not a UUID, which {column} is"),
+                None if self.is_uuid(column) => plan_err!("{text:?} is not a UUID, which {column} is"),
                 None => Ok(None),
             };
         }
@@ -203,8 +218,14 @@ impl Rewriter<'_> {
     }
 }
 
-/// A constant as nanoseconds since 1970. Without a zone of its own, it is in the column's.
+/// A constant as nanoseconds since 1970, or since midnight for a time. Without a zone of its own, it is in the column's.
 fn nanos(value: &ScalarValue, column: &DataType) -> Option<i128> {
+    if let DataType::Time32(_) | DataType::Time64(_) = column {
+        let ScalarValue::Time64Nanosecond(nanos) = value.cast_to(&DataType::Time64(TimeUnit::Nanosecond)).ok()? else {
+            return None;
+        };
+        return nanos.map(i128::from);
+    }
     let zone = if let DataType::Timestamp(_, zone) = column { zone.clone() } else { None };
     let own_unit = if let DataType::Timestamp(unit, _) = value.data_type() { Some(unit) } else { None };
     own_unit.into_iter().chain([TimeUnit::Nanosecond, TimeUnit::Microsecond]).find_map(|unit| {
@@ -216,30 +237,30 @@ fn nanos(value: &ScalarValue, column: &DataType) -> Option<i128> {
 }
 
 fn nanos_of_unit(data_type: &DataType) -> i128 {
-    match data_type {
-        DataType::Timestamp(TimeUnit::Second, _) => 1_000_000_000,
-        DataType::Timestamp(TimeUnit::Millisecond, _) => 1_000_000,
-        DataType::Timestamp(TimeUnit::Microsecond, _) => 1_000,
-        DataType::Timestamp(TimeUnit::Nanosecond, _) => 1,
-        _ => NANOS_A_DAY,
+    let (DataType::Timestamp(unit, _) | DataType::Time32(unit) | DataType::Time64(unit)) = data_type else {
+        return NANOS_A_DAY.into();
+    };
+    match unit {
+        TimeUnit::Second => 1_000_000_000,
+        TimeUnit::Millisecond => 1_000_000,
+        TimeUnit::Microsecond => 1_000,
+        TimeUnit::Nanosecond => 1,
     }
 }
 
 /// The first and the last count of a type's unit.
 fn range(data_type: &DataType) -> (i64, i64) {
-    if *data_type == DataType::Date32 { (i32::MIN.into(), i32::MAX.into()) } else { (i64::MIN, i64::MAX) }
+    if data_type.primitive_width() == Some(4) { (i32::MIN.into(), i32::MAX.into()) } else { (i64::MIN, i64::MAX) }
 }
 
-/// So many of a type's unit since 1970; `None` beyond its range.
+/// So many of a type's unit; `None` beyond its range.
 fn of_type(data_type: &DataType, count: i128) -> Option<ScalarValue> {
-    let DataType::Timestamp(unit, zone) = data_type else { return Some(ScalarValue::Date32(Some(count.try_into().ok()?))) };
-    let timestamp = match unit {
-        TimeUnit::Second => ScalarValue::TimestampSecond,
-        TimeUnit::Millisecond => ScalarValue::TimestampMillisecond,
-        TimeUnit::Microsecond => ScalarValue::TimestampMicrosecond,
-        TimeUnit::Nanosecond => ScalarValue::TimestampNanosecond,
+    let count = match data_type.primitive_width()? {
+        4 => ScalarValue::Int32(Some(count.try_into().ok()?)),
+        _ => ScalarValue::Int64(Some(count.try_into().ok()?)),
     };
-    Some(timestamp(Some(count.try_into().ok()?), zone.clone()))
+    let typed = count.to_array().ok()?.to_data().into_builder().data_type(data_type.clone()).build().ok()?;
+    ScalarValue::try_from_array(&make_array(typed), 0).ok()
 }
 
 /// The bytes of a UUID's text: 32 hexadecimal digits, with or without hyphens.

@@ -486,6 +486,18 @@ impl FooterCache {
         resident
     }
 
+    /// Always false.
+    #[deprecated(note = "the store keeps the objects that arrive whole")]
+    pub fn has_whole(&self, _: &Footer) -> bool {
+        false
+    }
+
+    /// Always `None`.
+    #[deprecated(note = "the store keeps the objects that arrive whole")]
+    pub fn take_whole(&self, _: &Footer) -> Option<Bytes> {
+        None
+    }
+
     /// Number and bytes of resident footers.
     pub fn usage(&self) -> (u64, u64) {
         let (mut count, mut bytes) = (0, 0);

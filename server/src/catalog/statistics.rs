@@ -13,7 +13,7 @@ use parquet::file::metadata::{FileMetaData, RowGroupMetaData};
 use parquet::file::statistics::Statistics;
 
 use super::footer::Footer;
-use crate::table::{ColumnSource, FileHead};
+use crate::table::{ColumnSource, FileHead, TimestampNeed};
 
 /// The least and the greatest value of a column in some row groups, in the table's type. NULL where they are unknown.
 ///
@@ -155,26 +155,30 @@ pub(super) fn head(footer: &Footer) -> FileHead {
         !footer.schema.field(*column).data_type().is_nested()
             && groups().all(|group| footer.leaves(*column).all(|leaf| is_all_null(group, leaf)))
     };
-    let fits_nanoseconds = |group: &RowGroupMetaData, leaf: usize, unit: TimeUnit| {
+    let need_in_group = |group: &RowGroupMetaData, leaf: usize, unit: TimeUnit| {
+        let bounds = match group.column(leaf).statistics() {
+            _ if is_all_null(group, leaf) => return None,
+            Some(known @ Statistics::Int64(values)) if are_bounds_trusted(footer.metadata.file_metadata(), leaf, known) => {
+                values.min_opt().zip(values.max_opt()).map(|(min, max)| [*min, *max])
+            }
+            _ => None,
+        };
         let nanos = match unit {
             TimeUnit::Second => 1_000_000_000,
             TimeUnit::Millisecond => 1_000_000,
             TimeUnit::Microsecond => 1_000,
-            TimeUnit::Nanosecond => return true,
+            TimeUnit::Nanosecond => return bounds?.iter().any(|bound| bound % 1_000 != 0).then_some(TimestampNeed::Digits),
         };
-        match group.column(leaf).statistics() {
-            _ if is_all_null(group, leaf) => true,
-            Some(known @ Statistics::Int64(values)) if are_bounds_trusted(footer.metadata.file_metadata(), leaf, known) => {
-                [values.min_opt(), values.max_opt()]
-                    .iter()
-                    .all(|bound| bound.is_some_and(|bound| bound.checked_mul(nanos).is_some()))
-            }
-            _ => false,
-        }
+        let Some(bounds) = bounds else { return Some(TimestampNeed::MaybeRange) };
+        bounds.iter().any(|bound| bound.checked_mul(nanos).is_none()).then_some(TimestampNeed::Range)
     };
-    let is_far = |column: &usize| {
-        let mut leaves = footer.leaves(*column).zip(leaf_types(footer.schema.field(*column).data_type()));
-        leaves.any(|(leaf, data_type)| matches!(data_type, DataType::Timestamp(unit, _) if !groups().all(|group| fits_nanoseconds(group, leaf, *unit))))
+    let need = |column: usize| {
+        let leaves = footer.leaves(column).zip(leaf_types(footer.schema.field(column).data_type()));
+        let needs = leaves.filter_map(|(leaf, data_type)| match data_type {
+            DataType::Timestamp(unit, _) => groups().filter_map(|group| need_in_group(group, leaf, *unit)).max(),
+            _ => None,
+        });
+        Some((column, needs.max()?))
     };
     let columns = 0..footer.schema.fields().len();
     FileHead {
@@ -182,7 +186,7 @@ pub(super) fn head(footer: &Footer) -> FileHead {
         schema: Arc::clone(&footer.schema),
         rows: footer.rows(),
         null_columns: columns.clone().filter(is_null).collect(),
-        far_columns: columns.filter(is_far).collect(),
+        timestamp_needs: columns.filter_map(need).collect(),
         pandas_hash: std::sync::OnceLock::new(),
     }
 }

@@ -248,7 +248,7 @@ impl SourceRegistry {
     /// The object at exactly this URL, whose key is taken literally, wildcard characters too. Prefixes are refused.
     pub fn object(&self, url: &str, caller: &Caller) -> Result<ObjectRef> {
         let url = &*canonical(url);
-        RequestUrl::parse(url)?;
+        RequestUrl::parse_literal(url)?;
         if url.ends_with('/') {
             self.source_of(url, caller)?;
             return Err(Error::invalid(format!("{url:?} is not one object")));

@@ -32,6 +32,14 @@ pub(super) const GLOB_CHARS: [char; 4] = ['*', '?', '[', '{'];
 impl<'a> RequestUrl<'a> {
     /// Checks the shape; which source it belongs to is decided by [`super::SourceRegistry::resolve`].
     pub(crate) fn parse(text: &'a str) -> Result<Self> {
+        if text.len() <= MAX_URL_BYTES && text.contains('\\') {
+            return Err(Error::new(ErrorKind::Denied, format!("{text:?}: backslashes are not allowed")));
+        }
+        Self::parse_literal(text)
+    }
+
+    /// The same for the URL of an object that the store listed. Its key may have backslashes, though not around `.` or `..`.
+    pub(crate) fn parse_literal(text: &'a str) -> Result<Self> {
         let denied = |why: &str| Err(Error::new(ErrorKind::Denied, format!("{text:?}: {why}")));
         if text.len() > MAX_URL_BYTES {
             return Err(Error::invalid(format!("a URL of {} bytes; at most {MAX_URL_BYTES} are read", text.len())));
@@ -42,8 +50,8 @@ impl<'a> RequestUrl<'a> {
         if !matches!(scheme, "s3" | "file") {
             return denied("only s3:// and file:// sources can be declared");
         }
-        if rest.chars().any(|c| c.is_control() || c == '\\') {
-            return denied("control characters and backslashes are not allowed");
+        if rest.chars().any(char::is_control) {
+            return denied("control characters are not allowed");
         }
         let (authority, key) = rest.split_once('/').unwrap_or((rest, ""));
         if scheme == "s3" && authority.is_empty() || scheme == "file" && !authority.is_empty() {

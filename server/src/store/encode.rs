@@ -43,7 +43,7 @@ impl Store {
         // In this order: who forgets it removes it from memory before the count changes.
         let forget_count = Some(self.disk.forget_count()).filter(|_| self.is_in_memory(key, entry));
         let (store, key, entry) = (Arc::clone(self), key.clone(), Arc::downgrade(entry));
-        let data_type = group.footer.schema.field(key.column as usize).data_type().clone();
+        let data_type = group.footer.schema.field(key.root_column()).data_type().clone();
         tokio::spawn(async move {
             // Few at a time ask for cores, so that readers wait for few; the others hold no memory meanwhile.
             let Ok(_turn) = store.encoders.acquire().await else { return };

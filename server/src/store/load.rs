@@ -207,7 +207,7 @@ impl Store {
         let (began, all) = (Instant::now(), permits.len());
         // What memory has no room for is written to disk all the same, unless anything is forgotten from here on.
         let forget_count = (group.populate == Populate::Auto).then(|| self.disk.forget_count());
-        let columns: Vec<usize> = permits.iter().map(|permit| permit.key().column as usize).collect();
+        let columns: Vec<usize> = permits.iter().map(|permit| permit.key().root_column()).collect();
         // The first one last: who waits for several waits for that, and finds nothing of this load when it looks again.
         let fail =
             |permits: Vec<ChunkPermit>, error: Error| permits.into_iter().rev().for_each(|permit| permit.fail(error.clone()));
@@ -226,12 +226,12 @@ impl Store {
             ];
             group.meter.stage("load", began, &figures);
         };
-        let columns: Vec<usize> = permits.iter().map(|permit| permit.key().column as usize).collect();
+        let columns: Vec<usize> = permits.iter().map(|permit| permit.key().root_column()).collect();
         let mut pulled = self.pulled(&group, &columns, reservation.split(0)).await;
         self.count_saved(&group, pulled.keys().copied());
         let mut left = Vec::new();
         for permit in permits {
-            match pulled.remove(&(permit.key().column as usize)) {
+            match pulled.remove(&permit.key().root_column()) {
                 Some(PulledChunk { chunk, held }) => {
                     let resident = ResidentChunk::new(chunk);
                     let (key, weight) = (permit.key().clone(), resident.weight_bytes());
@@ -245,7 +245,7 @@ impl Store {
             self.metrics.saved_requests.inc();
             return report(0);
         }
-        let columns: Vec<usize> = left.iter().map(|permit| permit.key().column as usize).collect();
+        let columns: Vec<usize> = left.iter().map(|permit| permit.key().root_column()).collect();
         // What came with the footer tells nothing of the store.
         let asks_store = !self.whole_objects.has(&group.footer);
         let started = Instant::now();

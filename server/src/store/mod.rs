@@ -22,7 +22,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use arrow::array::ArrayRef;
 use flightcache_piece::Chunk;
 use flightcache_proto::{Error, ErrorKind, ObjectId, Part, Populate, Result, Slot};
 use tokio::sync::Semaphore;
@@ -36,7 +35,6 @@ use crate::cluster::Cluster;
 use crate::disk::DiskCache;
 use crate::memory::{Cache, CacheKey, Entry, Memory, Pinned, ReserveError};
 use crate::object::{FetchLimits, read_bytes};
-use crate::table::ColumnSource;
 use crate::telemetry::meter::ScanMeter;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::record::{ColumnLookup, RowGroupRecord};
@@ -51,12 +49,23 @@ pub struct ChunkKey {
     pub object: Arc<ObjectId>,
     /// Row group.
     pub row_group: u32,
-    /// Root column.
+    /// Root column. Its two highest bits are the column's [`Reading`], so a chunk is never taken for one of another type.
     pub column: u32,
-    /// How the column is decoded.
-    pub reading: Reading,
     /// No more than its first rows.
     pub is_preview: bool,
+}
+
+impl ChunkKey {
+    const READING_BIT: u32 = 30;
+
+    fn new(object: &Arc<ObjectId>, row_group: u32, column: usize, reading: Reading) -> Self {
+        let column = column as u32 | (reading as u32) << Self::READING_BIT;
+        Self { object: Arc::clone(object), row_group, column, is_preview: false }
+    }
+
+    fn root_column(&self) -> usize {
+        self.column as usize % (1 << Self::READING_BIT)
+    }
 }
 
 impl CacheKey for ChunkKey {
@@ -134,13 +143,7 @@ impl RowGroupRef {
     }
 
     fn key(&self, object: &Arc<ObjectId>, column: usize) -> ChunkKey {
-        ChunkKey {
-            object: Arc::clone(object),
-            row_group: self.row_group,
-            column: column as u32,
-            reading: self.footer.reading(column),
-            is_preview: false,
-        }
+        ChunkKey::new(object, self.row_group, column, self.footer.reading(column))
     }
 
     /// Bytes that are read for these columns, the gaps between them included.
@@ -181,18 +184,6 @@ impl RowGroupRef {
     pub(crate) fn column_error(&self, column: usize, error: &Error) -> Error {
         let error = self.footer.decode_error(error);
         self.error(error.kind, &format!("column {:?}: {}", self.footer.schema.field(column).name(), error.message))
-    }
-
-    /// The values of a table's column in some of its rows, given how to `read` a root column of the file. Errors name the column.
-    pub(crate) fn values(
-        &self,
-        source: &ColumnSource,
-        rows: usize,
-        read: impl FnOnce(usize) -> Result<ArrayRef>,
-    ) -> Result<ArrayRef> {
-        source
-            .values(rows, read)
-            .map_err(|error| source.file_column().map_or_else(|| error.clone(), |column| self.column_error(column, &error)))
     }
 
     pub(crate) fn no_memory(&self, error: &ReserveError) -> Error {
@@ -294,7 +285,7 @@ impl Store {
             if key.is_preview {
                 return;
             }
-            let (uses, bytes) = columns.entry((Arc::clone(&key.object), key.column)).or_default();
+            let (uses, bytes) = columns.entry((Arc::clone(&key.object), key.root_column() as u32)).or_default();
             *uses += u64::from(entry.uses.load(Ordering::Relaxed));
             *bytes += entry.weight_bytes();
         });

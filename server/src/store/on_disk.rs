@@ -15,7 +15,7 @@ use futures::stream::FuturesUnordered;
 
 use super::load::ChunkPermit;
 use super::{ChunkCache, ChunkKey, ResidentChunk, RowGroupRef, Store};
-use crate::catalog::{FooterCache, Reading};
+use crate::catalog::FooterCache;
 use crate::disk::{RecordKey, RecordPart, WriteReason};
 use crate::memory::{Pinned, Reservation};
 
@@ -25,12 +25,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(10);
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
-/// A record's column has the chunk's reading in its bits from this one up. A plain reading is 0, so all records that have none are plain.
-const READING_BIT: u32 = 30;
-
 impl ChunkKey {
     fn to_record(&self) -> RecordKey {
-        let part = RecordPart::Chunk { row_group: self.row_group, column: self.column | (self.reading as u32) << READING_BIT };
+        let part = RecordPart::Chunk { row_group: self.row_group, column: self.column };
         RecordKey { object: Arc::clone(&self.object), part }
     }
 }
@@ -46,15 +43,7 @@ pub(super) fn is_resident(
         let RecordPart::Chunk { row_group, column } = record.part else {
             return footers.upgrade().is_some_and(|footers| footers.resident_of(&record.object.url).is_some());
         };
-        let readings = [Reading::Plain, Reading::Retyped, Reading::CheckedNanoseconds];
-        let Some(reading) = readings.into_iter().find(|reading| *reading as u32 == column >> READING_BIT) else { return false };
-        let key = ChunkKey {
-            object: Arc::clone(&record.object),
-            row_group,
-            column: column % (1 << READING_BIT),
-            reading,
-            is_preview: false,
-        };
+        let key = ChunkKey { object: Arc::clone(&record.object), row_group, column, is_preview: false };
         chunks.upgrade().is_some_and(|chunks| chunks.peek(&key).is_some())
     }
 }
@@ -90,7 +79,7 @@ impl Store {
         let mut reads: FuturesUnordered<_> = found
             .into_iter()
             .map(|permit| {
-                let column = permit.key().column as usize;
+                let column = permit.key().root_column();
                 let share = reservation.split(group.weight_bytes(&[column]));
                 async move {
                     let Some(chunk) = self.chunk_on_disk(group, permit.key()).await else { return Some((permit, share)) };
@@ -117,7 +106,7 @@ impl Store {
     }
 
     async fn chunk_on_disk(&self, group: &RowGroupRef, key: &ChunkKey) -> Option<Chunk> {
-        let types = [group.footer.schema.field(key.column as usize).data_type().clone()];
+        let types = [group.footer.schema.field(key.root_column()).data_type().clone()];
         let (rows, memory) = (group.rows(), Arc::clone(&self.memory));
         let parse = move |set: Buffer| {
             // Beside the chunk, for which memory is reserved.
@@ -128,7 +117,7 @@ impl Store {
         };
         let chunk = self.disk.read(&key.to_record(), parse).await?;
         self.metrics.disk_chunks.inc();
-        self.count_saved(group, [key.column as usize]);
+        self.count_saved(group, [key.root_column()]);
         group.meter.chunks_from_disk.fetch_add(1, Ordering::Relaxed);
         Some(chunk)
     }
@@ -162,21 +151,12 @@ impl Store {
     /// The row groups of a request that lack a chunk here, in memory and on disk.
     pub(crate) fn uncached_row_groups(&self, chunks: &ObjectChunks) -> Vec<u32> {
         let footer = self.catalog.footers().resident_of(&chunks.url).map(|(footer, _)| footer);
-        let is_cached = |row_group: u32| {
-            let footer = footer.as_ref()?;
-            let object = footer.id.as_ref().filter(|id| id.footer == chunks.footer)?;
-            let key = |column: u32| {
-                Some(ChunkKey {
-                    object: Arc::clone(object),
-                    row_group,
-                    column,
-                    reading: footer.reading(column as usize)?,
-                    is_preview: false,
-                })
-            };
-            chunks.columns.iter().all(|&column| key(column).is_some_and(|key| self.has(&key))).then_some(())
+        let has = |row_group: u32, column: usize| {
+            let object = footer.as_ref()?.id.as_ref().filter(|id| id.footer == chunks.footer)?;
+            Some(self.has(&ChunkKey::new(object, row_group, column, footer.as_ref()?.reading(column)?)))
         };
-        chunks.row_groups.iter().copied().filter(|&row_group| is_cached(row_group).is_none()).collect()
+        let lacks_one = |&row_group: &u32| chunks.columns.iter().any(|&column| has(row_group, column as usize) != Some(true));
+        chunks.row_groups.iter().copied().filter(lacks_one).collect()
     }
 
     /// Whether an entry is what is in memory of its chunk.

@@ -97,7 +97,7 @@ impl Store {
     /// Reads the first `pages` pages of each column, and completes the permits of those that are previews now. Returns the others, which
     /// need more pages.
     async fn load_first_pages(&self, group: &RowGroupRef, permits: Vec<ChunkPermit>, pages: u64) -> Vec<ChunkPermit> {
-        let column_of = |permit: &ChunkPermit| permit.key().column as usize;
+        let column_of = |permit: &ChunkPermit| permit.key().root_column();
         let with_ranges = |permit: ChunkPermit| {
             let first = group.first_pages(column_of(&permit), pages);
             (permit, first)

@@ -42,7 +42,7 @@ pub(crate) use self::mapping::position as column_position;
 pub use self::mapping::{ColumnMapper, ColumnSource, MappingRules};
 pub use self::names::MAX_NAME_BYTES;
 pub(crate) use self::names::{NamedDefinition, TableRegistry};
-pub use self::snapshot::{DataFile, FileHead, LeftOut, PartitionValues, Snapshot};
+pub use self::snapshot::{DataFile, FileHead, LeftOut, PartitionValues, Snapshot, TimestampNeed};
 use crate::access::Caller;
 use crate::memory::Memory;
 use crate::object::{ObjectRef, SourceRegistry, UrlTarget};

@@ -68,10 +68,21 @@ pub struct FileHead {
     pub rows: u64,
     /// Root columns that statistics show to be all NULL. Writers pick any type for those.
     pub null_columns: Box<[usize]>,
-    /// Root columns with timestamps that may lie outside the range of nanoseconds, the years 1677 to 2262.
-    pub far_columns: Box<[usize]>,
+    /// Root columns whose timestamps have a need, by their statistics.
+    pub timestamp_needs: Box<[(usize, TimestampNeed)]>,
     /// See `file_metadata::pandas_hash`.
     pub(crate) pandas_hash: OnceLock<u64>,
+}
+
+/// What a column's timestamps need of a unit. Nanoseconds span only the years 1677 to 2262. Among files, the greatest need decides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TimestampNeed {
+    /// No statistics say whether they lie within these years.
+    MaybeRange,
+    /// Some have digits finer than microseconds.
+    Digits,
+    /// Some lie outside these years.
+    Range,
 }
 
 impl Snapshot {

@@ -12,6 +12,8 @@ mod footer_ref;
 mod objects;
 mod planning;
 mod shares;
+#[cfg(test)]
+mod tests;
 
 use std::any::Any;
 use std::sync::atomic::AtomicBool;

@@ -38,15 +38,15 @@ const MAX_LISTED_COLUMNS: usize = 20;
 
 /// What a plan is made of, beside its snapshot.
 #[derive(Clone, Copy)]
-struct Planning<'a> {
-    ticket: &'a Ticket,
-    purpose: Purpose,
+pub(super) struct Planning<'a> {
+    pub(super) ticket: &'a Ticket,
+    pub(super) purpose: Purpose,
     /// `None` if the ticket names the objects.
-    definition: Option<&'a TableDefinition>,
-    footers: &'a FooterReads,
-    asked_at_us: i64,
+    pub(super) definition: Option<&'a TableDefinition>,
+    pub(super) footers: &'a FooterReads,
+    pub(super) asked_at_us: i64,
     /// Another server's share is of one row group mostly, so its plan is not cached.
-    is_cached: bool,
+    pub(super) is_cached: bool,
 }
 
 impl Catalog {
@@ -159,7 +159,7 @@ impl Catalog {
         }
     }
 
-    async fn plan_snapshot(self: &Arc<Self>, mut snapshot: Snapshot, planning: Planning<'_>) -> Result<Arc<ScanPlan>> {
+    pub(super) async fn plan_snapshot(self: &Arc<Self>, mut snapshot: Snapshot, planning: Planning<'_>) -> Result<Arc<ScanPlan>> {
         let Planning { ticket, purpose, footers, asked_at_us, is_cached, .. } = planning;
         let request = ticket.request();
         let mut files = std::mem::take(&mut snapshot.files);

@@ -106,13 +106,13 @@ type RowGroupColumns = ((Arc<ObjectId>, u32), Vec<usize>);
 fn row_groups(chunks: impl IntoIterator<Item = ChunkKey>) -> Vec<RowGroupColumns> {
     let mut groups: Vec<RowGroupColumns> = Vec::new();
     let mut places = HashMap::new();
-    for ChunkKey { object, row_group, column, .. } in chunks {
-        let place = *places.entry((Arc::clone(&object), row_group)).or_insert(groups.len());
+    for key in chunks {
+        let place = *places.entry((Arc::clone(&key.object), key.row_group)).or_insert(groups.len());
         if place == groups.len() {
-            groups.push(((object, row_group), Vec::new()));
+            groups.push(((Arc::clone(&key.object), key.row_group), Vec::new()));
         }
         let (_, columns) = &mut groups[place];
-        columns.push(column as usize);
+        columns.push(key.root_column());
     }
     groups
 }
@@ -131,7 +131,6 @@ mod tests {
             object: Arc::clone(object),
             row_group,
             column,
-            reading: crate::catalog::Reading::Plain,
             is_preview: false,
         };
         let chunks = [key(&b, 7, 2), key(&a, 7, 1), key(&b, 7, 0), key(&b, 0, 0), key(&a, 7, 0)];

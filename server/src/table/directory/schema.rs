@@ -1,6 +1,6 @@
 //! The schema of a directory: what its files and its `key=value` directories have together.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
@@ -10,7 +10,7 @@ use super::super::common_type::{common_field, common_type};
 use super::super::definition::Declaration;
 use super::super::file_metadata;
 use super::super::mapping::{by_name, partition_value, position};
-use super::super::snapshot::{DataFile, FileHead};
+use super::super::snapshot::{DataFile, FileHead, TimestampNeed};
 
 /// A file, and what its footer says.
 pub(super) type OpenedFile = (DataFile, Arc<FileHead>);
@@ -61,11 +61,20 @@ pub(super) fn declared_fields(declared: &Declaration, partitions: &[Field]) -> V
     declared.fields.iter().map(typed).collect()
 }
 
+/// The columns, in lower case, whose timestamps need the range of microseconds more than the digits of nanoseconds.
+fn far_columns(files: &[OpenedFile]) -> HashSet<String> {
+    let mut needs = HashMap::new();
+    for (_, head) in files {
+        for &(column, need) in &head.timestamp_needs {
+            let greatest = needs.entry(head.schema.field(column).name().to_lowercase()).or_insert(need);
+            *greatest = need.max(*greatest);
+        }
+    }
+    needs.into_iter().filter(|(_, need)| *need != TimestampNeed::Digits).map(|(name, _)| name).collect()
+}
+
 fn file_columns(files: &[OpenedFile]) -> Vec<FieldRef> {
-    let far_names = |(_, head): &OpenedFile| {
-        head.far_columns.iter().map(|&column| head.schema.field(column).name().to_lowercase()).collect::<Vec<_>>()
-    };
-    let far: HashSet<String> = files.iter().flat_map(far_names).collect();
+    let far = far_columns(files);
     let mut columns: Vec<MergedColumn<'_>> = Vec::new();
     let mut seen = HashSet::new();
     // Files without rows come last: they only add columns.

@@ -1,0 +1,119 @@
+//! Snapshots with what no directory has: deleted rows, and statistics of files.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
+use arrow::datatypes::Int64Type;
+use datafusion::common::stats::Precision;
+use datafusion::common::{ColumnStatistics, Statistics};
+use flightcache_proto::{Node, Result, ScanRequest, SlotMap, Ticket};
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, TryStreamExt as _};
+use object_store::memory::InMemory;
+use object_store::{ObjectStoreExt as _, PutPayload};
+use parquet::arrow::ArrowWriter;
+use parquet::file::properties::WriterProperties;
+
+use super::footer_reads::FooterReads;
+use super::planning::Planning;
+use super::{Purpose, ScanPlan};
+use crate::access::Caller;
+use crate::cluster::Cluster;
+use crate::engine::Engine;
+use crate::object::{Freshness, SourceRegistry};
+use crate::scan::{AnswerPart, ReadAt};
+use crate::settings::Settings;
+use crate::table::{DataFile, DeletedRows, DeletedRowsSource, Snapshot};
+use crate::telemetry::metrics::Metrics;
+
+const URL: &str = "s3://lake/t.parquet";
+const GROUP_ROWS: i64 = 40_000;
+const ROWS: i64 = 3 * GROUP_ROWS;
+
+/// The first two rows, each seventh, and all of the second row group.
+fn is_deleted(row: i64) -> bool {
+    row < 2 || row % 7 == 0 || (GROUP_ROWS..2 * GROUP_ROWS).contains(&row)
+}
+
+struct Deletes;
+
+impl DeletedRowsSource for Deletes {
+    fn load(&self, rows: u64) -> BoxFuture<'_, Result<Arc<DeletedRows>>> {
+        async move { Ok(Arc::new(DeletedRows::at((0..rows).filter(|&row| is_deleted(row as i64)), rows))) }.boxed()
+    }
+}
+
+/// An engine over one object, whose column `id` has each row's position.
+async fn engine() -> (Arc<Engine>, RecordBatch) {
+    let rows = RecordBatch::try_from_iter([("id", Arc::new((0..ROWS).collect::<Int64Array>()) as ArrayRef)]).unwrap();
+    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(GROUP_ROWS as usize)).build();
+    let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), Some(properties)).unwrap();
+    writer.write(&rows).unwrap();
+    let store = InMemory::new();
+    store.put(&"t.parquet".into(), PutPayload::from(writer.into_inner().unwrap())).await.unwrap();
+    let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(store), Freshness::Immutable).unwrap();
+    let cluster = Arc::new(Cluster::fixed(SlotMap::single(1, Node::default())));
+    (Engine::new(&Settings::default().engine(), sources, Arc::new(Metrics::new().unwrap()), cluster, None).unwrap(), rows)
+}
+
+fn file(engine: &Engine, url: &str) -> DataFile {
+    DataFile::new(engine.catalog().sources().object(url, &Caller::everybody()).unwrap())
+}
+
+async fn plan(engine: &Engine, snapshot: Snapshot, request: ScanRequest) -> Arc<ScanPlan> {
+    let footers = &FooterReads::new(engine.catalog(), &Arc::default());
+    let ticket = &Ticket::Scan(request);
+    let planning = Planning { ticket, purpose: Purpose::Read, definition: None, footers, asked_at_us: 0, is_cached: true };
+    engine.catalog().plan_snapshot(snapshot, planning).await.unwrap()
+}
+
+/// The ids of a plan's rows, for a client that would take chunks.
+async fn ids(engine: &Engine, plan: Arc<ScanPlan>) -> Vec<i64> {
+    let parts: Vec<_> = engine.scanner().answer(plan, Arc::default(), u64::MAX, ReadAt::Here).try_collect().await.unwrap();
+    let of_part = |part| match part {
+        AnswerPart::Batch(batch) => batch.rows.column(0).as_primitive::<Int64Type>().values().to_vec(),
+        AnswerPart::Chunks(_) => panic!("chunks would bring the deleted rows along"),
+    };
+    parts.into_iter().flat_map(of_part).collect()
+}
+
+#[tokio::test]
+async fn deleted_rows_are_in_no_answer_count_limit_or_row_number() {
+    let (engine, rows) = engine().await;
+    let snapshot = |id: u64, has_deletes: bool| {
+        let schema = rows.schema();
+        Snapshot::new(
+            id,
+            vec![DataFile { deleted: has_deletes.then(|| Arc::new(Deletes) as _), ..file(&engine, URL) }],
+            move || schema,
+        )
+    };
+    let all = ScanRequest::new(URL);
+    assert_eq!(plan(&engine, snapshot(1, false), all.clone()).await.exact_rows(), Some(ROWS as u64));
+    let live: Vec<i64> = (0..ROWS).filter(|&row| !is_deleted(row)).collect();
+    let last = live.len() as u64 - 1;
+    for (request, expected) in [
+        // The same ticket and footer as before, in a snapshot that only deletes.
+        (all.clone(), live.clone()),
+        (ScanRequest { limit: Some(3), ..all.clone() }, vec![2, 3, 4]),
+        (ScanRequest { limit: Some(GROUP_ROWS as u64), ..all.clone() }, live[..GROUP_ROWS as usize].to_vec()),
+        (ScanRequest { filter: Some("id < 9".into()), ..all.clone() }, vec![2, 3, 4, 5, 6, 8]),
+        (ScanRequest { rows: Some(vec![last, 0, 5, 0]), ..all.clone() }, vec![ROWS - 1, 2, 8, 2]),
+    ] {
+        let plan = plan(&engine, snapshot(2, true), request.clone()).await;
+        assert_eq!(plan.exact_rows(), request.filter.is_none().then_some(expected.len() as u64), "{request:?}");
+        assert!(ids(&engine, plan).await == expected, "{request:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_file_that_its_statistics_rule_out_is_not_opened() {
+    let (engine, rows) = engine().await;
+    let bounds = ColumnStatistics::new_unknown()
+        .with_min_value(Precision::Exact((-9_i64).into()))
+        .with_max_value(Precision::Exact((-1_i64).into()));
+    let statistics = Some(Arc::new(Statistics::default().add_column_statistics(bounds)));
+    let files = vec![DataFile { statistics, ..file(&engine, "s3://lake/missing.parquet") }, file(&engine, URL)];
+    let request = ScanRequest { filter: Some("id = 5".into()), ..ScanRequest::new(URL) };
+    assert_eq!(ids(&engine, plan(&engine, Snapshot::new(1, files, move || rows.schema()), request).await).await, [5]);
+}
