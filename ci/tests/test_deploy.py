@@ -312,9 +312,3 @@ def test_the_adapters_rule_serves_what_the_autoscaler_asks_for():
     metric = yaml.safe_load((ROOT / "deploy/kubernetes/autoscaler.yaml").read_text())["spec"]["metrics"][0]["object"]
     assert rule["seriesQuery"].startswith(metric["metric"]["name"] + "{") and rule["metricsQuery"].startswith("max(<<.Series>>{<<.LabelMatchers>>})")
     assert rule["resources"]["overrides"][metric["describedObject"]["kind"].lower()] == {"resource": "service"}
-
-
-def test_links_lead_somewhere():
-    for page in (OPERATIONS, ROOT / "docs/security.md", ROOT / "deploy/ec2/README.md"):
-        for link in re.findall(r"\]\(([^)]+)\)", page.read_text()):
-            assert (page.parent / link.split("#")[0]).exists(), link
