@@ -3,7 +3,7 @@
 use std::sync::{Arc, PoisonError};
 
 use arrow::array::RecordBatch;
-pub use flightcache_datafusion::rules::{AggregatePushdown, Reroute, with_rules};
+pub use flightcache_datafusion::rules::{AggregatePushdown, Reroute, with_rules, without_aggregate_dynamic_filters};
 pub use flightcache_datafusion::{Cache, CachedSource, CachedTable, SharedScanStats, answer_schema, to_datafusion};
 use flightcache_proto::action::{self, Bounds, BoundsRequest, SourcesInfo, TableInfo, UrlRequest};
 use flightcache_proto::{Error, ObjectShare, Part, Result, Share, Slot, SlotMap, Ticket};
@@ -22,9 +22,12 @@ impl Client {
     /// the store. Each query reads the objects as they are when it is planned, and fails with [`flightcache_proto::ErrorKind::Changed`] if one is
     /// overwritten before it is read.
     ///
+    /// The session needs [`with_rules`] or [`without_aggregate_dynamic_filters`]. Otherwise several `min` and `max` in one query can be wrong.
+    ///
     /// ```no_run
     /// # async fn example(cache: flightcache::Client) -> datafusion::common::Result<()> {
-    /// let ctx = datafusion::prelude::SessionContext::new();
+    /// let config = flightcache::datafusion::without_aggregate_dynamic_filters(datafusion::prelude::SessionConfig::new());
+    /// let ctx = datafusion::prelude::SessionContext::new_with_config(config);
     /// ctx.register_table("trips", cache.table("s3://lake/trips/").await?)?;
     /// let fares = ctx.sql("SELECT payer, avg(fare) FROM trips WHERE fare > 100 GROUP BY payer").await?.collect().await?;
     /// # Ok(())

@@ -7,12 +7,17 @@ use std::sync::Arc;
 
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
+use datafusion::prelude::SessionConfig;
 
 pub use aggregate::AggregatePushdown;
 pub use reroute::Reroute;
 
 /// Adds the rules of this crate to a session, each in its place: [`Reroute`], if there is one, and [`AggregatePushdown`].
+///
+/// Also applies [`without_aggregate_dynamic_filters`] to the builder's configuration, so call it after `with_config`.
 pub fn with_rules(mut builder: SessionStateBuilder, reroute: Option<Reroute>) -> SessionStateBuilder {
+    let config = builder.config().take().unwrap_or_default();
+    builder = builder.with_config(without_aggregate_dynamic_filters(config));
     let rules = builder.physical_optimizers().take();
     let mut rules = rules.map_or_else(|| PhysicalOptimizer::new().rules, |optimizer| optimizer.rules);
     if let Some(reroute) = reroute {
@@ -21,4 +26,14 @@ pub fn with_rules(mut builder: SessionStateBuilder, reroute: Option<Reroute>) ->
     }
     rules.push(Arc::new(AggregatePushdown));
     builder.with_physical_optimizer_rules(rules)
+}
+
+/// Turns off the dynamic filters of `min` and `max`, with which `DataFusion` 55 skips rows that a result needs.
+///
+/// Such a filter leaves out each aggregate whose argument is not a plain column, or whose value is still NULL. For
+/// `min(a), max(b + 1)` it is `a < minimum`, whatever `b` is. A scan cannot tell it from the sound filter of `ORDER BY a LIMIT 1`.
+#[must_use]
+pub fn without_aggregate_dynamic_filters(mut config: SessionConfig) -> SessionConfig {
+    config.options_mut().optimizer.enable_aggregate_dynamic_filter_pushdown = false;
+    config
 }

@@ -152,7 +152,7 @@ impl Sql {
             PhysicalOptimizer::default().rules.into_iter().chain(more).chain(last).collect::<Vec<_>>()
         };
         let mut base = SessionStateBuilder::new()
-            .with_config(session)
+            .with_config(flightcache_datafusion::rules::without_aggregate_dynamic_filters(session))
             .with_runtime_env(Arc::clone(&runtime_env))
             .with_default_features()
             .with_physical_optimizer_rules(rules(Vec::new()))

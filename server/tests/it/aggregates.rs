@@ -12,7 +12,7 @@ use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::physical_plan::{ExecutionPlan, displayable};
 use datafusion::prelude::{ParquetReadOptions, SessionConfig, SessionContext};
 use flightcache::{ErrorKind, ScanRequest};
-use flightcache_datafusion::rules::AggregatePushdown;
+use flightcache_datafusion::rules::{with_rules, without_aggregate_dynamic_filters};
 use flightcache_proto::aggregation::{Aggregate, Aggregation, VERSION};
 use flightcache_proto::predicate::{Binary, Call, Expression, Kind, Operator};
 use parquet::arrow::ArrowWriter;
@@ -82,7 +82,7 @@ struct Sessions {
 
 fn with_rule(config: SessionConfig) -> SessionContext {
     let state = SessionStateBuilder::new().with_config(config).with_default_features();
-    SessionContext::new_with_state(state.with_physical_optimizer_rule(Arc::new(AggregatePushdown)).build())
+    SessionContext::new_with_state(with_rules(state, None).build())
 }
 
 impl Sessions {
@@ -97,10 +97,9 @@ impl Sessions {
         let config = || SessionConfig::new().with_target_partitions(partitions);
         // Statistics of floats leave NaN out, and native scans believe them.
         let unbelieving = config().with_collect_statistics(false).set_bool("datafusion.execution.parquet.pruning", false);
-        // The dynamic filter of `max(a), max(b + 1)` is made of `a` alone, and skips rows that the other maximum needs.
-        let unbelieving = unbelieving.set_bool("datafusion.optimizer.enable_aggregate_dynamic_filter_pushdown", false);
-        let (ruled, ours, plain) =
-            (with_rule(config()), SessionContext::new_with_config(config()), SessionContext::new_with_config(unbelieving));
+        let ruled = with_rule(config());
+        let ours = SessionContext::new_with_config(without_aggregate_dynamic_filters(config()));
+        let plain = SessionContext::new_with_config(without_aggregate_dynamic_filters(unbelieving));
         for context in [&ruled, &ours] {
             context.register_table("t", cache.client.table("s3://lake/t/").await.unwrap()).unwrap();
         }
@@ -231,6 +230,32 @@ async fn nothing_and_too_much_are_as_they_are_elsewhere() {
     }
     let (_, answer) = sessions.ask("SELECT sum(id / (tiny - tiny)) FROM t").await;
     assert_eq!(answer, None);
+    sessions.cache.stop().await;
+}
+
+/// The first object has the minimum, and a dynamic filter on it would skip the last object, which has the maximum.
+#[tokio::test(flavor = "multi_thread")]
+async fn one_extreme_hides_no_rows_from_another() {
+    // Each partition has more rows than a batch, so the aggregate sees some before the last object is opened.
+    let mut objects: Vec<_> = (0..20).map(|at| rows(at * ROWS)).collect();
+    // Objects are read in the order of their names, so `9.parquet` is the last.
+    objects.swap(9, 19);
+    let sessions = Sessions::open(&objects, 2).await;
+    let mut server = crate::sql::client(&sessions.cache.server);
+    // An argument that is no column, and an aggregate that is NULL until the last row.
+    for maximum in ["max(id + 1) - 1", "max(id) FILTER (WHERE id > 29998)"] {
+        // The regular expression keeps the aggregate above the scan.
+        let sql = |table: &str| format!("SELECT min(id) AS a, {maximum} AS b FROM {table} WHERE regexp_like(text, '[0-9]$')");
+        let expected = "| a | b     |\n| 0 | 29999 |";
+        let (plan, answer) = sessions.ask(&sql("t")).await;
+        assert_eq!(answer.unwrap(), expected);
+        assert!(!is_pushed(&plan) && !shown(&plan).contains("DynamicFilter"), "{}", shown(&plan));
+        let sql = sql("'s3://lake/t/'");
+        assert_eq!(sorted(&crate::sql::ask(&mut server, &sql).await.unwrap()), expected);
+        let plan = sorted(&crate::sql::ask(&mut server, &format!("EXPLAIN {sql}")).await.unwrap());
+        assert!(!plan.contains("DynamicFilter"), "{plan}");
+    }
+    drop(server);
     sessions.cache.stop().await;
 }
 
