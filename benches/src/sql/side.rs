@@ -12,7 +12,7 @@ use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::ExecutionPlanProperties as _;
 use datafusion::prelude::{ParquetReadOptions, SessionConfig, SessionContext};
 use flightcache::Client;
-use flightcache::datafusion::with_rules;
+use flightcache::datafusion::{with_rules, without_aggregate_dynamic_filters};
 use flightcache_server::Settings;
 use futures::StreamExt as _;
 use object_store::ObjectStore;
@@ -127,7 +127,8 @@ fn config() -> SessionConfig {
     let mut config = SessionConfig::new();
     // Strings that were written as binary are strings, for every side.
     config.options_mut().execution.parquet.binary_as_string = true;
-    config
+    // The plain side's results are the expected ones, and with these filters they can be wrong.
+    without_aggregate_dynamic_filters(config)
 }
 
 /// A session with the rules of the client library, that of rerouting if there is a client to reroute to.
