@@ -15,6 +15,11 @@ REFUSED = {
 }
 
 
+def read(path):
+    """A file as pyarrow reads it, with INT96 as microseconds."""
+    return pq.read_table(path, coerce_int96_timestamp_unit="us")
+
+
 def same(ours, theirs):
     """Equal value by value; NaN equals NaN."""
     if ours.schema.names != theirs.schema.names or ours.num_rows != theirs.num_rows:
@@ -44,7 +49,7 @@ def test_file(server, files, url_of, sample):
     path = place(sample, files)
     url = url_of(path)
     try:
-        theirs = pq.read_table(path)
+        theirs = read(path)
     except (OSError, pa.ArrowException):
         assert sample not in WRITTEN
         theirs = None

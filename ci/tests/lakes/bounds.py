@@ -1,0 +1,93 @@
+"""Footers whose statistics or offsets mislead."""
+
+import struct
+from decimal import Decimal
+
+import pyarrow as pa
+import writers
+from writers import edited, with_bounds
+
+from .parts import INF, NAN, alone, column, decimals, drifting, extremes, ids, lake, of, sql, values
+
+
+def every_value(file, *literals):
+    """Each value of `v`, in the order of the ids, finds its row."""
+    return alone(file), *(ids(number, where=f"v = {literal}") for number, literal in enumerate(literals, 1))
+
+
+@lake
+def deprecated_bounds_of_text():
+    file = with_bounds(column(["Aarau", "Zug", "Évian"]), "Évian".encode(), b"Zug", is_deprecated=True)
+    return *every_value(file, "'Aarau'", "'Zug'", "'Évian'"), extremes("Aarau", "Évian"), ids(1, where="v LIKE 'Aa%'")
+
+
+@lake
+def deprecated_bounds_that_look_ordered():
+    """In signed order, the second byte of "aé" comes before "a"."""
+    files = {"0.parquet": with_bounds(column(["aé", "aa", "b"]), "aé".encode(), b"b", is_deprecated=True), "1.parquet": column(["ab"], first=4)}
+    return files, ids(2, where="v = 'aa'"), extremes("aa", "b"), sql("SELECT id FROM {t} ORDER BY v LIMIT 1", (2,))
+
+
+@lake
+def deprecated_bounds_of_unsigned_integers():
+    file = with_bounds(column(of(pa.uint32(), 1, 5, 2**32 - 1)), struct.pack("<i", -1), struct.pack("<i", 5), is_deprecated=True)
+    return *every_value(file, 1, 5, 2**32 - 1), extremes(1, 2**32 - 1)
+
+
+@lake
+def deprecated_bounds_of_decimals():
+    file = with_bounds(column(decimals(4, 2, "1.00", "2.00", "3.00")), b"\x00\xc8", b"\x01\x2c", is_deprecated=True)
+    return *every_value(file, 1, 2, 3), extremes(Decimal(1), Decimal(3))
+
+
+@lake
+def long_decimals():
+    texts = ["1234567890123456.78", "1234567890123456.79", "-1234567890123456789012345678.0123456789", "123456789012345678901234567", "0.1"]
+    return *every_value(column(decimals(38, 10, *texts)), *texts), ids(2, 4, where=f"v > {texts[0]}"), ids(1, 5, where=f"v IN ({texts[0]}, 0.1)")
+
+
+@lake
+def bounds_of_an_unknown_order():
+    unknown = {writers.COLUMN_ORDERS: (writers.LIST, (writers.STRUCT, [{1: (writers.STRUCT, {})}, {9: (writers.STRUCT, {})}]))}
+    return *every_value(with_bounds(column(["a", "B", "Z"]), b"a", b"b", footer=unknown), "'a'", "'B'", "'Z'"), extremes("B", "a")
+
+
+@lake
+def nan_as_a_bound():
+    def file(first, least, greatest):
+        return with_bounds(column([1.0, NAN, 3.0], first=first), struct.pack("<d", least), struct.pack("<d", greatest))
+
+    files = {"0.parquet": file(1, NAN, NAN), "1.parquet": file(4, 3.0, NAN), "2.parquet": file(7, NAN, 1.0)}
+    return files, ids(1, 4, 7, where="v = 1"), ids(3, 6, 9, where="v = 3"), ids(1, 4, 7, where="v < 2"), sql("SELECT min(v) FROM {t}", (1.0,))
+
+
+@lake
+def nan_outside_the_bounds():
+    files = drifting([2.0, NAN], [5.0, INF], [2.0, 2.0])
+    return (
+        files,
+        ids(2, 3, 4, where="v <> 2"),
+        ids(2, 4, where="v > 9"),
+        ids(2, where="isnan(v)"),
+        ids(2, where="v = CAST('NaN' AS DOUBLE)"),
+        ids(2, 4, where="NOT v <= 5"),
+        sql("SELECT id FROM {t} ORDER BY v DESC LIMIT 1", (2,)),
+    )
+
+
+@lake
+def bounds_that_were_cut_short():
+    return *every_value(with_bounds(column(["abc1", "abc9"]), b"abc", b"abd"), "'abc1'", "'abc9'"), extremes("abc1", "abc9")
+
+
+@lake
+def statistics_without_a_null_count():
+    bounds = {writers.MIN_VALUE: (writers.BINARY, struct.pack("<q", 5)), writers.MAX_VALUE: (writers.BINARY, struct.pack("<q", 5))}
+    file = edited(column([5, None]), chunk={writers.STATISTICS: (writers.STRUCT, bounds)})
+    return alone(file), ids(2, where="v IS NULL"), ids(1, where="v = 5"), values(5, None), sql("SELECT count(v) FROM {t}", (1,))
+
+
+@lake
+def dictionary_offset_without_a_dictionary():
+    file = edited(column(["a", "b", "c"], use_dictionary=False, row_group_size=2), chunk={writers.DICTIONARY_PAGE_OFFSET: (writers.I64, 0)})
+    return alone(file), values("a", "b", "c"), ids(3, where="v = 'c'")

@@ -1,0 +1,89 @@
+"""The lakes of `lakes.py` at every door: cold and encoded, on files and on S3, on one node and on three."""
+
+import contextlib
+import shutil
+
+import conftest
+import pyarrow.parquet as pq
+import pytest
+from doors import ERRORS, Doors, check, cluster, until, upload, write
+from lakes import MAKERS, asks_of, files_of
+from lakes.parts import LAST_DAY
+from sample_store import sample_store
+
+slow = pytest.mark.slow
+
+
+@contextlib.contextmanager
+def site(store, size, s3, files):
+    with cluster(conftest, size, "--source", "s3://lake/", "--source", f"file://{files}/", env=s3.env) as nodes:
+        doors = Doors(nodes[0], conftest.BIN / "flightcache")
+        doors.nodes = nodes
+        doors.place = lambda name: upload(s3, f"lakes/{name}", files_of(name)) if store == "s3" else write(files / "lakes" / name, files_of(name))
+        with doors.connection:
+            yield doors
+
+
+@pytest.fixture(
+    scope="module", params=[("files", 1), *(pytest.param(each, marks=slow) for each in [("s3", 1), ("files", 3), ("s3", 3)])], ids="{0[0]}-{0[1]}".format
+)
+def doors(request, s3, files):
+    with site(*request.param, s3, files) as doors:
+        yield doors
+
+
+@pytest.fixture(scope="module")
+def three(s3, files):
+    with site("s3", 3, s3, files) as doors:
+        yield doors
+
+
+@pytest.mark.parametrize("name", MAKERS)
+def test_cold_and_encoded(doors, name):
+    directory, asks = doors.place(name), asks_of(name)
+
+    def evict():
+        for node in doors.nodes:
+            node.act("evict", {"url": directory.rpartition("/")[0] + "/"})
+
+    def is_encoded():
+        """A second use of a chunk has it encoded in the background."""
+        check([doors.do_get], directory, asks)
+        check([doors.flight_sql], directory, [ask for ask in asks if ask.sql])
+        return not any(node.act("stats")[0]["resident_parquet_bytes"] for node in doors.nodes)
+
+    check([doors.do_get, doors.flight_sql], directory, asks, before=evict)
+    if any(ask.rows for ask in asks):
+        until(is_encoded, "all chunks are encoded")
+        check([doors.endpoints, doors.flight_sql], directory, asks)
+
+
+# The default suite asks the first question of each lake.
+@pytest.mark.parametrize("asks", [slice(1), pytest.param(slice(1, None), marks=slow)], ids=["first", "others"])
+@pytest.mark.parametrize("name", MAKERS)
+def test_three_nodes_on_s3(three, name, asks):
+    check([three.endpoints, three.flight_sql, three.command_line], three.place(name), asks_of(name)[asks])
+
+
+def test_int96_chunks_on_a_released_disk_are_not_taken_for_microseconds(tmp_path):
+    sample = conftest.ROOT / "ci/released/5792b31/int96"
+    shutil.copytree(sample / "disk", tmp_path / "disk")
+    expected = pq.read_table(sample / "spark.parquet", coerce_int96_timestamp_unit="us")
+    assert expected["at"][0].as_py().date() == LAST_DAY.date()
+    (tmp_path / "ns.toml").write_text('[[source]]\nurl = "s3://lake/"\nint96 = "ns"\n')
+    with sample_store({"spark.parquet": (sample / "spark.parquet").read_bytes()}) as store:
+        # Each start opens what the ones before it left.
+        for unit in ("us", "ns", "us"):
+            source = ("--source", "s3://lake/") if unit == "us" else ("--config", tmp_path / "ns.toml")
+            with cluster(conftest, 1, *source, "--disk", tmp_path / "disk", "--disk-capacity", "256MiB", env=store.env) as [server]:
+                until(lambda: server.act("stats")[0]["disk_records"], "the disk's index is read")
+                assert server.scan("s3://lake/spark.parquet", columns=["id"])["id"] == expected["id"]
+                assert server.act("stats")[0]["chunks_from_disk"] == 1
+                for _ in range(3):
+                    assert server.scan("s3://lake/spark.parquet", columns=["stops"])["stops"].to_pylist() == expected["stops"].to_pylist()
+                    if unit == "us":
+                        assert server.scan("s3://lake/spark.parquet", columns=["at"])["at"] == expected["at"]
+                    else:
+                        with pytest.raises(ERRORS, match="int96"):
+                            server.scan("s3://lake/spark.parquet", columns=["at"])
+                server.stop()
