@@ -71,6 +71,9 @@ class Doors:
     def flight_sql(self, url, ask):
         return self.execute(statement(ask, f"'{url}'" if "://" in url else url))
 
+    def scan_or_sql(self, url, ask):
+        return self.flight_sql(url, ask) if ask.sql else self.do_get(url, ask)
+
     def run(self, *words):
         done = subprocess.run([self.program, "--server", self.server.uri, *words], capture_output=True)
         if done.returncode:

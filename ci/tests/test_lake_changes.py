@@ -1,5 +1,6 @@
 """Lakes that change between two requests, within the time for which a server trusts its listings and footers."""
 
+import functools
 import itertools
 
 import conftest
@@ -12,7 +13,11 @@ from writers import by_pyarrow
 NUMBERS = itertools.count()
 
 
-@pytest.fixture(scope="module", params=[("files", 1), ("s3", 3), pytest.param(("s3", 1), marks=pytest.mark.slow)], ids=lambda site: f"{site[0]}-{site[1]}")
+@pytest.fixture(
+    scope="module",
+    params=[("s3", 3), *(pytest.param(each, marks=pytest.mark.slow) for each in [("s3", 1), ("files", 1)])],
+    ids=lambda site: f"{site[0]}-{site[1]}",
+)
 def site(request, files):
     kind, size = request.param
     with bucket() as store, cluster(conftest, size, "--source", "s3://lake/", "--source", f"file://{files}/", "--freshness", "ttl=1h", env=store.env) as nodes:
@@ -36,11 +41,12 @@ def directory():
     return f"changes/{next(NUMBERS)}"
 
 
-@pytest.fixture(params=["do_get", "endpoints", "flight_sql", "command_line"])
+@pytest.fixture(params=["do_get", "endpoints", "flight_sql", pytest.param("command_line", marks=pytest.mark.slow)])
 def door(request, site):
     return getattr(site, request.param)
 
 
+@functools.cache
 def version(number, groups=12):
     """Larger than what a server fetches with a footer."""
     rows = groups * 2_000
@@ -49,7 +55,7 @@ def version(number, groups=12):
     )
 
 
-@pytest.mark.parametrize("url", ["", None, "*.parquet"])
+@pytest.mark.parametrize("url", ["", *(pytest.param(url, marks=pytest.mark.slow) for url in (None, "*.parquet"))])
 def test_a_compaction_is_not_noticed(site, door, directory, url):
     lake = site.replace(directory, {f"{number}.parquet": version(1, 1) for number in range(3)})
     check([door], lake, [Ask([(1,)] * 3, ["version"], "id = 0", url=url)])

@@ -37,7 +37,8 @@ def doors(request, store, tmp_path_factory):
     configuration.write_text(CONFIGURATION)
     with cluster(conftest, request.param, "--config", configuration, env=store.env) as nodes:
         doors = Doors(nodes[0], conftest.BIN / "flightcache")
-        doors.all = [doors.do_get, doors.endpoints, doors.flight_sql, doors.command_line]
+        doors.all = [doors.do_get, doors.endpoints, doors.flight_sql] + [doors.command_line] * (request.param > 1)
+        doors.nodes = nodes
         yield doors
         doors.connection.close()
 
@@ -47,7 +48,8 @@ def empty(store, doors):
     """Each test has an empty bucket, and a cold cache."""
     for kept in (store.objects, store.archived, store.opened, store.listed):
         kept.clear()
-    doors.run("evict", "s3://lake/")
+    for node in doors.nodes:
+        node.act("evict", {"url": "s3://lake/"})
 
 
 def by_day(days, files=1):
@@ -220,7 +222,7 @@ def test_an_unreadable_object_fails_only_what_needs_its_rows(store, doors, day, 
         refused(key, where=f"NOT {others}"),
         *(Ask(sql=f"SELECT {what} FROM {{t}}", refusal=(key,)) for what in ("count(*)", "max(id)")),
     ]
-    check(doors.all[:3], url, asks)
+    check(doors.all, url, asks)
     assert doors.execute(f"DESCRIBE '{url}/'").num_rows == 3
     assert sum(doors.server.act("info", {"url": url})[0]["left_out"].values()) == 1
 

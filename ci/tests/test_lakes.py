@@ -11,7 +11,9 @@ from lakes import MAKERS, asks_of, files_of
 from lakes.parts import LAST_DAY
 from sample_store import sample_store
 
-slow = pytest.mark.slow
+# Lakes whose keys, mappings or types have to survive a ticket or a stage.
+ACROSS_NODES = """extensions directory_named_like_a_file wildcard_characters percent_signs files_beside_partitions partitions_of_text names_in_two_cases
+four_writers lists_of_polars structs_that_change numbers_beside_text nested_int96 intervals uuids json_documents""".split()
 
 
 @contextlib.contextmanager
@@ -24,9 +26,13 @@ def site(store, size, s3, files):
             yield doors
 
 
-@pytest.fixture(
-    scope="module", params=[("files", 1), *(pytest.param(each, marks=slow) for each in [("s3", 1), ("files", 3), ("s3", 3)])], ids="{0[0]}-{0[1]}".format
-)
+@pytest.fixture(scope="module")
+def one(s3, files):
+    with site("files", 1, s3, files) as doors:
+        yield doors
+
+
+@pytest.fixture(scope="module", params=[("files", 1), ("s3", 1), ("files", 3), ("s3", 3)], ids="{0[0]}-{0[1]}".format)
 def doors(request, s3, files):
     with site(*request.param, s3, files) as doors:
         yield doors
@@ -38,8 +44,7 @@ def three(s3, files):
         yield doors
 
 
-@pytest.mark.parametrize("name", MAKERS)
-def test_cold_and_encoded(doors, name):
+def check_cold_and_encoded(doors, name, cold_doors, encoded_doors):
     directory, asks = doors.place(name), asks_of(name)
 
     def evict():
@@ -48,21 +53,32 @@ def test_cold_and_encoded(doors, name):
 
     def is_encoded():
         """A second use of a chunk has it encoded in the background."""
-        check([doors.do_get], directory, asks)
-        check([doors.flight_sql], directory, [ask for ask in asks if ask.sql])
+        check([doors.scan_or_sql], directory, asks)
         return not any(node.act("stats")[0]["resident_parquet_bytes"] for node in doors.nodes)
 
-    check([doors.do_get, doors.flight_sql], directory, asks, before=evict)
+    check(cold_doors, directory, asks, before=evict)
     if any(ask.rows for ask in asks):
         until(is_encoded, "all chunks are encoded")
-        check([doors.endpoints, doors.flight_sql], directory, asks)
+        check(encoded_doors, directory, asks)
 
 
-# The default suite asks the first question of each lake.
-@pytest.mark.parametrize("asks", [slice(1), pytest.param(slice(1, None), marks=slow)], ids=["first", "others"])
 @pytest.mark.parametrize("name", MAKERS)
-def test_three_nodes_on_s3(three, name, asks):
-    check([three.endpoints, three.flight_sql, three.command_line], three.place(name), asks_of(name)[asks])
+def test_cold_and_encoded(one, name):
+    check_cold_and_encoded(one, name, [one.scan_or_sql], [one.flight_sql])
+
+
+@pytest.mark.parametrize("name", ACROSS_NODES)
+def test_three_nodes_on_s3(three, name):
+    directory = three.place(name)
+    check([three.endpoints, three.flight_sql], directory, asks_of(name)[:2])
+    check([three.command_line], directory, asks_of(name)[:1])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", MAKERS)
+def test_every_door_everywhere(doors, name):
+    every = [doors.do_get, doors.endpoints, doors.flight_sql, doors.command_line]
+    check_cold_and_encoded(doors, name, every, every)
 
 
 def test_int96_chunks_on_a_released_disk_are_not_taken_for_microseconds(tmp_path):

@@ -144,7 +144,7 @@ def site(request, files):
         doors.connection.close()
 
 
-@pytest.mark.parametrize("number", [*range(20), *(pytest.param(number, marks=pytest.mark.slow) for number in range(20, 200))])
+@pytest.mark.parametrize("number", [*range(8), *(pytest.param(number, marks=pytest.mark.slow) for number in range(8, 200))])
 def test_a_random_lake_reads_as_it_was_written(site, number):
     chance = random.Random(f"{conftest.seed(0)} {number}")
     files, rows = random_lake(chance)

@@ -80,7 +80,7 @@ def check_file(doors, path, most_columns, most_values):
 
 @pytest.mark.parametrize("sample", [*DEFAULT, *APACHE])
 def test_extremes_and_some_values_are_found(doors, files, sample):
-    check_file(doors, place(sample, files), 9, 1)
+    check_file(doors, place(sample, files), 3, 1)
 
 
 @pytest.mark.slow

@@ -21,6 +21,7 @@ NEED_OUR_PLANNER = {
     "times_and_durations",
     "numbers_beside_text",
     "long_decimals",
+    "decimals_against_short_literals",
     "int96",
     "nested_int96",
     "literals_finer_than_their_column",
@@ -48,8 +49,13 @@ def site(request, files):
             yield cache, lambda name, lake: doors.upload(s3, f"lakes/{name}", lake) if s3 else doors.write(files / "lakes" / name, lake)
 
 
+# The default suite asks the first questions of each lake.
+parts = pytest.mark.parametrize("part", [slice(2), pytest.param(slice(2, None), marks=pytest.mark.slow)], ids=["first", "others"])
+
+
+@parts
 @pytest.mark.parametrize("name", lakes.MAKERS)
-def test_scans_and_statements(site, name):
+def test_scans_and_statements(site, name, part):
     cache, place = site
 
     def scan(url, ask):
@@ -58,11 +64,12 @@ def test_scans_and_statements(site, name):
     def sql(url, ask):
         return cache.sql(doors.statement(ask, f"'{url}'")).to_arrow()
 
-    doors.check([scan, sql], place(name, lakes.files_of(name)), lakes.asks_of(name), flightcache.Error)
+    doors.check([scan, sql], place(name, lakes.files_of(name)), lakes.asks_of(name)[part], flightcache.Error)
 
 
+@parts
 @pytest.mark.parametrize("name", [name for name in lakes.MAKERS if asks_for_datafusion(name)])
-def test_tables_for_datafusion(site, name):
+def test_tables_for_datafusion(site, name, part):
     cache, place = site
     session = datafusion.SessionContext()
 
@@ -72,7 +79,7 @@ def test_tables_for_datafusion(site, name):
         return session.sql(doors.statement(ask, "t")).to_arrow_table()
 
     # The package raises plain exceptions.
-    doors.check([table], place(name, lakes.files_of(name)), asks_for_datafusion(name), Exception)
+    doors.check([table], place(name, lakes.files_of(name)), asks_for_datafusion(name)[part], Exception)
 
 
 def test_pandas_gets_only_labels_that_are_true(site):

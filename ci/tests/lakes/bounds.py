@@ -47,6 +47,12 @@ def long_decimals():
 
 
 @lake
+def decimals_against_short_literals():
+    texts = ["12345678.5", "19.99", "4100.07", "-987654.32"]
+    return *every_value(column(decimals(12, 2, *texts)), *texts), ids(2, 3, 4, where="v < 12345678.5"), ids(1, 3, where="v BETWEEN 4100.07 AND 12345678.5")
+
+
+@lake
 def bounds_of_an_unknown_order():
     unknown = {writers.COLUMN_ORDERS: (writers.LIST, (writers.STRUCT, [{1: (writers.STRUCT, {})}, {9: (writers.STRUCT, {})}]))}
     return *every_value(with_bounds(column(["a", "B", "Z"]), b"a", b"b", footer=unknown), "'a'", "'B'", "'Z'"), extremes("B", "a")

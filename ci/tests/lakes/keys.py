@@ -144,3 +144,8 @@ def format_with_a_timeline():
 @lake
 def ordinary_directory_named_metadata():
     return at_keys("metadata/a.parquet", "data/a.parquet") | {"metadata/schema.json": b"{}"}, ids(1, 2)
+
+
+@lake
+def star_over_directories_and_a_readme():
+    return at_keys("k=1/a.parquet", "k=2/a.parquet") | {"README.md": b"Trips by k"}, ids(1, 2, url="*")
