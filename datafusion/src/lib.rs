@@ -16,6 +16,7 @@ pub mod aggregate;
 mod cache;
 #[cfg(feature = "codec")]
 pub mod codec;
+mod conflicts;
 pub mod identifiers;
 mod literals;
 mod names;
@@ -34,7 +35,7 @@ pub mod statistics;
 mod table;
 
 pub use cache::{Cache, SharedScanStats, to_datafusion};
-pub use literals::ExactLiterals;
+pub use literals::{exact_literals, keep_digits, with_exact_literals};
 pub use names::answer_schema;
 pub use placeholders::number_placeholders;
 pub use prune::may_pass;

@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use datafusion::catalog::{CatalogProvider as _, MemoryCatalogProvider, MemorySchemaProvider, SchemaProvider, TableProvider};
 use datafusion::common::{Result, plan_err};
-use datafusion::execution::FunctionRegistry as _;
 use datafusion::execution::context::{SQLOptions, SessionState};
 use datafusion::logical_expr::TableType;
 use datafusion::prelude::{DataFrame, SessionConfig, SessionContext};
@@ -16,7 +15,7 @@ use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::Tokenizer;
 use flightcache::Client;
 use flightcache::datafusion::{Cache, to_datafusion};
-use flightcache_datafusion::{ExactLiterals, identifiers, number_placeholders};
+use flightcache_datafusion::{identifiers, number_placeholders, with_exact_literals};
 
 /// A session whose tables are those that are registered, those that the server has names for, and any URL: `FROM 's3://lake/trips/*.parquet'`.
 #[derive(Clone)]
@@ -30,9 +29,7 @@ impl Engine {
         let config = SessionConfig::new().with_information_schema(true);
         let names = config.options().catalog.clone();
         let state = SessionContext::new_with_config(config).into_state_builder();
-        let mut state = flightcache::datafusion::with_rules(state, None).build();
-        state.register_function_rewrite(Arc::new(ExactLiterals))?;
-        let session: SessionContext = state.into();
+        let session: SessionContext = with_exact_literals(flightcache::datafusion::with_rules(state, None)).build().into();
         let tables = Arc::new(SessionTables {
             client: client.clone(),
             registered: MemorySchemaProvider::new(),

@@ -21,7 +21,7 @@ use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr as SqlExpr, ExprWithAlias};
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
-use flightcache_datafusion::ExactLiterals;
+use flightcache_datafusion::{exact_literals, keep_digits};
 use flightcache_piece::Comparison;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
 
@@ -101,6 +101,7 @@ impl Planner {
     /// Resolves the names of a SQL expression. An unquoted name finds a column of any letter case, if there is only one.
     fn logical(&self, mut expr: SqlExpr, schema: &DFSchema) -> Result<Expr, DataFusionError> {
         flightcache_datafusion::identifiers::spell_as_in(&mut expr, schema.fields());
+        keep_digits(&mut expr);
         self.state.create_logical_expr_from_sql_expr(ExprWithAlias { expr, alias: None }, schema)
     }
 
@@ -114,7 +115,7 @@ impl Planner {
         // First of all, as folding constants evaluates functions.
         let options = self.state.config_options();
         let expr = expr.transform_up(|expr| GrowthBound.rewrite(expr, schema, options))?.data;
-        let expr = expr.transform_up(|expr| ExactLiterals.rewrite(expr, schema, options))?.data;
+        let expr = exact_literals(expr, schema, options)?;
         let simplifier = ExprSimplifier::new(context);
         let expr = simplifier.simplify(simplifier.coerce(expr, schema)?)?;
         self.state.create_physical_expr(expr, schema)

@@ -21,7 +21,7 @@ use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::explain::ExplainExec;
 use datafusion::prelude::SessionConfig;
 use datafusion::sql::parser::Statement as Parsed;
-use flightcache_datafusion::{ExactLiterals, answer_schema, identifiers, spread, to_datafusion};
+use flightcache_datafusion::{answer_schema, identifiers, spread, to_datafusion, with_exact_literals};
 use flightcache_proto::action::{self, PassedOn, StatementInfo, StatementsRequest};
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
@@ -153,14 +153,13 @@ impl Sql {
             let last: [Arc<dyn PhysicalOptimizerRule + Send + Sync>; 2] = [Arc::new(InsertCompactBatches), Arc::new(MendJoins)];
             PhysicalOptimizer::default().rules.into_iter().chain(more).chain(last).collect::<Vec<_>>()
         };
-        let mut base = SessionStateBuilder::new()
+        let mut base = with_exact_literals(SessionStateBuilder::new())
             .with_config(flightcache_datafusion::rules::without_aggregate_dynamic_filters(session))
             .with_runtime_env(Arc::clone(&runtime_env))
             .with_default_features()
             .with_physical_optimizer_rules(rules(Vec::new()))
             .build();
         base.register_function_rewrite(Arc::new(GrowthBound)).map_err(|e| Error::internal(e.strip_backtrace()))?;
-        base.register_function_rewrite(Arc::new(ExactLiterals)).map_err(|e| Error::internal(e.strip_backtrace()))?;
         let joining_on_disk = base.config().clone().set_bool("datafusion.optimizer.prefer_hash_join", false);
         let spilling = SessionStateBuilder::new_from_existing(base.clone())
             .with_config(joining_on_disk)

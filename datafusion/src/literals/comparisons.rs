@@ -9,69 +9,18 @@
 //! | `t = TIMESTAMP '2031-04-05 12:00:00.0004'` | `t > ` the greatest value: false, or NULL where `t` is |
 //! | `t = TIMESTAMP '9999-12-31'` | `t = 9999-12-31`, in milliseconds |
 
-use std::sync::Arc;
-
 use arrow::array::{Array as _, AsArray as _, make_array};
 use arrow::datatypes::{DataType, Int64Type, TimeUnit};
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
+use datafusion::common::{Result, ScalarValue, plan_err};
 use datafusion::functions::expr_fn::{encode, regexp_replace};
-use datafusion::logical_expr::expr::{Between, BinaryExpr, Cast, InList, TryCast};
-use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
-use datafusion::logical_expr::simplify::SimplifyContext;
+use datafusion::logical_expr::expr::{Between, Cast, InList};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, binary_expr, cast, lit};
-use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 
+use super::units::{Need, need_of_value};
+use super::{Rewriter, is_constant};
 use crate::schema::{EXTENSION_NAME, UUID};
 
 const NANOS_A_DAY: i64 = 86_400_000_000_000;
-
-/// Rewrites literals and comparisons before types are coerced. Register it with `register_function_rewrite`.
-#[derive(Debug)]
-pub struct ExactLiterals;
-
-impl FunctionRewrite for ExactLiterals {
-    fn name(&self) -> &'static str {
-        "exact_literals"
-    }
-
-    fn rewrite(&self, expr: Expr, schema: &DFSchema, config: &ConfigOptions) -> Result<Transformed<Expr>> {
-        let rewriter = Rewriter { schema, config };
-        let rewritten = match &expr {
-            Expr::Cast(Cast { expr: text, field }) | Expr::TryCast(TryCast { expr: text, field }) => {
-                far_timestamp(text, field.data_type()).or_else(|| rewriter.uuid_text(text, field.data_type()))
-            }
-            Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => {
-                match (rewriter.comparison(left, *op, right)?, op.swap()) {
-                    (None, Some(swapped)) => rewriter.comparison(right, swapped, left)?,
-                    (rewritten, _) => rewritten,
-                }
-            }
-            Expr::Between(between) => rewriter.between(between)?,
-            Expr::InList(list) => rewriter.in_list(list)?,
-            _ => None,
-        };
-        Ok(rewritten.map_or_else(|| Transformed::no(expr), Transformed::yes))
-    }
-}
-
-fn is_comparison(op: Operator) -> bool {
-    use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
-    matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
-}
-
-/// A timestamp literal as microseconds, if nanoseconds cannot hold it.
-fn far_timestamp(text: &Expr, to: &DataType) -> Option<Expr> {
-    let (Expr::Literal(value, _), DataType::Timestamp(TimeUnit::Nanosecond, zone)) = (text, to) else { return None };
-    value.cast_to(to).err()?;
-    value.cast_to(&DataType::Timestamp(TimeUnit::Microsecond, zone.clone())).ok().map(lit)
-}
-
-struct Rewriter<'a> {
-    schema: &'a DFSchema,
-    config: &'a ConfigOptions,
-}
 
 /// A constant among the values of a column's type.
 enum Place {
@@ -82,16 +31,25 @@ enum Place {
 }
 
 impl Rewriter<'_> {
-    /// `column op constant`, in the column's type; `None` if there is nothing to rewrite.
-    fn comparison(&self, column: &Expr, op: Operator, constant: &Expr) -> Result<Option<Expr>> {
+    /// A comparison with a constant on either side, in the other side's type; `None` if there is nothing to rewrite.
+    pub(super) fn comparison(&self, left: &Expr, op: Operator, right: &Expr) -> Result<Option<Expr>> {
+        match (self.with_constant(left, op, right)?, op.swap()) {
+            (None, Some(swapped)) => self.with_constant(right, swapped, left),
+            (rewritten, _) => Ok(rewritten),
+        }
+    }
+
+    /// `column op constant`, in the column's type.
+    fn with_constant(&self, column: &Expr, op: Operator, constant: &Expr) -> Result<Option<Expr>> {
         use Operator::{Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
+        let column = self.without_finer_unit(column);
         let compared = |op, value| Some(binary_expr(column.clone(), op, lit(value)));
-        let Some(data_type) = self.column_type(column, constant) else { return Ok(None) };
+        let Some(data_type) = is_constant(constant).then(|| self.column_type(column)).flatten() else { return Ok(None) };
         let always = |is_true: bool| {
             of_type(&data_type, i128::from(range(&data_type).1)).and_then(|last| compared(if is_true { LtEq } else { Gt }, last))
         };
         Ok(match (self.place(column, &data_type, constant)?, op) {
-            (None, _) => self.in_microseconds(&data_type, constant).map(|constant| binary_expr(column.clone(), op, constant)),
+            (None, _) => None,
             (Some(Place::At(value)), _) => compared(op, value),
             (Some(Place::Between(_, Some(above))), Lt | LtEq) => compared(Lt, above),
             (Some(Place::Between(Some(below), _)), Gt | GtEq) => compared(Gt, below),
@@ -100,46 +58,62 @@ impl Rewriter<'_> {
         })
     }
 
-    fn between(&self, between: &Between) -> Result<Option<Expr>> {
+    pub(super) fn between(&self, between: &Between) -> Result<Option<Expr>> {
         let Between { expr, negated, low, high } = between;
-        let sides = [(Operator::GtEq, low), (Operator::LtEq, high)];
-        let [low, high] =
-            sides.map(|(op, bound)| Ok::<_, datafusion::common::DataFusionError>((self.comparison(expr, op, bound)?, op, bound)));
-        let (low, high) = (low?, high?);
-        if low.0.is_none() && high.0.is_none() {
-            return Ok(None);
-        }
-        let [low, high] = [low, high]
-            .map(|(rewritten, op, bound)| rewritten.unwrap_or_else(|| binary_expr((**expr).clone(), op, (**bound).clone())));
-        Ok(Some(if *negated { Expr::Not(Box::new(low.and(high))) } else { low.and(high) }))
+        let side = |op, bound: &Expr| self.rewrite(binary_expr((**expr).clone(), op, bound.clone()));
+        let (low, high) = (side(Operator::GtEq, low)?, side(Operator::LtEq, high)?);
+        let is_rewritten = low.transformed || high.transformed;
+        let both = low.data.and(high.data);
+        Ok(is_rewritten.then(|| if *negated { Expr::Not(Box::new(both)) } else { both }))
     }
 
-    fn in_list(&self, list: &InList) -> Result<Option<Expr>> {
-        let Some(first) = list.list.first() else { return Ok(None) };
-        let Some(data_type) = self.column_type(&list.expr, first) else { return Ok(None) };
-        let mut items = Vec::with_capacity(list.list.len());
+    pub(super) fn in_list(&self, list: &InList) -> Result<Option<Expr>> {
+        let column = self.without_finer_unit(&list.expr);
+        let (Some(first), Some(data_type)) = (list.list.first(), self.column_type(column)) else { return Ok(None) };
+        let (mut placed, mut others) = (Vec::with_capacity(list.list.len()), Vec::new());
         for item in &list.list {
-            match self.place(&list.expr, &data_type, item)? {
-                Some(Place::At(value)) => items.push(lit(value)),
+            match self.place(column, &data_type, item)? {
+                Some(Place::At(value)) => placed.push(lit(value)),
                 // No value of the column equals it.
                 Some(Place::Between(..)) => {}
-                None => items.push(item.clone()),
+                None => others.push(item.clone()),
             }
         }
-        if items.is_empty() {
-            return self.comparison(&list.expr, if list.negated { Operator::NotEq } else { Operator::Eq }, first);
+        if others.len() == list.list.len() {
+            return Ok(None);
         }
-        Ok((items != list.list).then(|| (*list.expr).clone().in_list(items, list.negated)))
+        // In one list, the others would decide the type of all.
+        let lists = [placed, others].into_iter().filter(|items| !items.is_empty()).map(|items| {
+            let mut part = column.clone().in_list(items, list.negated);
+            self.unify_operands(&mut part);
+            part
+        });
+        match lists.reduce(if list.negated { Expr::and } else { Expr::or }) {
+            None => self.with_constant(&list.expr, if list.negated { Operator::NotEq } else { Operator::Eq }, first),
+            rewritten => Ok(rewritten),
+        }
     }
 
-    /// The type of an expression over columns, if it is one whose comparisons with constants are rewritten.
-    fn column_type(&self, column: &Expr, constant: &Expr) -> Option<DataType> {
-        use DataType::{Date32, FixedSizeBinary, Time32, Time64, Timestamp};
-        if !column.any_column_refs() || constant.any_column_refs() || constant.contains_outer() {
-            return None;
+    /// A timestamp without its cast to a finer unit. The optimiser would remove that cast too, but by cutting the constant.
+    fn without_finer_unit<'a>(&self, column: &'a Expr) -> &'a Expr {
+        if let Expr::Cast(Cast { expr, field }) = column
+            && let DataType::Timestamp(to, to_zone) = field.data_type()
+            && expr
+                .get_type(self.schema)
+                .is_ok_and(|of| matches!(of, DataType::Timestamp(from, zone) if from <= *to && zone == *to_zone))
+        {
+            return expr;
         }
+        column
+    }
+
+    /// The type of an expression, if constants that are compared with it take that type. A literal beyond 2262 counts as a column.
+    fn column_type(&self, column: &Expr) -> Option<DataType> {
+        use DataType::{Date32, FixedSizeBinary, Time32, Time64, Timestamp};
         let data_type = column.get_type(self.schema).ok()?;
-        matches!(data_type, Timestamp(..) | Date32 | Time32(_) | Time64(_) | FixedSizeBinary(16)).then_some(data_type)
+        let is_column = || !is_constant(column) || column.as_literal().is_some_and(|value| need_of_value(value) == Need::Range);
+        (matches!(data_type, Timestamp(..) | Date32 | Time32(_) | Time64(_) | FixedSizeBinary(16)) && is_column())
+            .then_some(data_type)
     }
 
     fn is_uuid(&self, expr: &Expr) -> bool {
@@ -150,7 +124,7 @@ impl Rewriter<'_> {
     }
 
     /// A cast of a UUID to text, as functions that every server has.
-    fn uuid_text(&self, uuid: &Expr, to: &DataType) -> Option<Expr> {
+    pub(super) fn uuid_text(&self, uuid: &Expr, to: &DataType) -> Option<Expr> {
         (to.is_string() && self.is_uuid(uuid)).then(|| {
             let digits = encode(cast(uuid.clone(), DataType::Binary), lit("hex"));
             cast(regexp_replace(digits, lit("^(.{8})(.{4})(.{4})(.{4})"), lit("${1}-${2}-${3}-${4}-"), None), to.clone())
@@ -162,6 +136,7 @@ impl Rewriter<'_> {
         let Ok(of_constant) = constant.get_type(self.schema) else { return Ok(None) };
         let is_rewritten = match (data_type, &of_constant) {
             (DataType::FixedSizeBinary(_), text) => text.is_string(),
+            (DataType::Date32, text) if text.is_string() => true,
             (DataType::Time32(_) | DataType::Time64(_), other) => {
                 other.is_string() || matches!(other, DataType::Time32(_) | DataType::Time64(_))
             }
@@ -195,31 +170,10 @@ impl Rewriter<'_> {
             ),
         }))
     }
-
-    /// The value of a constant that does not depend on when it is computed.
-    fn evaluated(&self, constant: &Expr) -> Option<ScalarValue> {
-        if let Expr::Literal(value, _) = constant {
-            return Some(value.clone());
-        }
-        let simplifier =
-            ExprSimplifier::new(SimplifyContext::builder().with_config_options(Arc::new(self.config.clone())).build());
-        match simplifier.simplify(simplifier.coerce(constant.clone(), &DFSchema::empty()).ok()?).ok()? {
-            Expr::Literal(value, _) => Some(value),
-            _ => None,
-        }
-    }
-
-    /// A constant of nanoseconds that is known only later, such as `now()`, as microseconds. Else the column would be cast to nanoseconds.
-    fn in_microseconds(&self, column: &DataType, constant: &Expr) -> Option<Expr> {
-        let DataType::Timestamp(TimeUnit::Nanosecond, zone) = constant.get_type(self.schema).ok()? else { return None };
-        let is_coarser =
-            matches!(column, DataType::Date32) || matches!(column, DataType::Timestamp(unit, _) if *unit != TimeUnit::Nanosecond);
-        is_coarser.then(|| Expr::Cast(Cast::new(Box::new(constant.clone()), DataType::Timestamp(TimeUnit::Microsecond, zone))))
-    }
 }
 
 /// A constant as nanoseconds since 1970, or since midnight for a time. Without a zone of its own, it is in the column's.
-fn nanos(value: &ScalarValue, column: &DataType) -> Option<i128> {
+pub(super) fn nanos(value: &ScalarValue, column: &DataType) -> Option<i128> {
     if let DataType::Time32(_) | DataType::Time64(_) = column {
         let ScalarValue::Time64Nanosecond(nanos) = value.cast_to(&DataType::Time64(TimeUnit::Nanosecond)).ok()? else {
             return None;

@@ -1,0 +1,404 @@
+//! Unquoted names find a column of any letter case, if exactly one matches: `VendorID`, `vendorid` and `VENDORID` all find `VendorID`.
+//!
+//! `DataFusion` folds unquoted names to lower case, and within one scope that comes first. A subquery's own columns come before those of an
+//! outer query.
+
+mod scopes;
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use arrow::datatypes::{DataType, FieldRef, Fields};
+use datafusion::common::{Column, DataFusionError, Result, SchemaError, TableReference, plan_datafusion_err};
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::sql::parser::{DFParserBuilder, Statement};
+use datafusion::sql::sqlparser::ast::{Expr, Ident, visit_expressions_mut};
+use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, dialect_from_str};
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::parser::ParserError;
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Word};
+use flightcache_piece::children;
+
+use crate::literals::{keep_digits_of_statement, may_have_long_number};
+use crate::{conflicts, number_placeholders, schema, to_datafusion};
+
+/// Spells the unquoted names of an expression over one table as its columns are spelled. Of several that match, the one as written is taken.
+pub fn spell_as_in(expr: &mut Expr, columns: &Fields) {
+    let _ = visit_expressions_mut(expr, |expr| {
+        match expr {
+            Expr::Identifier(name) => drop(spell(name, columns)),
+            Expr::CompoundIdentifier(names) => {
+                let mut fields = Some(columns);
+                for name in names {
+                    let found = fields.and_then(|fields| spell(name, fields));
+                    fields =
+                        found.and_then(|field| if let DataType::Struct(inner) = field.data_type() { Some(inner) } else { None });
+                }
+            }
+            _ => {}
+        }
+        ControlFlow::<()>::Continue(())
+    });
+}
+
+/// Spells a name as the field that it finds.
+fn spell<'a>(name: &mut Ident, fields: &'a Fields) -> Option<&'a FieldRef> {
+    let folded = if name.quote_style.is_some() { name.value.clone() } else { name.value.to_lowercase() };
+    let exact = fields.find(&folded).map(|(_, field)| field);
+    if exact.is_some() || name.quote_style.is_some() {
+        return exact;
+    }
+    let alike: Vec<&FieldRef> = fields.iter().filter(|field| field.name().to_lowercase() == folded).collect();
+    let found = *alike.iter().find(|field| alike.len() == 1 || *field.name() == name.value)?;
+    *name = Ident::with_quote('"', found.name());
+    Some(found)
+}
+
+/// Plans a statement that was parsed from `sql`.
+///
+/// Where the planner finds no column for an unquoted name, that word is spelled as the one column that matches, and the statement is planned
+/// again. The planner's own errors say which name and which columns, so scopes are those of SQL. Each round quotes at least one word.
+///
+/// A statement that uses a column without a common type fails with that conflict. Long numbers [keep their digits](crate::keep_digits).
+pub async fn plan_statement(state: &SessionState, mut statement: Statement, sql: &str) -> Result<LogicalPlan> {
+    if may_have_long_number(sql) {
+        keep_digits_of_statement(&mut statement);
+    }
+    let (mut plan, mut tokens) = match state.statement_to_plan(statement).await {
+        Ok(plan) => (plan, None),
+        Err(error) => Box::pin(plan_respelled(state, sql, error)).await.map(|(plan, tokens)| (plan, Some(tokens)))?,
+    };
+    for name in scopes::doubtful_outer_names(&plan)? {
+        let tokens = match &mut tokens {
+            Some(tokens) => tokens,
+            none => none.insert(tokenize(state, sql)?),
+        };
+        if Box::pin(scopes::respell_by_scope(state, tokens, &name)).await? {
+            plan = Box::pin(plan_tokens(state, tokens.clone())).await?;
+        }
+    }
+    conflicts::check(&plan)?;
+    Ok(plan)
+}
+
+/// Plans a statement that failed with `first` as it was written. Returns the tokens of the spelling that works, too.
+async fn plan_respelled(state: &SessionState, sql: &str, first: DataFusionError) -> Result<(LogicalPlan, Vec<TokenWithSpan>)> {
+    let mut tokens = tokenize(state, sql)?;
+    let Ok(tables) = parse(state, tokens.clone()).and_then(|statement| state.resolve_table_references(&statement)) else {
+        return Err(first);
+    };
+    let mut fields = Vec::new();
+    for table in tables {
+        if let Ok(schema) = state.schema_for_ref(table.clone())
+            && let Ok(Some(provider)) = schema.table(table.table()).await
+        {
+            fields.extend(provider.schema().fields().iter().cloned());
+        }
+    }
+    let all_columns: Vec<String> = fields.iter().map(|field| field.name().clone()).collect();
+    let nested = nested_names(&fields);
+    let mut state = state.clone();
+    state.config_mut().options_mut().sql_parser.collect_spans = true;
+    let is_named = |field: &&FieldRef| {
+        let folded = field.name().to_lowercase();
+        tokens.iter().any(|token| matches!(&token.token, Token::Word(word) if word.value.to_lowercase() == folded))
+    };
+    let conflicting = fields.iter().filter(|field| field.data_type().is_null());
+    if let Some(conflict) = conflicting.filter(is_named).find_map(|field| schema::conflict(field)) {
+        return Err(to_datafusion(conflict));
+    }
+    if !is_about_a_name(&first) {
+        return Err(first);
+    }
+    let mut is_first = true;
+    loop {
+        let error = match plan_tokens(&state, tokens.clone()).await {
+            Ok(plan) => return Ok((plan, tokens)),
+            Err(error) => error,
+        };
+        let mut is_changed = false;
+        for (column, valid) in missing_columns(&error).collect::<Vec<_>>() {
+            // If the error says no place, such a word may as well be an alias, a keyword or another table's column.
+            let is_doubtful = column.spans().first().is_none()
+                && column.relation.is_none()
+                && (has_alias(&tokens, &column.name)
+                    || is_keyword(&column.name)
+                    || spelling(all_columns.iter(), &column.name).is_err());
+            is_changed |= is_doubtful && scopes::respell_by_scope(&state, &mut tokens, &column.name).await?;
+            is_changed |= !(is_doubtful && is_changed) && respell(&mut tokens, column, valid, &all_columns);
+        }
+        if !is_changed {
+            is_changed = respell_beside_alias(&state, &mut tokens, &error, &all_columns).await;
+        }
+        if !is_changed && ![&all_columns, &nested].iter().any(|names| respell_unique(&mut tokens, &error, names)) {
+            return Err(if is_first { first } else { error });
+        }
+        is_first = false;
+    }
+}
+
+/// The names of the fields within columns, at any depth.
+fn nested_names(columns: &[FieldRef]) -> Vec<String> {
+    let within = |column: &FieldRef| {
+        let fields = children(column.data_type());
+        fields.iter().map(|field| field.name().clone()).chain(nested_names(fields)).collect::<Vec<_>>()
+    };
+    columns.iter().flat_map(within).collect()
+}
+
+fn dialect(state: &SessionState) -> Box<dyn Dialect> {
+    dialect_from_str(state.config_options().sql_parser.dialect).unwrap_or_else(|| Box::new(GenericDialect))
+}
+
+fn tokenize(state: &SessionState, sql: &str) -> Result<Vec<TokenWithSpan>> {
+    let mut tokens = Tokenizer::new(&*dialect(state), sql).tokenize_with_location().map_err(ParserError::from)?;
+    number_placeholders(&mut tokens);
+    Ok(tokens)
+}
+
+fn parse(state: &SessionState, tokens: Vec<TokenWithSpan>) -> Result<Statement> {
+    let mut statements = DFParserBuilder::new(tokens).with_dialect(&*dialect(state)).build()?.parse_statements()?;
+    statements.pop_front().ok_or_else(|| plan_datafusion_err!("the statement is empty"))
+}
+
+async fn plan_tokens(state: &SessionState, tokens: Vec<TokenWithSpan>) -> Result<LogicalPlan> {
+    let mut statement = parse(state, tokens)?;
+    keep_digits_of_statement(&mut statement);
+    state.statement_to_plan(statement).await
+}
+
+fn is_about_a_name(error: &DataFusionError) -> bool {
+    missing_columns(error).next().is_some()
+        || matches!(error.find_root(), DataFusionError::Plan(_) | DataFusionError::NotImplemented(_))
+}
+
+/// The columns that were not found, each with those that there are.
+fn missing_columns(error: &DataFusionError) -> impl Iterator<Item = (&Column, &[Column])> {
+    error.iter().filter_map(|error| match error.find_root() {
+        DataFusionError::SchemaError(error, _) => match &**error {
+            SchemaError::FieldNotFound { field, valid_fields } => Some((&**field, &valid_fields[..])),
+            _ => None,
+        },
+        _ => None,
+    })
+}
+
+/// The one spelling among `names` of a folded name; `Err` with their number if there is none, or several.
+fn spelling<'a>(names: impl Iterator<Item = &'a String>, folded: &str) -> Result<&'a String, usize> {
+    let alike: BTreeSet<&String> = names.filter(|name| name.to_lowercase() == folded).collect();
+    alike.first().copied().filter(|_| alike.len() == 1).ok_or(alike.len())
+}
+
+/// Quotes the word that names a missing column. Returns whether there was one.
+fn respell(tokens: &mut [TokenWithSpan], missing: &Column, valid: &[Column], all_columns: &[String]) -> bool {
+    // In `Address.city`, the qualifier may be the column.
+    let names = std::iter::once(missing.name()).chain(missing.relation.as_ref().map(TableReference::table));
+    for (at, name) in names.enumerate() {
+        let is_visible = |column: &&Column| {
+            at > 0
+                || missing.relation.is_none()
+                || column.relation.as_ref().map(TableReference::table) == missing.relation.as_ref().map(TableReference::table)
+        };
+        // Columns of an outer query are not among the valid ones.
+        let spelled = match spelling(valid.iter().filter(is_visible).map(|column| &column.name), name) {
+            Err(0) => spelling(all_columns.iter().filter(|column| *column != name), name),
+            found => found,
+        };
+        let Some(spelled) = spelled.ok().filter(|spelled| *spelled != name) else { continue };
+        let span = missing.spans().first();
+        let table = missing.relation.as_ref().map(|relation| relation.table().to_lowercase());
+        let is_there = |tokens: &[TokenWithSpan], word: usize| match span {
+            Some(span) => {
+                let start = (tokens[word].span.start.line, tokens[word].span.start.column);
+                ((span.start.line, span.start.column)..(span.end.line, span.end.column)).contains(&start)
+            }
+            None => at > 0 || qualifier(tokens, word) == table,
+        };
+        if quote(tokens, name, spelled, is_there) {
+            return true;
+        }
+    }
+    false
+}
+
+/// For an error that arose as a word found an alias in place of a column, as in `sum(fee) AS fee … HAVING max(fee) > 1`: quotes the first
+/// word that ends the error.
+async fn respell_beside_alias(
+    state: &SessionState,
+    tokens: &mut [TokenWithSpan],
+    error: &DataFusionError,
+    all_columns: &[String],
+) -> bool {
+    for column in all_columns {
+        let name = column.to_lowercase();
+        if *column == name || !has_alias(tokens, &name) {
+            continue;
+        }
+        for at in 0..tokens.len() {
+            if !is_name(tokens, at, &name) || follows_as(tokens, at) {
+                continue;
+            }
+            let word = std::mem::replace(&mut tokens[at].token, quoted(column));
+            match plan_tokens(state, tokens.to_vec()).await {
+                Err(next)
+                    if next.strip_backtrace() == error.strip_backtrace()
+                        || missing_columns(&next).any(|(missing, _)| missing.name == *column) =>
+                {
+                    tokens[at].token = word;
+                }
+                _ => return true,
+            }
+        }
+    }
+    false
+}
+
+fn is_keyword(name: &str) -> bool {
+    matches!(Token::make_keyword(name), Token::Word(word) if word.keyword != Keyword::NoKeyword)
+}
+
+fn has_alias(tokens: &[TokenWithSpan], name: &str) -> bool {
+    (0..tokens.len()).any(|at| is_name(tokens, at, name) && follows_as(tokens, at))
+}
+
+fn follows_as(tokens: &[TokenWithSpan], at: usize) -> bool {
+    let before = tokens[..at].iter().rfind(|before| !matches!(before.token, Token::Whitespace(_)));
+    before.is_some_and(|before| matches!(&before.token, Token::Word(word) if word.keyword == Keyword::AS))
+}
+
+/// For an error that says no place, as of a struct's field or an exclusion: quotes all words that it names and only one column matches.
+fn respell_unique(tokens: &mut [TokenWithSpan], error: &DataFusionError, all_columns: &[String]) -> bool {
+    let message = error.strip_backtrace().to_lowercase();
+    let named = all_columns
+        .iter()
+        .map(|name| name.to_lowercase())
+        .filter(|folded| missing_columns(error).next().is_none() && message.contains(folded));
+    named.collect::<Vec<_>>().iter().any(|folded| {
+        spelling(all_columns.iter(), folded).is_ok_and(|spelled| spelled != folded && quote(tokens, folded, spelled, |_, _| true))
+    })
+}
+
+/// Spells the unquoted words that fold to `name` and are no function's name. Returns whether there were any.
+fn quote(tokens: &mut [TokenWithSpan], name: &str, spelled: &str, is_there: impl Fn(&[TokenWithSpan], usize) -> bool) -> bool {
+    let mut is_changed = false;
+    for at in 0..tokens.len() {
+        if is_name(tokens, at, name) && is_there(tokens, at) {
+            tokens[at].token = quoted(spelled);
+            is_changed = true;
+        }
+    }
+    is_changed
+}
+
+/// Whether a token is an unquoted word that folds to `name`, and is no function's name.
+fn is_name(tokens: &[TokenWithSpan], at: usize, name: &str) -> bool {
+    matches!(&tokens[at].token, Token::Word(word) if word.quote_style.is_none() && word.value.to_lowercase() == name)
+        && tokens.get(at + 1).is_none_or(|next| next.token != Token::LParen)
+}
+
+/// The name before the dot before a token, in lower case.
+fn qualifier(tokens: &[TokenWithSpan], at: usize) -> Option<String> {
+    let mut before = tokens[..at].iter().rev().map(|before| &before.token).filter(|token| !matches!(token, Token::Whitespace(_)));
+    match (before.next()?, before.next()?) {
+        (Token::Period, Token::Word(Word { value: name, .. }) | Token::SingleQuotedString(name)) => Some(name.to_lowercase()),
+        _ => None,
+    }
+}
+
+fn quoted(name: &str) -> Token {
+    Token::Word(Word { value: name.to_owned(), quote_style: Some('"'), keyword: Keyword::NoKeyword })
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::prelude::SessionContext;
+
+    use super::*;
+
+    async fn columns(sql: &str) -> Result<Vec<String>> {
+        let session = SessionContext::new();
+        for create in [
+            r#"CREATE TABLE trips ("VendorID" INT, "Fee" INT, "Date" DATE, "Place" STRUCT<city VARCHAR, "Zip" INT>)"#,
+            r#"CREATE TABLE vendors (vendorid INT, "FEE" INT, "Ab" INT, "AB" INT)"#,
+        ] {
+            session.sql(create).await?;
+        }
+        let state = session.state();
+        let statement = state.sql_to_statement(sql, &state.config_options().sql_parser.dialect)?;
+        Ok(plan_statement(&state, statement, sql).await?.schema().fields().iter().map(|field| field.name().clone()).collect())
+    }
+
+    #[tokio::test]
+    async fn unquoted_names_find_the_one_column_of_their_scope() {
+        for (sql, expected) in [
+            ("SELECT VendorID, fee FROM trips WHERE VENDORID > 1 ORDER BY vendorid", &["VendorID", "Fee"][..]),
+            (
+                "SELECT vendorid, sum(fee) AS Fee FROM trips GROUP BY VendorID HAVING max(FEE) > 1 ORDER BY Fee",
+                &["VendorID", "fee"],
+            ),
+            ("SELECT t.fee, v.fee FROM trips t JOIN vendors v ON t.VendorID = v.VendorID", &["Fee", "FEE"]),
+            ("SELECT fee FROM trips UNION ALL SELECT fee FROM vendors", &["Fee"]),
+            ("WITH a AS (SELECT * FROM trips) SELECT VendorID FROM a JOIN a b USING (VendorID)", &["VendorID"]),
+            ("SELECT date FROM trips WHERE date > DATE '2031-01-01'", &["Date"]),
+            ("SELECT 1 AS x FROM trips t WHERE EXISTS (SELECT 1 FROM vendors v WHERE v.vendorid = t.VendorID)", &["x"]),
+            ("SELECT place.city AS c, t.Place.city AS d FROM trips t", &["c", "d"]),
+            ("SELECT Place.ZIP AS z FROM trips", &["z"]),
+            ("SELECT place.zip AS y, t.PLACE.Zip AS z FROM trips t WHERE place.zip > 0", &["y", "z"]),
+            ("SELECT -Fee AS fee FROM trips WHERE Fee > 0 ORDER BY fee", &["fee"]),
+            ("SELECT fee FROM trips WHERE trips.fee > 0 AND vendorid IN (SELECT fee FROM vendors)", &["Fee"]),
+            ("SELECT date, CAST(date AS DATE) AS d, date::date AS e FROM trips GROUP BY date", &["Date", "d", "e"]),
+            ("SELECT * EXCLUDE (VendorID, place) FROM trips", &["Fee", "Date"]),
+            (r#"SELECT "VendorID" AS VendorID FROM trips"#, &["vendorid"]),
+        ] {
+            assert_eq!(columns(sql).await.map_err(|e| format!("{sql}: {}", e.strip_backtrace())).unwrap(), expected, "{sql}");
+        }
+        for sql in [
+            "SELECT ab FROM vendors",
+            r#"SELECT "vendorID" FROM trips"#,
+            "SELECT fee FROM trips, vendors",
+            "SELECT nothing FROM trips",
+        ] {
+            assert!(columns(sql).await.is_err(), "{sql}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_subquerys_own_column_comes_before_an_outer_one() {
+        let session = SessionContext::new();
+        session.sql("CREATE TABLE ve (vendorid INT) AS VALUES (1), (7), (8)").await.unwrap();
+        session.sql(r#"CREATE TABLE tr ("VendorID" INT, "Fee" INT) AS VALUES (1, 5), (2, 5)"#).await.unwrap();
+        let state = session.state();
+        for (filter, expected) in [
+            ("EXISTS (SELECT 1 FROM tr WHERE VendorID = v.vendorid)", 1),
+            ("NOT EXISTS (SELECT 1 FROM tr WHERE VendorID = v.vendorid AND fee > 0)", 2),
+            ("vendorid IN (SELECT VendorID FROM tr)", 1),
+            ("vendorid IN (SELECT VendorID FROM tr GROUP BY VendorID)", 1),
+            ("VendorID > (SELECT max(VendorID) FROM tr HAVING max(VendorID) > 1)", 2),
+            (r#"EXISTS (SELECT 1 FROM tr WHERE "VendorID" = "vendorid")"#, 1),
+        ] {
+            let sql = format!("SELECT vendorid FROM ve v WHERE {filter}");
+            let statement = state.sql_to_statement(&sql, &state.config_options().sql_parser.dialect).unwrap();
+            let plan = plan_statement(&state, statement, &sql).await.expect(filter);
+            assert_eq!(session.execute_logical_plan(plan).await.unwrap().count().await.expect(filter), expected, "{filter}");
+        }
+    }
+
+    #[test]
+    fn planning_can_move_between_threads() {
+        fn is_send(_: impl Send) {}
+        let state = SessionContext::new().state();
+        let statement = state.sql_to_statement("SELECT 1", &state.config_options().sql_parser.dialect).unwrap();
+        is_send(plan_statement(&state, statement, ""));
+    }
+
+    #[test]
+    fn a_filter_finds_the_fields_of_structs() {
+        use arrow::datatypes::Field;
+        let place = Field::new_struct("Place", vec![Field::new("Zip", DataType::Int32, true)], true);
+        let state = SessionContext::new().state();
+        let mut expr = state.sql_to_expr("place.ZIP > 1", &state.config_options().sql_parser.dialect).unwrap();
+        spell_as_in(&mut expr, &vec![place].into());
+        assert_eq!(expr.to_string(), r#""Place"."Zip" > 1"#);
+    }
+}

@@ -1,0 +1,70 @@
+//! Which columns a word of a statement can see.
+//!
+//! The planner keeps no scopes, but it lists the visible columns when a name is missing. So the word is replaced by a name that no table has.
+
+use std::collections::BTreeSet;
+
+use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{Column, Result, plan_err};
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::sql::sqlparser::tokenizer::TokenWithSpan;
+
+use super::{is_name, missing_columns, plan_tokens, qualifier, quoted};
+
+const NO_COLUMN: &str = "\0";
+
+/// The names that subqueries take from an outer query, while a column is spelled in another case. That one may be nearer.
+pub(super) fn doubtful_outer_names(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
+    let (mut outer, mut doubtful) = (BTreeSet::new(), BTreeSet::new());
+    plan.apply_with_subqueries(|node| {
+        node.apply_expressions(|expr| {
+            expr.apply(|expr| {
+                if let Expr::OuterReferenceColumn(_, column) = expr {
+                    outer.insert(column.name.clone());
+                }
+                Ok(TreeNodeRecursion::Continue)
+            })
+        })
+    })?;
+    if !outer.is_empty() {
+        plan.apply_with_subqueries(|node| {
+            let names = node.schema().fields().iter().map(|field| field.name());
+            doubtful.extend(
+                names.filter(|name| name.chars().any(char::is_uppercase)).filter_map(|name| outer.take(&name.to_lowercase())),
+            );
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+    }
+    Ok(doubtful)
+}
+
+/// Spells each unquoted, unqualified word that folds to `name` as the nearest column that it matches. Returns whether any has changed.
+pub(super) async fn respell_by_scope(state: &SessionState, tokens: &mut [TokenWithSpan], name: &str) -> Result<bool> {
+    let mut is_changed = false;
+    for at in 0..tokens.len() {
+        if !is_name(tokens, at, name) || qualifier(tokens, at).is_some() {
+            continue;
+        }
+        let mut probe = tokens.to_vec();
+        probe[at].token = quoted(NO_COLUMN);
+        let Err(error) = plan_tokens(state, probe).await else { continue };
+        let Some((_, visible)) = missing_columns(&error).find(|(missing, _)| missing.name == NO_COLUMN) else { continue };
+        if let Some(spelled) = nearest(visible, name)? {
+            tokens[at].token = quoted(spelled);
+            is_changed = true;
+        }
+    }
+    Ok(is_changed)
+}
+
+/// The spelling of the nearest column that matches, unless that is `name` itself. Inner scopes come first in `visible`.
+fn nearest<'a>(visible: &'a [Column], name: &str) -> Result<Option<&'a str>> {
+    let exact = visible.iter().find(|column| column.name == name);
+    let nearer = visible.iter().take_while(|column| exact.is_none_or(|exact| exact.relation != column.relation));
+    let spellings: BTreeSet<&str> = nearer.map(Column::name).filter(|spelled| spelled.to_lowercase() == name).collect();
+    if spellings.len() > 1 {
+        return plan_err!("the name {name} is ambiguous: write one of {spellings:?} in double quotes");
+    }
+    Ok(spellings.first().copied())
+}

@@ -1,0 +1,149 @@
+//! A number that is compared with a decimal keeps all its digits.
+//!
+//! `DataFusion` reads `1234567890123456.78` as a double, which is another number. Whether a double is meant depends on the other operand,
+//! whose type is not known while parsing. So such a literal first becomes `CAST('1234567890123456.78' AS DOUBLE)`: the same double, with its
+//! digits. Beside a decimal, it then becomes a decimal.
+
+use std::ops::ControlFlow;
+
+use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType, i256};
+use datafusion::common::ScalarValue;
+use datafusion::logical_expr::expr::{BinaryExpr, Cast};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, lit};
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{
+    self, BinaryOperator, CastKind, ExactNumberInfo, UnaryOperator, Value, VisitMut, visit_expressions_mut,
+};
+
+use super::{Rewriter, is_comparison};
+
+/// A double holds any number of so many digits.
+const DOUBLE_DIGITS: usize = f64::DIGITS as usize;
+
+/// Whether a statement's text can have any number that [`keep_digits`] changes.
+pub(crate) fn may_have_long_number(sql: &str) -> bool {
+    sql.as_bytes().split(|byte| !matches!(byte, b'0'..=b'9' | b'.' | b'_')).any(|number| number.len() > DOUBLE_DIGITS)
+}
+
+pub(crate) fn keep_digits_of_statement(statement: &mut Statement) {
+    match statement {
+        Statement::Statement(statement) => keep_digits(statement),
+        Statement::Explain(explain) => keep_digits_of_statement(&mut explain.statement),
+        _ => {}
+    }
+}
+
+/// Keeps the digits of numbers that no double holds, where they are compared or cast to a decimal. Call it on parsed SQL, before planning.
+pub fn keep_digits(sql: &mut impl VisitMut) {
+    use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq, Spaceship};
+    let text = |digits| ast::Expr::value(Value::SingleQuotedString(digits));
+    let keep = |operand: &mut ast::Expr| {
+        if let Some(digits) = long_number(operand) {
+            let data_type = ast::DataType::Double(ExactNumberInfo::None);
+            *operand =
+                ast::Expr::Cast { kind: CastKind::Cast, expr: Box::new(text(digits)), data_type, array: false, format: None };
+        }
+    };
+    let _ = visit_expressions_mut(sql, |expr| {
+        match expr {
+            ast::Expr::BinaryOp { left, op: Eq | NotEq | Lt | LtEq | Gt | GtEq | Spaceship, right }
+            | ast::Expr::IsDistinctFrom(left, right)
+            | ast::Expr::IsNotDistinctFrom(left, right) => [&mut **left, right].into_iter().for_each(keep),
+            ast::Expr::Between { expr, low, high, .. } => [&mut **expr, low, high].into_iter().for_each(keep),
+            ast::Expr::InList { expr, list, .. } => list.iter_mut().chain([&mut **expr]).for_each(keep),
+            ast::Expr::Cast { expr, data_type: ast::DataType::Decimal(_) | ast::DataType::Numeric(_), .. } => {
+                if let Some(digits) = long_number(expr) {
+                    **expr = text(digits);
+                }
+            }
+            _ => {}
+        }
+        ControlFlow::<()>::Continue(())
+    });
+}
+
+/// The text of a number that would be read as a double which prints otherwise. A number with an exponent asks for a double.
+fn long_number(expr: &ast::Expr) -> Option<String> {
+    let (sign, unsigned) = match expr {
+        ast::Expr::Nested(inner) | ast::Expr::UnaryOp { op: UnaryOperator::Plus, expr: inner } => return long_number(inner),
+        ast::Expr::UnaryOp { op: UnaryOperator::Minus, expr } => ("-", &**expr),
+        other => ("", other),
+    };
+    let ast::Expr::Value(ast::ValueWithSpan { value: Value::Number(digits, _), .. }) = unsigned else { return None };
+    if digits.len() <= DOUBLE_DIGITS {
+        return None;
+    }
+    let text = format!("{sign}{}", digits.replace('_', ""));
+    let is_integer = text.parse::<i64>().is_ok() || text.parse::<u64>().is_ok();
+    (!is_integer && Some(decimal(&text)?) != decimal(&text.parse::<f64>().ok()?.to_string())).then_some(text)
+}
+
+/// The unscaled value, precision and scale of a number without an exponent, if a decimal can hold it.
+fn decimal(text: &str) -> Option<(i256, u8, u8)> {
+    let (sign, unsigned) = text.strip_prefix('-').map_or(("", text), |unsigned| ("-", unsigned));
+    let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
+    let (whole, fraction) = (whole.trim_start_matches('0'), fraction.trim_end_matches('0'));
+    let precision = (whole.len() + fraction.len()).max(1);
+    let is_number = unsigned.bytes().any(|byte| byte.is_ascii_digit())
+        && whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit());
+    if !is_number || precision > DECIMAL256_MAX_PRECISION.into() {
+        return None;
+    }
+    Some((i256::from_string(&format!("{sign}0{whole}{fraction}"))?, precision as u8, fraction.len() as u8))
+}
+
+impl Rewriter<'_> {
+    /// Turns the numbers that an expression compares with a decimal into decimals. Returns whether there were any.
+    pub(super) fn read_as_decimals(&self, expr: &mut Expr) -> bool {
+        let operands: Vec<&mut Expr> = match expr {
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => vec![left, right],
+            Expr::Between(between) => vec![&mut between.expr, &mut between.low, &mut between.high],
+            Expr::InList(list) => [&mut *list.expr].into_iter().chain(&mut list.list).collect(),
+            _ => return false,
+        };
+        let (mut numbers, others): (Vec<_>, Vec<_>) = operands.into_iter().partition(|operand| double_text(operand).is_some());
+        if numbers.is_empty() {
+            return false;
+        }
+        let Ok(types) = others.iter().map(|other| other.get_type(self.schema)).collect::<Result<Vec<_>, _>>() else {
+            return false;
+        };
+        // An integer and a number of few digits compare well as doubles.
+        let has_long_number = numbers.iter().any(|number| matches!(number, Expr::Cast(_)));
+        let widths = types.iter().filter_map(|data_type| match data_type {
+            DataType::Decimal32(precision, scale)
+            | DataType::Decimal64(precision, scale)
+            | DataType::Decimal128(precision, scale)
+            | DataType::Decimal256(precision, scale) => Some((i32::from(*precision) - i32::from(*scale), i32::from(*scale))),
+            integer => (integer.is_integer() && has_long_number).then_some((20, 0)),
+        });
+        let widths: Vec<(i32, i32)> = widths.collect();
+        let values = numbers.iter().map(|number| decimal(&double_text(number)?)).collect::<Option<Vec<_>>>();
+        let Some(values) = values.filter(|_| !widths.is_empty() && !types.iter().any(DataType::is_floating)) else {
+            return false;
+        };
+        let of_values = values.iter().map(|&(_, precision, scale)| (i32::from(precision - scale), i32::from(scale)));
+        let (whole, fraction) = widths.into_iter().chain(of_values).fold((0, 0), |a, b| (a.0.max(b.0), a.1.max(b.1)));
+        // The common type has to hold all operands.
+        let is_narrow = whole + fraction <= DECIMAL128_MAX_PRECISION.into();
+        for (number, (value, precision, scale)) in numbers.iter_mut().zip(values) {
+            **number = lit(if is_narrow {
+                ScalarValue::Decimal128(value.to_i128(), precision, scale as i8)
+            } else {
+                ScalarValue::Decimal256(Some(value), precision, scale as i8)
+            });
+        }
+        true
+    }
+}
+
+/// The digits of a literal that is a double.
+fn double_text(expr: &Expr) -> Option<String> {
+    match expr {
+        Expr::Literal(ScalarValue::Float64(Some(value)), _) => Some(value.to_string()),
+        Expr::Cast(Cast { expr, field }) if *field.data_type() == DataType::Float64 => {
+            expr.as_literal()?.try_as_str()?.map(str::to_owned)
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,106 @@
+//! Constants mean what they say, and timestamps are not forced into nanoseconds.
+//!
+//! All of this happens before `DataFusion` coerces types:
+//!
+//! - `comparisons.rs`: a constant that is compared with a timestamp, date, time or UUID takes the column's type.
+//! - `decimals.rs`: a number that is compared with a decimal keeps all its digits.
+//! - `units.rs`: operands meet in microseconds, where nanoseconds would overflow in 2262.
+//! - `plan.rs`: the analyzer rule that applies them to a statement.
+
+mod comparisons;
+mod decimals;
+mod plan;
+#[cfg(test)]
+mod tests;
+mod units;
+
+use std::sync::Arc;
+
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::logical_expr::expr::{BinaryExpr, Cast, TryCast};
+use datafusion::logical_expr::simplify::SimplifyContext;
+use datafusion::logical_expr::{Expr, Operator, Volatility};
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
+
+pub use decimals::keep_digits;
+pub(crate) use decimals::{keep_digits_of_statement, may_have_long_number};
+pub use plan::with_exact_literals;
+
+/// Rewrites an expression whose types are not coerced yet, as [`with_exact_literals`] does in statements.
+pub fn exact_literals(expr: Expr, schema: &DFSchema, config: &ConfigOptions) -> Result<Expr> {
+    let rewriter = Rewriter { schema, config, keeps_units: units::shows_unit(&expr, || schema) };
+    Ok(expr.transform_up(|expr| rewriter.rewrite(expr))?.data)
+}
+
+struct Rewriter<'a> {
+    schema: &'a DFSchema,
+    config: &'a ConfigOptions,
+    /// No value may get another unit than `DataFusion` gives it, as the statement depends on that.
+    keeps_units: bool,
+}
+
+impl Rewriter<'_> {
+    /// Rewrites one expression, whose operands are rewritten already.
+    fn rewrite(&self, mut expr: Expr) -> Result<Transformed<Expr>> {
+        let has_decimals = self.read_as_decimals(&mut expr);
+        let rewritten = match &expr {
+            Expr::Cast(Cast { expr: inner, field }) | Expr::TryCast(TryCast { expr: inner, field }) => {
+                units::far_timestamp(inner, field.data_type()).or_else(|| self.uuid_text(inner, field.data_type()))
+            }
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => self.comparison(left, *op, right)?,
+            Expr::Between(between) => self.between(between)?,
+            Expr::InList(list) => self.in_list(list)?,
+            _ => None,
+        };
+        let is_rewritten = rewritten.is_some();
+        let mut expr = rewritten.unwrap_or(expr);
+        let is_unified = self.unify_operands(&mut expr);
+        Ok(Transformed::new_transformed(expr, has_decimals || is_rewritten || is_unified))
+    }
+
+    /// The value of a constant that does not depend on when it is computed.
+    fn evaluated(&self, constant: &Expr) -> Option<ScalarValue> {
+        if let Expr::Literal(value, _) = constant {
+            return Some(value.clone());
+        }
+        if !is_constant(constant) {
+            return None;
+        }
+        let simplifier =
+            ExprSimplifier::new(SimplifyContext::builder().with_config_options(Arc::new(self.config.clone())).build());
+        match simplifier.simplify(simplifier.coerce(constant.clone(), &DFSchema::empty()).ok()?).ok()? {
+            Expr::Literal(value, _) => Some(value),
+            _ => None,
+        }
+    }
+}
+
+fn is_comparison(op: Operator) -> bool {
+    use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
+    matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
+}
+
+/// Whether the statement's text and its time settle an expression's value. A subquery or an open parameter is no constant.
+fn is_constant(expr: &Expr) -> bool {
+    !contains(expr, |expr| match expr {
+        Expr::ScalarFunction(call) => call.func.signature().volatility == Volatility::Volatile,
+        Expr::Column(_)
+        | Expr::OuterReferenceColumn(..)
+        | Expr::LambdaVariable(_)
+        | Expr::Placeholder(_)
+        | Expr::ScalarSubquery(_)
+        | Expr::InSubquery(_)
+        | Expr::SetComparison(_)
+        | Expr::Exists(_)
+        | Expr::AggregateFunction(_)
+        | Expr::WindowFunction(_) => true,
+        _ => false,
+    })
+}
+
+fn contains(expr: &Expr, mut is_it: impl FnMut(&Expr) -> bool) -> bool {
+    // The walk fails only where the question does.
+    expr.exists(|expr| Ok(is_it(expr))).unwrap_or(true)
+}

@@ -1,0 +1,154 @@
+//! Applies the rewrites to a statement, from its tables upwards, so that each sees the types that those below have made.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, FieldRef};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, Result};
+use datafusion::execution::session_state::SessionStateBuilder;
+use datafusion::logical_expr::expr_rewriter::{NamePreserver, coerce_plan_expr_for_schema};
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Union};
+use datafusion::optimizer::AnalyzerRule;
+
+use super::Rewriter;
+use super::units::{Need, common_timestamp, shows_unit};
+
+/// Makes a session compare constants exactly, and keep timestamps beyond 2262 from overflowing.
+pub fn with_exact_literals(mut session: SessionStateBuilder) -> SessionStateBuilder {
+    session.analyzer().get_or_insert_default().rules.insert(0, Arc::new(ExactLiterals));
+    session
+}
+
+#[derive(Debug)]
+struct ExactLiterals;
+
+impl AnalyzerRule for ExactLiterals {
+    fn name(&self) -> &'static str {
+        "exact_literals"
+    }
+
+    fn analyze(&self, plan: LogicalPlan, config: &ConfigOptions) -> Result<LogicalPlan> {
+        let mut pass = Pass { config, keeps_units: depends_on_units(&plan)?, has_new_types: false, retyped: HashMap::new() };
+        Ok(pass.plan(plan)?.data)
+    }
+}
+
+/// Whether values must keep their units: a number counts them, or a recursive query has fixed its types.
+fn depends_on_units(plan: &LogicalPlan) -> Result<bool> {
+    let stop_if = |is_found| Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
+    let end = plan.apply_with_subqueries(|node| match node {
+        LogicalPlan::RecursiveQuery(_) => stop_if(true),
+        _ => node.apply_expressions(|expr| stop_if(shows_unit(expr, || visible_columns(node)))),
+    })?;
+    Ok(end == TreeNodeRecursion::Stop)
+}
+
+/// The columns that a node's expressions refer to.
+fn visible_columns(node: &LogicalPlan) -> Arc<DFSchema> {
+    match node.inputs()[..] {
+        [] => Arc::clone(node.schema()),
+        [input] => Arc::clone(input.schema()),
+        ref inputs => Arc::new(merge_schema(inputs)),
+    }
+}
+
+struct Pass<'a> {
+    config: &'a ConfigOptions,
+    keeps_units: bool,
+    /// The schemas of the nodes above may be out of date.
+    has_new_types: bool,
+    /// The new fields of columns, by name and former type. Subqueries have copies of the outer query's fields.
+    retyped: HashMap<(Column, DataType), FieldRef>,
+}
+
+impl Pass<'_> {
+    fn plan(&mut self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+        plan.transform_up(|node| {
+            let before = Arc::clone(node.schema());
+            let node = node.map_subqueries(|subquery| self.plan(subquery))?.transform_data(|node| self.node(node))?;
+            if !self.has_new_types {
+                return Ok(node);
+            }
+            let node = node.data.recompute_schema()?;
+            for ((table, old), new) in before.iter().zip(node.schema().fields()) {
+                if old.data_type() != new.data_type() {
+                    self.retyped.insert((Column::from((table, old)), old.data_type().clone()), Arc::clone(new));
+                }
+            }
+            Ok(Transformed::yes(node))
+        })
+    }
+
+    fn node(&mut self, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+        if let LogicalPlan::Union(union) = node {
+            return self.union(union);
+        }
+        let is_column = |expr: &Expr| matches!(expr, Expr::Column(_));
+        let walk = node
+            .apply_expressions(|expr| Ok(if is_column(expr) { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop }));
+        if walk? == TreeNodeRecursion::Continue {
+            return Ok(Transformed::no(node));
+        }
+        let schema = visible_columns(&node);
+        let rewriter = Rewriter { schema: &schema, config: self.config, keeps_units: self.keeps_units };
+        let names = NamePreserver::new(&node);
+        let node = node.map_expressions(|expr| {
+            let name = names.save(&expr);
+            let expr = expr.transform_up(|expr| match expr {
+                Expr::OuterReferenceColumn(field, column) => {
+                    let new = self.retyped.get(&(column.clone(), field.data_type().clone()));
+                    Ok(Transformed::new_transformed(
+                        Expr::OuterReferenceColumn(new.cloned().unwrap_or(field), column),
+                        new.is_some(),
+                    ))
+                }
+                other => rewriter.rewrite(other),
+            })?;
+            Ok(if expr.transformed { expr.update_data(|expr| name.restore(expr)) } else { expr })
+        })?;
+        self.has_new_types |= node.transformed && !matches!(node.data, LogicalPlan::Filter(_) | LogicalPlan::Join(_));
+        Ok(node)
+    }
+
+    /// Casts the timestamps of a union's inputs to their common type. Until it is coerced, a union claims the types of its first input.
+    fn union(&mut self, mut union: Union) -> Result<Transformed<LogicalPlan>> {
+        let mut is_changed = false;
+        for at in 0..union.schema.fields().len() {
+            let types: Vec<_> = union.inputs.iter().map(|input| input.schema().field(at).data_type().clone()).collect();
+            let need = || if self.keeps_units { Need::Nothing } else { self.need_of_all(&union.inputs, at) };
+            let Some(common) = common_timestamp(&types, need) else { continue };
+            if types.iter().chain([union.schema.field(at).data_type()]).all(|of| *of == common) {
+                continue;
+            }
+            for input in &mut union.inputs {
+                *input = Arc::new(coerce_plan_expr_for_schema((**input).clone(), &with_type(input.schema(), at, &common)?)?);
+            }
+            union.schema = Arc::new(with_type(&union.schema, at, &common)?);
+            is_changed = true;
+        }
+        self.has_new_types |= is_changed;
+        Ok(Transformed::new_transformed(LogicalPlan::Union(union), is_changed))
+    }
+
+    fn need_of_all(&self, plans: &[Arc<LogicalPlan>], column: usize) -> Need {
+        let need = |plan: &Arc<LogicalPlan>| match &**plan {
+            LogicalPlan::Projection(projection) => {
+                Rewriter { schema: projection.input.schema(), config: self.config, keeps_units: self.keeps_units }
+                    .need(&projection.expr[column].clone().unalias())
+            }
+            LogicalPlan::Union(union) => self.need_of_all(&union.inputs, column),
+            LogicalPlan::Distinct(Distinct::All(input)) => self.need_of_all(std::slice::from_ref(input), column),
+            other => Need::of_type(other.schema().field(column).data_type()),
+        };
+        plans.iter().map(need).max().unwrap_or(Need::Nothing)
+    }
+}
+
+fn with_type(schema: &DFSchema, column: usize, data_type: &DataType) -> Result<DFSchema> {
+    let mut fields: Vec<_> = schema.iter().map(|(table, field)| (table.cloned(), Arc::clone(field))).collect();
+    Arc::make_mut(&mut fields[column].1).set_data_type(data_type.clone());
+    DFSchema::new_with_metadata(fields, schema.metadata().clone())
+}

@@ -1,0 +1,147 @@
+//! Operands meet in microseconds where `DataFusion` would cast a date or a coarser timestamp to nanoseconds, which end in 2262.
+//!
+//! That happens only if no operand loses a digit, other than the clock's: beside a column of nanoseconds, the cast stays.
+
+use std::borrow::Borrow;
+
+use arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::logical_expr::expr::{BinaryExpr, Cast, TryCast};
+use datafusion::logical_expr::type_coercion::binary::comparison_coercion;
+use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, Volatility, cast, lit};
+
+use super::comparisons::nanos;
+use super::{Rewriter, contains, is_comparison, is_constant};
+
+/// Functions whose arguments are cast to one type.
+const UNIFYING_FUNCTIONS: [&str; 5] = ["coalesce", "nvl", "nullif", "least", "greatest"];
+
+/// What an operand asks of the unit that it is cast to. Of several, the greatest decides.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Need {
+    Nothing,
+    /// It may lie beyond the range of nanoseconds.
+    Range,
+    /// It may have digits below a microsecond.
+    Nanoseconds,
+}
+
+impl Need {
+    /// Of any value of a type.
+    pub(super) fn of_type(data_type: &DataType) -> Self {
+        match data_type {
+            DataType::Null => Self::Nothing,
+            DataType::Timestamp(TimeUnit::Nanosecond, _) => Self::Nanoseconds,
+            DataType::Timestamp(..) | DataType::Date32 | DataType::Date64 => Self::Range,
+            _ => Self::Nanoseconds,
+        }
+    }
+}
+
+/// A timestamp literal as microseconds, if nanoseconds cannot hold it.
+pub(super) fn far_timestamp(text: &Expr, to: &DataType) -> Option<Expr> {
+    let DataType::Timestamp(TimeUnit::Nanosecond, zone) = to else { return None };
+    let value = text.as_literal()?;
+    value.cast_to(to).err()?;
+    value.cast_to(&DataType::Timestamp(TimeUnit::Microsecond, zone.clone())).ok().map(lit)
+}
+
+/// Whether a value's unit can show: a timestamp or a duration is cast to a number, which counts it, or an interval has nanoseconds.
+pub(super) fn shows_unit<S: Borrow<DFSchema>>(expr: &Expr, schema: impl Fn() -> S) -> bool {
+    let has_unit = |expr: &Expr| matches!(expr.get_type(schema().borrow()), Ok(DataType::Timestamp(..) | DataType::Duration(_)));
+    contains(expr, |expr| match expr {
+        Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field }) => {
+            field.data_type().is_numeric() && has_unit(expr)
+        }
+        Expr::ScalarFunction(call) => {
+            matches!(call.name(), "arrow_cast" | "arrow_try_cast") && call.args.first().is_some_and(has_unit)
+        }
+        Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _) => interval.nanoseconds % 1_000 != 0,
+        _ => false,
+    })
+}
+
+/// The timestamp type in which values of several types meet; `None` if that is no timestamp. `need` is theirs together.
+pub(super) fn common_timestamp(types: &[DataType], need: impl FnOnce() -> Need) -> Option<DataType> {
+    let (first, rest) = types.split_first().filter(|_| types.iter().any(|of| matches!(of, DataType::Timestamp(..))))?;
+    match rest.iter().try_fold(first.clone(), |common, next| comparison_coercion(&common, next))? {
+        DataType::Timestamp(TimeUnit::Nanosecond, zone) if need() == Need::Range => {
+            Some(DataType::Timestamp(TimeUnit::Microsecond, zone))
+        }
+        common => Some(common).filter(|common| matches!(common, DataType::Timestamp(..))),
+    }
+}
+
+impl Rewriter<'_> {
+    /// Casts the operands of an expression to their common timestamp type, where `DataFusion` would not. Returns whether it did.
+    pub(super) fn unify_operands(&self, expr: &mut Expr) -> bool {
+        match expr {
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => self.unify(vec![left, right], true),
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right }) => self.unify(vec![left, right], !self.keeps_units),
+            Expr::InList(list) => self.unify([&mut *list.expr].into_iter().chain(&mut list.list).collect(), true),
+            Expr::ScalarFunction(call) if UNIFYING_FUNCTIONS.contains(&call.name()) => {
+                self.unify(call.args.iter_mut().collect(), !self.keeps_units)
+            }
+            Expr::Case(case) => {
+                let (tests, results): (Vec<_>, Vec<_>) =
+                    case.when_then_expr.iter_mut().map(|(when, then)| (&mut **when, &mut **then)).unzip();
+                let has_tests =
+                    case.expr.as_deref_mut().is_some_and(|of| self.unify([of].into_iter().chain(tests).collect(), true));
+                // Until it is coerced, a CASE claims the type of its first result. So its results are cast even if they stay nanoseconds.
+                let results: Vec<_> = case.else_expr.as_deref_mut().into_iter().chain(results).collect();
+                let common = self.common_type(&results, !self.keeps_units);
+                common.is_some_and(|common| self.cast_all(results, &common)) || has_tests
+            }
+            _ => false,
+        }
+    }
+
+    fn unify(&self, operands: Vec<&mut Expr>, may_coarsen: bool) -> bool {
+        match may_coarsen.then(|| self.common_type(&operands, true)).flatten() {
+            Some(common @ DataType::Timestamp(TimeUnit::Microsecond, _)) => self.cast_all(operands, &common),
+            _ => false,
+        }
+    }
+
+    fn common_type(&self, operands: &[&mut Expr], may_coarsen: bool) -> Option<DataType> {
+        // Most expressions have no timestamps, and their last operand is the cheapest to tell.
+        let may_be_timestamp = |of: &DataType| !of.is_numeric() && !matches!(of, DataType::Boolean | DataType::Interval(_));
+        let types = operands.iter().rev().map(|operand| operand.get_type(self.schema).ok().filter(may_be_timestamp));
+        let mut types = types.collect::<Option<Vec<_>>>()?;
+        types.reverse();
+        let need = || operands.iter().map(|operand| self.need(operand)).max().filter(|_| may_coarsen).unwrap_or(Need::Nothing);
+        common_timestamp(&types, need)
+    }
+
+    fn cast_all(&self, operands: Vec<&mut Expr>, to: &DataType) -> bool {
+        let mut is_changed = false;
+        for operand in operands.into_iter().filter(|operand| operand.get_type(self.schema).is_ok_and(|of| of != *to)) {
+            *operand = cast(std::mem::take(operand), to.clone());
+            is_changed = true;
+        }
+        is_changed
+    }
+
+    pub(super) fn need(&self, operand: &Expr) -> Need {
+        let of_type = operand.get_type(self.schema).map_or(Need::Nanoseconds, |data_type| Need::of_type(&data_type));
+        if !is_constant(operand) {
+            return of_type;
+        }
+        let reads_clock =
+            |expr: &Expr| matches!(expr, Expr::ScalarFunction(call) if call.func.signature().volatility == Volatility::Stable);
+        match self.evaluated(operand) {
+            Some(value) => need_of_value(&value),
+            None if contains(operand, reads_clock) => Need::Nothing,
+            None => of_type,
+        }
+    }
+}
+
+pub(super) fn need_of_value(value: &ScalarValue) -> Need {
+    match nanos(value, &DataType::Timestamp(TimeUnit::Nanosecond, None)) {
+        _ if value.is_null() => Need::Nothing,
+        Some(nanos) if i64::try_from(nanos).is_err() => Need::Range,
+        Some(nanos) if nanos % 1_000 == 0 => Need::Nothing,
+        _ => Need::Nanoseconds,
+    }
+}
