@@ -14,10 +14,13 @@ image:
 nodes: 3
 
 # What may be read: url, and if wanted freshness and options (object_store's names, such as endpoint_url). No secrets here: see credentialsSecret.
+# The option int96: ns keeps the nanoseconds of INT96 timestamps.
 sources:
   - url: s3://lake/
 
-# Tables of SQL: names, and the URLs they stand for.
+# Tables of SQL, by name. Each is a URL, or has url and, if wanted, columns and partitioned_by (docs/tables.md):
+#   trips: s3://lake/trips/
+#   sales: {url: s3://lake/sales/, columns: [id BIGINT, "net DECIMAL(12, 2)"], partitioned_by: [day DATE]}
 tables: {}
 
 # Who may do what: docs/security.md.

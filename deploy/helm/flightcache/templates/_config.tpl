@@ -35,8 +35,8 @@ disk_capacity = {{ toJson . }}
 {{- with .Values.tables }}
 
 [tables]
-{{- range $name, $url := . }}
-{{ toJson $name }} = {{ toJson $url }}
+{{- range $name, $table := . }}
+{{ toJson $name }} = {{ if kindIs "map" $table }}{{ include "flightcache.inline" $table }}{{ else }}{{ toJson $table }}{{ end }}
 {{- end }}
 {{- end }}
 {{- range .Values.sources }}
