@@ -1,6 +1,7 @@
 //! `flightcache`: look at a cache and read through it from a terminal, or start one.
 
 mod output;
+mod parquet_types;
 mod shell;
 mod show;
 mod statements;

@@ -4,6 +4,7 @@ use std::fs::Permissions;
 use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::csv;
@@ -21,6 +22,7 @@ use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 
+use crate::parquet_types;
 use crate::statements::{has_words, split};
 use crate::table::{DEFAULT_WIDTH, table};
 
@@ -218,8 +220,14 @@ async fn write(stream: ScanStream, format: Format, mut out: impl Write + Send, i
         Format::Arrow => write_batches(stream, StreamWriter::try_new(&mut out, &schema).map_err(failed)?).await?,
         Format::Parquet => {
             let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
-            let writer = ArrowWriter::try_new(&mut out, schema, Some(properties)).map_err(|e| failed(e.into()))?;
-            write_batches(stream, writer).await?;
+            let schema = parquet_types::writable_schema(&schema);
+            let mut writer =
+                ArrowWriter::try_new(&mut out, Arc::clone(&schema), Some(properties)).map_err(|e| failed(e.into()))?;
+            let mut stream = stream;
+            while let Some(batch) = stream.try_next().await? {
+                writer.write(&parquet_types::writable(&batch, &schema)?).map_err(|e| failed(e.into()))?;
+            }
+            writer.close().map_err(|e| failed(e.into()))?;
         }
     }
     finish(out.flush())

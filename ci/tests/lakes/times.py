@@ -94,7 +94,7 @@ def far_dates_in_expressions():
         ids(2, where="v > day"),
         ids(2, where="day > now() + INTERVAL '100 years'"),
         ids(2, where="coalesce(v, now()) > '9000-01-01'"),
-        sql("SELECT CAST(v AS TIMESTAMP) FROM {t}", (MORNING,), (LAST_DAY,)),
+        sql("SELECT CAST(v AS TIMESTAMP(6)) FROM {t}", (MORNING,), (LAST_DAY,)),
         sql(f"SELECT least(v, TIMESTAMP '{later}') FROM {{t}}", (MORNING,), (later,)),
         sql(f"SELECT CASE WHEN id = 1 THEN TIMESTAMP '{later}' ELSE v END FROM {{t}}", (later,), (LAST_DAY,)),
         sql(f"SELECT v - TIMESTAMP '{later}' FROM {{t}}", (MORNING - later,), (LAST_DAY - later,)),

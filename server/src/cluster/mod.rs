@@ -192,6 +192,11 @@ impl Cluster {
         profiles.iter().any(|(node, profile)| *node != self.id && profile.covers(url, own))
     }
 
+    /// Whether some node is of a release that reads INT96 as nanoseconds only.
+    pub(crate) fn has_older_nodes(&self) -> bool {
+        self.status.profiles.borrow().values().any(|profile| crate::plan_version::is_first_release(&profile.version))
+    }
+
     /// Whether a node has all sources of this one, as far as is known.
     pub(crate) fn has_own_sources(&self, node: &str) -> bool {
         let profiles = self.status.profiles.borrow();

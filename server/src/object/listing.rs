@@ -39,6 +39,10 @@ pub(crate) struct ListedObject {
 }
 
 impl ListedObject {
+    pub(crate) fn key(&self) -> &str {
+        self.path.as_ref()
+    }
+
     pub(crate) fn weight_bytes(&self) -> u64 {
         let version = match &self.version {
             Some(Version::ETag(text) | Version::Id(text)) => text.len() + TEXT_OVERHEAD_BYTES,

@@ -211,6 +211,13 @@ impl SourceRegistry {
             Some(rest) => format!("s3://{}/", rest.split('/').next().unwrap_or_default()),
             None => "file:///".to_owned(),
         };
+        let is_nested = |other: &&Arc<Source>| root.starts_with(&other.root) || other.root.starts_with(&root);
+        if let Some(other) = self.sources.iter().filter(is_nested).find(|other| other.int96 != int96) {
+            return Err(Error::invalid(format!(
+                "sources {root} and {} share objects, so int96 has to be the same in both",
+                other.root
+            )));
+        }
         self.sources.push(Arc::new(Source { root, base, store, freshness, backend, int96 }));
         // The longest root wins, so that a part of a bucket can have a freshness of its own.
         self.sources.sort_by_key(|source| std::cmp::Reverse(source.root.len()));

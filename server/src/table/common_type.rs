@@ -8,9 +8,10 @@ use std::sync::Arc;
 use arrow::datatypes::{
     DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType, Field, FieldRef, Fields, IntervalUnit, TimeUnit,
 };
+use flightcache_datafusion::schema::{EXTENSION_NAME, UUID};
 use flightcache_piece::children;
 
-use super::mapping::by_name;
+use super::field_names::by_name;
 
 /// A double has so many decimal digits exactly.
 const DOUBLE_DIGITS: u8 = 15;
@@ -19,6 +20,11 @@ const DOUBLE_DIGITS: u8 = 15;
 ///
 /// `is_far` says that some timestamps may not fit nanoseconds. Then nanoseconds give way to microseconds.
 pub(super) fn common_field(a: &Field, b: &Field, is_far: bool) -> Option<Field> {
+    // As bytes, one value would have two spellings.
+    let is_uuid = |field: &Field| field.metadata().get(EXTENSION_NAME).is_some_and(|name| name == UUID);
+    if is_uuid(a) && b.data_type().is_string() || is_uuid(b) && a.data_type().is_string() {
+        return None;
+    }
     let metadata: HashMap<String, String> = match (a.data_type(), b.data_type()) {
         (DataType::Null, _) => b.metadata().clone(),
         (_, DataType::Null) => a.metadata().clone(),

@@ -11,7 +11,7 @@ use flightcache_piece::{children, map_children};
 use flightcache_proto::{Error, Result};
 
 use super::common_type::{common_type, digits, is_bytes, is_list};
-use super::mapping::{MappingRules, absent_value};
+use super::rules::{MappingRules, absent_value};
 
 /// How the values of a column in a file become those of the table.
 #[derive(Debug)]
@@ -155,8 +155,10 @@ fn loss(from: &DataType, to: &DataType, is_declared: bool) -> Option<Loss> {
         _ if common_type(from, to, false).as_ref() == Some(to) => {
             Some(if to.is_floating() && !from.is_floating() { Loss::Rounds } else { Loss::None })
         }
+        _ if from.is_string() && to.is_string() || from.is_binary() && to.is_binary() => Some(Loss::None),
         _ if !is_declared => None,
         (Time32(from) | Time64(from), Time32(to) | Time64(to)) | (Duration(from), Duration(to)) => Some(of_units(from, to)),
+        _ if from.is_numeric() && to.is_floating() => Some(Loss::Rounds),
         (Date64, Date32) => Some(Loss::Rounds),
         (Date32, Timestamp(..)) => Some(Loss::None),
         _ if is_bytes(from) && is_bytes(to) => Some(Loss::None),

@@ -4,17 +4,15 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::ArrayRef;
-use arrow::datatypes::{Field, FieldRef, Fields, SchemaRef};
+use arrow::datatypes::{Field, SchemaRef};
 use datafusion::common::ScalarValue;
-use flightcache_datafusion::schema::{conflict, fixed_bytes};
+use flightcache_datafusion::schema::conflict;
 use flightcache_proto::{Error, ErrorKind, Result};
-use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 
 use super::conversion::Conversion;
-use super::snapshot::{DataFile, FileHead};
-
-/// Where a file lacks a column, a NULL is repeated for each of its rows. Types whose NULL takes more bytes than this are refused then.
-const MAX_CONSTANT_BYTES: u64 = 4 << 10;
+use super::field_names::position;
+use super::rules::{MappingRules, absent_value, null_of};
+use super::snapshot::{DataFile, FileHead, Snapshot};
 
 /// Where a table column's values come from in one file.
 #[derive(Clone, Debug)]
@@ -27,17 +25,6 @@ pub enum ColumnSource {
     Constant(ScalarValue),
     /// Reading the column fails, and reading the others does not. With the root column of the file, if it has one.
     Unreadable(Option<usize>, Error),
-}
-
-/// How a table's columns are found in its files.
-#[derive(Clone, Debug, Default)]
-pub struct MappingRules {
-    /// Fields are found by their Parquet field ids, at every level. Fields of a file that has no ids are still found by name.
-    pub by_field_id: bool,
-    /// The values of fields that a file lacks, by field id.
-    pub defaults: Arc<HashMap<String, ScalarValue>>,
-    /// A user declared the types, so they may be narrower than a file's.
-    pub is_declared: bool,
 }
 
 /// Maps a table's columns to those of each file.
@@ -75,70 +62,11 @@ impl ColumnSource {
     }
 }
 
-impl MappingRules {
-    /// For each field of a table, its place among a file's fields.
-    pub(super) fn find(&self, table: &Fields, file: &Fields) -> Vec<Option<usize>> {
-        if !self.by_field_id || file.iter().all(|field| field_id(field).is_none()) {
-            return by_name(table, file);
-        }
-        let places: HashMap<&String, usize> =
-            file.iter().enumerate().filter_map(|(at, field)| Some((field_id(field)?, at))).collect();
-        table.iter().map(|field| places.get(field_id(field)?).copied()).collect()
+impl Snapshot {
+    /// Finds the table's columns in its files.
+    pub fn mapper(&self) -> ColumnMapper {
+        ColumnMapper::new(Arc::clone(self.schema()), self.rules.clone())
     }
-}
-
-fn field_id(field: &Field) -> Option<&String> {
-    field.metadata().get(PARQUET_FIELD_ID_META_KEY)
-}
-
-/// For each field of a table, its place among a file's fields.
-///
-/// Names match in any letter case, unless either side has several such names. Those match exactly, and equal ones in their order.
-pub(super) fn by_name(table: &[FieldRef], file: &[FieldRef]) -> Vec<Option<usize>> {
-    if file.len() <= table.len() && table.iter().zip(file).all(|(a, b)| a.name() == b.name()) {
-        return (0..table.len()).map(|at| (at < file.len()).then_some(at)).collect();
-    }
-    let mut alike: HashMap<String, [Vec<usize>; 2]> = HashMap::new();
-    for (side, fields) in [table, file].into_iter().enumerate() {
-        for (at, field) in fields.iter().enumerate() {
-            alike.entry(field.name().to_lowercase()).or_default()[side].push(at);
-        }
-    }
-    let mut found = vec![None; table.len()];
-    for [in_table, mut in_file] in alike.into_values() {
-        let is_unique = in_table.len() == 1 && in_file.len() == 1;
-        for at in in_table {
-            let place = in_file.iter().position(|&other| is_unique || file[other].name() == table[at].name());
-            found[at] = place.map(|place| in_file.remove(place));
-        }
-    }
-    found
-}
-
-/// The one field of this name: of exactly this name, or else the only one of it in any letter case.
-pub(crate) fn position(fields: &[FieldRef], name: &str) -> Option<usize> {
-    fields.iter().position(|field| field.name() == name).or_else(|| {
-        let name = name.to_lowercase();
-        let mut alike = fields.iter().enumerate().filter(|(_, field)| field.name().to_lowercase() == name);
-        alike.next().filter(|_| alike.next().is_none()).map(|(at, _)| at)
-    })
-}
-
-/// The value of a field that a file lacks.
-pub(super) fn absent_value(field: &Field, rules: &MappingRules) -> Result<ScalarValue> {
-    match field_id(field).and_then(|id| rules.defaults.get(id)) {
-        Some(default) => Ok(default.clone()),
-        None => null_of(field),
-    }
-}
-
-fn null_of(field: &Field) -> Result<ScalarValue> {
-    if fixed_bytes(field.data_type()) > MAX_CONSTANT_BYTES {
-        let message =
-            format!("it has no column {:?}; NULLs of type {} in its place would take too much", field.name(), field.data_type());
-        return Err(Error::new(ErrorKind::Unsupported, message));
-    }
-    ScalarValue::try_from(field.data_type()).map_err(|e| Error::internal(e.to_string()))
 }
 
 impl ColumnMapper {

@@ -15,9 +15,11 @@ mod conversion;
 mod definition;
 mod deleted_rows;
 mod directory;
+mod field_names;
 mod file_metadata;
 mod mapping;
 mod names;
+mod rules;
 mod snapshot;
 mod sql_types;
 
@@ -37,11 +39,12 @@ pub use self::definition::TableDefinition;
 pub use self::deleted_rows::{DeletedRows, DeletedRowsSource};
 use self::directory::{Directory, ListingCache};
 pub(crate) use self::directory::{FEW_FILES, FOOTERS_AT_A_TIME, ListedVersions};
+pub(crate) use self::field_names::position as column_position;
 pub(crate) use self::file_metadata::of_part as metadata_of_part;
-pub(crate) use self::mapping::position as column_position;
-pub use self::mapping::{ColumnMapper, ColumnSource, MappingRules};
+pub use self::mapping::{ColumnMapper, ColumnSource};
 pub use self::names::MAX_NAME_BYTES;
 pub(crate) use self::names::{NamedDefinition, TableRegistry};
+pub use self::rules::MappingRules;
 pub use self::snapshot::{DataFile, FileHead, LeftOut, PartitionValues, Snapshot, TimestampNeed};
 use crate::access::Caller;
 use crate::memory::Memory;
@@ -67,7 +70,17 @@ pub trait FooterReader: Sync {
 pub trait PartitionFilter: Sync {
     /// The files that may have matching rows. `values` has a row for each file. `unknown` has, for each of its columns, the files whose
     /// value is not known without opening them.
-    fn may_match(&self, values: &RecordBatch, unknown: &[BooleanBuffer]) -> BooleanBuffer;
+    fn may_match(&self, values: &RecordBatch, unknown: &[BooleanBuffer]) -> FileMatches;
+
+    /// Tells it from other filters.
+    fn hash(&self) -> u64;
+}
+
+/// The files that a filter may match.
+pub struct FileMatches {
+    pub files: BooleanBuffer,
+    /// The same filter may match others later, as it calls `now()`.
+    pub depends_on_time: bool,
 }
 
 /// What a scan needs of a table. The less it needs, the fewer files are opened.
@@ -163,16 +176,12 @@ impl Tables {
 
     /// Invalidates the listings that a URL may be in, or be of.
     pub(crate) fn invalidate(&self, url: &str) {
-        self.invalidate_around(&HashSet::from([url]));
+        self.listings.invalidate_around(&HashSet::from([url]));
     }
 
+    /// Invalidates the listings that may name objects which reads found changed.
     pub(crate) fn invalidate_around(&self, urls: &HashSet<&str>) {
-        self.listings.invalidate_around(urls);
-    }
-
-    /// Whether an object's URL is known to name a directory.
-    pub(crate) fn is_directory(&self, object: &ObjectRef) -> bool {
-        self.listings.contains(&object.shared_url())
+        self.listings.invalidate_resident_around(urls);
     }
 
     pub(crate) fn invalidate_all(&self) {

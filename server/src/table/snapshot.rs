@@ -10,7 +10,7 @@ use flightcache_proto::{ObjectId, Version};
 use tokio::time::Instant;
 
 use super::deleted_rows::DeletedRowsSource;
-use super::mapping::{ColumnMapper, MappingRules};
+use super::rules::MappingRules;
 use crate::object::{ObjectRef, hive_directories};
 
 /// One state of a table: an id, a schema and files.
@@ -59,7 +59,7 @@ pub enum PartitionValues {
 }
 
 /// What a table needs to know of a file's footer.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct FileHead {
     /// The object and its version, if the store states one.
     pub id: Option<Arc<ObjectId>>,
@@ -70,6 +70,8 @@ pub struct FileHead {
     pub null_columns: Box<[usize]>,
     /// Root columns whose timestamps have a need, by their statistics.
     pub timestamp_needs: Box<[(usize, TimestampNeed)]>,
+    /// Root columns that statistics show to have other values than a `key=value` directory of the same name states.
+    pub unlike_directory: Box<[usize]>,
     /// See `file_metadata::pandas_hash`.
     pub(crate) pandas_hash: OnceLock<u64>,
 }
@@ -107,11 +109,6 @@ impl Snapshot {
     /// What tickets carry of it, beside the schema.
     pub fn header(&self) -> SnapshotHeader {
         SnapshotHeader { id: self.id, partitions: self.partitions.clone(), is_declared: self.rules.is_declared }
-    }
-
-    /// Finds the table's columns in its files.
-    pub fn mapper(&self) -> ColumnMapper {
-        ColumnMapper::new(Arc::clone(self.schema()), self.rules.clone())
     }
 }
 

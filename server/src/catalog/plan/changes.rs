@@ -54,6 +54,8 @@ impl Catalog {
                 self.invalidate_object(&footer.object);
                 error
             }
+            // Encrypted columns are refused whoever sent the footer.
+            ErrorKind::Unsupported if footer.schema.is_encrypted => error,
             ErrorKind::Corrupt | ErrorKind::Unsupported if footer.is_of_peer => {
                 self.footers.invalidate_known(footer.id.as_deref(), true);
                 Error::new(ErrorKind::Changed, format!("{} (by a footer that another server sent)", error.message))
@@ -81,7 +83,7 @@ impl Catalog {
 
     fn invalidate_object(&self, object: &ObjectRef) {
         self.footers.invalidate_everywhere(object.url());
-        self.tables.invalidate(object.url());
+        self.tables.invalidate_around(&HashSet::from([object.url()]));
     }
 
     /// Plans a scan again on the current versions: all of it, or its objects from `first` on. The answer's schema has to stay.

@@ -8,6 +8,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 use super::super::Catalog;
+use super::super::file_types::with_int96_nanoseconds;
 use super::footer_ref::FooterRef;
 use crate::object::ObjectRef;
 use crate::table::{DataFile, FileHead, FooterReader};
@@ -22,6 +23,8 @@ pub(super) struct FooterReads {
     shares: HashMap<String, ObjectShare>,
     /// The ticket is another server's. That server has validated the versions, so the store is not asked whether they are current.
     is_for_peer: bool,
+    /// See `PeerFooterSource::has_older_nodes`.
+    pub(super) has_older_nodes: bool,
     /// By URL. The lock guards map operations only.
     read: Mutex<HashMap<Arc<str>, Result<FooterRef>>>,
 }
@@ -33,6 +36,7 @@ impl FooterReads {
             meter: Arc::clone(meter),
             shares: HashMap::new(),
             is_for_peer: false,
+            has_older_nodes: catalog.peers.has_older_nodes(),
             read: Mutex::default(),
         }
     }
@@ -87,7 +91,15 @@ impl FooterReads {
 
 impl FooterReader for FooterReads {
     fn head<'a>(&'a self, file: &'a DataFile, is_of_many: bool) -> BoxFuture<'a, Result<Arc<FileHead>>> {
-        async move { Ok(Arc::clone(&self.footer(file, is_of_many).await?.head)) }.boxed()
+        async move {
+            let footer = self.footer(file, is_of_many).await?;
+            let older = self.has_older_nodes.then(|| with_int96_nanoseconds(&footer.schema)).flatten();
+            Ok(older.map_or_else(
+                || Arc::clone(&footer.head),
+                |schema| Arc::new(FileHead { schema, ..FileHead::clone(&footer.head) }),
+            ))
+        }
+        .boxed()
     }
 
     fn begins_as_parquet<'a>(&'a self, file: &'a DataFile) -> BoxFuture<'a, Result<bool>> {

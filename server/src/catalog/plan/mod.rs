@@ -68,6 +68,8 @@ pub(crate) struct PlannedSnapshot {
     /// One object determines the schema, so tickets need not carry it.
     pub(crate) is_one_object: bool,
     pub(crate) left_out: LeftOut,
+    /// Its types are those that nodes of an older release read.
+    is_for_older_nodes: bool,
     /// See [`ScanPlan::ticket_schema`].
     ticket_schema: OnceLock<Vec<u8>>,
 }

@@ -180,6 +180,7 @@ impl Catalog {
         let number = footers.meter().number();
         if is_cached
             && let Some(plan) = self.plans.get(ticket, purpose, number, snapshot.id, objects.iter().map(|object| &object.footer))
+            && plan.snapshot.is_for_older_nodes == footers.has_older_nodes
         {
             return Ok(plan);
         }
@@ -226,6 +227,7 @@ impl Catalog {
             definition: definition.cloned(),
             is_one_object: snapshot.is_one_object,
             left_out: snapshot.left_out,
+            is_for_older_nodes: footers.has_older_nodes,
             ticket_schema: OnceLock::new(),
         });
         let mut plan = ScanPlan {

@@ -30,6 +30,10 @@ pub(crate) struct FooterAnswer {
 }
 
 impl PeerFooterSource for PeerPool {
+    fn has_older_nodes(&self) -> bool {
+        self.cluster.has_older_nodes()
+    }
+
     fn footer(
         self: Arc<Self>,
         url: Arc<str>,

@@ -14,7 +14,7 @@ use flightcache_proto::{
     Error, ErrorKind, Node, ObjectShare, PeerRequestKind, Populate, Result, ScanRequest, Share, SlotMap, Ticket,
 };
 use futures::FutureExt as _;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{PeerConnection, PeerPool, STALL};
 use crate::catalog::{Footer, schema_hash};
@@ -108,12 +108,13 @@ impl PeerPool {
         let withdrawal = self.rate.withdraw(expected.fold(0, u64::saturating_add), RATE_PATIENCE).await;
         let (mut withdrawal, waited) = withdrawal.inspect_err(|_| self.metrics.peer_refusals.inc())?;
         self.metrics.peer_wait_seconds.observe(waited.as_secs_f64());
-        let first = if kind == PeerRequestKind::Resident { STALL } else { LOAD_STALL };
-        let mut answer = timeout(first, peer.chunks(ticket.encode().into(), kind)).await.map_err(|_| stalled("no answer"))??;
+        let first = Instant::now() + if kind == PeerRequestKind::Resident { STALL } else { LOAD_STALL };
+        let mut answer =
+            timeout_at(first, peer.chunks(ticket.encode().into(), kind)).await.map_err(|_| stalled("no answer"))??;
         let mut received = ReceivedChunks::new(group, columns, transit);
         loop {
-            let patience = if received.has_begun() { STALL } else { first };
-            let frame = timeout(patience, answer.next()).await.map_err(|_| stalled("its answer does not go on"))??;
+            let deadline = if received.has_begun() { Instant::now() + STALL } else { first };
+            let frame = timeout_at(deadline, answer.next()).await.map_err(|_| stalled("its answer does not go on"))??;
             let Some(frame) = frame else { break };
             withdrawal.received(frame.bytes);
             self.metrics.peer_bytes.inc_by(frame.bytes);

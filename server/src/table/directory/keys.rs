@@ -15,6 +15,7 @@ const MAX_EXTENSION_BYTES: usize = 12;
 const HIDDEN: &str = "hidden: a name begins with _ or .";
 const EMPTY: &str = "empty, or a directory's marker";
 const OTHER_EXTENSION: &str = "not an extension of Parquet";
+const OTHER_MATCH: &str = "the URL matches other files more closely";
 const ODD_KEY: &str = "the key has an empty or relative segment, or a control character";
 pub(super) const NOT_PARQUET: &str = "not Parquet";
 
@@ -97,16 +98,19 @@ impl<'a> KeySorter<'a> {
         if let Some(error) = self.other_format {
             return Err(error);
         }
-        let mut left_out = LeftOut::new();
-        for mut keys in self.by_match.into_values() {
-            if let Some(error) = keys.refusal {
-                return Err(error);
-            }
-            if !keys.objects.is_empty() {
-                return Ok(keys);
-            }
-            left_out.append(&mut keys.left_out);
+        // A `README.md` that `*` matches does not hide the directories beside it.
+        let has_files = |keys: &SortedKeys| {
+            keys.refusal.is_some()
+                || keys.objects.iter().any(|object| keys.are_named || extension(object.key()) != Extension::Other)
+        };
+        let mut kinds: Vec<SortedKeys> = self.by_match.into_values().collect();
+        if let Some(at) = kinds.iter().position(has_files).or_else(|| kinds.iter().position(|keys| !keys.objects.is_empty())) {
+            let mut keys = kinds.remove(at);
+            let others: usize = kinds.iter().map(|keys| keys.objects.len()).sum();
+            keys.left_out.extend((others > 0).then(|| (OTHER_MATCH.to_owned(), others as u64)));
+            return keys.refusal.take().map_or(Ok(keys), Err);
         }
+        let left_out: LeftOut = kinds.into_iter().flat_map(|keys| keys.left_out).collect();
         Err(self.pattern.glob_error().cloned().unwrap_or_else(|| no_files(self.pattern.url(), &left_out)))
     }
 }
@@ -124,13 +128,15 @@ fn is_hidden(name: &str) -> bool {
     name.starts_with('.') || name.starts_with('_') && !name.contains('=')
 }
 
-/// The extension of a URL's last segment, before a codec's suffix. Numbers are none, as in `part.0001`.
+/// The extension of a URL's last segment, before a codec's suffix. Numbers are none, as in `part.0001`, nor is Spark's `.c000`.
 fn extension(url: &str) -> Extension {
     let name = url.rsplit('/').next().unwrap_or_default();
     let is_among = |known: &[&str], end: &str| known.iter().any(|known| end.eq_ignore_ascii_case(known));
     let name = name.rsplit_once('.').filter(|(_, end)| is_among(&CODEC_SUFFIXES, end)).map_or(name, |(name, _)| name);
     let Some((_, end)) = name.rsplit_once('.') else { return Extension::None };
-    let is_word = end.bytes().all(|byte| byte.is_ascii_alphanumeric()) && end.bytes().any(|byte| byte.is_ascii_alphabetic());
+    let is_number =
+        end.strip_prefix('c').filter(|rest| !rest.is_empty()).unwrap_or(end).bytes().all(|byte| byte.is_ascii_digit());
+    let is_word = !is_number && end.bytes().all(|byte| byte.is_ascii_alphanumeric());
     if is_among(&PARQUET_EXTENSIONS, end) {
         Extension::Parquet
     } else if is_word && end.len() <= MAX_EXTENSION_BYTES {
@@ -175,7 +181,16 @@ mod tests {
         for name in ["a.parquet", "a.snappy.parquet", "A.PARQUET", "a.0.parq", "a.pq", "a.parquet.gz", "a.Parquet.ZSTD"] {
             assert!(extension(name) == Extension::Parquet, "{name}");
         }
-        for name in ["000001_0", "v1.2/000001_0", "part.0001", "000000_0.snappy", "2031.04.05_ab-cd", "a."] {
+        for name in [
+            "000001_0",
+            "v1.2/000001_0",
+            "part.0001",
+            "part-0.c000",
+            "part-0.c012.snappy",
+            "000000_0.snappy",
+            "2031.04.05_ab-cd",
+            "a.",
+        ] {
             assert!(extension(name) == Extension::None, "{name}");
         }
         for name in ["a.csv", "a.csv.gz", "a.parquet.crc", "a.parquet.tmp", "README.md"] {

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::keys::{KeySorter, SortedKeys};
+use super::partitions::{REMEMBERED, Selections};
 use crate::memory::{Cache, Charge, LoadGroup, Lookup, Memory, Pinned};
 use crate::object::{HiveColumns, Listing, ObjectRef, Pattern, fixed_beginning, list};
 use crate::table::LeftOut;
@@ -38,6 +39,7 @@ pub(in crate::table) struct ListedFiles {
     pub(super) are_named: bool,
     /// For each file, whether it has turned out not to be Parquet.
     pub(super) is_not_parquet: Box<[AtomicBool]>,
+    pub(super) selections: Selections,
 }
 
 /// The versions that a listing states.
@@ -91,7 +93,9 @@ impl ListingCache {
                     group.spawn(async move {
                         match read(&pattern, growing, &meter).await {
                             Ok(files) => {
-                                let weight_bytes = files.listing.weight_bytes() + files.is_not_parquet.len() as u64;
+                                // A file has a byte in `is_not_parquet`, and a bit in each selection.
+                                let own_bytes = files.is_not_parquet.len() * (1 + REMEMBERED.get() / 8);
+                                let weight_bytes = files.listing.weight_bytes() + own_bytes as u64;
                                 permit.complete(files, weight_bytes, None);
                             }
                             Err(error) => permit.fail(error),
@@ -115,18 +119,28 @@ impl ListingCache {
         self.resident.peek(key).is_some_and(|files| files.listing.asked_at.elapsed() < pattern_ttl)
     }
 
-    pub(in crate::table) fn contains(&self, key: &Arc<str>) -> bool {
-        self.resident.peek(key).is_some()
-    }
-
     /// Invalidates the listings that these URLs may be in, or be of.
     pub(in crate::table) fn invalidate_around(&self, urls: &HashSet<&str>) {
-        self.resident.remove_if(|key| urls.iter().any(|url| url.starts_with(fixed_beginning(key))));
+        self.resident.remove_if(|key| is_around(key, urls));
+    }
+
+    /// The same after reads found these objects changed. Many requests find that together, so a listing in flight stays: it is that of
+    /// the first to start over. If it is outdated too, a read finds that as well.
+    pub(in crate::table) fn invalidate_resident_around(&self, urls: &HashSet<&str>) {
+        let mut outdated = Vec::new();
+        self.resident.for_each_resident(|key, _| outdated.extend(is_around(key, urls).then(|| Arc::clone(key))));
+        for key in outdated {
+            self.resident.remove(&key);
+        }
     }
 
     pub(in crate::table) fn clear(&self) {
         self.resident.remove_if(|_| true);
     }
+}
+
+fn is_around(listed: &str, urls: &HashSet<&str>) -> bool {
+    urls.iter().any(|url| url.starts_with(fixed_beginning(listed)))
 }
 
 fn abandoned(url: &str) -> Error {
@@ -158,6 +172,7 @@ async fn read(pattern: &Pattern, mut growing: GrowingListing, meter: &ScanMeter)
         left_out,
         are_named,
         is_not_parquet: listing.listed().iter().map(|_| AtomicBool::new(false)).collect(),
+        selections: Selections::new(),
         listing,
     })
 }

@@ -70,11 +70,7 @@ impl Directory {
         }
         let pattern = glob.unwrap_or_else(|| object.as_directory());
         match (tables.listings.list(key, pattern, None, footers.meter()).await, not_found) {
-            (Err(error), Some(not_found))
-                if error.kind != ErrorKind::Unsupported && error.kind != ErrorKind::ResourceExhausted =>
-            {
-                Err(not_found)
-            }
+            (Err(error), Some(not_found)) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Denied) => Err(not_found),
             (listed, _) => listed.map(Self::Listed),
         }
     }
@@ -115,7 +111,7 @@ impl Directory {
         let all = || BooleanBuffer::new_set(listed.listing.object_count());
         let filter = wanted.filter.filter(|_| !listed.partitions.is_empty());
         let may_match =
-            |columns: &[Field]| filter.map_or_else(all, |filter| partitions::may_match(&listed.listing, columns, filter));
+            |columns: &[Field]| filter.map_or_else(all, |filter| listed.selections.may_match(&listed.listing, columns, filter));
         let assumed = pruning_columns(&listed.partitions, &declaration);
         let prunes_first = filter.is_some() && (declaration.is_complete || wanted.names_columns);
         let mut selected = if prunes_first { may_match(&assumed) } else { all() };

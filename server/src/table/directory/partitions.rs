@@ -1,19 +1,47 @@
 //! Pruning by `key=value` directories, before any file is opened.
 
-use std::sync::Arc;
+use std::num::NonZeroUsize;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{Array as _, ArrayRef, RecordBatch, StringArray};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Schema};
+use lru::LruCache;
 
-use super::super::PartitionFilter;
-use super::super::mapping::position;
+use super::super::field_names::position;
+use super::super::{FileMatches, PartitionFilter};
 use super::schema::OpenedFile;
 use crate::object::{Listing, hive_directories};
 
-/// The files of a listing that may match a filter, judged by these partition columns.
-pub(super) fn may_match(listing: &Listing, columns: &[Field], filter: &dyn PartitionFilter) -> BooleanBuffer {
+/// Selections that are remembered of one listing.
+pub(super) const REMEMBERED: NonZeroUsize = NonZeroUsize::new(32).unwrap();
+
+/// The files of a listing that recent filters may match. The lock guards map operations only.
+#[derive(Debug)]
+pub(super) struct Selections(Mutex<LruCache<(u64, Vec<Field>), BooleanBuffer>>);
+
+impl Selections {
+    pub(super) fn new() -> Self {
+        Self(Mutex::new(LruCache::new(REMEMBERED)))
+    }
+
+    /// The files of the listing that may match a filter, judged by these partition columns.
+    pub(super) fn may_match(&self, listing: &Listing, columns: &[Field], filter: &dyn PartitionFilter) -> BooleanBuffer {
+        let remembered = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (filter.hash(), columns.to_vec());
+        if let Some(files) = remembered().get(&key) {
+            return files.clone();
+        }
+        let FileMatches { files, depends_on_time } = may_match(listing, columns, filter);
+        if !depends_on_time {
+            remembered().put(key, files.clone());
+        }
+        files
+    }
+}
+
+fn may_match(listing: &Listing, columns: &[Field], filter: &dyn PartitionFilter) -> FileMatches {
     let files = listing.object_count();
     let of_column = |column: &Field| {
         let name = column.name().to_lowercase();
@@ -34,26 +62,30 @@ pub(super) fn may_match(listing: &Listing, columns: &[Field], filter: &dyn Parti
     let (fields, (values, unknown)): (Vec<_>, (Vec<_>, Vec<_>)) = typed.unzip();
     match RecordBatch::try_new(Arc::new(Schema::new(fields)), values) {
         Ok(values) => filter.may_match(&values, &unknown),
-        Err(_) => BooleanBuffer::new_set(files),
+        Err(_) => FileMatches { files: BooleanBuffer::new_set(files), depends_on_time: false },
     }
 }
 
 /// The partition columns that can still be pruned by, once it is known what some files have.
 ///
-/// A file's own column wins over its directory. The two are taken to agree where the column is an integer, a date or text. A timestamp in a
-/// directory `date=2031-04-05`, for example, does not.
+/// A file's own column wins over its directory. The two are taken to agree where the column is an integer, a date or text, unless the
+/// statistics of one of these files show otherwise.
 pub(super) fn as_in_files(columns: &[Field], files: &[OpenedFile], are_declared: bool) -> Vec<Field> {
     let as_in_files = |column: &Field| {
-        let in_file = |(_, head): &OpenedFile| {
-            position(head.schema.fields(), column.name()).map(|at| head.schema.field(at).data_type().clone())
-        };
-        match files.iter().filter_map(in_file).find(|data_type| !data_type.is_null()) {
+        let mut in_files = files.iter().filter_map(|(_, head)| Some((head, position(head.schema.fields(), column.name())?)));
+        let mut first_type = None;
+        let agree = in_files.all(|(head, at)| {
+            first_type = first_type.or(Some(head.schema.field(at).data_type()).filter(|data_type| !data_type.is_null()));
+            !head.unlike_directory.contains(&at)
+        });
+        match first_type {
+            _ if !agree => None,
             None => Some(column.clone()),
             Some(text) if text.is_string() => {
                 Some(if are_declared { column.clone() } else { column.clone().with_data_type(DataType::Utf8) })
             }
             Some(number) if number.is_integer() => column.data_type().is_integer().then(|| column.clone()),
-            Some(other) => (other == DataType::Date32 && other == *column.data_type()).then(|| column.clone()),
+            Some(other) => (*other == DataType::Date32 && other == column.data_type()).then(|| column.clone()),
         }
     };
     columns.iter().filter_map(as_in_files).collect()

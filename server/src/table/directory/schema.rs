@@ -8,8 +8,9 @@ use flightcache_datafusion::schema::conflicting_field;
 
 use super::super::common_type::{common_field, common_type};
 use super::super::definition::Declaration;
+use super::super::field_names::{by_name, position};
 use super::super::file_metadata;
-use super::super::mapping::{by_name, partition_value, position};
+use super::super::mapping::partition_value;
 use super::super::snapshot::{DataFile, FileHead, TimestampNeed};
 
 /// A file, and what its footer says.

@@ -1,11 +1,13 @@
 use arrow::array::{Array as _, AsArray as _, Int32Array, Int64Array, RecordBatch, TimestampNanosecondArray};
-use arrow::datatypes::{DataType, Schema, TimeUnit};
+use arrow::datatypes::{DataType, Fields, Schema, TimeUnit};
 use object_store::memory::InMemory;
+use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 
 use super::*;
 use crate::access::Caller;
 use crate::object::{Freshness, SourceRegistry};
 use crate::table::PartitionValues;
+use crate::table::field_names::by_name;
 
 fn field(name: &str, data_type: &str) -> Field {
     Field::new(name, data_type.parse().unwrap(), true)
@@ -22,7 +24,15 @@ fn file(key: &str) -> DataFile {
 
 fn head(fields: Vec<Field>) -> Arc<FileHead> {
     let schema = Arc::new(Schema::new(fields));
-    Arc::new(FileHead { id: None, schema, rows: 1, null_columns: [].into(), timestamp_needs: [].into(), pandas_hash: 0.into() })
+    Arc::new(FileHead {
+        id: None,
+        schema,
+        rows: 1,
+        null_columns: [].into(),
+        timestamp_needs: [].into(),
+        unlike_directory: [].into(),
+        pandas_hash: 0.into(),
+    })
 }
 
 /// Rows of a file, given as JSON, as the table has them.
