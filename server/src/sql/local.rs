@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use arrow::array::RecordBatch;
-use flightcache_datafusion::{Cache, SharedScanStats};
+use arrow::datatypes::Fields;
+use flightcache_datafusion::{Cache, SharedScanStats, schema};
 use flightcache_proto::action::{Bounds, TableInfo, TablePart};
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, ScanStats, Share, Ticket};
 use futures::future::BoxFuture;
@@ -45,7 +46,9 @@ struct TableLookups {
     open: HashMap<String, Arc<OpenTable>>,
     /// The tables that were described with all their objects.
     tables: HashMap<String, TableInfo>,
-    /// The version of each of their objects.
+    /// The columns of tables whose schema alone was described.
+    columns: HashMap<String, Option<Fields>>,
+    /// The version of each object that was described.
     versions: HashMap<String, Option<String>>,
 }
 
@@ -88,7 +91,7 @@ impl LocalCache {
 
     /// The metadata of the files of a table that was described.
     pub(super) fn file_metadata(&self, url: &str) -> Option<HashMap<String, String>> {
-        Some(flightcache_datafusion::schema::read_with_header(&self.looked_up().tables.get(url)?.schema).ok()?.1.metadata)
+        Some(schema::read_with_header(&self.looked_up().tables.get(url)?.schema).ok()?.1.metadata)
     }
 
     async fn at_io<T: Send + 'static>(&self, work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
@@ -111,19 +114,33 @@ impl LocalCache {
             }
             let what = Described::of(part, cache.limit);
             let is_whole = matches!(what, Described::Objects(_));
-            let (asking, asked) = (cache.clone(), url.clone());
-            let ask = async move {
-                let (mut table, mut more) =
-                    asking.engine.catalog().describe(&*asking.open(&asked).await?, what, &asking.meter).await?;
-                while let Some(more) = more.try_next().await? {
-                    table.extend(more);
+            let is_schema = matches!(what, Described::Schema);
+            let mut table = cache.describe(&url, what).await?;
+            let columns = |table: &TableInfo| schema::read(&table.schema).ok().map(|schema| schema.fields);
+            if is_schema {
+                cache.looked_up().columns.insert(url.clone(), columns(&table));
+            } else if is_whole && cache.limit.is_some() {
+                // The statement was planned with the columns of all files, which the first files may lack or have in narrower types.
+                let planned = cache.looked_up().columns.get(&url).cloned();
+                if planned.is_some_and(|planned| planned != columns(&table)) {
+                    table = cache.describe(&url, Described::Objects(None)).await?;
                 }
-                Ok(table)
-            };
-            let table = cache.at_io(ask).await?;
+            }
             if is_whole { cache.keep(url, table) } else { cache.check_versions(&table).map(|()| table) }
         }
         .boxed()
+    }
+
+    async fn describe(&self, url: &str, what: Described) -> Result<TableInfo> {
+        let (cache, url) = (self.clone(), url.to_owned());
+        self.at_io(async move {
+            let (mut table, mut more) = cache.engine.catalog().describe(&*cache.open(&url).await?, what, &cache.meter).await?;
+            while let Some(more) = more.try_next().await? {
+                table.extend(more);
+            }
+            Ok(table)
+        })
+        .await
     }
 
     /// Takes a table up, unless another mention was first: then that one's version is the one.
