@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use arrow::array::{ArrayRef, Int64Array, LargeListArray, RecordBatch, StructArray};
+use arrow::datatypes::Int64Type;
 use arrow::util::pretty::pretty_format_batches;
 use arrow_flight::decode::FlightRecordBatchStream;
 use bytesize::ByteSize;
@@ -167,6 +168,36 @@ async fn statements_answer_as_on_one_node() {
     assert!(three.servers.iter().all(|server| server.engine().metrics().stage_bytes.get() > 0));
     assert!(alone.shutdown().await);
     three.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_lists_keep_their_elements() {
+    let three = spread("large-lists").await;
+    let lists = LargeListArray::from_iter_primitive::<Int64Type, _, _>((0..30).map(|row| Some([Some(row), None])));
+    let nested = StructArray::try_from(vec![("l", Arc::new(lists.clone()) as ArrayRef)]).unwrap();
+    let columns: [(&str, ArrayRef); 3] =
+        [("id", Arc::new((0..30).collect::<Int64Array>())), ("l", Arc::new(lists)), ("s", Arc::new(nested))];
+    let batch = RecordBatch::try_from_iter(columns).unwrap();
+    // The offsets of a single list stay valid when they are decoded with another width, so nothing would fail.
+    for row in 0..batch.num_rows() {
+        let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), None).unwrap();
+        writer.write(&batch.slice(row, 1)).unwrap();
+        three.store.put(&format!("l/{row}.parquet"), writer.into_inner().unwrap()).await;
+    }
+    for (statement, columns) in [
+        ("SELECT id, l FROM 's3://lake/l/' ORDER BY id", [0, 1]),
+        ("SELECT id, s FROM 's3://lake/l/' ORDER BY id", [0, 2]),
+        ("SELECT id, first_value(l) AS l FROM 's3://lake/l/' GROUP BY id ORDER BY id", [0, 1]),
+        ("SELECT id, l FROM 's3://lake/l/' JOIN t ON id = c0 ORDER BY id", [0, 1]),
+    ] {
+        let expected = pretty_format_batches(&[batch.project(&columns).unwrap()]).unwrap().to_string();
+        assert_eq!(answer(&three.servers[0], statement).await.unwrap(), expected, "{statement}");
+    }
+    // No list crosses a stage here.
+    let (statement, before) = ("SELECT id % 2 AS k, sum(l[1]) AS n FROM 's3://lake/l/' GROUP BY 1 ORDER BY 1", tasks(&three));
+    let sums = answer(&three.servers[0], statement).await.unwrap();
+    assert!(sums.contains("| 0 | 210 |") && sums.contains("| 1 | 225 |"), "{sums}");
+    assert_all_worked(&three, &before, statement);
 }
 
 #[tokio::test(flavor = "multi_thread")]

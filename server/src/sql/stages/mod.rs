@@ -61,7 +61,7 @@ use self::analyze::nodes_of_tasks;
 use self::channels::KEY_HEADER;
 use self::free::FreeOnDrop;
 use self::merge::{merge_on_each_node, merges_as_they_come};
-use self::one_node::needs_one_node;
+use self::one_node::{garbles_rows, needs_one_node};
 use self::placement::Placement;
 use self::worker::{CALL, TaskCall, TaskSessions};
 use super::error::from_datafusion;
@@ -167,7 +167,7 @@ impl Stages {
             return here(plan);
         }
         let spread = of_all.query_planner().create_physical_plan(&LogicalPlan::default(), &of_all).await?;
-        if !spread.is::<DistributedExec>() || merges_as_they_come(&spread)? {
+        if !spread.is::<DistributedExec>() || merges_as_they_come(&spread)? || garbles_rows(&spread)? {
             return here(plan);
         }
         let plan = merge_on_each_node(spread)?;

@@ -1,10 +1,17 @@
 //! Plans that run on one node, however much they read.
 
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+use arrow_flight::encode::{DictionaryHandling, FlightDataEncoderBuilder};
+use datafusion::common::Result;
+use datafusion::common::tree_node::TreeNode as _;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::joins::{CrossJoinExec, NestedLoopJoinExec};
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::scalar_subquery::ScalarSubqueryExec;
 use datafusion::physical_plan::{ExecutionPlan, Partitioning};
+use datafusion_distributed::NetworkBoundaryExt as _;
 
 /// Whether a plan would answer wrongly on several nodes, or never. `is_large` says of parts whether they read much.
 pub(super) fn needs_one_node(plan: &dyn ExecutionPlan, is_large: &dyn Fn(&dyn ExecutionPlan) -> bool) -> bool {
@@ -21,6 +28,19 @@ pub(super) fn needs_one_node(plan: &dyn ExecutionPlan, is_large: &dyn Fn(&dyn Ex
     stays_sorted || has_result || is_held || plan.children().into_iter().any(|child| needs_one_node(&**child, is_large))
 }
 
+/// Whether rows would arrive at another node with other types or values than they were sent with. `plan` is cut into stages already.
+pub(super) fn garbles_rows(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
+    plan.exists(|plan| Ok(plan.is_network_boundary() && !is_announced_as_it_is(&plan.schema())))
+}
+
+/// Tasks send their rows through the encoder of `arrow-flight`. It announces a `LargeList` as a `List` at any depth, but sends 64-bit offsets, so
+/// the receiver decodes other lists without an error. It also drops a union's nullability and metadata. The encoder itself is asked, so this holds
+/// for any version of it.
+fn is_announced_as_it_is(schema: &SchemaRef) -> bool {
+    let encoder = FlightDataEncoderBuilder::new().with_dictionary_handling(DictionaryHandling::Resend);
+    encoder.with_schema(Arc::clone(schema)).build(futures::stream::empty()).known_schema().as_ref() == Some(schema)
+}
+
 fn is_one_row(plan: &dyn ExecutionPlan) -> bool {
     match plan.downcast_ref::<AggregateExec>() {
         Some(aggregate) => aggregate.group_expr().is_empty(),
@@ -30,8 +50,6 @@ fn is_one_row(plan: &dyn ExecutionPlan) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use arrow::datatypes::{DataType, Field, Schema};
     use datafusion::physical_expr::expressions::col;
     use datafusion::physical_expr::{LexOrdering, PhysicalSortExpr};
