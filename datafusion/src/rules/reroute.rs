@@ -25,7 +25,7 @@ const OF_FILES: [&str; 2] = ["file_row_index", "input_file_name"];
 ///
 /// File groups, ranges, partition values, projections, limits and how expressions are adapted to files stay as they are planned. What is
 /// not understood stays native: access plans and other extensions of files, encryption, virtual columns (of Delta tables: those with
-/// deletion vectors), coerced INT96.
+/// deletion vectors), coerced INT96. So do single files, when a column is read whose INT96 or INTERVAL the cache decodes otherwise.
 ///
 /// To be applied before filters move into scans: [`with_rules`](super::with_rules) puts it there.
 #[derive(Clone)]

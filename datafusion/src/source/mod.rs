@@ -1,5 +1,6 @@
 //! Scans of a table in a plan.
 
+mod native_files;
 mod routed_files;
 mod routed_opener;
 #[cfg(test)]
@@ -86,7 +87,7 @@ impl CachedSource {
     pub(crate) fn routed(cache: &Arc<dyn Cache>, store: &str, server: &SourcesInfo, parquet: &ParquetSource) -> Option<Self> {
         let schema = parquet.table_schema().clone();
         let table = Arc::new(TableSnapshot::of_columns(store, Arc::clone(schema.table_schema()), server));
-        let routed = Arc::new(RoutedFiles::new(Arc::clone(cache), store));
+        let routed = Arc::new(RoutedFiles::new(Arc::clone(cache), store, parquet.clone()));
         let mut source = Self { routed: Some(routed), ..Self::over(Arc::clone(cache), table, schema) };
         source.projection = SplitProjection::new(source.table_schema.file_schema(), parquet.projection()?);
         if let Some(filter) = parquet.filter() {
@@ -165,7 +166,7 @@ impl CachedSource {
 impl FileSource for CachedSource {
     fn create_file_opener(
         &self,
-        _: Arc<dyn ObjectStore>,
+        store: Arc<dyn ObjectStore>,
         config: &FileScanConfig,
         partition: usize,
     ) -> Result<Arc<dyn FileOpener>> {
@@ -173,7 +174,7 @@ impl FileSource for CachedSource {
         if let Some(routed) = &self.routed {
             let routed = Arc::clone(routed);
             let adapters = config.expr_adapter_factory.clone().unwrap_or_else(|| Arc::new(DefaultPhysicalExprAdapterFactory));
-            return Ok(Arc::new(RoutedOpener { source: self.clone(), routed, adapters, limit, partition }));
+            return Ok(Arc::new(RoutedOpener { source: self.clone(), routed, store, adapters, limit, partition }));
         }
         let (columns, schema) = if let Some(pushed) = &self.aggregate {
             (pushed.columns.clone(), Arc::clone(pushed.schema.table_schema()))

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use datafusion::common::Result;
 use datafusion::datasource::listing::PartitionedFile;
+use datafusion::datasource::physical_plan::ParquetSource;
 use flightcache_proto::action::{TableInfo, TableObject};
 use flightcache_proto::{Error, ErrorKind};
 use futures::FutureExt as _;
@@ -22,6 +23,8 @@ pub(super) struct RoutedFiles {
     cache: Arc<dyn Cache>,
     /// URL of the plan's object store.
     store: String,
+    /// The source that was planned.
+    pub(super) native: ParquetSource,
     resolved: Mutex<HashMap<String, ResolveFuture>>,
 }
 
@@ -40,8 +43,8 @@ pub(crate) fn file_url(store: &str, file: &PartitionedFile) -> String {
 }
 
 impl RoutedFiles {
-    pub(super) fn new(cache: Arc<dyn Cache>, store: &str) -> Self {
-        Self { cache, store: store.to_owned(), resolved: Mutex::default() }
+    pub(super) fn new(cache: Arc<dyn Cache>, store: &str, native: ParquetSource) -> Self {
+        Self { cache, store: store.to_owned(), native, resolved: Mutex::default() }
     }
 
     /// The object that a file is, of the version that was planned with.

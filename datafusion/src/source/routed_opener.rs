@@ -4,17 +4,18 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::{FileOpenFuture, FileOpener};
 use datafusion::execution::TaskContext;
+use datafusion::object_store::ObjectStore;
 use datafusion::physical_expr::expressions::CastExpr;
 use datafusion::physical_expr::projection::{ProjectionExpr, ProjectionExprs};
 use datafusion::physical_expr::simplifier::PhysicalExprSimplifier;
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
-use datafusion::physical_expr::{PhysicalExpr, conjunction};
+use datafusion::physical_expr::{PhysicalExpr, conjunction_opt};
 use datafusion::physical_expr_adapter::{PhysicalExprAdapter, PhysicalExprAdapterFactory, replace_columns_with_literals};
 use datafusion::physical_plan::ExecutionPlan as _;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
@@ -23,6 +24,7 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 
 use super::CachedSource;
+use super::native_files::{NativeFile, is_retyped};
 use super::routed_files::{ResolvedFile, RoutedFiles, row_groups};
 use crate::aggregate::PushedAggregate;
 use crate::opener::Opener;
@@ -34,6 +36,8 @@ pub(super) struct RoutedOpener {
     pub(super) source: CachedSource,
     pub(super) routed: Arc<RoutedFiles>,
     /// Of the plan.
+    pub(super) store: Arc<dyn ObjectStore>,
+    /// Of the plan.
     pub(super) adapters: Arc<dyn PhysicalExprAdapterFactory>,
     pub(super) limit: Option<u64>,
     pub(super) partition: usize,
@@ -42,7 +46,7 @@ pub(super) struct RoutedOpener {
 impl FileOpener for RoutedOpener {
     fn open(&self, file: PartitionedFile) -> Result<FileOpenFuture> {
         let (source, routed, adapters) = (self.source.clone(), Arc::clone(&self.routed), Arc::clone(&self.adapters));
-        let opened = Self { source, routed, adapters, ..*self };
+        let opened = Self { source, routed, store: Arc::clone(&self.store), adapters, ..*self };
         Ok(Box::pin(async move {
             let resolved = opened.routed.resolve(&file).await?;
             opened.batches(&file, &resolved).await
@@ -94,6 +98,9 @@ impl RoutedOpener {
     async fn batches(&self, file: &PartitionedFile, resolved: &ResolvedFile) -> Result<Batches> {
         let source = &self.source;
         let schema = &resolved.table.schema;
+        if let Some(batches) = self.native_batches(file, schema)? {
+            return Ok(batches);
+        }
         let columns = source.rows_schema();
         let partitions = columns.table_partition_cols().iter().map(|field| field.name().clone());
         let fit = FileExprAdapter {
@@ -167,34 +174,78 @@ impl RoutedOpener {
         output: SchemaRef,
         filters: FileFilters,
     ) -> Result<Batches> {
-        let mut indices: Vec<usize> = exprs
-            .iter()
-            .map(|projected| &projected.expr)
-            .chain(&filters.here)
-            .flat_map(collect_columns)
-            .map(|c| c.index())
-            .collect();
-        indices.sort_unstable();
-        indices.dedup();
+        let indices = columns_of(exprs.iter().map(|projected| &projected.expr).chain(&filters.here));
         let read = Arc::new(resolved.table.schema.project(&indices)?);
-        let over_read = |expr: &Arc<dyn PhysicalExpr>| reassign_expr_columns(Arc::clone(expr), &read);
-        let exprs = exprs.into_iter().map(|projected| Ok(ProjectionExpr { expr: over_read(&projected.expr)?, ..projected }));
-        let projector = ProjectionExprs::new(exprs.collect::<Result<Vec<_>>>()?).make_projector(&read)?;
-        let here = filters.here.iter().map(over_read).collect::<Result<Vec<_>>>()?;
-        let here = (!here.is_empty()).then(|| conjunction(here));
         let columns = read.fields().iter().map(|field| field.name().clone()).collect();
-        let batches = self.read(file, resolved, columns, read, None, filters).await.map(move |batch| {
-            let mut batch = batch?;
-            if let Some(filter) = &here {
-                batch = batch_filter(&batch, filter)?;
-            }
-            let projected = projector.project_batch(&batch)?;
-            // The plan's schema may say more of its columns, or less.
-            let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-            Ok(RecordBatch::try_new_with_options(Arc::clone(&output), projected.columns().to_vec(), &options)?)
-        });
-        Ok(batches.boxed())
+        let here = filters.here.clone();
+        let batches = self.read(file, resolved, columns, Arc::clone(&read), None, filters).await;
+        filtered_and_projected(batches, &read, &here, exprs, output)
     }
+
+    /// What comes of a file from its store, if the scan needs a column that the cache has retyped.
+    fn native_batches(&self, file: &PartitionedFile, cached: &Schema) -> Result<Option<Batches>> {
+        let source = &self.source;
+        let table = source.rows_schema().table_schema();
+        let is_retyped = |&column: &usize| {
+            let planned = &table.fields()[column];
+            cached.fields().find(planned.name()).is_some_and(|(_, cached)| is_retyped(planned, cached))
+        };
+        let inputs = source
+            .aggregate
+            .as_ref()
+            .map_or_else(|| source.projection.source.expr_iter().collect(), |pushed| pushed.inputs.clone());
+        if !columns_of(inputs.iter().chain(&source.exact).chain(&source.dynamic)).iter().any(is_retyped) {
+            return Ok(None);
+        }
+        let output = match &source.aggregate {
+            Some(pushed) => pushed.exec.input_schema(),
+            None => Arc::new(source.projection.source.project_schema(table)?),
+        };
+        let columns = columns_of(inputs.iter().chain(&source.exact));
+        let read = Arc::new(table.project(&columns)?);
+        let native = NativeFile { planned: &self.routed.native, store: &self.store, adapters: &self.adapters, file };
+        let batches = native.read(columns, source.all_filters())?.boxed();
+        let exprs =
+            inputs.into_iter().zip(output.fields()).map(|(expr, field)| ProjectionExpr { expr, alias: field.name().clone() });
+        let rows = filtered_and_projected(batches, &read, &source.exact, exprs.collect(), output)?;
+        match &source.aggregate {
+            Some(pushed) => aggregated_here(&pushed.exec, rows).map(Some),
+            None => Ok(Some(rows)),
+        }
+    }
+}
+
+/// The indexes of the columns that expressions use, ascending.
+fn columns_of<'a>(exprs: impl Iterator<Item = &'a Arc<dyn PhysicalExpr>>) -> Vec<usize> {
+    let mut indices: Vec<usize> = exprs.flat_map(collect_columns).map(|column| column.index()).collect();
+    indices.sort_unstable();
+    indices.dedup();
+    indices
+}
+
+/// `exprs` over the rows that all `filters` are true for. Both find their columns in `read` by name.
+fn filtered_and_projected(
+    batches: Batches,
+    read: &SchemaRef,
+    filters: &[Arc<dyn PhysicalExpr>],
+    exprs: Vec<ProjectionExpr>,
+    output: SchemaRef,
+) -> Result<Batches> {
+    let over_read = |expr: &Arc<dyn PhysicalExpr>| reassign_expr_columns(Arc::clone(expr), read);
+    let exprs = exprs.into_iter().map(|projected| Ok(ProjectionExpr { expr: over_read(&projected.expr)?, ..projected }));
+    let projector = ProjectionExprs::new(exprs.collect::<Result<Vec<_>>>()?).make_projector(read)?;
+    let filter = conjunction_opt(filters.iter().map(over_read).collect::<Result<Vec<_>>>()?);
+    let batches = batches.map(move |batch| {
+        let mut batch = batch?;
+        if let Some(filter) = &filter {
+            batch = batch_filter(&batch, filter)?;
+        }
+        let projected = projector.project_batch(&batch)?;
+        // The plan's schema may say more of its columns, or less.
+        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+        Ok(RecordBatch::try_new_with_options(Arc::clone(&output), projected.columns().to_vec(), &options)?)
+    });
+    Ok(batches.boxed())
 }
 
 /// What could not be asked for of one file.

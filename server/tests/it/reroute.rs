@@ -19,7 +19,10 @@ use datafusion::prelude::{ParquetReadOptions, SessionConfig, SessionContext};
 use flightcache::ErrorKind;
 use flightcache::datafusion::with_rules;
 use parquet::arrow::ArrowWriter;
+use parquet::data_type::{FixedLenByteArrayType, Int64Type, Int96, Int96Type};
 use parquet::file::properties::WriterProperties;
+use parquet::file::writer::SerializedFileWriter;
+use parquet::schema::parser::parse_message_type;
 
 use crate::store::shared;
 use crate::support::Cache;
@@ -125,6 +128,55 @@ async fn listing_tables_go_through_the_cache() {
         }
         let shown = sessions.ask("SELECT payer, month, count(*), sum(fare) FROM t WHERE id > 77 GROUP BY payer, month").await;
         assert!(shown.contains("aggregate=[count(Int64(1)), sum(t.fare)], gby=[payer, month], predicate=id"), "{shown}");
+        sessions.cache.stop().await;
+    }
+}
+
+/// Three rows of `id`, an INT96 `at` with digits below a microsecond, and an INTERVAL `span`.
+fn legacy_types() -> Vec<u8> {
+    let schema = "message m { required int64 id; required int96 at; required fixed_len_byte_array(12) span (INTERVAL); }";
+    let mut writer =
+        SerializedFileWriter::new(Vec::new(), Arc::new(parse_message_type(schema).unwrap()), Arc::default()).unwrap();
+    let mut group = writer.next_row_group().unwrap();
+    let mut column = group.next_column().unwrap().unwrap();
+    column.typed::<Int64Type>().write_batch(&[1, 2, 3], None, None).unwrap();
+    column.close().unwrap();
+    let mut column = group.next_column().unwrap().unwrap();
+    // Nanoseconds of the day, and the Julian day of 2024-01-01.
+    let times = [1_001, 1_002, 2_003].map(|nanos| Int96::from(vec![nanos, 0, 2_460_311]));
+    column.typed::<Int96Type>().write_batch(&times, None, None).unwrap();
+    column.close().unwrap();
+    let mut column = group.next_column().unwrap().unwrap();
+    let spans = [1_u32, 2, 3].map(|days| [0, days, 500].map(u32::to_le_bytes).concat().into());
+    column.typed::<FixedLenByteArrayType>().write_batch(&spans, None, None).unwrap();
+    column.close().unwrap();
+    group.close().unwrap();
+    writer.into_inner().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn int96_and_intervals_have_their_native_types_and_values() {
+    for pushdown_filters in [false, true] {
+        let sessions =
+            Sessions::open(config(2).set_bool("datafusion.execution.parquet.pushdown_filters", pushdown_filters)).await;
+        sessions.cache.store.put("t/month=1/a.parquet", legacy_types()).await;
+        sessions.cache.store.put("t/month=2/b.parquet", legacy_types()).await;
+        let partition = vec![("month".to_owned(), DataType::Int64)];
+        sessions.register("t", "s3://lake/t/", ParquetReadOptions::default().table_partition_cols(partition)).await;
+        for sql in [
+            "SELECT * FROM t",
+            "SELECT span, id + month FROM t WHERE id > 1",
+            "SELECT id FROM t WHERE at = TIMESTAMP '2024-01-01 00:00:00.000001002'",
+            "SELECT month, max(at), count(*) FROM t WHERE id < 3 GROUP BY month",
+            "SELECT id, month FROM t ORDER BY at DESC, month LIMIT 3",
+        ] {
+            sessions.ask(sql).await;
+        }
+        let first = sessions.ruled.sql("SELECT at FROM t WHERE id = 1").await.unwrap().collect().await.unwrap();
+        assert!(sorted(&first).contains("2024-01-01T00:00:00.000001001"), "{}", sorted(&first));
+        // The other columns of these files are read through the cache.
+        sessions.ask("SELECT id FROM t WHERE id > 1").await;
+        assert!(sessions.cache.client.evict("s3://lake/").await.unwrap().chunks > 0);
         sessions.cache.stop().await;
     }
 }
