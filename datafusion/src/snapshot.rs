@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{Schema, SchemaRef};
-use datafusion::catalog::Session;
 use datafusion::common::stats::Precision;
-use datafusion::common::{DFSchema, Result, Statistics, internal_err};
-use datafusion::logical_expr::Expr;
-use datafusion::logical_expr::utils::conjunction;
-use datafusion::physical_expr::PhysicalExpr;
+use datafusion::common::{Result, Statistics, internal_err};
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::{PhysicalExpr, conjunction_opt};
 use flightcache_proto::action::{SourcesInfo, TableInfo, TableObject, TablePart};
 use flightcache_proto::{Error, ErrorKind};
 
@@ -56,32 +54,26 @@ impl TableSnapshot {
         &self,
         cache: &Arc<dyn Cache>,
         projection: Option<&Vec<usize>>,
-        filters: &[Expr],
-        state: &dyn Session,
+        filters: &[Arc<dyn PhysicalExpr>],
     ) -> Result<Self> {
         let fields: Vec<_> = match projection {
             Some(columns) => columns.iter().map(|&column| self.schema.field(column)).collect(),
             None => self.schema.fields().iter().map(AsRef::as_ref).collect(),
         };
         let filtered =
-            filters.iter().flat_map(Expr::column_refs).filter_map(|column| self.schema.field_with_name(&column.name).ok());
+            filters.iter().flat_map(collect_columns).filter_map(|column| self.schema.field_with_name(column.name()).ok());
         if let Some(conflict) = fields.iter().copied().chain(filtered).find_map(schema::conflict) {
             return Err(to_datafusion(conflict));
         }
         let info = if self.has_parts {
             let columns = fields.iter().map(|field| field.name().clone()).collect();
-            let physical: Vec<_> = filters.iter().filter_map(|filter| self.physical(filter.clone(), state)).collect();
             // As with dynamic filters, what cannot be said is left out.
-            let predicate = predicate::write([], &physical, &self.schema).flatten().map(|predicate| predicate.to_bytes());
+            let predicate = predicate::write([], filters, &self.schema).flatten().map(|predicate| predicate.to_bytes());
             cache.table_part(&self.url, TablePart::Scan { columns, predicate }).await
         } else {
             cache.table(&self.url).await
         };
         Self::read(&self.url, info.map_err(to_datafusion)?)
-    }
-
-    fn physical(&self, filter: Expr, state: &dyn Session) -> Option<Arc<dyn PhysicalExpr>> {
-        state.create_physical_expr(filter, &DFSchema::try_from(Arc::clone(&self.schema)).ok()?).ok()
     }
 
     pub(crate) fn read(url: &str, info: TableInfo) -> Result<Self> {
@@ -110,9 +102,8 @@ impl TableSnapshot {
     }
 
     /// Of each object, whether it may have rows that all of these are true for.
-    pub(crate) fn may_pass(&self, filters: &[Expr], state: &dyn Session) -> Vec<bool> {
-        // What cannot be evaluated here is evaluated where it can be.
-        let filter = conjunction(filters.iter().cloned()).and_then(|filter| self.physical(filter, state));
+    pub(crate) fn may_pass(&self, filters: &[Arc<dyn PhysicalExpr>]) -> Vec<bool> {
+        let filter = conjunction_opt(filters.iter().cloned());
         filter.map_or_else(|| vec![true; self.objects.len()], |filter| prune::may_pass(filter, &self.schema, &self.of_objects))
     }
 

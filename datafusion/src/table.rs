@@ -8,7 +8,7 @@ use arrow::datatypes::{Schema, SchemaRef};
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::stats::Precision;
-use datafusion::common::{Result, Statistics};
+use datafusion::common::{DFSchema, Result, Statistics};
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig, FileScanConfigBuilder};
 use datafusion::datasource::source::DataSourceExec;
@@ -59,6 +59,71 @@ impl CachedTable {
             sorted_by: orders,
             known: Mutex::new(self.known()),
         }
+    }
+
+    /// A scan of all columns, for a caller that moves `filters` and a projection to `columns` into it. Until then it applies neither: they only
+    /// choose its objects, and tell the server what will be read.
+    pub async fn scan_to_narrow(
+        &self,
+        state: &dyn Session,
+        columns: Option<&Vec<usize>>,
+        filters: &[Arc<dyn PhysicalExpr>],
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        self.plan(state, columns, filters, None, None).await
+    }
+
+    /// A scan that returns `projection`, of the objects as they are now for a reader of `columns` and `filters`.
+    async fn plan(
+        &self,
+        state: &dyn Session,
+        columns: Option<&Vec<usize>>,
+        filters: &[Arc<dyn PhysicalExpr>],
+        projection: Option<&Vec<usize>>,
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let now = Arc::new(self.known().for_scan(&self.cache, columns, filters).await?);
+        if now.schema.fields() != self.schema.fields() {
+            let message = format!("{}: it has another schema than when it was opened; open it again", self.url);
+            return Err(to_datafusion(Error::new(ErrorKind::Changed, message)));
+        }
+        // With filters, it may be only some of the table's objects.
+        if filters.is_empty() {
+            *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&now);
+        }
+        // Of objects without rows there is nothing to read, and no order to be known.
+        let has_rows = |object: &TableObject| object.row_groups.iter().any(|(rows, _)| *rows > 0);
+        let may_pass = now.may_pass(filters);
+        let objects = now.objects.iter().zip(&now.of_objects).zip(&may_pass);
+        let objects: Vec<_> =
+            objects.filter(|((object, _), may_pass)| **may_pass && has_rows(object)).map(|(of, _)| of).collect();
+        let files: Vec<_> = objects.iter().map(|(object, statistics)| file(object, statistics)).collect();
+        if files.is_empty() {
+            let schema =
+                projection.map_or_else(|| Ok(Arc::clone(&self.schema)), |columns| self.schema.project(columns).map(Arc::new))?;
+            return Ok(Arc::new(EmptyExec::new(schema)));
+        }
+        let mut ordering = create_lex_ordering(&self.schema, &self.sorted_by, state.execution_props())?;
+        if self.sorted_by.is_empty() {
+            ordering.extend(order_of_all(&self.schema, objects.iter().map(|(object, _)| &object.sorted_by[..])));
+        }
+        let statistics = if may_pass.contains(&false) {
+            merged(objects.iter().map(|(_, statistics)| &***statistics), &self.schema)?
+        } else {
+            now.statistics.clone()
+        };
+        if files.len() > 1 {
+            // Least and greatest values, by which objects follow each other, tell nothing of NULL and NaN.
+            ordering.retain(|order| order.iter().all(|sort| has_bounds_only(&sort.expr, &self.schema, &statistics)));
+        }
+        let source = Arc::new(CachedSource::new(Arc::clone(&self.cache), now));
+        let config = FileScanConfigBuilder::new(ObjectStoreUrl::local_filesystem(), source)
+            .with_file_groups(self.groups(files, ordering.first(), state))
+            .with_output_ordering(ordering)
+            .with_statistics(statistics)
+            .with_projection_indices(projection.cloned())?
+            .with_limit(limit)
+            .build();
+        Ok(DataSourceExec::from_data_source(config))
     }
 
     /// Objects over partitions; those of one partition one after the other, where statistics say that they are so and it is wanted.
@@ -113,49 +178,11 @@ impl TableProvider for CachedTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let now = Arc::new(self.known().for_scan(&self.cache, projection, filters, state).await?);
-        if now.schema.fields() != self.schema.fields() {
-            let message = format!("{}: it has another schema than when it was opened; open it again", self.url);
-            return Err(to_datafusion(Error::new(ErrorKind::Changed, message)));
-        }
-        // With filters, it may be only some of the table's objects.
-        if filters.is_empty() {
-            *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&now);
-        }
-        // Of objects without rows there is nothing to read, and no order to be known.
-        let has_rows = |object: &TableObject| object.row_groups.iter().any(|(rows, _)| *rows > 0);
-        let may_pass = now.may_pass(filters, state);
-        let objects = now.objects.iter().zip(&now.of_objects).zip(&may_pass);
-        let objects: Vec<_> =
-            objects.filter(|((object, _), may_pass)| **may_pass && has_rows(object)).map(|(of, _)| of).collect();
-        let files: Vec<_> = objects.iter().map(|(object, statistics)| file(object, statistics)).collect();
-        if files.is_empty() {
-            let schema =
-                projection.map_or_else(|| Ok(Arc::clone(&self.schema)), |columns| self.schema.project(columns).map(Arc::new))?;
-            return Ok(Arc::new(EmptyExec::new(schema)));
-        }
-        let mut ordering = create_lex_ordering(&self.schema, &self.sorted_by, state.execution_props())?;
-        if self.sorted_by.is_empty() {
-            ordering.extend(order_of_all(&self.schema, objects.iter().map(|(object, _)| &object.sorted_by[..])));
-        }
-        let statistics = if may_pass.contains(&false) {
-            merged(objects.iter().map(|(_, statistics)| &***statistics), &self.schema)?
-        } else {
-            now.statistics.clone()
-        };
-        if files.len() > 1 {
-            // Least and greatest values, by which objects follow each other, tell nothing of NULL and NaN.
-            ordering.retain(|order| order.iter().all(|sort| has_bounds_only(&sort.expr, &self.schema, &statistics)));
-        }
-        let source = Arc::new(CachedSource::new(Arc::clone(&self.cache), now));
-        let config = FileScanConfigBuilder::new(ObjectStoreUrl::local_filesystem(), source)
-            .with_file_groups(self.groups(files, ordering.first(), state))
-            .with_output_ordering(ordering)
-            .with_statistics(statistics)
-            .with_projection_indices(projection.cloned())?
-            .with_limit(limit)
-            .build();
-        Ok(DataSourceExec::from_data_source(config))
+        let schema = DFSchema::try_from(Arc::clone(&self.schema))?;
+        // What cannot be evaluated here is evaluated where it can be.
+        let filters: Vec<_> =
+            filters.iter().filter_map(|filter| state.create_physical_expr(filter.clone(), &schema).ok()).collect();
+        self.plan(state, projection, &filters, projection, limit).await
     }
 }
 

@@ -12,8 +12,11 @@ use datafusion::logical_expr::execution_props::ExecutionProps;
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
 use datafusion::physical_expr::{PhysicalExpr, conjunction, create_physical_expr};
 use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::filter_pushdown::PushedDown;
 use datafusion::physical_plan::statistics::{StatisticsArgs, StatisticsContext};
@@ -52,7 +55,7 @@ impl ExactTable {
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let filters = filters.iter().map(|filter| self.physical(filter)).collect::<Result<Vec<_>>>()?;
-        let all = self.table.scan(state, None, &[], None).await?;
+        let all = self.table.scan_to_narrow(state, projection, &filters).await?;
         let filter = conjunction(filters.clone());
         // What is read takes the filters in, but not how many rows they may leave.
         let above = FilterExec::try_new(Arc::clone(&filter), Arc::clone(&all))?;
@@ -66,7 +69,15 @@ impl ExactTable {
             return Ok(DataSourceExec::from_data_source(scan));
         }
         // No objects, a server that reads no predicates, or more than fits one.
-        Ok(Arc::new(FilterExecBuilder::new(filter, all).apply_projection(projection.cloned())?.build()?))
+        let Some(projection) = projection.filter(|_| !all.is::<EmptyExec>()) else {
+            return Ok(Arc::new(FilterExecBuilder::new(filter, all).apply_projection(projection.cloned())?.build()?));
+        };
+        // Other columns are not read: their files may have no common type.
+        let mut read = projection.clone();
+        read.extend(collect_columns(&filter).iter().map(Column::index).filter(|column| !projection.contains(column)));
+        let rows = self.table.scan(state, Some(&read), &[], None).await?;
+        let filter = reassign_expr_columns(filter, &rows.schema())?;
+        Ok(Arc::new(FilterExecBuilder::new(filter, rows).apply_projection(Some((0..projection.len()).collect()))?.build()?))
     }
 }
 
