@@ -193,7 +193,7 @@ def test_looking_after_it(s3, cache, table, capsys):
     assert stats["capacity_bytes"] == 256 << 20
     column, group = held["columns"][0], held["row_groups"][0]
     for answer, told in [(answers.WarmProgress, done), (answers.ObjectInfo, held), (answers.ColumnInfo, column), (answers.RowGroupInfo, group), (answers.Stats, stats)]:
-        assert set(answer.__annotations__) == set(told)
+        assert answer.__required_keys__ == set(told)
     assert cache.set_capacity(200 << 20)["capacity_bytes"] == 200 << 20
     cache.set_capacity(256 << 20)
 
