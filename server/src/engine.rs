@@ -26,7 +26,7 @@ use crate::cluster::scaling::{self, NodeCounts};
 use crate::cluster::{Cluster, DrainedNode};
 use crate::disk::{DiskCache, DiskConfig};
 use crate::memory::{Memory, MemoryConfig, SegmentedLru};
-use crate::object::{FetchLimits, SourceRegistry, UrlTarget};
+use crate::object::{FetchLimits, SourceRegistry};
 use crate::scan::Scanner;
 use crate::store::peers::{FooterAnswer, PeerAnswer, PeerPool, STALL, resident_footer};
 use crate::store::{RowGroupRef, Store};
@@ -359,13 +359,9 @@ impl Engine {
             found => Some(found?),
         };
         caller.audit("evict", url, 0, 0, "ok");
-        let Some((target, footers)) = found else { return Ok(Evicted::default()) };
-        let url = match &target {
-            UrlTarget::Object(object) => Some(object.url()),
-            UrlTarget::Many(_) => None,
-        };
-        let urls = url.as_ref().map(std::slice::from_ref);
-        let ((chunks, bytes), forgotten) = self.store.invalidate_if(urls, |object| target.matches(&object.url)).await;
+        let Some((targets, footers)) = found else { return Ok(Evicted::default()) };
+        let ((chunks, bytes), forgotten) =
+            self.store.invalidate_if(None, |object| targets.iter().any(|target| target.matches(&object.url))).await;
         forgotten?;
         Ok(Evicted { chunks, bytes, footers })
     }

@@ -74,6 +74,11 @@ pub trait PeerFooterSource: Send + Sync {
         query: PeerFooterQuery,
         span: Option<SpanContext>,
     ) -> PeerFooterFuture;
+
+    /// Whether some of them read INT96 as nanoseconds only. Tables keep that unit then, so that all nodes can read each other's tickets.
+    fn has_older_nodes(&self) -> bool {
+        false
+    }
 }
 
 /// Objects, footers and plans, cached in the server's memory.
@@ -124,28 +129,22 @@ impl Catalog {
         self.renewed.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Evicts all that is known of an object, a prefix or a glob. Returns what the URL names, and how many footers were resident.
-    pub(crate) fn evict(&self, url: &str, caller: &Caller) -> Result<(UrlTarget, u64)> {
-        let target = match self.tables.resolve(url, caller)?.1 {
-            UrlTarget::Object(object) if self.is_directory(&object) => UrlTarget::Many(object.as_directory()),
-            target => target,
+    /// Evicts all that is known of an object, a prefix or a glob. Returns what the URL may name, and how many footers were resident.
+    pub(crate) fn evict(&self, url: &str, caller: &Caller) -> Result<(Vec<UrlTarget>, u64)> {
+        let targets = match self.tables.resolve(url, caller)?.1 {
+            // It may be a directory without its closing slash, of which only a disk knows.
+            UrlTarget::Object(object) => vec![UrlTarget::Many(object.as_directory()), UrlTarget::Object(object)],
+            many @ UrlTarget::Many(_) => vec![many],
         };
         self.tables.invalidate_all();
         self.plans.clear();
-        self.blooms.invalidate_if(|object| target.matches(&object.url));
-        let footers = match &target {
+        self.blooms.invalidate_if(|object| targets.iter().any(|target| target.matches(&object.url)));
+        let footers = targets.iter().map(|target| match target {
             UrlTarget::Object(object) => self.footers.invalidate(object.url()),
             UrlTarget::Many(_) => self.footers.invalidate_if(|url| target.matches(url)),
-        };
-        Ok((target, footers))
-    }
-
-    /// Whether what is cached shows a URL to be that of a directory, without its closing slash.
-    fn is_directory(&self, object: &ObjectRef) -> bool {
-        let directory = object.as_directory();
-        self.footers.resident_of(object.url()).is_none()
-            && (self.tables.is_directory(object)
-                || self.footers.resident().iter().any(|footer| directory.matches(footer.object.url())))
+        });
+        let footers = footers.sum();
+        Ok((targets, footers))
     }
 
     /// Evicts the footers of objects of which another server saw another version.
