@@ -193,6 +193,11 @@ async fn large_lists_keep_their_elements() {
         let expected = pretty_format_batches(&[batch.project(&columns).unwrap()]).unwrap().to_string();
         assert_eq!(answer(&three.servers[0], statement).await.unwrap(), expected, "{statement}");
     }
+    // Here no operator looks at the rows that arrive.
+    for (column, list) in [("l", "| [_, ]"), ("s", "| {l: [_, ]}")] {
+        let rows = answer(&three.servers[0], &format!("SELECT {column} FROM 's3://lake/l/'")).await.unwrap();
+        assert!((0..30).all(|row| rows.contains(&list.replace('_', &row.to_string()))), "{rows}");
+    }
     // No list crosses a stage here.
     let (statement, before) = ("SELECT id % 2 AS k, sum(l[1]) AS n FROM 's3://lake/l/' GROUP BY 1 ORDER BY 1", tasks(&three));
     let sums = answer(&three.servers[0], statement).await.unwrap();
