@@ -50,7 +50,10 @@ impl Rows {
     }
 
     pub(crate) fn of_query(home: ProcessRuntime, query: DataFrame) -> Self {
-        let schema = answer_schema(query.logical_plan());
+        // The analyzer decides some types. Its errors are for the stream to report.
+        let (state, plan) = query.clone().into_parts();
+        let analyzed = state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {});
+        let schema = answer_schema(analyzed.as_ref().unwrap_or_else(|_| query.logical_plan()));
         Self { home, schema, source: Source::Query(query), planned: Mutex::new(None) }
     }
 

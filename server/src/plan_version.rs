@@ -13,7 +13,7 @@ use datafusion::common::hash_utils::create_hashes;
 use datafusion::physical_plan::repartition::REPARTITION_RANDOM_STATE;
 
 /// A digest of the code that encodes our own plan nodes. A test below prints the new value when that code changes.
-const CODEC: &str = "db6585c8";
+const CODEC: &str = "dece4587";
 /// `datafusion-distributed` exports no version, so `Cargo.toml` pins this one.
 const DISTRIBUTED_VERSION: &str = "4.0.0";
 
@@ -23,6 +23,11 @@ pub(crate) static PLAN_VERSION: LazyLock<String> = LazyLock::new(|| {
     let libraries = format!("datafusion-{DATAFUSION_VERSION}.distributed-{DISTRIBUTED_VERSION}.arrow-{ARROW_VERSION}");
     format!("{program}+plans.{CODEC}.{libraries}.hash-{:08x}", partition_hash())
 });
+
+/// Whether a node's version is that of the first release, which states no plan encoding.
+pub(crate) fn is_first_release(version: &str) -> bool {
+    !version.contains('+')
+}
 
 /// A sample of the hash that sends equal keys to the same task. It comes from a dependency of `DataFusion` that promises no stable output.
 fn partition_hash() -> u32 {

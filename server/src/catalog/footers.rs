@@ -538,7 +538,8 @@ impl PeerFooterRead {
         let since = match freshness {
             Freshness::Always => return None,
             Freshness::Immutable => forgotten_at,
-            Freshness::Ttl(ttl) => forgotten_at.max(Some(arrived_at.checked_sub(ttl)?)),
+            // An age of exactly the TTL is too much.
+            Freshness::Ttl(ttl) => forgotten_at.max(Some(arrived_at.checked_sub(ttl)? + Duration::from_nanos(1))),
         };
         let listed = listed.filter(|(_, asked_at)| since.is_none_or(|since| *asked_at >= since));
         let query = match listed {

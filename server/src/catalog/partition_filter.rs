@@ -2,14 +2,15 @@
 //!
 //! Of `day = '2031-04-05' AND price > 3`, the first conjunct can be bound to the partition columns alone. The second cannot, and is ignored.
 
-use std::sync::Arc;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Arc, LazyLock};
 
 use arrow::array::RecordBatch;
 use arrow::buffer::BooleanBuffer;
 use flightcache_proto::ScanRequest;
 
 use super::predicate::{Planner, Predicate};
-use crate::table::PartitionFilter;
+use crate::table::{FileMatches, PartitionFilter};
 
 pub(super) struct RequestFilter<'a> {
     pub(super) planner: &'a Arc<Planner>,
@@ -18,14 +19,21 @@ pub(super) struct RequestFilter<'a> {
 }
 
 impl PartitionFilter for RequestFilter<'_> {
-    fn may_match(&self, values: &RecordBatch, unknown: &[BooleanBuffer]) -> BooleanBuffer {
+    fn may_match(&self, values: &RecordBatch, unknown: &[BooleanBuffer]) -> FileMatches {
         let files = values.num_rows();
         let conjuncts = Predicate::conjuncts_over(self.planner, self.request, values.schema_ref(), self.asked_at_us);
-        conjuncts.iter().fold(BooleanBuffer::new_set(files), |may_match, conjunct| {
+        let files = conjuncts.iter().fold(BooleanBuffer::new_set(files), |may_match, conjunct| {
             let arrays = conjunct.columns().iter().map(|&column| Arc::clone(values.column(column))).collect();
             // An error is for the scan itself to report, if it meets it.
             let Ok(matches) = conjunct.evaluate(arrays, files) else { return may_match };
             &may_match & &conjunct.columns().iter().fold(matches.values().clone(), |matches, &column| &matches | &unknown[column])
-        })
+        });
+        FileMatches { files, depends_on_time: conjuncts.iter().any(Predicate::depends_on_time) }
+    }
+
+    fn hash(&self) -> u64 {
+        // Its key is secret, so no user can make a filter that is taken for another's.
+        static HASHES: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        HASHES.hash_one((&self.request.filter, &self.request.predicate))
     }
 }

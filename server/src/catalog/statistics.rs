@@ -13,7 +13,8 @@ use parquet::file::metadata::{FileMetaData, RowGroupMetaData};
 use parquet::file::statistics::Statistics;
 
 use super::footer::Footer;
-use crate::table::{ColumnSource, FileHead, TimestampNeed};
+use crate::object::hive_directories;
+use crate::table::{ColumnSource, FileHead, TimestampNeed, column_position};
 
 /// The least and the greatest value of a column in some row groups, in the table's type. NULL where they are unknown.
 ///
@@ -143,6 +144,19 @@ pub(super) fn null_counts(footer: &Footer, source: &ColumnSource, groups: &[&Row
     }
 }
 
+/// Whether statistics show that a root column has a value other than this text's. `None` stands for NULL.
+fn has_other_values(footer: &Footer, column: usize, text: Option<String>) -> bool {
+    let groups: Vec<_> = footer.metadata.row_groups().iter().collect();
+    let bounds = file_bounds(footer, column, &groups).into_iter().flat_map(|bounds| [bounds.least, bounds.greatest]);
+    let nulls = null_counts(footer, &ColumnSource::File(column), &groups);
+    let has_nulls = nulls.iter().flatten().any(|count| count.is_some_and(|count| count > 0));
+    let value = ScalarValue::Utf8(text).cast_to(footer.schema.field(column).data_type()).ok();
+    let is_other = |bounds: ArrayRef| {
+        (0..bounds.len()).any(|at| bounds.is_valid(at) && ScalarValue::try_from_array(&bounds, at).ok() != value)
+    };
+    has_nulls && value.as_ref().is_none_or(|value| !value.is_null()) || bounds.into_iter().any(is_other)
+}
+
 /// What a table needs to know of a footer.
 pub(super) fn head(footer: &Footer) -> FileHead {
     let groups = || footer.metadata.row_groups().iter().filter(|group| group.num_rows() > 0);
@@ -187,6 +201,10 @@ pub(super) fn head(footer: &Footer) -> FileHead {
         rows: footer.rows(),
         null_columns: columns.clone().filter(is_null).collect(),
         timestamp_needs: columns.filter_map(need).collect(),
+        unlike_directory: hive_directories(footer.object.path_in_source())
+            .filter_map(|(name, value)| Some((column_position(footer.schema.fields(), &name)?, value)))
+            .filter_map(|(column, value)| has_other_values(footer, column, value).then_some(column))
+            .collect(),
         pandas_hash: std::sync::OnceLock::new(),
     }
 }

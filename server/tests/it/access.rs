@@ -113,7 +113,12 @@ async fn a_hit_obeys_what_a_miss_obeys() {
     assert_eq!(shared.cache.store.take_reads(), [], "nobody asked the store");
     assert_eq!(read(&risk, "s3://lake/risk/no_such.parquet").await.unwrap_err().kind, ErrorKind::NotFound);
     // Ways around.
-    for url in ["s3://lake/sales/../risk/positions.parquet", "s3://lake/sales/%2e%2e/risk/positions.parquet", "s3://lake/sales"] {
+    for url in [
+        "s3://lake/sales/../risk/positions.parquet",
+        "s3://lake/sales/%2e%2e/risk/positions.parquet",
+        "s3://lake/risk",
+        "s3://lake/salesman",
+    ] {
         assert_eq!(read(&sales, url).await.unwrap_err().kind, ErrorKind::Denied, "{url}");
     }
     drop((risk, sales));

@@ -195,13 +195,13 @@ fn scans_that_nobody_reads_keep_no_thread_from_others() {
         for _ in 0..2 {
             let client = flightcache::Client::connect(&format!("grpc://{}", cache.server.flight_addr())).await.unwrap();
             let mut stream = client.scan("s3://lake/large.parquet").send().await.unwrap();
-            assert!(stream.try_next().await.unwrap().is_some());
-            stalled.push(stream);
+            let first = stream.try_next().await.unwrap().unwrap().num_rows();
+            stalled.push((first, stream));
         }
         assert!(cache.values("s3://lake/t.parquet", "c0").await.unwrap().into_iter().eq(0..1_000));
-        for stream in stalled {
+        for (first, stream) in stalled {
             let rows: usize = stream.collect().await.unwrap().iter().map(arrow::array::RecordBatch::num_rows).sum();
-            assert!(rows > 3_400_000, "{rows}");
+            assert_eq!(first + rows, 3_500_000);
         }
         cache.stop().await;
     };

@@ -289,7 +289,7 @@ async fn a_limit_changes_no_type_of_a_partition_column() {
     }
     let rows = cache.client.sql("SELECT zip FROM 's3://lake/' LIMIT 5").await.unwrap().collect().await.unwrap();
     assert_eq!(rows[0].column(0).data_type(), &arrow::datatypes::DataType::Utf8);
-    assert_eq!(cache.server.engine().stats().resident_footers, 65);
+    assert_eq!(cache.server.engine().stats().resident_footers, 64);
     cache.stop().await;
 }
 

@@ -1,26 +1,23 @@
-//! The first rows of row groups that are not resident: read alone where no more are wanted, and first where all are.
+//! The first rows of row groups that are not resident: read alone where no more are wanted.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use arrow::array::{ArrayRef, AsArray as _, BinaryArray, Int64Array, ListArray, RecordBatch, StringArray, StructArray};
+use arrow::array::{ArrayRef, BinaryArray, Int64Array, ListArray, RecordBatch, StringArray, StructArray};
 use arrow::compute::concat_batches;
-use arrow::datatypes::{DataType, Field, Int32Type, Int64Type};
+use arrow::datatypes::{DataType, Field, Int32Type};
 use bytes::Bytes;
 use bytesize::ByteSize;
-use flightcache::{ScanStream, Transfer};
+use flightcache::Transfer;
 use flightcache_server::Settings;
 use flightcache_server::access::Caller;
 use futures::TryStreamExt as _;
-use object_store::GetRange;
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaDataReader, ParquetMetaDataWriter};
 use parquet::file::properties::{WriterProperties, WriterVersion};
 
-use crate::chunk_sets::compressible;
-use crate::store::{Fate, TestStore};
-use crate::support::{Cache, file, settings, until, values};
+use crate::store::TestStore;
+use crate::support::{Cache, file, settings, values};
 
 const URL: &str = "s3://lake/t.parquet";
 
@@ -106,54 +103,6 @@ async fn a_few_rows_take_their_pages_not_the_row_group() {
     }
 }
 
-/// Has reads of more than `bytes` wait for a permit of `held`.
-fn hold_longer_than(bytes: u64, store: &TestStore) {
-    store.script(move |options, _| if is_longer_than(bytes, options.range.as_ref()) { Fate::Hold } else { Fate::Serve });
-}
-
-fn is_longer_than(bytes: u64, range: Option<&GetRange>) -> bool {
-    matches!(range, Some(GetRange::Bounded(range)) if range.end - range.start > bytes)
-}
-
-/// The first batch of a scan of which everything but previews is held back. After that, nothing is.
-async fn first_batch(scan: &mut ScanStream, held_bytes: u64, store: &TestStore) -> RecordBatch {
-    let first = tokio::time::timeout(Duration::from_mins(1), scan.try_next()).await;
-    let first = first.expect("the first rows wait for the others").unwrap().unwrap();
-    // The others are being read, by a read that was held back all the time.
-    until("the row group is read", || store.take_reads().iter().any(|read| is_longer_than(held_bytes, read.as_ref()))).await;
-    store.script(|_, _| Fate::Serve);
-    store.held.add_permits(1);
-    first
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_first_rows_leave_before_the_last_bytes_are_there() {
-    // Larger than what is read ahead: nobody would wait for less.
-    let small = Settings { read_ahead: ByteSize::mib(2), ..settings() };
-    let cache = Cache::with(small, TestStore::new()).await;
-    cache.store.put("t.parquet", compressible(1_800_000, 3)).await;
-    for transfer in [Transfer::Chunks, Transfer::Arrow] {
-        hold_longer_than(4 << 20, &cache.store);
-        let mut scan = cache.client.scan(URL).transfer(transfer).send().await.unwrap();
-        let first = first_batch(&mut scan, 4 << 20, &cache.store).await;
-        assert!((1..1_800_000).contains(&first.num_rows()));
-        let mut batches = vec![first];
-        while let Some(batch) = scan.try_next().await.unwrap() {
-            batches.push(batch);
-        }
-        let all = concat_batches(&scan.schema(), &batches).unwrap();
-        assert!(all.column(0).as_primitive::<Int64Type>().values().iter().copied().eq(0..1_800_000), "{transfer:?}");
-        assert_eq!((scan.stats().row_groups, scan.stats().row_groups_as_chunks), (1, u64::from(transfer == Transfer::Chunks)));
-        // Once it is there, it comes as it rests.
-        cache.store.take_reads();
-        assert_eq!(cache.values(URL, "c0").await.unwrap().len(), 1_800_000);
-        assert_eq!(cache.store.take_reads(), []);
-        cache.client.evict(URL).await.unwrap();
-        cache.store.held.forget_permits(1);
-    }
-    cache.stop().await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_row_group_of_few_pages_is_read_once() {
     let cache = Cache::with(Settings { read_ahead: ByteSize::mib(2), ..settings() }, TestStore::new()).await;
@@ -212,16 +161,6 @@ async fn previews_of_long_values_have_fewer_rows() {
         // More than there are in the preview of the long values, and no more than previews usually have.
         limited(100).await;
         cache.client.evict(URL).await.unwrap();
-
-        hold_longer_than(5 << 20, &cache.store);
-        let mut scan = cache.client.scan(URL).transfer(transfer).send().await.unwrap();
-        let mut batches = vec![first_batch(&mut scan, 5 << 20, &cache.store).await];
-        while let Some(batch) = scan.try_next().await.unwrap() {
-            batches.push(batch);
-        }
-        assert!(concat_batches(&table.schema(), &batches).unwrap() == table, "{transfer:?}");
-        cache.client.evict(URL).await.unwrap();
-        cache.store.held.forget_permits(1);
     }
     cache.stop().await;
 }

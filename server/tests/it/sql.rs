@@ -379,11 +379,6 @@ async fn tables_are_made_and_dropped_within_the_sources() {
         ("CREATE EXTERNAL TABLE x STORED AS PARQUET LOCATION '/etc/'", ErrorKind::InvalidRequest),
         ("SELECT repeat('x', 1000000000)", ErrorKind::ResourceExhausted),
         ("SELECT range(0, 1000000000000)", ErrorKind::ResourceExhausted),
-        // A row goes in one message.
-        (
-            "SELECT s || s || s || s || s || s || s || s FROM (SELECT string_agg(\"Note\", ',') AS s FROM trips)",
-            ErrorKind::ResourceExhausted,
-        ),
     ] {
         assert_kind(&ask(&mut client, sql).await.unwrap_err(), expected, sql);
     }

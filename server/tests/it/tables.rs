@@ -399,7 +399,7 @@ async fn tables_of_many_objects_and_columns_are_told_in_several_messages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn objects_of_other_types_are_no_table_of_one() {
+async fn objects_of_other_widths_are_one_table() {
     let cache = Cache::start().await;
     let files = tempfile::tempdir().unwrap();
     for (key, column) in [
@@ -412,9 +412,11 @@ async fn objects_of_other_types_are_no_table_of_one() {
     }
     let directory = format!("{}/", files.path().display());
     let native = SessionContext::new().register_parquet("d", directory, ParquetReadOptions::default()).await;
-    assert!(native.is_err(), "natively refused as well");
-    let error = cache.client.table("s3://lake/d/").await.unwrap_err().to_string();
-    assert!(error.contains("\"id\" is Int64") && error.contains("Int32"), "{error}");
+    assert!(native.is_err(), "DataFusion's own reader refuses them");
+    let table = SessionContext::new().read_table(cache.client.table("s3://lake/d/").await.unwrap()).unwrap();
+    let mut ids = crate::support::values(&table.collect().await.unwrap());
+    ids.sort_unstable();
+    assert_eq!(ids, [0, 1, 2, 3, 4]);
     cache.stop().await;
 }
 
