@@ -119,7 +119,7 @@ def test_a_team_reads_its_prefix(etl, ops, lake):
     assert ops.scan(f"{lake}hr/") == SALARIES
 
 
-WAYS_OUT = ["", "risky/trips.parquet", "risk", "risk/../hr/salaries.parquet", "risk/%2e%2e/hr/salaries.parquet", "risk*/trips.parquet", "{risk,hr}/*.parquet",
+WAYS_OUT = ["", "risky/trips.parquet", "risky", "risk/../hr/salaries.parquet", "risk/%2e%2e/hr/salaries.parquet", "risk*/trips.parquet", "{risk,hr}/*.parquet",
             "**/*.parquet"]
 
 

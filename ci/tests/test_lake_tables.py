@@ -253,6 +253,9 @@ def test_a_source_may_keep_nanoseconds(store, doors):
     ]
     for _ in range(2):
         check(doors.all, put(store, "nanos", files), asks)
+    # Reached through a listing of the outer source, before any other request.
+    put(store, "nanos", {"listed.parquet": files["fine.parquet"]})
+    check(doors.all, "s3://lake", [values(pd.Timestamp(fine), None, kind=pa.timestamp("ns"), url="nano*/listed.parquet")])
     cut = values(datetime(2023, 11, 14, 22, 13, 20, 123_456), None, kind=pa.timestamp("us"), url="fine.parquet")
     check(doors.all, put(store, "micros", files), [cut, values(LAST_DAY, url="far.parquet")])
 

@@ -26,7 +26,7 @@ def url(s3, table):
     return s3.put("service/t.parquet", parquet(table))
 
 
-@pytest.mark.parametrize("bad", ["s3://other/t.parquet", "s3://lake/../other/t", "s3://lake/%2e%2e/other/t", "s3://lake/a%2Fb", "file:///etc/passwd", "http://127.0.0.1/t", "s3://lake/a\\b"])
+@pytest.mark.parametrize("bad", ["s3://other/t.parquet", "s3://lake/../other/t", "s3://lake/%2e%2e/other/t", "s3://lake/a%2F..%2F..%2Fother", "file:///etc/passwd", "http://127.0.0.1/t", "s3://lake/a\\b"])
 def test_outside_the_sources_is_denied(server, bad):
     with pytest.raises(flight.FlightUnauthorizedError):
         server.scan(bad)
@@ -84,7 +84,7 @@ def test_files_that_are_none_are_corrupt(server, s3):
 
 def test_actions(server, url, table):
     names = {action.type for action in server.client.list_actions()}
-    ours = ("stats", "slot_map", "info", "table", "bounds", "sources", "warm", "evict", "set_capacity", "drain", "statements", "renewed", "footer", "tables")
+    ours = ("stats", "slot_map", "info", "table", "bounds", "sources", "warm", "evict", "set_capacity", "drain", "statements", "renewed", "footer", "tables", "cached")
     assert {name for name in names if name.startswith("flightcache.")} == {f"flightcache.{name}" for name in ours}
     assert "CancelFlightInfo" in names
     server.act("evict", {"url": url})

@@ -296,7 +296,7 @@ impl Engine {
         let mut objects: HashMap<_, ResidentChunks> = HashMap::new();
         self.store.for_each_resident(|key, _, weight_bytes| {
             let chunks = objects.entry(Arc::clone(&key.object)).or_default();
-            chunks.insert((key.row_group, key.column), weight_bytes);
+            chunks.insert((key.row_group, key.root_column() as u32), weight_bytes);
         });
         objects
     }

@@ -250,7 +250,7 @@ impl Footer {
             // An embedded Arrow schema that does not fit the file is only a hint.
             .or_else(|_| parquet_to_arrow_schema(file.schema_descr(), None))
             .map_err(|error| parquet_error(object.url(), "schema", &error))?;
-        let (schema, readings) = retyped(&announced_schema(&schema), file, object.source().int96());
+        let (schema, readings) = retyped(&announced_schema(&schema), file, object.source().int96(object.url()));
         let descr = file.schema_descr_ptr();
         let mut leaves = vec![0..0; descr.root_schema().get_fields().len()];
         for leaf in 0..descr.num_columns() {

@@ -3,18 +3,24 @@
 //! A scan whose chunks are all cached answers from the version that it planned on, within the source's freshness. One that has to read some
 //! from the store would fail there if the object was overwritten meanwhile, perhaps after rows have left. So it asks the store first.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use flightcache_proto::action::{CachedRequest, ObjectChunks, TableInfo, TablePart, TableRequest};
-use flightcache_proto::{ErrorKind, Result, ScanRequest, Ticket};
+use flightcache_proto::action::{self, CachedRequest, ObjectChunks, TableInfo, TablePart, TableRequest};
+use flightcache_proto::{ErrorKind, Node, Part, Result, ScanRequest, Slot, Ticket};
 use futures::FutureExt as _;
 use tokio::time::Instant;
 
 use super::Engine;
 use crate::access::Caller;
 use crate::catalog::{Described, ObjectPlan, Purpose, ScanPlan, TableParts, restart_on_change};
+use crate::store::ChunkKey;
 use crate::telemetry::meter::ScanMeter;
+
+/// How long an owner may take to say what it has. The store confirms a version sooner.
+const CACHED_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Engine {
     /// Plans a scan whose rows are about to be read. A share's versions were confirmed when its scan was planned.
@@ -112,17 +118,59 @@ impl Engine {
                 row_groups: object.row_groups.iter().map(|group| group.number).collect(),
                 columns: object.file_columns(columns).into_iter().map(|column| column as u32).collect(),
             };
-            Some(ObjectChunks { row_groups: self.store.uncached_row_groups(&chunks), ..chunks })
+            Some(ObjectChunks { row_groups: self.uncached_row_groups(&chunks), ..chunks })
                 .filter(|missing| !missing.row_groups.is_empty())
         };
         let missing: Vec<ObjectChunks> =
             plan.objects.iter().filter(|object| !object.row_groups.is_empty()).filter_map(missing_here).collect();
-        missing.is_empty() || self.peers.have_owners_cached(missing).await
+        missing.is_empty() || self.have_owners_cached(missing).await
+    }
+
+    /// The row groups of a request that lack a chunk here, in memory and on disk.
+    fn uncached_row_groups(&self, chunks: &ObjectChunks) -> Vec<u32> {
+        let footer = self.catalog.footers().resident_of(&chunks.url).map(|(footer, _)| footer);
+        let has = |row_group: u32, column: usize| {
+            let object = footer.as_ref()?.id.as_ref().filter(|id| id.footer == chunks.footer)?;
+            Some(self.store.has(&ChunkKey::new(object, row_group, column, footer.as_ref()?.reading(column)?)))
+        };
+        let lacks_one = |&row_group: &u32| chunks.columns.iter().any(|&column| has(row_group, column as usize) != Some(true));
+        chunks.row_groups.iter().copied().filter(lacks_one).collect()
+    }
+
+    /// Whether the preferred owners of these row groups have all these chunks. They load whatever any other server reads.
+    async fn have_owners_cached(&self, objects: Vec<ObjectChunks>) -> bool {
+        let map = self.cluster().slot_map();
+        let mut requests: HashMap<&str, (&Node, CachedRequest)> = HashMap::new();
+        for object in &objects {
+            for &row_group in &object.row_groups {
+                let owner = map.owner(Slot::of(&object.url, Part::RowGroup(row_group)));
+                if map.nodes().len() < 2 || owner.id == self.cluster().node_id() {
+                    return false;
+                }
+                let asked = &mut requests.entry(&owner.id).or_insert((owner, CachedRequest::default())).1.objects;
+                match asked.last_mut().filter(|last| last.url == object.url) {
+                    Some(last) => last.row_groups.push(row_group),
+                    None => asked.push(ObjectChunks {
+                        row_groups: vec![row_group],
+                        url: object.url.clone(),
+                        columns: object.columns.clone(),
+                        ..*object
+                    }),
+                }
+            }
+        }
+        let map = &map;
+        let answers = requests.into_values().map(|(owner, request)| async move {
+            let answer =
+                self.peers.act_on(owner, map, action::CACHED, serde_json::to_vec(&request).ok()?, CACHED_TIMEOUT).await.ok()?;
+            serde_json::from_slice::<bool>(answer.first()?).ok()
+        });
+        futures::future::join_all(answers.collect::<Vec<_>>()).await.into_iter().all(|answer| answer == Some(true))
     }
 
     /// Whether this server has all the chunks that another one asks about.
     pub(crate) fn has_cached(&self, request: &CachedRequest, caller: &Caller) -> Result<bool> {
         caller.check_server()?;
-        Ok(request.objects.iter().all(|chunks| self.store.uncached_row_groups(chunks).is_empty()))
+        Ok(request.objects.iter().all(|chunks| self.uncached_row_groups(chunks).is_empty()))
     }
 }

@@ -38,6 +38,7 @@ pub struct SourceConfig<'a> {
 }
 
 /// One declared root.
+#[derive(Clone)]
 pub struct Source {
     /// Canonical URL, ending in `/`.
     root: String,
@@ -47,9 +48,12 @@ pub struct Source {
     freshness: Freshness,
     pub(super) backend: Backend,
     int96: Int96Unit,
+    /// The roots and units of the sources that lie within this one. Their objects are reached through its listings too.
+    int96_within: Vec<(String, Int96Unit)>,
 }
 
 /// What a kind of store offers beyond [`ObjectStore`].
+#[derive(Clone)]
 pub(super) enum Backend {
     S3 {
         store: Arc<AmazonS3>,
@@ -120,9 +124,16 @@ impl Source {
         self.freshness
     }
 
-    /// The unit in which its INT96 timestamps are read.
-    pub fn int96(&self) -> Int96Unit {
-        self.int96
+    /// The unit in which an object's INT96 timestamps are read: that of its innermost source, by whichever URL it is reached.
+    pub fn int96(&self, url: &str) -> Int96Unit {
+        let around = self.int96_within.iter().filter(|(root, _)| url.starts_with(root));
+        around.max_by_key(|(root, _)| root.len()).map_or(self.int96, |(_, unit)| *unit)
+    }
+
+    fn note_within(&mut self, other: &Self) {
+        if other.root.len() > self.root.len() && other.root.starts_with(&self.root) {
+            self.int96_within.push((other.root.clone(), other.int96));
+        }
     }
 
     /// The object at a store path.
@@ -211,14 +222,12 @@ impl SourceRegistry {
             Some(rest) => format!("s3://{}/", rest.split('/').next().unwrap_or_default()),
             None => "file:///".to_owned(),
         };
-        let is_nested = |other: &&Arc<Source>| root.starts_with(&other.root) || other.root.starts_with(&root);
-        if let Some(other) = self.sources.iter().filter(is_nested).find(|other| other.int96 != int96) {
-            return Err(Error::invalid(format!(
-                "sources {root} and {} share objects, so int96 has to be the same in both",
-                other.root
-            )));
+        let mut source = Source { root, base, store, freshness, backend, int96, int96_within: Vec::new() };
+        for other in &mut self.sources {
+            source.note_within(other);
+            Arc::make_mut(other).note_within(&source);
         }
-        self.sources.push(Arc::new(Source { root, base, store, freshness, backend, int96 }));
+        self.sources.push(Arc::new(source));
         // The longest root wins, so that a part of a bucket can have a freshness of its own.
         self.sources.sort_by_key(|source| std::cmp::Reverse(source.root.len()));
         Ok(self)

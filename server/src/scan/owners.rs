@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flightcache_piece::held_bytes;
-use flightcache_proto::{Error, ErrorKind, Result, Slot};
+use flightcache_proto::{Error, ErrorKind, Part, Result, Slot};
 use futures::StreamExt as _;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -43,7 +43,11 @@ impl Scanner {
     /// the same.
     pub(super) fn owner_of(&self, object: &ObjectPlan, row_group: u32, read_at: ReadAt) -> Option<Owner> {
         object.footer.version().filter(|_| read_at == ReadAt::Owners)?;
-        self.store.peers().other_owner(object.footer.object.url(), row_group)
+        let cluster = self.store.peers().cluster();
+        let map = Some(cluster.slot_map()).filter(|map| map.nodes().len() > 1)?;
+        let slot = Slot::of(object.footer.object.url(), Part::RowGroup(row_group));
+        let is_own = map.owners(slot).any(|owner| owner.id == cluster.node_id());
+        (!is_own).then(|| (map.owner(slot).id.clone(), slot))
     }
 }
 

@@ -6,8 +6,7 @@
 //!                                 \--encode.rs: what a second request uses is encoded and written to disk, behind the answers
 //! ```
 //!
-//! The tiers are asked in this order: memory (`Store::chunks`), then, in `Store::load`, local disks (`on_disk.rs`), other servers
-//! (`peers/pull.rs`) and the object store (`Store::read_parquet`).
+//! The tiers are asked from left to right.
 
 mod chunk_set;
 mod encode;
@@ -58,12 +57,12 @@ pub struct ChunkKey {
 impl ChunkKey {
     const READING_BIT: u32 = 30;
 
-    fn new(object: &Arc<ObjectId>, row_group: u32, column: usize, reading: Reading) -> Self {
+    pub(crate) fn new(object: &Arc<ObjectId>, row_group: u32, column: usize, reading: Reading) -> Self {
         let column = column as u32 | (reading as u32) << Self::READING_BIT;
         Self { object: Arc::clone(object), row_group, column, is_preview: false }
     }
 
-    fn root_column(&self) -> usize {
+    pub(crate) fn root_column(&self) -> usize {
         self.column as usize % (1 << Self::READING_BIT)
     }
 }

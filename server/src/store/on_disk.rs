@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use arrow::buffer::Buffer;
 use flightcache_piece::{Chunk, read_chunks, write_chunks};
 use flightcache_proto::Error;
-use flightcache_proto::action::ObjectChunks;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
@@ -144,19 +143,9 @@ impl Store {
         columns.iter().all(|&column| self.has(&group.key(object, column)))
     }
 
-    fn has(&self, key: &ChunkKey) -> bool {
+    /// Whether a chunk is in memory or on disk.
+    pub(crate) fn has(&self, key: &ChunkKey) -> bool {
         self.chunks.peek(key).is_some() || self.disk.record_bytes(&key.to_record()).is_some()
-    }
-
-    /// The row groups of a request that lack a chunk here, in memory and on disk.
-    pub(crate) fn uncached_row_groups(&self, chunks: &ObjectChunks) -> Vec<u32> {
-        let footer = self.catalog.footers().resident_of(&chunks.url).map(|(footer, _)| footer);
-        let has = |row_group: u32, column: usize| {
-            let object = footer.as_ref()?.id.as_ref().filter(|id| id.footer == chunks.footer)?;
-            Some(self.has(&ChunkKey::new(object, row_group, column, footer.as_ref()?.reading(column)?)))
-        };
-        let lacks_one = |&row_group: &u32| chunks.columns.iter().any(|&column| has(row_group, column as usize) != Some(true));
-        chunks.row_groups.iter().copied().filter(lacks_one).collect()
     }
 
     /// Whether an entry is what is in memory of its chunk.

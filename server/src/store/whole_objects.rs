@@ -31,7 +31,7 @@ impl WholeObjects {
 
     pub(super) fn put(&self, object: &Arc<ObjectId>, bytes: Bytes, request: u64) {
         let weight_bytes = bytes.len() as u64;
-        self.0.put(object, request, WholeObject { bytes, taken: AtomicUsize::new(0) }, weight_bytes);
+        self.0.put(object, request, WholeObject { bytes, taken: 0.into() }, weight_bytes);
     }
 
     pub(super) fn has(&self, footer: &Footer) -> bool {

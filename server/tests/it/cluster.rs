@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use flightcache::{Client, ErrorKind, SlotMap};
 use flightcache_proto::{NodeState, Slot};
+use flightcache_server::cluster::{Cluster, ClusterConfig, Environment, GossipTiming, Identity, Profile, now_ms};
 use flightcache_server::metrics::Metrics;
 use flightcache_server::object::SourceRegistry;
 use flightcache_server::{Server, Settings};
@@ -33,6 +34,27 @@ pub(crate) fn node(name: &str, seeds: &[&Server]) -> Settings {
 pub(crate) async fn start(settings: &Settings, store: &Arc<TestStore>) -> Server {
     let sources = SourceRegistry::default().with_store("s3://lake/", shared(store), settings.freshness).unwrap();
     Server::start_with(settings, sources, Arc::new(Metrics::new().unwrap())).await.unwrap()
+}
+
+/// A member that gossips as a node of another version, and serves nothing.
+pub(crate) async fn node_of_version(version: &str, cluster: &str, seed: &Server) -> Cluster {
+    let mut profile = Profile::new([]);
+    profile.version = version.into();
+    let gossip = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
+    let config = ClusterConfig {
+        name: cluster.to_owned(),
+        seeds: vec![seed.cluster().gossip_addr().unwrap().to_string()],
+        gossip,
+        gossip_ip: Some(gossip.ip()),
+        uri: "grpc+tcp://127.0.0.1:1".to_owned(),
+        weight: 1,
+        replicas: 1,
+        profile: Arc::new(profile),
+        timing: GossipTiming { interval: Duration::from_millis(50), detection_bound: Duration::from_secs(10) },
+        keys: None,
+    };
+    let identity = Identity::load(None, now_ms()).unwrap();
+    Cluster::start(config, identity, Environment::default(), &Arc::new(Metrics::new().unwrap())).await.unwrap()
 }
 
 pub(crate) async fn client(server: &Server) -> Client {

@@ -1,6 +1,5 @@
 //! Statements that read much run on all nodes of a cluster, and answer as on one.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +12,7 @@ use datafusion_distributed::GetWorkerInfoRequest;
 use datafusion_distributed::grpc::{BoxCloneSyncChannel, create_worker_client};
 use flightcache::ErrorKind;
 use flightcache_proto::{Node, NodeState};
-use flightcache_server::cluster::{Cluster, ClusterConfig, Environment, GossipTiming, Identity, Profile, now_ms};
 use flightcache_server::engine::Engine;
-use flightcache_server::metrics::Metrics;
 use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
 use parquet::arrow::ArrowWriter;
@@ -24,7 +21,7 @@ use parquet::file::properties::WriterProperties;
 use tokio::runtime::{Builder, Runtime};
 use tonic::transport::Endpoint;
 
-use crate::cluster::{client, converged, node, start};
+use crate::cluster::{client, converged, node, node_of_version, start};
 use crate::peers::{ROWS, ThreeServers};
 use crate::sql;
 use crate::store::{Fate, TestStore};
@@ -306,23 +303,7 @@ async fn readers_that_pause_leave_memory_to_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_of_another_version_get_no_tasks() {
     let three = spread("versions").await;
-    let mut profile = Profile::new([]);
-    profile.version = "99.0.0".into();
-    let gossip = SocketAddr::from(([127, 0, 0, 1], 0));
-    let config = ClusterConfig {
-        name: "versions".to_owned(),
-        seeds: vec![three.servers[0].cluster().gossip_addr().unwrap().to_string()],
-        gossip,
-        gossip_ip: Some(gossip.ip()),
-        uri: "grpc+tcp://127.0.0.1:1".to_owned(),
-        weight: 1,
-        replicas: 1,
-        profile: Arc::new(profile),
-        timing: GossipTiming { interval: Duration::from_millis(50), detection_bound: Duration::from_secs(10) },
-        keys: None,
-    };
-    let identity = Identity::load(None, now_ms()).unwrap();
-    let newer = Cluster::start(config, identity, Environment::default(), &Arc::new(Metrics::new().unwrap())).await.unwrap();
+    let newer = node_of_version("99.0.0", "versions", &three.servers[0]).await;
     newer.serve();
     all_know(&three, 4).await;
     let map = || three.servers[0].engine().slot_map();

@@ -2,17 +2,14 @@
 //!
 //! The owners are asked as the client library asks them: another one where one fails, and on from where an answer broke off.
 
-use std::collections::HashMap;
 use std::sync::{Arc, PoisonError};
-use std::time::Duration;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
 use flightcache::peer::OwnerReader;
 use flightcache::receive::{Frame, HeldBytes, Payload, ReceiveMemory, SETS_AHEAD};
 use flightcache_piece::held_bytes;
-use flightcache_proto::action::{self, CachedRequest, ObjectChunks};
-use flightcache_proto::{Error, ErrorKind, Node, Part, Result, ScanStats, Slot, Ticket};
+use flightcache_proto::{Error, ErrorKind, Result, ScanStats, Slot, Ticket};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use tokio::sync::OwnedSemaphorePermit;
@@ -25,9 +22,6 @@ use crate::telemetry::meter::ScanMeter;
 pub(super) const UNREAD_BYTES: u32 = 2 << 20;
 /// Answers that are asked for ahead of their readers, by all scans together. The one that a reader needs next is asked for in any case.
 pub(super) const ANSWERS_AHEAD: usize = 32;
-
-/// How long an owner may take to say what it has. The store confirms a version sooner.
-const CACHED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// An answer of another server. Dropping it stops the work there.
 pub(crate) struct OwnerAnswer {
@@ -52,48 +46,6 @@ impl Drop for CountedStats {
 }
 
 impl PeerPool {
-    /// The preferred owner of a row group and its slot, if this server is none of the slot's owners.
-    pub(crate) fn other_owner(&self, url: &str, row_group: u32) -> Option<(String, Slot)> {
-        let map = self.cluster.slot_map();
-        if map.nodes().len() < 2 {
-            return None;
-        }
-        let slot = Slot::of(url, Part::RowGroup(row_group));
-        let is_own = map.owners(slot).any(|owner| owner.id == self.cluster.node_id());
-        (!is_own).then(|| (map.owner(slot).id.clone(), slot))
-    }
-
-    /// Whether the preferred owners of these row groups have all these chunks. They load whatever any other server reads.
-    pub(crate) async fn have_owners_cached(&self, objects: Vec<ObjectChunks>) -> bool {
-        let map = self.cluster.slot_map();
-        let mut requests: HashMap<&str, (&Node, CachedRequest)> = HashMap::new();
-        for object in &objects {
-            for &row_group in &object.row_groups {
-                let owner = map.owner(Slot::of(&object.url, Part::RowGroup(row_group)));
-                if map.nodes().len() < 2 || owner.id == self.cluster.node_id() {
-                    return false;
-                }
-                let asked = &mut requests.entry(&owner.id).or_insert((owner, CachedRequest::default())).1.objects;
-                match asked.last_mut().filter(|last| last.url == object.url) {
-                    Some(last) => last.row_groups.push(row_group),
-                    None => asked.push(ObjectChunks {
-                        row_groups: vec![row_group],
-                        url: object.url.clone(),
-                        columns: object.columns.clone(),
-                        ..*object
-                    }),
-                }
-            }
-        }
-        let map = &map;
-        let answers = requests.into_values().map(|(owner, request)| async move {
-            let answer =
-                self.act_on(owner, map, action::CACHED, serde_json::to_vec(&request).ok()?, CACHED_TIMEOUT).await.ok()?;
-            serde_json::from_slice::<bool>(answer.first()?).ok()
-        });
-        futures::future::join_all(answers.collect::<Vec<_>>()).await.into_iter().all(|answer| answer == Some(true))
-    }
-
     /// Tries to acquire a permit to prefetch a remote row group.
     pub(crate) fn ahead(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.answers_ahead).try_acquire_owned().ok()
