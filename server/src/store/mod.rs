@@ -1,12 +1,10 @@
-//! Column chunks: one call gives a row group's columns, wherever they are. Knows neither plans nor filters.
+//! Column chunks: one call gives a row group's columns, from the first tier that has them. Knows neither plans nor filters.
 //!
 //! ```text
 //!  Store::chunks --load.rs--> memory | disk (on_disk.rs) | other servers (peers.rs) | the object store --> Chunk
 //!  Store::first_rows          \-preview.rs: no more than their first pages
 //!                                 \--encode.rs: what a second request uses is encoded and written to disk, behind the answers
 //! ```
-//!
-//! The tiers are asked from left to right.
 
 mod chunk_set;
 mod encode;

@@ -35,10 +35,6 @@ const MIN_LOAD_BYTES: u64 = 1 << 20;
 const MAX_SHARE: u64 = 2;
 
 impl RowGroupRef {
-    fn first_pages_bytes(&self, columns: &[usize]) -> u64 {
-        read_bytes(&columns.iter().flat_map(|&column| self.first_pages(column, 1)).collect::<Vec<_>>())
-    }
-
     /// Rows that previews of all these columns should have.
     fn preview_rows(&self, columns: &[usize]) -> usize {
         let rows = self.rows().max(1) as u64;
@@ -81,7 +77,8 @@ impl Store {
     /// Rows that previews of columns should have. `None` if the columns are cached, or not much longer than their first pages.
     fn preview_rows(&self, group: &RowGroupRef, columns: &[usize]) -> Option<usize> {
         let all = group.fetched_bytes(columns);
-        let is_much_less = all >= MIN_LOAD_BYTES && group.first_pages_bytes(columns) <= all / MAX_SHARE;
+        let first: Vec<_> = columns.iter().flat_map(|&column| group.first_pages(column, 1)).collect();
+        let is_much_less = all >= MIN_LOAD_BYTES && read_bytes(&first) <= all / MAX_SHARE;
         (group.footer.id.is_some() && is_much_less && !self.is_near(group, columns)).then(|| group.preview_rows(columns))
     }
 
