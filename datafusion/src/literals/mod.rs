@@ -8,6 +8,7 @@
 //! - `plan.rs`: the analyzer rule that applies them to a statement.
 
 mod comparisons;
+mod counts;
 mod decimals;
 mod plan;
 #[cfg(test)]

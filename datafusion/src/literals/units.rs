@@ -10,7 +10,7 @@ use datafusion::logical_expr::expr::{BinaryExpr, Cast, TryCast};
 use datafusion::logical_expr::type_coercion::binary::comparison_coercion;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, Volatility, cast, lit};
 
-use super::comparisons::nanos;
+use super::counts::nanos;
 use super::{Rewriter, contains, is_comparison, is_constant};
 
 /// Functions whose arguments are cast to one type.

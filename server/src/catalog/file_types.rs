@@ -6,7 +6,7 @@
 //! | INTERVAL | days and milliseconds | months too |
 //! | UUID, JSON | plain bytes and text | Arrow's extension types |
 
-use arrow::datatypes::{DataType, Field, IntervalUnit, Schema, SchemaRef, TimeUnit};
+use arrow::datatypes::{DataType, Field, IntervalUnit, Schema, TimeUnit};
 use flightcache_datafusion::schema::{EXTENSION_NAME, JSON, UUID};
 use flightcache_piece::map_leaves;
 use parquet::arrow::ARROW_SCHEMA_META_KEY;
@@ -14,7 +14,6 @@ use parquet::basic::{ConvertedType, LogicalType, Type as PhysicalType};
 use parquet::file::metadata::FileMetaData;
 use parquet::schema::types::ColumnDescriptor;
 
-use super::schema::FileSchema;
 use crate::object::Int96Unit;
 
 /// How a column is decoded. It is part of a chunk's key, in memory and on disk: a chunk of one reading is never taken for another.
@@ -61,21 +60,6 @@ pub(super) fn retyped(schema: &Schema, file: &FileMetaData, int96: Int96Unit) ->
     };
     let (fields, readings): (Vec<_>, Vec<_>) = schema.fields().iter().map(retype).unzip();
     (Schema::new_with_metadata(fields, schema.metadata().clone()), readings)
-}
-
-/// A file's schema with its INT96 columns as nanoseconds; `None` if no column is retyped.
-pub(super) fn with_int96_nanoseconds(file: &FileSchema) -> Option<SchemaRef> {
-    let mut leaves = file.parquet.columns().iter();
-    let mut in_nanoseconds = |leaf: &Field| match (leaves.next().map(|leaf| leaf.physical_type()), leaf.data_type()) {
-        (Some(PhysicalType::INT96), DataType::Timestamp(_, zone)) => {
-            leaf.clone().with_data_type(DataType::Timestamp(TimeUnit::Nanosecond, zone.clone()))
-        }
-        _ => leaf.clone(),
-    };
-    file.readings.contains(&Reading::Retyped).then(|| {
-        let fields: Vec<_> = file.arrow.fields().iter().map(|field| map_leaves(field, &mut in_nanoseconds)).collect();
-        Schema::new_with_metadata(fields, file.arrow.metadata().clone()).into()
-    })
 }
 
 fn with_extension(leaf: &Field, parquet: &ColumnDescriptor) -> Field {

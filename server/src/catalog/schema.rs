@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef};
-use flightcache_piece::map_children;
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
+use flightcache_piece::{map_children, map_leaves};
+use parquet::basic::Type as PhysicalType;
 use parquet::schema::types::SchemaDescPtr;
 
 use super::file_types::Reading;
@@ -27,6 +28,21 @@ pub struct FileSchema {
 }
 
 impl FileSchema {
+    /// The schema with its INT96 columns as nanoseconds; `None` if no column is retyped.
+    pub(super) fn with_int96_nanoseconds(&self) -> Option<SchemaRef> {
+        let mut leaves = self.parquet.columns().iter();
+        let mut in_nanoseconds = |leaf: &Field| match (leaves.next().map(|leaf| leaf.physical_type()), leaf.data_type()) {
+            (Some(PhysicalType::INT96), DataType::Timestamp(_, zone)) => {
+                leaf.clone().with_data_type(DataType::Timestamp(TimeUnit::Nanosecond, zone.clone()))
+            }
+            _ => leaf.clone(),
+        };
+        self.readings.contains(&Reading::Retyped).then(|| {
+            let fields: Vec<_> = self.arrow.fields().iter().map(|field| map_leaves(field, &mut in_nanoseconds)).collect();
+            Schema::new_with_metadata(fields, self.arrow.metadata().clone()).into()
+        })
+    }
+
     fn weight_bytes(&self) -> usize {
         // A field of either schema is a few hundred bytes: name, type, metadata, reference counts.
         self.arrow.flattened_fields().len() * 3 * 256 + self.metadata_bytes()

@@ -1,7 +1,7 @@
 //! Object stores: what may be read, which version of it, and how its bytes are fetched.
 //!
 //! ```text
-//!  URL --url.rs--> canonical --source.rs--> UrlTarget --listing.rs--> ObjectRef --fetch.rs--> bytes of one version
+//!  URL --url.rs--> canonical --registry.rs--> UrlTarget --listing.rs--> ObjectRef --fetch.rs--> bytes of one version
 //! ```
 //!
 //! `local.rs` is the store behind `file://`.
@@ -14,6 +14,7 @@ mod listing;
 mod local;
 mod odd_keys;
 mod pattern;
+mod registry;
 mod source;
 mod url;
 
@@ -27,6 +28,7 @@ pub(crate) use listing::{ListedObject, MAX_OBJECTS, list};
 pub(crate) use odd_keys::unreadable_key;
 pub use pattern::Pattern;
 pub(crate) use pattern::{KeyMatch, fixed_beginning};
-pub(crate) use source::INT96_OPTION;
-pub use source::{Int96Unit, ObjectRef, Source, SourceConfig, SourceRegistry, UrlTarget};
+pub(crate) use registry::INT96_OPTION;
+pub use registry::{SourceConfig, SourceRegistry, UrlTarget};
+pub use source::{Int96Unit, ObjectRef, Source};
 pub(crate) use url::canonical;

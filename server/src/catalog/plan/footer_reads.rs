@@ -8,7 +8,6 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 use super::super::Catalog;
-use super::super::file_types::with_int96_nanoseconds;
 use super::footer_ref::FooterRef;
 use crate::object::ObjectRef;
 use crate::table::{DataFile, FileHead, FooterReader};
@@ -93,7 +92,7 @@ impl FooterReader for FooterReads {
     fn head<'a>(&'a self, file: &'a DataFile, is_of_many: bool) -> BoxFuture<'a, Result<Arc<FileHead>>> {
         async move {
             let footer = self.footer(file, is_of_many).await?;
-            let older = self.has_older_nodes.then(|| with_int96_nanoseconds(&footer.schema)).flatten();
+            let older = self.has_older_nodes.then(|| footer.schema.with_int96_nanoseconds()).flatten();
             Ok(older.map_or_else(
                 || Arc::clone(&footer.head),
                 |schema| Arc::new(FileHead { schema, ..FileHead::clone(&footer.head) }),
