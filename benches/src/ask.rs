@@ -322,10 +322,10 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn one_wrong_value_is_found() {
-        let lines = outcomes(&["--duration", "1ms"], Some(12_345)).await.unwrap();
+        let lines = outcomes(&["--duration", "1s", "--rate", "1"], Some(12_345)).await.unwrap();
         assert_eq!(lines[0].wrong.as_deref(), Some("row 12345: another value of column id"));
         assert_eq!(lines[0].error, None);
-        let lines = outcomes(&["--duration", "1ms", "--filter", "id < 100"], None).await.unwrap();
+        let lines = outcomes(&["--duration", "1s", "--rate", "1", "--filter", "id < 100"], None).await.unwrap();
         assert_eq!(lines[0].wrong.as_deref(), Some("100 rows instead of 20000"));
     }
 

@@ -101,8 +101,10 @@ def test_chunks_are_smaller_and_the_same(s3, url, tmp_path, request):
         assert chunks_bytes < arrow_bytes / 1.5, (chunks_bytes, arrow_bytes)
 
 
-def test_what_rests_is_told(server, url):
-    server.act("evict", {"url": url})
+def test_what_rests_is_told(s3, url, request):
+    # A server of its own: the shared one may still encode or evict the chunks of earlier tests.
+    server = Server("--source", "s3://lake/", env=s3.env)
+    request.addfinalizer(server.stop)
     [before] = server.act("stats")
     server.scan(url)
     [once] = server.act("stats")

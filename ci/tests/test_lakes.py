@@ -92,7 +92,8 @@ def test_int96_chunks_on_a_released_disk_are_not_taken_for_microseconds(tmp_path
         for unit in ("us", "ns", "us"):
             source = ("--source", "s3://lake/") if unit == "us" else ("--config", tmp_path / "ns.toml")
             with cluster(conftest, 1, *source, "--disk", tmp_path / "disk", "--disk-capacity", "256MiB", env=store.env) as [server]:
-                until(lambda: server.act("stats")[0]["disk_records"], "the disk's index is read")
+                # The server restores the disk's index in the background. An eviction waits for all of it.
+                server.act("evict", {"url": "s3://lake/none.parquet"})
                 assert server.scan("s3://lake/spark.parquet", columns=["id"])["id"] == expected["id"]
                 assert server.act("stats")[0]["chunks_from_disk"] == 1
                 for _ in range(3):

@@ -3,7 +3,6 @@
 import contextlib
 import json
 import shutil
-import time
 import tomllib
 
 import grpc
@@ -53,11 +52,8 @@ def test_the_disk_answers_without_the_store_and_its_tombstone_holds(store, tmp_p
     for _ in range(2):
         store.reads.clear()
         with serving(store, "--disk", tmp_path / "disk", "--disk-capacity", "256MiB") as server:
-            # The server reads the disk's index after it is ready.
-            deadline = time.monotonic() + 60
-            while not stats(server)["disk_records"]:
-                assert time.monotonic() < deadline, "no record of the disk was restored"
-                time.sleep(0.01)
+            # The server restores the disk's index in the background. An eviction waits for all of it.
+            server.act("evict", {"url": "s3://lake/none.parquet"})
             assert server.scan("s3://lake/kept.parquet").to_pylist() == expected.to_pylist()
             assert store.reads == []
             assert stats(server)["chunks_from_disk"] == 2 * expected.num_columns

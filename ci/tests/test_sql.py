@@ -272,10 +272,12 @@ def test_keys_that_end_something(shell, servers):
     shell.ask("SELECT 4000 + 711;\r", "4711")
     # Each prompt is read at once: the shell ends if the terminal says nothing for two seconds.
     shell.until(shell.PROMPT)
-    # That for the names that complete is done as well.
-    wait_for_statements(servers[1], 0)
     shell.type("SELECT sum(value % 7) FROM generate_series(1, 1000000000000);\r")
-    wait_for_statements(servers[1], 1)
+    # A count would not do: the shell also runs statements in the background, to learn names.
+    deadline = time.monotonic() + 60
+    while not any("generate_series" in statement["sql"] for statement in servers[1].act("statements")[0]):
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
     shell.process.send_signal(signal.SIGINT)
     shell.until("cancelled")
     shell.until(shell.PROMPT)

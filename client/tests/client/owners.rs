@@ -14,6 +14,16 @@ use crate::fake::{
     Fake, HIGH, Step, URL, endpoint, failure, gone, halves, nodes, plan, rows, shared, then, values, versioned, whole,
 };
 
+/// Stops the clock while the result lives, so a slow machine causes no hedged request. Needs a runtime of one thread.
+///
+/// A paused clock alone jumps to the next timer while tasks wait for sockets. It does not while a blocking task runs.
+fn stop_clock() -> std::sync::mpsc::Sender<()> {
+    tokio::time::pause();
+    let (hold, released) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || released.recv());
+    hold
+}
+
 /// Two servers that both own the upper half, and a client of the first, whose plans are one share there.
 async fn two() -> (Fake, Fake, Client) {
     let (low, high) = (Fake::start().await, Fake::start().await);
@@ -55,8 +65,9 @@ fn without_store() -> Step {
     Step::Fail(failure(ErrorKind::Unavailable, "the store does not answer"))
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn where_one_owner_cannot_reach_the_store_another_may() {
+    let _clock = stop_clock();
     let (low, high, client) = two().await;
     high.answer_get("a", vec![without_store()]);
     low.answer_get("a", rows([1, 2]));
@@ -82,9 +93,10 @@ async fn where_the_only_owner_cannot_reach_the_store_somebody_else_may() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_store_that_is_gone_is_not_waited_for() {
     for both_own in [false, true] {
+        let _clock = stop_clock();
         let (low, high) = (Fake::start().await, Fake::start().await);
         let map = if both_own { shared } else { halves };
         low.answer_map(&map(1, Some(low.uri()), Some(high.uri())));
@@ -92,15 +104,22 @@ async fn a_store_that_is_gone_is_not_waited_for() {
         for fake in [&low, &high] {
             fake.answer_get("a", vec![without_store()]);
         }
-        let (delivered, error) = read(&low.connect().await).await;
+        // Only the first attempt could be hedged. The third needs the clock for its back-off.
+        let resume = async {
+            low.until("the second attempt arrives", |counts| !counts.gets.is_empty()).await;
+            tokio::time::resume();
+        };
+        let client = low.connect().await;
+        let ((delivered, error), ()) = tokio::join!(read(&client), resume);
         assert_eq!((delivered, error.unwrap().kind), (vec![], ErrorKind::Unavailable));
         assert_eq!((high.counts().gets.len(), low.counts().gets.len()), (2, 1));
         assert_eq!(low.counts().maps, 1);
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_share_goes_on_where_it_broke_off() {
+    let _clock = stop_clock();
     let (low, high, client) = two().await;
     high.answer_get("a", then(versioned(7, [1, 2]), broken()));
     low.answer_get("a", versioned(7, [1, 2, 3, 4]));
@@ -129,8 +148,9 @@ async fn an_answer_may_follow_objects_of_which_it_sent_nothing() {
     assert_eq!(read(&client).await, (vec![1, 2], None));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn rows_of_two_versions_are_never_joined() {
+    let _clock = stop_clock();
     let (low, high, client) = two().await;
     high.answer_get("a", then(versioned(7, [1, 2]), broken()));
     low.answer_get("a", versioned(8, [1, 2, 3, 4]));
@@ -144,8 +164,9 @@ async fn rows_of_two_versions_are_never_joined() {
     assert_eq!((delivered, error.unwrap().kind), (vec![1, 2, 3], ErrorKind::Changed), "fewer rows than came before");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn without_versions_what_broke_off_is_an_error() {
+    let _clock = stop_clock();
     let (low, high, client) = two().await;
     high.answer_get("a", then(rows([1, 2]), broken()));
     low.answer_get("a", rows([1, 2, 3, 4]));
@@ -247,8 +268,9 @@ async fn an_owner_that_is_gone_has_the_other_asked_at_once() {
     assert_eq!(read(&low.connect().await).await, (vec![1], None));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn the_owner_with_less_to_do_is_asked() {
+    let _clock = stop_clock();
     let (low, high, client) = two().await;
     for fake in [&low, &high] {
         fake.answer_get("a", then(rows([1]), Step::Hang));
@@ -348,8 +370,9 @@ async fn servers_that_send_each_other_the_client_get_it_twice_only() {
     assert_eq!(low.counts().epochs, [Some(1), Some(1), Some(NO_EPOCH)]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn any_server_tells_the_map_when_the_seed_is_gone() {
+    let _clock = stop_clock();
     let (seed, low) = (Fake::start().await, Fake::start().await);
     seed.answer_map(&halves(1, Some(low.uri()), Some(low.uri())));
     low.answer_map(&halves(2, Some(low.uri()), Some(low.uri())));
@@ -360,8 +383,9 @@ async fn any_server_tells_the_map_when_the_seed_is_gone() {
     assert_eq!((seed.counts().maps, low.counts().maps), (2, 2), "who answered is asked first");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn the_owner_that_says_it_has_less_to_do_is_asked() {
+    let _clock = stop_clock();
     let (low, high, client) = two().await;
     for fake in [&low, &high] {
         fake.answer_get("a", rows([1]));

@@ -362,8 +362,8 @@ async fn an_error_cancels_the_other_shares() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_that_pauses_blocks_its_server_and_nobody_else() {
-    // A stream's window is 8 MiB; the rest waits as batches and as frames on both sides.
-    const BOUND: usize = 8 + 16;
+    // A stream's window is 16 MiB; the rest waits as batches and as frames on both sides.
+    const BOUND: usize = 16 + 8;
     const VOLUME: i64 = 4 * BOUND as i64;
     let (fake, client) = Fake::alone().await;
     fake.answer_plan(Ok(plan([endpoint("endless", LOW, 1)])));

@@ -26,6 +26,11 @@ async fn start(disk: &Path, freshness: Freshness, capacity: ByteSize, store: &Ar
     Cache::with(settings, Arc::clone(store)).await
 }
 
+/// Waits until the index has so many records. A server restores it in the background, and reads the store meanwhile.
+async fn restored(cache: &Cache, records: u64) {
+    until("the disk's index is restored", || cache.server.engine().stats().disk_records == records).await;
+}
+
 /// Reads all columns, and checks the one that is known.
 async fn read(cache: &Cache, first: i64) {
     let batches = cache.client.scan("s3://lake/").send().await.unwrap().collect().await.unwrap();
@@ -67,6 +72,7 @@ async fn after_a_restart_the_store_is_asked_for_no_data() {
 
         // Memory for a fraction of it.
         let after = start(disk.path(), freshness, ByteSize::mib(1), &store).await;
+        restored(&after, 1 + 4 * 6).await;
         store.take_reads();
         for _ in 0..3 {
             read(&after, 0).await;
@@ -90,6 +96,7 @@ async fn what_was_overwritten_meanwhile_is_read_anew() {
 
     store.put("t.parquet", file(7, ROWS, 50_000, 2)).await;
     let after = start(disk.path(), Freshness::Always, ByteSize::mib(64), &store).await;
+    restored(&after, 1 + 4 * 2).await;
     read(&after, 7).await;
     // While it runs, too.
     store.put("t.parquet", file(9, ROWS, 50_000, 2)).await;
@@ -97,6 +104,7 @@ async fn what_was_overwritten_meanwhile_is_read_anew() {
     after.stop().await;
 
     let again = start(disk.path(), Freshness::Always, ByteSize::mib(64), &store).await;
+    restored(&again, 1 + 4 * 2).await;
     read(&again, 9).await;
     assert_eq!(again.settled().await.store_bytes, 0);
     again.stop().await;

@@ -114,13 +114,36 @@ async fn many_tasks_share_a_stream() {
     }
     let whole = exchange.scan(ScanRequest::new(URL)).await.unwrap();
     assert!(values(&whole.batches).into_iter().eq(0..100_000));
-    // What one call reads of a row group is looked up once.
-    let before = cache.server.engine().stats();
-    let all = try_join_all((0..64).map(|row| exchange.rows(&t, vec![row]))).await.unwrap();
-    assert!(all.iter().flat_map(column).eq(0..64));
-    let hits = cache.server.engine().stats().chunks_hit - before.chunks_hit;
-    assert!(hits < 64, "{hits} look-ups for 64 reads of two columns");
     drop(exchange);
+    cache.stop().await;
+}
+
+/// The runtime has one thread, so the client queues all reads before its connection sends any.
+#[tokio::test]
+async fn reads_of_one_message_look_each_chunk_up_once() {
+    let cache = Cache::start().await;
+    cache.store.put("t.parquet", file(0, 1_000, 1_000, 3)).await;
+    let exchange = cache.client.exchange().await.unwrap();
+    let template = template(&exchange, URL, &["c0", "c2"]);
+    exchange.rows(&template, vec![0]).await.unwrap();
+    let hits = || cache.server.engine().stats().chunks_hit;
+    let rows: Vec<u64> = (0..64).collect();
+
+    let before = hits();
+    let mut raw = Raw::open(&cache, ExchangeFormat::Protobuf).await;
+    let open = serde_json::json!([{"template": 1, "scan": {"url": URL, "columns": ["c0", "c2"]}}]);
+    let reads = serde_json::json!([{"template": 1, "tags": rows, "rows": rows}]);
+    raw.ask(&serde_json::json!({"open": open, "rows": reads}).to_string()).await;
+    let _schema = raw.next().await;
+    assert_eq!(raw.next().await.1.tags, rows, "one message answers all reads");
+    assert_eq!(hits() - before, 2, "the server joins 64 reads of two columns");
+    assert_eq!(raw.end().await.code(), Code::Ok);
+
+    let before = hits();
+    let all = try_join_all(rows.iter().map(|&row| exchange.rows(&template, vec![row]))).await.unwrap();
+    assert!(all.iter().flat_map(column).eq(0..64));
+    assert_eq!(hits() - before, 2, "the client sends queued reads in one message");
+    drop((exchange, template));
     cache.stop().await;
 }
 

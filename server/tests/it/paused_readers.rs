@@ -111,7 +111,8 @@ async fn who_takes_nothing_for_long_is_ended() {
     let channel = Endpoint::from_shared(format!("http://{}", cache.server.flight_addr())).unwrap().connect_lazy();
     let ticket = arrow_flight::Ticket { ticket: format!("{{\"url\": \"{}\"}}", url(0)).into() };
     let mut stream = FlightServiceClient::new(channel).do_get(ticket).await.unwrap().into_inner();
-    for _ in 0..3 {
+    // The server watches a reader from its second message on, so a third one could come too late.
+    for _ in 0..2 {
         assert!(stream.message().await.unwrap().is_some());
     }
     let metrics = cache.server.engine().metrics();

@@ -215,12 +215,12 @@ async fn bloom_filters_of_overwritten_versions_leave_memory_with_them() {
     cache.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn who_waited_for_a_listing_that_failed_does_not_ask_again() {
     let cache = start().await;
     let ticket = Ticket::Scan(ScanRequest::new("s3://lake/none/"));
     let (catalog, caller, meter) = (cache.server.engine().catalog(), Caller::everybody(), Arc::new(ScanMeter::default()));
-    // Asked in this process, all come before the first listing ends.
+    // The runtime has one thread, so all requests arrive before the first listing runs.
     let asked = futures::future::join_all((0..30).map(|_| catalog.plan(&ticket, &caller, &meter))).await;
     assert!(asked.into_iter().all(|answer| answer.is_err_and(|error| error.kind == flightcache::ErrorKind::NotFound)));
     assert!(cache.store.listings() <= 3, "{}", cache.store.listings());

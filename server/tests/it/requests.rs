@@ -1,7 +1,7 @@
 //! How often the store is asked.
 
 use arrow::array::{Array as _, RecordBatch};
-use flightcache::Transfer;
+use flightcache::{ConnectOptions, Transfer};
 use futures::TryStreamExt as _;
 use futures::future::try_join_all;
 use object_store::GetRange;
@@ -101,9 +101,14 @@ async fn most_of_a_large_answer_is_not_copied_by_the_client() {
         }
         shared
     };
-    let whole = shared(cache.client.scan(URL)).await;
+    // A message at a window's edge comes in two frames and is copied. Behind a slow reader every message is there, so the
+    // window holds the whole answer.
+    let location = format!("grpc://{}", cache.server.flight_addr());
+    let client = ConnectOptions::default().unread_bytes(64 << 20).connect(&location).await.unwrap();
+    let whole = shared(client.scan(URL)).await;
+    drop(client);
     assert_eq!(whole.len(), 30);
-    // A message at a window's edge comes in two frames, and is put together.
+    // A body that the connection reads to an unaligned address is copied as well.
     let count = whole.iter().filter(|shared| **shared).count();
     assert!(count >= 20, "{count} of 30 bodies stayed where they came");
     assert_eq!(shared(cache.client.scan(URL).columns(["c0"]).limit(8_192)).await, [false], "small ones are copied");
