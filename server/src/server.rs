@@ -105,6 +105,13 @@ impl Server {
         };
         let engine = EngineConfig { connect: peer_options(settings, &access), ..settings.engine() };
         let engine = Engine::new(&engine, sources, metrics, Arc::new(cluster), recorder)?;
+        let catalog = engine.catalog();
+        catalog.tables().catalogs().configure(
+            &settings.catalogs,
+            catalog.sources(),
+            settings.freshness,
+            settings.store_timeout,
+        )?;
         let sql = Sql::new(settings.sql(), Arc::clone(&engine), tokio::runtime::Handle::current())?;
 
         let (health, health_service) = tonic_health::server::health_reporter();
@@ -339,8 +346,9 @@ fn shared_settings(settings: &Settings) -> Vec<(String, String)> {
         (format!("{SOURCE_PREFIX}{}", source.url.trim_end_matches('/')), freshness.to_string())
     });
     let tables = settings.tables.iter().map(|(name, url)| (format!("table {name}"), url.clone()));
+    let catalogs = settings.catalogs.iter().map(|catalog| (format!("catalog {}", catalog.name()), catalog.summary()));
     let rest = [("replicas", settings.replicas.to_string()), ("access", settings.access.is_some().to_string())];
-    sources.chain(tables).chain(rest.map(|(name, value)| (name.to_owned(), value))).collect()
+    sources.chain(tables).chain(catalogs).chain(rest.map(|(name, value)| (name.to_owned(), value))).collect()
 }
 
 /// What this host's own name means to others, of the family of `bound` if that is IPv4.

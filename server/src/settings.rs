@@ -28,6 +28,7 @@ use crate::disk::{DiskConfig, WriteLimit};
 use crate::engine::EngineConfig;
 use crate::object::Freshness;
 use crate::sql::SqlConfig;
+use crate::table::CatalogSettings;
 
 /// Where gossip is, unless it is said.
 const GOSSIP_PORT: u16 = 50_053;
@@ -199,6 +200,10 @@ pub struct Settings {
     #[arg(skip)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty", with = "tables")]
     pub tables: BTreeMap<String, String>,
+    /// Catalogs, whose tables are named `catalog.namespace.table`.
+    #[arg(skip)]
+    #[serde(rename = "catalog", skip_serializing_if = "Vec::is_empty")]
+    pub catalogs: Vec<CatalogSettings>,
     /// What the object store charges, for the page on the admin port.
     #[arg(skip)]
     pub prices: Prices,
@@ -302,6 +307,7 @@ impl Default for Settings {
             detection_bound: Duration::from_secs(5),
             sources: Vec::new(),
             tables: BTreeMap::new(),
+            catalogs: Vec::new(),
             prices: Prices::default(),
             open: false,
             access: None,
@@ -372,7 +378,7 @@ impl Settings {
         obsolete.into_iter().filter_map(|(is_set, warning)| is_set.then_some(warning))
     }
 
-    /// The settings as TOML, secrets masked: those of source options, and headers for a collector.
+    /// The settings as TOML, secrets masked: those of source options and catalogs, and headers for a collector.
     pub fn to_toml(&self) -> Result<String> {
         let mut shown = self.clone();
         for source in &mut shown.sources {
@@ -419,6 +425,7 @@ impl Settings {
         if !self.disk.is_empty() && self.disk_capacity.as_u64() / (self.disk.len() as u64) < MIN_DISK_CAPACITY.as_u64() {
             return Err(Error::invalid(format!("disk_capacity must be at least {MIN_DISK_CAPACITY} for each directory")));
         }
+        CatalogSettings::check_names(&self.catalogs)?;
         self.check_access()?;
         self.check_cluster()
     }

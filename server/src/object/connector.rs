@@ -1,7 +1,7 @@
 //! Counts every HTTP request that reaches a store, retries included, and what makes a retry.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use http_body_util::{BodyExt as _, Limited};
@@ -50,11 +50,34 @@ impl Attempts {
 }
 
 /// Connects as usual, and counts.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct CountingConnector {
     pub(super) requests: IntCounter,
     pub(super) retried: IntCounter,
     pub(super) metadata: InstanceMetadata,
+}
+
+/// Gives all stores one client, so they share connections. They must have the same client options, and credentials that need no client.
+#[derive(Debug)]
+pub(super) struct SharedConnector {
+    connector: CountingConnector,
+    client: OnceLock<HttpClient>,
+}
+
+impl SharedConnector {
+    pub(super) fn new(connector: CountingConnector) -> Self {
+        Self { connector, client: OnceLock::new() }
+    }
+}
+
+impl HttpConnector for SharedConnector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        if let Some(client) = self.client.get() {
+            return Ok(client.clone());
+        }
+        let client = self.connector.connect(options)?;
+        Ok(self.client.get_or_init(|| client).clone())
+    }
 }
 
 #[derive(Debug)]

@@ -9,12 +9,13 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
 
-use super::connector::{CountingConnector, InstanceMetadata};
+use super::connector::{CountingConnector, InstanceMetadata, SharedConnector};
 use super::freshness::Freshness;
 use super::local::LocalFiles;
 use super::pattern::Pattern;
 use super::source::{Backend, Int96Unit, ObjectRef, Source};
 use super::url::{RequestUrl, UrlKind, canonical, scope_of};
+use super::vended::{Renewer, S3Store, VendedCredentials};
 use crate::access::Caller;
 use crate::telemetry::metrics::Metrics;
 
@@ -160,6 +161,26 @@ impl SourceRegistry {
         self.literal(url, caller)
     }
 
+    /// The innermost source of a canonical URL that ends in `/` and is taken literally. The caller of this checks rights.
+    pub(crate) fn source_of_directory(&self, url: &str) -> Result<&Arc<Source>> {
+        RequestUrl::parse_literal(url)?;
+        self.source_of(url, &Caller::everybody())
+    }
+
+    /// Reads the objects below a directory with a catalog's credentials from now on, through all clones of this registry. The directory has
+    /// to lie in a source. Stores other than S3 need no credentials.
+    pub(crate) fn vend(&self, directory: &str, credentials: &VendedCredentials, renewer: &Renewer) -> Result<()> {
+        let around = self.source_of_directory(directory)?;
+        let within =
+            self.sources.iter().filter(|source| source.root.len() > directory.len() && source.root.starts_with(directory));
+        for source in within.chain([around]) {
+            if let Backend::S3 { store, .. } = &source.backend {
+                store.vend(&directory[source.base.len()..], credentials, Arc::clone(renewer))?;
+            }
+        }
+        Ok(())
+    }
+
     fn literal(&self, url: &str, caller: &Caller) -> Result<ObjectRef> {
         let source = self.source_of(url, caller)?;
         let path = Path::parse(&url[source.base.len()..]);
@@ -204,7 +225,9 @@ fn open(source: &SourceConfig<'_>, metrics: &Metrics) -> Result<(Arc<dyn ObjectS
         retried: metrics.store_retries.clone(),
         metadata: metadata.clone(),
     };
-    let store = Arc::new(builder.with_http_connector(connector).build().map_err(|e| failed(e.to_string()))?);
+    let template = builder.clone().with_http_connector(SharedConnector::new(connector.clone()));
+    let own = builder.with_http_connector(connector).build().map_err(|e| failed(e.to_string()))?;
+    let store = Arc::new(S3Store::new(own, template));
     Ok((Arc::clone(&store) as _, Backend::S3 { store, metadata }))
 }
 

@@ -4,12 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use object_store::ObjectStore;
-use object_store::aws::AmazonS3;
 use object_store::path::Path;
 
 use super::connector::InstanceMetadata;
 use super::freshness::Freshness;
 use super::local::LocalFiles;
+use super::vended::S3Store;
 
 /// One declared root.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ pub struct Source {
 #[derive(Clone)]
 pub(super) enum Backend {
     S3 {
-        store: Arc<AmazonS3>,
+        store: Arc<S3Store>,
         /// Where the store's client asks for credentials when it has none.
         metadata: InstanceMetadata,
     },

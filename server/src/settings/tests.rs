@@ -101,3 +101,26 @@ fn a_cluster_is_set_by_flags_and_printed() {
     assert_eq!(host_of("grpc+tcp://[::1]:50051").as_deref(), Some("::1"));
     assert_eq!(host_of("grpc+unix:///a.sock"), None);
 }
+
+#[test]
+fn catalogs_are_read_and_printed_without_secrets() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let read = |toml: &str| {
+        std::fs::write(file.path(), toml).unwrap();
+        flags(&["--config", file.path().to_str().unwrap(), "--source", "s3://b/"]).settings()
+    };
+    let prod = "[[catalog]]\nname = 'prod'\nkind = 'iceberg-rest'\nuri = 'https://catalog.example/'\n";
+    let glue =
+        "[[catalog]]\nname = 'aws'\nkind = 'glue'\nglue.id = 123456789012\naccess_key_id = 'id'\nsecret_access_key = 'hush'\n";
+    let settings = read(&format!("{prod}credential = 'id:hush'\n'header.X-Key' = 'hush'\n{glue}")).unwrap();
+    let printed = settings.to_toml().unwrap();
+    assert!(!format!("{printed} {settings:?}").contains("hush"), "{printed}");
+    let again: Settings = toml::from_str(&printed).unwrap();
+    let summaries: Vec<_> = again.catalogs.iter().map(CatalogSettings::summary).collect();
+    assert_eq!(summaries, ["iceberg-rest https://catalog.example/", "glue 123456789012"]);
+    for (toml, named) in [(format!("{prod}{}", prod.replace("prod", "Prod")), "twice"), (format!("{prod}tokn = 'hush'"), "tokn")]
+    {
+        let error = read(&toml).unwrap_err().message;
+        assert!(error.contains(named) && !error.contains("hush"), "{error}");
+    }
+}

@@ -3,6 +3,7 @@
 
 mod access;
 mod aggregates;
+mod catalogs;
 mod chunk_sets;
 mod cluster;
 mod directories;

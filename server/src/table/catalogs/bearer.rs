@@ -1,0 +1,117 @@
+//! Bearer tokens for a REST catalog: a configured one, or those of OAuth's client credentials grant (RFC 6749, section 4.4).
+
+use std::time::Duration;
+
+use flightcache_proto::{Error, ErrorKind, Result};
+use http::{HeaderMap, HeaderValue};
+use serde::Deserialize;
+use serde_json::Value;
+use url::{Url, form_urlencoded};
+
+use super::latest::Latest;
+use super::secret::SecretSource;
+use super::settings::CatalogSettings;
+use super::sigv4::Signer;
+use super::transport::{Request, Transport};
+
+/// The scope that the REST specification names.
+const DEFAULT_SCOPE: &str = "catalog";
+/// A token is replaced this long before it expires, or in the last fifth of a short lifetime.
+const REFRESH_MARGIN: Duration = Duration::from_mins(5);
+
+pub(super) enum Bearer {
+    Token(SecretSource),
+    OAuth(Box<OAuthClient>),
+}
+
+pub(super) struct OAuthClient {
+    url: Url,
+    /// The catalog issues the tokens itself, so it gets its headers and signature. Another server gets neither.
+    is_at_catalog: bool,
+    headers: HeaderMap,
+    /// The fields of the request, but for the secret.
+    form: Vec<(&'static str, String)>,
+    secret: SecretSource,
+    token: Latest<AccessToken>,
+}
+
+#[derive(Clone)]
+struct AccessToken {
+    header: HeaderValue,
+    /// A token without a stated lifetime is used until the catalog rejects it.
+    refresh_after: Duration,
+}
+
+#[derive(Deserialize)]
+struct TokenResponse {
+    access_token: String,
+    /// Seconds. Some servers send them as a string.
+    #[serde(default)]
+    expires_in: Value,
+}
+
+impl Bearer {
+    /// `None` if the settings have no credentials of this kind.
+    pub(super) fn new(settings: &CatalogSettings, catalog: &Url) -> Result<Option<Self>> {
+        let Some(secret) = SecretSource::new(settings.client_secret.as_ref(), settings.client_secret_file.as_deref())? else {
+            return Ok(SecretSource::new(settings.token.as_ref(), settings.token_file.as_deref())?.map(Self::Token));
+        };
+        let own = format!("{}/v1/oauth/tokens", catalog.as_str().trim_end_matches('/'));
+        let url = settings.endpoint("oauth2_server_uri", settings.oauth2_server_uri.as_ref().unwrap_or(&own))?;
+        let is_at_catalog = url.origin() == catalog.origin();
+        let form = [
+            ("grant_type", Some("client_credentials")),
+            ("client_id", settings.client_id.as_deref()),
+            ("scope", Some(settings.scope.as_deref().unwrap_or(DEFAULT_SCOPE))),
+            ("audience", settings.audience.as_deref()),
+            ("resource", settings.resource.as_deref()),
+        ];
+        let form = form.into_iter().filter_map(|(name, value)| Some((name, value?.to_owned()))).collect();
+        let headers = if is_at_catalog { settings.header_map()? } else { HeaderMap::new() };
+        Ok(Some(Self::OAuth(Box::new(OAuthClient { url, is_at_catalog, headers, form, secret, token: Latest::default() }))))
+    }
+
+    /// The value of `Authorization`. `rejected` is one that the catalog has just refused, and is replaced if that is possible.
+    pub(super) async fn header(
+        &self,
+        transport: &Transport,
+        signer: Option<&Signer>,
+        rejected: Option<&HeaderValue>,
+    ) -> Result<HeaderValue> {
+        match self {
+            Self::Token(token) => header_of(&token.read().await?),
+            Self::OAuth(client) => {
+                let is_fresh = |token: &AccessToken, age: Duration| age < token.refresh_after && Some(&token.header) != rejected;
+                Ok(client.token.get(is_fresh, client.fetch(transport, signer)).await?.0.header)
+            }
+        }
+    }
+}
+
+impl OAuthClient {
+    async fn fetch(&self, transport: &Transport, signer: Option<&Signer>) -> Result<AccessToken> {
+        let secret = self.secret.read().await?;
+        let form = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(&self.form)
+            .append_pair("client_secret", &secret)
+            .finish();
+        let mut request = Request::post(self.url.clone(), self.headers.clone(), "application/x-www-form-urlencoded", form);
+        request.secret = Some(secret);
+        let response: TokenResponse =
+            transport.send(&request, signer.filter(|_| self.is_at_catalog)).await.map_err(|failure| {
+                let kind = if failure.error.kind == ErrorKind::Unavailable { ErrorKind::Unavailable } else { ErrorKind::Denied };
+                Error::new(kind, format!("no OAuth token from {}: {}", self.url, failure.error))
+            })?;
+        let seconds = response.expires_in.as_u64().or_else(|| response.expires_in.as_str()?.parse().ok());
+        let lifetime = seconds.map_or(Duration::MAX, Duration::from_secs);
+        let refresh_after = lifetime.saturating_sub(REFRESH_MARGIN.min(lifetime / 5));
+        Ok(AccessToken { header: header_of(&response.access_token)?, refresh_after })
+    }
+}
+
+fn header_of(token: &str) -> Result<HeaderValue> {
+    let header = HeaderValue::from_str(&format!("Bearer {token}"));
+    let mut header = header.map_err(|_| Error::new(ErrorKind::Denied, "the token has a character that HTTP does not allow"))?;
+    header.set_sensitive(true);
+    Ok(header)
+}

@@ -1,0 +1,141 @@
+//! The latest result of one request to a catalog, which concurrent callers share.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use flightcache_proto::Result;
+use tokio::time::Instant;
+
+/// Requests run one at a time, and are numbered as they begin. A caller takes the last result if
+///
+/// 1. its request began after the caller arrived, even if it failed; or
+/// 2. it is a value that the caller finds fresh at its age.
+///
+/// So any number of callers that arrive during one request cause one more at most.
+pub(super) struct Latest<T> {
+    /// Never held across an await.
+    state: Mutex<State<T>>,
+    /// Held while the request is in flight. So callers of [`Latest::get`] run in tasks that no reader can pause.
+    turn: tokio::sync::Mutex<()>,
+}
+
+struct State<T> {
+    /// The number of the last request that began.
+    begun: u64,
+    /// The results of requests up to this number are not used again.
+    invalidated: u64,
+    last: Option<Fetched<T>>,
+}
+
+struct Fetched<T> {
+    number: u64,
+    asked_at: Instant,
+    result: Result<T>,
+}
+
+impl<T> Default for Latest<T> {
+    fn default() -> Self {
+        Self { state: Mutex::new(State { begun: 0, invalidated: 0, last: None }), turn: tokio::sync::Mutex::default() }
+    }
+}
+
+impl<T: Clone> Latest<T> {
+    fn state(&self) -> MutexGuard<'_, State<T>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The last value and when it was asked for, if it is fresh.
+    pub(super) fn peek(&self, is_fresh: impl Fn(&T, Duration) -> bool) -> Option<(T, Instant)> {
+        self.usable(u64::MAX, &is_fresh)?.ok()
+    }
+
+    /// A value and when it was asked for. `fetch` is polled only if no other request's result will do.
+    pub(super) async fn get(
+        &self,
+        is_fresh: impl Fn(&T, Duration) -> bool,
+        fetch: impl Future<Output = Result<T>>,
+    ) -> Result<(T, Instant)> {
+        let begun_before = self.state().begun;
+        if let Some(result) = self.usable(begun_before, &is_fresh) {
+            return result;
+        }
+        let _turn = self.turn.lock().await;
+        if let Some(result) = self.usable(begun_before, &is_fresh) {
+            return result;
+        }
+        let number = {
+            let mut state = self.state();
+            state.begun += 1;
+            state.begun
+        };
+        let asked_at = Instant::now();
+        let result = fetch.await;
+        self.state().last = Some(Fetched { number, asked_at, result: result.clone() });
+        Ok((result?, asked_at))
+    }
+
+    fn usable(&self, begun_before: u64, is_fresh: &impl Fn(&T, Duration) -> bool) -> Option<Result<(T, Instant)>> {
+        let state = self.state();
+        let last = state.last.as_ref().filter(|last| last.number > state.invalidated)?;
+        let is_usable =
+            last.number > begun_before || last.result.as_ref().is_ok_and(|value| is_fresh(value, last.asked_at.elapsed()));
+        is_usable.then(|| last.result.clone().map(|value| (value, last.asked_at)))
+    }
+
+    /// Invalidates the last value and the request in flight, unless there is a value that is not outdated.
+    pub(super) fn invalidate(&self, is_outdated: impl Fn(&T) -> bool) {
+        let mut state = self.state();
+        if state.last.as_ref().and_then(|last| last.result.as_ref().ok()).is_none_or(is_outdated) {
+            state.invalidated = state.begun;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+    use std::pin::pin;
+
+    use flightcache_proto::Error;
+    use futures::poll;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    const NEVER: fn(&i32, Duration) -> bool = |_, _| false;
+    const FOR_A_MINUTE: fn(&i32, Duration) -> bool = |_, age| age < Duration::from_mins(1);
+
+    #[tokio::test]
+    async fn callers_share_the_first_request_that_begins_after_them() {
+        for second in [Ok(2), Err(Error::internal("down"))] {
+            let latest = Latest::default();
+            let (respond, response) = oneshot::channel();
+            let mut early = pin!(latest.get(NEVER, async { Ok(response.await.unwrap()) }));
+            let mut late = pin!(latest.get(NEVER, ready(second.clone())));
+            let mut later = pin!(latest.get(NEVER, ready(Ok(3))));
+            assert!(poll!(&mut early).is_pending() && poll!(&mut late).is_pending() && poll!(&mut later).is_pending());
+            respond.send(1).unwrap();
+            let results = [early.await, late.await, later.await].map(|result| result.map(|(value, _)| value));
+            assert_eq!(results, [Ok(1), second.clone(), second]);
+            assert_eq!(latest.get(NEVER, ready(Ok(4))).await.unwrap().0, 4);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn values_age_and_are_invalidated_even_in_flight() {
+        let latest = Latest::default();
+        let get = async |value: i32| latest.get(FOR_A_MINUTE, ready(Ok(value))).await.unwrap().0;
+        assert_eq!([get(1).await, get(2).await], [1, 1]);
+        tokio::time::advance(Duration::from_mins(1)).await;
+        assert_eq!(get(3).await, 3);
+        latest.invalidate(|value| *value == 1);
+        assert_eq!(get(4).await, 3);
+        latest.invalidate(|value| *value == 3);
+        let interrupted = async {
+            latest.invalidate(|_| true);
+            Ok(5)
+        };
+        assert_eq!(latest.get(FOR_A_MINUTE, interrupted).await.unwrap().0, 5);
+        assert_eq!(get(6).await, 6);
+    }
+}

@@ -1,0 +1,95 @@
+//! The name of a catalog's table, and its text form: `prod.sales.orders`, `prod."north.east".2024."Orders"`.
+
+use std::fmt;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct CatalogTableName {
+    pub catalog: String,
+    /// One part for each level.
+    pub namespace: Vec<String>,
+    pub table: String,
+}
+
+impl CatalogTableName {
+    /// Reads three or more parts between dots. A part may be in double quotes, in which a quote is doubled. Letter case is kept.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let mut parts = Vec::new();
+        let mut rest = text;
+        loop {
+            let (part, after) = first_part(rest).filter(|(part, _)| !part.is_empty())?;
+            parts.push(part);
+            if after.is_empty() {
+                break;
+            }
+            rest = after.strip_prefix('.')?;
+        }
+        let table = parts.pop().filter(|_| parts.len() >= 2)?;
+        Some(Self { catalog: parts.remove(0), namespace: parts, table })
+    }
+
+    pub(super) fn parts(&self) -> impl Iterator<Item = &String> {
+        [&self.catalog].into_iter().chain(&self.namespace).chain([&self.table])
+    }
+}
+
+/// The part that a text begins with, and the text after it.
+fn first_part(text: &str) -> Option<(String, &str)> {
+    let Some(mut rest) = text.strip_prefix('"') else {
+        let (part, after) = text.split_at(text.find(['.', '"']).unwrap_or(text.len()));
+        return Some((part.to_owned(), after));
+    };
+    let mut part = String::new();
+    loop {
+        let (piece, after) = rest.split_once('"')?;
+        part.push_str(piece);
+        let Some(more) = after.strip_prefix('"') else { return Some((part, after)) };
+        part.push('"');
+        rest = more;
+    }
+}
+
+/// A name as a quoted identifier of SQL.
+pub(super) fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+pub(super) fn is_same_ignoring_case(a: &str, b: &str) -> bool {
+    a == b || a.to_lowercase() == b.to_lowercase()
+}
+
+/// Parts are quoted where SQL would change or refuse their characters.
+impl fmt::Display for CatalogTableName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let is_plain = |part: &str| {
+            part.starts_with(|c: char| !c.is_ascii_digit()) && part.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_'))
+        };
+        let parts: Vec<String> = self.parts().map(|part| if is_plain(part) { part.clone() } else { quoted(part) }).collect();
+        f.write_str(&parts.join("."))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn parts_are_split_at_dots_outside_quotes() {
+        let name = CatalogTableName::parse(r#"prod."north.east".my-2024."say ""Hi""""#).unwrap();
+        assert_eq!(name.parts().collect::<Vec<_>>(), ["prod", "north.east", "my-2024", "say \"Hi\""]);
+        assert_eq!(name.to_string(), r#"prod."north.east"."my-2024"."say ""Hi""""#);
+        for text in ["", "a", "a.b", "a..c", "a.b.c.", ".a.b.c", "a.b.\"c", "a.b.\"c\"d", "a.b.c\"d\"", "a.b.\"\""] {
+            assert_eq!(CatalogTableName::parse(text), None, "{text}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn the_text_form_round_trips(mut parts in prop::collection::vec("[aB1_.\" /é]{1,4}", 3..6)) {
+            let table = parts.pop().unwrap();
+            let name = CatalogTableName { catalog: parts.remove(0), namespace: parts, table };
+            prop_assert_eq!(CatalogTableName::parse(&name.to_string()), Some(name));
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! What a REST catalog's `LoadTableResult` says: where the table is, and with which credentials it is read.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use flightcache_proto::{Error, ErrorKind, Result};
+use object_store::aws::AwsCredential;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::protocol::{CatalogTable, Properties, directory_of, unsupported, url_of};
+use super::sigv4::are_well_formed;
+use crate::object::vended::VendedCredentials;
+
+/// Directories of one table that get credentials of their own.
+const MAX_DIRECTORIES: usize = 64;
+
+/// The metadata is skipped but for its location. The table's format reads it from the store.
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct LoadedTable {
+    metadata_location: Option<String>,
+    metadata: Metadata,
+    #[serde(default)]
+    config: Properties,
+    storage_credentials: Option<Vec<StorageCredential>>,
+    remote_signing_config: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+struct Metadata {
+    location: String,
+}
+
+#[derive(Deserialize)]
+struct StorageCredential {
+    prefix: String,
+    #[serde(default)]
+    config: Properties,
+}
+
+impl LoadedTable {
+    pub(super) fn location(&self) -> String {
+        directory_of(&self.metadata.location)
+    }
+
+    /// `plans_on_server` is the catalog's mode, which the table's own overrides.
+    pub(super) fn table(&self, plans_on_server: bool) -> Result<CatalogTable> {
+        if self.config.get("scan-planning-mode").map_or(plans_on_server, |mode| mode.eq_ignore_ascii_case("server")) {
+            return Err(unsupported("the catalog requires server-side scan planning, which is not supported"));
+        }
+        let metadata = self.metadata_location.as_deref().filter(|path| !path.is_empty());
+        let metadata = metadata.ok_or_else(|| unsupported("the catalog states no metadata-location for this Iceberg table"))?;
+        Ok(CatalogTable::Iceberg { location: self.location(), metadata_url: url_of(metadata) })
+    }
+
+    /// Fails if the catalog was asked for credentials, and offers only to sign requests itself.
+    pub(super) fn check_signing(&self) -> Result<()> {
+        let signs = self.remote_signing_config.is_some() || self.config.is("s3.remote-signing-enabled", "true");
+        if signs && self.credentials_for(&self.location())?.is_none() {
+            return Err(unsupported(
+                "the catalog offers only remote signing, which is not supported: let it vend credentials, or set \
+                 vended_credentials = false to read with the source's own",
+            ));
+        }
+        Ok(())
+    }
+
+    /// The location, and the directories in it that credentials are stated for. Prefixes elsewhere are not this table's to claim.
+    pub(super) fn credential_directories(&self) -> Vec<String> {
+        let location = self.location();
+        let stated = self.storage_credentials.iter().flatten().map(|credential| directory_of(&credential.prefix));
+        let within: BTreeSet<String> = stated.filter(|url| url.starts_with(&location)).chain([location.clone()]).collect();
+        within.into_iter().take(MAX_DIRECTORIES).collect()
+    }
+
+    /// The S3 credentials with the longest prefix of a directory, or else those of `config`.
+    pub(super) fn credentials_for(&self, directory: &str) -> Result<Option<VendedCredentials>> {
+        let stated = self.storage_credentials.iter().flatten().filter_map(|StorageCredential { prefix, config }| {
+            // A prefix may be a scheme alone, which is no URL.
+            let prefix = match prefix.trim_end_matches([':', '/']) {
+                "s3" | "s3a" | "s3n" => "s3".to_owned(),
+                _ => url_of(prefix),
+            };
+            directory.starts_with(&prefix).then_some((prefix.len(), credentials_in(config)?))
+        });
+        let longest = stated.max_by_key(|(prefix_bytes, _)| *prefix_bytes).map(|(_, credentials)| credentials);
+        match longest.or_else(|| credentials_in(&self.config)) {
+            Some(credentials) if !are_well_formed(&credentials.keys) => {
+                Err(Error::new(ErrorKind::Corrupt, "the catalog vends credentials with a character that HTTP does not allow"))
+            }
+            credentials => Ok(credentials),
+        }
+    }
+}
+
+fn credentials_in(config: &Properties) -> Option<VendedCredentials> {
+    let keys = AwsCredential {
+        key_id: config.get("s3.access-key-id")?,
+        secret_key: config.get("s3.secret-access-key")?,
+        token: config.get("s3.session-token"),
+    };
+    let expires_ms = config.get("s3.session-token-expires-at-ms").and_then(|ms| ms.parse().ok());
+    let expires_at = expires_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
+    Some(VendedCredentials { keys: Arc::new(keys), expires_at })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn loaded(mut response: Value) -> LoadedTable {
+        response["metadata-location"] = json!("s3a://lake/t/metadata/1.metadata.json");
+        response["metadata"] = json!({"location": "s3a://lake/t", "snapshots": []});
+        serde_json::from_value(response).unwrap()
+    }
+
+    fn keys(id: &str) -> Value {
+        json!({"s3.access-key-id": id, "s3.secret-access-key": "hush", "s3.session-token-expires-at-ms": "1500"})
+    }
+
+    #[test]
+    fn the_longest_prefix_wins_within_the_location() {
+        let stated = [("s3", "any"), ("s3a://lake/t", "table"), ("s3://lake/t/data", "data"), ("s3://lake/other/", "other")];
+        let stated = stated.map(|(prefix, id)| json!({"prefix": prefix, "config": keys(id)}));
+        let table = loaded(json!({"config": keys("config"), "storage-credentials": stated}));
+        assert_eq!(table.credential_directories(), ["s3://lake/t/", "s3://lake/t/data/"]);
+        let key_id = |table: &LoadedTable, url: &str| table.credentials_for(url).unwrap().unwrap().keys.key_id.clone();
+        assert_eq!(["s3://lake/t/", "s3://lake/t/data/", "s3://sea/"].map(|url| key_id(&table, url)), ["table", "data", "any"]);
+        let expires_at = table.credentials_for("s3://lake/t/").unwrap().unwrap().expires_at;
+        assert_eq!(expires_at, Some(UNIX_EPOCH + Duration::from_millis(1_500)));
+        assert_eq!(key_id(&loaded(json!({"config": keys("config"), "storage-credentials": null})), "s3://lake/t/"), "config");
+        assert!(loaded(json!({"config": keys("a\nb")})).credentials_for("s3://lake/t/").is_err());
+    }
+
+    #[test]
+    fn what_only_the_catalog_can_do_is_refused_by_name() {
+        let planned = |mode: &str, by_catalog: bool| loaded(json!({"config": {"scan-planning-mode": mode}})).table(by_catalog);
+        assert!(planned("server", false).unwrap_err().message.contains("scan planning"));
+        assert!(planned("", true).is_err() && planned("client", true).is_ok());
+        let mut config = json!({"s3.remote-signing-enabled": "true"});
+        assert!(loaded(json!({"config": config})).check_signing().unwrap_err().message.contains("remote signing"));
+        config["s3.access-key-id"] = json!("id");
+        config["s3.secret-access-key"] = json!("hush");
+        loaded(json!({"config": config})).check_signing().unwrap();
+    }
+}

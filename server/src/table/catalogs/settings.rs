@@ -1,0 +1,338 @@
+//! A `[[catalog]]` of the configuration file. Its keys have Iceberg's property names as aliases.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+
+use flightcache_proto::{Error, Result};
+use http::{HeaderMap, HeaderName, HeaderValue};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use url::Url;
+
+use super::secret::Secret;
+use crate::access::is_trusted_url;
+
+/// The catalog of SQL that has the server's own table names.
+const RESERVED_NAME: &str = "flightcache";
+const MAX_NAME_BYTES: usize = 64;
+
+/// The protocol of a catalog.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CatalogKind {
+    /// Iceberg's REST catalog API.
+    IcebergRest,
+    /// The AWS Glue Data Catalog.
+    Glue,
+}
+
+impl fmt::Display for CatalogKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::IcebergRest => "iceberg-rest",
+            Self::Glue => "glue",
+        })
+    }
+}
+
+/// One catalog, as docs/catalogs.md describes it. It is made by deserializing, which checks it. Serializing masks its secrets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "BTreeMap<String, Value>")]
+pub struct CatalogSettings {
+    pub(super) name: String,
+    pub(super) kind: CatalogKind,
+    pub(super) uri: Option<String>,
+    pub(super) allow_http: Option<bool>,
+    pub(super) warehouse: Option<String>,
+    pub(super) prefix: Option<String>,
+    pub(super) vended_credentials: Option<bool>,
+    pub(super) token: Option<Secret>,
+    pub(super) token_file: Option<PathBuf>,
+    pub(super) client_id: Option<String>,
+    pub(super) client_secret: Option<Secret>,
+    pub(super) client_secret_file: Option<PathBuf>,
+    pub(super) oauth2_server_uri: Option<String>,
+    pub(super) scope: Option<String>,
+    pub(super) audience: Option<String>,
+    pub(super) resource: Option<String>,
+    pub(super) sigv4: Option<bool>,
+    pub(super) signing_name: Option<String>,
+    pub(super) region: Option<String>,
+    pub(super) catalog_id: Option<String>,
+    pub(super) access_key_id: Option<String>,
+    pub(super) secret_access_key: Option<Secret>,
+    pub(super) secret_access_key_file: Option<PathBuf>,
+    pub(super) session_token: Option<Secret>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) headers: BTreeMap<String, Secret>,
+}
+
+impl CatalogSettings {
+    /// The first part of its tables' names.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub fn kind(&self) -> CatalogKind {
+        self.kind
+    }
+
+    /// What tells this catalog from others, for nodes to compare. Has no secret.
+    pub(crate) fn summary(&self) -> String {
+        let kind = self.kind.to_string();
+        let places = [&self.uri, &self.warehouse, &self.prefix, &self.region, &self.catalog_id].into_iter().flatten();
+        [&kind].into_iter().chain(places).map(String::as_str).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Fails if two catalogs have one name, in any letter case.
+    pub(crate) fn check_names(catalogs: &[Self]) -> Result<()> {
+        for (at, catalog) in catalogs.iter().enumerate() {
+            if catalogs[..at].iter().any(|other| other.name.eq_ignore_ascii_case(&catalog.name)) {
+                return Err(Error::invalid(format!("catalog {:?} is declared twice", catalog.name)));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_signed(&self) -> bool {
+        self.kind == CatalogKind::Glue || self.sigv4.unwrap_or(self.signing_name.is_some())
+    }
+
+    /// A checked URL that this catalog's credentials may be sent to. Errors do not show it, as it may have a password.
+    pub(super) fn endpoint(&self, key: &str, text: &str) -> Result<Url> {
+        let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+        let url = url.ok_or_else(|| Error::invalid(format!("{key} is no URL such as https://catalog.example/")))?;
+        if !url.username().is_empty() || url.password().is_some() || url.query().is_some() || url.fragment().is_some() {
+            return Err(Error::invalid(format!("{key} must have no user, password, query or fragment")));
+        }
+        let has_credentials = self.has_token() || self.has_client_secret() || self.is_signed() || !self.headers.is_empty();
+        if has_credentials && !is_trusted_url(text) && self.allow_http != Some(true) {
+            return Err(Error::invalid(format!(
+                "credentials would be sent to {key} in clear text: use https://, or set allow_http = true"
+            )));
+        }
+        Ok(url)
+    }
+
+    pub(super) fn header_map(&self) -> Result<HeaderMap> {
+        let header = |(name, value): (&String, &Secret)| {
+            let invalid = || Error::invalid(format!("header {name:?} has a character that HTTP does not allow"));
+            let mut value = HeaderValue::from_str(&value.0).map_err(|_| invalid())?;
+            value.set_sensitive(true);
+            Ok((HeaderName::try_from(name).map_err(|_| invalid())?, value))
+        };
+        self.headers.iter().map(header).collect()
+    }
+
+    fn has_token(&self) -> bool {
+        self.token.is_some() || self.token_file.is_some()
+    }
+
+    fn has_client_secret(&self) -> bool {
+        self.client_secret.is_some() || self.client_secret_file.is_some()
+    }
+
+    /// Takes the keys that its kind of catalog has.
+    fn read(name: String, keys: &mut Keys) -> Result<Self> {
+        let kind = match keys.text(&["kind", "type"])?.as_deref() {
+            Some("iceberg-rest" | "rest") => CatalogKind::IcebergRest,
+            Some("glue") => CatalogKind::Glue,
+            _ => return Err(Error::invalid("kind has to be \"iceberg-rest\" or \"glue\"")),
+        };
+        let aws = |key: &str| [key.to_owned(), format!("rest.{key}"), format!("glue.{key}"), format!("client.{key}")];
+        let mut catalog = Self {
+            name,
+            kind,
+            uri: keys.text(&["uri", "glue.endpoint"])?,
+            allow_http: keys.flag(&["allow_http"])?,
+            warehouse: keys.text(&["warehouse"])?,
+            prefix: None,
+            vended_credentials: None,
+            token: None,
+            token_file: None,
+            client_id: None,
+            client_secret: None,
+            client_secret_file: None,
+            oauth2_server_uri: None,
+            scope: None,
+            audience: None,
+            resource: None,
+            sigv4: None,
+            signing_name: None,
+            region: keys.text(&["region", "signing_region", "rest.signing_region", "glue.region", "client.region"])?,
+            catalog_id: None,
+            access_key_id: keys.text(&aws("access_key_id"))?,
+            secret_access_key: keys.text(&aws("secret_access_key"))?.map(Secret),
+            secret_access_key_file: keys.text(&["secret_access_key_file"])?.map(PathBuf::from),
+            session_token: keys.text(&aws("session_token"))?.map(Secret),
+            headers: keys.headers(),
+        };
+        match kind {
+            CatalogKind::IcebergRest => catalog.read_rest(keys)?,
+            CatalogKind::Glue => catalog.catalog_id = keys.text(&["catalog_id", "glue.id"])?,
+        }
+        match keys.0.first() {
+            Some((key, _)) => Err(Error::invalid(format!("unknown key `{key}` for the kind {kind}; see docs/catalogs.md"))),
+            None => catalog.check().map(|()| catalog),
+        }
+    }
+
+    fn read_rest(&mut self, keys: &mut Keys) -> Result<()> {
+        self.prefix = keys.text(&["prefix"])?;
+        self.vended_credentials = keys.flag(&["vended_credentials"])?;
+        self.token = keys.text(&["token"])?.map(Secret);
+        self.token_file = keys.text(&["token_file"])?.map(PathBuf::from);
+        self.client_id = keys.text(&["client_id"])?;
+        self.client_secret = keys.text(&["client_secret"])?.map(Secret);
+        self.client_secret_file = keys.text(&["client_secret_file"])?.map(PathBuf::from);
+        self.oauth2_server_uri = keys.text(&["oauth2_server_uri"])?;
+        self.scope = keys.text(&["scope"])?;
+        self.audience = keys.text(&["audience"])?;
+        self.resource = keys.text(&["resource"])?;
+        self.sigv4 = keys.flag(&["sigv4", "sigv4_enabled", "rest.sigv4_enabled"])?;
+        self.signing_name = keys.text(&["signing_name", "rest.signing_name"])?;
+        if let Some(credential) = keys.text(&["credential"])? {
+            if self.client_id.is_some() || self.has_client_secret() {
+                return Err(Error::invalid("credential stands for client_id and client_secret: set one or the other"));
+            }
+            let (id, secret) = credential.split_once(':').unwrap_or(("", &credential));
+            self.client_id = (!id.is_empty()).then(|| id.to_owned());
+            self.client_secret = Some(Secret(secret.to_owned()));
+        }
+        Ok(())
+    }
+
+    fn check(&self) -> Result<()> {
+        let is_word = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'));
+        let has_secret_key = self.secret_access_key.is_some() || self.secret_access_key_file.is_some();
+        let mistakes = [
+            (self.name.len() > MAX_NAME_BYTES || !is_word(&self.name), "a name has at most 64 letters, digits, _ and -"),
+            (self.name.eq_ignore_ascii_case(RESERVED_NAME), "this name is reserved for the server's own tables"),
+            (self.kind == CatalogKind::IcebergRest && self.uri.is_none(), "uri is missing"),
+            (self.token.is_some() && self.token_file.is_some(), "set token or token_file, not both"),
+            (self.client_secret.is_some() && self.client_secret_file.is_some(), "set client_secret or its file, not both"),
+            (
+                self.secret_access_key.is_some() && self.secret_access_key_file.is_some(),
+                "set secret_access_key or its file, not both",
+            ),
+            (self.has_token() && self.has_client_secret(), "set a token or client credentials, not both"),
+            (self.client_id.is_some() && !self.has_client_secret(), "client_id needs a client_secret"),
+            (self.access_key_id.is_some() != has_secret_key, "access_key_id and secret_access_key need each other"),
+            (self.session_token.is_some() && !has_secret_key, "session_token needs access_key_id and secret_access_key"),
+            (has_secret_key && !self.is_signed(), "AWS keys need sigv4 = true"),
+            (!self.region.as_deref().is_none_or(is_word), "region is no name such as eu-west-1"),
+            (!self.signing_name.as_deref().is_none_or(is_word), "signing_name is no name such as s3tables"),
+        ];
+        if let Some((_, mistake)) = mistakes.into_iter().find(|(is_made, _)| *is_made) {
+            return Err(Error::invalid(mistake));
+        }
+        for (key, url) in [("uri", &self.uri), ("oauth2_server_uri", &self.oauth2_server_uri)] {
+            url.as_deref().map(|url| self.endpoint(key, url)).transpose()?;
+        }
+        self.header_map().map(drop)
+    }
+}
+
+/// Errors name keys, and never show a value other than the catalog's name.
+impl TryFrom<BTreeMap<String, Value>> for CatalogSettings {
+    type Error = Error;
+
+    fn try_from(table: BTreeMap<String, Value>) -> Result<Self> {
+        let mut keys = Keys(Vec::new());
+        for (key, value) in table {
+            keys.add(key, value)?;
+        }
+        let name = keys.text(&["name"])?.ok_or_else(|| Error::invalid("a catalog has no name"))?;
+        Self::read(name.clone(), &mut keys).map_err(|error| Error::invalid(format!("catalog {name:?}: {error}")))
+    }
+}
+
+/// The keys that are not taken yet, with their values as text. TOML reads `rest.sigv4-enabled` as a nested table, so those are flattened.
+struct Keys(Vec<(String, String)>);
+
+impl Keys {
+    fn add(&mut self, key: String, value: Value) -> Result<()> {
+        match value {
+            Value::Object(table) => {
+                return table.into_iter().try_for_each(|(inner, value)| self.add(format!("{key}.{inner}"), value));
+            }
+            Value::Array(_) => return Err(Error::invalid(format!("catalog: {key} takes one value, not a list"))),
+            Value::Null => {}
+            Value::String(text) => self.0.push((key, text)),
+            other => self.0.push((key, other.to_string())),
+        }
+        Ok(())
+    }
+
+    /// Takes the key that has one of these spellings, with `_` or `-`.
+    fn text(&mut self, spellings: &[impl AsRef<str>]) -> Result<Option<String>> {
+        let is_it = |key: &str| spellings.iter().any(|spelling| spelling.as_ref() == key.replace('-', "_"));
+        let mut found = self.0.extract_if(.., |(key, _)| is_it(key));
+        match (found.next(), found.next()) {
+            (Some((first, _)), Some((second, _))) => Err(Error::invalid(format!("{first} and {second} are the same key"))),
+            (Some((key, text)), None) if text.is_empty() => Err(Error::invalid(format!("{key} is empty"))),
+            (first, _) => Ok(first.map(|(_, text)| text)),
+        }
+    }
+
+    fn flag(&mut self, spellings: &[&str]) -> Result<Option<bool>> {
+        let flag = self.text(spellings)?.map(|text| text.to_ascii_lowercase().parse()).transpose();
+        flag.map_err(|_| Error::invalid(format!("{} has to be true or false", spellings[0])))
+    }
+
+    fn headers(&mut self) -> BTreeMap<String, Secret> {
+        let name_in = |key: &str| key.strip_prefix("headers.").or_else(|| key.strip_prefix("header.")).map(str::to_owned);
+        let headers = self.0.extract_if(.., |(key, _)| name_in(key).is_some());
+        headers.filter_map(|(key, value)| Some((name_in(&key)?, Secret(value)))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REST: &str = "name = 'prod'\nkind = 'iceberg-rest'\nuri = 'https://catalog.example/'\n";
+
+    fn read(toml: &str) -> Result<CatalogSettings, String> {
+        toml::from_str(toml).map_err(|error: toml::de::Error| error.message().to_owned())
+    }
+
+    #[test]
+    fn the_property_names_of_iceberg_are_aliases() {
+        let ours = "client_id = 'id'\nclient_secret = 'a:b'\noauth2_server_uri = 'https://login.example/t'\nsigv4 = true\n\
+                    signing_name = 'glue'\nregion = 'eu-west-1'\nheaders = {X-Realm = 'r'}";
+        let theirs = "credential = 'id:a:b'\noauth2-server-uri = 'https://login.example/t'\nrest.sigv4-enabled = 'true'\n\
+                      'rest.signing-name' = 'glue'\nrest.signing-region = 'eu-west-1'\nheader.X-Realm = 'r'";
+        assert_eq!(read(&format!("{REST}{theirs}")).unwrap(), read(&format!("{REST}{ours}")).unwrap());
+    }
+
+    #[test]
+    fn mistakes_are_named_and_secrets_are_not() {
+        let at = |uri: &str| format!("name = 'prod'\nkind = 'iceberg-rest'\ntoken = 'hush'\nuri = '{uri}'\n");
+        for (toml, named) in [
+            ("kind = 'glue'".to_owned(), "no name"),
+            ("name = 'prod'\nkind = 'hive'".to_owned(), "kind"),
+            ("name = 'Flightcache'\nkind = 'glue'".to_owned(), "reserved"),
+            ("name = 'a.b'\nkind = 'glue'".to_owned(), "letters"),
+            ("name = 'prod'\nkind = 'iceberg-rest'".to_owned(), "uri is missing"),
+            ("name = 'prod'\nkind = 'glue'\ntoken = 'hush'".to_owned(), "`token`"),
+            ("name = 'prod'\nkind = 'glue'\nregion = 'a/b'".to_owned(), "region"),
+            ("name = 'prod'\nkind = 'glue'\nsecret_access_key = 'hush'".to_owned(), "access_key_id"),
+            (at("catalog.example"), "no URL"),
+            (at("https://me:hush@catalog.example/"), "password"),
+            (at("http://catalog.example/"), "allow_http"),
+            (format!("{REST}token = ['hush']"), "token"),
+            (format!("{REST}token = 'hush'\ncredential = 'id:hush'"), "not both"),
+            (format!("{REST}client_id = 'id'"), "client_secret"),
+            (format!("{REST}client_id = 'id'\nclient-id = 'id'"), "same key"),
+            (format!("{REST}sigv4 = 'hush'"), "true or false"),
+            (format!("{REST}header.X-Key = \"hush\\n\""), "X-Key"),
+        ] {
+            let error = read(&toml).unwrap_err();
+            assert!(error.contains(named) && !error.contains("hush"), "{toml}: {error}");
+        }
+        read(&format!("{}allow_http = true", at("http://catalog.example/"))).unwrap();
+        read(&at("http://127.0.0.1:8181")).unwrap();
+    }
+}

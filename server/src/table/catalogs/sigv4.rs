@@ -1,0 +1,120 @@
+//! Signs requests with AWS Signature Version 4.
+
+use std::sync::Arc;
+
+use flightcache_proto::{Error, ErrorKind, Result};
+use http::header::AUTHORIZATION;
+use object_store::RetryConfig;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsAuthorizer, AwsCredential, AwsCredentialProvider};
+use object_store::client::HttpRequest;
+use url::Url;
+
+use super::secret::SecretSource;
+use super::settings::CatalogSettings;
+use super::transport::Request;
+
+/// Where Iceberg's clients put a bearer token when the signature takes its header.
+const RELOCATED_AUTHORIZATION: &str = "original-authorization";
+/// The library's own error is left out: it may show a URL with a web identity token.
+const NO_CREDENTIALS: &str = "the server has no AWS credentials to sign with: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
+                              give it a role, or set access_key_id and secret_access_key for the catalog";
+
+pub(super) struct Signer {
+    service: String,
+    region: String,
+    keys: Keys,
+}
+
+enum Keys {
+    Configured {
+        key_id: String,
+        secret: SecretSource,
+        token: Option<String>,
+    },
+    /// Found as for S3: in `AWS_*` variables, by web identity, or by the role of the container or instance.
+    Environment(AwsCredentialProvider),
+}
+
+/// The region of the settings, else that in an AWS host name, else that of the environment.
+pub(super) fn region(settings: &CatalogSettings) -> Option<String> {
+    let of_host = || region_of_host(Url::parse(settings.uri.as_deref()?).ok()?.host_str()?);
+    let of_environment = || AmazonS3Builder::from_env().get_config_value(&AmazonS3ConfigKey::Region);
+    settings.region.clone().or_else(of_host).or_else(of_environment).filter(|region| fits_a_header(region))
+}
+
+fn region_of_host(host: &str) -> Option<String> {
+    let labels = host.trim_end_matches(".cn").strip_suffix(".amazonaws.com")?.trim_end_matches(".vpce");
+    labels.rsplit_once('.').map(|(_, region)| region.to_owned())
+}
+
+/// Whether the library can sign with these keys. It panics on characters that a header cannot have.
+pub(super) fn are_well_formed(keys: &AwsCredential) -> bool {
+    fits_a_header(&keys.key_id) && keys.token.as_deref().is_none_or(fits_a_header)
+}
+
+fn fits_a_header(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+impl Signer {
+    /// Makes no request. Without a region it signs for `us-east-1`, as the S3 store does.
+    pub(super) fn new(settings: &CatalogSettings, service: &str) -> Result<Self> {
+        let secret = SecretSource::new(settings.secret_access_key.as_ref(), settings.secret_access_key_file.as_deref())?;
+        let keys = if let Some((key_id, secret)) = settings.access_key_id.clone().zip(secret) {
+            Keys::Configured { key_id, secret, token: settings.session_token.clone().map(|token| token.0) }
+        } else {
+            // The library finds credentials only as part of a store. This one is never asked for an object.
+            let retry = RetryConfig { max_retries: 2, ..RetryConfig::default() };
+            let store = AmazonS3Builder::from_env().with_bucket_name("unused").with_s3_express(false).with_retry(retry).build();
+            Keys::Environment(Arc::clone(store.map_err(|e| Error::invalid(format!("AWS credentials: {e}")))?.credentials()))
+        };
+        Ok(Self { service: service.to_owned(), region: region(settings).unwrap_or_else(|| "us-east-1".to_owned()), keys })
+    }
+
+    pub(super) async fn sign(&self, request: &mut Request) -> Result<()> {
+        let keys = match &self.keys {
+            Keys::Configured { key_id, secret, token } => {
+                Arc::new(AwsCredential { key_id: key_id.clone(), secret_key: secret.read().await?, token: token.clone() })
+            }
+            Keys::Environment(provider) => {
+                provider.get_credential().await.map_err(|_| Error::new(ErrorKind::Denied, NO_CREDENTIALS))?
+            }
+        };
+        if !are_well_formed(&keys) {
+            return Err(Error::new(ErrorKind::Denied, "the AWS access key id or session token has a character that none has"));
+        }
+        if let Some(bearer) = request.headers.remove(AUTHORIZATION) {
+            request.headers.insert(RELOCATED_AUTHORIZATION, bearer);
+        }
+        let mut signed = HttpRequest::new(request.body.clone().into());
+        *signed.method_mut() = request.method.clone();
+        *signed.uri_mut() = request.url.as_str().parse().map_err(|e| Error::invalid(format!("the request's URL: {e}")))?;
+        *signed.headers_mut() = std::mem::take(&mut request.headers);
+        AwsAuthorizer::new(&keys, &self.service, &self.region).authorize(&mut signed, None);
+        request.headers = std::mem::take(signed.headers_mut());
+        // The client derives it from the URL. HTTP/2 has `:authority` in its place.
+        request.headers.remove(http::header::HOST);
+        if let Some(token) = request.headers.get_mut("x-amz-security-token") {
+            token.set_sensitive(true);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_of_aws_name_their_region() {
+        for (host, region) in [
+            ("s3tables.eu-west-1.amazonaws.com", Some("eu-west-1")),
+            ("glue.cn-north-1.amazonaws.com.cn", Some("cn-north-1")),
+            ("vpce-1.glue.us-east-2.vpce.amazonaws.com", Some("us-east-2")),
+            ("glue.amazonaws.com", None),
+            ("catalog.example", None),
+        ] {
+            assert_eq!(region_of_host(host).as_deref(), region);
+        }
+    }
+}
