@@ -6,6 +6,7 @@ mod shell;
 mod show;
 mod statements;
 mod table;
+mod table_info;
 mod token;
 
 use std::path::PathBuf;
@@ -17,6 +18,7 @@ use clap::parser::ValueSource::CommandLine;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 use flightcache::action::{SlotMapAnswer, SlotMapRequest};
+use flightcache::table::{at_timestamp, at_version};
 use flightcache::{Client, ConnectOptions, Error, ErrorKind, Populate, Result, ScanRequest, Transfer};
 use flightcache_allocator as _;
 use flightcache_server::settings::Flags;
@@ -82,7 +84,7 @@ impl ConnectArgs {
 enum Command {
     /// Start a server in front of an object store. Other commands then find it on the same host.
     Serve(Box<Flags>),
-    /// Read rows of an object, a prefix ending in `/`, or a glob.
+    /// Read rows of an object, a prefix ending in `/`, a glob, or a table.
     Get {
         #[command(flatten)]
         scan: ScanArgs,
@@ -108,9 +110,10 @@ enum Command {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Show schema, row groups, sizes and what is resident.
+    /// Show schema, row groups, sizes and what is resident; of an Iceberg or Delta table, its snapshot.
     Info {
-        url: String,
+        #[command(flatten)]
+        table: TableArgs,
         #[arg(long)]
         json: bool,
     },
@@ -127,9 +130,10 @@ enum Command {
         #[command(flatten)]
         scan: ScanArgs,
     },
-    /// Forget an object, a prefix or a glob.
+    /// Forget an object, a prefix or a glob; an Iceberg or Delta table in all its versions.
     Evict {
-        url: String,
+        #[command(flatten)]
+        table: TableArgs,
         #[arg(long)]
         json: bool,
     },
@@ -194,8 +198,32 @@ impl OutputArgs {
 }
 
 #[derive(Args)]
-struct ScanArgs {
+struct TableArgs {
+    /// A URL, or a table's name.
     url: String,
+    /// A Delta version, or an Iceberg snapshot id, tag or branch.
+    #[arg(long, allow_negative_numbers = true)]
+    version: Option<String>,
+    /// Read an Iceberg or Delta table as it was then, such as "2026-12-01 00:00:00"; UTC without an offset.
+    #[arg(long, conflicts_with = "version")]
+    timestamp: Option<String>,
+}
+
+impl TableArgs {
+    /// The text that names the table in a request.
+    fn text(self) -> String {
+        match (self.version, self.timestamp) {
+            (Some(version), _) => at_version(&self.url, &version),
+            (None, Some(timestamp)) => at_timestamp(&self.url, &timestamp),
+            (None, None) => self.url,
+        }
+    }
+}
+
+#[derive(Args)]
+struct ScanArgs {
+    #[command(flatten)]
+    table: TableArgs,
     /// Columns, in the order wanted.
     #[arg(long, value_delimiter = ',')]
     columns: Option<Vec<String>>,
@@ -209,7 +237,7 @@ struct ScanArgs {
 
 impl ScanArgs {
     fn request(self) -> ScanRequest {
-        ScanRequest { columns: self.columns, filter: self.filter, limit: self.limit, ..ScanRequest::new(self.url) }
+        ScanRequest { columns: self.columns, filter: self.filter, limit: self.limit, ..ScanRequest::new(self.table.text()) }
     }
 }
 
@@ -247,7 +275,7 @@ fn main() -> ExitCode {
         },
     };
     let Err(error) = done else { return ExitCode::SUCCESS };
-    eprintln!("error: {error}");
+    output::print_error(&error);
     ExitCode::FAILURE
 }
 
@@ -307,8 +335,8 @@ async fn command(client: &Client, command: Command) -> Result<()> {
         }
         Command::Sql { statement: Some(text), output, .. } => output::script(client, &text, &output.target()?).await,
         Command::Sql { statement: None, file, output } => shell::run(client, file.as_deref(), &output.target()?).await,
-        Command::Info { url, json } => {
-            let objects = client.info(&url).await?;
+        Command::Info { table, json } => {
+            let objects = client.info(&table.text()).await?;
             if json { print_json(&objects) } else { show::info(&objects) }
         }
         Command::Stats { cluster: true, json } => {
@@ -320,8 +348,8 @@ async fn command(client: &Client, command: Command) -> Result<()> {
             if json { print_json(&stats) } else { show::stats(&stats) }
         }
         Command::Warm { scan } => warm(client, scan.request()).await,
-        Command::Evict { url, json } => {
-            let evicted = client.evict(&url).await?;
+        Command::Evict { table, json } => {
+            let evicted = client.evict(&table.text()).await?;
             if json {
                 return print_json(&evicted);
             }
@@ -381,4 +409,31 @@ async fn warm(client: &Client, request: ScanRequest) -> Result<()> {
 
 fn print_json(value: &impl serde::Serialize) -> Result<()> {
     output::print_line(&serde_json::to_string_pretty(value).map_err(|e| Error::internal(e.to_string()))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::error::ErrorKind::{ArgumentConflict, DisplayVersion};
+
+    use super::*;
+
+    fn table_of(arguments: &[&str]) -> Result<String, clap::error::ErrorKind> {
+        let arguments = std::iter::once(&"flightcache").chain(arguments);
+        match Cli::try_parse_from(arguments).map_err(|error| error.kind())?.command {
+            Command::Get { scan, .. } | Command::Warm { scan } => Ok(scan.request().url),
+            Command::Info { table, .. } | Command::Evict { table, .. } => Ok(table.text()),
+            _ => panic!("the command names no table"),
+        }
+    }
+
+    #[test]
+    fn tables_and_the_program_have_versions() {
+        for command in ["get", "warm", "info", "evict"] {
+            assert_eq!(table_of(&[command, "t"]), Ok("t".to_owned()));
+            assert_eq!(table_of(&[command, "--version", "-41", "t"]), Ok(at_version("t", "-41")));
+            assert_eq!(table_of(&[command, "t", "--timestamp", "2026-12-01"]), Ok(at_timestamp("t", "2026-12-01")));
+            assert_eq!(table_of(&[command, "t", "--version", "1", "--timestamp", "2026-12-01"]), Err(ArgumentConflict));
+        }
+        assert_eq!(table_of(&["--version"]), Err(DisplayVersion));
+    }
 }

@@ -48,6 +48,11 @@ pub(crate) fn print_line(text: &str) -> Result<()> {
     finish(writeln!(Pipe(io::stdout()), "{text}"))
 }
 
+/// An error may quote a table's metadata, so only its line breaks reach the terminal as control characters.
+pub(crate) fn print_error(error: &Error) {
+    eprintln!("error: {}", error.message.lines().map(printable).collect::<Vec<_>>().join("\n"));
+}
+
 fn finish(written: io::Result<()>) -> Result<()> {
     written.map_err(|e| Error::internal(format!("cannot write: {e}")))
 }

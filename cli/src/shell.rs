@@ -1,5 +1,6 @@
 //! `flightcache sql` without a statement: a shell at a terminal, a script otherwise.
 
+use std::collections::BTreeSet;
 use std::fs::OpenOptions;
 use std::io::{IsTerminal as _, Read as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -7,7 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use arrow::array::AsArray as _;
+use arrow::array::{AsArray as _, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use flightcache::{Client, Error, ErrorKind, Result};
@@ -34,9 +35,13 @@ const END_COMMANDS: [&str; 3] = ["\\q", "exit", "quit"];
 /// Words that complete, beside names.
 const WORDS: &str = "ANALYZE|AND|AS|ASC|BETWEEN|BY|CASE|COUNT|CREATE EXTERNAL TABLE|DESC|DESCRIBE|DISTINCT|DROP TABLE|EXPLAIN|\
                      FROM|GROUP BY|HAVING|IN|INNER JOIN|IS NULL|JOIN|LEFT JOIN|LIKE|LIMIT|LOCATION|NOT|OR|ORDER BY|SELECT|\
-                     SHOW TABLES|STORED AS PARQUET|UNION ALL|WHERE|WITH";
-const NAMES: &str = "SELECT DISTINCT table_name FROM information_schema.tables \
-                     UNION SELECT DISTINCT column_name FROM information_schema.columns";
+                     SHOW TABLES|STORED AS PARQUET|TIMESTAMP AS OF|UNION ALL|VERSION AS OF|WHERE|WITH";
+/// The server's own tables and their columns, which no catalog delays.
+const OWN_NAMES: &str = "SELECT table_name FROM information_schema.tables WHERE table_catalog = 'flightcache' \
+                         UNION SELECT column_name FROM information_schema.columns WHERE table_catalog = 'flightcache'";
+/// Catalogs, namespaces and their tables. Columns are left out: the server would open every table.
+const CATALOG_NAMES: &str = "SELECT DISTINCT table_catalog, table_schema, table_name FROM information_schema.tables \
+                             WHERE table_catalog <> 'flightcache' AND table_schema <> 'information_schema'";
 
 /// Whether someone sits at a terminal. The line editor reads standard input, asks on standard output where the cursor is, and draws on
 /// standard error.
@@ -96,7 +101,7 @@ async fn converse(client: &Client, target: &Target) -> Result<()> {
             match ended {
                 Ok(()) => eprintln!("{:.1?}", started.elapsed()),
                 Err(error) => {
-                    eprintln!("error: {error}");
+                    output::print_error(&error);
                     break;
                 }
             }
@@ -142,16 +147,17 @@ impl Validator for UntilSemicolon {
 
 /// Tables and columns, for completion.
 async fn learn_names(client: Client, names: Names) {
-    let learned = async {
-        let batches = client.sql(NAMES).await?.collect().await?;
-        let text = batches.iter().filter_map(|batch| cast(batch.column(0), &DataType::Utf8).ok());
-        Ok::<_, Error>(
-            text.flat_map(|text| text.as_string::<i32>().iter().flatten().map(ToOwned::to_owned).collect::<Vec<_>>()).collect(),
-        )
-    };
-    // Without them, words still complete.
-    if let Ok(learned) = learned.await {
-        *names.0.lock().unwrap_or_else(PoisonError::into_inner) = learned;
+    let mut learned = BTreeSet::new();
+    for query in [OWN_NAMES, CATALOG_NAMES] {
+        // Without them, words still complete.
+        let Ok(batches) = async { client.sql(query).await?.collect().await }.await else { return };
+        let columns = batches.iter().flat_map(RecordBatch::columns);
+        for text in columns.filter_map(|column| cast(column, &DataType::Utf8).ok()) {
+            // A completed name is written to the terminal.
+            let printable = text.as_string::<i32>().iter().flatten().filter(|name| !name.contains(char::is_control));
+            learned.extend(printable.map(ToOwned::to_owned));
+        }
+        *names.0.lock().unwrap_or_else(PoisonError::into_inner) = learned.iter().cloned().collect();
     }
 }
 
@@ -199,6 +205,7 @@ mod tests {
         assert_eq!(complete("select tr", &names).as_deref(), Some("select trip"));
         assert_eq!(complete("select a.fa", &names).as_deref(), Some("select a.\"Fare\""));
         assert_eq!(complete("select \"fa", &names).as_deref(), Some("select \"Fare\""));
+        assert_eq!(complete("from prod.sales.tripw", &names).as_deref(), Some("from prod.sales.tripwires"));
         assert_eq!(complete("SEL", &names).as_deref(), Some("SELECT"));
         assert_eq!(complete("sel", &names).as_deref(), Some("select"));
         assert_eq!([complete("select ", &names), complete("select trip", &names), complete("zzz", &names)], [None, None, None]);

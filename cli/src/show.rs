@@ -8,15 +8,19 @@ use serde::Serialize;
 
 use crate::output::{print_line, printable};
 use crate::table::table;
+use crate::table_info;
 
 /// Of a node's id, what tables show where many are side by side.
 const SHORT_ID_CHARS: usize = 8;
 
 pub(crate) fn info(objects: &[ObjectInfo]) -> Result<()> {
+    if let Some(summary) = objects.first().and_then(|object| object.table.as_deref()) {
+        return print_line(&table_info::render(summary));
+    }
     for object in objects {
         print_line(&format!(
             "{}\n{} in {} rows, {} row groups; {} resident; version {}",
-            object.url,
+            printable(&object.url),
             ByteSize(object.size_bytes),
             object.rows,
             object.row_groups.len(),
@@ -27,8 +31,8 @@ pub(crate) fn info(objects: &[ObjectInfo]) -> Result<()> {
         for column in &object.columns {
             let null = if column.nullable { "" } else { " not null" };
             columns.add_row(vec![
-                column.name.clone(),
-                format!("{}{null}", column.data_type),
+                printable(&column.name),
+                format!("{}{null}", printable(&column.data_type)),
                 ByteSize(column.compressed_bytes).to_string(),
                 ByteSize(column.resident_bytes).to_string(),
                 format!("{}/{}", column.resident_chunks, object.row_groups.len()),

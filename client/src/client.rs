@@ -1,14 +1,16 @@
 //! The client, and all that it asks for but rows.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow_flight::{Action, Criteria};
 use bytes::Bytes;
 #[cfg(feature = "datafusion")]
 use flightcache_proto::action::TableInfo;
 use flightcache_proto::action::{
-    self, DrainRequest, Evicted, ObjectInfo, SetCapacityRequest, StatementInfo, StatementsRequest, Stats, UrlRequest,
-    WarmProgress,
+    self, DrainRequest, Evicted, ObjectInfo, SetCapacityRequest, SourcesInfo, SourcesRequest, StatementInfo, StatementsRequest,
+    Stats, UrlRequest, WarmProgress,
 };
 use flightcache_proto::{Error, Node, Result, ScanRequest, SlotMap, SpanContext};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
@@ -82,9 +84,36 @@ impl Client {
         Self { span: Some(span), ..self.clone() }
     }
 
-    /// Schema, row groups, sizes and what is resident, by object.
+    /// Schema, row groups, sizes and what is resident, by object. The first object of an Iceberg or Delta table has its snapshot.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: flightcache::Client) -> flightcache::Result<()> {
+    /// let files = cache.info(&flightcache::table::at_version("s3://lake/orders/", "41")).await?;
+    /// if let Some(table) = files.first().and_then(|file| file.table.as_ref()) {
+    ///     println!("{} rows, and {} deleted", table.rows, table.deleted_rows);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn info(&self, url: &str) -> Result<Vec<ObjectInfo>> {
         self.act(action::INFO, &UrlRequest::new(url)).await
+    }
+
+    /// The names of the tables that the caller may read, each with the text that opens it.
+    ///
+    /// The tables of catalogs are left out if listing them takes longer than `catalog_wait`. Zero asks no catalog.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: flightcache::Client) -> flightcache::Result<()> {
+    /// for name in cache.tables(std::time::Duration::from_secs(10)).await?.keys() {
+    ///     println!("{name}");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn tables(&self, catalog_wait: Duration) -> Result<BTreeMap<String, String>> {
+        let request = SourcesRequest { catalog_wait_ms: catalog_wait.as_millis().try_into().unwrap_or(u64::MAX) };
+        Ok(self.act_once::<SourcesInfo>(action::SOURCES, &request).await?.tables)
     }
 
     /// Server-wide figures.
@@ -111,7 +140,7 @@ impl Client {
         Ok(futures::stream::iter(asked).buffered(SERVERS_AT_A_TIME).collect().await)
     }
 
-    /// Forgets an object, a prefix or a glob, on all servers of the cluster.
+    /// Forgets an object, a prefix or a glob, on all servers of the cluster. An Iceberg or Delta table is evicted in all its versions.
     pub async fn evict(&self, url: &str) -> Result<Evicted> {
         self.act_once(action::EVICT, &UrlRequest::new(url)).await
     }

@@ -118,7 +118,7 @@ impl Connection {
     /// Asks for something that needs neither data nor the store. Whatever the server answers, it is there.
     async fn ping(&self, timeout: Duration) -> bool {
         let mut flight = flight(self.channel());
-        let asked = flight.do_action(Action::new(action::SOURCES, ""));
+        let asked = flight.do_action(Action::new(action::SOURCES, r#"{"catalog_wait_ms":0}"#));
         match tokio::time::timeout(timeout, asked).await {
             Ok(Err(status)) => !from_status(&status).is_unreached(),
             Ok(Ok(_)) => true,

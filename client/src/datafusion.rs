@@ -5,7 +5,9 @@ use std::sync::{Arc, PoisonError};
 use arrow::array::RecordBatch;
 pub use flightcache_datafusion::rules::{AggregatePushdown, Reroute, with_rules, without_aggregate_dynamic_filters};
 pub use flightcache_datafusion::{Cache, CachedSource, CachedTable, SharedScanStats, answer_schema, to_datafusion};
-use flightcache_proto::action::{self, Bounds, BoundsRequest, SourcesInfo, TableInfo, TablePart, TableRequest, UrlRequest};
+use flightcache_proto::action::{
+    self, Bounds, BoundsRequest, SourcesInfo, SourcesRequest, TableInfo, TablePart, TableRequest, UrlRequest,
+};
 use flightcache_proto::{Error, ErrorKind, ObjectShare, Part, Result, Share, Slot, SlotMap, Ticket};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -16,7 +18,7 @@ use crate::receive::{Payload, Transfer};
 use crate::share;
 
 impl Client {
-    /// An object, a prefix or a glob as a table for `DataFusion`'s `register_table`.
+    /// An object, a prefix, a glob or a table's name as a table for `DataFusion`'s `register_table`.
     ///
     /// Schema, objects and statistics come from the server, filters, projections and limits go there; nobody else needs access to
     /// the store. Each query reads the objects as they are when it is planned, and fails with [`flightcache_proto::ErrorKind::Changed`] if one is
@@ -30,6 +32,15 @@ impl Client {
     /// let ctx = datafusion::prelude::SessionContext::new_with_config(config);
     /// ctx.register_table("trips", cache.table("s3://lake/trips/").await?)?;
     /// let fares = ctx.sql("SELECT payer, avg(fare) FROM trips WHERE fare > 100 GROUP BY payer").await?.collect().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// [`crate::table`] names an earlier state of an Iceberg or Delta table:
+    ///
+    /// ```no_run
+    /// # async fn example(cache: flightcache::Client, ctx: datafusion::prelude::SessionContext) -> datafusion::common::Result<()> {
+    /// ctx.register_table("before", cache.table(&flightcache::table::at_version("s3://lake/orders/", "41")).await?)?;
     /// # Ok(())
     /// # }
     /// ```
@@ -85,9 +96,10 @@ impl Cache for Client {
         async move { client.act_once(action::BOUNDS, &request).await }.boxed()
     }
 
+    /// Without the tables of catalogs, which [`Client::tables`] lists.
     fn sources(&self) -> BoxFuture<'static, Result<SourcesInfo>> {
         let client = self.clone();
-        async move { client.act_once(action::SOURCES, &()).await }.boxed()
+        async move { client.act_once(action::SOURCES, &SourcesRequest { catalog_wait_ms: 0 }).await }.boxed()
     }
 
     fn read(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch>> {

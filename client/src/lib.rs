@@ -14,6 +14,10 @@
 //! let batches = cache.scan("s3://lake/trips/").columns(["fare"]).filter("fare > 100").send().await?.collect().await?;
 //! let answer = cache.sql("SELECT max(fare) FROM 's3://lake/trips/'").await?.collect().await?;
 //!
+//! // An Iceberg or Delta table as it was.
+//! let before = cache.scan("prod.sales.orders").version(41).send().await?.collect().await?;
+//! let files = cache.info(&flightcache::table::at_timestamp("prod.sales.orders", "2026-12-01")).await?;
+//!
 //! // Batches as they come.
 //! let mut rows = cache.scan("s3://lake/trips/").limit(10).send().await?;
 //! while let Some(batch) = rows.try_next().await? {
@@ -46,5 +50,6 @@ mod sql;
 pub use client::Client;
 pub use connect::{ConnectOptions, Credentials};
 pub use exchange::{Exchange, RowTemplate};
-pub use flightcache_proto::{Error, ErrorKind, Populate, Result, ScanRequest, ScanStats, SlotMap, SpanContext, action};
+pub use flightcache_proto::table::TableSummary;
+pub use flightcache_proto::{Error, ErrorKind, Populate, Result, ScanRequest, ScanStats, SlotMap, SpanContext, action, table};
 pub use scan::{ScanBuilder, ScanStream, Transfer};

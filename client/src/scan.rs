@@ -1,11 +1,13 @@
 //! Scans as they are asked for, and the batches that come of them.
 
+use std::fmt::Display;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
+use flightcache_proto::table::{at_timestamp, at_version};
 use flightcache_proto::{Populate, Result, ScanRequest, ScanStats};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
@@ -34,13 +36,41 @@ pub struct ScanStream {
 }
 
 impl Client {
-    /// A scan of an object, a prefix ending in `/`, or a glob.
+    /// A scan of an object, a prefix ending in `/`, a glob, or a table by its name.
     pub fn scan(&self, url: impl Into<String>) -> ScanBuilder {
         ScanBuilder { client: self.clone(), request: ScanRequest::new(url), transfer: Transfer::Chunks, is_direct: false }
     }
 }
 
 impl ScanBuilder {
+    /// Reads a Delta table at a version, or an Iceberg table at a snapshot id, tag or branch.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: flightcache::Client) -> flightcache::Result<()> {
+    /// let rows = cache.scan("s3://lake/orders/").version(41).send().await?;
+    /// let tagged = cache.scan("prod.sales.orders").version("audited").send().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn version(mut self, version: impl Display) -> Self {
+        self.request.url = at_version(&self.request.url, &version.to_string());
+        self
+    }
+
+    /// Reads an Iceberg or Delta table as it was at a time: RFC 3339, a date and a time with a space between them, or a date. A time without
+    /// an offset is UTC. The server refuses a scan that has a [`version`](Self::version) too.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: flightcache::Client) -> flightcache::Result<()> {
+    /// let rows = cache.scan("s3://lake/orders/").timestamp("2026-12-01 00:00:00").send().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn timestamp(mut self, timestamp: impl Display) -> Self {
+        self.request.url = at_timestamp(&self.request.url, &timestamp.to_string());
+        self
+    }
+
     /// Returns only these columns, in this order.
     pub fn columns(mut self, columns: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.request.columns = Some(columns.into_iter().map(Into::into).collect());

@@ -7,6 +7,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::error::{Error, Result};
 use crate::slot_map::{SlotMap, SlotRange};
+use crate::versioned::{TableJson, UrlJson};
 
 /// Server-wide figures → [`Stats`].
 pub const STATS: &str = "flightcache.stats";
@@ -18,7 +19,7 @@ pub const INFO: &str = "flightcache.info";
 pub const WARM: &str = "flightcache.warm";
 /// [`UrlRequest`] or [`TableRequest`] → [`TableInfo`], then [`TableInfoPart`] for as long as there are any.
 pub const TABLE: &str = "flightcache.table";
-/// The sources, and what programs may ask of them → [`SourcesInfo`].
+/// Nothing, or a [`SourcesRequest`] → [`SourcesInfo`]: the sources, and what programs may ask of them.
 pub const SOURCES: &str = "flightcache.sources";
 /// [`BoundsRequest`] → [`Bounds`].
 pub const BOUNDS: &str = "flightcache.bounds";
@@ -46,12 +47,18 @@ pub const ALL: [(&str, &str); 15] = [
         SLOT_MAP,
         "The nodes, and how many owners a hash slot has. In: nothing, or {\"ranges\": true} for each slot's owners. Out: JSON.",
     ),
-    (INFO, "Schema, row groups, sizes and what is resident. In: {\"url\"}. Out: JSON, one result per object."),
+    (
+        INFO,
+        "Schema, row groups, sizes and what is resident. In: {\"url\"}, and perhaps \"version\" or \"timestamp\". Out: JSON, one result per object.",
+    ),
     (
         TABLE,
-        "What a query planner wants to know: schema, objects, row groups, statistics. In: {\"url\"}. Out: JSON, of many objects in several results.",
+        "What a query planner wants to know: schema, objects, row groups, statistics. In: {\"url\"}, and perhaps \"version\" or \"timestamp\". Out: JSON, of many objects in several results.",
     ),
-    (SOURCES, "What may be read, and which versions of predicates and aggregations are. In: nothing. Out: JSON."),
+    (
+        SOURCES,
+        "What may be read, and which versions of predicates and aggregations are. In: nothing, or {\"catalog_wait_ms\"}. Out: JSON.",
+    ),
     (BOUNDS, "Least and greatest values of a column, by row group. In: {\"url\", \"column\"} of one object. Out: JSON."),
     (WARM, "Load columns into the cache. In: a scan as JSON. Out: a stream of JSON progress."),
     (EVICT, "Forget an object, prefix or glob, on all nodes. In: {\"url\"}. Out: JSON."),
@@ -106,11 +113,11 @@ impl<'a> SlotMapAnswer<'a> {
     }
 }
 
-/// Input of [`INFO`], [`TABLE`] and [`EVICT`].
+/// Input of [`INFO`], [`TABLE`] and [`EVICT`]. The JSON also has the keys `version` and `timestamp`, which are read into `url`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(from = "UrlJson")]
 pub struct UrlRequest {
-    /// An object, a prefix ending in `/`, or a glob.
+    /// A table, as in [`crate::ScanRequest::url`].
     pub url: String,
     /// For [`TABLE`]: the store is to be asked, however fresh what is known may be.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -129,9 +136,9 @@ impl UrlRequest {
 
 /// Input of [`TABLE`] that may ask for a part of the table. Servers that state no snapshot in a table's schema refuse the parts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(from = "TableJson")]
 pub struct TableRequest {
-    /// An object, a prefix ending in `/`, a glob, or a table's name.
+    /// As [`UrlRequest::url`].
     pub url: String,
     /// As [`UrlRequest::now`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -151,6 +158,8 @@ pub struct TableRequest {
 pub enum TablePart {
     /// Its schema, and no objects. Files that cannot be read are no error.
     Schema,
+    /// What a planner opens it with: the schema alone of an Iceberg or Delta table, and all objects of any other.
+    Open,
     /// At least the objects that a scan reads. If the scan will have to read from the store, the store confirms their versions first.
     Scan {
         /// The columns that it reads.
@@ -349,13 +358,29 @@ pub struct Bounds {
     pub bounds: Vec<u8>,
 }
 
+/// Input of [`SOURCES`]. It may be left out. Servers without catalogs ignore it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SourcesRequest {
+    /// How long the server waits for its catalogs to list their tables, which are left out after that. Zero asks no catalog. One second by
+    /// default, and 30 at most.
+    pub catalog_wait_ms: u64,
+}
+
+impl Default for SourcesRequest {
+    fn default() -> Self {
+        Self { catalog_wait_ms: 1_000 }
+    }
+}
+
 /// Output of [`SOURCES`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SourcesInfo {
     /// Canonical URLs of the roots, which end in `/`.
     pub sources: Vec<String>,
-    /// Tables of SQL: names, and the URLs they stand for.
+    /// Tables of SQL: names, and the URLs they stand for. A catalog's table stands for its own name, such as `prod.sales.orders`: only the
+    /// catalog knows which files at its location are committed.
     pub tables: BTreeMap<String, String>,
     /// The newest [`crate::predicate::Predicate`] the server reads.
     pub predicate_version: u32,
@@ -626,6 +651,12 @@ pub struct ObjectInfo {
     /// With the first object of a prefix or a glob: how many files there are no part of the table, by reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub left_out: BTreeMap<String, u64>,
+    /// Rows of the object that its table has deleted. `rows` does not count them.
+    #[serde(skip_serializing_if = "crate::scan::is_zero")]
+    pub deleted_rows: u64,
+    /// With the first object of an Iceberg or Delta table: its snapshot. A table without files has one result with nothing but this and `url`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub table: Option<Box<crate::table::TableSummary>>,
 }
 
 /// One column of an object.

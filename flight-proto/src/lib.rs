@@ -28,8 +28,10 @@ pub mod scan;
 pub mod slot;
 pub mod slot_map;
 pub mod span;
+pub mod table;
 pub mod thrift;
 pub mod ticket;
+mod versioned;
 
 pub use error::{Error, ErrorKind, Result};
 pub use node::{Node, NodeState};

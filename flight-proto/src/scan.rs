@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 use crate::pb;
+use crate::versioned::{ScanJson, table_text};
 
 /// Bytes that one row of a response may take as Arrow, uncompressed. Only the columns that are returned count.
 pub const MAX_ROW_BYTES: usize = 100 << 20;
@@ -30,11 +31,11 @@ pub enum Compression {
     Zstd,
 }
 
-/// What to read.
+/// What to read. The JSON and protobuf forms also have the keys `version` and `timestamp`, which are read into `url`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(from = "ScanJson")]
 pub struct ScanRequest {
-    /// One object (`s3://bucket/key.parquet`), a prefix ending in `/`, or a glob.
+    /// One object (`s3://bucket/key.parquet`), a prefix ending in `/`, a glob, a table's name, or [an earlier state](crate::table) of a table.
     pub url: String,
     /// Columns to return, in this order; `None`: all; empty: none, only row counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -108,6 +109,9 @@ impl From<ScanRequest> for pb::ScanRequest {
             .into(),
             predicate: scan.predicate.unwrap_or_default(),
             aggregation: scan.aggregation.unwrap_or_default(),
+            // They stay in `url`, which an older server refuses. It would skip these fields.
+            version: String::new(),
+            timestamp: String::new(),
         }
     }
 }
@@ -130,8 +134,9 @@ impl TryFrom<pb::ScanRequest> for ScanRequest {
         if message.no_columns && !message.columns.is_empty() {
             return Err(Error::invalid("scan request: columns are named although no_columns is set"));
         }
+        let given = |text: String| (!text.is_empty()).then_some(text);
         Ok(Self {
-            url: message.url,
+            url: table_text(message.url, given(message.version), given(message.timestamp)),
             columns: (message.no_columns || !message.columns.is_empty()).then_some(message.columns),
             filter: (!message.filter.is_empty()).then_some(message.filter),
             limit: message.limit,
@@ -187,7 +192,7 @@ pub struct ScanStats {
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's shape")]
-fn is_zero(number: &u64) -> bool {
+pub(crate) fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 

@@ -89,6 +89,14 @@ async fn the_request_arrives_as_it_was_made() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_version_arrives_with_all_its_digits() {
+    let (fake, client) = one_share([rows([1])]).await;
+    client.scan(URL).version(i64::MAX).send().await.unwrap().collect().await.unwrap();
+    assert_eq!(fake.counts().plans, [ScanRequest::new(flightcache::table::at_version(URL, "9223372036854775807"))]);
+    assert_eq!(client.scan(URL).timestamp("2026-12-01").request().url, flightcache::table::at_timestamp(URL, "2026-12-01"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_plan_without_shares_has_no_rows() {
     let (fake, client) = Fake::alone().await;
     fake.answer_plan(Ok(plan([])));
