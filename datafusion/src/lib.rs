@@ -10,7 +10,7 @@
 //!
 //! Reading order: [`CachedTable`] (what is registered), [`CachedSource`] (what a plan holds), `opener.rs` (what is asked, and when),
 //! [`predicate`] (filters on the wire), [`aggregate`] (states instead of rows), [`rules`] (what has plans read so), [`statistics`],
-//! [`spread`] and `codec` (scans in several places).
+//! [`spread`] and `codec` (scans in several places), [`time_travel`] (`VERSION AS OF`).
 
 pub mod aggregate;
 mod cache;
@@ -33,6 +33,7 @@ mod source;
 pub mod spread;
 pub mod statistics;
 mod table;
+pub mod time_travel;
 
 pub use cache::{Cache, SharedScanStats, to_datafusion};
 pub use literals::{exact_literals, keep_digits, with_exact_literals};

@@ -1,4 +1,5 @@
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from datetime import date
 from os import PathLike
 from typing import Literal, final
 
@@ -38,7 +39,11 @@ class Cache:
     """A connection to a Flightcache.
 
     Threads may share it, and all of its methods release the GIL while they wait. A process that forked may not use it, and is told so;
-    pickled, it connects anew, without its ``token``: use one of the others. A URL is an object, a prefix ending in ``/``, or a glob.
+    pickled, it connects anew, without its ``token``: use one of the others. A URL is an object, a prefix ending in ``/``, a glob, or a
+    table's name.
+
+    ``version`` or ``timestamp`` selects an earlier state of an Iceberg or Delta table. ``version`` is a Delta version, or an Iceberg snapshot
+    id, tag or branch. ``timestamp`` is a ``datetime``, a ``date``, or text such as ``"2026-12-01 00:00:00"``; without a time zone it is UTC.
     """
 
     @property
@@ -62,6 +67,8 @@ class Cache:
         transfer: Literal["chunks", "arrow"] = "chunks",
         in_one_request: bool = False,
         traceparent: str | None = None,
+        version: int | str | None = None,
+        timestamp: str | date | None = None,
     ) -> Rows:
         """Rows of a URL, of these columns, in this order, for which the SQL expression is true, at most as many.
 
@@ -78,17 +85,31 @@ class Cache:
         """The answer to a query, by the DataFusion in this package.
 
         Tables are those that were registered, those that the server has names for, and URLs in quotes: ``FROM 's3://lake/trips/*.parquet'``.
+        ``prod.sales.orders`` is a table of one of the server's catalogs. ``VERSION AS OF`` or ``TIMESTAMP AS OF`` may follow a table.
         ``parameters`` are values for ``$1`` and so on, or by name for ``$name``. Filters, those of joins and TopK included, run at the
         server. Planned at once, run when the rows are asked for. Nothing is written; ``CREATE VIEW`` and ``SET`` hold for this connection.
         """
 
-    def register(self, name: str, url: str) -> None:
+    def register(
+        self,
+        name: str,
+        url: str,
+        *,
+        version: int | str | None = None,
+        timestamp: str | date | None = None,
+    ) -> None:
         """Gives a URL a name in queries, whatever had it before."""
 
     def deregister(self, name: str) -> bool:
         """Takes a name back. Whether it was one."""
 
-    def table(self, url: str) -> Table:
+    def table(
+        self,
+        url: str,
+        *,
+        version: int | str | None = None,
+        timestamp: str | date | None = None,
+    ) -> Table:
         """A URL as a table for the ``datafusion`` package: ``ctx.register_table("trips", cache.table(url))``."""
 
     def warm(
@@ -99,20 +120,34 @@ class Cache:
         filter: str | None = None,
         limit: int | None = None,
         progress: bool | Callable[[WarmProgress], object] | None = None,
+        version: int | str | None = None,
+        timestamp: str | date | None = None,
     ) -> WarmProgress:
         """Loads what a scan reads into the cache.
 
         ``progress`` is a function that gets each step, or whether there is a bar (by tqdm); by default in terminals and notebooks.
         """
 
-    def info(self, url: str) -> list[ObjectInfo]:
-        """Schema, row groups, sizes and what is resident, by object."""
+    def info(
+        self,
+        url: str,
+        *,
+        version: int | str | None = None,
+        timestamp: str | date | None = None,
+    ) -> list[ObjectInfo]:
+        """Schema, row groups, sizes and what is resident, by object. The first object of an Iceberg or Delta table has its snapshot as ``table``."""
 
     def stats(self) -> Stats:
         """The server's figures: capacity, what is resident, hits and misses, requests to the store."""
 
-    def evict(self, url: str) -> Evicted:
-        """Forgets a URL."""
+    def evict(
+        self,
+        url: str,
+        *,
+        version: int | str | None = None,
+        timestamp: str | date | None = None,
+    ) -> Evicted:
+        """Forgets a URL; an Iceberg or Delta table in all its versions."""
 
     def set_capacity(self, capacity_bytes: int) -> Stats:
         """Changes the capacity of the server's cache; its figures after that."""

@@ -132,11 +132,46 @@ class RowGroupInfo(TypedDict):
     """Column chunks resident."""
 
 
+class TableSummary(TypedDict):
+    """One snapshot of an Iceberg or Delta table."""
+
+    format: str
+    """``iceberg`` or ``delta``."""
+    location: str
+    """The table's directory."""
+    snapshot: str | None
+    """The Delta version or the Iceberg snapshot id. An Iceberg table that was never written to has none."""
+    committed_at_ms: int | None
+    """When the snapshot was committed, in milliseconds since 1970."""
+    partitioning: list[str]
+    """How new files are partitioned: columns, and transforms such as ``day(ts)``."""
+    columns: list[ColumnInfo]
+    """The table's columns, with their sizes in all files."""
+    files: int
+    """Data files."""
+    rows: int
+    """Rows, without the deleted ones."""
+    deleted_rows: int
+    """Rows that the data files still have and the table no longer does."""
+    size_bytes: int
+    """Bytes of the data files."""
+    chunks: int
+    """Column chunks that the table's columns have in the data files."""
+    resident_chunks: int
+    """Those of them that are in the memory of the server that was asked."""
+    resident_bytes: int
+    """The bytes that they take there."""
+
+
 class _OptionalObjectInfo(TypedDict, total=False):
     """The keys that an `ObjectInfo` may lack. Python 3.10 has no `NotRequired`."""
 
     left_out: dict[str, int]
     """With the first object of a prefix or a glob: how many files there are no part of the table, by reason. Missing if there are none."""
+    deleted_rows: int
+    """Rows of the object that its table has deleted. ``rows`` does not count them. Missing if there are none."""
+    table: TableSummary
+    """With the first object of an Iceberg or Delta table: its snapshot."""
 
 
 class ObjectInfo(_OptionalObjectInfo):

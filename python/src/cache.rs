@@ -14,6 +14,7 @@ use crate::parameters::parameters;
 use crate::rows::Rows;
 use crate::runtime::{ProcessRuntime, objects};
 use crate::table::Table;
+use crate::versions::table_text;
 
 /// A connection to a Flightcache. Threads may share it; a process that forked may not.
 #[pyclass(frozen, module = "flightcache")]
@@ -121,16 +122,16 @@ fn builder(client: &Client, url: String, arguments: ScanArguments) -> ScanBuilde
 
 #[pymethods]
 impl Cache {
-    /// Rows of an object, a prefix ending in `/`, or a glob.
+    /// Rows of an object, a prefix ending in `/`, a glob, or a table.
     #[pyo3(signature = (
         url, *, columns = None, filter = None, limit = None, rows = None, populate = true, transfer = "chunks", in_one_request = false,
-        traceparent = None
+        traceparent = None, version = None, timestamp = None
     ))]
     #[allow(clippy::too_many_arguments)]
     fn scan(
         &self,
         py: Python<'_>,
-        url: String,
+        url: &str,
         columns: Option<Vec<String>>,
         filter: Option<String>,
         limit: Option<u64>,
@@ -139,6 +140,8 @@ impl Cache {
         transfer: &str,
         in_one_request: bool,
         traceparent: Option<&str>,
+        version: Option<Bound<'_, PyAny>>,
+        timestamp: Option<Bound<'_, PyAny>>,
     ) -> PyResult<Rows> {
         if !["chunks", "arrow"].contains(&transfer) {
             return Err(exception(py, &Error::invalid(format!("transfer is \"chunks\" or \"arrow\", not {transfer:?}"))));
@@ -149,7 +152,7 @@ impl Cache {
         if let Some(span) = traceparent {
             client = client.within(span.parse::<SpanContext>().map_err(|e| exception(py, &e))?);
         }
-        let scan = builder(&client, url, arguments);
+        let scan = builder(&client, table_text(url, version, timestamp)?, arguments);
         self.home.wait(py, Rows::of_scan(self.home, scan))
     }
 
@@ -183,14 +186,18 @@ impl Cache {
     }
 
     /// Gives a URL a name in queries, whatever had it before.
-    fn register(&self, py: Python<'_>, name: &str, url: &str) -> PyResult<()> {
-        let (client, Engine { session, .. }) = self.open(py)?;
-        let registered = async {
-            let table = client.table(url).await?;
-            session.deregister_table(name)?;
-            session.register_table(name, table)
-        };
-        self.home.wait(py, async { registered.await.map(drop).map_err(|e| of_query(&e)) })
+    #[pyo3(signature = (name, url, *, version = None, timestamp = None))]
+    fn register(
+        &self,
+        py: Python<'_>,
+        name: &str,
+        url: &str,
+        version: Option<Bound<'_, PyAny>>,
+        timestamp: Option<Bound<'_, PyAny>>,
+    ) -> PyResult<()> {
+        let (_, engine) = self.open(py)?;
+        let text = table_text(url, version, timestamp)?;
+        self.home.wait(py, async { engine.register(name, &text).await.map_err(|e| of_query(&e)) })
     }
 
     /// Takes a name back. Whether it was one.
@@ -200,28 +207,39 @@ impl Cache {
     }
 
     /// A URL as a table for the `datafusion` package.
-    fn table(&self, py: Python<'_>, url: &str) -> PyResult<Table> {
+    #[pyo3(signature = (url, *, version = None, timestamp = None))]
+    fn table(
+        &self,
+        py: Python<'_>,
+        url: &str,
+        version: Option<Bound<'_, PyAny>>,
+        timestamp: Option<Bound<'_, PyAny>>,
+    ) -> PyResult<Table> {
         let client = self.client(py)?;
-        let opened = async { client.table(url).await.map_err(|e| of_query(&e)) };
+        let text = table_text(url, version, timestamp)?;
+        let opened = async { client.table(&text).await.map_err(|e| of_query(&e)) };
         let provider = self.home.wait(py, opened)?;
-        Ok(Table { home: self.home, url: url.to_owned(), provider })
+        Ok(Table { home: self.home, url: text, provider })
     }
 
     /// Loads what a scan reads into the cache.
-    #[pyo3(signature = (url, *, columns = None, filter = None, limit = None, progress = None))]
+    #[pyo3(signature = (url, *, columns = None, filter = None, limit = None, progress = None, version = None, timestamp = None))]
+    #[allow(clippy::too_many_arguments)]
     fn warm<'py>(
         &self,
         py: Python<'py>,
-        url: String,
+        url: &str,
         columns: Option<Vec<String>>,
         filter: Option<String>,
         limit: Option<u64>,
         progress: Option<Bound<'py, PyAny>>,
+        version: Option<Bound<'_, PyAny>>,
+        timestamp: Option<Bound<'_, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let client = self.client(py)?;
         let arguments = ScanArguments { columns, filter, limit, populate: true, ..ScanArguments::default() };
-        let request: ScanRequest = builder(&client, url, arguments).request().clone();
-        let report = py.import("flightcache.progress")?.call_method1("Report", (progress, &request.url))?;
+        let request: ScanRequest = builder(&client, table_text(url, version, timestamp)?, arguments).request().clone();
+        let report = py.import("flightcache.progress")?.call_method1("Report", (progress, url))?;
         let mut steps = Box::pin(self.home.wait(py, client.warm(&request))?);
         let told = (|| {
             let mut last = None;
@@ -237,8 +255,16 @@ impl Cache {
     }
 
     /// What a URL holds, object by object, and what of it is resident.
-    fn info<'py>(&self, py: Python<'py>, url: &str) -> PyResult<Bound<'py, PyAny>> {
-        objects(py, &self.home.wait(py, self.client(py)?.info(url))?)
+    #[pyo3(signature = (url, *, version = None, timestamp = None))]
+    fn info<'py>(
+        &self,
+        py: Python<'py>,
+        url: &str,
+        version: Option<Bound<'_, PyAny>>,
+        timestamp: Option<Bound<'_, PyAny>>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let text = table_text(url, version, timestamp)?;
+        objects(py, &self.home.wait(py, self.client(py)?.info(&text))?)
     }
 
     /// The server's figures.
@@ -247,8 +273,16 @@ impl Cache {
     }
 
     /// Forgets an object, a prefix or a glob.
-    fn evict<'py>(&self, py: Python<'py>, url: &str) -> PyResult<Bound<'py, PyAny>> {
-        objects(py, &self.home.wait(py, self.client(py)?.evict(url))?)
+    #[pyo3(signature = (url, *, version = None, timestamp = None))]
+    fn evict<'py>(
+        &self,
+        py: Python<'py>,
+        url: &str,
+        version: Option<Bound<'_, PyAny>>,
+        timestamp: Option<Bound<'_, PyAny>>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let text = table_text(url, version, timestamp)?;
+        objects(py, &self.home.wait(py, self.client(py)?.evict(&text))?)
     }
 
     /// Changes the capacity of the server's cache.

@@ -2,20 +2,28 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use async_trait::async_trait;
+use datafusion::catalog::information_schema::INFORMATION_SCHEMA;
 use datafusion::catalog::{CatalogProvider as _, MemoryCatalogProvider, MemorySchemaProvider, SchemaProvider, TableProvider};
-use datafusion::common::{Result, plan_err};
+use datafusion::common::{Result, TableReference, plan_err};
 use datafusion::execution::context::{SQLOptions, SessionState};
 use datafusion::logical_expr::TableType;
 use datafusion::prelude::{DataFrame, SessionConfig, SessionContext};
-use datafusion::sql::parser::{DFParserBuilder, Statement};
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::Statement as Sql;
 use datafusion::sql::sqlparser::dialect::{GenericDialect, dialect_from_str};
 use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::Tokenizer;
 use flightcache::Client;
-use flightcache::datafusion::{Cache, to_datafusion};
-use flightcache_datafusion::{identifiers, number_placeholders, with_exact_literals};
+use flightcache::datafusion::to_datafusion;
+use flightcache_datafusion::{identifiers, number_placeholders, time_travel, with_exact_literals};
+
+use crate::catalogs::CatalogTables;
+
+/// How long a statement that lists tables waits for the server's catalogs.
+const CATALOG_WAIT: Duration = Duration::from_secs(30);
 
 /// A session whose tables are those that are registered, those that the server has names for, and any URL: `FROM 's3://lake/trips/*.parquet'`.
 #[derive(Clone)]
@@ -33,6 +41,7 @@ impl Engine {
         let tables = Arc::new(SessionTables {
             client: client.clone(),
             registered: MemorySchemaProvider::new(),
+            registered_texts: Mutex::default(),
             of_server: Mutex::default(),
         });
         let catalog = MemoryCatalogProvider::new();
@@ -41,27 +50,61 @@ impl Engine {
         Ok(Self { session, tables })
     }
 
+    /// Gives a table a name in queries, whatever had it before.
+    pub(crate) async fn register(&self, name: &str, text: &str) -> Result<()> {
+        let table = self.tables.client.table(text).await?;
+        self.session.deregister_table(name)?;
+        self.session.register_table(name, Arc::clone(&table) as Arc<dyn TableProvider>)?;
+        let name = TableReference::from(name).table().to_owned();
+        // The name may be one of another schema.
+        if self
+            .tables
+            .registered
+            .table(&name)
+            .await?
+            .is_some_and(|found| std::ptr::addr_eq(Arc::as_ptr(&found), Arc::as_ptr(&table)))
+        {
+            self.tables.registered_texts().insert(name, text.to_owned());
+        }
+        Ok(())
+    }
+
     /// Plans one statement, which may write nothing.
     pub(crate) async fn plan(&self, sql: &str) -> Result<DataFrame> {
-        let state = self.session.state();
+        let mut state = self.session.state();
         let statement = parse(sql, &state)?;
         // The server's names may change at any time.
         let named = state.resolve_table_references(&statement)?;
-        if named.iter().any(|name| !is_url(name.table()) && !self.tables.table_exist(name.table())) {
-            let sources = Cache::sources(&self.tables.client).await.map_err(to_datafusion)?;
-            *self.tables.of_server() = sources.tables;
+        let mut in_catalogs = CatalogTables::default();
+        if named.iter().any(|name| self.tables.may_be_of_server(name.table())) {
+            let wait = if lists_tables(&statement, &named) { CATALOG_WAIT } else { Duration::ZERO };
+            let tables = self.tables.client.tables(wait).await.map_err(to_datafusion)?;
+            // A catalog's table stands for its own name.
+            let (listed, own): (BTreeMap<_, _>, BTreeMap<_, _>) = tables.into_iter().partition(|(name, text)| name == text);
+            for text in listed.into_values() {
+                in_catalogs.add_listed(text);
+            }
+            *self.tables.of_server() = own;
         }
+        in_catalogs.add_named(&named);
+        in_catalogs.register(&mut state, &self.tables.client)?;
         let plan = identifiers::plan_statement(&state, statement, sql).await?;
         SQLOptions::new().with_allow_dml(false).verify_plan(&plan)?;
         self.session.execute_logical_plan(plan).await
     }
 }
 
+/// Whether a statement needs the names of all tables. The other kinds of `SHOW` name the information schema too, but do not.
+fn lists_tables(statement: &Statement, named: &[TableReference]) -> bool {
+    matches!(statement, Statement::Statement(sql) if matches!(**sql, Sql::Query(_) | Sql::ShowTables { .. }))
+        && named.iter().any(|name| name.schema() == Some(INFORMATION_SCHEMA))
+}
+
 fn parse(sql: &str, state: &SessionState) -> Result<Statement> {
     let dialect = dialect_from_str(state.config_options().sql_parser.dialect).unwrap_or_else(|| Box::new(GenericDialect));
     let mut tokens = Tokenizer::new(&*dialect, sql).tokenize_with_location().map_err(ParserError::from)?;
     number_placeholders(&mut tokens);
-    let mut statements = DFParserBuilder::new(tokens).with_dialect(&*dialect).build()?.parse_statements()?;
+    let mut statements = time_travel::parse_statements(tokens, &*dialect)?;
     let (Some(statement), 0) = (statements.pop_front(), statements.len()) else {
         return plan_err!("one statement at a time is taken");
     };
@@ -69,10 +112,14 @@ fn parse(sql: &str, state: &SessionState) -> Result<Statement> {
 }
 
 /// Registered names hide those of the server.
+///
+/// The locks guard map operations only.
 #[derive(Debug)]
 struct SessionTables {
     client: Client,
     registered: MemorySchemaProvider,
+    /// The texts that opened the registered tables, by name. Views have none.
+    registered_texts: Mutex<BTreeMap<String, String>>,
     /// URLs by name, as the server last told them.
     of_server: Mutex<BTreeMap<String, String>>,
 }
@@ -80,6 +127,26 @@ struct SessionTables {
 impl SessionTables {
     fn of_server(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
         self.of_server.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn registered_texts(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
+        self.registered_texts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn may_be_of_server(&self, name: &str) -> bool {
+        let (name, _) = time_travel::split_name(name);
+        !is_url(name) && !self.table_exist(name)
+    }
+
+    /// The text that opens a table. `None` for a view, and for an unknown name.
+    fn text(&self, name: &str) -> Option<String> {
+        if self.table_exist(name) {
+            self.registered_texts().get(name).cloned()
+        } else if is_url(name) {
+            Some(name.to_owned())
+        } else {
+            self.of_server().get(name).cloned()
+        }
     }
 }
 
@@ -96,10 +163,12 @@ impl SchemaProvider for SessionTables {
     }
 
     async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
-        let url = if is_url(name) { Some(name.to_owned()) } else { self.of_server().get(name).cloned() };
-        match (self.registered.table(name).await?, url) {
-            (None, Some(url)) => Ok(Some(self.client.table(&url).await?)),
-            (registered, _) => Ok(registered),
+        let (name, as_of) = time_travel::split_name(name);
+        match (self.registered.table(name).await?, self.text(name), as_of) {
+            (_, Some(text), Some(as_of)) => Ok(Some(self.client.table(&as_of.text(&text)).await?)),
+            (Some(_), None, Some(_)) => plan_err!("{name:?} is a view or a table of this session, which has no versions"),
+            (None, Some(text), None) => Ok(Some(self.client.table(&text).await?)),
+            (registered, ..) => Ok(registered),
         }
     }
 
@@ -114,6 +183,7 @@ impl SchemaProvider for SessionTables {
     }
 
     fn deregister_table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
+        self.registered_texts().remove(name);
         self.registered.deregister_table(name)
     }
 

@@ -7,9 +7,10 @@
 //! ```
 //!
 //! Reading order: `cache.rs`, `rows.rs` (what is read, and how), `runtime.rs` (waiting without the GIL, signals, forks), `engine.rs`,
-//! `table.rs`, `exact.rs`, `errors.rs`. What needs no Rust is Python: `flightcache/`.
+//! `catalogs.rs`, `table.rs`, `exact.rs`, `errors.rs`. What needs no Rust is Python: `flightcache/`.
 
 mod cache;
+mod catalogs;
 mod engine;
 mod errors;
 mod exact;
@@ -17,6 +18,7 @@ mod parameters;
 mod rows;
 mod runtime;
 mod table;
+mod versions;
 
 #[pyo3::pymodule]
 mod _native {

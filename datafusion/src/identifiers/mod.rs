@@ -12,7 +12,7 @@ use arrow::datatypes::{DataType, FieldRef, Fields};
 use datafusion::common::{Column, DataFusionError, Result, SchemaError, TableReference, plan_datafusion_err};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
-use datafusion::sql::parser::{DFParserBuilder, Statement};
+use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{Expr, Ident, visit_expressions_mut};
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, dialect_from_str};
 use datafusion::sql::sqlparser::keywords::Keyword;
@@ -21,7 +21,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Wor
 use flightcache_piece::children;
 
 use crate::literals::{keep_digits_of_statement, may_have_long_number};
-use crate::{conflicts, number_placeholders, schema, to_datafusion};
+use crate::{conflicts, number_placeholders, schema, time_travel, to_datafusion};
 
 /// Spells the unquoted names of an expression over one table as its columns are spelled. Of several that match, the one as written is taken.
 pub fn spell_as_in(expr: &mut Expr, columns: &Fields) {
@@ -158,7 +158,7 @@ fn tokenize(state: &SessionState, sql: &str) -> Result<Vec<TokenWithSpan>> {
 }
 
 fn parse(state: &SessionState, tokens: Vec<TokenWithSpan>) -> Result<Statement> {
-    let mut statements = DFParserBuilder::new(tokens).with_dialect(&*dialect(state)).build()?.parse_statements()?;
+    let mut statements = time_travel::parse_statements(tokens, &*dialect(state))?;
     statements.pop_front().ok_or_else(|| plan_datafusion_err!("the statement is empty"))
 }
 
@@ -291,10 +291,11 @@ fn quote(tokens: &mut [TokenWithSpan], name: &str, spelled: &str, is_there: impl
     is_changed
 }
 
-/// Whether a token is an unquoted word that folds to `name`, and is no function's name.
+/// Whether a token is an unquoted word that folds to `name`, and is no function's name or part of a time travel clause.
 fn is_name(tokens: &[TokenWithSpan], at: usize, name: &str) -> bool {
     matches!(&tokens[at].token, Token::Word(word) if word.quote_style.is_none() && word.value.to_lowercase() == name)
         && tokens.get(at + 1).is_none_or(|next| next.token != Token::LParen)
+        && !time_travel::is_in_clause(tokens, at)
 }
 
 /// The name before the dot before a token, in lower case.

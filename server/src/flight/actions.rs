@@ -1,11 +1,12 @@
 //! `DoAction`: JSON in, JSON out.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow_flight::Result as ActionResult;
 use flightcache_proto::action::{
-    self, BoundsRequest, DrainRequest, SetCapacityRequest, SlotMapAnswer, SlotMapRequest, SourcesInfo, StatementsRequest,
-    TableRequest, UrlRequest,
+    self, BoundsRequest, DrainRequest, SetCapacityRequest, SlotMapAnswer, SlotMapRequest, SourcesInfo, SourcesRequest,
+    StatementsRequest, TableRequest, UrlRequest,
 };
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
 use futures::StreamExt as _;
@@ -54,8 +55,19 @@ pub(super) async fn run(
             vec![to_result(&audited(caller, name, &request.url, bounds)?)]
         }
         action::SOURCES => {
-            let sources = engine.catalog().sources_info(caller);
-            vec![to_result(&SourcesInfo { tables: sql.table_urls(caller), ..sources })]
+            // Any body is taken: a client may send one that says nothing.
+            let request: SourcesRequest = serde_json::from_slice(body).unwrap_or_default();
+            let mut sources = SourcesInfo { tables: sql.table_urls(caller), ..engine.catalog().sources_info(caller) };
+            let catalogs = sql.external_catalogs(caller);
+            // Clients ping with this action, and wait for the headers only. So the catalogs are asked within the stream.
+            let result = async move {
+                let listings = catalogs.list(Duration::from_millis(request.catalog_wait_ms)).await;
+                for (table, _) in listings.iter().flat_map(|listing| &listing.tables) {
+                    sources.tables.entry(table.to_string()).or_insert_with_key(String::clone);
+                }
+                to_result(&sources)
+            };
+            return Ok(futures::stream::once(result).boxed());
         }
         action::EVICT => {
             let request: UrlRequest = parse(name, body)?;
@@ -100,7 +112,7 @@ pub(super) async fn run(
         action::WARM => {
             let request = ScanRequest::parse(body)?;
             describe(&request, meter);
-            engine.catalog().tables().resolve(&request.url, caller)?;
+            engine.catalog().tables().check(&request.url, caller).await?;
             caller.audit(name, &request.url, 0, 0, "ok");
             return Ok(engine
                 .warm(request, caller.clone(), Arc::clone(meter))

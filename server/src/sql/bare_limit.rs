@@ -3,17 +3,25 @@
 //! A table is opened before its statement is planned, which takes the footers of all its objects. These statements need the first few only. They
 //! are told by their tokens, so that no clause can be overlooked.
 
+use datafusion::catalog::information_schema::INFORMATION_SCHEMA;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use flightcache_datafusion::time_travel;
 
 /// The `n` of `SELECT columns FROM table LIMIT n`. Not 0, with which tools ask for the schema of the whole table.
 pub(super) fn bare_limit(sql: &str) -> Option<u64> {
-    let mut tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize().ok()?;
+    let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().ok()?;
+    let mut tokens: Vec<Token> = time_travel::without_clauses(tokens).into_iter().map(|token| token.token).collect();
     tokens.retain(|token| !matches!(token, Token::Whitespace(_) | Token::SemiColon));
-    let [Token::Word(select), columns @ .., Token::Word(from), _table, Token::Word(limit), Token::Number(rows, _)] = &tokens[..]
-    else {
-        return None;
+    let [Token::Word(select), rest @ .., Token::Word(limit), Token::Number(rows, _)] = &tokens[..] else { return None };
+    let (columns, from) = match rest {
+        // Its rows describe whole tables.
+        [.., Token::Word(schema), Token::Period, _] if schema.value.eq_ignore_ascii_case(INFORMATION_SCHEMA) => return None,
+        [columns @ .., Token::Word(from), _, Token::Period, _, Token::Period, _] | [columns @ .., Token::Word(from), _] => {
+            (columns, from)
+        }
+        _ => return None,
     };
     let is_bare = [select.keyword, from.keyword, limit.keyword] == [Keyword::SELECT, Keyword::FROM, Keyword::LIMIT]
         && columns.split(|token| *token == Token::Comma).all(|column| matches!(column, [Token::Mul | Token::Word(_)]));
@@ -27,7 +35,10 @@ mod tests {
     #[test]
     fn any_other_clause_needs_the_whole_table() {
         assert_eq!(bare_limit("select a, \"B\", * from 's3://lake/' /* few */ limit 10;"), Some(10));
+        assert_eq!(bare_limit("SELECT * FROM prod.sales.orders VERSION AS OF 41 LIMIT 3"), Some(3));
         for sql in [
+            "SELECT * FROM prod.information_schema.columns LIMIT 1",
+            "SELECT * FROM t VERSION AS OF 1 WHERE a LIMIT 1",
             "SELECT * FROM t LIMIT 0",
             "SELECT DISTINCT a FROM t LIMIT 1",
             "SELECT max(a) FROM t LIMIT 1",

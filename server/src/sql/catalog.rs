@@ -1,27 +1,28 @@
-//! What the names in one statement stand for: URLs as they are, and the names that the server or the statement's handle knows.
+//! What the names in one statement stand for: URLs as they are, the names that the server or the statement's handle knows, and the tables
+//! of external catalogs. Each may have a version ([`time_travel`]).
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
-use datafusion::catalog::information_schema::{INFORMATION_SCHEMA, InformationSchemaProvider};
+use datafusion::catalog::information_schema::INFORMATION_SCHEMA;
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, TableProvider};
-use datafusion::common::{DataFusionError, Result as PlanResult};
-use datafusion::logical_expr::TableType;
-use flightcache_datafusion::CachedTable;
+use datafusion::common::{ResolvedTableReference, Result as PlanResult, TableReference};
+use flightcache_datafusion::{CachedTable, time_travel, to_datafusion};
 
+use super::external_catalogs::{ExternalCatalogs, TableNames};
+use super::information_schema::{InformationSchema, ListingScope};
 use super::local::LocalCache;
 use super::{CATALOG, SCHEMA};
 use crate::table::{NamedDefinition, TableDefinition, TableRegistry};
-use crate::telemetry::log::excerpt;
-
-/// Tells `DataFusion`'s settings, which are the operator's business: directories, for instance.
-const SETTINGS_TABLE: &str = "df_settings";
 
 /// The names of one statement.
+///
+/// The lock guards map operations only.
 pub(super) struct StatementSchema {
     cache: LocalCache,
     tables: Arc<TableRegistry>,
+    catalogs: ExternalCatalogs,
     /// Names that came with the statement; they win.
     given: BTreeMap<String, String>,
     opened: Mutex<OpenTables>,
@@ -29,14 +30,28 @@ pub(super) struct StatementSchema {
 
 #[derive(Default)]
 struct OpenTables {
-    by_url: HashMap<String, Arc<dyn TableProvider>>,
+    by_text: HashMap<String, Arc<dyn TableProvider>>,
+    by_name: HashMap<ResolvedTableReference, ResolvedTable>,
     /// The names that were made at run time, with their URLs.
     created: BTreeMap<String, String>,
 }
 
+#[derive(Clone)]
+struct ResolvedTable {
+    /// The text that opens the table, with its version.
+    text: String,
+    /// Where the table lies.
+    url: String,
+}
+
 impl StatementSchema {
-    pub(super) fn new(cache: LocalCache, tables: Arc<TableRegistry>, given: BTreeMap<String, String>) -> Self {
-        Self { cache, tables, given, opened: Mutex::default() }
+    pub(super) fn new(
+        cache: LocalCache,
+        tables: Arc<TableRegistry>,
+        catalogs: ExternalCatalogs,
+        given: BTreeMap<String, String>,
+    ) -> Self {
+        Self { cache, tables, catalogs, given, opened: Mutex::default() }
     }
 
     /// The tables that were named and made at run time, with their URLs.
@@ -46,10 +61,8 @@ impl StatementSchema {
 
     /// What the statement reads.
     pub(super) fn urls(&self) -> Vec<String> {
-        let mut urls: Vec<String> =
-            self.lock().by_url.keys().filter_map(|text| Some(TableDefinition::parse(text).ok()?.url().to_owned())).collect();
-        urls.sort_unstable();
-        urls
+        let urls: BTreeSet<String> = self.lock().by_name.values().map(|table| table.url.clone()).collect();
+        urls.into_iter().collect()
     }
 
     /// Forgets what was read of the statement's tables: some of it turned out overwritten.
@@ -58,21 +71,73 @@ impl StatementSchema {
     }
 
     /// The metadata of the files of a table that the statement has opened.
-    pub(super) fn file_metadata(&self, name: &str) -> Option<HashMap<String, String>> {
-        self.cache.file_metadata(&self.named(name)?.text)
+    pub(super) fn file_metadata(&self, name: &TableReference) -> Option<HashMap<String, String>> {
+        let text = self.lock().by_name.get(&name.clone().resolve(CATALOG, SCHEMA))?.text.clone();
+        self.cache.file_metadata(&text)
     }
 
     pub(super) fn cache(&self) -> &LocalCache {
         &self.cache
     }
 
-    /// An object, a prefix or a glob, or a definition's text.
-    pub(super) async fn open(&self, url: &str) -> PlanResult<Arc<dyn TableProvider>> {
-        if let Some(table) = self.lock().by_url.get(url) {
+    pub(super) fn catalogs(&self) -> &ExternalCatalogs {
+        &self.catalogs
+    }
+
+    /// Opens a table by its text: a URL, a definition, or the name of a catalog's table.
+    pub(super) async fn open(&self, text: &str) -> PlanResult<Arc<dyn TableProvider>> {
+        if let Some(table) = self.lock().by_text.get(text) {
             return Ok(Arc::clone(table));
         }
-        let table: Arc<dyn TableProvider> = Arc::new(CachedTable::open(Arc::new(self.cache.clone()), url).await?);
-        Ok(Arc::clone(self.lock().by_url.entry(url.to_owned()).or_insert(table)))
+        let table: Arc<dyn TableProvider> = Arc::new(CachedTable::open(Arc::new(self.cache.clone()), text).await?);
+        Ok(Arc::clone(self.lock().by_text.entry(text.to_owned()).or_insert(table)))
+    }
+
+    /// Opens a table by its name in SQL. `None` if there is no such table.
+    pub(super) async fn table(&self, catalog: &str, schema: &str, name: &str) -> PlanResult<Option<Arc<dyn TableProvider>>> {
+        let reference = ResolvedTableReference { catalog: catalog.into(), schema: schema.into(), table: name.into() };
+        let known = self.lock().by_name.get(&reference).cloned();
+        if let Some(known) = known {
+            return self.open(&known.text).await.map(Some);
+        }
+        let (name, as_of) = time_travel::split_name(name);
+        let Some(mut resolved) = self.resolve(catalog, schema, name).await? else { return Ok(None) };
+        if let Some(as_of) = as_of {
+            resolved.text = as_of.text(&resolved.text);
+        }
+        let table = self.open(&resolved.text).await?;
+        self.lock().by_name.insert(reference, resolved);
+        Ok(Some(table))
+    }
+
+    /// The names in the server's own schema that the caller may read.
+    pub(super) fn own_names(&self) -> BTreeSet<String> {
+        let caller = self.cache.caller();
+        let given = self.given.iter().filter(|(_, text)| TableDefinition::may_read(text, caller));
+        given.map(|(name, _)| name.clone()).chain(self.tables.names(caller)).collect()
+    }
+
+    /// The tables of external catalogs that the statement has opened.
+    pub(super) fn opened_external_names(&self) -> TableNames {
+        let mut names = TableNames::new();
+        for name in self.lock().by_name.keys().filter(|name| &*name.catalog != CATALOG) {
+            let schemas = names.entry(name.catalog.to_string()).or_default();
+            schemas.entry(name.schema.to_string()).or_default().insert(name.table.to_string());
+        }
+        names
+    }
+
+    async fn resolve(&self, catalog: &str, schema: &str, name: &str) -> PlanResult<Option<ResolvedTable>> {
+        if catalog != CATALOG {
+            let found = self.catalogs.find(catalog, schema, name).await.map_err(to_datafusion)?;
+            return Ok(found.map(|(name, url)| ResolvedTable { text: name.to_string(), url }));
+        }
+        let Some(NamedDefinition { text, is_created }) = self.named(name).filter(|_| schema == SCHEMA) else { return Ok(None) };
+        if is_created {
+            self.lock().created.insert(name.to_owned(), text.clone());
+        }
+        let url = TableDefinition::parse(&text).map_err(to_datafusion)?.url().to_owned();
+        Ok(Some(ResolvedTable { text, url }))
     }
 
     fn named(&self, name: &str) -> Option<NamedDefinition> {
@@ -104,124 +169,80 @@ impl std::fmt::Debug for StatementSchema {
     }
 }
 
-#[async_trait]
-impl SchemaProvider for StatementSchema {
-    fn table_names(&self) -> Vec<String> {
-        let caller = self.cache.caller();
-        let mut names = self.tables.names(caller);
-        names.extend(self.given.iter().filter(|(_, text)| TableDefinition::may_read(text, caller)).map(|(name, _)| name.clone()));
-        names.sort_unstable();
-        names.dedup();
-        names
-    }
-
-    async fn table(&self, name: &str) -> PlanResult<Option<Arc<dyn TableProvider>>, DataFusionError> {
-        let Some(NamedDefinition { text: url, is_created }) = self.named(name) else { return Ok(None) };
-        let table = self.open(&url).await?;
-        if is_created {
-            self.lock().created.insert(name.to_owned(), url);
-        }
-        Ok(Some(table))
-    }
-
-    async fn table_type(&self, name: &str) -> PlanResult<Option<TableType>> {
-        // Without looking at it.
-        Ok(self.named(name).map(|_| TableType::Base))
-    }
-
-    fn table_exist(&self, name: &str) -> bool {
-        self.named(name).is_some()
-    }
-}
-
-/// The one catalog, of one schema and what tells of it.
-#[derive(Clone, Debug)]
-pub(super) struct StatementCatalog {
+/// The catalogs in which the planner looks names up. They list nothing: `information_schema.rs` does.
+#[derive(Debug)]
+pub(super) struct StatementCatalogs {
     names: Arc<StatementSchema>,
-    /// Made to be listed: a table that cannot be read has no columns, and is no error.
-    is_listing: bool,
+    information_schema: Arc<InformationSchema>,
 }
 
-impl StatementCatalog {
-    pub(super) fn new(names: Arc<StatementSchema>) -> Self {
-        Self { names, is_listing: false }
+impl StatementCatalogs {
+    pub(super) fn new(names: Arc<StatementSchema>, scope: ListingScope) -> Self {
+        Self { information_schema: Arc::new(InformationSchema::new(Arc::clone(&names), scope)), names }
     }
 }
 
-impl CatalogProviderList for StatementCatalog {
+impl CatalogProviderList for StatementCatalogs {
     fn register_catalog(&self, _: String, _: Arc<dyn CatalogProvider>) -> Option<Arc<dyn CatalogProvider>> {
         None
     }
 
     fn catalog_names(&self) -> Vec<String> {
-        vec![CATALOG.to_owned()]
+        std::iter::once(CATALOG.to_owned()).chain(self.names.catalogs.names()).collect()
     }
 
     fn catalog(&self, name: &str) -> Option<Arc<dyn CatalogProvider>> {
-        (name == CATALOG).then(|| Arc::new(self.clone()) as Arc<dyn CatalogProvider>)
+        if name != CATALOG && !self.names.catalogs.names().iter().any(|known| known.eq_ignore_ascii_case(name)) {
+            return None;
+        }
+        Some(Arc::new(LazyCatalog {
+            names: Arc::clone(&self.names),
+            information_schema: Arc::clone(&self.information_schema),
+            catalog: name.to_owned(),
+        }))
     }
 }
 
-impl CatalogProvider for StatementCatalog {
+/// A catalog that has every schema. Whether a table exists shows when it is opened.
+#[derive(Debug)]
+struct LazyCatalog {
+    names: Arc<StatementSchema>,
+    information_schema: Arc<InformationSchema>,
+    catalog: String,
+}
+
+impl CatalogProvider for LazyCatalog {
     fn schema_names(&self) -> Vec<String> {
-        vec![SCHEMA.to_owned()]
+        Vec::new()
     }
 
     fn schema(&self, name: &str) -> Option<Arc<dyn SchemaProvider>> {
-        let names = Arc::clone(&self.names);
-        match name {
-            SCHEMA if self.is_listing => Some(Arc::new(ReadableTables(names))),
-            SCHEMA => Some(names),
-            INFORMATION_SCHEMA => {
-                let listing = Arc::new(Self { names, is_listing: true });
-                Some(Arc::new(InformationSchema(InformationSchemaProvider::new(listing))))
-            }
-            _ => None,
+        if name == INFORMATION_SCHEMA {
+            return Some(Arc::clone(&self.information_schema) as Arc<dyn SchemaProvider>);
         }
+        Some(Arc::new(LazySchema { names: Arc::clone(&self.names), catalog: self.catalog.clone(), schema: name.to_owned() }))
     }
 }
 
-/// `DataFusion`'s information schema, but for its settings.
 #[derive(Debug)]
-struct InformationSchema(InformationSchemaProvider);
-
-#[async_trait]
-impl SchemaProvider for InformationSchema {
-    fn table_names(&self) -> Vec<String> {
-        self.0.table_names().into_iter().filter(|name| name != SETTINGS_TABLE).collect()
-    }
-
-    async fn table(&self, name: &str) -> PlanResult<Option<Arc<dyn TableProvider>>, DataFusionError> {
-        if name.eq_ignore_ascii_case(SETTINGS_TABLE) { Ok(None) } else { self.0.table(name).await }
-    }
-
-    fn table_exist(&self, name: &str) -> bool {
-        !name.eq_ignore_ascii_case(SETTINGS_TABLE) && self.0.table_exist(name)
-    }
+struct LazySchema {
+    names: Arc<StatementSchema>,
+    catalog: String,
+    schema: String,
 }
 
-/// The same names, without the tables that cannot be read.
-#[derive(Debug)]
-struct ReadableTables(Arc<StatementSchema>);
-
 #[async_trait]
-impl SchemaProvider for ReadableTables {
+impl SchemaProvider for LazySchema {
     fn table_names(&self) -> Vec<String> {
-        self.0.table_names()
+        Vec::new()
     }
 
-    async fn table(&self, name: &str) -> PlanResult<Option<Arc<dyn TableProvider>>, DataFusionError> {
-        Ok(self.0.table(name).await.unwrap_or_else(|error| {
-            tracing::warn!(name, cause = excerpt(&error.strip_backtrace()), "a table cannot be read");
-            None
-        }))
+    async fn table(&self, name: &str) -> PlanResult<Option<Arc<dyn TableProvider>>> {
+        self.names.table(&self.catalog, &self.schema, name).await
     }
 
-    async fn table_type(&self, name: &str) -> PlanResult<Option<TableType>> {
-        self.0.table_type(name).await
-    }
-
-    fn table_exist(&self, name: &str) -> bool {
-        self.0.table_exist(name)
+    /// Only `DataFusion`'s DDL asks, which does not run here.
+    fn table_exist(&self, _: &str) -> bool {
+        false
     }
 }

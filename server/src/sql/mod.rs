@@ -7,6 +7,8 @@
 //!                                                     (CachedTable and all below it: flightcache-datafusion)
 //! ```
 //!
+//! Names may also be those of Iceberg REST and Glue catalogs (`external_catalogs.rs`). `information_schema.rs` lists all names.
+//!
 //! In a cluster, statements that read much run on all nodes (`stages/`).
 //!
 //! What a statement may take is bounded: its text (`statement.rs`), what one call makes (`catalog/growth.rs`), what operators keep, in memory and
@@ -19,9 +21,11 @@ mod bare_limit;
 mod catalog;
 mod compact_batches;
 mod error;
+mod external_catalogs;
 mod file_metadata;
 mod full_sorts;
 mod handle;
+mod information_schema;
 mod joins;
 mod local;
 mod not_in;
@@ -41,6 +45,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub(crate) use external_catalogs::TableNames;
 pub use handle::Handle;
 pub use parameters::Parameters;
 pub use run::StatementStream;
@@ -50,7 +55,7 @@ pub use statement::MAX_SQL_BYTES;
 
 pub use crate::table::MAX_NAME_BYTES;
 
-/// The one catalog.
+/// The server's own catalog.
 pub const CATALOG: &str = "flightcache";
 /// Its one schema, beside `information_schema`.
 pub const SCHEMA: &str = "public";

@@ -248,7 +248,7 @@ impl StatementRun {
             planned.ready(sql.stages.as_ref(), lost, &ended, self.began_at).await.map_err(failed)?;
         self.nodes = nodes;
         let schema = planned.schema();
-        self.begin(&schema, planned.names.urls())?;
+        self.begin(&schema, planned.urls.clone())?;
         let batches =
             if is_analyzed { analyze(plan, context, &self.nodes, Arc::clone(&schema)) } else { execute_stream(plan, context) };
         let mut batches = batches.map_err(failed)?;

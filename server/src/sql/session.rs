@@ -33,11 +33,13 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::bare_limit::bare_limit;
-use super::catalog::{StatementCatalog, StatementSchema};
+use super::catalog::{StatementCatalogs, StatementSchema};
 use super::compact_batches::InsertCompactBatches;
 use super::error::from_datafusion;
+use super::external_catalogs::ExternalCatalogs;
 use super::full_sorts::FullSorts;
 use super::handle::Handle;
+use super::information_schema::ListingScope;
 use super::joins::{MendJoins, end_joins_with};
 use super::local::LocalCache;
 use super::runtime::SqlRuntime;
@@ -110,6 +112,8 @@ pub(super) struct PlannedStatement {
     plan: LogicalPlan,
     state: SessionState,
     pub(super) names: Arc<StatementSchema>,
+    /// The locations of the tables that it names.
+    pub(super) urls: Vec<String>,
     parameters: SchemaRef,
     is_bound: bool,
     meter: Arc<ScanMeter>,
@@ -212,11 +216,20 @@ impl Sql {
     }
 
     pub async fn table_schema(&self, name: &str, caller: &Caller) -> Result<SchemaRef> {
-        let named = self.tables.get(name, caller);
-        let named = named.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no table {name:?}")))?;
-        let table = self.names(&Handle::default(), None, caller, &Arc::default()).open(&named.text).await;
+        self.table_schema_in(CATALOG, SCHEMA, name, caller).await
+    }
+
+    /// The columns of a table of any catalog.
+    pub(crate) async fn table_schema_in(&self, catalog: &str, schema: &str, name: &str, caller: &Caller) -> Result<SchemaRef> {
+        let table = self.names(&Handle::default(), None, caller, &Arc::default()).table(catalog, schema, name).await;
         let table = table.map_err(|e| from_datafusion(&e))?;
+        let table = table.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no table {name:?}")))?;
         Ok(Arc::new(sql_schema(&datafusion::catalog::TableProvider::schema(&*table))))
+    }
+
+    /// The server's Iceberg REST and Glue catalogs, as the caller sees them.
+    pub(crate) fn external_catalogs(&self, caller: &Caller) -> ExternalCatalogs {
+        ExternalCatalogs::new(Arc::clone(&self.engine), caller.clone(), self.io.clone())
     }
 
     /// Looks whether this node is where it tells the others.
@@ -385,7 +398,7 @@ impl Sql {
         let (started, names) = (Instant::now(), Arc::new(names));
         let base = if spills { &self.spilling } else { &self.base };
         let mut state = SessionStateBuilder::new_from_existing(SessionState::clone(base))
-            .with_catalog_list(Arc::new(StatementCatalog::new(Arc::clone(&names))))
+            .with_catalog_list(Arc::new(StatementCatalogs::new(Arc::clone(&names), ListingScope::of(&statement))))
             .build();
         // What `now()` means in it.
         state.mark_start_execution();
@@ -415,12 +428,17 @@ impl Sql {
         let are_joined = self.stages.is_some() && subqueries::can_be_joined(&plan).map_err(failed)?;
         state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = !are_joined;
         meter.stage("plan statement", started, &[]);
-        Ok(PlannedStatement { plan, state, names, parameters, is_bound, meter: Arc::clone(meter) })
+        Ok(PlannedStatement { plan, state, urls: names.urls(), names, parameters, is_bound, meter: Arc::clone(meter) })
     }
 
     fn names(&self, handle: &Handle, limit: Option<u64>, caller: &Caller, meter: &Arc<ScanMeter>) -> StatementSchema {
         let cache = LocalCache::new(Arc::clone(&self.engine), caller.clone(), self.io.clone(), Arc::clone(meter));
-        StatementSchema::new(cache.with_limit(limit), Arc::clone(&self.tables), handle.tables.clone())
+        StatementSchema::new(
+            cache.with_limit(limit),
+            Arc::clone(&self.tables),
+            self.external_catalogs(caller),
+            handle.tables.clone(),
+        )
     }
 
     /// Whether a change could be made; without I/O. Names are the same for all, so that whoever makes and drops them learns which there are.

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 use datafusion::common::TableReference;
-use datafusion::sql::parser::{CreateExternalTable, DFParserBuilder, Statement as Parsed};
+use datafusion::sql::parser::{CreateExternalTable, Statement as Parsed};
 use datafusion::sql::planner::object_name_to_table_reference;
 use datafusion::sql::sqlparser::ast::{
     ColumnDef, ColumnOption, DataType as SqlType, Expr as SqlExpr, FunctionArg, FunctionArgExpr, ObjectName, ObjectType, Query,
@@ -12,6 +12,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
+use flightcache_datafusion::time_travel;
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::error::from_datafusion;
@@ -24,6 +25,9 @@ const MAX_TOKENS: usize = 3_000;
 
 /// Common table expressions that name others stand for as many, at most.
 const MAX_MENTIONS: u64 = 1_000;
+
+/// What `STORED AS` may say. The files at the location decide the format.
+const FORMATS: [&str; 4] = ["parquet", "iceberg", "delta", "deltatable"];
 
 #[derive(Debug)]
 pub(super) enum Statement {
@@ -69,8 +73,7 @@ impl Statement {
             return Err(refused("EXPLAIN of EXPLAIN"));
         }
         flightcache_datafusion::number_placeholders(&mut tokens);
-        let parsed = DFParserBuilder::new(tokens).with_dialect(&GenericDialect {}).build();
-        let mut statements = parsed.and_then(|mut parser| parser.parse_statements()).map_err(|e| from_datafusion(&e))?;
+        let mut statements = time_travel::parse_statements(tokens, &GenericDialect {}).map_err(|e| from_datafusion(&e))?;
         match (statements.pop_front(), statements.len()) {
             (Some(statement), 0) => Self::judge(statement),
             (None, _) => Err(Error::invalid("the statement is empty")),
@@ -197,7 +200,7 @@ fn create_table(create: CreateExternalTable) -> Result<Statement> {
         (!create.options.is_empty(), "OPTIONS: sources are declared in the server's settings"),
         (!create.constraints.is_empty(), "constraints"),
         (create.unbounded, "UNBOUNDED"),
-        (!create.file_type.eq_ignore_ascii_case("parquet"), "another format than PARQUET"),
+        (!FORMATS.contains(&create.file_type.to_ascii_lowercase().as_str()), "another format than PARQUET, ICEBERG or DELTA"),
     ];
     if let Some((_, extra)) = extras.iter().find(|(is_there, _)| *is_there) {
         return Err(Error::new(ErrorKind::Unsupported, format!("CREATE EXTERNAL TABLE does not take {extra}")));
@@ -278,6 +281,7 @@ mod tests {
             "SHOW COLUMNS FROM t",
             "SELECT * FROM range(-1, 10), generate_series(TIMESTAMP '2024-01-01', '2025-01-01'::timestamp, INTERVAL '1' DAY)",
             "SELECT cardinality(range(1, 1 + 1))",
+            "EXPLAIN SELECT * FROM prod.sales.orders VERSION AS OF 41 WHERE a > ?",
         ] {
             assert!(matches!(Statement::parse(sql), Ok(Statement::Query(_))), "{sql}: {:?}", Statement::parse(sql));
         }
@@ -319,7 +323,9 @@ mod tests {
         ] {
             assert_eq!(kind(sql), Some(ErrorKind::Unsupported), "{sql}");
         }
-        for sql in ["", ";", "SELECT", "SELECT 1; SELECT 2", "nonsense", "DROP TABLE other.public.t"] {
+        for sql in
+            ["", ";", "SELECT", "SELECT 1; SELECT 2", "nonsense", "SELECT * FROM t VERSION AS OF ?", "DROP TABLE other.public.t"]
+        {
             assert_eq!(kind(sql), Some(ErrorKind::InvalidRequest), "{sql}");
         }
     }
@@ -341,6 +347,9 @@ mod tests {
         assert!(
             matches!(create, Ok(Statement::CreateTable { name, url, or_replace: true, if_not_exists: false }) if name == "trips" && url == "s3://lake/trips/")
         );
+        for format in ["ICEBERG", "Delta", "DELTATABLE"] {
+            assert_eq!(kind(&format!("CREATE EXTERNAL TABLE t STORED AS {format} LOCATION 's3://lake/t/'")), None, "{format}");
+        }
         let drop = Statement::parse("DROP TABLE IF EXISTS flightcache.public.\"Trips\"");
         assert!(matches!(drop, Ok(Statement::DropTable { name, if_exists: true }) if name == "Trips"));
     }

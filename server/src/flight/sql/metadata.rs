@@ -16,7 +16,7 @@ use flightcache_proto::{Error, Result};
 use futures::StreamExt as _;
 
 use crate::access::Caller;
-use crate::sql::{CATALOG, MAX_NAME_BYTES, MAX_SQL_BYTES, SCHEMA, Sql};
+use crate::sql::{CATALOG, MAX_NAME_BYTES, MAX_SQL_BYTES, SCHEMA, Sql, TableNames};
 use crate::telemetry::log::excerpt;
 
 const TABLE: &str = "TABLE";
@@ -47,13 +47,20 @@ pub(super) async fn batch(sql: &Arc<Sql>, command: &Command, caller: &Caller) ->
         Command::CommandGetXdbcTypeInfo(command) => command.into_builder(types()?).build(),
         Command::CommandGetCatalogs(command) => {
             let mut builder = command.into_builder();
-            builder.append(CATALOG);
+            for catalog in table_names(sql, None, caller).await.into_keys() {
+                builder.append(catalog);
+            }
             builder.build()
         }
         Command::CommandGetDbSchemas(command) => {
+            let names = table_names(sql, command.catalog.as_deref(), caller).await;
             let mut builder = command.into_builder();
-            builder.append(CATALOG, INFORMATION_SCHEMA);
-            builder.append(CATALOG, SCHEMA);
+            for (catalog, mut schemas) in names {
+                schemas.entry(INFORMATION_SCHEMA.to_owned()).or_default();
+                for schema in schemas.keys() {
+                    builder.append(&catalog, schema);
+                }
+            }
             builder.build()
         }
         Command::CommandGetTables(command) => return tables(sql, command, caller).await.map(Some),
@@ -68,32 +75,48 @@ pub(super) async fn batch(sql: &Arc<Sql>, command: &Command, caller: &Caller) ->
     batch.map(Some).map_err(|e| Error::internal(e.to_string()))
 }
 
+/// The names that the caller may read. External catalogs are listed unless the command asks for a `catalog` that is none of them.
+async fn table_names(sql: &Sql, catalog: Option<&str>, caller: &Caller) -> TableNames {
+    let catalogs = sql.external_catalogs(caller);
+    let is_external = catalog.is_none_or(|catalog| catalogs.names().iter().any(|name| name == catalog));
+    let mut names = if is_external { catalogs.table_names().await } else { TableNames::new() };
+    names.insert(CATALOG.to_owned(), [(SCHEMA.to_owned(), sql.table_names(caller).into_iter().collect())].into());
+    names
+}
+
 /// The tables that a command asks for. Those whose schemas it wants are looked at, and no others.
 async fn tables(sql: &Arc<Sql>, command: CommandGetTables, caller: &Caller) -> Result<RecordBatch> {
     let failed = |e: FlightError| Error::internal(e.to_string());
     let include_schema = command.include_schema;
+    let all = table_names(sql, command.catalog.as_deref(), caller).await;
     let mut builder = CommandGetTables { include_schema: false, ..command.clone() }.into_builder();
-    for name in sql.table_names(caller) {
-        builder.append(CATALOG, SCHEMA, &name, TABLE, &Schema::empty()).map_err(failed)?;
+    for (catalog, schemas) in &all {
+        for (schema, names) in schemas {
+            for name in names {
+                builder.append(catalog, schema, name, TABLE, &Schema::empty()).map_err(failed)?;
+            }
+        }
     }
     let wanted = builder.build().map_err(failed)?;
     if !include_schema {
         return Ok(wanted);
     }
     let mut builder = command.into_builder();
-    let names: Vec<String> = wanted.column(2).as_string::<i32>().iter().flatten().map(str::to_owned).collect();
+    // The first columns are catalog, schema and name.
+    let name_at = |row: usize| [0, 1, 2].map(|column| wanted.column(column).as_string::<i32>().value(row).to_owned());
+    let names: Vec<[String; 3]> = (0..wanted.num_rows()).map(name_at).collect();
     let mut schemas = futures::stream::iter(names)
-        .map(|name| async move {
+        .map(|[catalog, schema, name]| async move {
             // One that cannot be read is listed all the same.
-            let schema = sql.table_schema(&name, caller).await.unwrap_or_else(|error| {
-                tracing::warn!(name, cause = excerpt(&error.message), "a table cannot be read");
+            let columns = sql.table_schema_in(&catalog, &schema, &name, caller).await.unwrap_or_else(|error| {
+                tracing::warn!(catalog, schema, name, cause = excerpt(&error.message), "a table cannot be read");
                 Arc::new(Schema::empty())
             });
-            (name, schema)
+            (catalog, schema, name, columns)
         })
         .buffered(TABLES_AT_A_TIME);
-    while let Some((name, schema)) = schemas.next().await {
-        builder.append(CATALOG, SCHEMA, name, TABLE, &schema).map_err(failed)?;
+    while let Some((catalog, schema, name, columns)) = schemas.next().await {
+        builder.append(catalog, schema, name, TABLE, &columns).map_err(failed)?;
     }
     builder.build().map_err(failed)
 }

@@ -1,0 +1,175 @@
+//! Time travel in SQL: `orders VERSION AS OF 41`, `orders TIMESTAMP AS OF '2026-12-01 00:00:00'`.
+//!
+//! `DataFusion`'s generic dialect does not parse these clauses, and its planner ignores those that other dialects parse. So:
+//!
+//! 1. `clause.rs` takes each clause out of the tokens, and notes the token before it.
+//! 2. The remaining tokens are parsed.
+//! 3. The table whose name ends with that token is renamed, and keeps its name as an alias: `"orders VERSION AS OF '41'" AS orders`. A clause
+//!    that reaches no table is an error.
+//! 4. A schema provider calls [`split_name`], and opens the text that [`AsOf::text`] makes.
+
+mod clause;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+
+use datafusion::common::{DataFusionError, Result};
+use datafusion::sql::parser::{DFParserBuilder, Statement};
+use datafusion::sql::sqlparser::ast::{
+    Ident, ObjectName, ObjectNamePart, Query, Statement as Sql, TableAlias, TableFactor, VisitMut as _, VisitorMut,
+};
+use datafusion::sql::sqlparser::dialect::Dialect;
+use datafusion::sql::sqlparser::tokenizer::{Span, TokenWithSpan};
+use flightcache_proto::Error;
+use flightcache_proto::table::{at_timestamp, at_version};
+
+pub(crate) use self::clause::is_in_clause;
+use crate::to_datafusion;
+
+const VERSION: &str = " VERSION AS OF '";
+const TIMESTAMP: &str = " TIMESTAMP AS OF '";
+
+const NOT_A_LITERAL: &str = "time travel takes a literal, and no expression or parameter: a whole 64-bit number or a string after \
+                             VERSION AS OF, a string such as '2026-12-01 00:00:00' after TIMESTAMP AS OF";
+const MISPLACED: &str = "a table takes one VERSION AS OF or TIMESTAMP AS OF, right after its name and before its alias, \
+                         in a query or in DESCRIBE";
+
+/// An earlier state of an Iceberg or Delta table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AsOf {
+    /// A Delta version, or an Iceberg snapshot id, tag or branch.
+    Version(String),
+    /// A time, which the server parses.
+    Timestamp(String),
+}
+
+impl AsOf {
+    /// The text that opens `table` in this state.
+    pub fn text(&self, table: &str) -> String {
+        match self {
+            Self::Version(version) => at_version(table, version),
+            Self::Timestamp(timestamp) => at_timestamp(table, timestamp),
+        }
+    }
+}
+
+/// Splits a name that a planner asks for into the table's own name, and the state that [`parse_statements`] put into it.
+pub fn split_name(name: &str) -> (&str, Option<AsOf>) {
+    let split = |words: &str| name.strip_suffix('\'').and_then(|name| name.split_once(words));
+    match (split(VERSION), split(TIMESTAMP)) {
+        (Some((table, version)), _) => (table, Some(AsOf::Version(version.to_owned()))),
+        (None, Some((table, timestamp))) => (table, Some(AsOf::Timestamp(timestamp.to_owned()))),
+        (None, None) => (name, None),
+    }
+}
+
+/// A statement's tokens without its time travel clauses.
+pub fn without_clauses(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    clause::take(&mut tokens);
+    tokens
+}
+
+/// Parses statements whose tables may have time travel clauses. The tokens must have their locations.
+pub fn parse_statements(mut tokens: Vec<TokenWithSpan>, dialect: &dyn Dialect) -> Result<VecDeque<Statement>> {
+    let clauses = clause::take(&mut tokens);
+    let parsed = DFParserBuilder::new(tokens).with_dialect(dialect).build().and_then(|mut parser| parser.parse_statements());
+    let mut statements = parsed.map_err(|error| if clauses.has_expression { invalid(NOT_A_LITERAL) } else { error })?;
+    let mut renamer = TableRenamer { clauses: clauses.taken, scopes: Vec::new() };
+    for statement in &mut statements {
+        renamer.rename_in(statement)?;
+    }
+    if renamer.clauses.is_empty() { Ok(statements) } else { Err(invalid(MISPLACED)) }
+}
+
+fn invalid(message: impl Into<String>) -> DataFusionError {
+    to_datafusion(Error::invalid(message))
+}
+
+/// Puts clauses into the names of their tables.
+struct TableRenamer {
+    /// The clauses that have reached no table yet.
+    clauses: Vec<(Span, AsOf)>,
+    /// One for each query around the node that is visited.
+    scopes: Vec<CteScope>,
+}
+
+/// The common table expressions of one query.
+struct CteScope {
+    names: Vec<String>,
+    /// How many of the names are visible. An expression sees those before it, and itself if it is recursive.
+    visible: usize,
+}
+
+impl TableRenamer {
+    fn rename_in(&mut self, statement: &mut Statement) -> Result<()> {
+        match statement {
+            Statement::Explain(explain) => self.rename_in(&mut explain.statement),
+            Statement::Statement(sql) => sql.visit(self).break_value().map_or(Ok(()), Err),
+            _ => Ok(()),
+        }
+    }
+
+    /// Renames a table if a clause followed its name. Returns the name's last part as it was.
+    fn rename(&mut self, name: &mut ObjectName) -> ControlFlow<DataFusionError, Option<Ident>> {
+        let is_bare = name.0.len() == 1;
+        let Some(ObjectNamePart::Identifier(last)) = name.0.last_mut() else { return ControlFlow::Continue(None) };
+        let Some(at) = self.clauses.iter().position(|(span, _)| *span == last.span) else { return ControlFlow::Continue(None) };
+        let table = normalized(last);
+        if is_bare && self.scopes.iter().any(|scope| scope.names.iter().take(scope.visible).any(|cte| *cte == table)) {
+            return ControlFlow::Break(invalid(format!("{table:?} is a common table expression, which has no versions")));
+        }
+        let renamed = match self.clauses.remove(at).1 {
+            AsOf::Version(version) => format!("{table}{VERSION}{version}'"),
+            AsOf::Timestamp(timestamp) => format!("{table}{TIMESTAMP}{timestamp}'"),
+        };
+        ControlFlow::Continue(Some(std::mem::replace(last, Ident::with_quote('"', renamed))))
+    }
+}
+
+impl VisitorMut for TableRenamer {
+    type Break = DataFusionError;
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<DataFusionError> {
+        let names = query.with.iter().flat_map(|with| &with.cte_tables).map(|cte| normalized(&cte.alias.name)).collect();
+        let visible = usize::from(query.with.as_ref().is_some_and(|with| with.recursive));
+        self.scopes.push(CteScope { names, visible });
+        ControlFlow::Continue(())
+    }
+
+    /// The first queries within a query are its common table expressions, in order.
+    fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<DataFusionError> {
+        self.scopes.pop();
+        if let Some(outer) = self.scopes.last_mut() {
+            outer.visible += 1;
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<DataFusionError> {
+        match table {
+            // Another dialect parsed it, and the planner would ignore it.
+            TableFactor::Table { version: Some(_), .. } => return ControlFlow::Break(invalid(NOT_A_LITERAL)),
+            TableFactor::Table { name, alias, args: None, .. } => {
+                if let Some(name) = self.rename(name)? {
+                    alias.get_or_insert(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
+                }
+            }
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_statement(&mut self, statement: &mut Sql) -> ControlFlow<DataFusionError> {
+        if let Sql::ExplainTable { table_name, .. } = statement {
+            self.rename(table_name)?;
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// A name as the planner reads it.
+fn normalized(name: &Ident) -> String {
+    if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
+}

@@ -1,0 +1,110 @@
+//! The server's Iceberg REST and Glue catalogs in `Cache.sql`: `prod.sales.orders`. A nested namespace is the schema `"a.b"`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::catalog::{
+    CatalogProvider as _, CatalogProviderList, MemoryCatalogProvider, MemoryCatalogProviderList, SchemaProvider, TableProvider,
+};
+use datafusion::common::{Result, TableReference};
+use datafusion::execution::context::SessionState;
+use datafusion::logical_expr::TableType;
+use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::parser::Parser;
+use flightcache::Client;
+use flightcache_datafusion::time_travel;
+
+/// The catalogs' tables that one statement can see, by catalog and schema.
+#[derive(Default)]
+pub(crate) struct CatalogTables(BTreeMap<String, BTreeMap<String, BTreeMap<String, CatalogTable>>>);
+
+#[derive(Debug)]
+struct CatalogTable {
+    /// The text that opens it.
+    text: String,
+    /// The statement names it. A table that is only listed has no columns if it cannot be read, and is no error.
+    is_named: bool,
+}
+
+impl CatalogTables {
+    /// Adds a table as `flightcache.sources` lists it.
+    pub(crate) fn add_listed(&mut self, text: String) {
+        let parts =
+            Parser::new(&GenericDialect {}).try_with_sql(&text).and_then(|mut parser| parser.parse_multipart_identifier());
+        let parts: Vec<String> = parts.unwrap_or_default().into_iter().map(|part| part.value).collect();
+        if let [catalog, namespace @ .., name] = &parts[..]
+            && !namespace.is_empty()
+        {
+            self.insert(catalog, &namespace.join("."), name, CatalogTable { text, is_named: false });
+        }
+    }
+
+    /// Adds the tables that a statement names in full. The server says whether they exist when they are opened.
+    pub(crate) fn add_named(&mut self, references: &[TableReference]) {
+        for reference in references {
+            let TableReference::Full { catalog, schema, table } = reference else { continue };
+            let (name, as_of) = time_travel::split_name(table);
+            let parts = std::iter::once(&**catalog).chain(schema.split('.')).chain([name]);
+            let text = parts.map(|part| format!("\"{}\"", part.replace('"', "\"\""))).collect::<Vec<_>>().join(".");
+            let text = as_of.map(|as_of| as_of.text(&text)).unwrap_or(text);
+            self.insert(catalog, schema, table, CatalogTable { text, is_named: true });
+        }
+    }
+
+    /// Adds the catalogs to the state that plans the statement. The session's own catalogs hide the server's.
+    pub(crate) fn register(self, state: &mut SessionState, client: &Client) -> Result<()> {
+        let own = Arc::clone(state.catalog_list());
+        let own_names: BTreeSet<String> = own.catalog_names().into_iter().collect();
+        let all = MemoryCatalogProviderList::new();
+        for (name, schemas) in self.0.into_iter().filter(|(name, _)| !own_names.contains(name)) {
+            let catalog = MemoryCatalogProvider::new();
+            for (schema, tables) in schemas {
+                catalog.register_schema(&schema, Arc::new(CatalogSchema { client: client.clone(), tables }))?;
+            }
+            all.register_catalog(name, Arc::new(catalog));
+        }
+        for name in own_names {
+            if let Some(catalog) = own.catalog(&name) {
+                all.register_catalog(name, catalog);
+            }
+        }
+        state.register_catalog_list(Arc::new(all));
+        Ok(())
+    }
+
+    fn insert(&mut self, catalog: &str, schema: &str, name: &str, table: CatalogTable) {
+        self.0.entry(catalog.to_owned()).or_default().entry(schema.to_owned()).or_default().insert(name.to_owned(), table);
+    }
+}
+
+#[derive(Debug)]
+struct CatalogSchema {
+    client: Client,
+    tables: BTreeMap<String, CatalogTable>,
+}
+
+#[async_trait]
+impl SchemaProvider for CatalogSchema {
+    fn table_names(&self) -> Vec<String> {
+        self.tables.keys().cloned().collect()
+    }
+
+    async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
+        let Some(table) = self.tables.get(name) else { return Ok(None) };
+        match self.client.table(&table.text).await {
+            Ok(opened) => Ok(Some(opened)),
+            Err(error) if table.is_named => Err(error),
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Without opening the table.
+    async fn table_type(&self, name: &str) -> Result<Option<TableType>> {
+        Ok(self.table_exist(name).then_some(TableType::Base))
+    }
+
+    fn table_exist(&self, name: &str) -> bool {
+        self.tables.contains_key(name)
+    }
+}

@@ -1,0 +1,274 @@
+//! `information_schema`: `DataFusion`'s, over the names that a scan of it selects.
+//!
+//! `DataFusion` lists names synchronously, and opens every table for `columns`. So each scan prepares its own listing:
+//!
+//! 1. It lists the external catalogs, unless its filters exclude them all.
+//! 2. It keeps the tables that its filters on catalog, schema and name select.
+//! 3. For `columns` and `views` it opens those, several at a time. A table that cannot be read has no columns, and is no error.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch, StringArray};
+use arrow::datatypes::SchemaRef;
+use async_trait::async_trait;
+use datafusion::catalog::information_schema::{INFORMATION_SCHEMA_TABLES, InformationSchemaProvider};
+use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, Session, TableProvider};
+use datafusion::common::{DFSchema, Result, internal_datafusion_err};
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::sql::parser::Statement as Parsed;
+use datafusion::sql::sqlparser::ast::Statement as Sql;
+use futures::StreamExt as _;
+
+use super::catalog::StatementSchema;
+use super::external_catalogs::TableNames;
+use super::{CATALOG, SCHEMA};
+use crate::telemetry::log::excerpt;
+
+/// Tells `DataFusion`'s settings, which are the operator's business: directories, for instance.
+const SETTINGS_TABLE: &str = "df_settings";
+const NAME_COLUMNS: [&str; 3] = ["table_catalog", "table_schema", "table_name"];
+const TABLES_AT_A_TIME: usize = 8;
+
+/// Which tables of external catalogs a statement's information schema has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ListingScope {
+    All,
+    /// Those that the statement names. `SHOW COLUMNS FROM orders` selects by the name alone, and must not find `prod.sales.orders`.
+    Named,
+}
+
+impl ListingScope {
+    pub(super) fn of(statement: &Parsed) -> Self {
+        match statement {
+            Parsed::Explain(explain) => Self::of(&explain.statement),
+            Parsed::Statement(sql) if matches!(**sql, Sql::ShowColumns { .. }) => Self::Named,
+            _ => Self::All,
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct InformationSchema {
+    names: Arc<StatementSchema>,
+    scope: ListingScope,
+}
+
+impl InformationSchema {
+    pub(super) fn new(names: Arc<StatementSchema>, scope: ListingScope) -> Self {
+        Self { names, scope }
+    }
+
+    /// The listing for a scan of one of its tables.
+    async fn listing(&self, table: &str, state: &dyn Session, filters: &[Expr]) -> Result<Listing<ListedCatalog>> {
+        let catalogs = self.names.catalogs();
+        // External catalogs have no views.
+        let is_wanted =
+            self.scope == ListingScope::All && table != "views" && selected(state, filters, [catalogs.names()])?.contains(&true);
+        let mut names = if is_wanted { catalogs.table_names().await } else { self.names.opened_external_names() };
+        names.insert(CATALOG.to_owned(), BTreeMap::from([(SCHEMA.to_owned(), self.names.own_names())]));
+
+        let needs_columns = matches!(table, "columns" | "views");
+        let opening = futures::stream::iter(selected_tables(&names, state, filters)?).map(|name| async move {
+            let table = if needs_columns { self.readable(&name).await } else { None };
+            (name, table)
+        });
+        let tables: Vec<_> = opening.buffered(TABLES_AT_A_TIME).collect().await;
+
+        let mut listing: Listing<ListedCatalog> = Listing::default();
+        for (catalog, schemas) in names {
+            listing.0.insert(catalog, Listing(schemas.into_keys().map(|schema| (schema, Arc::default())).collect()));
+        }
+        for ([catalog, schema, name], table) in tables {
+            let schema = listing.0.entry(catalog).or_default().0.entry(schema).or_default();
+            Arc::make_mut(schema).0.insert(name, table);
+        }
+        Ok(listing)
+    }
+
+    async fn readable(&self, [catalog, schema, name]: &[String; 3]) -> Option<Arc<dyn TableProvider>> {
+        self.names.table(catalog, schema, name).await.unwrap_or_else(|error| {
+            tracing::warn!(catalog, schema, name, cause = excerpt(&error.strip_backtrace()), "a table cannot be read");
+            None
+        })
+    }
+}
+
+#[async_trait]
+impl SchemaProvider for InformationSchema {
+    fn table_names(&self) -> Vec<String> {
+        INFORMATION_SCHEMA_TABLES.iter().filter(|name| **name != SETTINGS_TABLE).map(ToString::to_string).collect()
+    }
+
+    async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
+        let name = name.to_ascii_lowercase();
+        if name == SETTINGS_TABLE {
+            return Ok(None);
+        }
+        let Some(empty) = table_over(Listing::default(), &name).await? else { return Ok(None) };
+        if !matches!(name.as_str(), "tables" | "columns" | "views" | "schemata") {
+            return Ok(Some(empty));
+        }
+        Ok(Some(Arc::new(InformationTable { information_schema: self.clone(), name, empty })))
+    }
+
+    fn table_exist(&self, name: &str) -> bool {
+        self.table_names().contains(&name.to_ascii_lowercase())
+    }
+}
+
+async fn table_over(listing: Listing<ListedCatalog>, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
+    InformationSchemaProvider::new(Arc::new(listing)).table(name).await
+}
+
+/// A table of the information schema whose rows depend on a listing.
+#[derive(Debug)]
+struct InformationTable {
+    information_schema: InformationSchema,
+    name: String,
+    /// `DataFusion`'s table over an empty listing.
+    empty: Arc<dyn TableProvider>,
+}
+
+#[async_trait]
+impl TableProvider for InformationTable {
+    fn schema(&self) -> SchemaRef {
+        self.empty.schema()
+    }
+
+    fn table_type(&self) -> TableType {
+        self.empty.table_type()
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let listing = self.information_schema.listing(&self.name, state, filters).await?;
+        let table = table_over(listing, &self.name).await?;
+        let table = table.ok_or_else(|| internal_datafusion_err!("information_schema.{} is gone", self.name))?;
+        table.scan(state, projection, &[], limit).await
+    }
+}
+
+/// Catalog, schema and name of the tables that may pass the filters.
+fn selected_tables(names: &TableNames, state: &dyn Session, filters: &[Expr]) -> Result<Vec<[String; 3]>> {
+    let mut tables = Vec::new();
+    for (catalog, schemas) in names {
+        for (schema, names) in schemas {
+            tables.extend(names.iter().map(|name| [catalog.clone(), schema.clone(), name.clone()]));
+        }
+    }
+    let columns: [Vec<String>; 3] = std::array::from_fn(|at| tables.iter().map(|table| table[at].clone()).collect());
+    let passes = selected(state, filters, columns)?;
+    Ok(tables.into_iter().zip(passes).filter_map(|(table, passes)| passes.then_some(table)).collect())
+}
+
+/// For each row of the first `N` of [`NAME_COLUMNS`], whether it may pass the filters. Filters that need other columns pass every row.
+fn selected<const N: usize>(state: &dyn Session, filters: &[Expr], columns: [Vec<String>; N]) -> Result<Vec<bool>> {
+    let columns = columns.map(|values| Arc::new(StringArray::from(values)) as ArrayRef);
+    let batch = RecordBatch::try_from_iter(NAME_COLUMNS.into_iter().zip(columns))?;
+    let schema = DFSchema::try_from(batch.schema())?;
+    let mut passes = vec![true; batch.num_rows()];
+    for filter in filters {
+        let filter = state.create_physical_expr(filter.clone(), &schema);
+        let Ok(values) = filter.and_then(|filter| filter.evaluate(&batch)?.into_array(batch.num_rows())) else { continue };
+        let Some(values) = values.as_boolean_opt() else { continue };
+        for (row, passes) in passes.iter_mut().enumerate() {
+            *passes &= values.is_valid(row) && values.value(row);
+        }
+    }
+    Ok(passes)
+}
+
+/// Catalogs, schemas or tables by name.
+#[derive(Clone, Debug)]
+struct Listing<T>(BTreeMap<String, T>);
+
+type ListedCatalog = Listing<Arc<ListedSchema>>;
+/// A table is `None` if it was not opened, or cannot be read.
+type ListedSchema = Listing<Option<Arc<dyn TableProvider>>>;
+
+impl<T> Default for Listing<T> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl CatalogProviderList for Listing<ListedCatalog> {
+    fn register_catalog(&self, _: String, _: Arc<dyn CatalogProvider>) -> Option<Arc<dyn CatalogProvider>> {
+        None
+    }
+
+    fn catalog_names(&self) -> Vec<String> {
+        self.0.keys().cloned().collect()
+    }
+
+    fn catalog(&self, name: &str) -> Option<Arc<dyn CatalogProvider>> {
+        Some(Arc::new(self.0.get(name)?.clone()))
+    }
+}
+
+impl CatalogProvider for ListedCatalog {
+    fn schema_names(&self) -> Vec<String> {
+        self.0.keys().cloned().collect()
+    }
+
+    fn schema(&self, name: &str) -> Option<Arc<dyn SchemaProvider>> {
+        Some(Arc::clone(self.0.get(name)?) as Arc<dyn SchemaProvider>)
+    }
+}
+
+#[async_trait]
+impl SchemaProvider for ListedSchema {
+    fn table_names(&self) -> Vec<String> {
+        self.0.keys().cloned().collect()
+    }
+
+    async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
+        Ok(self.0.get(name).cloned().flatten())
+    }
+
+    async fn table_type(&self, name: &str) -> Result<Option<TableType>> {
+        Ok(self.table_exist(name).then_some(TableType::Base))
+    }
+
+    fn table_exist(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::prelude::{SessionContext, col, lit};
+
+    use super::*;
+
+    #[test]
+    fn filters_on_names_select_tables_and_others_pass_all() {
+        let schema = |name: &str, tables: &[&str]| (name.to_owned(), tables.iter().map(ToString::to_string).collect());
+        let names =
+            TableNames::from([("prod".to_owned(), [schema("risk", &["orders"]), schema("sales", &["items", "orders"])].into())]);
+        let state = SessionContext::new().state();
+        let tables = |filters: &[Expr]| -> Vec<String> {
+            selected_tables(&names, &state, filters).unwrap().iter().map(|name| name.join(".")).collect()
+        };
+        let is_orders = col("table_name").like(lit("ord%"));
+        let is_id = col("column_name").eq(lit("id"));
+        assert_eq!(tables(&[is_orders.clone(), is_id.clone()]), ["prod.risk.orders", "prod.sales.orders"]);
+        assert_eq!(tables(&[is_orders.clone(), col("table_schema").eq(lit("sales"))]), ["prod.sales.orders"]);
+        assert_eq!(tables(&[is_orders.clone().or(is_id)]).len(), 3);
+
+        let catalogs = |filter: Expr| selected(&state, &[filter], [vec!["prod".to_owned()]]).unwrap();
+        assert_eq!(catalogs(col("table_catalog").eq(lit(CATALOG))), [false]);
+        assert_eq!(catalogs(is_orders), [true]);
+    }
+}
