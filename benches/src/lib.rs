@@ -3,8 +3,8 @@
 //! The binary `flightcache-bench` is the command line of this crate; the folder `benches/` holds Criterion benches of single
 //! steps.
 //!
-//! Reading order: [`place`] and [`slow_store`] (where the data is, and how far away), [`generate`] and [`data`] (what it is),
-//! [`mod@replay`], [`mod@restart`], [`disk_index`], [`mod@load`], [`mod@ask`], [`mod@simulate`], [`scans`], [`mod@sql`] and [`wire`] (what is measured), [`workloads`],
+//! Reading order: [`place`] and [`slow_store`] (where the data is, and how far away), [`generate`], [`data`] and [`table_writer`] (what it is),
+//! [`mod@replay`], [`mod@restart`], [`disk_index`], [`mod@load`], [`mod@ask`], [`mod@simulate`], [`scans`], [`mod@sql`], [`tables`] and [`wire`] (what is measured), [`workloads`],
 //! [`import`] and [`export`] (the traces it is measured on), [`quickstart`] (the least of it that says something), [`report`]
 //! and [`output`] (what is left behind).
 
@@ -25,10 +25,13 @@ pub mod read_clock;
 pub mod replay;
 pub mod report;
 pub mod restart;
+mod s3_endpoint;
 pub mod scans;
 mod server_threads;
 pub mod simulate;
 pub mod slow_store;
 pub mod sql;
+pub mod table_writer;
+pub mod tables;
 pub mod wire;
 pub mod workloads;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use flightcache_allocator as _;
 use flightcache_bench::{
-    ask, disk_index, export, generate, import, load, quickstart, replay, restart, scans, simulate, sql, wire,
+    ask, disk_index, export, generate, import, load, quickstart, replay, restart, scans, simulate, sql, tables, wire,
 };
 
 #[derive(Parser)]
@@ -44,6 +44,8 @@ enum Command {
     Scans(scans::Options),
     /// Ask the queries of TPC-H, of web analytics or of a file through each door, and compare answers and times with plain `DataFusion`.
     Sql(sql::Options),
+    /// Measure the planning time, store requests and memory of an Iceberg or Delta table with many files.
+    Tables(tables::Options),
     /// Measure what serving and receiving cost, against other servers and clients, each in a process of its own.
     Wire(wire::Options),
     /// One end of what `wire` measures.
@@ -77,6 +79,7 @@ async fn run(command: Command) -> Result<(), Box<dyn std::error::Error>> {
         Command::Export(options) => Ok(export::run(&options)?),
         Command::Scans(options) => scans::run(options).await,
         Command::Sql(options) => sql::run(options).await,
+        Command::Tables(options) => tables::run(options).await,
         Command::Wire(options) => wire::run(options).await,
         Command::WireEnd(options) => wire::run_end(options).await,
     }

@@ -46,8 +46,17 @@ impl Distance {
 
     /// `store`, that far away, with its requests counted.
     pub fn apply(&self, store: Arc<dyn ObjectStore>) -> Arc<SlowStore> {
+        Arc::new(self.slow_store(store))
+    }
+
+    /// Like [`Self::apply`], for a [`SlowStore::logged`].
+    pub fn apply_logged(&self, store: Arc<dyn ObjectStore>) -> Arc<SlowStore> {
+        Arc::new(self.slow_store(store).logged())
+    }
+
+    fn slow_store(&self, store: Arc<dyn ObjectStore>) -> SlowStore {
         let bandwidth = Some(self.bandwidth.as_u64()).filter(|bandwidth| *bandwidth > 0);
-        Arc::new(SlowStore::new(store, self.latency, bandwidth))
+        SlowStore::new(store, self.latency, bandwidth)
     }
 }
 

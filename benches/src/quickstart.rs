@@ -1,6 +1,7 @@
 //! A first look, in about a minute: access traces replayed with and without a cache, what came of it on one screen, and a server to ask.
 
-mod lake;
+pub(crate) mod lake;
+mod open_orders;
 mod summary;
 
 use std::net::{SocketAddr, TcpListener};
@@ -146,15 +147,18 @@ async fn replay_traces(options: &Options, files: Files) -> Result<(), Box<dyn st
 async fn serve_lake(directory: &Path, scale: f64) -> Result<Server, Box<dyn std::error::Error>> {
     let tables = directory.to_owned();
     tokio::task::spawn_blocking(move || lake::write(&tables, scale)).await?.map_err(|error| error.to_string())?;
-    let store = DISTANCE.apply(place::open(directory.to_str().ok_or("the temporary directory has a name that is not UTF-8")?)?);
+    let files = place::open(directory.to_str().ok_or("the temporary directory has a name that is not UTF-8")?)?;
+    open_orders::write(Arc::clone(&files), scale).await?;
+    let store = DISTANCE.apply(files);
     let sources = SourceRegistry::default().with_store(LAKE, store as Arc<dyn ObjectStore>, Freshness::default())?;
     let defaults = Settings::default();
     let free = |addr: SocketAddr| if TcpListener::bind(addr).is_ok() { addr } else { SocketAddr::new(addr.ip(), 0) };
     let tables = lake::TABLES.map(|name| (name.to_owned(), format!("{LAKE}{name}.parquet")));
+    let delta_table = (open_orders::NAME.to_owned(), format!("{LAKE}{}/", open_orders::NAME));
     let settings = Settings {
         listen: free(defaults.listen),
         admin: free(defaults.admin),
-        tables: tables.into(),
+        tables: tables.into_iter().chain([delta_table]).collect(),
         drain: Duration::from_secs(1),
         ..defaults
     };

@@ -1,11 +1,12 @@
 //! A store with the latency and bandwidth of a distant one, injected in front of any other.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::OptionFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use object_store::path::Path;
@@ -17,6 +18,9 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::read_clock::ReadClock;
+
+/// The entries in one response to a listing, as on S3.
+const PAGE_ENTRIES: usize = 1_000;
 
 /// Delays each read by `latency`, and lets `bytes_per_second` through, all readers together. Counts both.
 #[derive(Debug)]
@@ -34,12 +38,44 @@ pub struct SlowStore {
 struct Counts {
     requests: AtomicU64,
     bytes: AtomicU64,
+    /// The lock is held only to add a request or to take all of them.
+    log: Option<std::sync::Mutex<Vec<Request>>>,
+}
+
+/// A request to a [`SlowStore::logged`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Request {
+    /// `GET`, `HEAD` or `LIST`.
+    pub method: &'static str,
+    /// The object, or the prefix of a listing.
+    pub path: Path,
+}
+
+impl Counts {
+    fn add_request(&self, method: &'static str, path: &Path) {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        if let Some(log) = &self.log {
+            log.lock().unwrap_or_else(PoisonError::into_inner).push(Request { method, path: path.clone() });
+        }
+    }
 }
 
 impl SlowStore {
     pub fn new(inner: Arc<dyn ObjectStore>, latency: Duration, bytes_per_second: Option<u64>) -> Self {
         let link = Arc::new(Mutex::new(Instant::now()));
         Self { inner, latency, bytes_per_second, link, counts: Arc::default(), clock: ReadClock::default() }
+    }
+
+    /// Also delays and counts each page of a listing, and logs every request. Table formats find their commits by listing.
+    #[must_use]
+    pub fn logged(self) -> Self {
+        Self { counts: Arc::new(Counts { log: Some(std::sync::Mutex::default()), ..Counts::default() }), ..self }
+    }
+
+    /// The requests since the last call, if the store is [`Self::logged`].
+    pub fn take_log(&self) -> Vec<Request> {
+        let Some(log) = &self.counts.log else { return Vec::new() };
+        std::mem::take(&mut *log.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// The same store over the same link, with the same counts, and a clock of its own.
@@ -64,6 +100,31 @@ impl SlowStore {
     pub fn reading(&self) -> Duration {
         self.clock.elapsed()
     }
+
+    /// Makes a request before each page of a listing, if the store is [`Self::logged`]. An empty listing has one page.
+    fn paged<T: Send + 'static>(&self, prefix: Option<&Path>, entries: BoxStream<'static, T>) -> BoxStream<'static, T> {
+        if self.counts.log.is_none() {
+            return entries;
+        }
+        let counts = Arc::clone(&self.counts);
+        let latency = self.latency;
+        let prefix = prefix.cloned().unwrap_or_default();
+        let request = move || {
+            counts.add_request("LIST", &prefix);
+            tokio::time::sleep(latency)
+        };
+        let first_request = request.clone();
+        let entries = entries.enumerate().then(move |(at, entry)| {
+            let delay = (at > 0 && at % PAGE_ENTRIES == 0).then(&request);
+            OptionFuture::from(delay).map(move |_| entry)
+        });
+        async move {
+            first_request().await;
+            entries
+        }
+        .flatten_stream()
+        .boxed()
+    }
 }
 
 impl fmt::Display for SlowStore {
@@ -76,7 +137,7 @@ impl fmt::Display for SlowStore {
 impl ObjectStore for SlowStore {
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         let reading = self.clock.start();
-        self.counts.requests.fetch_add(1, Ordering::Relaxed);
+        self.counts.add_request(if options.head { "HEAD" } else { "GET" }, location);
         tokio::time::sleep(self.latency).await;
         let is_head = options.head;
         let mut result = self.inner.get_opts(location, options).await?;
@@ -120,11 +181,18 @@ impl ObjectStore for SlowStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.inner.list(prefix)
+        self.paged(prefix, self.inner.list(prefix))
+    }
+
+    fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.paged(prefix, self.inner.list_with_offset(prefix, offset))
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        self.inner.list_with_delimiter(prefix).await
+        let listed = self.inner.list_with_delimiter(prefix).await?;
+        let entries = futures::stream::iter(0..listed.objects.len() + listed.common_prefixes.len());
+        self.paged(prefix, entries.boxed()).count().await;
+        Ok(listed)
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
@@ -133,5 +201,34 @@ impl ObjectStore for SlowStore {
 
     async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> Result<()> {
         self.inner.rename_opts(from, to, options).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::ObjectStoreExt as _;
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_page_of_a_logged_listing_is_a_delayed_request() {
+        let latency = Duration::from_millis(30);
+        let store = SlowStore::new(Arc::new(InMemory::new()), latency, None).logged();
+        for number in 0..=PAGE_ENTRIES {
+            store.put(&Path::from(format!("log/{number:04}")), "".into()).await.unwrap();
+        }
+        let prefix = Path::from("log");
+        let pages = |count| vec![Request { method: "LIST", path: prefix.clone() }; count];
+        let started = Instant::now();
+        assert_eq!(store.list(Some(&prefix)).count().await, PAGE_ENTRIES + 1);
+        assert!(started.elapsed() >= 2 * latency);
+        assert_eq!(store.take_log(), pages(2));
+        store.list_with_delimiter(Some(&prefix)).await.unwrap();
+        assert_eq!(store.take_log(), pages(2));
+        for (offset, entries) in [("log/0000", PAGE_ENTRIES), ("log/9999", 0)] {
+            assert_eq!(store.list_with_offset(Some(&prefix), &Path::from(offset)).count().await, entries);
+            assert_eq!(store.take_log(), pages(1));
+        }
     }
 }

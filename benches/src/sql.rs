@@ -1,11 +1,13 @@
 //! `sql`: the queries of TPC-H, of web analytics or of a file through each door of the cache, against plain `DataFusion` over the
-//! same Parquet: the same answers, and what they take.
+//! same Parquet: the same answers, and what they take. With `--format`, the doors read Iceberg or Delta tables over those files.
 
 mod answer;
 mod kill;
+mod layout;
 mod script;
 mod side;
 mod suite;
+mod table_sides;
 #[cfg(test)]
 mod tests;
 
@@ -13,7 +15,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use comfy_table::{CellAlignment, Table};
 use flightcache_server::object::Freshness;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -21,11 +23,15 @@ use indicatif::{ProgressBar, ProgressStyle};
 use crate::output::{self, Output};
 use crate::place::Distance;
 use crate::report::{Sql, SqlQuery, SqlSide};
+use crate::table_writer::TableFormat;
 
 use answer::QueryAnswer;
 use kill::{Expected, ask_and_kill};
-use side::Side;
+use side::{QueryPath, Side};
 use suite::{Query, QuerySet, Suite};
+
+/// The default doors of Iceberg and Delta tables.
+const TABLE_DOORS: &str = "flight-sql,duckdb";
 
 /// What is asked, and of whom.
 #[derive(Args, Clone, Debug)]
@@ -44,13 +50,21 @@ pub struct Options {
     /// Only these of them, counted from 1.
     #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
     pub queries: Vec<usize>,
+    /// With iceberg or delta, the files are copied to memory and get that metadata. Each door then reads them as plain Parquet, as
+    /// tables, and as tables with deleted rows. The default doors are then flight-sql and duckdb.
+    #[arg(long, value_enum, default_value = "parquet")]
+    pub format: Format,
+    /// The fraction of each file's rows that is deleted in Iceberg or Delta tables.
+    #[arg(long, value_name = "FRACTION", default_value = "0.01", value_parser = fraction)]
+    pub deleted: f64,
     /// Who answers them; plain always does.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "plain,provider")]
-    pub doors: Vec<side::QueryPath>,
+    #[arg(default_value_ifs = [("format", "iceberg", TABLE_DOORS), ("format", "delta", TABLE_DOORS)])]
+    pub doors: Vec<QueryPath>,
     /// A directory with the same tables that plain `DataFusion` reads as local files, as one more side.
     #[arg(long, value_name = "DIRECTORY")]
     pub local: Option<String>,
-    /// Python with the package `flightcache`, for that door; without it `$FLIGHTCACHE_VENV/bin/python`, or python3.
+    /// Python with the package `flightcache` or `duckdb`, for those doors; without it `$FLIGHTCACHE_VENV/bin/python`, or python3.
     #[arg(long, value_name = "PATH")]
     pub python: Option<PathBuf>,
     /// Servers of each cache, as a cluster. Over Flight SQL they are asked in turn.
@@ -88,6 +102,34 @@ pub struct Options {
     pub output: Output,
 }
 
+/// The format of the tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// The files as they are.
+    Parquet,
+    /// Iceberg, format version 2, with position deletes.
+    Iceberg,
+    /// Delta, with deletion vectors.
+    Delta,
+}
+
+impl Format {
+    fn table_format(self) -> Option<TableFormat> {
+        match self {
+            Self::Parquet => None,
+            Self::Iceberg => Some(TableFormat::Iceberg),
+            Self::Delta => Some(TableFormat::Delta),
+        }
+    }
+}
+
+fn fraction(text: &str) -> Result<f64, String> {
+    text.parse::<f64>()
+        .ok()
+        .filter(|number| (0.0..=1.0).contains(number))
+        .ok_or_else(|| "a number from 0 to 1 is needed".to_owned())
+}
+
 /// What a query took on one side, once.
 #[derive(Clone, Copy, Debug, Default)]
 struct Turn {
@@ -102,19 +144,30 @@ struct Turn {
 ///
 /// # Errors
 /// Also where a side answered other rows than plain `DataFusion`, once everything was asked.
-pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
+pub async fn run(mut options: Options) -> Result<(), Box<dyn std::error::Error>> {
     if options.kill && options.servers == 1 {
         return Err("--kill needs several --servers: one has to go on".into());
     }
     let QuerySet { name, queries } = options.suite.queries(options.query_file.as_deref(), &options.queries)?;
+    let without_duckdb = leave_out_missing_duckdb(&mut options);
+    let table_format = options.format.table_format();
+    if let Some(format) = table_format {
+        table_sides::check(&options, format)?;
+    }
     options.output.create()?;
-    let mut sides = side::start(&options).await?;
+    // The expected results over all rows, and over those that are not deleted. A side plain adds them as it goes.
+    let (mut sides, mut known) = match table_format {
+        Some(format) => table_sides::start(&options, format, &queries).await?,
+        None => (side::start(&options).await?, [Vec::new(), Vec::new()]),
+    };
     let mut report = output::report("Flightcache: SQL");
     report.notes = notes(&options, &name, queries.len());
+    report.notes.extend(table_format.map(|format| table_sides::note(&options, format)));
     report.notes.iter().for_each(|note| println!("{note}"));
+    report.notes.extend(without_duckdb);
 
     let mut turns = vec![vec![Vec::new(); queries.len()]; sides.len()];
-    let (mut differences, mut known) = (Vec::new(), Vec::new());
+    let mut differences = Vec::new();
     let passes = usize::from(options.rounds) + 1;
     let progress = ProgressBar::new((passes * queries.len() * sides.len()) as u64);
     progress.set_style(ProgressStyle::with_template("{bar:32} {pos}/{len} {wide_msg}")?);
@@ -128,21 +181,24 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
                 let (answer, took) = timed(&mut sides[of], query).await?;
                 turns[of][at].push(took);
                 progress.inc(1);
+                let known = &mut known[usize::from(sides[of].has_deletes)];
                 let Some(Expected { answer: expected, all, sorted_by, .. }) = known.get(at) else {
                     known.push(expectation(&mut sides[0], query, answer).await?);
                     continue;
                 };
-                if let Err(difference) = answer.check(expected, all.as_ref(), sorted_by) {
+                if let Err(difference) = sides[of].comparable(answer, expected).check(expected, all.as_ref(), sorted_by) {
                     let when = if pass == 0 { "cold" } else { "warm" };
                     differences.push(format!("query {}, {}, {when}: {difference}", query.number, sides[of].name));
                 }
             }
         }
     }
-    for Expected { query, all, sorted_by, .. } in &known {
-        let (Some(all), Some(sql)) = (all, query.unlimited()) else { continue };
-        for side in &mut sides[1..] {
-            if let Err(difference) = side.answer(&sql).await?.check(all, None, sorted_by) {
+    // Without a table format the first side is plain.
+    for side in &mut sides[usize::from(table_format.is_none())..] {
+        for Expected { query, all, sorted_by, .. } in &known[usize::from(side.has_deletes)] {
+            let (Some(all), Some(sql)) = (all, query.unlimited()) else { continue };
+            let answer = side.answer(&sql).await?;
+            if let Err(difference) = side.comparable(answer, all).check(all, None, sorted_by) {
                 differences.push(format!("query {} without its limit, {}: {difference}", query.number, side.name));
             }
         }
@@ -155,6 +211,10 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
         sides: sides.iter().zip(&turns).map(|(side, turns)| measured(side, turns)).collect(),
     };
     println!("{}\n{}", table(&measured), measured.last_store_requests());
+    if table_format.is_some() {
+        report.headlines = table_sides::ratios(&measured);
+        println!("{}", report.headlines.join("\n"));
+    }
     report.sql.push(measured);
     for (side, turns) in sides.iter_mut().zip(&turns) {
         let tasks = side.tasks();
@@ -162,7 +222,8 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
             println!("{}: its servers ran {tasks:?} parts of statements that are for all of them", side.name);
         }
         if options.kill && !tasks.is_empty() {
-            let failed = usize::from(ask_and_kill(side, turns, &known, &mut differences).await);
+            let known = &known[usize::from(side.has_deletes)];
+            let failed = usize::from(ask_and_kill(side, turns, known, &mut differences).await);
             println!(
                 "{}: a server was killed in the middle of {} queries, of which {failed} failed for it",
                 side.name,
@@ -179,6 +240,18 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
         return Ok(());
     }
     Err(differences.join("\n").into())
+}
+
+/// Removes the door `duckdb` if the Python cannot load it. Prints and returns the reason.
+fn leave_out_missing_duckdb(options: &mut Options) -> Option<String> {
+    if !options.doors.contains(&QueryPath::Duckdb) {
+        return None;
+    }
+    let note =
+        format!("DuckDB is left out, since the Python cannot load it (see --python): {}", side::duckdb::load(options).err()?);
+    println!("{note}");
+    options.doors.retain(|door| *door != QueryPath::Duckdb);
+    Some(note)
 }
 
 /// What other sides have to answer, given the answer of plain `DataFusion`.

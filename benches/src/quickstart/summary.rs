@@ -74,8 +74,10 @@ pub(super) fn invitation(report: &Path, flight: &str, page: &str) -> String {
     format!(
         "Full report: {}\n\n\
          A server is running in front of a small lake. Its page: {page}\n\
-         Ask it from another terminal, here:\n\n  \
+         open_orders is a Delta table with the versions 0 to 2.\n\
+         Ask the server from another terminal, here:\n\n  \
          {server}cargo flightcache sql 'SELECT avg(l_tax) FROM lineitem'\n  \
+         cargo flightcache sql 'SELECT count(*) FROM open_orders VERSION AS OF 0'\n  \
          cargo flightcache get s3://lake/orders.parquet --limit 5\n  \
          python3 -m venv .venv && .venv/bin/pip install pyarrow adbc-driver-flightsql\n  \
          .venv/bin/python examples/first_query.py grpc://{flight}\n  \

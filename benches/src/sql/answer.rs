@@ -47,6 +47,22 @@ impl QueryAnswer {
         Ok(Self { columns, rows })
     }
 
+    /// Adapts another engine's result for [`Self::check`]. It gets the expected column names. A floating-point number gets the text of the
+    /// expected number in its place, if they differ by less than that one's last digit: `DataFusion` truncates quotients of decimals,
+    /// which `DuckDB` computes in floating point.
+    pub(super) fn aligned_with(mut self, expected: &Self) -> Self {
+        if self.columns.len() != expected.columns.len() {
+            return self;
+        }
+        self.columns.clone_from(&expected.columns);
+        for (row, expected) in self.rows.iter_mut().zip(&expected.rows) {
+            let cells = row.split('\u{1f}').zip(expected.split('\u{1f}'));
+            let aligned: Vec<&str> = cells.map(|(cell, other)| if is_same_number(cell, other) { other } else { cell }).collect();
+            *row = aligned.join("\u{1f}");
+        }
+        self
+    }
+
     /// Whether this is as good an answer as what was expected: the same columns and rows, in the same order as far as it goes by
     /// columns `sorted_by`; with `all`, as many rows that are among those.
     pub(super) fn check(&self, expected: &Self, all: Option<&Self>, sorted_by: &[usize]) -> Result<(), String> {
@@ -76,4 +92,14 @@ impl QueryAnswer {
         }
         Ok(())
     }
+}
+
+/// Whether `cell` is a floating-point number that equals `expected` in all the digits that both have.
+fn is_same_number(cell: &str, expected: &str) -> bool {
+    let (Ok(number), Ok(other)) = (cell.parse::<f64>(), expected.parse::<f64>()) else { return false };
+    let last_digit = match expected.split_once('.') {
+        Some((_, decimals)) if !decimals.contains('e') => 0.1_f64.powi(decimals.len() as i32),
+        _ => 0.0,
+    };
+    cell.contains('e') && (number - other).abs() <= last_digit + other.abs() * 0.1_f64.powi(DIGITS as i32)
 }

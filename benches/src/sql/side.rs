@@ -1,5 +1,7 @@
 //! Who answers: plain `DataFusion`, and the doors of the cache.
 
+pub(super) mod duckdb;
+
 use std::io::Cursor;
 use std::process::Command;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use datafusion::prelude::{ParquetReadOptions, SessionConfig, SessionContext};
 use flightcache::Client;
 use flightcache::datafusion::{with_rules, without_aggregate_dynamic_filters};
 use flightcache_server::Settings;
-use futures::StreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::ObjectStore;
 use object_store::path::Path;
 use serde::Deserialize;
@@ -26,6 +28,7 @@ use super::answer::QueryAnswer;
 use crate::cpu::cpu_time;
 use crate::place::{self, LocalServer, SOURCE};
 use crate::process::{self, Process};
+use crate::s3_endpoint::S3Endpoint;
 use crate::slow_store::SlowStore;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -45,6 +48,9 @@ pub enum QueryPath {
     InMemory,
     /// The engine of the Python package, in a process of its own.
     Python,
+    /// `DuckDB` with its own cache, in a Python process. It is left out if the Python lacks duckdb, pyarrow or one of the packages
+    /// duckdb-extension-httpfs, -avro, -iceberg and -delta that the format needs.
+    Duckdb,
 }
 
 /// Answers in Arrow IPC what it is asked in lines of JSON.
@@ -53,6 +59,8 @@ const PYTHON: &str = include_str!("python.py");
 /// Who answers, with a store and a server of its own.
 pub(super) struct Side {
     pub(super) name: String,
+    /// Its tables have deleted rows, so other results are expected of it.
+    pub(super) has_deletes: bool,
     engine: Engine,
     /// `None` where files are read as such.
     store: Option<Arc<SlowStore>>,
@@ -74,6 +82,7 @@ enum Engine {
     Here(SessionContext),
     Server,
     Python(Process),
+    DuckDb { process: Process, _endpoint: S3Endpoint },
 }
 
 /// What the engine in Python says first.
@@ -91,20 +100,26 @@ pub(super) async fn start(options: &Options) -> Result<Vec<Side>> {
     if let Some(local) = &options.local {
         sides.push(of_files(options, local).await?);
     }
-    for door in &options.doors {
-        match door {
-            QueryPath::Plain => {}
-            QueryPath::Provider => sides.push(provider(options, distant()).await?),
-            QueryPath::Rule => sides.push(rule(options, distant()).await?),
-            QueryPath::FlightSql => sides.push(flight_sql(options, distant()).await?),
-            QueryPath::InMemory => {
-                let ample = Options { capacity: bytesize::ByteSize::gib(64), disk: None, disk_capacity: None, ..options.clone() };
-                sides.push(Side { name: "all in memory".to_owned(), ..flight_sql(&ample, distant()).await? });
-            }
-            QueryPath::Python => sides.push(python(options, distant()).await?),
-        }
+    for door in options.doors.iter().filter(|door| **door != QueryPath::Plain) {
+        sides.push(open(options, *door, distant()).await?);
     }
     Ok(sides)
+}
+
+/// Starts one door over the tables in `store`.
+pub(super) async fn open(options: &Options, door: QueryPath, store: Arc<SlowStore>) -> Result<Side> {
+    match door {
+        QueryPath::Plain => plain(options, store).await,
+        QueryPath::Provider => provider(options, store).await,
+        QueryPath::Rule => rule(options, store).await,
+        QueryPath::FlightSql => flight_sql(options, store).await,
+        QueryPath::InMemory => {
+            let ample = Options { capacity: bytesize::ByteSize::gib(64), disk: None, disk_capacity: None, ..options.clone() };
+            Ok(Side { name: "all in memory".to_owned(), ..flight_sql(&ample, store).await? })
+        }
+        QueryPath::Python => python(options, store).await,
+        QueryPath::Duckdb => duckdb::start(options, store).await,
+    }
 }
 
 /// What the table is called in its place.
@@ -121,6 +136,21 @@ async fn file(store: &dyn ObjectStore, table: &str) -> Result<String> {
         }
     }
     Err(format!("there is no {file} and no {table}/").into())
+}
+
+/// The files of a plain Parquet table, sorted by path.
+pub(super) async fn parquet_files(store: &dyn ObjectStore, table: &str) -> Result<Vec<Path>> {
+    let name = file(store, table).await?;
+    if !name.ends_with('/') {
+        return Ok(vec![Path::from(name)]);
+    }
+    let mut paths: Vec<Path> = store.list(Some(&Path::from(table))).map_ok(|object| object.location).try_collect().await?;
+    paths.retain(|path| path.extension() == Some("parquet"));
+    if paths.is_empty() {
+        return Err(format!("{name} holds no file that ends in .parquet").into());
+    }
+    paths.sort();
+    Ok(paths)
 }
 
 fn config() -> SessionConfig {
@@ -144,7 +174,7 @@ async fn ruled(reroute_to: Option<&Client>) -> Result<SessionContext> {
 async fn plain(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
     let context = SessionContext::new_with_config(config());
     register(options, &context, &store).await?;
-    Ok(Side { name: "plain".to_owned(), engine: Engine::Here(context), store: Some(store), cache: None })
+    Ok(Side::new("plain", Engine::Here(context), Some(store), None))
 }
 
 /// The tables as Parquet of the store.
@@ -164,7 +194,7 @@ async fn of_files(options: &Options, directory: &str) -> Result<Side> {
         let path = format!("{directory}/{}", file(&*store, table).await?);
         context.register_parquet(*table, path, ParquetReadOptions::default()).await?;
     }
-    Ok(Side { name: "plain, local files".to_owned(), engine: Engine::Here(context), store: None, cache: None })
+    Ok(Side::new("plain, local files", Engine::Here(context), None, None))
 }
 
 async fn provider(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
@@ -174,14 +204,14 @@ async fn provider(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
         let url = format!("{SOURCE}{}", file(&*store, table).await?);
         context.register_table(*table, cache.client().table(&url).await?)?;
     }
-    Ok(Side { name: "provider".to_owned(), engine: Engine::Here(context), store: Some(store), cache: Some(cache) })
+    Ok(Side::new("provider", Engine::Here(context), Some(store), Some(cache)))
 }
 
 async fn rule(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
     let cache = serve(options, &store).await?;
     let context = ruled(Some(cache.client())).await?;
     register(options, &context, &store).await?;
-    Ok(Side { name: "rule".to_owned(), engine: Engine::Here(context), store: Some(store), cache: Some(cache) })
+    Ok(Side::new("rule", Engine::Here(context), Some(store), Some(cache)))
 }
 
 async fn flight_sql(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
@@ -191,7 +221,7 @@ async fn flight_sql(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
             format!("CREATE EXTERNAL TABLE {table} STORED AS PARQUET LOCATION '{SOURCE}{}'", file(&*store, table).await?);
         cache.client().sql(statement).await?.collect().await?;
     }
-    Ok(Side { name: "Flight SQL".to_owned(), engine: Engine::Server, store: Some(store), cache: Some(cache) })
+    Ok(Side::new("Flight SQL", Engine::Server, Some(store), Some(cache)))
 }
 
 async fn python(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
@@ -203,19 +233,23 @@ async fn python(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
         let url = format!("{SOURCE}{}", file(&*store, table).await?);
         in_python(&mut process, &serde_json::json!({ "name": table, "url": url }))?;
     }
-    Ok(Side { name: "Python".to_owned(), engine: Engine::Python(process), store: Some(store), cache: Some(cache) })
+    Ok(Side::new("Python", Engine::Python(process), Some(store), Some(cache)))
 }
 
 /// Asks the engine in Python. Its server is in this process, and goes on.
 fn in_python(process: &mut Process, ask: &serde_json::Value) -> Result<Vec<u8>> {
     tokio::task::block_in_place(|| {
         process.send(ask)?;
-        let reply: Reply = process.receive()?;
-        match reply.error {
-            Some(error) => Err(error.into()),
-            None => process.receive_bytes(reply.bytes),
-        }
+        python_reply(process)
     })
+}
+
+fn python_reply(process: &mut Process) -> Result<Vec<u8>> {
+    let reply: Reply = process.receive()?;
+    match reply.error {
+        Some(error) => Err(error.into()),
+        None => process.receive_bytes(reply.bytes),
+    }
 }
 
 async fn serve(options: &Options, store: &Arc<SlowStore>) -> Result<ServedCache> {
@@ -257,6 +291,15 @@ impl ServedCache {
 }
 
 impl Side {
+    fn new(name: &str, engine: Engine, store: Option<Arc<SlowStore>>, cache: Option<ServedCache>) -> Self {
+        Self { name: name.to_owned(), has_deletes: false, engine, store, cache }
+    }
+
+    /// One of this side's results in the form that is compared with `expected`. Only `DuckDB`'s results change.
+    pub(super) fn comparable(&self, answer: QueryAnswer, expected: &QueryAnswer) -> QueryAnswer {
+        if matches!(self.engine, Engine::DuckDb { .. }) { answer.aligned_with(expected) } else { answer }
+    }
+
     /// All rows of a query's answer.
     pub(super) async fn answer(&mut self, sql: &str) -> Result<QueryAnswer> {
         match (&mut self.engine, &mut self.cache) {
@@ -271,7 +314,7 @@ impl Side {
                 Ok(QueryAnswer::new(&schema, &rows.collect().await?)?)
             }
             (Engine::Server, None) => Err("there is no server".into()),
-            (Engine::Python(process), _) => {
+            (Engine::Python(process) | Engine::DuckDb { process, .. }, _) => {
                 let stream = in_python(process, &serde_json::json!({ "sql": sql }))?;
                 let rows = StreamReader::try_new(Cursor::new(stream), None)?;
                 let schema = rows.schema();
@@ -300,7 +343,10 @@ impl Side {
 
     /// Processor time so far, of engine and server.
     pub(super) fn cpu(&self) -> Duration {
-        let elsewhere = if let Engine::Python(process) = &self.engine { process.cpu() } else { Duration::ZERO };
+        let elsewhere = match &self.engine {
+            Engine::Python(process) | Engine::DuckDb { process, .. } => process.cpu(),
+            Engine::Here(_) | Engine::Server => Duration::ZERO,
+        };
         cpu_time() + elsewhere
     }
 

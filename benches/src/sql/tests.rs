@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray};
+use arrow::array::{ArrayRef, Decimal128Array, Float64Array, Int64Array, RecordBatch, StringArray};
 use bytesize::ByteSize;
+use clap::Parser;
 use object_store::ObjectStoreExt as _;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use parquet::arrow::ArrowWriter;
+use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 
 use super::*;
 
@@ -136,8 +138,10 @@ async fn every_side_answers_and_leaves_its_figures() {
         suite: Suite::Clickbench,
         query_file: Some(query_file.clone()),
         queries: vec![1, 3, 4],
+        format: Format::Parquet,
+        deleted: 0.01,
         // Python's needs its package, and has a test beside it.
-        doors: vec![side::QueryPath::Plain, side::QueryPath::Provider, side::QueryPath::Rule, side::QueryPath::FlightSql],
+        doors: vec![QueryPath::Plain, QueryPath::Provider, QueryPath::Rule, QueryPath::FlightSql],
         python: None,
         servers: 2,
         capacity: ByteSize::mib(64),
@@ -159,4 +163,81 @@ async fn every_side_answers_and_leaves_its_figures() {
     let provider = sql.sides.iter().find(|side| side.name == "provider").unwrap();
     assert!(provider.queries.iter().all(|query| query.warm_ms > 0.0 && query.cold_ms > 0.0));
     assert!(provider.total().cold_store_requests > 0 && provider.total().last_store_requests == 0);
+}
+
+#[test]
+fn another_engines_quotients_match_to_the_last_expected_digit() {
+    let of = |name: &str, numbers: ArrayRef| {
+        let batch = RecordBatch::try_from_iter([(name, numbers)]).unwrap();
+        QueryAnswer::new(&batch.schema(), &[batch]).unwrap()
+    };
+    let decimal = |unscaled: i128| Arc::new(Decimal128Array::from(vec![unscaled]).with_precision_and_scale(15, 4).unwrap());
+    let expected = of("avg(t.a)", decimal(6_666));
+    let check = |numbers: ArrayRef| of("avg(a)", numbers).aligned_with(&expected).check(&expected, None, &[]);
+    assert_eq!(check(Arc::new(Float64Array::from(vec![2.0 / 3.0]))), Ok(()));
+    assert!(check(Arc::new(Float64Array::from(vec![0.6668]))).is_err());
+    assert!(check(decimal(6_667)).is_err());
+}
+
+fn parse(arguments: &[&str]) -> Result<Options, clap::Error> {
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        options: Options,
+    }
+    Ok(Command::try_parse_from(["sql", "--latency", "0s"].iter().chain(arguments))?.options)
+}
+
+fn small_tpch() -> tempfile::TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    crate::quickstart::lake::write(directory.path(), 0.001).unwrap();
+    directory
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_table_format_is_compared_with_plain_parquet() {
+    let directory = small_tpch();
+    let data = directory.path().to_str().unwrap();
+    let json = format!("{data}/report.json");
+    let python = format!("{data}/no-python");
+    for format in ["Iceberg", "Delta"] {
+        let flag = format.to_lowercase();
+        let common = ["--data", data, "--json", &json, "--python", &python, "--queries", "1,3,13", "--rounds", "1"];
+        run(parse(&[&common[..], &["--format", &flag, "--deleted", "0.07"]].concat()).unwrap()).await.unwrap();
+        let report: crate::report::Report = serde_json::from_slice(&std::fs::read(&json).unwrap()).unwrap();
+        let names: Vec<&str> = report.sql[0].sides.iter().map(|side| side.name.as_str()).collect();
+        let table = format!("Flight SQL, {format}");
+        assert_eq!(names, ["Flight SQL, Parquet", &table, &format!("{table}, 7 % deleted")]);
+        assert_eq!(report.headlines.len(), 2);
+        assert!(report.headlines[0].starts_with(&format!("{table}: warm ")), "{:?}", report.headlines);
+        assert!(report.notes.iter().any(|note| note.starts_with("DuckDB is left out")), "{:?}", report.notes);
+    }
+}
+
+#[tokio::test]
+async fn the_rewritten_files_lack_the_deleted_rows() {
+    let directory = small_tpch();
+    let data = LocalFileSystem::new_with_prefix(directory.path()).unwrap();
+    let layouts = layout::Layouts::write(&data, &["orders", "region"], TableFormat::Delta, 0.01).await.unwrap();
+    for (path, rows) in [("orders/00000.parquet", 1_485), ("region/00000.parquet", 5)] {
+        let file = layouts.remaining_rows.get(&Path::from(path)).await.unwrap().bytes().await.unwrap();
+        assert_eq!(ParquetRecordBatchReaderBuilder::try_new(file).unwrap().metadata().file_metadata().num_rows(), rows);
+    }
+}
+
+#[tokio::test]
+async fn options_that_do_not_fit_a_table_format_are_refused() {
+    assert_eq!(parse(&["--data", "none"]).unwrap().doors, [QueryPath::Plain, QueryPath::Provider]);
+    for fraction in ["1.5", "NaN", "some"] {
+        assert!(parse(&["--data", "none", "--deleted", fraction]).unwrap_err().to_string().contains("from 0 to 1"));
+    }
+    for (arguments, fault) in [
+        (&["--doors", "rule"][..], "the door rule reads no Delta tables"),
+        (&["--doors", "plain"], "needs a door that reads Delta tables"),
+        (&["--doors", "provider", "--local", "none"], "--local reads no Delta tables"),
+    ] {
+        let options = parse(&[&["--data", "none", "--format", "delta"][..], arguments].concat()).unwrap();
+        let error = run(options).await.unwrap_err().to_string();
+        assert!(error.contains(fault), "{error}");
+    }
 }

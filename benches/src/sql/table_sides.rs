@@ -1,0 +1,110 @@
+//! The sides of `--format iceberg` and `--format delta`. Each door reads three layouts: plain Parquet, the tables, and the tables with
+//! deleted rows.
+//!
+//! Plain `DataFusion` is no side here. It computes the expected results before the measurement, from plain files without latency.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::ObjectStore;
+
+use super::kill::Expected;
+use super::layout::Layouts;
+use super::side::{self, QueryPath, Side};
+use super::suite::Query;
+use super::{Format, Options, expectation};
+use crate::place;
+use crate::report::Sql;
+use crate::slow_store::SlowStore;
+use crate::table_writer::TableFormat;
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// The sides of each door.
+const LAYOUTS: usize = 3;
+
+/// Refuses the options that only work with plain Parquet.
+pub(super) fn check(options: &Options, format: TableFormat) -> std::result::Result<(), String> {
+    if options.doors.contains(&QueryPath::Rule) {
+        return Err(format!("the door rule reads no {format} tables, only plain Parquet"));
+    }
+    if options.local.is_some() {
+        return Err(format!("--local reads no {format} tables, only plain Parquet"));
+    }
+    if options.doors.iter().all(|door| *door == QueryPath::Plain) {
+        return Err(format!("--doors needs a door that reads {format} tables, such as flight-sql"));
+    }
+    Ok(())
+}
+
+/// Starts the sides. Also returns the expected results over all rows, and over the rows that are not deleted.
+pub(super) async fn start<'a>(
+    options: &Options,
+    format: TableFormat,
+    queries: &'a [Query],
+) -> Result<(Vec<Side>, [Vec<Expected<'a>>; 2])> {
+    let data = place::open(&options.data)?;
+    let Layouts { parquet, tables, tables_with_deletes, remaining_rows } =
+        Layouts::write(&*data, options.suite.tables(), format, options.deleted).await?;
+    let expected = [expected(options, Arc::clone(&parquet), queries).await?, expected(options, remaining_rows, queries).await?];
+
+    let over_parquet = Options { format: Format::Parquet, ..options.clone() };
+    let layouts: [_; LAYOUTS] = [
+        (&over_parquet, parquet, "Parquet".to_owned(), false),
+        (options, tables, format.to_string(), false),
+        (options, tables_with_deletes, format!("{format}, {} deleted", percent(options.deleted)), true),
+    ];
+    let mut sides = Vec::new();
+    for door in options.doors.iter().filter(|door| **door != QueryPath::Plain) {
+        for (options, store, layout, has_deletes) in &layouts {
+            let mut side = side::open(options, *door, options.distance.apply_logged(Arc::clone(store))).await?;
+            side.name = format!("{}, {layout}", side.name);
+            side.has_deletes = *has_deletes;
+            side.take_counts();
+            sides.push(side);
+        }
+    }
+    Ok((sides, expected))
+}
+
+async fn expected<'a>(options: &Options, store: Arc<dyn ObjectStore>, queries: &'a [Query]) -> Result<Vec<Expected<'a>>> {
+    let mut plain = side::open(options, QueryPath::Plain, Arc::new(SlowStore::new(store, Duration::ZERO, None))).await?;
+    let mut expected = Vec::new();
+    for query in queries {
+        let answer = plain.answer(&query.sql).await.map_err(|error| format!("query {}, plain: {error}", query.number))?;
+        expected.push(expectation(&mut plain, query, answer).await?);
+    }
+    Ok(expected)
+}
+
+pub(super) fn note(options: &Options, format: TableFormat) -> String {
+    let deletes = match format {
+        TableFormat::Iceberg => "position delete files",
+        TableFormat::Delta => "deletion vectors",
+    };
+    format!(
+        "The files were copied to a store in memory, whose listings are delayed like its reads. Each door reads them as plain Parquet, as \
+         {format} tables, and as {format} tables in which {deletes} remove {} of each file's rows at random. The expected results come from \
+         plain DataFusion, for the deleted rows over files that were rewritten without them.",
+        percent(options.deleted),
+    )
+}
+
+/// For each side that reads tables, its time relative to the same door over plain Parquet.
+pub(super) fn ratios(measured: &Sql) -> Vec<String> {
+    let mut lines = Vec::new();
+    for door in measured.sides.chunks(LAYOUTS) {
+        let parquet = door[0].total();
+        for side in &door[1..] {
+            let total = side.total();
+            let warm = total.warm_ms / parquet.warm_ms;
+            let cold = total.cold_ms / parquet.cold_ms;
+            lines.push(format!("{}: warm {warm:.3} and cold {cold:.3} of the time over plain Parquet.", side.name));
+        }
+    }
+    lines
+}
+
+fn percent(fraction: f64) -> String {
+    format!("{} %", (fraction * 1e8).round() / 1e6)
+}
