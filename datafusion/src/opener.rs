@@ -165,6 +165,7 @@ impl ObjectReader {
             // What was sayable when the plan was made still is: its values are the same.
             return internal_err!("{}: a filter can no longer be said", table.url);
         };
+        table.is_read.store(true, std::sync::atomic::Ordering::Relaxed);
         let share = Share {
             scan: ScanRequest {
                 columns: Some(columns.clone()),

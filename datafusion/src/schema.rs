@@ -11,6 +11,8 @@ pub const EXTENSION_NAME: &str = "ARROW:extension:name";
 pub const UUID: &str = "arrow.uuid";
 /// Arrow's canonical extension type of JSON.
 pub const JSON: &str = "arrow.json";
+/// Arrow's canonical extension type of Parquet's variants.
+pub const VARIANT: &str = "arrow.parquet.variant";
 
 /// The key of a schema's metadata that holds its [`SnapshotHeader`], as JSON.
 const SNAPSHOT: &str = "flightcache.snapshot";
@@ -31,6 +33,9 @@ pub struct SnapshotHeader {
     pub partitions: Vec<String>,
     /// A user declared the types.
     pub is_declared: bool,
+    /// Of an Iceberg or Delta table: the text by which any node opens this very state, with its deleted rows and column mappings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pinned: Option<String>,
 }
 
 pub fn write(schema: &Schema) -> Vec<u8> {

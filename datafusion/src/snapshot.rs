@@ -1,6 +1,7 @@
 //! What is known of a table at one time: its schema, its objects, their statistics.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::common::stats::Precision;
@@ -21,6 +22,10 @@ pub(crate) struct TableSnapshot {
     pub(crate) schema: SchemaRef,
     /// The server stated a snapshot, so it takes requests for parts of the table.
     pub(crate) has_parts: bool,
+    /// Of an Iceberg or Delta table: the text that names this very state.
+    pub(crate) pinned: Option<String>,
+    /// A plan has begun to read it.
+    pub(crate) is_read: Arc<AtomicBool>,
     /// Of the predicates that the server reads.
     pub(crate) predicate_version: u32,
     /// Of the aggregations that it reads.
@@ -34,25 +39,25 @@ pub(crate) struct TableSnapshot {
 }
 
 impl TableSnapshot {
-    /// What a table is opened with: all its objects, unless its columns may be declared or some object cannot be read.
+    /// What a table is opened with: all its objects, unless its columns may be stated without them or some object cannot be read.
     pub(crate) async fn open(cache: &Arc<dyn Cache>, url: &str) -> Result<Self> {
         let is_url = url.contains("://") && !url.starts_with('{');
-        let failed = match if is_url { Some(cache.table(url).await) } else { None } {
-            Some(Err(error)) if matches!(error.kind, ErrorKind::Corrupt | ErrorKind::Denied | ErrorKind::Unsupported) => {
-                Some(error)
+        let info = match cache.table_part(url, if is_url { TablePart::Open } else { TablePart::Schema }).await {
+            Err(error) if is_url && matches!(error.kind, ErrorKind::Corrupt | ErrorKind::Denied | ErrorKind::Unsupported) => {
+                cache.table_part(url, TablePart::Schema).await.map_err(|_| error)
             }
-            Some(all) => return Self::read(url, all.map_err(to_datafusion)?),
-            None => None,
+            info => info,
         };
-        let info = cache.table_part(url, TablePart::Schema).await.map_err(|error| to_datafusion(failed.unwrap_or(error)))?;
+        let info = info.map_err(to_datafusion)?;
         let table = Self::read(url, info)?;
         Ok(if table.objects.is_empty() { Self { statistics: Statistics::new_unknown(&table.schema), ..table } } else { table })
     }
 
-    /// The table as it is now, with at least the objects that a scan of these columns and filters reads.
+    /// The table as it is now, with at least the objects that a scan of these columns and filters reads. `pinned` names another state.
     pub(crate) async fn for_scan(
         &self,
         cache: &Arc<dyn Cache>,
+        pinned: Option<&str>,
         projection: Option<&Vec<usize>>,
         filters: &[Arc<dyn PhysicalExpr>],
     ) -> Result<Self> {
@@ -69,7 +74,7 @@ impl TableSnapshot {
             let columns = fields.iter().map(|field| field.name().clone()).collect();
             // As with dynamic filters, what cannot be said is left out.
             let predicate = predicate::write([], filters, &self.schema).flatten().map(|predicate| predicate.to_bytes());
-            cache.table_part(&self.url, TablePart::Scan { columns, predicate }).await
+            cache.table_part(pinned.unwrap_or(&self.url), TablePart::Scan { columns, predicate }).await
         } else {
             cache.table(&self.url).await
         };
@@ -91,6 +96,8 @@ impl TableSnapshot {
         Ok(Self {
             url: url.to_owned(),
             has_parts: header.id != 0,
+            pinned: header.pinned,
+            is_read: Arc::default(),
             predicate_version: info.predicate_version,
             aggregation_version: info.aggregation_version,
             statistics: merged(of_objects.iter(), &schema)?,
@@ -119,6 +126,8 @@ impl TableSnapshot {
         Self {
             url: url.to_owned(),
             has_parts: false,
+            pinned: None,
+            is_read: Arc::default(),
             predicate_version: server.predicate_version,
             aggregation_version: server.aggregation_version,
             ipc_schema: None,

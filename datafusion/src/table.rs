@@ -24,6 +24,7 @@ use flightcache_proto::{Error, ErrorKind};
 use crate::cache::{Cache, to_datafusion};
 use crate::snapshot::{TableSnapshot, merged};
 use crate::source::CachedSource;
+use crate::statement_snapshots::StatementSnapshots;
 
 /// A table of a cache. Its schema is that of when it was opened; its objects are looked up anew by each query.
 pub struct CachedTable {
@@ -34,6 +35,7 @@ pub struct CachedTable {
     sorted_by: Vec<Vec<SortExpr>>,
     /// What was last known of it.
     known: Mutex<Arc<TableSnapshot>>,
+    statements: Arc<StatementSnapshots>,
 }
 
 impl CachedTable {
@@ -46,6 +48,7 @@ impl CachedTable {
             schema: Arc::clone(&known.schema),
             sorted_by: Vec::new(),
             known: Mutex::new(known),
+            statements: Arc::default(),
         })
     }
 
@@ -58,6 +61,7 @@ impl CachedTable {
             schema: Arc::clone(&self.schema),
             sorted_by: orders,
             known: Mutex::new(self.known()),
+            statements: Arc::clone(&self.statements),
         }
     }
 
@@ -81,13 +85,17 @@ impl CachedTable {
         projection: Option<&Vec<usize>>,
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let now = Arc::new(self.known().for_scan(&self.cache, columns, filters).await?);
+        let pinned = self.statements.pinned(state);
+        let now = Arc::new(self.known().for_scan(&self.cache, pinned.as_deref(), columns, filters).await?);
         if now.schema.fields() != self.schema.fields() {
             let message = format!("{}: it has another schema than when it was opened; open it again", self.url);
             return Err(to_datafusion(Error::new(ErrorKind::Changed, message)));
         }
-        // With filters, it may be only some of the table's objects.
-        if filters.is_empty() {
+        if now.pinned.is_some() && pinned.is_none() {
+            self.statements.note(state, &now);
+        }
+        // With filters, it may be only some of the table's objects. Only plans may hold a pinned snapshot, so that it ends with them.
+        if filters.is_empty() && now.pinned.is_none() {
             *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&now);
         }
         // Of objects without rows there is nothing to read, and no order to be known.

@@ -23,7 +23,8 @@ pub fn at_timestamp(table: &str, timestamp: &str) -> String {
 }
 
 fn with_key(table: &str, key: &str, value: &str) -> String {
-    let mut text: Map<String, Value> = serde_json::from_str(table).unwrap_or_else(|_| Map::from_iter([("url".into(), table.into())]));
+    let mut text: Map<String, Value> =
+        serde_json::from_str(table).unwrap_or_else(|_| Map::from_iter([("url".into(), table.into())]));
     text.insert(key.to_owned(), value.into());
     Value::Object(text).to_string()
 }

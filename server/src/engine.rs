@@ -1,6 +1,7 @@
 //! What a server does for those who ask: thin, over a catalog, a store and a scanner. None of the three knows it.
 
 mod confirm;
+mod info;
 #[cfg(test)]
 mod tests;
 
@@ -11,17 +12,16 @@ use std::time::Duration;
 use flightcache::ConnectOptions;
 use flightcache_piece::{Chunk, Piece};
 use flightcache_proto::action::{
-    self, ColumnInfo, DrainRequest, Evicted, FooterRequest, MAX_RENEWED, ObjectInfo, RenewedRequest, RowGroupInfo, Stats,
-    UrlRequest, WarmProgress,
+    self, DrainRequest, Evicted, FooterRequest, MAX_RENEWED, RenewedRequest, Stats, UrlRequest, WarmProgress,
 };
-use flightcache_proto::{Error, ErrorKind, Node, ObjectId, Part, PeerRequestKind, Result, ScanRequest, Slot, SlotMap, Ticket};
+use flightcache_proto::{Error, ErrorKind, Node, ObjectId, PeerRequestKind, Result, ScanRequest, SlotMap, Ticket};
 use futures::{Stream, StreamExt as _};
 use serde::Serialize;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::access::Caller;
-use crate::catalog::{Catalog, CatalogConfig, Footer, ObjectPlan, PackedFooter, Purpose, task_panicked};
+use crate::catalog::{Catalog, CatalogConfig, ObjectPlan, PackedFooter, Purpose, task_panicked};
 use crate::cluster::scaling::{self, NodeCounts};
 use crate::cluster::{Cluster, DrainedNode};
 use crate::disk::{DiskCache, DiskConfig};
@@ -240,25 +240,6 @@ impl Engine {
         self.handed_over.get_or_init(|| self.store.hand_over(before)).await;
     }
 
-    /// What is known of each object of a URL, and what of it is resident: one after the other, as they are asked for.
-    pub async fn info(
-        self: &Arc<Self>,
-        url: &str,
-        caller: &Caller,
-    ) -> Result<impl Stream<Item = Result<ObjectInfo>> + Send + use<>> {
-        let meter = Arc::new(ScanMeter::default());
-        let plan = self.catalog.plan_for(Purpose::Show, &Ticket::Scan(ScanRequest::new(url)), caller, &meter).await?;
-        let (engine, resident) = (Arc::clone(self), self.resident());
-        Ok(async_stream::try_stream! {
-            let mut left_out = plan.snapshot.left_out.clone();
-            for object in &plan.objects {
-                let footer = engine.catalog.open(&object.footer, &meter).await?;
-                let chunks = footer.id.as_ref().and_then(|id| resident.get(id));
-                yield ObjectInfo { left_out: std::mem::take(&mut left_out), ..object_info(&footer, chunks.unwrap_or(&HashMap::new())) };
-            }
-        })
-    }
-
     /// Every object with resident chunks that the caller may read: its footer, if that is still resident, and bytes.
     pub fn resident_objects(&self, caller: &Caller) -> Vec<(Arc<PackedFooter>, u64)> {
         let resident = self.resident();
@@ -353,7 +334,7 @@ impl Engine {
     /// their results do not stay.
     pub async fn evict(&self, url: &str, caller: &Caller) -> Result<Evicted> {
         caller.check_manage()?;
-        let found = match self.catalog.evict(url, caller) {
+        let found = match self.catalog.evict(url, caller).await {
             // Of a source that only other servers have, nothing is here.
             Err(error) if error.kind == ErrorKind::Unavailable => None,
             found => Some(found?),
@@ -613,39 +594,4 @@ fn most_used<K: Ord>(all: impl IntoIterator<Item = (K, (u64, u64))>, most: usize
     all.sort_by(|(a, (a_uses, _)), (b, (b_uses, _))| b_uses.cmp(a_uses).then_with(|| a.cmp(b)));
     all.truncate(most);
     all
-}
-
-fn object_info(footer: &Footer, chunks: &ResidentChunks) -> ObjectInfo {
-    let groups = 0..footer.metadata.num_row_groups() as u32;
-    let column = |(index, field): (usize, &Arc<arrow::datatypes::Field>)| {
-        let of_column = || chunks.iter().filter(move |((_, column), _)| *column as usize == index);
-        ColumnInfo {
-            name: field.name().clone(),
-            data_type: field.data_type().to_string(),
-            nullable: field.is_nullable(),
-            compressed_bytes: groups.clone().map(|group| footer.compressed_bytes(group, index)).sum(),
-            resident_chunks: of_column().count() as u64,
-            resident_bytes: of_column().map(|(_, bytes)| bytes).sum(),
-        }
-    };
-    let row_groups = groups.clone().map(|group| {
-        let metadata = footer.metadata.row_group(group as usize);
-        RowGroupInfo {
-            rows: footer.row_group_rows(group) as u64,
-            compressed_bytes: metadata.compressed_size().unsigned_abs(),
-            uncompressed_bytes: metadata.total_byte_size().unsigned_abs(),
-            slot: Slot::of(footer.object.url(), Part::RowGroup(group)).get(),
-            resident_chunks: chunks.keys().filter(|(g, _)| *g == group).count() as u64,
-        }
-    });
-    ObjectInfo {
-        url: footer.object.url().to_owned(),
-        version: footer.version().map(ToString::to_string),
-        size_bytes: footer.size,
-        rows: groups.clone().map(|group| footer.row_group_rows(group) as u64).sum(),
-        columns: footer.schema.fields().iter().enumerate().map(column).collect(),
-        row_groups: row_groups.collect(),
-        resident_bytes: chunks.values().sum(),
-        ..ObjectInfo::default()
-    }
 }

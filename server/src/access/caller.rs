@@ -91,6 +91,11 @@ impl Caller {
         Self::new(Identity::Nobody, "", Vec::new())
     }
 
+    /// The server itself, where it reads no more than one directory for a caller whose right to that was checked.
+    pub(crate) fn within(directory: &str) -> Self {
+        Self::new(Identity::Nobody, "", vec![Arc::new(Role { read: vec![directory.to_owned()], ..Role::default() })])
+    }
+
     /// Name for the audit log, such as `token:etl`.
     pub fn name(&self) -> &str {
         &self.0.name

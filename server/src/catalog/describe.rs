@@ -42,8 +42,9 @@ pub(crate) enum Described {
 
 impl Described {
     /// What a planner's request asks for. If any so many rows answer its statement, that is its `limit`.
-    pub(crate) fn of(part: Option<TablePart>, limit: Option<u64>) -> Self {
+    pub(crate) fn of(part: Option<TablePart>, limit: Option<u64>, open: &OpenTable) -> Self {
         match part {
+            Some(TablePart::Open) if open.table().is_versioned() => Self::Schema,
             Some(TablePart::Schema) => Self::Schema,
             Some(TablePart::Scan { predicate: Some(predicate), .. }) => Self::Matching(predicate),
             _ => Self::Objects(limit),
@@ -76,17 +77,17 @@ impl Catalog {
         meter: &Arc<ScanMeter>,
     ) -> Result<(TableInfo, impl Stream<Item = Result<TableInfoPart>> + Send + use<>)> {
         if now {
-            self.invalidate_url(url, caller)?;
+            self.invalidate_url(url, caller).await?;
         }
         self.describe(&self.open_table(url, caller, meter).await?, Described::Objects(limit), meter).await
     }
 
     /// Has the next request for a table ask the store.
-    pub(crate) fn invalidate_url(&self, table: &str, caller: &Caller) -> Result<()> {
-        let (definition, target) = self.tables.resolve(table, caller)?;
-        self.tables.invalidate(definition.url());
+    pub(crate) async fn invalidate_url(&self, table: &str, caller: &Caller) -> Result<()> {
+        let (url, target) = self.tables.locate(table, caller).await?;
+        self.tables.invalidate(&url);
         if !matches!(target, UrlTarget::Many(pattern) if pattern.url().ends_with('/')) {
-            self.footers.invalidate(definition.url());
+            self.footers.invalidate(&url);
         }
         Ok(())
     }
@@ -120,7 +121,7 @@ impl Catalog {
             }
             Described::Matching(predicate) => {
                 // All objects are described once for all filters, unless that would open files in vain, or fail.
-                let of_all = if open.table().definition().is_declared() {
+                let of_all = if open.table().definition().is_declared() || open.table().is_versioned() {
                     None
                 } else {
                     self.plan_table(open, &Ticket::Scan(all.clone()), Purpose::Describe).await.ok()

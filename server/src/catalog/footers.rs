@@ -88,6 +88,8 @@ struct PeerFooterRead {
     query: PeerFooterQuery,
     /// The store confirmed the version that is wanted, whatever they know.
     confirmed_at: Option<Instant>,
+    /// The object has only ever one version.
+    is_immutable: bool,
 }
 
 /// The footers that are known.
@@ -228,6 +230,25 @@ impl FooterCache {
         self.usable(object, is_fresh, peer_read, listed.is_none(), meter).await
     }
 
+    /// The footer of an object that is never overwritten, whatever its source's freshness. The store is asked again only if the footer is
+    /// not of the `size` that the object is known to have.
+    pub(crate) async fn of_immutable(
+        self: &Arc<Self>,
+        object: &ObjectRef,
+        size: Option<u64>,
+        of_peers: impl Fn(PeerFooterQuery) -> PeerFooterFuture,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Arc<PackedFooter>> {
+        let arrived_at = Instant::now();
+        let peer_read = |forgotten_at| PeerFooterRead::new(Freshness::Immutable, arrived_at, forgotten_at, None, &of_peers);
+        let footer = self.usable(object, |_| true, peer_read, false, meter).await?;
+        if size.is_none_or(|size| size == footer.size) {
+            Ok(footer)
+        } else {
+            self.confirmed_since(object, None, arrived_at, meter).await
+        }
+    }
+
     /// The footer of a version that the store has confirmed no earlier than `since`, whatever the source's freshness.
     pub(crate) async fn confirmed_since(
         self: &Arc<Self>,
@@ -254,7 +275,7 @@ impl FooterCache {
         };
         let peer_read = |forgotten_at| {
             let query = PeerFooterQuery { version: Some(version.to_owned()), since: forgotten_at };
-            Some(PeerFooterRead { answer: of_peers(query.clone()), query, confirmed_at: None })
+            Some(PeerFooterRead { answer: of_peers(query.clone()), query, confirmed_at: None, is_immutable: false })
         };
         self.usable(object, is_it, peer_read, false, meter).await
     }
@@ -518,11 +539,11 @@ fn confirmed_on_disk(footer: &PackedFooter, asked: Option<&PeerFooterRead>) -> O
     // By another process, nobody knows when: whoever needs to know has the store asked.
     let long_ago = Instant::now().checked_sub(LONG_AGO)?;
     // Under `always`, nobody but the store is asked.
-    let PeerFooterRead { query, confirmed_at, .. } = asked?;
+    let PeerFooterRead { query, confirmed_at, is_immutable, .. } = asked?;
     match &query.version {
         // Who asks knows that this version is current.
         Some(version) => (*version == footer.version()?.to_string()).then(|| confirmed_at.unwrap_or(long_ago)),
-        None => (footer.object.source().freshness() == Freshness::Immutable).then_some(long_ago),
+        None => is_immutable.then_some(long_ago),
     }
 }
 
@@ -547,7 +568,8 @@ impl PeerFooterRead {
             Some((version, _)) => PeerFooterQuery { version: Some(version.to_string()), since: None },
             None => PeerFooterQuery { version: None, since },
         };
-        Some(Self { answer: of_peers(query.clone()), query, confirmed_at: listed.map(|(_, asked_at)| asked_at) })
+        let confirmed_at = listed.map(|(_, asked_at)| asked_at);
+        Some(Self { answer: of_peers(query.clone()), query, confirmed_at, is_immutable: freshness == Freshness::Immutable })
     }
 
     /// What others told, if it is what was asked for and can be read. Whatever is wrong with it, there is the store.

@@ -25,7 +25,7 @@ mod prune;
 mod schema;
 mod statistics;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use flightcache_proto::action::OverwrittenObject;
 use flightcache_proto::{ObjectId, ObjectShare, Result, SpanContext};
@@ -41,7 +41,9 @@ pub use self::footers::{FooterCache, PeerFooter, PeerFooterFuture, PeerFooterQue
 pub(crate) use self::growth::GrowthBound;
 pub use self::packed::{FooterSummary, PackedFooter};
 pub use self::plan::ScanPlan;
-pub(crate) use self::plan::{MAX_SHARE_OBJECTS, ObjectPlan, OpenTable, Purpose, Unit, restart_on_change, schema_hash, versions};
+pub(crate) use self::plan::{
+    ColumnDecoder, MAX_SHARE_OBJECTS, ObjectPlan, OpenTable, Purpose, Unit, restart_on_change, schema_hash, versions,
+};
 use self::plan_cache::PlanCache;
 use self::predicate::Planner;
 pub(crate) use self::predicate::{ColumnComparison, Predicate, on_deep_stack};
@@ -89,6 +91,8 @@ pub struct Catalog {
     /// Receives objects that turn out overwritten, until [`Catalog::take_renewed`] hands it out.
     renewed: Mutex<Option<mpsc::Receiver<OverwrittenObject>>>,
     blooms: BloomFilterCache,
+    /// See [`Catalog::decode_columns_by`].
+    decoder: OnceLock<ColumnDecoder>,
     plans: PlanCache,
     planner: Arc<Planner>,
     peers: Arc<dyn PeerFooterSource>,
@@ -100,11 +104,12 @@ impl Catalog {
         let CatalogConfig { sources, peers, disk } = config;
         let (footers, renewed) = FooterCache::new(memory, disk, limits.clone());
         Arc::new(Self {
-            tables: Tables::new(sources, memory),
+            tables: Tables::new(sources, limits.clone(), memory),
             limits: limits.clone(),
             footers,
             renewed: Mutex::new(Some(renewed)),
             blooms: BloomFilterCache::new(memory, limits.clone()),
+            decoder: OnceLock::new(),
             plans: PlanCache::new(memory),
             planner: Arc::default(),
             peers,
@@ -124,19 +129,33 @@ impl Catalog {
         &self.footers
     }
 
+    /// Has table formats read the rows of files by this decoder. Only the first call counts.
+    pub(crate) fn decode_columns_by(&self, decoder: ColumnDecoder) {
+        let _ = self.decoder.set(decoder);
+    }
+
     /// A receiver of objects that turn out overwritten. There is only one: later calls return `None`.
     pub(crate) fn take_renewed(&self) -> Option<mpsc::Receiver<OverwrittenObject>> {
         self.renewed.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Evicts all that is known of an object, a prefix or a glob. Returns what the URL may name, and how many footers were resident.
-    pub(crate) fn evict(&self, url: &str, caller: &Caller) -> Result<(Vec<UrlTarget>, u64)> {
-        let targets = match self.tables.resolve(url, caller)?.1 {
+    /// Evicts all that is known of a table. Returns the objects that it may have, and how many footers were resident.
+    pub(crate) async fn evict(self: &Arc<Self>, table: &str, caller: &Caller) -> Result<(Vec<UrlTarget>, u64)> {
+        let (url, target) = self.tables.locate(table, caller).await?;
+        let mut targets = match target {
             // It may be a directory without its closing slash, of which only a disk knows.
             UrlTarget::Object(object) => vec![UrlTarget::Many(object.as_directory()), UrlTarget::Object(object)],
             many @ UrlTarget::Many(_) => vec![many],
         };
+        if self.tables.is_versioned(&url) {
+            // A table that cannot be opened is evicted as far as its URL tells.
+            let elsewhere = self.extent(table, caller).await.unwrap_or_default();
+            targets.extend(
+                elsewhere.into_iter().filter(|other| !matches!(other, UrlTarget::Many(location) if location.url() == url)),
+            );
+        }
         self.tables.invalidate_all();
+        self.tables.evict_metadata(|url| targets.iter().any(|target| target.matches(url)));
         self.plans.clear();
         self.blooms.invalidate_if(|object| targets.iter().any(|target| target.matches(&object.url)));
         let footers = targets.iter().map(|target| match target {

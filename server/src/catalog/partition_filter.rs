@@ -7,7 +7,9 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::array::RecordBatch;
 use arrow::buffer::BooleanBuffer;
-use flightcache_proto::ScanRequest;
+use arrow::datatypes::SchemaRef;
+use datafusion::physical_expr::PhysicalExpr;
+use flightcache_proto::{Result, ScanRequest};
 
 use super::predicate::{Planner, Predicate};
 use crate::table::{FileMatches, PartitionFilter};
@@ -16,6 +18,19 @@ pub(super) struct RequestFilter<'a> {
     pub(super) planner: &'a Arc<Planner>,
     pub(super) request: &'a ScanRequest,
     pub(super) asked_at_us: i64,
+}
+
+impl RequestFilter<'_> {
+    /// The request's filter and its predicate, which is another form of filter. Where it has both, rows have to match both.
+    pub(super) fn predicate(&self, table: &SchemaRef) -> Result<Option<Predicate>> {
+        let Self { planner, request, asked_at_us } = *self;
+        let filter = request.filter.as_ref().map(|sql| Predicate::parse(planner, sql, table, asked_at_us)).transpose()?;
+        let sent = request.predicate.as_ref().map(|bytes| Predicate::read(planner, bytes, table, asked_at_us)).transpose()?;
+        match (filter, sent) {
+            (Some(filter), Some(sent)) => filter.and(sent).map(Some),
+            (filter, sent) => Ok(filter.or(sent)),
+        }
+    }
 }
 
 impl PartitionFilter for RequestFilter<'_> {
@@ -29,6 +44,11 @@ impl PartitionFilter for RequestFilter<'_> {
             &may_match & &conjunct.columns().iter().fold(matches.values().clone(), |matches, &column| &matches | &unknown[column])
         });
         FileMatches { files, depends_on_time: conjuncts.iter().any(Predicate::depends_on_time) }
+    }
+
+    fn bind(&self, schema: &SchemaRef) -> Option<Arc<dyn PhysicalExpr>> {
+        // An error is for the scan itself to report.
+        Some(Arc::clone(self.predicate(schema).ok()??.announced()))
     }
 
     fn hash(&self) -> u64 {

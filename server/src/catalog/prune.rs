@@ -67,7 +67,7 @@ pub(super) async fn prune_row_groups(
     if !columns.is_empty() {
         let decisions = futures::stream::iter(kept).map(|index| {
             let (pruning, columns) = (&pruning, &columns);
-            async move { Ok((index, may_contain(footer, index, pruning, columns, filters, meter).await?)) }
+            async move { Result::<_>::Ok((index, may_contain(footer, index, pruning, columns, filters, meter).await?)) }
         });
         let decided: Vec<(u32, bool)> = decisions.buffered(ROW_GROUPS_AT_A_TIME).try_collect().await?;
         kept = decided.into_iter().filter_map(|(index, keep)| keep.then_some(index)).collect();

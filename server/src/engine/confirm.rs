@@ -62,7 +62,7 @@ impl Engine {
     ) -> Result<(TableInfo, TableParts)> {
         let TableRequest { url, now, part, .. } = request;
         if now {
-            self.catalog.invalidate_url(&url, caller)?;
+            self.catalog.invalidate_url(&url, caller).await?;
         }
         let since = Instant::now();
         let mut describing = (self, url, part, caller, meter);
@@ -71,7 +71,7 @@ impl Engine {
             |(engine, url, part, caller, meter)| {
                 async move {
                     let open = engine.catalog.open_table(url, caller, meter).await?;
-                    if let Some(TablePart::Scan { columns, predicate }) = part.clone() {
+                    if let Some(TablePart::Scan { columns, predicate }) = part.clone().filter(|_| !open.table().is_versioned()) {
                         let scan =
                             Ticket::Scan(ScanRequest { columns: Some(columns), predicate, ..ScanRequest::new(url.as_str()) });
                         // What is wrong with the scan is for the scan itself to report.
@@ -79,7 +79,7 @@ impl Engine {
                             engine.confirm(&plan, true, since, meter).await?;
                         }
                     }
-                    engine.catalog.describe(&open, Described::of(part.clone(), None), meter).await
+                    engine.catalog.describe(&open, Described::of(part.clone(), None, &open), meter).await
                 }
                 .boxed()
             },

@@ -270,7 +270,7 @@ impl ObjectRef {
     }
 
     /// What an object's store says of it, and what `read` makes of its answer.
-    async fn get<T, F: Future<Output = object_store::Result<T>>>(
+    pub(super) async fn get<T, F: Future<Output = object_store::Result<T>>>(
         &self,
         mut options: GetOptions,
         what: &str,
@@ -300,7 +300,12 @@ impl ObjectRef {
     }
 
     pub(crate) async fn is_empty(&self) -> bool {
-        self.source.store.head(&self.path).await.is_ok_and(|meta| meta.size == 0)
+        self.size().await == Some(0)
+    }
+
+    /// The size of the current version, if the store tells it.
+    pub(crate) async fn size(&self) -> Option<u64> {
+        self.source.store.head(&self.path).await.ok().map(|meta| meta.size)
     }
 }
 

@@ -93,13 +93,7 @@ impl Listing {
 pub(crate) fn list(pattern: &Pattern) -> impl Stream<Item = Result<(String, ListedObject)>> + Send {
     let source = &pattern.source;
     let beginning = &pattern.fixed_beginning()[source.base.len()..];
-    let (directory, name) = beginning.rsplit_once('/').unwrap_or(("", beginning));
-    let metas = match (&source.backend, Path::parse(directory)) {
-        (_, Err(error)) => futures::stream::iter([Err(error.into())]).boxed(),
-        (Backend::S3 { store, .. }, _) => pages(&**store, beginning),
-        (Backend::Files(files), Ok(directory)) => files.list_beginning(&directory, name),
-        (Backend::Other, Ok(path)) => source.store.list((!directory.is_empty()).then_some(&path)),
-    };
+    let metas = metas_beginning(source, beginning, None);
     metas.map_err(|error| store_error(source, &pattern.url, "listing", &error)).try_filter_map(move |meta| {
         let listed = meta.location.as_ref().starts_with(beginning).then(|| {
             let url = [source.base.as_str(), meta.location.as_ref()].concat();
@@ -110,12 +104,31 @@ pub(crate) fn list(pattern: &Pattern) -> impl Stream<Item = Result<(String, List
     })
 }
 
+/// At least the objects whose keys have this beginning, and sort `after` a key.
+pub(super) fn metas_beginning<'a>(
+    source: &'a Source,
+    beginning: &'a str,
+    after: Option<String>,
+) -> BoxStream<'a, object_store::Result<ObjectMeta>> {
+    let (directory, name) = beginning.rsplit_once('/').unwrap_or(("", beginning));
+    match (&source.backend, Path::parse(directory)) {
+        (_, Err(error)) => futures::stream::iter([Err(error.into())]).boxed(),
+        (Backend::S3 { store, .. }, _) => pages(&**store, beginning, after),
+        (Backend::Files(files), Ok(directory)) => files.list_beginning(&directory, name),
+        (Backend::Other, Ok(path)) => source.store.list((!directory.is_empty()).then_some(&path)),
+    }
+}
+
 /// S3 lists keys by any beginning. The library's usual listing takes whole directories only.
-fn pages<'a>(store: &'a dyn PaginatedListStore, beginning: &'a str) -> BoxStream<'a, object_store::Result<ObjectMeta>> {
+fn pages<'a>(
+    store: &'a dyn PaginatedListStore,
+    beginning: &'a str,
+    mut after: Option<String>,
+) -> BoxStream<'a, object_store::Result<ObjectMeta>> {
     let metas = async_stream::try_stream! {
         let mut page_token = None;
         loop {
-            let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
+            let options = PaginatedListOptions { page_token, offset: after.take(), ..PaginatedListOptions::default() };
             let page = store.list_paginated((!beginning.is_empty()).then_some(beginning), options).await?;
             for meta in page.result.objects {
                 yield meta;

@@ -17,6 +17,8 @@ mod pattern;
 mod registry;
 mod source;
 mod url;
+pub(crate) mod vended;
+mod whole;
 
 pub use fetch::{FetchLimits, Suffix, read_bytes};
 pub use flightcache_piece::ByteSegments;
@@ -32,3 +34,4 @@ pub(crate) use registry::INT96_OPTION;
 pub use registry::{SourceConfig, SourceRegistry, UrlTarget};
 pub use source::{Int96Unit, ObjectRef, Source};
 pub(crate) use url::canonical;
+pub(crate) use whole::{ListedName, NameRange};

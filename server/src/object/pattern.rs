@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use flightcache_proto::{Error, Result};
 use globset::{GlobBuilder, GlobMatcher};
+use object_store::path::Path;
 
 use super::freshness::Freshness;
-use super::source::Source;
+use super::source::{ObjectRef, Source};
 use super::url::{GLOB_CHARS, scope_of};
 
 /// A prefix or glob within a source.
@@ -76,6 +77,12 @@ impl Pattern {
     /// The directory that all its objects lie in.
     pub(crate) fn scope(&self) -> &str {
         scope_of(&self.url)
+    }
+
+    /// The object of this name in its directory; `None` if it is a glob.
+    pub(crate) fn below(&self, name: &str) -> Option<ObjectRef> {
+        let path = Path::parse(format!("{}{name}", &self.url[self.source.base.len()..])).ok()?;
+        self.glob.is_none().then(|| self.source.object(path))
     }
 
     /// Why its text is no valid glob, if it is none.

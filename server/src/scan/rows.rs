@@ -284,7 +284,7 @@ impl Scanner {
             if Arc::ptr_eq(&footer, &planned.footer) {
                 return Ok(Some(planned));
             }
-        } else if !matches!(self.catalog.tables().resolve(&reads.request.url, caller)?.1, UrlTarget::Object(_)) {
+        } else if !matches!(self.catalog.tables().locate(&reads.request.url, caller).await?.1, UrlTarget::Object(_)) {
             return Ok(None);
         }
         let plan = self.catalog.plan(&Ticket::Scan(reads.request.clone()), caller, meter).await?;

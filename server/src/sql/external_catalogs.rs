@@ -63,14 +63,8 @@ impl ExternalCatalogs {
             return Vec::new();
         }
         let Self { engine, caller, .. } = self.clone();
-        let listing =
-            AbortOnDropHandle::new(self.io.spawn(async move { engine.catalog().tables().catalogs().list(&caller).await }));
-        let wait = wait.min(MAX_LISTING_WAIT);
-        let Ok(Ok(listings)) = tokio::time::timeout(wait, listing).await else {
-            tracing::warn!(?wait, "the catalogs were not listed in time");
-            return Vec::new();
-        };
-        listings
+        let listing = async move { engine.catalog().tables().catalogs().list(&caller, wait.min(MAX_LISTING_WAIT)).await };
+        AbortOnDropHandle::new(self.io.spawn(listing)).await.unwrap_or_default()
     }
 
     /// The SQL names of the catalogs, namespaces and tables that the caller may read.

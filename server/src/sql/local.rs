@@ -76,6 +76,9 @@ impl LocalCache {
         let cache = self.clone();
         self.at_io(async move {
             let open = cache.open(&scan.url).await?;
+            if open.table().is_versioned() {
+                return Ok(());
+            }
             // What is wrong with the scan is for the scan itself to report.
             let Ok(plan) = cache.engine.catalog().plan_table(&open, &Ticket::Scan(scan), Purpose::Describe).await else {
                 return Ok(());
@@ -103,7 +106,10 @@ impl LocalCache {
             return Ok(Arc::clone(open));
         }
         let open = Arc::new(self.engine.catalog().open_table(url, &self.caller, &self.meter).await?);
-        Ok(Arc::clone(self.looked_up().open.entry(url.to_owned()).or_insert(open)))
+        let mut looked_up = self.looked_up();
+        // A name and a URL may stand for the same table.
+        let open = Arc::clone(looked_up.open.entry(open.table().definition().to_string()).or_insert(open));
+        Ok(Arc::clone(looked_up.open.entry(url.to_owned()).or_insert(open)))
     }
 
     fn described(&self, url: &str, part: Option<TablePart>) -> BoxFuture<'static, Result<TableInfo>> {
@@ -112,7 +118,9 @@ impl LocalCache {
             if let Some(table) = cache.looked_up().tables.get(&url) {
                 return Ok(table.clone());
             }
-            let what = Described::of(part, cache.limit);
+            let opening = (cache.clone(), url.clone());
+            let open = cache.at_io(async move { opening.0.open(&opening.1).await }).await?;
+            let what = Described::of(part, cache.limit, &open);
             let is_whole = matches!(what, Described::Objects(_));
             let is_schema = matches!(what, Described::Schema);
             let mut table = cache.describe(&url, what).await?;

@@ -7,6 +7,7 @@
 //! ```
 
 mod chunk_set;
+mod columns;
 mod encode;
 mod load;
 mod on_disk;
@@ -205,7 +206,7 @@ impl Store {
         let whole_objects = WholeObjects::new(memory);
         let sink = whole_objects.clone();
         catalog.footers().hand_whole_objects_to(move |object, bytes, request| sink.put(object, bytes, request));
-        Arc::new(Self {
+        let store = Arc::new(Self {
             chunks,
             whole_objects,
             memory: Arc::clone(memory),
@@ -218,7 +219,9 @@ impl Store {
             cluster: Arc::clone(peers.cluster()),
             peers,
             metrics,
-        })
+        });
+        catalog.decode_columns_by(columns::decoder(Arc::downgrade(&store)));
+        store
     }
 
     /// The memory that chunks rest in.

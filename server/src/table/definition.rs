@@ -2,19 +2,25 @@
 //!
 //! Settings, handles and other servers have a definition as text. Without declarations that is the URL. With them it is JSON:
 //! `{"url": "s3://lake/sales/", "columns": ["id BIGINT", "net DECIMAL(12, 2)"], "partitioned_by": ["day DATE"]}`.
+//! So it is with an earlier state of an Iceberg or Delta table: `{"url": "s3://lake/orders/", "version": "41"}`.
 
 use std::fmt;
 
+use arrow::compute::kernels::cast_utils::string_to_datetime;
 use arrow::datatypes::{DataType, Field};
+use chrono::Utc;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::Token;
+use flightcache_proto::table::deserialize_version;
 use flightcache_proto::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
 use super::sql_types;
+use super::versioned::PinnedState;
 use crate::access::Caller;
 use crate::object::canonical;
+use crate::telemetry::log::excerpt;
 
 /// Longer definitions are refused: 3,000 columns with names of 10 letters fit.
 pub(super) const MAX_DEFINITION_BYTES: usize = 64 << 10;
@@ -32,6 +38,23 @@ pub struct TableDefinition {
     /// Each a name, and perhaps a type.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     partitioned_by: Vec<String>,
+    /// A Delta version, or an Iceberg snapshot id, tag or branch.
+    #[serde(default, deserialize_with = "deserialize_version", skip_serializing_if = "Option::is_none")]
+    version: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    timestamp: Option<String>,
+    /// The state that a plan is of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pinned: Option<Box<PinnedState>>,
+}
+
+/// Which state of an Iceberg or Delta table is read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum TimeTravel {
+    Latest,
+    Version(String),
+    /// The state at a time, in milliseconds since 1970.
+    Timestamp(i64),
 }
 
 /// The declared columns of a table.
@@ -46,7 +69,7 @@ pub(super) struct Declaration {
 impl TableDefinition {
     /// A checked definition. Each column is a name and a type as in SQL. A partition column may lack its type.
     pub fn new(url: &str, columns: Vec<String>, partitioned_by: Vec<String>) -> Result<Self> {
-        let definition = Self { url: canonical(url).into_owned(), columns, partitioned_by };
+        let definition = Self { url: canonical(url).into_owned(), columns, partitioned_by, ..Self::default() };
         definition.declaration()?;
         Ok(definition)
     }
@@ -66,7 +89,9 @@ impl TableDefinition {
 
     /// The definition, if its columns are valid.
     pub fn checked(self) -> Result<Self> {
-        Self::new(&self.url, self.columns, self.partitioned_by)
+        self.declaration()?;
+        self.time_travel()?;
+        Ok(Self { url: canonical(&self.url).into_owned(), ..self })
     }
 
     pub fn url(&self) -> &str {
@@ -86,6 +111,43 @@ impl TableDefinition {
     /// The same columns at another URL.
     pub(super) fn at(self, url: &str) -> Self {
         Self { url: url.to_owned(), ..self }
+    }
+
+    /// Whether it is a URL or a name alone.
+    pub fn is_plain(&self) -> bool {
+        !self.is_declared() && self.version.is_none() && self.timestamp.is_none() && self.pinned.is_none()
+    }
+
+    /// The same table at the state that another definition asks for, if that asks for one.
+    pub(super) fn with_time_travel_of(self, other: &Self) -> Self {
+        if other.version.is_none() && other.timestamp.is_none() {
+            return self;
+        }
+        Self { version: other.version.clone(), timestamp: other.timestamp.clone(), pinned: None, ..self }
+    }
+
+    pub(super) fn pinned(&self) -> Option<&PinnedState> {
+        self.pinned.as_deref()
+    }
+
+    pub(super) fn pinned_at(&self, state: &PinnedState) -> Self {
+        Self { url: self.url.clone(), pinned: Some(Box::new(state.clone())), ..Self::default() }
+    }
+
+    pub(super) fn time_travel(&self) -> Result<TimeTravel> {
+        match (&self.version, &self.timestamp) {
+            (None, None) => Ok(TimeTravel::Latest),
+            (Some(version), None) => Ok(TimeTravel::Version(version.clone())),
+            (None, Some(text)) => match string_to_datetime(&Utc, text.trim()) {
+                Ok(time) => Ok(TimeTravel::Timestamp(time.timestamp_millis())),
+                Err(_) => Err(Error::invalid(format!(
+                    "{}: {:?} is no timestamp such as \"2026-12-01 00:00:00\" or \"2026-12-01T00:00:00+01:00\"",
+                    self.url,
+                    excerpt(text)
+                ))),
+            },
+            (Some(_), Some(_)) => Err(Error::invalid(format!("{}: name a version or a timestamp, not both", self.url))),
+        }
     }
 
     pub(super) fn declaration(&self) -> Result<Declaration> {
@@ -118,11 +180,7 @@ impl TableDefinition {
 /// The text form.
 impl fmt::Display for TableDefinition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_declared() {
-            f.write_str(&serde_json::to_string(self).map_err(|_| fmt::Error)?)
-        } else {
-            f.write_str(&self.url)
-        }
+        if self.is_plain() { f.write_str(&self.url) } else { f.write_str(&serde_json::to_string(self).map_err(|_| fmt::Error)?) }
     }
 }
 

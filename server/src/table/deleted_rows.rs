@@ -4,8 +4,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::buffer::BooleanBuffer;
-use flightcache_proto::Result;
+use flightcache_proto::{Error, ErrorKind, Result};
 use futures::future::BoxFuture;
+
+/// A file with more rows cannot have deletes: its bitmap would take more than 256 MiB.
+const MAX_ROWS: u64 = 1 << 31;
 
 /// Finds the deleted rows of a file. It is asked only for files that a scan reads.
 pub trait DeletedRowsSource: Send + Sync {
@@ -18,6 +21,7 @@ pub trait DeletedRowsSource: Send + Sync {
 pub struct DeletedRows {
     /// A bit for each row of the file, set where the row is still in the table.
     live: BooleanBuffer,
+    live_rows: u64,
 }
 
 impl DeletedRows {
@@ -26,7 +30,19 @@ impl DeletedRows {
         let mut live = arrow::array::BooleanBufferBuilder::new(rows as usize);
         live.append_n(rows as usize, true);
         positions.into_iter().filter(|&position| position < rows).for_each(|position| live.set_bit(position as usize, false));
-        Self { live: live.finish() }
+        let live = live.finish();
+        Self { live_rows: live.count_set_bits() as u64, live }
+    }
+
+    /// Refuses a file that is too long for a bitmap.
+    pub(super) fn check_rows(url: &str, rows: u64) -> Result<()> {
+        if rows <= MAX_ROWS {
+            return Ok(());
+        }
+        Err(Error::new(
+            ErrorKind::ResourceExhausted,
+            format!("{url}: it has {rows} rows; a file with deletes may have {MAX_ROWS}"),
+        ))
     }
 
     /// For each row of a range of the file, whether it is still in the table.
@@ -35,7 +51,7 @@ impl DeletedRows {
     }
 
     pub fn live_rows(&self) -> u64 {
-        self.live.count_set_bits() as u64
+        self.live_rows
     }
 
     /// The positions in the file of rows that are numbered without the deleted ones. `rows` are ascending, distinct and fewer than

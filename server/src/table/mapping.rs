@@ -10,6 +10,7 @@ use flightcache_datafusion::schema::conflict;
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::conversion::Conversion;
+use super::extension_types::check_not_shredded;
 use super::field_names::position;
 use super::rules::{MappingRules, absent_value, null_of};
 use super::snapshot::{DataFile, FileHead, Snapshot};
@@ -74,6 +75,16 @@ impl ColumnMapper {
         Self { table, rules, last: Mutex::default() }
     }
 
+    pub(crate) fn schema(&self) -> &SchemaRef {
+        &self.table
+    }
+
+    /// The name of a column of the table that a file does not have.
+    pub(crate) fn first_missing(&self, head: &FileHead) -> Option<&str> {
+        let found = self.rules.find(self.table.fields(), head.schema.fields());
+        self.table.fields().iter().zip(found).find(|(_, column)| column.is_none()).map(|(field, _)| field.name().as_str())
+    }
+
     /// The source of each column of the table in a file. Errors in it do not name the file, as files share mappings.
     pub fn map(&self, file: &DataFile, head: &Arc<FileHead>) -> Arc<Vec<ColumnSource>> {
         let partition_values = file.partition_values();
@@ -90,9 +101,11 @@ impl ColumnMapper {
         let fields = self.table.fields();
         let in_path: HashMap<usize, &ScalarValue> =
             partition_values.iter().filter_map(|(name, value)| Some((position(fields, name)?, value))).collect();
+        let refusal = self.rules.check(head.schema.fields()).err();
         let sources =
             fields.iter().zip(self.rules.find(fields, head.schema.fields())).enumerate().map(|(at, (field, column))| {
-                let source = match (conflict(field), column, in_path.get(&at)) {
+                let column = column.filter(|_| !self.rules.partitions_win || !in_path.contains_key(&at));
+                let source = match (conflict(field).or_else(|| refusal.clone()), column, in_path.get(&at)) {
                     (Some(error), ..) => Err(error),
                     (None, Some(column), _) => self.of_column(field, head, column),
                     (None, None, Some(value)) => partition_value(field, value).map(ColumnSource::Constant),
@@ -113,6 +126,7 @@ impl ColumnMapper {
         if in_file.is_null() || head.rows == 0 || head.null_columns.contains(&column) {
             return null_of(field).map(ColumnSource::Constant);
         }
+        check_not_shredded(field, head.schema.field(column))?;
         match Conversion::between(in_file, field.data_type(), &self.rules) {
             Some(conversion) => Ok(ColumnSource::Converted(column, Arc::new(conversion))),
             None if self.rules.is_declared => Err(Error::invalid(format!(

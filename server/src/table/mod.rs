@@ -1,27 +1,33 @@
 //! Tables: a URL or a name in, a [`Snapshot`] out. Knows nothing of chunks, and reads footers through a [`FooterReader`].
 //!
 //! ```text
-//!  name --names.rs--> definition.rs: a URL, and declared columns --directory/--> Snapshot: id, schema, files
-//!                                                                                   |
-//!                               mapping.rs: where the table's columns are in one file, with conversion.rs for other types
+//!  name --names.rs, catalogs/--> definition.rs: a URL --open.rs--> directory/, iceberg/ or delta/ --> Snapshot: id, schema, files
+//!                                                                                                        |
+//!                                       mapping.rs: where the table's columns are in one file, with conversion.rs for other types
 //! ```
 //!
-//! A format lists the files of a [`Table`], and makes its snapshot. The one format is the directory: an object, a prefix or a glob.
+//! A format finds the files of a [`Table`], and makes its snapshot. `versioned/` has what Iceberg and Delta share.
 //!
-//! Reading order: [`Snapshot`], `directory`, `common_type`, `mapping`, [`Conversion`].
+//! Reading order: [`Snapshot`], `open`, `directory`, `mapping`, [`Conversion`], `versioned`.
 
+mod catalogs;
 mod common_type;
 mod conversion;
 mod definition;
 mod deleted_rows;
+mod delta;
 mod directory;
+mod extension_types;
 mod field_names;
 mod file_metadata;
+mod iceberg;
 mod mapping;
 mod names;
+mod open;
 mod rules;
 mod snapshot;
 mod sql_types;
+mod versioned;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -29,11 +35,15 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::SchemaRef;
+use datafusion::physical_expr::PhysicalExpr;
 use flightcache_datafusion::schema::{self, SnapshotHeader};
 use flightcache_proto::{Error, ErrorKind, Result, Share};
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use tokio::time::Instant;
 
+pub use self::catalogs::{CatalogKind, CatalogSettings};
+pub(crate) use self::catalogs::{CatalogListing, CatalogTable, CatalogTableName, Catalogs};
 pub use self::conversion::Conversion;
 pub use self::definition::TableDefinition;
 pub use self::deleted_rows::{DeletedRows, DeletedRowsSource};
@@ -44,11 +54,12 @@ pub(crate) use self::file_metadata::of_part as metadata_of_part;
 pub use self::mapping::{ColumnMapper, ColumnSource};
 pub use self::names::MAX_NAME_BYTES;
 pub(crate) use self::names::{NamedDefinition, TableRegistry};
-pub use self::rules::MappingRules;
-pub use self::snapshot::{DataFile, FileHead, LeftOut, PartitionValues, Snapshot, TimestampNeed};
+pub use self::rules::{FieldNames, MappingRules};
+pub use self::snapshot::{DataFile, FileHead, FileOrigin, LeftOut, PartitionValues, Snapshot, TimestampNeed};
+use self::versioned::{MetadataCache, VersionedTable};
 use crate::access::Caller;
 use crate::memory::Memory;
-use crate::object::{ObjectRef, SourceRegistry, UrlTarget};
+use crate::object::{FetchLimits, ObjectRef, SourceRegistry, UrlTarget};
 use crate::telemetry::meter::ScanMeter;
 
 /// Reads what a table's format needs to know of its files.
@@ -64,13 +75,36 @@ pub trait FooterReader: Sync {
 
     /// Counts the requests to the store.
     fn meter(&self) -> &Arc<ScanMeter>;
+
+    /// When the request began.
+    fn arrived_at(&self) -> Instant;
+
+    /// Whether the cluster has nodes of the first release.
+    fn has_older_nodes(&self) -> bool;
+
+    fn data_files(&self) -> Arc<dyn DataFileReader>;
 }
 
-/// A scan's filter, as far as partition values decide it.
+/// The cache of Parquet files, as Iceberg and Delta need it. It may outlast a request, in a load that others wait for.
+pub trait DataFileReader: Send + Sync {
+    /// All rows of a file, with the mapper's columns. If it `needs_all` of them, a file that lacks one is corrupt.
+    fn rows(&self, file: DataFile, mapper: ColumnMapper, needs_all: bool) -> BoxStream<'static, Result<RecordBatch>>;
+
+    /// Has the next request for the table at this location look for its newest state.
+    fn invalidate_table(&self, location: &str);
+
+    /// Invalidates the footers of all files below a location.
+    fn invalidate_files(&self, location: &str);
+}
+
+/// A scan's filter, as far as it rules files out before they are opened.
 pub trait PartitionFilter: Sync {
     /// The files that may have matching rows. `values` has a row for each file. `unknown` has, for each of its columns, the files whose
     /// value is not known without opening them.
     fn may_match(&self, values: &RecordBatch, unknown: &[BooleanBuffer]) -> FileMatches;
+
+    /// The whole filter, over a table's schema; `None` if it does not fit that.
+    fn bind(&self, schema: &SchemaRef) -> Option<Arc<dyn PhysicalExpr>>;
 
     /// Tells it from other filters.
     fn hash(&self) -> u64;
@@ -93,22 +127,41 @@ pub struct Wanted<'a> {
     pub filter: Option<&'a dyn PartitionFilter>,
 }
 
-/// The tables of a server: its sources, their listings, and names.
+/// The tables of a server: its sources, their listings and metadata, names and catalogs.
 pub struct Tables {
     sources: SourceRegistry,
+    limits: FetchLimits,
     listings: ListingCache,
+    metadata: Arc<MetadataCache>,
     names: Arc<TableRegistry>,
+    catalogs: Catalogs,
 }
 
-/// A table whose files are listed. All its snapshots are of that listing.
+/// A table that is open. All its snapshots are of one listing, or of one state of its metadata.
 pub struct Table {
     definition: TableDefinition,
-    directory: Directory,
+    files: TableFiles,
+}
+
+enum TableFiles {
+    Directory(Directory),
+    Versioned(VersionedTable),
 }
 
 impl Tables {
-    pub fn new(sources: SourceRegistry, memory: &Arc<Memory>) -> Self {
-        Self { sources, listings: ListingCache::new(memory), names: Arc::default() }
+    pub fn new(sources: SourceRegistry, limits: FetchLimits, memory: &Arc<Memory>) -> Self {
+        Self {
+            sources,
+            limits,
+            listings: ListingCache::new(memory),
+            metadata: Arc::new(MetadataCache::new(memory)),
+            names: Arc::default(),
+            catalogs: Catalogs::default(),
+        }
+    }
+
+    pub(crate) fn catalogs(&self) -> &Catalogs {
+        &self.catalogs
     }
 
     pub fn sources(&self) -> &SourceRegistry {
@@ -119,20 +172,46 @@ impl Tables {
         &self.names
     }
 
+    /// What a table's text stands for. A name of this server's is replaced by its definition. No I/O.
+    fn definition(&self, table: &str, caller: &Caller) -> Result<TableDefinition> {
+        let asked = TableDefinition::parse(table)?;
+        // A name that the caller may not read is as unknown as any other text.
+        let is_name = !asked.url().contains("://") && !asked.is_declared() && asked.pinned().is_none();
+        match is_name.then(|| self.names.get(asked.url(), caller)).flatten() {
+            Some(named) => Ok(TableDefinition::parse(&named.text)?.with_time_travel_of(&asked)),
+            None => Ok(asked),
+        }
+    }
+
     /// What a URL, a name or a definition's text stands for, and where that lies. Denied if the caller may not read it. No I/O.
     pub fn resolve(&self, table: &str, caller: &Caller) -> Result<(TableDefinition, UrlTarget)> {
-        // A name that the caller may not read is as unknown as any other text.
-        let named = (!table.contains("://")).then(|| self.names.get(table, caller)).flatten();
-        let definition = TableDefinition::parse(named.as_ref().map_or(table, |named| &named.text))?;
+        let definition = self.definition(table, caller)?;
         let target = self.sources.resolve(definition.url(), caller)?;
         Ok((definition, target))
     }
 
-    /// Lists a table's files, as fresh as its source asks.
-    pub async fn open(&self, table: &str, caller: &Caller, footers: &dyn FooterReader) -> Result<Table> {
-        let (definition, target) = self.resolve(table, caller)?;
-        let directory = Directory::open(target, self, caller, footers).await?;
-        Ok(Table { definition: definition.at(directory.url()), directory })
+    /// The URL of a table. That of a catalog's table is its location, for which the catalog may be asked.
+    pub(crate) async fn locate(&self, table: &str, caller: &Caller) -> Result<(String, UrlTarget)> {
+        let definition = self.definition(table, caller)?;
+        let url = match self.catalogs.parse(definition.url()) {
+            None => definition.url().to_owned(),
+            Some(name) => match self.catalogs.load(&name, caller).await?.0 {
+                CatalogTable::Iceberg { location, .. } | CatalogTable::Delta { location } => location,
+                CatalogTable::Parquet(declared) => declared.url().to_owned(),
+            },
+        };
+        let target = self.sources.resolve(&url, caller)?;
+        Ok((url, target))
+    }
+
+    /// Fails unless the caller may read a table.
+    pub(crate) async fn check(&self, table: &str, caller: &Caller) -> Result<()> {
+        self.locate(table, caller).await.map(drop)
+    }
+
+    /// Whether a URL is known to be that of an Iceberg or Delta table. No I/O.
+    pub(crate) fn is_versioned(&self, url: &str) -> bool {
+        iceberg::is_metadata_file(url) || self.metadata.format_at(&format!("{}/", url.trim_end_matches('/'))).is_some()
     }
 
     /// The part of a snapshot that a ticket names. The ticket is untrusted: each key is checked for its segments, source and rights.
@@ -141,7 +220,18 @@ impl Tables {
         if objects.is_empty() {
             return Err(Error::invalid("ticket: a share of no objects"));
         }
+        let given = share.schema.as_deref().map(schema::read_with_header).transpose();
+        let given = given.map_err(|e| Error::invalid(format!("ticket: its schema: {e}")))?;
         // The logs name the scan's URL, so it has to cover everything that is read.
+        if let Some(text) = given.as_ref().and_then(|(header, _)| header.pinned.as_deref()) {
+            let definition = TableDefinition::parse(text)?;
+            let pinned = definition.pinned().ok_or_else(|| Error::invalid("ticket: it names no state of its table"))?;
+            if share.scan.url != definition.url() && objects.iter().any(|object| object.url() != share.scan.url) {
+                return Err(Error::invalid(format!("ticket: it is of {}, not of {}", definition.url(), share.scan.url)));
+            }
+            let table = self.open_pinned(&definition, pinned, caller, footers).await?;
+            return table.of_urls(&definition, objects.iter().map(ObjectRef::url).collect()).await;
+        }
         if objects.iter().any(|object| object.url() != share.scan.url) {
             let scan = self.sources.resolve(&share.scan.url, caller)?;
             if let Some(other) = objects.iter().find(|object| !scan.matches(object.url())) {
@@ -149,8 +239,7 @@ impl Tables {
             }
         }
         let files: Vec<DataFile> = objects.into_iter().map(DataFile::new).collect();
-        let Some(given) = &share.schema else { return directory::of_files(files, footers).await };
-        let (header, schema) = schema::read_with_header(given).map_err(|e| Error::invalid(format!("ticket: its schema: {e}")))?;
+        let Some((header, schema)) = given else { return directory::of_files(files, footers).await };
         schema::check_widths(&schema)?;
         let SnapshotHeader { id, is_declared, .. } = header;
         let rules = MappingRules { is_declared, ..MappingRules::default() };
@@ -174,18 +263,32 @@ impl Tables {
         }
     }
 
-    /// Invalidates the listings that a URL may be in, or be of.
+    /// Invalidates the listings that a URL may be in, or be of, and what is known of the newest state of a table there.
     pub(crate) fn invalidate(&self, url: &str) {
         self.listings.invalidate_around(&HashSet::from([url]));
+        let directory = format!("{url}/");
+        self.invalidate_heads(|location| directory.starts_with(location));
     }
 
-    /// Invalidates the listings that may name objects which reads found changed.
+    /// Invalidates the listings and states that may name objects which reads found changed.
     pub(crate) fn invalidate_around(&self, urls: &HashSet<&str>) {
         self.listings.invalidate_resident_around(urls);
+        self.invalidate_heads(|location| urls.iter().any(|url| url.starts_with(location)));
     }
 
     pub(crate) fn invalidate_all(&self) {
         self.listings.clear();
+        self.invalidate_heads(|_| true);
+    }
+
+    fn invalidate_heads(&self, is_outdated: impl Fn(&str) -> bool) {
+        self.metadata.invalidate_heads(&is_outdated);
+        self.catalogs.invalidate(is_outdated);
+    }
+
+    /// Evicts the metadata that was read from URLs that match.
+    pub(crate) fn evict_metadata(&self, matches: impl Fn(&str) -> bool) {
+        self.metadata.evict_if(matches);
     }
 }
 
@@ -195,15 +298,27 @@ impl Table {
         &self.definition
     }
 
-    /// Its state, with the files that a scan may need.
-    pub async fn snapshot(&self, wanted: Wanted<'_>, footers: &dyn FooterReader) -> Result<Snapshot> {
-        self.directory.snapshot(&self.definition, wanted, footers).await
+    /// Whether it is an Iceberg or Delta table. Its metadata states the schema, and its files are never overwritten.
+    pub fn is_versioned(&self) -> bool {
+        matches!(self.files, TableFiles::Versioned(_))
     }
 
-    /// Its schema, and what tickets say with it. Opens no file if the columns are declared.
+    /// Its state, with the files that a scan may need.
+    pub async fn snapshot(&self, wanted: Wanted<'_>, footers: &dyn FooterReader) -> Result<Snapshot> {
+        match &self.files {
+            TableFiles::Directory(directory) => directory.snapshot(&self.definition, wanted, footers).await,
+            TableFiles::Versioned(table) => table.snapshot(&self.definition, wanted).await,
+        }
+    }
+
+    /// Its schema, and what tickets say with it. Opens no file if the columns are declared, or stated by metadata.
     pub async fn schema(&self, footers: &dyn FooterReader) -> Result<(SnapshotHeader, SchemaRef)> {
-        let snapshot = match self.directory.declared(&self.definition)? {
-            Some(declared) => declared,
+        let stated = match &self.files {
+            TableFiles::Directory(directory) => directory.declared(&self.definition)?,
+            TableFiles::Versioned(table) => Some(table.with_files(&self.definition, Vec::new())),
+        };
+        let snapshot = match stated {
+            Some(stated) => stated,
             None => self.snapshot(Wanted::default(), footers).await?,
         };
         Ok((snapshot.header(), Arc::clone(snapshot.schema())))

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use arrow::datatypes::SchemaRef;
-use datafusion::common::{ScalarValue, Statistics};
+use datafusion::common::ScalarValue;
 use flightcache_datafusion::schema::SnapshotHeader;
+use flightcache_proto::table::TableSummary;
 use flightcache_proto::{ObjectId, Version};
 use tokio::time::Instant;
 
@@ -28,6 +29,10 @@ pub struct Snapshot {
     pub is_partial: bool,
     /// The table is one object, which determines the schema. Tickets need not carry it.
     pub is_one_object: bool,
+    /// Of an Iceberg or Delta table: the text by which any node opens this very state.
+    pub pinned: Option<String>,
+    /// Of such a table: what `info` says, as far as that does not depend on the files.
+    pub summary: Option<TableSummary>,
     /// A cached plan makes the schema unnecessary, so it is made on first use.
     schema: LazyLock<SchemaRef, Box<dyn FnOnce() -> SchemaRef + Send>>,
 }
@@ -44,9 +49,17 @@ pub struct DataFile {
     /// Its size in bytes, if that is known without opening it.
     pub size: Option<u64>,
     pub partition_values: PartitionValues,
-    /// Statistics of the table's columns, if the format has them without opening the file.
-    pub statistics: Option<Arc<Statistics>>,
+    pub origin: FileOrigin,
     pub deleted: Option<Arc<dyn DeletedRowsSource>>,
+}
+
+/// What says that a file belongs to its table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileOrigin {
+    /// Its key. The file may be overwritten.
+    Key,
+    /// The table's metadata, whose files are never overwritten. If that `is_current`, starting over finds no newer metadata.
+    Metadata { is_current: bool },
 }
 
 /// The values of the partition columns in one file.
@@ -98,6 +111,8 @@ impl Snapshot {
             left_out: LeftOut::new(),
             is_partial: false,
             is_one_object: false,
+            pinned: None,
+            summary: None,
             schema: LazyLock::new(Box::new(schema)),
         }
     }
@@ -108,14 +123,26 @@ impl Snapshot {
 
     /// What tickets carry of it, beside the schema.
     pub fn header(&self) -> SnapshotHeader {
-        SnapshotHeader { id: self.id, partitions: self.partitions.clone(), is_declared: self.rules.is_declared }
+        SnapshotHeader {
+            id: self.id,
+            partitions: self.partitions.clone(),
+            is_declared: self.rules.is_declared,
+            pinned: self.pinned.clone(),
+        }
     }
 }
 
 impl DataFile {
     /// A file of a directory, of which only the key is known.
     pub fn new(object: ObjectRef) -> Self {
-        Self { object, listed: None, size: None, partition_values: PartitionValues::InPath, statistics: None, deleted: None }
+        Self {
+            object,
+            listed: None,
+            size: None,
+            partition_values: PartitionValues::InPath,
+            origin: FileOrigin::Key,
+            deleted: None,
+        }
     }
 
     /// Its partition values by column name. Of two with the same name, the later one holds.

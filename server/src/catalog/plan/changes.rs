@@ -106,8 +106,16 @@ impl Catalog {
                 Ticket::Share(share)
             }
         };
-        // The caller's rights were checked for this URL, and they cover whatever it comes to stand for.
-        let again = self.plan_once(&ticket, super::Purpose::Read, &Caller::everybody(), meter).await?;
+        // The caller's rights were checked for this URL, and they cover whatever it comes to stand for. But a newer snapshot of an Iceberg or
+        // Delta table may name files elsewhere.
+        let location = plan.snapshot.summary.as_ref().filter(|_| matches!(ticket, Ticket::Scan(_))).map(|table| &table.location);
+        let caller = location.map_or_else(Caller::everybody, |location| Caller::within(location));
+        let again = self.plan_once(&ticket, super::Purpose::Read, &caller, meter).await.map_err(|error| match location {
+            Some(location) if error.kind == ErrorKind::Denied => {
+                Error::new(ErrorKind::Changed, format!("{location}: files were removed while the table was read; ask again"))
+            }
+            _ => error,
+        })?;
         if again.schema.fields() != plan.schema.fields() {
             let message = format!("{}: overwritten while it was read, by one of another schema", plan.request.url);
             return Err(Error::new(ErrorKind::Changed, message));
@@ -125,7 +133,9 @@ impl Catalog {
                 && object.id.is_some()
                 && self.footers.resident_of(object.object.url()).is_none_or(|(_, confirmed_at)| confirmed_at < since)
         };
-        plan.objects.iter().filter(|object| !object.row_groups.is_empty()).any(is_unconfirmed)
+        // The files of an Iceberg or Delta table are never overwritten.
+        plan.snapshot.header.pinned.is_none()
+            && plan.objects.iter().filter(|object| !object.row_groups.is_empty()).any(is_unconfirmed)
     }
 
     /// Fails with `Changed` unless the store has confirmed the planned versions no earlier than `since`. That takes one listing, or one

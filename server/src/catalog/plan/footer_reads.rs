@@ -6,11 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use flightcache_proto::{Error, ErrorKind, ObjectShare, Result, Share};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use tokio::time::Instant;
 
 use super::super::Catalog;
+use super::data_files::CachedDataFiles;
 use super::footer_ref::FooterRef;
 use crate::object::ObjectRef;
-use crate::table::{DataFile, FileHead, FooterReader};
+use crate::table::{DataFile, DataFileReader, FileHead, FileOrigin, FooterReader};
 use crate::telemetry::meter::ScanMeter;
 
 const PARQUET_MAGIC: &[u8] = b"PAR1";
@@ -24,6 +26,7 @@ pub(super) struct FooterReads {
     is_for_peer: bool,
     /// See `PeerFooterSource::has_older_nodes`.
     pub(super) has_older_nodes: bool,
+    arrived_at: Instant,
     /// By URL. The lock guards map operations only.
     read: Mutex<HashMap<Arc<str>, Result<FooterRef>>>,
 }
@@ -36,6 +39,7 @@ impl FooterReads {
             shares: HashMap::new(),
             is_for_peer: false,
             has_older_nodes: catalog.peers.has_older_nodes(),
+            arrived_at: Instant::now(),
             read: Mutex::default(),
         }
     }
@@ -59,11 +63,12 @@ impl FooterReads {
         let object = &file.object;
         let share = self.shares.get(object.url());
         let of_peers = catalog.footer_of_peers(object, share, meter);
-        let asked_at = tokio::time::Instant::now();
+        let asked_at = Instant::now();
         let named = share.and_then(|share| share.version.as_deref());
         let footer = match named {
             Some(version) if self.is_for_peer => catalog.footers.of_version(object, version, of_peers, meter).await,
             None if self.is_for_peer => Err(Error::invalid("servers ask each other for versions, which they name")),
+            _ if file.origin != FileOrigin::Key => catalog.footers.of_immutable(object, file.size, of_peers, meter).await,
             _ => catalog.footers.get(object, file.listed.as_ref().map(|(version, at)| (version, *at)), of_peers, meter).await,
         };
         let footer = match (footer, named) {
@@ -76,6 +81,11 @@ impl FooterReads {
             (footer, _) => footer,
         };
         match footer {
+            Err(error) if error.kind == ErrorKind::NotFound && file.origin == (FileOrigin::Metadata { is_current: true }) => {
+                let message =
+                    format!("{}: the table's snapshot names this file, which does not exist; was it vacuumed?", object.url());
+                Err(Error::new(ErrorKind::NotFound, message))
+            }
             Err(error) if error.kind == ErrorKind::NotFound && (file.size.is_some() || share.is_some()) => {
                 Err(catalog.deleted(object))
             }
@@ -119,5 +129,17 @@ impl FooterReader for FooterReads {
 
     fn meter(&self) -> &Arc<ScanMeter> {
         &self.meter
+    }
+
+    fn arrived_at(&self) -> Instant {
+        self.arrived_at
+    }
+
+    fn has_older_nodes(&self) -> bool {
+        self.has_older_nodes
+    }
+
+    fn data_files(&self) -> Arc<dyn DataFileReader> {
+        Arc::new(CachedDataFiles { catalog: Arc::clone(&self.catalog), meter: Arc::clone(&self.meter) })
     }
 }

@@ -7,6 +7,7 @@
 //! Reading order: [`ScanPlan`], `planning`, `objects`, `shares`, `changes`.
 
 mod changes;
+mod data_files;
 mod footer_reads;
 mod footer_ref;
 mod objects;
@@ -22,10 +23,12 @@ use std::sync::{Arc, OnceLock};
 use arrow::datatypes::SchemaRef;
 use flightcache_datafusion::schema::{self, SnapshotHeader};
 use flightcache_proto::action::TableInfoPart;
+use flightcache_proto::table::TableSummary;
 use flightcache_proto::{Error, Result, ScanRequest};
 use xxhash_rust::xxh3::Xxh3Default;
 
 pub(crate) use self::changes::restart_on_change;
+pub(crate) use self::data_files::ColumnDecoder;
 pub(crate) use self::footer_ref::FooterRef;
 pub(crate) use self::objects::{OpenTable, Purpose};
 pub(crate) use self::shares::{MAX_SHARE_OBJECTS, schema_hash};
@@ -68,6 +71,8 @@ pub(crate) struct PlannedSnapshot {
     /// One object determines the schema, so tickets need not carry it.
     pub(crate) is_one_object: bool,
     pub(crate) left_out: LeftOut,
+    /// Of an Iceberg or Delta table.
+    pub(crate) summary: Option<TableSummary>,
     /// Its types are those that nodes of an older release read.
     is_for_older_nodes: bool,
     /// See [`ScanPlan::ticket_schema`].

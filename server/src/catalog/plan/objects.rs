@@ -11,7 +11,8 @@ use super::super::Catalog;
 use super::footer_reads::FooterReads;
 use super::footer_ref::FooterRef;
 use crate::access::Caller;
-use crate::table::{DataFile, FEW_FILES, FOOTERS_AT_A_TIME, LeftOut, Table};
+use crate::object::UrlTarget;
+use crate::table::{DataFile, FEW_FILES, FOOTERS_AT_A_TIME, LeftOut, Table, Wanted};
 use crate::telemetry::meter::ScanMeter;
 
 /// A table as one request sees it. All plans on it are of one listing, and of one version of each object.
@@ -86,9 +87,21 @@ pub(super) async fn with_footers(
 }
 
 impl Catalog {
-    /// Lists a table's files, as fresh as its source asks.
+    /// Opens a table, as fresh as its source asks.
     pub(crate) async fn open_table(self: &Arc<Self>, table: &str, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<OpenTable> {
         let footers = FooterReads::new(self, meter);
         Ok(OpenTable { table: self.tables.open(table, caller, &footers).await?, footers })
+    }
+
+    /// The location of an Iceberg or Delta table, and the files of its snapshot that lie elsewhere.
+    pub(in super::super) async fn extent(self: &Arc<Self>, table: &str, caller: &Caller) -> Result<Vec<UrlTarget>> {
+        let OpenTable { table, footers } = self.open_table(table, caller, &Arc::default()).await?;
+        if !table.is_versioned() {
+            return Ok(Vec::new());
+        }
+        let snapshot = table.snapshot(Wanted::default(), &footers).await?;
+        let location = snapshot.summary.map(|summary| summary.location).unwrap_or_default();
+        let elsewhere = snapshot.files.into_iter().filter(|file| !file.object.url().starts_with(&location));
+        Ok(elsewhere.map(|file| UrlTarget::Object(file.object)).chain([self.sources().resolve(&location, caller)?]).collect())
     }
 }

@@ -17,7 +17,6 @@ use super::super::Catalog;
 use super::super::aggregate::Aggregate;
 use super::super::footer::Footer;
 use super::super::partition_filter::RequestFilter;
-use super::super::predicate::Predicate;
 use super::super::prune::prune_row_groups;
 use super::changes::restart_on_change;
 use super::footer_reads::FooterReads;
@@ -160,18 +159,9 @@ impl Catalog {
     }
 
     pub(super) async fn plan_snapshot(self: &Arc<Self>, mut snapshot: Snapshot, planning: Planning<'_>) -> Result<Arc<ScanPlan>> {
-        let Planning { ticket, purpose, footers, asked_at_us, is_cached, .. } = planning;
+        let Planning { ticket, purpose, footers, is_cached, .. } = planning;
         let request = ticket.request();
-        let mut files = std::mem::take(&mut snapshot.files);
-        if files.iter().any(|file| file.statistics.is_some())
-            && let Some(predicate) = self.bind_predicate(request, snapshot.schema(), asked_at_us)?
-        {
-            let unknown = Arc::new(datafusion::common::Statistics::new_unknown(snapshot.schema()));
-            let statistics: Vec<_> = files.iter().map(|file| Arc::clone(file.statistics.as_ref().unwrap_or(&unknown))).collect();
-            let mut may_pass =
-                flightcache_datafusion::may_pass(Arc::clone(predicate.announced()), snapshot.schema(), &statistics).into_iter();
-            files.retain(|_| may_pass.next().unwrap_or(true));
-        }
+        let files = std::mem::take(&mut snapshot.files);
         let shares = if let Ticket::Share(share) = ticket { &share.objects[..] } else { &[] };
         let left_out = (purpose == Purpose::Show).then_some(&mut snapshot.left_out);
         let objects = with_footers(files, shares, bare_limit(request), left_out, footers).await?;
@@ -216,7 +206,7 @@ impl Catalog {
         {
             return Err(conflict);
         }
-        let predicate = self.bind_predicate(&request, &table, asked_at_us)?.map(Arc::new);
+        let predicate = RequestFilter { planner: &self.planner, request: &request, asked_at_us }.predicate(&table)?.map(Arc::new);
         let aggregate = request.aggregation.as_ref().map(|bytes| Aggregate::read(bytes, &schema)).transpose()?.map(Arc::new);
         if aggregate.is_some() && (request.limit.is_some() || request.rows.is_some()) {
             return Err(Error::invalid(format!("{}: neither limits nor row numbers go with aggregates", request.url)));
@@ -227,6 +217,7 @@ impl Catalog {
             definition: definition.cloned(),
             is_one_object: snapshot.is_one_object,
             left_out: snapshot.left_out,
+            summary: snapshot.summary,
             is_for_older_nodes: footers.has_older_nodes,
             ticket_schema: OnceLock::new(),
         });
@@ -245,7 +236,8 @@ impl Catalog {
             answer_format: OnceLock::new(),
             described: OnceLock::new(),
         };
-        let planned = futures::stream::iter(objects).map(|object| self.plan_object(&plan, object, &mapper, footers.meter()));
+        let planned =
+            futures::stream::iter(objects).map(|object| self.plan_object(&plan, object, &mapper, purpose, footers.meter()));
         let planned = planned.buffered(FOOTERS_AT_A_TIME).try_collect().await?;
         plan.objects = planned;
         plan.versions = versions(&plan.objects);
@@ -257,23 +249,13 @@ impl Catalog {
         Ok(plan)
     }
 
-    /// The request's filter and its predicate, which is another form of filter. Where it has both, rows have to match both.
-    fn bind_predicate(&self, request: &ScanRequest, table: &SchemaRef, asked_at_us: i64) -> Result<Option<Predicate>> {
-        let filter = request.filter.as_ref().map(|sql| Predicate::parse(&self.planner, sql, table, asked_at_us)).transpose()?;
-        let sent =
-            request.predicate.as_ref().map(|bytes| Predicate::read(&self.planner, bytes, table, asked_at_us)).transpose()?;
-        match (filter, sent) {
-            (Some(filter), Some(sent)) => filter.and(sent).map(Some),
-            (filter, sent) => Ok(filter.or(sent)),
-        }
-    }
-
     /// Plans one object: where the table's columns are in it, and which of its row groups may have matching rows.
     async fn plan_object(
         self: &Arc<Self>,
         plan: &ScanPlan,
         object: ScannedObject,
         mapper: &ColumnMapper,
+        purpose: Purpose,
         meter: &Arc<ScanMeter>,
     ) -> Result<ObjectPlan> {
         let ScannedObject { file, mut footer, share } = object;
@@ -294,8 +276,9 @@ impl Catalog {
             row_groups = left.map_err(|error| self.invalidate_after(error, &footer))?;
             pruned = (before - row_groups.len()) as u64;
         }
-        let deleted = match file.deleted.as_ref().filter(|_| !row_groups.is_empty()) {
-            Some(deleted) => Some(deleted.load(footer.rows).await?),
+        // A description counts the rows of all row groups, pruned or not.
+        let deleted = match file.deleted.as_ref().filter(|_| !row_groups.is_empty() || purpose != Purpose::Read) {
+            Some(deleted) => Some(deleted.load(footer.rows).await?).filter(|deleted| deleted.live_rows() < footer.rows),
             None => None,
         };
         let mut object = ObjectPlan { footer, columns, deleted, row_groups: Vec::new(), pruned, whole };

@@ -1,11 +1,9 @@
-//! Snapshots with what no directory has: deleted rows, and statistics of files.
+//! Snapshots with deleted rows.
 
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
 use arrow::datatypes::Int64Type;
-use datafusion::common::stats::Precision;
-use datafusion::common::{ColumnStatistics, Statistics};
 use flightcache_proto::{Node, Result, ScanRequest, SlotMap, Ticket};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryStreamExt as _};
@@ -104,16 +102,4 @@ async fn deleted_rows_are_in_no_answer_count_limit_or_row_number() {
         assert_eq!(plan.exact_rows(), request.filter.is_none().then_some(expected.len() as u64), "{request:?}");
         assert!(ids(&engine, plan).await == expected, "{request:?}");
     }
-}
-
-#[tokio::test]
-async fn a_file_that_its_statistics_rule_out_is_not_opened() {
-    let (engine, rows) = engine().await;
-    let bounds = ColumnStatistics::new_unknown()
-        .with_min_value(Precision::Exact((-9_i64).into()))
-        .with_max_value(Precision::Exact((-1_i64).into()));
-    let statistics = Some(Arc::new(Statistics::default().add_column_statistics(bounds)));
-    let files = vec![DataFile { statistics, ..file(&engine, "s3://lake/missing.parquet") }, file(&engine, URL)];
-    let request = ScanRequest { filter: Some("id = 5".into()), ..ScanRequest::new(URL) };
-    assert_eq!(ids(&engine, plan(&engine, Snapshot::new(1, files, move || rows.schema()), request).await).await, [5]);
 }

@@ -145,9 +145,14 @@ impl Catalogs {
         Ok((found.table.clone().map_err(about_table)?, asked_at))
     }
 
-    /// What the caller may read of each catalog. A catalog that fails is logged, and listed as empty.
-    pub(crate) async fn list(&self, caller: &Caller) -> Vec<CatalogListing> {
-        let listings: Vec<_> = self.all().iter().map(|catalog| catalog.list(caller)).collect();
+    /// Whether the catalog was asked for a table already. Credentials that it vended then renew themselves.
+    pub(crate) fn was_loaded(&self, name: &CatalogTableName) -> bool {
+        self.all().iter().any(|catalog| catalog.name == name.catalog && catalog.tables().contains(name))
+    }
+
+    /// What the caller may read of each catalog. A catalog that fails, or takes longer than `wait`, is logged and listed as empty.
+    pub(crate) async fn list(&self, caller: &Caller, wait: Duration) -> Vec<CatalogListing> {
+        let listings: Vec<_> = self.all().iter().map(|catalog| catalog.list(caller, wait)).collect();
         futures::future::join_all(listings).await
     }
 
@@ -235,9 +240,10 @@ impl Catalog {
         Ok(in_task(Arc::clone(&self.contents), is_fresh, fetch.boxed()).await?.0)
     }
 
-    async fn list(self: &Arc<Self>, caller: &Caller) -> CatalogListing {
+    async fn list(self: &Arc<Self>, caller: &Caller, wait: Duration) -> CatalogListing {
         let mut listing = CatalogListing { catalog: self.name.clone(), namespaces: Vec::new(), tables: Vec::new() };
-        let contents = match self.contents().await {
+        let late = |_| Err(Error::new(ErrorKind::Unavailable, format!("no listing within {wait:?}")));
+        let contents = match tokio::time::timeout(wait, self.contents()).await.unwrap_or_else(late) {
             Ok(contents) => contents,
             Err(error) => {
                 tracing::warn!(catalog = self.name, %error, "the catalog cannot be listed");

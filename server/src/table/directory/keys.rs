@@ -6,6 +6,8 @@ use flightcache_proto::{Error, ErrorKind, Result};
 
 use crate::object::{KeyMatch, ListedObject, MAX_OBJECTS, Pattern, unreadable_key};
 use crate::table::LeftOut;
+use crate::table::iceberg::is_metadata_file;
+use crate::table::versioned::Format;
 
 const PARQUET_EXTENSIONS: [&str; 3] = ["parquet", "parq", "pq"];
 const CODEC_SUFFIXES: [&str; 11] = ["br", "brotli", "gz", "gzip", "lz4", "lz4_raw", "lzo", "snappy", "sz", "zst", "zstd"];
@@ -23,7 +25,9 @@ pub(super) const NOT_PARQUET: &str = "not Parquet";
 pub(super) struct KeySorter<'a> {
     pattern: &'a Pattern,
     by_match: BTreeMap<KeyMatch, SortedKeys>,
-    /// Set once a directory that the pattern names has turned out a table of another format.
+    /// Set once the directory that the pattern names has turned out an Iceberg or Delta table.
+    pub(super) format: Option<Format>,
+    /// Set once it has turned out a Hudi table, or to hold tables.
     other_format: Option<Error>,
 }
 
@@ -34,6 +38,8 @@ pub(super) struct SortedKeys {
     pub(super) left_out: LeftOut,
     /// The pattern names the files or their extension, so each has to be Parquet.
     pub(super) are_named: bool,
+    /// The directory is a table of this format. Then there are no objects: its metadata names them.
+    pub(super) format: Option<Format>,
     refusal: Option<Error>,
 }
 
@@ -46,15 +52,19 @@ enum Extension {
 
 impl<'a> KeySorter<'a> {
     pub(super) fn new(pattern: &'a Pattern) -> Self {
-        Self { pattern, by_match: BTreeMap::new(), other_format: None }
+        Self { pattern, by_match: BTreeMap::new(), format: None, other_format: None }
     }
 
     /// Takes one key. Returns the bytes of memory that it adds.
     pub(super) fn add(&mut self, url: &str, object: ListedObject) -> Result<u64> {
         let pattern = self.pattern;
         let Some((kind, below)) = pattern.key_match(url) else { return Ok(0) };
-        if kind == KeyMatch::InDirectory && self.other_format.is_none() {
-            self.other_format = other_format(url, below);
+        match (kind == KeyMatch::InDirectory).then(|| table_of(url, below)).flatten() {
+            Some(Ok(format)) => self.format = self.format.max(Some(format)),
+            // The other formats' metadata in a Hudi table is a copy, which may lag.
+            Some(Err(refusal)) if below.starts_with(".hoodie/") => return Err(refusal),
+            Some(Err(refusal)) => self.other_format = self.other_format.take().or(Some(refusal)),
+            None => {}
         }
         let keys = self.by_match.entry(kind).or_default();
         keys.are_named = kind == KeyMatch::Exact || kind == KeyMatch::Glob && pattern.names_its_extension();
@@ -95,6 +105,9 @@ impl<'a> KeySorter<'a> {
 
     /// The keys of the first kind of match that has files.
     pub(super) fn finish(self) -> Result<SortedKeys> {
+        if self.format.is_some() {
+            return Ok(SortedKeys { format: self.format, ..SortedKeys::default() });
+        }
         if let Some(error) = self.other_format {
             return Err(error);
         }
@@ -146,15 +159,17 @@ fn extension(url: &str) -> Extension {
     }
 }
 
-/// The refusal of a directory that is, or holds, a table of another format, if a key shows that. Its Parquet files include dead rows.
-fn other_format(url: &str, below: &str) -> Option<Error> {
+/// The format of the directory, if a key shows that it is a table. A Hudi table is refused, and so is a directory that holds tables: their
+/// Parquet files include dead rows.
+fn table_of(url: &str, below: &str) -> Option<Result<Format>> {
     let (directories, name) = below.rsplit_once('/')?;
-    let mut table = url.len() - below.len();
+    let named = url.len() - below.len();
+    let mut table = named;
     for directory in directories.split('/') {
-        let format = match directory {
-            "_delta_log" => "a Delta",
-            ".hoodie" => "a Hudi",
-            "metadata" if name.ends_with(".metadata.json") || name.ends_with(".metadata.json.gz") => "an Iceberg",
+        let (format, kind) = match directory {
+            "_delta_log" => (Some(Format::Delta), "a Delta"),
+            ".hoodie" => (None, "a Hudi"),
+            "metadata" if is_metadata_file(name) => (Some(Format::Iceberg), "an Iceberg"),
             // Its files are left out, with their dead rows.
             _ if is_hidden(directory) => return None,
             _ => {
@@ -162,12 +177,17 @@ fn other_format(url: &str, below: &str) -> Option<Error> {
                 continue;
             }
         };
+        let consequence = match format {
+            Some(format) if table == named => return Some(Ok(format)),
+            Some(_) => "which has to be read by its own URL",
+            None => "which is not supported",
+        };
         let table = &url[..table];
         let message = format!(
-            "{table} is {format} table, which is not supported: its Parquet files include deleted and replaced rows. \
+            "{table} is {kind} table, {consequence}: its Parquet files include deleted and replaced rows. \
              The glob {table}**/*.parquet reads these raw files"
         );
-        return Some(Error::new(ErrorKind::Unsupported, message));
+        return Some(Err(Error::new(ErrorKind::Unsupported, message)));
     }
     None
 }
@@ -200,12 +220,14 @@ mod tests {
 
     #[test]
     fn other_formats_are_named_with_their_directory() {
-        let refusal = |below: &str| other_format(&format!("s3://lake/t/{below}"), below).map(|error| error.message);
-        assert!(refusal("_delta_log/0.json").unwrap().starts_with("s3://lake/t/ is a Delta table"));
-        assert!(refusal("a/b/.hoodie/hoodie.properties").unwrap().starts_with("s3://lake/t/a/b/ is a Hudi table"));
-        assert!(refusal("metadata/v1.gz.metadata.json").unwrap().contains("an Iceberg table"));
+        let table =
+            |below: &str| table_of(&format!("s3://lake/t/{below}"), below).map(|found| found.map_err(|error| error.message));
+        assert_eq!(table("_delta_log/0.json"), Some(Ok(Format::Delta)));
+        assert_eq!(table("metadata/v1.gz.metadata.json"), Some(Ok(Format::Iceberg)));
+        assert!(table("a/_delta_log/0.json").unwrap().unwrap_err().starts_with("s3://lake/t/a/ is a Delta table"));
+        assert!(table(".hoodie/hoodie.properties").unwrap().unwrap_err().starts_with("s3://lake/t/ is a Hudi table"));
         for below in ["metadata/notes.json", "_old/_delta_log/0.json", "a.parquet", "k=_delta_log/a"] {
-            assert_eq!(refusal(below), None);
+            assert_eq!(table(below), None);
         }
     }
 }

@@ -17,12 +17,16 @@ use xxhash_rust::xxh3::Xxh3Default;
 use super::keys::{KeySorter, SortedKeys};
 use super::partitions::{REMEMBERED, Selections};
 use crate::memory::{Cache, Charge, LoadGroup, Lookup, Memory, Pinned};
-use crate::object::{HiveColumns, Listing, ObjectRef, Pattern, fixed_beginning, list};
+use crate::object::{HiveColumns, ListedName, Listing, NameRange, ObjectRef, Pattern, fixed_beginning, list};
 use crate::table::LeftOut;
+use crate::table::iceberg::is_metadata_file;
+use crate::table::versioned::Format;
 use crate::telemetry::meter::ScanMeter;
 
 /// The part of capacity and reserve that listings in flight may take.
 const IN_FLIGHT_SHARE: u64 = 8;
+/// A listing of more keys than this is interrupted to look for a table's metadata, which may come after millions of data files.
+const PROBE_AFTER_KEYS: usize = 2_000;
 const PARTITIONS: usize = 4;
 
 /// The files of a prefix or a glob.
@@ -40,6 +44,8 @@ pub(in crate::table) struct ListedFiles {
     /// For each file, whether it has turned out not to be Parquet.
     pub(super) is_not_parquet: Box<[AtomicBool]>,
     pub(super) selections: Selections,
+    /// See [`SortedKeys::format`].
+    pub(super) format: Option<Format>,
 }
 
 /// The versions that a listing states.
@@ -152,14 +158,24 @@ async fn read(pattern: &Pattern, mut growing: GrowingListing, meter: &ScanMeter)
     let sorted = async {
         let mut keys = pin!(list(pattern));
         let mut sorter = KeySorter::new(pattern);
-        while let Some((url, object)) = keys.try_next().await? {
+        let mut count = 0;
+        while sorter.format != Some(Format::Delta)
+            && let Some((url, object)) = keys.try_next().await?
+        {
             growing.grow(sorter.add(&url, object)?, pattern.url())?;
+            count += 1;
+            if count == PROBE_AFTER_KEYS {
+                sorter.format = sorter.format.max(probe(pattern, meter).await);
+                if sorter.format.is_some() {
+                    break;
+                }
+            }
         }
         sorter.finish()
     };
     let sorted = sorted.await;
     meter.store_request("list objects", asked_at.into_std(), pattern.url(), "all", &[]);
-    let SortedKeys { objects, left_out, are_named, .. } = sorted?;
+    let SortedKeys { objects, left_out, are_named, format, .. } = sorted?;
     let listing = Listing::new(pattern, objects, asked_at);
     let mut id = Xxh3Default::new();
     for (at, object) in listing.listed().iter().enumerate() {
@@ -173,8 +189,21 @@ async fn read(pattern: &Pattern, mut growing: GrowingListing, meter: &ScanMeter)
         are_named,
         is_not_parquet: listing.listed().iter().map(|_| AtomicBool::new(false)).collect(),
         selections: Selections::new(),
+        format,
         listing,
     })
+}
+
+/// The format of the table that a prefix is, if it is one. If the store refuses to say, the whole listing will.
+async fn probe(pattern: &Pattern, meter: &ScanMeter) -> Option<Format> {
+    let first = async |directory: &str, limit: usize| {
+        pattern.below(directory)?.list_names(NameRange { limit, ..NameRange::default() }, meter).await.ok()
+    };
+    if !first("_delta_log", 1).await?.is_empty() {
+        return Some(Format::Delta);
+    }
+    let is_of_iceberg = |file: &ListedName| is_metadata_file(&file.name) || file.name.ends_with("-m0.avro");
+    first("metadata", 1_000).await?.iter().any(is_of_iceberg).then_some(Format::Iceberg)
 }
 
 /// Accounts for a listing while it is read.

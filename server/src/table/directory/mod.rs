@@ -26,6 +26,7 @@ pub(super) use self::listings::ListingCache;
 use self::schema::{OpenedFile, declared_fields, merged};
 use super::definition::{Declaration, TableDefinition};
 use super::snapshot::{DataFile, FileHead, Snapshot};
+use super::versioned::Format;
 use super::{FooterReader, MappingRules, Tables, Wanted};
 use crate::access::Caller;
 use crate::memory::Pinned;
@@ -81,6 +82,11 @@ impl Directory {
             Self::Object(object) => object.url(),
             Self::Listed(files) => &files.url,
         }
+    }
+
+    /// The format of the table that the directory has turned out to be.
+    pub(super) fn format(&self) -> Option<Format> {
+        if let Self::Listed(files) = self { files.format } else { None }
     }
 
     /// A snapshot without files, if the schema is declared completely.

@@ -86,7 +86,7 @@ fn field_ids_find_renamed_fields_at_every_level_and_defaults_fill_added_ones() {
     ];
     let defaults = Arc::new([("4".to_owned(), 9_i32.into()), ("6".to_owned(), "none".into())].into());
     let mapper =
-        ColumnMapper::new(Arc::new(Schema::new(table)), MappingRules { by_field_id: true, defaults, is_declared: false });
+        ColumnMapper::new(Arc::new(Schema::new(table)), MappingRules { by_field_id: true, defaults, ..MappingRules::default() });
     let rows = read(&mapper, &file("a"), &head(in_file), r#"{"note": "old", "places": [{"city": "Ulm"}, null], "id": 1}"#);
     assert_eq!(rows.unwrap(), r#"{"key":1,"stops":[{"town":"Ulm","zone":9},null],"note":"none"}"#);
 }

@@ -1,0 +1,63 @@
+//! The rows of Parquet files, for table formats: delete files, and the key columns of data files. They come through the chunk cache.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use flightcache_proto::{Error, ErrorKind, Result};
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+
+use super::super::Catalog;
+use super::super::footer::Footer;
+use super::footer_reads::FooterReads;
+use crate::table::{ColumnMapper, ColumnSource, DataFile, DataFileReader};
+use crate::telemetry::meter::ScanMeter;
+
+/// Decodes root columns of a row group, given in ascending order. Each item has a number of rows, and an array for each column.
+pub(crate) type ColumnDecoder =
+    Box<dyn Fn(Arc<Footer>, u32, Vec<usize>, Arc<ScanMeter>) -> BoxStream<'static, Result<(usize, Vec<ArrayRef>)>> + Send + Sync>;
+
+pub(super) struct CachedDataFiles {
+    pub(super) catalog: Arc<Catalog>,
+    pub(super) meter: Arc<ScanMeter>,
+}
+
+impl DataFileReader for CachedDataFiles {
+    fn rows(&self, file: DataFile, mapper: ColumnMapper, needs_all: bool) -> BoxStream<'static, Result<RecordBatch>> {
+        let catalog = Arc::clone(&self.catalog);
+        let meter = Arc::clone(&self.meter);
+        let batches = async_stream::try_stream! {
+            let of_file = |error: Error| Error::new(error.kind, format!("{}: {}", file.object.url(), error.message));
+            let planned = FooterReads::new(&catalog, &meter).footer(&file, false).await?;
+            if let Some(name) = mapper.first_missing(&planned.head).filter(|_| needs_all) {
+                Err(of_file(Error::new(ErrorKind::Corrupt, format!("it lacks the column {name:?}"))))?;
+            }
+            let sources = mapper.map(&file, &planned.head);
+            let mut columns: Vec<usize> = sources.iter().filter_map(ColumnSource::file_column).collect();
+            columns.sort_unstable();
+            columns.dedup();
+            let footer = catalog.open(&planned, &meter).await?;
+            let decode = catalog.decoder.get().ok_or_else(|| Error::internal("no store decodes columns"))?;
+            for row_group in (0..footer.metadata.num_row_groups() as u32).filter(|&group| footer.row_group_rows(group) > 0) {
+                let mut parts = decode(Arc::clone(&footer), row_group, columns.clone(), Arc::clone(&meter));
+                while let Some((rows, arrays)) = parts.try_next().await.map_err(|error| catalog.invalidate_after(error, &planned))? {
+                    let read = |column: usize| Ok(Arc::clone(&arrays[columns.partition_point(|&other| other < column)]));
+                    let values = sources.iter().map(|source| source.values(rows, read)).collect::<Result<_>>().map_err(of_file)?;
+                    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+                    yield RecordBatch::try_new_with_options(Arc::clone(mapper.schema()), values, &options)
+                        .map_err(|e| of_file(Error::new(ErrorKind::Corrupt, e.to_string())))?;
+                }
+            }
+        };
+        batches.boxed()
+    }
+
+    fn invalidate_table(&self, location: &str) {
+        self.catalog.tables.invalidate_around(&HashSet::from([location]));
+    }
+
+    fn invalidate_files(&self, location: &str) {
+        self.catalog.footers.invalidate_if(|url| url.starts_with(location));
+    }
+}

@@ -1,0 +1,86 @@
+//! Objects that are read whole, and listings of their names: the metadata of table formats.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use flightcache_proto::{Error, ErrorKind, Result, Version};
+use futures::TryStreamExt as _;
+use object_store::{GetOptions, GetResult};
+
+use super::fetch::{FetchLimits, store_error};
+use super::listing::metas_beginning;
+use super::source::ObjectRef;
+use crate::telemetry::meter::ScanMeter;
+
+/// An object, as a listing states it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct ListedName {
+    /// Its key below the directory that was listed.
+    pub(crate) name: String,
+    pub(crate) version: Option<Version>,
+    pub(crate) size: u64,
+    /// When it was written, in milliseconds since 1970.
+    pub(crate) modified_ms: i64,
+}
+
+/// Which objects of a directory are listed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct NameRange<'a> {
+    /// Their names begin with this.
+    pub(crate) beginning: &'a str,
+    /// Their names sort after this.
+    pub(crate) after: &'a str,
+    /// The listing stops at so many.
+    pub(crate) limit: usize,
+}
+
+impl ObjectRef {
+    /// All bytes of the current version, and that version; `None` if it is still the `known` one. One request.
+    pub(crate) async fn whole(
+        &self,
+        max_bytes: u64,
+        known: Option<&Version>,
+        limits: &FetchLimits,
+        meter: &ScanMeter,
+    ) -> Result<Option<(Bytes, Option<Version>)>> {
+        let if_none_match = if let Some(Version::ETag(tag)) = known { Some(tag.to_string()) } else { None };
+        let read = |response: GetResult| async move {
+            if response.meta.size > max_bytes { Ok(None) } else { response.bytes().await.map(Some) }
+        };
+        match self.get(GetOptions { if_none_match, ..GetOptions::default() }, "all bytes", limits, meter, read).await {
+            Ok((meta, Some(bytes))) => Ok(Some((bytes, Version::new(meta.e_tag.as_deref(), meta.version.as_deref())))),
+            Ok((meta, None)) => Err(Error::new(
+                ErrorKind::ResourceExhausted,
+                format!("{} has {} bytes; at most {max_bytes}", self.url, meta.size),
+            )),
+            Err(object_store::Error::NotModified { .. }) => Ok(None),
+            Err(error) => Err(store_error(&self.source, &self.url, "all bytes", &error)),
+        }
+    }
+
+    /// The objects in the directory of the same name, sorted by name. The directory's key is taken literally.
+    pub(crate) async fn list_names(&self, range: NameRange<'_>, meter: &ScanMeter) -> Result<Vec<ListedName>> {
+        let started = Instant::now();
+        let directory = format!("{}/", self.key());
+        let beginning = format!("{directory}{}", range.beginning);
+        let after = (!range.after.is_empty()).then(|| format!("{directory}{}", range.after));
+        let mut metas = metas_beginning(&self.source, &beginning, after);
+        let mut names = Vec::new();
+        while names.len() < range.limit {
+            let meta = metas.try_next().await.map_err(|error| store_error(&self.source, &self.url, "listing", &error))?;
+            let Some(meta) = meta else { break };
+            let name = meta.location.as_ref().strip_prefix(&directory);
+            if let Some(name) = name.filter(|name| name.starts_with(range.beginning) && *name > range.after) {
+                names.push(ListedName {
+                    name: name.to_owned(),
+                    version: Version::new(meta.e_tag.as_deref(), meta.version.as_deref()),
+                    size: meta.size,
+                    modified_ms: meta.last_modified.timestamp_millis(),
+                });
+            }
+        }
+        meter.store_request("list objects", started, &self.url, "all", &[]);
+        names.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        Ok(names)
+    }
+}

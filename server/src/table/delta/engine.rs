@@ -1,0 +1,332 @@
+//! The kernel's engine. It reads the table's `_delta_log/` and nothing else, through the server's sources.
+//!
+//! The kernel's own engine would fetch any URL that looks presigned, and ignore buckets. The kernel blocks, so it runs on a blocking thread. When
+//! its caller leaves, its next read fails and it ends.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use delta_kernel::engine::arrow_conversion::TryIntoKernel as _;
+use delta_kernel::engine::arrow_expression::ArrowEvaluationHandler;
+use delta_kernel::engine::{arrow_utils, reader_options};
+use delta_kernel::schema::SchemaRef;
+use delta_kernel::{
+    Engine, EngineData, EvaluationHandler, FileDataReadResultIterator, FileMeta, FileSlice, FilteredEngineData, JsonHandler,
+    KernelError, KernelResult, KernelResultIterator, KernelResultIteratorStatic, ParquetFooter, ParquetHandler, PredicateRef,
+    Snapshot, SnapshotRef, StorageHandler,
+};
+use flightcache_proto::{Error, ErrorKind, Result, thrift};
+use futures::StreamExt as _;
+use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ParquetRecordBatchReaderBuilder};
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use url::Url;
+
+use super::FORMAT;
+use super::paths::{self, ROOT};
+use crate::object::ListedName;
+use crate::table::versioned::MetadataReader;
+
+const LOG: &str = "_delta_log";
+const FILES_AT_A_TIME: usize = 16;
+const BATCH_ROWS: usize = 4_096;
+
+/// The commits, checkpoints and checksums of a log whose names sort after a name. All begin with a zero.
+#[derive(Default)]
+pub(super) struct LogListing {
+    after: String,
+    files: Vec<ListedName>,
+}
+
+/// The lock guards the two fields of `Progress` only.
+#[derive(Clone)]
+pub(super) struct LogEngine {
+    pub(super) reader: MetadataReader,
+    pub(super) asked_at: Instant,
+    runtime: Handle,
+    abandoned: CancellationToken,
+    progress: Arc<Mutex<Progress>>,
+}
+
+#[derive(Default)]
+struct Progress {
+    listing: Option<Arc<LogListing>>,
+    /// The first read that failed. The kernel would lose its kind.
+    failure: Option<Error>,
+}
+
+impl LogListing {
+    /// Whether the store still lists the same.
+    pub(super) async fn is_current(&self, reader: &MetadataReader) -> Result<bool> {
+        Ok(reader.list(LOG, "0", &self.after).await? == self.files)
+    }
+
+    pub(super) fn is_of_no_log(&self) -> bool {
+        self.files.is_empty() && !self.after.is_empty() && self.after.bytes().all(|digit| digit == b'0')
+    }
+
+    pub(super) fn find(&self, name: &str) -> Option<&ListedName> {
+        self.files.binary_search_by(|file| file.name.as_str().cmp(name)).ok().map(|at| &self.files[at])
+    }
+
+    pub(super) fn weight_bytes(&self) -> u64 {
+        self.files.len() as u64 * 192
+    }
+}
+
+impl LogEngine {
+    /// Runs work that calls the kernel.
+    pub(super) async fn run<T: Send + 'static>(
+        reader: &MetadataReader,
+        work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let abandoned = CancellationToken::new();
+        let _guard = abandoned.clone().drop_guard();
+        let engine = Self {
+            reader: reader.clone(),
+            asked_at: Instant::now(),
+            runtime: Handle::current(),
+            abandoned,
+            progress: Arc::default(),
+        };
+        reader.parse(reader.location(), move || work(&engine)).await
+    }
+
+    pub(super) fn snapshot(&self, version: Option<u64>) -> Result<SnapshotRef> {
+        let builder = Snapshot::builder_for(ROOT);
+        let Some(version) = version else { return builder.build(self).map_err(|error| self.error(error)) };
+        builder.at_version(version).build(self).map_err(|error| {
+            let error = self.error(error);
+            let listing = self.listing();
+            let has = |name: String| listing.files.iter().any(|file| file.name.starts_with(&name));
+            let can_begin = has(format!("{:020}.json", 0))
+                || (listing.files.iter()).any(|file| file.name.contains(".checkpoint.") && file.name < format!("{version:020}/"));
+            if error.kind != ErrorKind::Corrupt || can_begin && has(format!("{version:020}")) {
+                return error;
+            }
+            Error::new(
+                ErrorKind::NotFound,
+                format!("{}: the Delta table's log no longer has version {version}", self.reader.location()),
+            )
+        })
+    }
+
+    /// The last listing that the kernel asked for.
+    pub(super) fn listing(&self) -> Arc<LogListing> {
+        self.progress().listing.clone().unwrap_or_default()
+    }
+
+    /// The typed error of a call of the kernel.
+    pub(super) fn error(&self, error: KernelError) -> Error {
+        if let Some(failure) = self.progress().failure.clone() {
+            return failure;
+        }
+        let location = self.reader.location();
+        let text = |error: &dyn std::fmt::Display| error.to_string().replace(ROOT, location);
+        match error {
+            KernelError::Backtraced { source, .. } => self.error(*source),
+            KernelError::Unsupported(_) => FORMAT.unsupported(location, text(&error)),
+            KernelError::MaxCatalogVersion(_) => {
+                FORMAT.unsupported(location, "it is catalog-managed (catalogManaged), so its log may lack commits")
+            }
+            KernelError::FileNotFound(message) => Error::new(ErrorKind::NotFound, message),
+            KernelError::LogHistory(_) => Error::new(
+                ErrorKind::NotFound,
+                format!("{location}: the Delta table has no version as of that time: {}", text(&error)),
+            ),
+            _ => FORMAT.damaged(location, text(&error)),
+        }
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn wait<T>(&self, read: impl Future<Output = Result<T>>) -> KernelResult<T> {
+        match self.runtime.block_on(self.abandoned.run_until_cancelled(read)).ok_or(KernelError::Cancelled)? {
+            Ok(value) => Ok(value),
+            Err(error) if error.kind == ErrorKind::NotFound => Err(KernelError::FileNotFound(error.message)),
+            Err(error) => Err(KernelError::generic(&self.progress().failure.get_or_insert(error).message)),
+        }
+    }
+
+    /// The name of a file within the log. The right to the table covers no other.
+    fn name(&self, url: &Url) -> Result<String> {
+        let location = self.reader.location();
+        let url = paths::of_url(location, url);
+        let name = url.strip_prefix(&format!("{location}{LOG}/")).map(str::to_owned);
+        name.ok_or_else(|| {
+            Error::new(ErrorKind::Denied, format!("{location}: the Delta log names {url:?}, which lies outside of it"))
+        })
+    }
+
+    async fn read(self, url: Url, size: Option<u64>) -> Result<Bytes> {
+        let name = self.name(&url)?;
+        let object = self.reader.object(&format!("{}{LOG}/{name}", self.reader.location()))?;
+        // Sidecars are not listed, and have unique names.
+        let content = match self.listing().find(&name) {
+            Some(listed) => listed.version.as_ref().map(ToString::to_string),
+            None => size.filter(|_| name.starts_with("_sidecars/")).map(|size| size.to_string()),
+        };
+        let Some(content) = content else { return Ok(self.reader.read(&object).await?.bytes) };
+        let url = object.shared_url();
+        let load = |reader: MetadataReader| async move {
+            let bytes = Bytes::copy_from_slice(&reader.read(&object).await?.bytes);
+            let weight_bytes = bytes.len() as u64;
+            Ok((bytes, weight_bytes))
+        };
+        Ok(Bytes::clone(&*self.reader.cached(&url, &format!("bytes {content}"), load).await?))
+    }
+
+    /// The batches that `decode` makes of each file, in order. Later files are read meanwhile.
+    fn batches(
+        &self,
+        files: &[FileMeta],
+        decode: impl Fn(String, Bytes) -> KernelResult<FileDataReadResultIterator> + Send + 'static,
+    ) -> FileDataReadResultIterator {
+        let read = |file: &FileMeta| {
+            let read = self.clone().read(file.location.clone(), Some(file.size));
+            let url = file.location.to_string();
+            async move { Ok((url, read.await?)) }
+        };
+        let mut reads = futures::stream::iter(files.iter().map(read).collect::<Vec<_>>()).buffered(FILES_AT_A_TIME).boxed();
+        let engine = self.clone();
+        let files = std::iter::from_fn(move || engine.wait(async { reads.next().await.transpose() }).transpose());
+        Box::new(files.flat_map(move |file| {
+            file.and_then(|(url, bytes)| decode(url, bytes)).unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))
+        }))
+    }
+}
+
+fn read_only<T>() -> KernelResult<T> {
+    Err(KernelError::unsupported("the log is only read"))
+}
+
+fn parquet_metadata(url: &str, bytes: &Bytes) -> KernelResult<ArrowReaderMetadata> {
+    let footer = bytes
+        .split_last_chunk::<8>()
+        .and_then(|(before, tail)| before.get(before.len().checked_sub(u32::from_le_bytes(*tail.first_chunk()?) as usize)?..));
+    if !footer.is_some_and(thrift::is_plausible) {
+        return Err(KernelError::generic(format!("{url} is no Parquet file")));
+    }
+    Ok(ArrowReaderMetadata::load(bytes, reader_options())?)
+}
+
+impl Engine for LogEngine {
+    fn evaluation_handler(&self) -> Arc<dyn EvaluationHandler> {
+        Arc::new(ArrowEvaluationHandler)
+    }
+
+    fn storage_handler(&self) -> Arc<dyn StorageHandler> {
+        Arc::new(self.clone())
+    }
+
+    fn json_handler(&self) -> Arc<dyn JsonHandler> {
+        Arc::new(self.clone())
+    }
+
+    fn parquet_handler(&self) -> Arc<dyn ParquetHandler> {
+        Arc::new(self.clone())
+    }
+}
+
+impl StorageHandler for LogEngine {
+    fn list_from(&self, path: &Url) -> KernelResult<KernelResultIteratorStatic<FileMeta>> {
+        let listing = self.wait(async {
+            let after = self.name(path)?;
+            Ok(Arc::new(LogListing { files: self.reader.list(LOG, "0", &after).await?, after }))
+        })?;
+        self.progress().listing = Some(Arc::clone(&listing));
+        let meta = |file: &ListedName| {
+            Ok(FileMeta::new(Url::parse(&format!("{ROOT}{LOG}/{}", file.name))?, file.modified_ms, file.size))
+        };
+        Ok(Box::new(listing.files.iter().map(meta).collect::<Vec<_>>().into_iter()))
+    }
+
+    fn read_files(&self, files: Vec<FileSlice>) -> KernelResult<KernelResultIteratorStatic<Bytes>> {
+        let engine = self.clone();
+        Ok(Box::new(files.into_iter().map(move |(url, range)| match range {
+            None => engine.wait(engine.clone().read(url, None)),
+            Some(_) => Err(KernelError::unsupported("files of the log are read whole")),
+        })))
+    }
+
+    fn head(&self, path: &Url) -> KernelResult<FileMeta> {
+        Ok(FileMeta::new(path.clone(), 0, self.wait(self.clone().read(path.clone(), None))?.len() as u64))
+    }
+
+    fn copy_atomic(&self, _: &Url, _: &Url) -> KernelResult<()> {
+        read_only()
+    }
+
+    fn put(&self, _: &Url, _: Bytes, _: bool) -> KernelResult<()> {
+        read_only()
+    }
+
+    fn delete(&self, _: &Url) -> KernelResult<()> {
+        read_only()
+    }
+}
+
+impl JsonHandler for LogEngine {
+    fn parse_json(&self, texts: Box<dyn EngineData>, schema: SchemaRef) -> KernelResult<Box<dyn EngineData>> {
+        arrow_utils::parse_json(texts, schema)
+    }
+
+    fn read_json_files(
+        &self,
+        files: &[FileMeta],
+        schema: SchemaRef,
+        _: Option<PredicateRef>,
+    ) -> KernelResult<FileDataReadResultIterator> {
+        let in_json = Arc::new(arrow_utils::json_arrow_schema(&schema)?);
+        let order: Arc<[_]> = arrow_utils::build_json_reorder_indices(&schema)?.into();
+        Ok(self.batches(files, move |url, bytes| {
+            if bytes.is_empty() {
+                return Err(KernelError::generic(format!("{url} is empty")));
+            }
+            let builder =
+                arrow::json::ReaderBuilder::new(Arc::clone(&in_json)).with_batch_size(BATCH_ROWS).with_coerce_primitive(true);
+            let order = Arc::clone(&order);
+            Ok(Box::new(builder.build(std::io::Cursor::new(bytes))?.map(move |batch| {
+                let batch = batch.map_err(|e| KernelError::generic(format!("{url}: {e}")))?;
+                Ok(Box::new(arrow_utils::fixup_json_read(batch, &order, &url)?) as _)
+            })))
+        }))
+    }
+
+    fn write_json_file(&self, _: &Url, _: KernelResultIterator<'_, FilteredEngineData>, _: bool) -> KernelResult<u64> {
+        read_only()
+    }
+}
+
+impl ParquetHandler for LogEngine {
+    fn read_parquet_files(
+        &self,
+        files: &[FileMeta],
+        schema: SchemaRef,
+        _: Option<PredicateRef>,
+    ) -> KernelResult<FileDataReadResultIterator> {
+        Ok(self.batches(files, move |url, bytes| {
+            let metadata = parquet_metadata(&url, &bytes)?;
+            let (order, columns) = arrow_utils::parquet_read_plan(&schema, &metadata)?;
+            let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(bytes, metadata).with_batch_size(BATCH_ROWS);
+            let builder = builder.with_projection(columns.unwrap_or_else(parquet::arrow::ProjectionMask::all));
+            let schema = Arc::clone(&schema);
+            Ok(Box::new(builder.build()?.map(move |batch| {
+                Ok(Box::new(arrow_utils::fixup_parquet_read(batch?, &order, None, Some(&url), Some(&schema))?) as _)
+            })))
+        }))
+    }
+
+    fn read_parquet_footer(&self, file: &FileMeta) -> KernelResult<ParquetFooter> {
+        let bytes = self.wait(self.clone().read(file.location.clone(), Some(file.size)))?;
+        let metadata = parquet_metadata(file.location.as_str(), &bytes)?;
+        Ok(ParquetFooter { schema: Arc::new(metadata.schema().as_ref().try_into_kernel()?) })
+    }
+
+    fn write_parquet_file(&self, _: Url, _: KernelResultIteratorStatic<Box<dyn EngineData>>) -> KernelResult<u64> {
+        read_only()
+    }
+}

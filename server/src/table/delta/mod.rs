@@ -1,0 +1,126 @@
+//! Delta Lake, by `delta_kernel`.
+//!
+//! ```text
+//!  _delta_log/ --engine.rs--> the kernel replays the log --schema.rs, state.rs--> DeltaState --deletes.rs--> bitmaps
+//! ```
+//!
+//! The files of the log are cached by their versions, so a refresh replays it from memory and reads only what is new.
+
+mod deletes;
+mod engine;
+mod paths;
+mod schema;
+mod state;
+
+use std::sync::Arc;
+
+use delta_kernel::history_manager::{HistoryCommitType, latest_version_as_of};
+use flightcache_proto::{Error, ErrorKind, Result};
+use tokio::time::Instant;
+
+use self::engine::{LogEngine, LogListing};
+use self::state::DeltaState;
+use super::definition::TimeTravel;
+use super::versioned::{Cached, Format, MetadataReader, PinnedAt, PinnedState, TableState, VersionedTable};
+use crate::telemetry::log::excerpt;
+
+const FORMAT: Format = Format::Delta;
+
+struct Head {
+    asked_at: Instant,
+    /// `None` if there is no log.
+    latest: Option<Latest>,
+}
+
+#[derive(Clone)]
+struct Latest {
+    version: u64,
+    id: u64,
+    identity: u64,
+    /// The log from its last checkpoint on. While a listing has the same, the table is the same.
+    listing: Arc<LogListing>,
+}
+
+/// Opens the table in a directory; `None` if that has no log.
+pub(super) async fn open(reader: MetadataReader, travel: &TimeTravel) -> Result<Option<VersionedTable>> {
+    let head = reader.head(|head: &Head| head.asked_at, load_head).await?;
+    let Some(latest) = &head.latest else { return Ok(None) };
+    let version = match travel {
+        TimeTravel::Latest => latest.version,
+        TimeTravel::Version(text) => text.parse().ok().filter(|&version| version <= latest.version).ok_or_else(|| {
+            let message = format!(
+                "{}: the Delta table has no version {:?}; the latest is {}",
+                reader.location(),
+                excerpt(text),
+                latest.version
+            );
+            Error::new(ErrorKind::NotFound, message)
+        })?,
+        TimeTravel::Timestamp(ms) => version_as_of(&reader, latest, *ms).await?,
+    };
+    let is_wanted = |state: &DeltaState| {
+        let header = state.header();
+        if version == latest.version { header.pinned.id == latest.id } else { header.identity == latest.identity }
+    };
+    let state = state_at(&reader, version, is_wanted).await?;
+    Ok(Some(VersionedTable { state, reader: reader.confirmed_at(head.asked_at) }))
+}
+
+/// Loads the state that a ticket names. The caller checks that it is the same.
+pub(super) async fn open_pinned(reader: &MetadataReader, pinned: &PinnedState) -> Result<Cached<dyn TableState>> {
+    let PinnedAt::Delta { version } = pinned.at else { return Err(Error::internal("the state is not Delta's")) };
+    state_at(reader, version, |state| state.header().pinned.id == pinned.id).await
+}
+
+fn state_key(version: u64) -> String {
+    format!("version {version}")
+}
+
+async fn state_at(
+    reader: &MetadataReader,
+    version: u64,
+    is_wanted: impl Fn(&DeltaState) -> bool,
+) -> Result<Cached<dyn TableState>> {
+    let since = Instant::now();
+    let is_usable = |state: &DeltaState| is_wanted(state) || state.asked_at > since;
+    let load = |reader: MetadataReader, _| async move {
+        LogEngine::run(&reader, move |engine| DeltaState::read(engine, &engine.snapshot(Some(version))?)).await
+    };
+    Ok(reader.cached_if(reader.location(), &state_key(version), is_usable, load).await?.into_state())
+}
+
+async fn load_head(reader: MetadataReader, before: Option<Cached<Head>>) -> Result<(Head, u64)> {
+    let asked_at = Instant::now();
+    let latest = match before.and_then(|before| before.latest.clone()) {
+        Some(latest) if latest.listing.is_current(&reader).await? => Some(latest),
+        _ => read_latest(&reader).await?,
+    };
+    let bytes = latest.as_ref().map_or(0, |latest| latest.listing.weight_bytes());
+    Ok((Head { asked_at, latest }, bytes))
+}
+
+async fn read_latest(reader: &MetadataReader) -> Result<Option<Latest>> {
+    let read = LogEngine::run(reader, |engine| {
+        let snapshot = engine.snapshot(None);
+        let listing = engine.listing();
+        if snapshot.is_err() && listing.is_of_no_log() {
+            return Ok(None);
+        }
+        let snapshot = snapshot?;
+        Ok(Some((snapshot.version(), DeltaState::read(engine, &snapshot)?, listing)))
+    });
+    let Some((version, (state, bytes), listing)) = read.await? else { return Ok(None) };
+    let latest = Latest { version, id: state.header().pinned.id, identity: state.header().identity, listing };
+    reader.put(reader.location(), &state_key(version), state, bytes);
+    Ok(Some(latest))
+}
+
+async fn version_as_of(reader: &MetadataReader, latest: &Latest, ms: i64) -> Result<u64> {
+    let version = latest.version;
+    let find = move |engine: &LogEngine| {
+        let commit = latest_version_as_of(&*engine.snapshot(Some(version))?, engine, ms, HistoryCommitType::Recreatable);
+        Ok((commit.map_err(|error| engine.error(error))?.version, 0))
+    };
+    let load = |reader: MetadataReader| async move { LogEngine::run(&reader, find).await };
+    Ok(*reader.cached(reader.location(), &format!("{} as of {ms}", latest.id), load).await?)
+}

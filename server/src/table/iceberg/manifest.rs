@@ -1,0 +1,271 @@
+//! The live files of one manifest, in a compact form.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use arrow::datatypes::Field;
+use datafusion::common::ScalarValue;
+use flightcache_proto::Result;
+
+use super::avro::{self, Record};
+use super::manifest_list::{ListedManifest, PartitionBounds, bucket_hashes, column_id, lacks_buckets, partition_range};
+use super::transform::PartitionField;
+use super::{FORMAT, values};
+use crate::table::versioned::{Cached, Containers, MetadataReader, Nulls, ValueRange, absolute_url};
+
+/// The field id of `file_path` in position delete files.
+pub(super) const FILE_PATH_ID: i32 = 2_147_483_546;
+const STATUS_DELETED: u64 = 2;
+// What a column's counts say.
+const NO_NULLS: u8 = 1;
+const ALL_NULLS: u8 = 2;
+const NO_NANS: u8 = 4;
+const HAS_LOWER: u8 = 8;
+const HAS_UPPER: u8 = 16;
+
+pub(super) struct Manifest {
+    pub(super) spec: i32,
+    /// The distinct partition tuples of its files. Each value is both bounds.
+    pub(super) partitions: Vec<Vec<PartitionBounds>>,
+    pub(super) files: Vec<ManifestEntry>,
+}
+
+pub(super) struct ManifestEntry {
+    pub(super) url: Box<str>,
+    pub(super) size: u64,
+    pub(super) rows: u64,
+    /// The data sequence number.
+    pub(super) sequence: i64,
+    /// An index into the manifest's partitions.
+    pub(super) partition: usize,
+    /// For each column: its id (4 bytes), flags (1), the lengths of its bounds (1 each), and the bounds.
+    statistics: Box<[u8]>,
+    /// `None` for a data file.
+    pub(super) deletes: Option<Box<DeleteKind>>,
+}
+
+/// How a delete file names rows.
+#[derive(Clone, Debug, Hash)]
+pub(super) enum DeleteKind {
+    /// By data file and position; of one data file, if that is known.
+    Positions {
+        data_file: Option<String>,
+    },
+    Vector {
+        data_file: String,
+        offset: u64,
+        length: u64,
+    },
+    /// By the values of these fields.
+    Equality {
+        ids: Vec<i32>,
+    },
+}
+
+/// The files of a manifest as containers to prune.
+pub(super) struct FileRanges<'a> {
+    pub(super) manifest: &'a Manifest,
+    pub(super) spec: &'a [PartitionField],
+}
+
+#[derive(Default)]
+struct ColumnStatistics<'a> {
+    flags: u8,
+    lower: &'a [u8],
+    upper: &'a [u8],
+}
+
+impl Manifest {
+    /// The manifest of the table with this `identity`.
+    pub(super) async fn get(reader: &MetadataReader, identity: u64, listed: &ListedManifest) -> Result<Cached<Self>> {
+        let object = reader.object(&listed.url)?;
+        let what = format!("manifest {identity} {} {} {:?}", listed.length, listed.sequence, listed.files);
+        let load = |reader: MetadataReader| {
+            let listed = listed.clone();
+            async move {
+                let file = reader.read(&object).await?;
+                let limits = reader.clone();
+                reader.parse(object.url(), move || Self::parse(&file.bytes, &listed, &limits)).await
+            }
+        };
+        reader.cached(&listed.url, &what, load).await
+    }
+
+    fn parse(bytes: &[u8], listed: &ListedManifest, limits: &MetadataReader) -> Result<(Self, u64)> {
+        let url = &listed.url;
+        let mut files = Vec::new();
+        let mut partitions = Vec::new();
+        let mut places = HashMap::new();
+        let mut weight_bytes = 0;
+        let metadata = avro::for_each(url, bytes, |entry| {
+            if entry.count("status")? == STATUS_DELETED {
+                return Ok(());
+            }
+            let file = entry.record("data_file")?;
+            let partition = *places.entry(file.record("partition")?.partition_values()?).or_insert_with_key(|values| {
+                let bounds = |value: &Option<Box<[u8]>>| {
+                    let nulls = if value.is_some() { Nulls::None } else { Nulls::All };
+                    PartitionBounds { lower: value.clone(), upper: value.clone(), nulls }
+                };
+                let tuple: Vec<_> = values.iter().map(bounds).collect();
+                weight_bytes += size_of_val(&tuple) + tuple.iter().map(PartitionBounds::weight_bytes).sum::<usize>();
+                partitions.push(tuple);
+                partitions.len() - 1
+            });
+            let file = ManifestEntry::of(file, entry.long("sequence_number").unwrap_or(listed.sequence), partition, url)?;
+            if file.deletes.is_some() != listed.is_of_deletes {
+                return Err(FORMAT.damaged(url, "it mixes data files and delete files"));
+            }
+            weight_bytes += file.weight_bytes();
+            files.push(file);
+            limits.check_size(url, weight_bytes as u64)
+        })?;
+        let is_whole =
+            listed.files.map_or(listed.length == 0 || listed.length == bytes.len() as u64, |stated| stated == files.len() as u64);
+        if !is_whole {
+            return Err(FORMAT
+                .damaged(url, format_args!("it has {} live files, which is not what its manifest list states", files.len())));
+        }
+        let own_spec = || std::str::from_utf8(metadata.get("partition-spec-id")?).ok()?.parse().ok();
+        files.shrink_to_fit();
+        Ok((Self { spec: listed.spec.or_else(own_spec).unwrap_or_default(), partitions, files }, weight_bytes as u64))
+    }
+}
+
+impl ManifestEntry {
+    fn of(file: Record<'_>, sequence: i64, partition: usize, manifest: &str) -> Result<Self> {
+        let url = absolute_url(file.text("file_path").ok_or_else(|| file.invalid("file_path"))?);
+        let format = file.text("file_format").ok_or_else(|| file.invalid("file_format"))?.to_uppercase();
+        let rows = file.count("record_count");
+        let data_file = file.text("referenced_data_file").map(|path| absolute_url(path).into_owned());
+        let deletes = match (file.long("content").unwrap_or_default(), format.as_str()) {
+            (0, "PARQUET") => None,
+            (1, "PARQUET") => Some(DeleteKind::Positions { data_file: data_file.or_else(|| only_data_file(file)) }),
+            (1, "PUFFIN") => Some(DeleteKind::Vector {
+                data_file: data_file.ok_or_else(|| file.invalid("referenced_data_file"))?,
+                offset: file.count("content_offset")?,
+                length: file.count("content_size_in_bytes")?,
+            }),
+            (2, "PARQUET") => {
+                let ids: Vec<i32> = file.longs("equality_ids").map(|id| id as i32).collect();
+                Some(DeleteKind::Equality {
+                    ids: Some(ids).filter(|ids| !ids.is_empty()).ok_or_else(|| file.invalid("equality_ids"))?,
+                })
+            }
+            (0..=2, _) => {
+                return Err(FORMAT.unsupported(manifest, format_args!("it has {format} files, and only Parquet is read")));
+            }
+            _ => return Err(file.invalid("content")),
+        };
+        if file.bytes("key_metadata").is_some_and(|key| !key.is_empty()) {
+            return Err(FORMAT.unsupported(manifest, "it uses encryption"));
+        }
+        let rows = rows?;
+        Ok(Self {
+            url: url.into(),
+            size: file.count("file_size_in_bytes")?,
+            rows,
+            sequence,
+            partition,
+            statistics: if deletes.is_none() { pack_statistics(file, rows) } else { Box::default() },
+            deletes: deletes.map(Box::new),
+        })
+    }
+
+    pub(super) fn weight_bytes(&self) -> usize {
+        let deletes = if self.deletes.is_some() { size_of::<DeleteKind>() + self.url.len() } else { 0 };
+        size_of::<Self>() + self.url.len().next_multiple_of(16) + self.statistics.len().next_multiple_of(16) + deletes
+    }
+
+    fn statistics_of(&self, column: i32) -> Option<ColumnStatistics<'_>> {
+        let mut rest = &self.statistics[..];
+        loop {
+            let (id, after) = rest.split_first_chunk()?;
+            let (&[flags, lower, upper], after) = after.split_first_chunk()?;
+            let (lower, after) = after.split_at(lower.into());
+            let (upper, after) = after.split_at(upper.into());
+            if i32::from_le_bytes(*id) == column {
+                return Some(ColumnStatistics { flags, lower, upper });
+            }
+            rest = after;
+        }
+    }
+
+    fn range(&self, id: i32, column: &Field) -> ValueRange {
+        let ColumnStatistics { flags, lower, upper } = self.statistics_of(id).unwrap_or_default();
+        let has = |flag: u8| flags & flag != 0;
+        let is_float = column.data_type().is_floating();
+        let bound = |bytes: &[u8], flag: u8, zero: f32| {
+            // Bounds leave NaN out, and may not tell the two zeros apart.
+            let value = values::from_bytes(bytes, column.data_type()).filter(|_| has(flag) && (!is_float || has(NO_NANS)))?;
+            Some(match value {
+                ScalarValue::Float32(Some(0.0)) => zero.into(),
+                ScalarValue::Float64(Some(0.0)) => f64::from(zero).into(),
+                other => other,
+            })
+        };
+        let nulls = match (has(NO_NULLS), has(ALL_NULLS)) {
+            (true, _) => Nulls::None,
+            (_, true) => Nulls::All,
+            _ => Nulls::Unknown,
+        };
+        ValueRange { least: bound(lower, HAS_LOWER, -0.0), greatest: bound(upper, HAS_UPPER, 0.0), nulls }
+    }
+}
+
+/// The data file that all positions of a delete file are of, if its bounds show one.
+fn only_data_file(file: Record<'_>) -> Option<String> {
+    let bound = |name: &str| file.records(name).find(|pair| pair.long("key") == Some(FILE_PATH_ID.into()))?.bytes("value");
+    let path = bound("lower_bounds").filter(|&lower| Some(lower) == bound("upper_bounds"))?;
+    Some(absolute_url(std::str::from_utf8(path).ok()?).into())
+}
+
+/// Bounds of more than 255 bytes are left out. Writers truncate them to 16 characters by default.
+fn pack_statistics(file: Record<'_>, rows: u64) -> Box<[u8]> {
+    let mut columns: BTreeMap<i32, ColumnStatistics<'_>> = BTreeMap::new();
+    for name in ["null_value_counts", "nan_value_counts", "lower_bounds", "upper_bounds"] {
+        for pair in file.records(name) {
+            let Some(id) = pair.long("key") else { continue };
+            let column = columns.entry(id as i32).or_default();
+            column.flags |= match (name, pair.long("value"), pair.bytes("value").filter(|bytes| bytes.len() <= u8::MAX.into())) {
+                ("null_value_counts", Some(0), _) => NO_NULLS,
+                ("null_value_counts", Some(nulls), _) if nulls as u64 == rows => ALL_NULLS,
+                ("nan_value_counts", Some(0), _) => NO_NANS,
+                ("lower_bounds", _, Some(bytes)) => {
+                    column.lower = bytes;
+                    HAS_LOWER
+                }
+                ("upper_bounds", _, Some(bytes)) => {
+                    column.upper = bytes;
+                    HAS_UPPER
+                }
+                _ => 0,
+            };
+        }
+    }
+    let mut packed = Vec::new();
+    for (id, ColumnStatistics { flags, lower, upper }) in columns {
+        packed.extend([&id.to_le_bytes()[..], &[flags, lower.len() as u8, upper.len() as u8], lower, upper].concat());
+    }
+    packed.into()
+}
+
+impl Containers for FileRanges<'_> {
+    fn count(&self) -> usize {
+        self.manifest.files.len()
+    }
+
+    fn ranges(&self, column: &Field) -> Vec<ValueRange> {
+        let Manifest { partitions, files, .. } = self.manifest;
+        let Some(id) = column_id(column) else { return vec![ValueRange::default(); files.len()] };
+        let of_partitions: Vec<_> = partitions.iter().map(|bounds| partition_range(self.spec, bounds, id, column)).collect();
+        files.iter().map(|file| file.range(id, column).or(of_partitions[file.partition].clone())).collect()
+    }
+
+    fn lacks(&self, column: &Field, values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
+        let Manifest { partitions, files, .. } = self.manifest;
+        let id = column_id(column)?;
+        let hashes = bucket_hashes(column, values)?;
+        let lacks: Vec<bool> = partitions.iter().map(|bounds| lacks_buckets(self.spec, bounds, id, &hashes)).collect();
+        Some(files.iter().map(|file| lacks[file.partition]).collect())
+    }
+}

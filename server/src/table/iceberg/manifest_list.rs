@@ -1,0 +1,178 @@
+//! The manifests of a snapshot, and the ranges of their partition values.
+
+use std::collections::{HashMap, HashSet};
+
+use arrow::datatypes::Field;
+use datafusion::common::ScalarValue;
+use flightcache_proto::Result;
+
+use super::avro::{self, Record};
+use super::metadata::SnapshotEntry;
+use super::transform::{PartitionField, Transform, bucket_hash};
+use super::{FORMAT, values};
+use crate::table::rules::field_id;
+use crate::table::versioned::{Containers, MetadataReader, Nulls, ValueRange, absolute_url};
+
+/// A manifest, as a list states it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ListedManifest {
+    pub(super) url: String,
+    pub(super) length: u64,
+    /// `None` if only the manifest itself says it.
+    pub(super) spec: Option<i32>,
+    pub(super) is_of_deletes: bool,
+    /// Its new entries inherit this.
+    pub(super) sequence: i64,
+    /// How many of its entries are live, if the list says.
+    pub(super) files: Option<u64>,
+    /// One for each field of its partition spec, or none.
+    partitions: Vec<PartitionBounds>,
+}
+
+/// The values that a partition field has in a manifest or a file.
+#[derive(Clone, Debug)]
+pub(super) struct PartitionBounds {
+    pub(super) lower: Option<Box<[u8]>>,
+    pub(super) upper: Option<Box<[u8]>>,
+    pub(super) nulls: Nulls,
+}
+
+/// Manifests as containers to prune.
+pub(super) struct ManifestRanges<'a> {
+    pub(super) manifests: &'a [ListedManifest],
+    pub(super) specs: &'a HashMap<i32, Vec<PartitionField>>,
+}
+
+/// The manifests that have live entries, oldest first.
+pub(super) async fn read(reader: &MetadataReader, snapshot: &SnapshotEntry) -> Result<Vec<ListedManifest>> {
+    if snapshot.key_id.is_some() {
+        return Err(FORMAT.unsupported(reader.location(), "it uses encryption"));
+    }
+    let Some(list) = &snapshot.manifest_list else {
+        let paths =
+            snapshot.manifests.as_ref().ok_or_else(|| FORMAT.damaged(reader.location(), "a snapshot has no manifest list"))?;
+        return Ok(paths
+            .iter()
+            .rev()
+            .map(|path| ListedManifest { url: absolute_url(path).into(), ..ListedManifest::default() })
+            .collect());
+    };
+    let object = reader.object(&absolute_url(list))?;
+    let file = reader.read(&object).await?;
+    let url = object.shared_url();
+    let limits = reader.clone();
+    let parse = move || {
+        let mut manifests = Vec::new();
+        let mut bytes = 0;
+        avro::for_each(&url, &file.bytes, |record| {
+            let manifest = ListedManifest::of(record, &url)?;
+            bytes += manifest.weight_bytes();
+            manifests.push(manifest);
+            limits.check_size(&url, bytes)
+        })?;
+        Ok(manifests)
+    };
+    let mut manifests = reader.parse(object.url(), parse).await?;
+    let stated = snapshot.summary.as_ref().and_then(|summary| summary.total_data_files.as_ref()?.as_str()?.parse::<u64>().ok());
+    if let Some(files) = stated.filter(|&files| files > 0 && manifests.is_empty()) {
+        return Err(
+            FORMAT.damaged(object.url(), format_args!("it lists no manifest, and its snapshot states {files} data files"))
+        );
+    }
+    manifests.retain(|manifest| manifest.files != Some(0));
+    manifests.reverse();
+    Ok(manifests)
+}
+
+impl ListedManifest {
+    fn of(record: Record<'_>, list: &str) -> Result<Self> {
+        if record.bytes("key_metadata").is_some_and(|key| !key.is_empty()) {
+            return Err(FORMAT.unsupported(list, "it uses encryption"));
+        }
+        let count = |kind: &str| {
+            record.count(&format!("{kind}_files_count")).or_else(|_| record.count(&format!("{kind}_data_files_count")))
+        };
+        let bounds = |summary: Record<'_>| PartitionBounds {
+            lower: summary.bytes("lower_bound").map(Into::into),
+            upper: summary.bytes("upper_bound").map(Into::into),
+            nulls: if summary.flag("contains_null") == Some(false) { Nulls::None } else { Nulls::Unknown },
+        };
+        Ok(Self {
+            url: absolute_url(record.text("manifest_path").ok_or_else(|| record.invalid("manifest_path"))?).into(),
+            length: record.count("manifest_length")?,
+            spec: Some(record.count("partition_spec_id")? as i32),
+            is_of_deletes: record.long("content").is_some_and(|content| content != 0),
+            sequence: record.long("sequence_number").unwrap_or_default(),
+            files: count("added").ok().zip(count("existing").ok()).map(|(added, existing)| added + existing),
+            partitions: record.records("partitions").map(bounds).collect(),
+        })
+    }
+
+    pub(super) fn weight_bytes(&self) -> u64 {
+        (size_of::<Self>() + self.url.len() + self.partitions.iter().map(PartitionBounds::weight_bytes).sum::<usize>()) as u64
+    }
+}
+
+impl PartitionBounds {
+    pub(super) fn weight_bytes(&self) -> usize {
+        size_of::<Self>() + self.lower.iter().chain(&self.upper).map(|bytes| bytes.len() + 8).sum::<usize>()
+    }
+}
+
+/// The Iceberg id of a root column.
+pub(super) fn column_id(column: &Field) -> Option<i32> {
+    field_id(column)?.parse().ok()
+}
+
+/// The range of a column in rows of these partition values.
+pub(super) fn partition_range(spec: &[PartitionField], bounds: &[PartitionBounds], id: i32, column: &Field) -> ValueRange {
+    let of_column = spec.iter().zip(bounds).filter(|(field, _)| field.source_id == Some(id) && spec.len() == bounds.len());
+    of_column.fold(ValueRange::default(), |range, (field, PartitionBounds { lower, upper, nulls })| {
+        range.or(field.transform.source_range(lower.as_deref(), upper.as_deref(), *nulls, column.data_type()))
+    })
+}
+
+/// The hashes of values that a filter asks for; `None` if one has none.
+pub(super) fn bucket_hashes(column: &Field, values: &HashSet<ScalarValue>) -> Option<Vec<u32>> {
+    values.iter().map(|value| bucket_hash(value, column.data_type())).collect()
+}
+
+/// Whether these partition values have none of the buckets of these hashes of a column.
+pub(super) fn lacks_buckets(spec: &[PartitionField], bounds: &[PartitionBounds], id: i32, hashes: &[u32]) -> bool {
+    spec.iter().zip(bounds).filter(|(field, _)| field.source_id == Some(id) && spec.len() == bounds.len()).any(
+        |(field, bounds)| {
+            let bucket = |bytes: &Option<Box<[u8]>>| values::integer(bytes.as_deref()?);
+            let (Transform::Bucket(count), Some(lower), Some(upper)) =
+                (&field.transform, bucket(&bounds.lower), bucket(&bounds.upper))
+            else {
+                return false;
+            };
+            !hashes.iter().any(|hash| (lower..=upper).contains(&i64::from(hash % count)))
+        },
+    )
+}
+
+impl ManifestRanges<'_> {
+    fn each(&self) -> impl Iterator<Item = (&[PartitionField], &[PartitionBounds])> {
+        self.manifests.iter().map(|manifest| {
+            (manifest.spec.and_then(|spec| self.specs.get(&spec)).map_or(&[][..], Vec::as_slice), &manifest.partitions[..])
+        })
+    }
+}
+
+impl Containers for ManifestRanges<'_> {
+    fn count(&self) -> usize {
+        self.manifests.len()
+    }
+
+    fn ranges(&self, column: &Field) -> Vec<ValueRange> {
+        let id = column_id(column);
+        self.each().map(|(spec, bounds)| id.map(|id| partition_range(spec, bounds, id, column)).unwrap_or_default()).collect()
+    }
+
+    fn lacks(&self, column: &Field, values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
+        let id = column_id(column)?;
+        let hashes = bucket_hashes(column, values)?;
+        Some(self.each().map(|(spec, bounds)| lacks_buckets(spec, bounds, id, &hashes)).collect())
+    }
+}

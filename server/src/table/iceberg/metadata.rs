@@ -1,0 +1,251 @@
+//! A table's metadata file: its schemas, partition specs and snapshots.
+
+use std::collections::{HashMap, HashSet};
+use std::io::Read as _;
+use std::sync::Arc;
+
+use flightcache_proto::{Error, ErrorKind, Result, Version};
+use serde::Deserialize;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::FORMAT;
+use super::schema::TableSchema;
+use super::transform::PartitionField;
+use crate::object::ObjectRef;
+use crate::table::definition::TimeTravel;
+use crate::table::versioned::{Cached, MetadataReader, absolute_url};
+use crate::telemetry::log::excerpt;
+
+const GZIP_MAGIC: [u8; 2] = [0x1F, 0x8B];
+/// Parsed metadata takes less than this for each byte of its JSON.
+const BYTES_PER_JSON_BYTE: u64 = 4;
+
+/// The content of a metadata file, and when the store was asked for it. A table that is made anew may reuse the file's name.
+pub(super) struct MetadataFile {
+    pub(super) metadata: Arc<TableMetadata>,
+    pub(super) version: Option<Version>,
+    pub(super) asked_at: Instant,
+    bytes: u64,
+}
+
+pub(super) struct TableMetadata {
+    pub(super) url: String,
+    /// A hash of the file's bytes.
+    pub(super) hash: u64,
+    /// A hash of the table's UUID.
+    pub(super) identity: u64,
+    /// Canonical, and ends in `/`.
+    pub(super) location: String,
+    pub(super) last_updated_ms: i64,
+    /// The names of the metadata files that it follows on.
+    pub(super) earlier_files: HashSet<String>,
+    /// Oldest first.
+    pub(super) schemas: Vec<TableSchema>,
+    current_schema: i32,
+    pub(super) specs: HashMap<i32, Vec<PartitionField>>,
+    pub(super) default_spec: i32,
+    pub(super) name_mapping: Option<String>,
+    current_snapshot: Option<i64>,
+    snapshots: Vec<SnapshotEntry>,
+    snapshot_log: Vec<LoggedSnapshot>,
+    refs: HashMap<String, Reference>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct SnapshotEntry {
+    pub(super) snapshot_id: i64,
+    pub(super) timestamp_ms: i64,
+    pub(super) manifest_list: Option<String>,
+    /// Version 1 may list them here.
+    pub(super) manifests: Option<Vec<String>>,
+    schema_id: Option<i32>,
+    pub(super) key_id: Option<String>,
+    pub(super) summary: Option<Summary>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct Summary {
+    pub(super) total_data_files: Option<serde_json::Value>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct LoggedSnapshot {
+    snapshot_id: i64,
+    timestamp_ms: i64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Reference {
+    snapshot_id: i64,
+    #[serde(rename = "type")]
+    kind: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct LoggedFile {
+    metadata_file: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Spec {
+    spec_id: i32,
+    fields: Vec<PartitionField>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct FormatVersion {
+    format_version: i64,
+}
+
+/// Version 1 may have `schema` and `partition-spec` alone.
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Json {
+    table_uuid: Option<String>,
+    location: String,
+    last_updated_ms: Option<i64>,
+    schema: Option<TableSchema>,
+    schemas: Option<Vec<TableSchema>>,
+    current_schema_id: Option<i32>,
+    partition_spec: Option<Vec<PartitionField>>,
+    partition_specs: Option<Vec<Spec>>,
+    default_spec_id: Option<i32>,
+    properties: Option<HashMap<String, serde_json::Value>>,
+    current_snapshot_id: Option<i64>,
+    snapshots: Option<Vec<SnapshotEntry>>,
+    snapshot_log: Option<Vec<LoggedSnapshot>>,
+    metadata_log: Option<Vec<LoggedFile>>,
+    refs: Option<HashMap<String, Reference>>,
+}
+
+impl MetadataFile {
+    /// The cached file if it `is_wanted`, or else the one that the store has now.
+    pub(super) async fn get(
+        reader: &MetadataReader,
+        object: &ObjectRef,
+        is_wanted: impl Fn(&Self) -> bool,
+    ) -> Result<Cached<Self>> {
+        let since = Instant::now();
+        let is_usable = |file: &Self| is_wanted(file) || file.asked_at > since;
+        reader.cached_if(object.url(), "metadata", is_usable, |reader, stale| Self::load(reader, object.clone(), stale)).await
+    }
+
+    async fn load(reader: MetadataReader, object: ObjectRef, stale: Option<Cached<Self>>) -> Result<(Self, u64)> {
+        let asked_at = Instant::now();
+        let read = reader.read_if_changed(&object, stale.as_ref().and_then(|stale| stale.version.as_ref())).await?;
+        let file = match (read, stale) {
+            (Some(read), _) => {
+                let version = read.version.clone();
+                let url = object.url().to_owned();
+                let max_bytes = reader.max_bytes() / BYTES_PER_JSON_BYTE;
+                let (metadata, bytes) = reader.parse(object.url(), move || parse(url, &read.bytes, max_bytes)).await?;
+                Self { metadata: Arc::new(metadata), version, asked_at, bytes }
+            }
+            (None, Some(stale)) => {
+                Self { metadata: Arc::clone(&stale.metadata), version: stale.version.clone(), asked_at, bytes: stale.bytes }
+            }
+            (None, None) => return Err(Error::internal(format!("{}: not modified, though nothing was known", object.url()))),
+        };
+        let bytes = file.bytes;
+        Ok((file, bytes))
+    }
+}
+
+/// The metadata, and the bytes that it takes.
+fn parse(url: String, bytes: &[u8], max_bytes: u64) -> Result<(TableMetadata, u64)> {
+    let mut unzipped = Vec::new();
+    let text = if bytes.starts_with(&GZIP_MAGIC) {
+        flate2::read::MultiGzDecoder::new(bytes)
+            .take(max_bytes + 1)
+            .read_to_end(&mut unzipped)
+            .map_err(|e| FORMAT.damaged(&url, e))?;
+        &unzipped[..]
+    } else {
+        bytes
+    };
+    if text.len() as u64 > max_bytes {
+        return Err(FORMAT.too_large(&url, format_args!("it has more than {max_bytes} bytes of JSON")));
+    }
+    let text = text.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(text);
+    let FormatVersion { format_version } = serde_json::from_slice(text).map_err(|e| FORMAT.damaged(&url, e))?;
+    if !(1..=3).contains(&format_version) {
+        return Err(FORMAT.unsupported(&url, format_args!("format version {format_version}; format-version 1 to 3 are read")));
+    }
+    let json: Json = serde_json::from_slice(text).map_err(|e| FORMAT.damaged(&url, e))?;
+    let properties = json.properties.unwrap_or_default();
+    if properties.contains_key("encryption.key-id") {
+        return Err(FORMAT.unsupported(&url, "it uses encryption"));
+    }
+    let current_schema = json.current_schema_id.or(json.schema.as_ref().map(|schema| schema.schema_id));
+    let mut schemas = json.schemas.unwrap_or_else(|| json.schema.into_iter().collect());
+    schemas.sort_by_key(|schema| schema.schema_id);
+    let specs =
+        json.partition_specs.unwrap_or_else(|| vec![Spec { spec_id: 0, fields: json.partition_spec.unwrap_or_default() }]);
+    let name_of = |file: LoggedFile| file.metadata_file.rsplit('/').next().unwrap_or_default().to_owned();
+    let refs = json.refs.unwrap_or_default();
+    let metadata = TableMetadata {
+        hash: xxh3_64(bytes),
+        identity: xxh3_64(json.table_uuid.unwrap_or_default().as_bytes()),
+        location: format!("{}/", absolute_url(&json.location).trim_end_matches('/')),
+        last_updated_ms: json.last_updated_ms.unwrap_or_default(),
+        earlier_files: json.metadata_log.into_iter().flatten().map(name_of).collect(),
+        schemas,
+        current_schema: current_schema.ok_or_else(|| FORMAT.damaged(&url, "it has no current schema"))?,
+        specs: specs.into_iter().map(|spec| (spec.spec_id, spec.fields)).collect(),
+        default_spec: json.default_spec_id.unwrap_or_default(),
+        name_mapping: properties.get("schema.name-mapping.default").and_then(|mapping| Some(mapping.as_str()?.to_owned())),
+        current_snapshot: json.current_snapshot_id.filter(|&id| id != -1).or(refs.get("main").map(|main| main.snapshot_id)),
+        snapshots: json.snapshots.unwrap_or_default(),
+        snapshot_log: json.snapshot_log.unwrap_or_default(),
+        refs,
+        url,
+    };
+    Ok((metadata, text.len() as u64 * BYTES_PER_JSON_BYTE))
+}
+
+impl TableMetadata {
+    /// The ids of a state's snapshot and schema. The table and its branches have the current schema; any other snapshot has its own.
+    pub(super) fn resolve(&self, travel: &TimeTravel) -> Result<(Option<i64>, i32)> {
+        let not_found =
+            |what: String| Error::new(ErrorKind::NotFound, format!("{}: the Iceberg table has no {what}", self.location));
+        let id = match travel {
+            TimeTravel::Latest => return Ok((self.current_snapshot, self.current_schema)),
+            TimeTravel::Version(version) => {
+                match (version.parse().ok().filter(|&id| self.snapshot(id).is_ok()), self.refs.get(version)) {
+                    (Some(id), _) => id,
+                    (None, Some(branch)) if branch.kind == "branch" => {
+                        return Ok((Some(branch.snapshot_id), self.current_schema));
+                    }
+                    (None, Some(tag)) => tag.snapshot_id,
+                    (None, None) if version == "main" => return self.resolve(&TimeTravel::Latest),
+                    (None, None) => return Err(not_found(format!("snapshot, tag or branch {:?}", excerpt(version)))),
+                }
+            }
+            TimeTravel::Timestamp(ms) => {
+                let logged = self.snapshot_log.iter().rev().find(|logged| logged.timestamp_ms <= *ms);
+                let time = chrono::DateTime::from_timestamp_millis(*ms).unwrap_or_default();
+                let id = logged.map(|logged| logged.snapshot_id).filter(|&id| self.snapshot(id).is_ok());
+                id.ok_or_else(|| not_found(format!("snapshot as of {time}")))?
+            }
+        };
+        Ok((Some(id), self.snapshot(id)?.schema_id.unwrap_or(self.current_schema)))
+    }
+
+    pub(super) fn snapshot(&self, id: i64) -> Result<&SnapshotEntry> {
+        let found = self.snapshots.iter().rev().find(|snapshot| snapshot.snapshot_id == id);
+        found.ok_or_else(|| FORMAT.damaged(&self.url, format_args!("it lacks the snapshot {id}")))
+    }
+
+    pub(super) fn schema(&self, id: i32) -> Result<&TableSchema> {
+        let found = self.schemas.iter().find(|schema| schema.schema_id == id);
+        found.ok_or_else(|| FORMAT.damaged(&self.url, format_args!("it lacks the schema {id}")))
+    }
+}

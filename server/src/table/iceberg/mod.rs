@@ -1,0 +1,92 @@
+//! Apache Iceberg, format versions 1 to 3.
+//!
+//! ```text
+//!  directory --newest.rs--> metadata file --metadata.rs, schema.rs--> a snapshot and its schema
+//!                                             --manifest_list.rs--> manifests --manifest.rs--> data files --state.rs--> DataFiles
+//!                                                                                 delete files --deletes.rs, equality.rs--> bitmaps
+//! ```
+//!
+//! `values.rs` reads bounds and defaults, and `transform.rs` makes ranges of partition values. Manifests are cached one by one, so a commit
+//! costs only its new ones.
+
+mod avro;
+mod deletes;
+mod equality;
+mod manifest;
+mod manifest_list;
+mod metadata;
+mod newest;
+mod schema;
+mod state;
+mod transform;
+mod values;
+
+use std::sync::Arc;
+
+use flightcache_proto::{Error, ErrorKind, Result};
+use tokio::time::Instant;
+
+use self::metadata::MetadataFile;
+use self::state::IcebergState;
+use super::definition::TimeTravel;
+use super::versioned::{Cached, Format, MetadataReader, PinnedAt, PinnedState, ReadContext, TableState, VersionedTable};
+use crate::object::ObjectRef;
+
+const FORMAT: Format = Format::Iceberg;
+
+/// Whether a name or a URL is that of a metadata file.
+pub(super) fn is_metadata_file(name: &str) -> bool {
+    name.ends_with(".metadata.json") || name.ends_with(".metadata.json.gz")
+}
+
+/// Opens the table in a directory; `None` if that has no metadata.
+pub(super) async fn open_directory(
+    reader: MetadataReader,
+    context: &Arc<ReadContext>,
+    travel: &TimeTravel,
+) -> Result<Option<VersionedTable>> {
+    let head = newest::head(&reader).await?;
+    let Some((object, hash)) = &head.file else { return Ok(None) };
+    let file = MetadataFile::get(&reader, object, |file| file.metadata.hash == *hash).await?;
+    open(context, &file, head.asked_at, travel).await.map(Some)
+}
+
+/// Opens the table of a metadata file that a user named, or a catalog at the time `named_at`.
+pub(super) async fn open_file(
+    context: &Arc<ReadContext>,
+    object: &ObjectRef,
+    named_at: Option<Instant>,
+    travel: &TimeTravel,
+) -> Result<VersionedTable> {
+    let reader = MetadataReader::of_file(context, FORMAT, object);
+    let is_fresh = |file: &MetadataFile| named_at.map_or_else(|| reader.is_fresh(file.asked_at), |at| file.asked_at >= at);
+    let file = MetadataFile::get(&reader, object, is_fresh).await?;
+    open(context, &file, named_at.unwrap_or(context.arrived_at), travel).await
+}
+
+async fn open(
+    context: &Arc<ReadContext>,
+    file: &MetadataFile,
+    confirmed_at: Instant,
+    travel: &TimeTravel,
+) -> Result<VersionedTable> {
+    let metadata = &file.metadata;
+    let reader = MetadataReader::new(context, FORMAT, &metadata.location, false).map_err(|error| {
+        Error::new(ErrorKind::Denied, format!("{}: the Iceberg table's location cannot be read: {}", metadata.url, error.message))
+    })?;
+    let reader = reader.confirmed_at(confirmed_at);
+    let (snapshot, schema) = metadata.resolve(travel)?;
+    Ok(VersionedTable { state: IcebergState::get(&reader, metadata, snapshot, schema).await?.into_state(), reader })
+}
+
+/// Loads the state that a ticket names. The caller checks that it is the same.
+pub(super) async fn open_pinned(reader: &MetadataReader, pinned: &PinnedState) -> Result<Cached<dyn TableState>> {
+    let PinnedAt::Iceberg { metadata_url, metadata_hash, snapshot, schema } = &pinned.at else {
+        return Err(Error::internal("the state is not Iceberg's"));
+    };
+    let file = MetadataFile::get(reader, &reader.object(metadata_url)?, |file| file.metadata.hash == *metadata_hash).await?;
+    if file.metadata.hash != *metadata_hash || file.metadata.location != pinned.location {
+        return Err(Error::new(ErrorKind::NotFound, format!("{metadata_url}: overwritten since the scan was planned")));
+    }
+    Ok(IcebergState::get(reader, &file.metadata, *snapshot, *schema).await?.into_state())
+}

@@ -1,0 +1,140 @@
+//! The newest metadata file of a table that no catalog names.
+//!
+//! - With `version-hint.text`, it is the file that the hint names, or the last of those that follow it without a gap. Writers update the hint
+//!   after their commit, and may fail to.
+//! - Without, it is the file with the highest number, unless other files cast doubt on that.
+
+use flightcache_proto::{Error, Result};
+use tokio::time::Instant;
+
+use super::metadata::{MetadataFile, TableMetadata};
+use super::{FORMAT, is_metadata_file};
+use crate::object::{ListedName, ObjectRef};
+use crate::table::versioned::{Cached, MetadataReader};
+
+const HINT: &str = "version-hint.text";
+/// Files outside the newest one's history that are read to see whether they are of another table or of a later commit.
+const MAX_DOUBTS: usize = 8;
+
+pub(super) struct Head {
+    pub(super) asked_at: Instant,
+    /// The newest metadata file and the hash of its bytes; `None` if the directory has none.
+    pub(super) file: Option<(ObjectRef, u64)>,
+    /// The metadata files and the hint. While a listing has the same, the newest file is the same.
+    listed: Vec<ListedName>,
+}
+
+pub(super) async fn head(reader: &MetadataReader) -> Result<Cached<Head>> {
+    reader.head(|head: &Head| head.asked_at, load).await
+}
+
+async fn load(reader: MetadataReader, before: Option<Cached<Head>>) -> Result<(Head, u64)> {
+    let asked_at = Instant::now();
+    // Manifests lie in the same directory, and far outnumber the metadata files. Those mostly begin alike.
+    let is_shared = |beginning: &&str| {
+        let begins_so = |file: &ListedName| file.name.starts_with(*beginning) && !file.name.starts_with("09");
+        before.as_ref().is_some_and(|before| before.listed.iter().all(begins_so))
+    };
+    let beginning = ["v", "0"].into_iter().find(is_shared).unwrap_or_default();
+    let mut listed = list(&reader, beginning).await?;
+    if listed.is_empty() && !beginning.is_empty() {
+        listed = list(&reader, "").await?;
+    }
+    let file = match before.filter(|before| before.listed == listed && listed.iter().all(|file| file.version.is_some())) {
+        Some(before) => before.file.clone(),
+        None => newest(&reader, &listed).await?,
+    };
+    let bytes = listed.iter().map(|file| 160 + file.name.len() as u64).sum();
+    Ok((Head { asked_at, file, listed }, bytes))
+}
+
+async fn list(reader: &MetadataReader, beginning: &str) -> Result<Vec<ListedName>> {
+    let mut listed = reader.list("metadata", beginning, "").await?;
+    listed.retain(|file| {
+        file.name == HINT || is_metadata_file(&file.name) && !file.name.contains('/') && !file.name.starts_with('.')
+    });
+    Ok(listed)
+}
+
+async fn newest(reader: &MetadataReader, listed: &[ListedName]) -> Result<Option<(ObjectRef, u64)>> {
+    let files: Vec<&ListedName> = listed.iter().filter(|file| file.name != HINT).collect();
+    let Some(highest) = files.iter().copied().max_by_key(|file| number(&file.name)) else { return Ok(None) };
+    let hinted = if files.len() < listed.len() { hinted(reader, &files).await? } else { None };
+    let (object, file) = read(reader, hinted.unwrap_or(highest)).await?;
+    if hinted.is_none() {
+        check_unambiguous(reader, &files, highest, &file.metadata).await?;
+    }
+    Ok(Some((object, file.metadata.hash)))
+}
+
+async fn read(reader: &MetadataReader, listed: &ListedName) -> Result<(ObjectRef, Cached<MetadataFile>)> {
+    let object = reader.object(&format!("{}metadata/{}", reader.location(), listed.name))?;
+    let is_listed = |file: &MetadataFile| file.version.is_some() && file.version == listed.version;
+    let file = MetadataFile::get(reader, &object, is_listed).await?;
+    Ok((object, file))
+}
+
+/// The file that the hint leads to; `None` if it names no one file of the listing.
+async fn hinted<'a>(reader: &MetadataReader, files: &[&'a ListedName]) -> Result<Option<&'a ListedName>> {
+    let object = reader.object(&format!("{}metadata/{HINT}", reader.location()))?;
+    let hint = match reader.read(&object).await {
+        // Hadoop's writer deletes the hint before it writes the next.
+        Err(error) if error.kind == flightcache_proto::ErrorKind::NotFound => return Ok(None),
+        hint => hint?,
+    };
+    let hint = String::from_utf8_lossy(&hint.bytes);
+    let hint = hint.trim_start_matches('\u{FEFF}').trim();
+    let only = |is_it: &dyn Fn(&str) -> bool| {
+        let mut found = files.iter().copied().filter(|file| is_it(&file.name));
+        found.next().filter(|_| found.next().is_none())
+    };
+    let Ok(mut version) = hint.parse::<u64>() else {
+        let name = hint.rsplit('/').next().unwrap_or_default();
+        return Ok(only(&|file| file == name || file.split('.').next() == Some(name)));
+    };
+    let mut found = only(&|file| number(file) == Some(version));
+    while found.is_some()
+        && let Some(next) = only(&|file| number(file) == version.checked_add(1))
+    {
+        found = Some(next);
+        version = version.saturating_add(1);
+    }
+    Ok(found)
+}
+
+/// Fails if another file has the same number, is of another table, or was committed later.
+async fn check_unambiguous(
+    reader: &MetadataReader,
+    files: &[&ListedName],
+    highest: &ListedName,
+    newest: &TableMetadata,
+) -> Result<()> {
+    let ambiguous = |other: &ListedName| {
+        Error::invalid(format!(
+            "{}: the {FORMAT} table's newest metadata is ambiguous: {} or {}. Name the metadata file, or read the table through its catalog",
+            reader.location(),
+            highest.name,
+            other.name
+        ))
+    };
+    let mut strays: Vec<&ListedName> =
+        files.iter().copied().filter(|file| file.name != highest.name && !newest.earlier_files.contains(&file.name)).collect();
+    if let Some(other) = strays.iter().find(|file| number(&file.name).is_none_or(|own| Some(own) == number(&highest.name))) {
+        return Err(ambiguous(other));
+    }
+    // The history lists only the last files, so most strays are just older. Those that were written last would be the ones that are not.
+    strays.sort_by_key(|file| std::cmp::Reverse(file.modified_ms));
+    let is_doubt = |(at, file): &(usize, &ListedName)| *at == 0 || file.modified_ms >= highest.modified_ms;
+    for (_, other) in strays.into_iter().enumerate().filter(is_doubt).take(MAX_DOUBTS) {
+        let (_, file) = read(reader, other).await?;
+        if file.metadata.identity != newest.identity || file.metadata.last_updated_ms > newest.last_updated_ms {
+            return Err(ambiguous(other));
+        }
+    }
+    Ok(())
+}
+
+/// The number of `v7.metadata.json` or `00007-….metadata.json`.
+fn number(name: &str) -> Option<u64> {
+    name.strip_prefix('v').unwrap_or(name).split(['.', '-']).next()?.parse().ok()
+}

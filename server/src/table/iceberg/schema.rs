@@ -1,0 +1,204 @@
+//! Iceberg's schemas as Arrow's, and the rules by which their fields are found in files.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Field, Fields, Schema, TimeUnit};
+use datafusion::common::ScalarValue;
+use flightcache_datafusion::schema::check_widths;
+use flightcache_proto::Result;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::metadata::TableMetadata;
+use super::{FORMAT, values};
+use crate::table::rules::with_field_id;
+use crate::table::{FieldNames, MappingRules, extension_types};
+
+#[derive(Clone, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct TableSchema {
+    #[serde(default)]
+    pub(super) schema_id: i32,
+    pub(super) fields: Vec<NestedField>,
+}
+
+#[derive(Clone, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct NestedField {
+    pub(super) id: i32,
+    pub(super) name: String,
+    required: bool,
+    #[serde(rename = "type")]
+    kind: Type,
+    initial_default: Option<Value>,
+}
+
+/// Read through a `Value`, since an untagged enum would parse each level again for each level above it.
+#[derive(Clone, Deserialize)]
+#[serde(try_from = "Value")]
+enum Type {
+    Primitive(String),
+    Struct(Vec<NestedField>),
+    List(Box<NestedField>),
+    Map(Box<[NestedField; 2]>),
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct MappedName {
+    field_id: Option<i32>,
+    names: Vec<String>,
+    fields: Option<Vec<MappedName>>,
+}
+
+impl TryFrom<Value> for Type {
+    type Error = serde_json::Error;
+
+    fn try_from(json: Value) -> Result<Self, Self::Error> {
+        let mut json = match json {
+            Value::String(name) => return Ok(Self::Primitive(name)),
+            other => serde_json::from_value::<serde_json::Map<String, Value>>(other)?,
+        };
+        let mut take = |key: &str| json.remove(key).unwrap_or_default();
+        let kind: String = serde_json::from_value(take("type"))?;
+        if kind == "struct" {
+            return serde_json::from_value(take("fields")).map(Self::Struct);
+        }
+        let mut child = |name: &str| -> Result<NestedField, Self::Error> {
+            Ok(NestedField {
+                id: serde_json::from_value(take(&format!("{name}-id")))?,
+                name: name.to_owned(),
+                required: name == "key" || take(&format!("{name}-required")) == true,
+                kind: take(name).try_into()?,
+                initial_default: None,
+            })
+        };
+        Ok(match kind.as_str() {
+            "list" => Self::List(Box::new(child("element")?)),
+            "map" => Self::Map(Box::new([child("key")?, child("value")?])),
+            _ => Self::Primitive(kind),
+        })
+    }
+}
+
+impl NestedField {
+    fn children(&self) -> &[Self] {
+        match &self.kind {
+            Type::Primitive(_) => &[],
+            Type::Struct(fields) => fields,
+            Type::List(element) => std::slice::from_ref(&**element),
+            Type::Map(entry) => &entry[..],
+        }
+    }
+
+    /// Its Arrow field. Adds its default, and those of its children.
+    fn to_arrow(&self, url: &str, defaults: &mut HashMap<String, ScalarValue>) -> Result<Field> {
+        let Self { id, name, required, .. } = self;
+        let children: Fields = self.children().iter().map(|child| child.to_arrow(url, defaults)).collect::<Result<_>>()?;
+        let of_type = |data_type: DataType| Field::new(name, data_type, !required);
+        let field = match &self.kind {
+            Type::Primitive(kind) if kind == "uuid" => extension_types::uuid(name, !required),
+            Type::Primitive(kind) if kind == "variant" => extension_types::variant(name, !required),
+            Type::Primitive(kind) => of_type(
+                primitive(kind).ok_or_else(|| FORMAT.unsupported(url, format_args!("column {name:?} has the type {kind}")))?,
+            ),
+            Type::Struct(_) => of_type(DataType::Struct(children)),
+            Type::List(_) => of_type(DataType::List(Arc::clone(&children[0]))),
+            Type::Map(_) => of_type(DataType::Map(Arc::new(Field::new("key_value", DataType::Struct(children), false)), false)),
+        };
+        if let Some(json) = &self.initial_default {
+            let default = values::from_json(json, field.data_type(), defaults);
+            let invalid = || FORMAT.damaged(url, format_args!("the default of column {name:?} is not of its type"));
+            defaults.insert(id.to_string(), default.ok_or_else(invalid)?);
+        }
+        Ok(with_field_id(field, (*id).into()))
+    }
+
+    /// The field with nothing but the structs that lead to the field `id`, if that is it or lies within it. All are optional.
+    fn leading_to(&self, id: i32) -> Option<Self> {
+        let kind = match &self.kind {
+            Type::Primitive(_) if self.id == id => self.kind.clone(),
+            Type::Struct(fields) => Type::Struct(vec![fields.iter().find_map(|field| field.leading_to(id))?]),
+            _ => return None,
+        };
+        let initial_default = self.initial_default.clone();
+        Some(Self { id: self.id, name: self.name.clone(), required: false, kind, initial_default })
+    }
+}
+
+fn primitive(name: &str) -> Option<DataType> {
+    let utc = || Some("UTC".into());
+    Some(match name {
+        "unknown" => DataType::Null,
+        "boolean" => DataType::Boolean,
+        "int" => DataType::Int32,
+        "long" => DataType::Int64,
+        "float" => DataType::Float32,
+        "double" => DataType::Float64,
+        "date" => DataType::Date32,
+        "time" => DataType::Time64(TimeUnit::Microsecond),
+        "timestamp" => DataType::Timestamp(TimeUnit::Microsecond, None),
+        "timestamptz" => DataType::Timestamp(TimeUnit::Microsecond, utc()),
+        "timestamp_ns" => DataType::Timestamp(TimeUnit::Nanosecond, None),
+        "timestamptz_ns" => DataType::Timestamp(TimeUnit::Nanosecond, utc()),
+        "string" => DataType::Utf8,
+        "binary" => DataType::Binary,
+        _ if name.starts_with("fixed[") => {
+            DataType::FixedSizeBinary(name["fixed[".len()..].strip_suffix(']')?.trim().parse::<u16>().ok()?.into())
+        }
+        _ => {
+            let (precision, scale) = name.strip_prefix("decimal(")?.strip_suffix(')')?.split_once(',')?;
+            let precision =
+                precision.trim().parse().ok().filter(|precision| (1..=DECIMAL128_MAX_PRECISION).contains(precision))?;
+            let scale = scale.trim().parse::<u8>().ok().filter(|&scale| scale <= precision)?;
+            DataType::Decimal128(precision, scale.cast_signed())
+        }
+    })
+}
+
+impl TableMetadata {
+    /// Fields of the table as an Arrow schema, and how they are found in its files.
+    pub(super) fn to_arrow(&self, fields: &[NestedField]) -> Result<(Schema, MappingRules)> {
+        let mut defaults = HashMap::new();
+        let schema =
+            Schema::new(fields.iter().map(|field| field.to_arrow(&self.url, &mut defaults)).collect::<Result<Fields>>()?);
+        check_widths(&schema)?;
+        let by_name = self.field_names()?;
+        let defaults = Arc::new(defaults);
+        Ok((schema, MappingRules { by_field_id: true, by_name, defaults, is_declared: true, partitions_win: false }))
+    }
+
+    /// The root field that leads to a key of equality deletes, from the newest schema that has it. The column may have been dropped since.
+    pub(super) fn key_field(&self, id: i32) -> Result<NestedField> {
+        let found = self.schemas.iter().rev().flat_map(|schema| &schema.fields).find_map(|field| field.leading_to(id));
+        found.ok_or_else(|| FORMAT.damaged(&self.url, format_args!("equality deletes name the field {id}, which no schema has")))
+    }
+
+    /// The names of the fields in files without ids. Without a name mapping, their own names do if no name ever changed its meaning.
+    fn field_names(&self) -> Result<FieldNames> {
+        if let Some(json) = &self.name_mapping {
+            let mut left: Vec<MappedName> =
+                serde_json::from_str(json).map_err(|e| FORMAT.damaged(&self.url, format_args!("its name mapping: {e}")))?;
+            let mut names = HashMap::new();
+            while let Some(mapped) = left.pop() {
+                left.extend(mapped.fields.into_iter().flatten());
+                names.extend(mapped.field_id.map(|id| (id.to_string(), mapped.names)));
+            }
+            return Ok(FieldNames::Mapped(Arc::new(names)));
+        }
+        let mut names = HashMap::new();
+        let mut ids = HashMap::new();
+        let mut left: Vec<(Option<i32>, &NestedField)> =
+            self.schemas.iter().flat_map(|schema| &schema.fields).map(|field| (None, field)).collect();
+        while let Some((parent, field)) = left.pop() {
+            if *names.entry(field.id).or_insert(&field.name) != &field.name
+                || *ids.entry((parent, &field.name)).or_insert(field.id) != field.id
+            {
+                return Ok(FieldNames::Unknown);
+            }
+            left.extend(field.children().iter().map(|child| (Some(field.id), child)));
+        }
+        Ok(FieldNames::Own)
+    }
+}

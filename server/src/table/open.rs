@@ -1,0 +1,196 @@
+//! Opening a table: which format its URL or its catalog says that it has, and which of its states is meant.
+
+use std::sync::Arc;
+
+use flightcache_proto::{Error, ErrorKind, Result};
+use tokio::time::Instant;
+
+use super::catalogs::CatalogTable;
+use super::definition::{TableDefinition, TimeTravel};
+use super::directory::Directory;
+use super::versioned::{Format, MetadataReader, PinnedState, ReadContext, VersionedTable};
+use super::{FooterReader, Table, TableFiles, Tables, delta, iceberg};
+use crate::access::Caller;
+use crate::object::{ObjectRef, UrlTarget};
+
+/// Where the metadata of a table is found.
+enum Metadata<'a> {
+    /// In its directory.
+    InDirectory(Format, &'a str),
+    /// In an Iceberg metadata file that the user named.
+    File(&'a ObjectRef),
+    /// In an Iceberg metadata file that a catalog named when it was asked.
+    OfCatalog { location: &'a str, url: &'a str, asked_at: Instant },
+}
+
+impl Tables {
+    /// Opens a table, as fresh as its source asks.
+    pub async fn open(&self, table: &str, caller: &Caller, footers: &dyn FooterReader) -> Result<Table> {
+        let definition = self.definition(table, caller)?;
+        if let Some(pinned) = definition.pinned() {
+            let files = TableFiles::Versioned(self.open_pinned(&definition, pinned, caller, footers).await?);
+            return Ok(Table { definition, files });
+        }
+        let Some(name) = self.catalogs.parse(definition.url()) else { return self.open_url(definition, caller, footers).await };
+        let definition = definition.at(&name.to_string());
+        let mut arrived_at = Some(Instant::now());
+        loop {
+            let (found, asked_at) = self.catalogs.load(&name, caller).await?;
+            let metadata = match &found {
+                CatalogTable::Iceberg { location, metadata_url } => Metadata::OfCatalog { location, url: metadata_url, asked_at },
+                CatalogTable::Delta { location } => Metadata::InDirectory(Format::Delta, location),
+                CatalogTable::Parquet(declared) => {
+                    return self.open_url(declared.clone().with_time_travel_of(&definition), caller, footers).await;
+                }
+            };
+            match self.open_versioned(&definition, &metadata, caller, footers).await {
+                // The catalog may know newer metadata by now.
+                Err(error) if error.kind == ErrorKind::NotFound && arrived_at.take().is_some_and(|at| asked_at < at) => {
+                    self.catalogs.invalidate(|location| Some(location) == metadata.location());
+                }
+                opened => return opened,
+            }
+        }
+    }
+
+    async fn open_url(&self, definition: TableDefinition, caller: &Caller, footers: &dyn FooterReader) -> Result<Table> {
+        let mut target = self.sources.resolve(definition.url(), caller)?;
+        if let UrlTarget::Object(object) = &target
+            && iceberg::is_metadata_file(object.url())
+        {
+            return self.open_versioned(&definition, &Metadata::File(object), caller, footers).await;
+        }
+        let location = format!("{}/", definition.url().trim_end_matches('/'));
+        if let Some(format) = self.metadata.format_at(&location) {
+            let metadata = Metadata::InDirectory(format, &location);
+            match self.open_versioned(&definition.clone().at(&location), &metadata, caller, footers).await {
+                // The table was dropped. Something else may be there now.
+                Err(_) if self.metadata.format_at(&location).is_none() => {
+                    self.listings.invalidate_around(&[location.as_str()].into());
+                    target = self.sources.resolve(definition.url(), caller)?;
+                }
+                opened => return opened,
+            }
+        }
+        let directory = Directory::open(target, self, caller, footers).await?;
+        let definition = definition.at(directory.url());
+        if let Some(format) = directory.format() {
+            let location = format!("{}/", directory.url().trim_end_matches('/'));
+            let definition = definition.at(&location);
+            return self.open_versioned(&definition, &Metadata::InDirectory(format, &location), caller, footers).await;
+        }
+        if definition.time_travel()? != TimeTravel::Latest {
+            let message = format!("{}: it has no versions, as it is neither an Iceberg nor a Delta table", definition.url());
+            return Err(Error::invalid(message));
+        }
+        Ok(Table { definition, files: TableFiles::Directory(directory) })
+    }
+
+    async fn open_versioned(
+        &self,
+        definition: &TableDefinition,
+        metadata: &Metadata<'_>,
+        caller: &Caller,
+        footers: &dyn FooterReader,
+    ) -> Result<Table> {
+        let context = self.context(definition, caller, footers)?;
+        let travel = definition.time_travel()?;
+        let open = async |now: bool| match *metadata {
+            Metadata::InDirectory(format, location) => {
+                let reader = MetadataReader::new(&context, format, location, now)?;
+                match format {
+                    Format::Iceberg => iceberg::open_directory(reader, &context, &travel).await,
+                    Format::Delta => delta::open(reader, &travel).await,
+                }
+            }
+            Metadata::File(object) => iceberg::open_file(&context, object, None, &travel).await.map(Some),
+            Metadata::OfCatalog { location, url, asked_at } => {
+                let object = MetadataReader::new(&context, Format::Iceberg, location, now)?.object(url)?;
+                iceberg::open_file(&context, &object, Some(asked_at), &travel).await.map(Some)
+            }
+        };
+        let opened = match (open(false).await, metadata) {
+            // A cached head may be older than the version that is asked for, or name metadata that has expired since.
+            (Err(error), Metadata::InDirectory(..)) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Changed) => {
+                open(true).await
+            }
+            (opened, _) => opened,
+        };
+        let location = metadata.location().unwrap_or_default();
+        let Some(table) = opened? else {
+            self.metadata.note_dropped(location);
+            context.files.invalidate_files(location);
+            return Err(Error::new(ErrorKind::NotFound, format!("{location}: there is no table's metadata there")));
+        };
+        let header = table.state.header();
+        if let Some(location) = metadata.location()
+            && self.metadata.note(location, header.pinned.format(), header.identity)
+        {
+            // The new table's files may have the names and sizes of the old one's.
+            context.files.invalidate_files(location);
+        }
+        Ok(Table { definition: definition.clone(), files: TableFiles::Versioned(table) })
+    }
+
+    /// Opens the state that a ticket names.
+    pub(super) async fn open_pinned(
+        &self,
+        definition: &TableDefinition,
+        pinned: &PinnedState,
+        caller: &Caller,
+        footers: &dyn FooterReader,
+    ) -> Result<VersionedTable> {
+        let name = self.catalogs.parse(definition.url());
+        if name.is_none() && definition.url() != pinned.location && !iceberg::is_metadata_file(definition.url()) {
+            return Err(Error::invalid(format!("ticket: {} is not the table at {}", definition.url(), pinned.location)));
+        }
+        if !pinned.location.ends_with('/') {
+            return Err(Error::invalid(format!("ticket: {} is no directory", pinned.location)));
+        }
+        let context = self.context(definition, caller, footers)?;
+        let reader = MetadataReader::new(&context, pinned.format(), &pinned.location, false)?;
+        // The catalog may vend the credentials for the files. If it fails, the source's own may do.
+        if let Some(name) = name.filter(|name| !self.catalogs.was_loaded(name))
+            && self.catalogs.load(&name, caller).await.is_err()
+        {
+            tracing::debug!(table = %name, "the catalog does not answer for a ticket's table");
+        }
+        let opened = match pinned.format() {
+            Format::Iceberg => iceberg::open_pinned(&reader, pinned).await,
+            Format::Delta => delta::open_pinned(&reader, pinned).await,
+        };
+        let state = opened.map_err(|error| reader.outdated(error))?;
+        pinned.check(state.header()).inspect_err(|_| context.files.invalidate_table(&pinned.location))?;
+        Ok(VersionedTable { state, reader })
+    }
+
+    fn context(&self, definition: &TableDefinition, caller: &Caller, footers: &dyn FooterReader) -> Result<Arc<ReadContext>> {
+        let url = definition.url();
+        if definition.is_declared() {
+            return Err(Error::invalid(format!("{url}: an Iceberg or Delta table states its own columns; declare none")));
+        }
+        if footers.has_older_nodes() {
+            let message =
+                format!("{url}: Iceberg and Delta tables are read once all nodes are upgraded; older ones ignore deletes");
+            return Err(Error::new(ErrorKind::Unsupported, message));
+        }
+        Ok(Arc::new(ReadContext {
+            sources: self.sources.clone(),
+            limits: self.limits.clone(),
+            cache: Arc::clone(&self.metadata),
+            files: footers.data_files(),
+            caller: caller.clone(),
+            meter: Arc::clone(footers.meter()),
+            arrived_at: footers.arrived_at(),
+        }))
+    }
+}
+
+impl Metadata<'_> {
+    fn location(&self) -> Option<&str> {
+        match self {
+            Self::InDirectory(_, location) | Self::OfCatalog { location, .. } => Some(location),
+            Self::File(_) => None,
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! The metadata of tables, in the server's one memory. Concurrent requests share one load, and the last one to leave stops it.
+//!
+//! A key is the URL that the value comes from and a word for what it is. Only a *head* can go stale: it says which metadata is the newest.
+//! All other keys name their content.
+
+use std::any::Any;
+use std::num::NonZeroUsize;
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use flightcache_proto::{Error, Result};
+use lru::LruCache;
+
+use super::TableState;
+use super::format::Format;
+use crate::memory::{Cache, LoadGroup, Lookup, Memory, Pinned};
+
+const PARTITIONS: usize = 8;
+/// Locations whose format is remembered.
+const MAX_KNOWN: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
+/// Bytes of an entry, beside its key and its value.
+const ENTRY_BYTES: u64 = 256;
+/// URLs have no control characters, so this ends a key's URL.
+const SEPARATOR: char = '\n';
+const HEAD: &str = "head";
+
+type AnyValue = Arc<dyn Any + Send + Sync>;
+
+/// The lock of `known` guards map operations only.
+pub(in crate::table) struct MetadataCache {
+    resident: Arc<Cache<Arc<str>, AnyValue, Error>>,
+    /// The format and identity of the table that was last seen at a location. They outlast its metadata.
+    known: Mutex<LruCache<String, (Format, u64)>>,
+}
+
+/// A value that stays charged to the memory while this is held.
+pub(in crate::table) struct Cached<T: ?Sized> {
+    value: Arc<T>,
+    entry: Pinned<AnyValue>,
+}
+
+impl<T: ?Sized> Deref for Cached<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
+impl<T: Send + Sync + 'static> Cached<T> {
+    fn of(entry: Pinned<AnyValue>) -> Option<Self> {
+        Some(Self { value: Arc::clone(&**entry).downcast().ok()?, entry })
+    }
+
+    /// The value, for a holder that accounts for it by itself.
+    pub(in crate::table) fn shared(&self) -> Arc<T> {
+        Arc::clone(&self.value)
+    }
+}
+
+impl<T: TableState + 'static> Cached<T> {
+    pub(in crate::table) fn into_state(self) -> Cached<dyn TableState> {
+        Cached { value: self.value, entry: self.entry }
+    }
+}
+
+impl MetadataCache {
+    pub(in crate::table) fn new(memory: &Arc<Memory>) -> Self {
+        Self { resident: Cache::new(memory, PARTITIONS), known: Mutex::new(LruCache::new(MAX_KNOWN)) }
+    }
+
+    pub(super) fn memory(&self) -> &Arc<Memory> {
+        self.resident.memory()
+    }
+
+    pub(super) fn key(url: &str, what: &str) -> Arc<str> {
+        format!("{url}{SEPARATOR}{what}").into()
+    }
+
+    pub(super) fn head_key(location: &str) -> Arc<str> {
+        Self::key(location, HEAD)
+    }
+
+    /// The cached value if it `is_usable`, or else the result of `load`, which gets the unusable one and returns a value with its bytes.
+    pub(super) async fn get<T, F>(
+        &self,
+        key: Arc<str>,
+        request: u64,
+        is_usable: impl Fn(&T) -> bool,
+        load: impl FnOnce(Option<Cached<T>>) -> F,
+    ) -> Result<Cached<T>>
+    where
+        T: Send + Sync + 'static,
+        F: Future<Output = Result<(T, u64)>> + Send + 'static,
+    {
+        let is_usable = |value: &AnyValue| (**value).downcast_ref().is_some_and(&is_usable);
+        let abandoned = || Error::internal(format!("{}: loading it ended without a result", key.replace(SEPARATOR, " ")));
+        let mut has_waited = false;
+        let entry = loop {
+            let group = LoadGroup::new();
+            let (found, stale) = self.resident.lookup_usable(&key, request, &group, is_usable);
+            let joined = match found {
+                Lookup::Hit { entry, .. } => break entry,
+                Lookup::Wait { load, .. } => load,
+                Lookup::Lead(permit, own) => {
+                    let loading = load(stale.and_then(Cached::of));
+                    let overhead_bytes = ENTRY_BYTES + key.len() as u64;
+                    group.spawn(async move {
+                        match loading.await {
+                            Ok((value, bytes)) => drop(permit.complete(Arc::new(value), overhead_bytes + bytes, None)),
+                            Err(error) => permit.fail(error),
+                        }
+                    });
+                    drop(group);
+                    break own.wait().await.map_err(|error| error.or_abandoned(abandoned))?;
+                }
+            };
+            drop((group, stale));
+            // The first load that a request joins may have begun before it arrived. A second one has not.
+            match joined.wait().await {
+                Ok(entry) if is_usable(&entry) => break entry,
+                Err(error) if has_waited => return Err(error.or_abandoned(abandoned)),
+                _ => has_waited = true,
+            }
+        };
+        Cached::of(entry).ok_or_else(abandoned)
+    }
+
+    /// Adds a value that another one's load came upon.
+    pub(super) fn put<T: Send + Sync + 'static>(&self, key: &Arc<str>, request: u64, value: T, bytes: u64) {
+        self.resident.put(key, request, Arc::new(value), ENTRY_BYTES + key.len() as u64 + bytes);
+    }
+
+    /// The format of the table that was last seen at a location.
+    pub(in crate::table) fn format_at(&self, location: &str) -> Option<Format> {
+        self.known().get(location).map(|(format, _)| *format)
+    }
+
+    /// Remembers the table at a location. Returns whether another one was there before.
+    pub(in crate::table) fn note(&self, location: &str, format: Format, identity: u64) -> bool {
+        self.known().put(location.to_owned(), (format, identity)).is_some_and(|before| before != (format, identity))
+    }
+
+    /// Notes that a location no longer has a table.
+    pub(in crate::table) fn note_dropped(&self, location: &str) {
+        self.known().pop(location);
+    }
+
+    /// Has the next request ask the store for the newest metadata of these locations. A load in flight stays: it is that of the first
+    /// request to start over.
+    pub(in crate::table) fn invalidate_heads(&self, is_outdated: impl Fn(&str) -> bool) {
+        let mut outdated = Vec::new();
+        self.resident.for_each_resident(|key, _| {
+            if key.split_once(SEPARATOR).is_some_and(|(location, what)| what == HEAD && is_outdated(location)) {
+                outdated.push(Arc::clone(key));
+            }
+        });
+        for key in outdated {
+            self.resident.remove(&key);
+        }
+    }
+
+    /// Evicts all that comes from URLs that match.
+    pub(in crate::table) fn evict_if(&self, matches: impl Fn(&str) -> bool) {
+        self.resident.remove_if(|key| key.split_once(SEPARATOR).is_some_and(|(url, _)| matches(url)));
+    }
+
+    fn known(&self) -> MutexGuard<'_, LruCache<String, (Format, u64)>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

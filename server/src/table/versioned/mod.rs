@@ -1,0 +1,163 @@
+//! What Iceberg and Delta have in common: metadata names the files of each state of a table, and no file is ever overwritten.
+//!
+//! ```text
+//!  location --head: the newest metadata, as fresh as the source asks--> TableState --pruning.rs--> DataFiles --> Snapshot
+//!  ticket ----------------- PinnedState: one state, on any node ---------^
+//! ```
+//!
+//! All metadata is read through `reader.rs`, which checks paths, and is cached in the server's one memory (`cache.rs`).
+
+mod cache;
+mod deletion_vector;
+mod format;
+mod pruning;
+mod reader;
+mod selection;
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::buffer::BooleanBuffer;
+use arrow::datatypes::{Field, Schema, SchemaRef};
+use datafusion::common::ScalarValue;
+use flightcache_proto::table::TableSummary;
+use flightcache_proto::{Error, ErrorKind, Result};
+use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+
+pub(super) use self::cache::{Cached, MetadataCache};
+pub(super) use self::deletion_vector::read_deletion_vector;
+pub(super) use self::format::Format;
+pub(super) use self::pruning::{Containers, Nulls, Pruner, ValueRange, above_prefix};
+pub(super) use self::reader::{MetadataReader, ReadContext, absolute_url};
+pub(super) use self::selection::{Selection, path_hash};
+use super::definition::TableDefinition;
+use super::{DataFile, MappingRules, PartitionFilter, PartitionValues, Snapshot, Wanted};
+
+/// One state of a table, in a form from which any node loads the same. Tickets carry it, so it is untrusted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PinnedState {
+    /// The snapshot's id. What is loaded has to have the same.
+    pub(super) id: u64,
+    pub(super) location: String,
+    pub(super) at: PinnedAt,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "snake_case")]
+pub(super) enum PinnedAt {
+    Iceberg { metadata_url: String, metadata_hash: u64, snapshot: Option<i64>, schema: i32 },
+    Delta { version: u64 },
+}
+
+/// What is known of a state without its files.
+pub(super) struct StateHeader {
+    pub(super) pinned: PinnedState,
+    /// Differs between a table and one that was made anew at the same location.
+    pub(super) identity: u64,
+    pub(super) schema: SchemaRef,
+    pub(super) rules: MappingRules,
+    /// The columns whose values files may state.
+    pub(super) partitions: Vec<String>,
+    /// What `info` says, as far as it does not depend on the files.
+    pub(super) summary: TableSummary,
+}
+
+/// One state of an Iceberg or Delta table.
+pub(super) trait TableState: Send + Sync {
+    fn header(&self) -> &StateHeader;
+
+    /// Adds the files that may have matching rows, until the selection is full.
+    fn select<'a>(
+        &'a self,
+        pruner: Option<&'a Pruner>,
+        selection: &'a mut Selection,
+        reader: &'a MetadataReader,
+    ) -> BoxFuture<'a, Result<()>>;
+
+    /// The file at a URL, if it is one of this state's.
+    fn find<'a>(&'a self, url: &'a str, reader: &'a MetadataReader) -> BoxFuture<'a, Result<Option<DataFile>>>;
+}
+
+/// A state of a table, as one request sees it.
+pub(super) struct VersionedTable {
+    pub(super) state: Cached<dyn TableState>,
+    pub(super) reader: MetadataReader,
+}
+
+impl VersionedTable {
+    /// The snapshot, with the files that a scan may need. No footer is read.
+    pub(super) async fn snapshot(&self, definition: &TableDefinition, wanted: Wanted<'_>) -> Result<Snapshot> {
+        let header = self.state.header();
+        let pruner = wanted.filter.and_then(|filter| Pruner::new(filter.bind(&header.schema)?, &header.schema));
+        let mut selection = Selection::new(wanted.rows);
+        self.state.select(pruner.as_ref(), &mut selection, &self.reader).await.map_err(|error| self.reader.outdated(error))?;
+        let mut files = selection.into_files();
+        if let Some(filter) = wanted.filter.filter(|_| !header.partitions.is_empty() && !files.is_empty()) {
+            retain_by_partition(&mut files, header, filter);
+        }
+        Ok(self.with_files(definition, files))
+    }
+
+    /// The snapshot, with the files that a ticket names.
+    pub(super) async fn of_urls(&self, definition: &TableDefinition, urls: Vec<&str>) -> Result<Snapshot> {
+        let mut files = Vec::with_capacity(urls.len());
+        for url in urls {
+            let file = self.state.find(url, &self.reader).await.map_err(|error| self.reader.outdated(error))?;
+            files.push(file.ok_or_else(|| Error::invalid(format!("ticket: {url} is no part of {}", definition.url())))?);
+        }
+        Ok(self.with_files(definition, files))
+    }
+
+    pub(super) fn with_files(&self, definition: &TableDefinition, files: Vec<DataFile>) -> Snapshot {
+        let header = self.state.header();
+        let schema = Arc::clone(&header.schema);
+        let mut snapshot = Snapshot::new(header.pinned.id, files, move || schema);
+        snapshot.rules = header.rules.clone();
+        snapshot.partitions.clone_from(&header.partitions);
+        snapshot.pinned = Some(definition.pinned_at(&header.pinned).to_string());
+        snapshot.summary = Some(header.summary.clone());
+        snapshot
+    }
+}
+
+impl PinnedState {
+    pub(super) fn format(&self) -> Format {
+        match self.at {
+            PinnedAt::Iceberg { .. } => Format::Iceberg,
+            PinnedAt::Delta { .. } => Format::Delta,
+        }
+    }
+
+    /// Fails unless a loaded state is this one.
+    pub(super) fn check(&self, loaded: &StateHeader) -> Result<()> {
+        if loaded.pinned == *self {
+            return Ok(());
+        }
+        let message = format!("{}: the {} table was made anew since the scan was planned", self.location, self.format());
+        Err(Error::new(ErrorKind::Changed, message))
+    }
+}
+
+/// Evaluates a filter on the files' partition values. That decides what bounds cannot, such as `extract(month FROM day) = 3`.
+fn retain_by_partition(files: &mut Vec<DataFile>, header: &StateHeader, filter: &dyn PartitionFilter) {
+    let column = |name: &String| -> Option<(Field, (ArrayRef, BooleanBuffer))> {
+        let field = header.schema.field_with_name(name).ok()?;
+        let null = ScalarValue::try_from(field.data_type()).ok()?;
+        let stated = |file: &DataFile| match &file.partition_values {
+            PartitionValues::Stated(values) => values.iter().find(|(column, _)| column == name).map(|(_, value)| value.clone()),
+            PartitionValues::InPath => None,
+        };
+        let values: Vec<Option<ScalarValue>> = files.iter().map(stated).collect();
+        let unknown = values.iter().map(Option::is_none).collect();
+        let values = ScalarValue::iter_to_array(values.into_iter().map(|value| value.unwrap_or_else(|| null.clone()))).ok()?;
+        Some((field.clone().with_nullable(true), (values, unknown)))
+    };
+    let (fields, (values, unknown)): (Vec<_>, (Vec<_>, Vec<_>)) = header.partitions.iter().filter_map(column).unzip();
+    if let Ok(values) = RecordBatch::try_new(Arc::new(Schema::new(fields)), values) {
+        let matches = filter.may_match(&values, &unknown).files;
+        let mut may_match = matches.iter();
+        files.retain(|_| may_match.next().unwrap_or(true));
+    }
+}

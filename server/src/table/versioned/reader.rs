@@ -1,0 +1,272 @@
+//! How one request reads a table's metadata. Every path that metadata names becomes an object here, so none is requested unchecked.
+//!
+//! Loads are shared between callers. So a path is checked before the cache is asked, and a cached value that stands for many files lists
+//! those outside the table's location, which each request checks again.
+
+use std::borrow::Cow;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flightcache_proto::{Error, ErrorKind, Result, Version};
+use tokio::time::Instant;
+
+use super::cache::{Cached, MetadataCache};
+use super::format::Format;
+use crate::access::Caller;
+use crate::memory::Charge;
+use crate::object::{FetchLimits, ListedName, NameRange, ObjectRef, SourceRegistry, canonical};
+use crate::table::{DataFile, DataFileReader, FileOrigin, PartitionValues};
+use crate::telemetry::meter::ScanMeter;
+
+/// Larger metadata files are refused, and so are those that would take more than half of capacity and reserve.
+const MAX_FILE_BYTES: u64 = 1 << 30;
+/// More metadata files in one directory are refused.
+const MAX_LISTED: usize = 200_000;
+
+/// What all reads of one request share.
+pub(in crate::table) struct ReadContext {
+    pub(in crate::table) sources: SourceRegistry,
+    pub(in crate::table) limits: FetchLimits,
+    pub(in crate::table) cache: Arc<MetadataCache>,
+    pub(in crate::table) files: Arc<dyn DataFileReader>,
+    pub(in crate::table) caller: Caller,
+    pub(in crate::table) meter: Arc<ScanMeter>,
+    pub(in crate::table) arrived_at: Instant,
+}
+
+/// Reads the metadata of one table for one request. Cheap to clone.
+#[derive(Clone)]
+pub(in crate::table) struct MetadataReader {
+    context: Arc<ReadContext>,
+    format: Format,
+    /// The table's directory, which the caller may read.
+    location: Arc<str>,
+    /// A head that was confirmed before this is too old.
+    fresh_since: Option<Instant>,
+    /// Starting over would find no newer state.
+    is_current: bool,
+}
+
+/// The bytes of a metadata file, charged to the memory while they are parsed.
+pub(in crate::table) struct MetadataBytes {
+    pub(in crate::table) bytes: Bytes,
+    pub(in crate::table) version: Option<Version>,
+    _charge: Charge,
+}
+
+impl MetadataReader {
+    /// Denied unless the location lies in a source, and the caller may read all of it. With `now`, the store confirms the head.
+    pub(in crate::table) fn new(context: &Arc<ReadContext>, format: Format, location: &str, now: bool) -> Result<Self> {
+        let inside = context.sources.object(&format!("{location}metadata"), &context.caller)?;
+        context.caller.check_read(location)?;
+        let ttl = if now { std::time::Duration::ZERO } else { inside.source().freshness().listing_ttl() };
+        let fresh_since = context.arrived_at.checked_sub(ttl);
+        Ok(Self { context: Arc::clone(context), format, location: location.into(), fresh_since, is_current: false })
+    }
+
+    /// A reader of one metadata file that the caller may read, before the table's location is known.
+    pub(in crate::table) fn of_file(context: &Arc<ReadContext>, format: Format, file: &ObjectRef) -> Self {
+        let fresh_since = context.arrived_at.checked_sub(file.source().freshness().listing_ttl());
+        Self { context: Arc::clone(context), format, location: file.shared_url(), fresh_since, is_current: false }
+    }
+
+    /// The same for a state whose head the store confirmed at this time.
+    pub(in crate::table) fn confirmed_at(self, at: Instant) -> Self {
+        Self { is_current: at >= self.context.arrived_at, ..self }
+    }
+
+    pub(in crate::table) fn location(&self) -> &str {
+        &self.location
+    }
+
+    pub(in crate::table) fn files(&self) -> &Arc<dyn DataFileReader> {
+        &self.context.files
+    }
+
+    /// Whether what the store said at this time is as fresh as the source asks.
+    pub(in crate::table) fn is_fresh(&self, asked_at: Instant) -> bool {
+        asked_at >= self.context.arrived_at || self.fresh_since.is_none_or(|since| asked_at > since)
+    }
+
+    /// The object at a URL that the table's metadata names. No I/O.
+    pub(in crate::table) fn object(&self, url: &str) -> Result<ObjectRef> {
+        self.context.sources.object(url, &self.context.caller).map_err(|error| {
+            let kind = if error.kind == ErrorKind::InvalidRequest { ErrorKind::Denied } else { error.kind };
+            let Self { format, location, .. } = self;
+            Error::new(kind, format!("{location}: the {format} metadata names a file that cannot be read: {}", error.message))
+        })
+    }
+
+    /// A Parquet file that the table's metadata names.
+    pub(in crate::table) fn data_file(&self, url: &str, size: u64, partition_values: PartitionValues) -> Result<DataFile> {
+        let origin = FileOrigin::Metadata { is_current: self.is_current };
+        Ok(DataFile { size: Some(size), partition_values, origin, ..DataFile::new(self.object(url)?) })
+    }
+
+    /// The URLs among these that the right to the table's location does not cover.
+    pub(in crate::table) fn outside<'a>(&self, urls: impl Iterator<Item = &'a str>) -> Vec<String> {
+        urls.filter(|url| !url.starts_with(&*self.location)).map(str::to_owned).collect()
+    }
+
+    pub(in crate::table) fn check_all(&self, urls: &[String]) -> Result<()> {
+        urls.iter().try_for_each(|url| self.object(url).map(drop))
+    }
+
+    /// The most bytes that one metadata file, or what is made of it, may take.
+    pub(in crate::table) fn max_bytes(&self) -> u64 {
+        let memory = self.context.cache.memory();
+        (memory.capacity_bytes().saturating_add(memory.reserve_bytes()) / 2).min(MAX_FILE_BYTES)
+    }
+
+    pub(in crate::table) fn check_size(&self, url: &str, bytes: u64) -> Result<()> {
+        let max_bytes = self.max_bytes();
+        if bytes <= max_bytes {
+            return Ok(());
+        }
+        Err(self.format.too_large(url, format_args!("it takes more than {max_bytes} bytes of memory; raise --capacity")))
+    }
+
+    /// A metadata file; `None` if it is still of the `known` version.
+    pub(in crate::table) async fn read_if_changed(
+        &self,
+        object: &ObjectRef,
+        known: Option<&Version>,
+    ) -> Result<Option<MetadataBytes>> {
+        let ReadContext { limits, meter, cache, .. } = &*self.context;
+        let read = object.whole(self.max_bytes(), known, limits, meter).await.map_err(|error| self.read_error(object, error))?;
+        Ok(read.map(|(bytes, version)| MetadataBytes { _charge: cache.memory().charge(bytes.len() as u64), bytes, version }))
+    }
+
+    pub(in crate::table) async fn read(&self, object: &ObjectRef) -> Result<MetadataBytes> {
+        let read = self.read_if_changed(object, None).await?;
+        read.ok_or_else(|| Error::internal(format!("{}: not modified, though nothing was known", object.url())))
+    }
+
+    pub(in crate::table) async fn read_range(&self, object: &ObjectRef, range: Range<u64>) -> Result<Bytes> {
+        self.check_size(object.url(), range.end - range.start)?;
+        let ReadContext { limits, meter, .. } = &*self.context;
+        let bytes = match object.ranges(None, std::slice::from_ref(&range), limits, meter).await {
+            Ok(bytes) => bytes.get(range.clone()),
+            // Stores have no error of their own for a range beyond the end.
+            Err(error) if error.kind == ErrorKind::Unavailable && object.size().await.is_some_and(|size| size < range.end) => {
+                None
+            }
+            Err(error) => return Err(self.read_error(object, error)),
+        };
+        bytes.ok_or_else(|| self.format.damaged(object.url(), format_args!("the file ends before byte {}", range.end)))
+    }
+
+    fn read_error(&self, object: &ObjectRef, error: Error) -> Error {
+        match error.kind {
+            ErrorKind::ResourceExhausted => self.format.too_large(&self.location, error.message),
+            ErrorKind::NotFound => Error::new(
+                ErrorKind::NotFound,
+                format!("{}: this file of the {} table does not exist", object.url(), self.format),
+            ),
+            _ => error,
+        }
+    }
+
+    /// The files of a directory below the table's location.
+    pub(in crate::table) async fn list(&self, directory: &str, beginning: &str, after: &str) -> Result<Vec<ListedName>> {
+        let directory = self.object(&format!("{}{directory}", self.location))?;
+        let names = directory.list_names(NameRange { beginning, after, limit: MAX_LISTED + 1 }, &self.context.meter).await?;
+        if names.len() > MAX_LISTED {
+            return Err(self.format.too_large(directory.url(), format_args!("it has more than {MAX_LISTED} files")));
+        }
+        Ok(names)
+    }
+
+    /// Runs CPU-bound parsing on a blocking thread. A library's panic counts as damage.
+    pub(in crate::table) async fn parse<T: Send + 'static>(
+        &self,
+        url: &str,
+        work: impl FnOnce() -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err(self.format.damaged(url, "parsing it panicked")))
+    }
+
+    /// The table's head. See [`MetadataReader::cached_if`].
+    pub(in crate::table) async fn head<T, F>(
+        &self,
+        asked_at: impl Fn(&T) -> Instant,
+        load: impl FnOnce(Self, Option<Cached<T>>) -> F,
+    ) -> Result<Cached<T>>
+    where
+        T: Send + Sync + 'static,
+        F: Future<Output = Result<(T, u64)>> + Send + 'static,
+    {
+        let key = MetadataCache::head_key(&self.location);
+        let is_fresh = |head: &T| self.is_fresh(asked_at(head));
+        self.context.cache.get(key, self.context.meter.number(), is_fresh, |stale| load(self.clone(), stale)).await
+    }
+
+    /// A value that `url` and `what` determine. `load` returns it with its bytes.
+    pub(in crate::table) async fn cached<T, F>(&self, url: &str, what: &str, load: impl FnOnce(Self) -> F) -> Result<Cached<T>>
+    where
+        T: Send + Sync + 'static,
+        F: Future<Output = Result<(T, u64)>> + Send + 'static,
+    {
+        self.cached_if(url, what, |_| true, |reader, _| load(reader)).await
+    }
+
+    /// The same for a value that may be unusable. Then `load` gets it.
+    pub(in crate::table) async fn cached_if<T, F>(
+        &self,
+        url: &str,
+        what: &str,
+        is_usable: impl Fn(&T) -> bool,
+        load: impl FnOnce(Self, Option<Cached<T>>) -> F,
+    ) -> Result<Cached<T>>
+    where
+        T: Send + Sync + 'static,
+        F: Future<Output = Result<(T, u64)>> + Send + 'static,
+    {
+        let key = MetadataCache::key(url, what);
+        self.context.cache.get(key, self.context.meter.number(), is_usable, |stale| load(self.clone(), stale)).await
+    }
+
+    pub(in crate::table) fn put<T: Send + Sync + 'static>(&self, url: &str, what: &str, value: T, bytes: u64) {
+        self.context.cache.put(&MetadataCache::key(url, what), self.context.meter.number(), value, bytes);
+    }
+
+    /// A missing file may have been removed after a later commit. Unless the state is the newest, the request starts over.
+    pub(in crate::table) fn outdated(&self, error: Error) -> Error {
+        if error.kind != ErrorKind::NotFound || self.is_current {
+            return error;
+        }
+        self.context.files.invalidate_table(&self.location);
+        Error::new(ErrorKind::Changed, error.message)
+    }
+}
+
+/// The canonical URL of an absolute path, as writers spell it: `s3a://b/k`, `file:/a`, `file:///a` or `/a`.
+pub(in crate::table) fn absolute_url(path: &str) -> Cow<'_, str> {
+    let local = path.strip_prefix("file:").unwrap_or(path);
+    let url = if local.starts_with('/') && !local.starts_with("//") { format!("file://{local}").into() } else { canonical(path) };
+    // A location that ends in a slash leads to paths with two. Hadoop's file systems write their objects with one.
+    match url.split_once("://") {
+        Some((scheme, rest)) if rest.contains("//") => format!("{scheme}://{}", rest.replace("//", "/")).into(),
+        _ => url,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_spelled_one_way() {
+        for (path, url) in [
+            ("s3a://lake/t/a b%20", "s3://lake/t/a b%20"),
+            ("s3://lake/t//data/a", "s3://lake/t/data/a"),
+            ("file:/t/a", "file:///t/a"),
+            ("file:///t/a", "file:///t/a"),
+            ("/t/a", "file:///t/a"),
+            ("https://host/a", "https://host/a"),
+        ] {
+            assert_eq!(absolute_url(path), url);
+        }
+    }
+}
