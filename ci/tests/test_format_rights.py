@@ -172,6 +172,10 @@ def test_a_file_outside_the_callers_prefixes(store, users, write):
     store.requests.clear()
     check_denied(users.etl, f"{url}/")
     assert requests_outside(store, url) == []
+    if write is delta_sidecar:
+        # A sidecar has to lie in the log, whoever asks.
+        check_denied(users.ops, f"{url}/")
+        return
 
     # Everything is cached for another caller, plans included.
     for _ in range(2):

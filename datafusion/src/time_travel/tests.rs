@@ -102,7 +102,7 @@ async fn columns_are_found_and_named_as_without_a_clause() {
         ("SELECT max(orders.id) FROM orders VERSION AS OF 1", "max(id)"),
         ("SELECT max(id) FROM 's3://lake/t/' VERSION AS OF 1", "max(id)"),
         ("SELECT version FROM orders VERSION AS OF 1 ORDER BY version", "Version"),
-        ("SELECT timestamp FROM orders TIMESTAMP AS OF TIMESTAMP '2026-12-01' o JOIN (SELECT 1 AS id) USING (id)", "Timestamp"),
+        ("SELECT timestamp FROM orders TIMESTAMP AS OF TIMESTAMP '2026-12-01' o JOIN (SELECT 1 AS id) b USING (id)", "Timestamp"),
         ("SELECT * EXCLUDE (id, version) FROM orders VERSION AS OF 1", "Timestamp"),
     ] {
         let plan = identifiers::plan_statement(&session.state(), parse(sql).unwrap(), sql).await.expect(sql);

@@ -35,25 +35,22 @@ pub(crate) struct NameRange<'a> {
 }
 
 impl ObjectRef {
-    /// All bytes of the current version, and that version; `None` if it is still the `known` one. One request.
+    /// All bytes of the current version, and that version. One request.
     pub(crate) async fn whole(
         &self,
         max_bytes: u64,
-        known: Option<&Version>,
         limits: &FetchLimits,
         meter: &ScanMeter,
-    ) -> Result<Option<(Bytes, Option<Version>)>> {
-        let if_none_match = if let Some(Version::ETag(tag)) = known { Some(tag.to_string()) } else { None };
+    ) -> Result<(Bytes, Option<Version>)> {
         let read = |response: GetResult| async move {
             if response.meta.size > max_bytes { Ok(None) } else { response.bytes().await.map(Some) }
         };
-        match self.get(GetOptions { if_none_match, ..GetOptions::default() }, "all bytes", limits, meter, read).await {
-            Ok((meta, Some(bytes))) => Ok(Some((bytes, Version::new(meta.e_tag.as_deref(), meta.version.as_deref())))),
+        match self.get(GetOptions::default(), "all bytes", limits, meter, read).await {
+            Ok((meta, Some(bytes))) => Ok((bytes, Version::new(meta.e_tag.as_deref(), meta.version.as_deref()))),
             Ok((meta, None)) => Err(Error::new(
                 ErrorKind::ResourceExhausted,
                 format!("{} has {} bytes; at most {max_bytes}", self.url, meta.size),
             )),
-            Err(object_store::Error::NotModified { .. }) => Ok(None),
             Err(error) => Err(store_error(&self.source, &self.url, "all bytes", &error)),
         }
     }

@@ -211,7 +211,7 @@ impl Tables {
 
     /// Whether a URL is known to be that of an Iceberg or Delta table. No I/O.
     pub(crate) fn is_versioned(&self, url: &str) -> bool {
-        iceberg::is_metadata_file(url) || self.metadata.format_at(&format!("{}/", url.trim_end_matches('/'))).is_some()
+        iceberg::is_metadata_file(url) || self.metadata.has_table_at(&format!("{}/", url.trim_end_matches('/')))
     }
 
     /// The part of a snapshot that a ticket names. The ticket is untrusted: each key is checked for its segments, source and rights.

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::catalogs::CatalogTable;
 use super::definition::{TableDefinition, TimeTravel};
 use super::directory::Directory;
-use super::versioned::{Format, MetadataReader, PinnedState, ReadContext, VersionedTable};
+use super::versioned::{Format, MetadataReader, PinnedAt, PinnedState, ReadContext, VersionedTable};
 use super::{FooterReader, Table, TableFiles, Tables, delta, iceberg};
 use crate::access::Caller;
 use crate::object::{ObjectRef, UrlTarget};
@@ -123,9 +123,10 @@ impl Tables {
             return Err(Error::new(ErrorKind::NotFound, format!("{location}: there is no table's metadata there")));
         };
         let header = table.state.header();
-        if let Some(location) = metadata.location()
-            && self.metadata.note(location, header.pinned.format(), header.identity)
-        {
+        let location = &header.pinned.location;
+        // A copy of an Iceberg table still states the original's location.
+        let is_of_directory = matches!(metadata, Metadata::InDirectory(_, directory) if directory == location);
+        if self.metadata.note(location, header.pinned.format(), header.identity, is_of_directory) {
             // The new table's files may have the names and sizes of the old one's.
             context.files.invalidate_files(location);
         }
@@ -141,7 +142,14 @@ impl Tables {
         footers: &dyn FooterReader,
     ) -> Result<VersionedTable> {
         let name = self.catalogs.parse(definition.url());
-        if name.is_none() && definition.url() != pinned.location && !iceberg::is_metadata_file(definition.url()) {
+        let is_named_so = match &pinned.at {
+            // The directory of a copy is not the location that its metadata states.
+            PinnedAt::Iceberg { metadata_url, .. } => {
+                metadata_url.starts_with(definition.url()) && definition.url().contains("://")
+            }
+            PinnedAt::Delta { .. } => definition.url() == pinned.location,
+        };
+        if name.is_none() && !is_named_so {
             return Err(Error::invalid(format!("ticket: {} is not the table at {}", definition.url(), pinned.location)));
         }
         if !pinned.location.ends_with('/') {

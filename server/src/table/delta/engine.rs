@@ -90,7 +90,12 @@ impl LogEngine {
             abandoned,
             progress: Arc::default(),
         };
-        reader.parse(reader.location(), move || work(&engine)).await
+        let result = reader.parse(reader.location(), move || work(&engine)).await;
+        if result.as_ref().is_err_and(|error| error.kind == ErrorKind::Corrupt) {
+            // A sidecar that is repaired may keep its name and size.
+            reader.evict(&format!("{LOG}/_sidecars"));
+        }
+        result
     }
 
     pub(super) fn snapshot(&self, version: Option<u64>) -> Result<SnapshotRef> {
@@ -126,7 +131,7 @@ impl LogEngine {
         let text = |error: &dyn std::fmt::Display| error.to_string().replace(ROOT, location);
         match error {
             KernelError::Backtraced { source, .. } => self.error(*source),
-            KernelError::Unsupported(_) => FORMAT.unsupported(location, text(&error)),
+            KernelError::Unsupported(_) | KernelError::InvalidProtocol(_) => FORMAT.unsupported(location, text(&error)),
             KernelError::MaxCatalogVersion(_) => {
                 FORMAT.unsupported(location, "it is catalog-managed (catalogManaged), so its log may lack commits")
             }

@@ -138,24 +138,20 @@ impl MetadataFile {
         reader.cached_if(object.url(), "metadata", is_usable, |reader, stale| Self::load(reader, object.clone(), stale)).await
     }
 
+    /// The read is not conditional: `SeaweedFS`'s catalog overwrites metadata files without changing their entity tags.
     async fn load(reader: MetadataReader, object: ObjectRef, stale: Option<Cached<Self>>) -> Result<(Self, u64)> {
         let asked_at = Instant::now();
-        let read = reader.read_if_changed(&object, stale.as_ref().and_then(|stale| stale.version.as_ref())).await?;
-        let file = match (read, stale) {
-            (Some(read), _) => {
-                let version = read.version.clone();
-                let url = object.url().to_owned();
-                let max_bytes = reader.max_bytes() / BYTES_PER_JSON_BYTE;
-                let (metadata, bytes) = reader.parse(object.url(), move || parse(url, &read.bytes, max_bytes)).await?;
-                Self { metadata: Arc::new(metadata), version, asked_at, bytes }
-            }
-            (None, Some(stale)) => {
-                Self { metadata: Arc::clone(&stale.metadata), version: stale.version.clone(), asked_at, bytes: stale.bytes }
-            }
-            (None, None) => return Err(Error::internal(format!("{}: not modified, though nothing was known", object.url()))),
+        let read = reader.read(&object).await?;
+        let version = read.version.clone();
+        let (metadata, bytes) = if let Some(same) = stale.filter(|stale| stale.metadata.hash == xxh3_64(&read.bytes)) {
+            (Arc::clone(&same.metadata), same.bytes)
+        } else {
+            let url = object.url().to_owned();
+            let max_bytes = reader.max_bytes() / BYTES_PER_JSON_BYTE;
+            let (metadata, bytes) = reader.parse(object.url(), move || parse(url, &read.bytes, max_bytes)).await?;
+            (Arc::new(metadata), bytes)
         };
-        let bytes = file.bytes;
-        Ok((file, bytes))
+        Ok((Self { metadata, version, asked_at, bytes }, bytes))
     }
 }
 

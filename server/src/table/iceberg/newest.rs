@@ -60,16 +60,16 @@ async fn newest(reader: &MetadataReader, listed: &[ListedName]) -> Result<Option
     let files: Vec<&ListedName> = listed.iter().filter(|file| file.name != HINT).collect();
     let Some(highest) = files.iter().copied().max_by_key(|file| number(&file.name)) else { return Ok(None) };
     let hinted = if files.len() < listed.len() { hinted(reader, &files).await? } else { None };
-    let (object, file) = read(reader, hinted.unwrap_or(highest)).await?;
+    let (object, file) = read(reader, hinted.unwrap_or(highest), false).await?;
     if hinted.is_none() {
         check_unambiguous(reader, &files, highest, &file.metadata).await?;
     }
     Ok(Some((object, file.metadata.hash)))
 }
 
-async fn read(reader: &MetadataReader, listed: &ListedName) -> Result<(ObjectRef, Cached<MetadataFile>)> {
+async fn read(reader: &MetadataReader, listed: &ListedName, may_be_cached: bool) -> Result<(ObjectRef, Cached<MetadataFile>)> {
     let object = reader.object(&format!("{}metadata/{}", reader.location(), listed.name))?;
-    let is_listed = |file: &MetadataFile| file.version.is_some() && file.version == listed.version;
+    let is_listed = |file: &MetadataFile| may_be_cached && file.version.is_some() && file.version == listed.version;
     let file = MetadataFile::get(reader, &object, is_listed).await?;
     Ok((object, file))
 }
@@ -126,7 +126,7 @@ async fn check_unambiguous(
     strays.sort_by_key(|file| std::cmp::Reverse(file.modified_ms));
     let is_doubt = |(at, file): &(usize, &ListedName)| *at == 0 || file.modified_ms >= highest.modified_ms;
     for (_, other) in strays.into_iter().enumerate().filter(is_doubt).take(MAX_DOUBTS) {
-        let (_, file) = read(reader, other).await?;
+        let (_, file) = read(reader, other, true).await?;
         if file.metadata.identity != newest.identity || file.metadata.last_updated_ms > newest.last_updated_ms {
             return Err(ambiguous(other));
         }

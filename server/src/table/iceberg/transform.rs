@@ -65,6 +65,13 @@ impl Transform {
         if matches!(self, Self::Void | Self::Unknown(_)) {
             return ValueRange::default();
         }
+        // The truncation of the least integers wraps around to a great one, which is no multiple of the width.
+        if let Self::Truncate(width) = self
+            && source.is_integer()
+            && upper.and_then(values::integer).is_none_or(|upper| upper % i64::from(*width) != 0)
+        {
+            return ValueRange { nulls, ..ValueRange::default() };
+        }
         // Bounds leave NaN out.
         let bound = |bytes: Option<&[u8]>, is_upper: bool| self.bound(bytes.filter(|_| !source.is_floating())?, is_upper, source);
         ValueRange { least: bound(lower, false), greatest: bound(upper, true), nulls }
@@ -73,13 +80,14 @@ impl Transform {
     fn bound(&self, bytes: &[u8], is_upper: bool, source: &DataType) -> Option<ScalarValue> {
         match (self, source) {
             (Self::Identity, _) => values::from_bytes(bytes, source),
-            (Self::Truncate(_), DataType::Utf8) if is_upper => Some(above_prefix(std::str::from_utf8(bytes).ok()?)?.into()),
+            (Self::Truncate(width), DataType::Utf8) if is_upper => {
+                let text = std::str::from_utf8(bytes).ok()?;
+                if text.chars().count() < *width as usize { Some(text.into()) } else { Some(above_prefix(text)?.into()) }
+            }
             (Self::Truncate(_), DataType::Utf8 | DataType::Binary) => values::from_bytes(bytes, source).filter(|_| !is_upper),
             (Self::Truncate(width), _) => {
                 let first = if source.is_decimal() { values::decimal(bytes)? } else { values::integer(bytes)?.into() };
-                // The truncation of the least integers wraps around to the greatest.
-                let last = values::of_integer(first.checked_add(i128::from(*width) - 1)?, source)?;
-                if is_upper { Some(last) } else { values::of_integer(first, source) }
+                values::of_integer(if is_upper { first.checked_add(i128::from(*width) - 1)? } else { first }, source)
             }
             (Self::Year | Self::Month | Self::Day | Self::Hour, _) => {
                 let period = values::integer(bytes)?;

@@ -29,8 +29,16 @@ type AnyValue = Arc<dyn Any + Send + Sync>;
 /// The lock of `known` guards map operations only.
 pub(in crate::table) struct MetadataCache {
     resident: Arc<Cache<Arc<str>, AnyValue, Error>>,
-    /// The format and identity of the table that was last seen at a location. They outlast its metadata.
-    known: Mutex<LruCache<String, (Format, u64)>>,
+    known: Mutex<LruCache<String, KnownTable>>,
+}
+
+/// What was last seen at a location. It outlasts the table's metadata.
+#[derive(Default)]
+struct KnownTable {
+    /// The format that its directory is read in.
+    format: Option<Format>,
+    /// Its identity in each format, as one table may have the metadata of both.
+    identities: [Option<u64>; 2],
 }
 
 /// A value that stays charged to the memory while this is held.
@@ -131,14 +139,21 @@ impl MetadataCache {
         self.resident.put(key, request, Arc::new(value), ENTRY_BYTES + key.len() as u64 + bytes);
     }
 
-    /// The format of the table that was last seen at a location.
+    /// The format in which the directory at a location was last read.
     pub(in crate::table) fn format_at(&self, location: &str) -> Option<Format> {
-        self.known().get(location).map(|(format, _)| *format)
+        self.known().get(location)?.format
     }
 
-    /// Remembers the table at a location. Returns whether another one was there before.
-    pub(in crate::table) fn note(&self, location: &str, format: Format, identity: u64) -> bool {
-        self.known().put(location.to_owned(), (format, identity)).is_some_and(|before| before != (format, identity))
+    pub(in crate::table) fn has_table_at(&self, location: &str) -> bool {
+        self.known().contains(location)
+    }
+
+    /// Remembers the table at a location, and its format if its directory was read. Returns whether another table was there before.
+    pub(in crate::table) fn note(&self, location: &str, format: Format, identity: u64, is_of_directory: bool) -> bool {
+        let mut known = self.known();
+        let table = known.get_or_insert_mut(location.to_owned(), KnownTable::default);
+        table.format = is_of_directory.then_some(format).or(table.format);
+        table.identities[format as usize].replace(identity).is_some_and(|before| before != identity)
     }
 
     /// Notes that a location no longer has a table.
@@ -162,10 +177,13 @@ impl MetadataCache {
 
     /// Evicts all that comes from URLs that match.
     pub(in crate::table) fn evict_if(&self, matches: impl Fn(&str) -> bool) {
+        for (_, table) in self.known().iter_mut().filter(|(location, _)| matches(location)) {
+            table.format = None;
+        }
         self.resident.remove_if(|key| key.split_once(SEPARATOR).is_some_and(|(url, _)| matches(url)));
     }
 
-    fn known(&self) -> MutexGuard<'_, LruCache<String, (Format, u64)>> {
+    fn known(&self) -> MutexGuard<'_, LruCache<String, KnownTable>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -127,20 +127,11 @@ impl MetadataReader {
         Err(self.format.too_large(url, format_args!("it takes more than {max_bytes} bytes of memory; raise --capacity")))
     }
 
-    /// A metadata file; `None` if it is still of the `known` version.
-    pub(in crate::table) async fn read_if_changed(
-        &self,
-        object: &ObjectRef,
-        known: Option<&Version>,
-    ) -> Result<Option<MetadataBytes>> {
-        let ReadContext { limits, meter, cache, .. } = &*self.context;
-        let read = object.whole(self.max_bytes(), known, limits, meter).await.map_err(|error| self.read_error(object, error))?;
-        Ok(read.map(|(bytes, version)| MetadataBytes { _charge: cache.memory().charge(bytes.len() as u64), bytes, version }))
-    }
-
     pub(in crate::table) async fn read(&self, object: &ObjectRef) -> Result<MetadataBytes> {
-        let read = self.read_if_changed(object, None).await?;
-        read.ok_or_else(|| Error::internal(format!("{}: not modified, though nothing was known", object.url())))
+        let ReadContext { limits, meter, cache, .. } = &*self.context;
+        let (bytes, version) =
+            object.whole(self.max_bytes(), limits, meter).await.map_err(|error| self.read_error(object, error))?;
+        Ok(MetadataBytes { _charge: cache.memory().charge(bytes.len() as u64), bytes, version })
     }
 
     pub(in crate::table) async fn read_range(&self, object: &ObjectRef, range: Range<u64>) -> Result<Bytes> {
@@ -229,6 +220,12 @@ impl MetadataReader {
 
     pub(in crate::table) fn put<T: Send + Sync + 'static>(&self, url: &str, what: &str, value: T, bytes: u64) {
         self.context.cache.put(&MetadataCache::key(url, what), self.context.meter.number(), value, bytes);
+    }
+
+    /// Evicts what was read from a directory below the table's location.
+    pub(in crate::table) fn evict(&self, directory: &str) {
+        let prefix = format!("{}{directory}/", self.location);
+        self.context.cache.evict_if(|url| url.starts_with(&prefix));
     }
 
     /// A missing file may have been removed after a later commit. Unless the state is the newest, the request starts over.
