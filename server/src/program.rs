@@ -33,7 +33,10 @@ pub fn run(flags: &Flags) -> ExitCode {
             Err(error) => fail(&error.message, 1),
         };
     }
-    let filter = match EnvFilter::try_new(&settings.log) {
+    // The Delta kernel logs each replay at length, and does not know the table's URL. Its errors reach the log as ours.
+    let directives =
+        if settings.log.contains("delta_kernel") { settings.log.clone() } else { format!("delta_kernel=off,{}", settings.log) };
+    let filter = match EnvFilter::try_new(directives) {
         Ok(filter) => filter,
         Err(error) => return fail(&format!("--log {:?}: {error}", settings.log), 2),
     };

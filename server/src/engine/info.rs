@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::datatypes::Field;
+use flightcache_piece::map_children;
 use flightcache_proto::action::{ColumnInfo, ObjectInfo, RowGroupInfo};
 use flightcache_proto::table::TableSummary;
 use flightcache_proto::{ObjectId, Part, Result, ScanRequest, Slot, Ticket};
@@ -46,7 +47,7 @@ impl Engine {
         meter: &Arc<ScanMeter>,
     ) -> Result<Option<TableSummary>> {
         let Some(mut table) = plan.snapshot.summary.clone() else { return Ok(None) };
-        table.columns = plan.table.fields().iter().map(|field| column_info(field)).collect();
+        table.columns = plan.table.fields().iter().map(|field| column_info(&without_ids(field))).collect();
         for object in &plan.objects {
             let info = self.object_info(object, resident, meter).await?;
             table.files += 1;
@@ -76,6 +77,12 @@ impl Engine {
         let chunks = footer.id.as_ref().and_then(|id| resident.get(id));
         Ok(object_info(object, &footer, chunks.unwrap_or(&HashMap::new())))
     }
+}
+
+/// Arrow's notation would show the id of each nested field.
+fn without_ids(field: &Field) -> Field {
+    let data_type = map_children(field.data_type(), |child| Arc::new(without_ids(child)));
+    Field::new(field.name(), data_type, field.is_nullable())
 }
 
 fn column_info(field: &Field) -> ColumnInfo {

@@ -7,9 +7,11 @@ use std::any::Any;
 use std::num::NonZeroUsize;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use flightcache_proto::{Error, Result};
 use lru::LruCache;
+use tokio::time::Instant;
 
 use super::TableState;
 use super::format::Format;
@@ -18,6 +20,8 @@ use crate::memory::{Cache, LoadGroup, Lookup, Memory, Pinned};
 const PARTITIONS: usize = 8;
 /// Locations whose format is remembered.
 const MAX_KNOWN: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
+/// After this time a directory is listed again, as its table may have been converted to another format.
+const FORMAT_TTL: Duration = Duration::from_mins(10);
 /// Bytes of an entry, beside its key and its value.
 const ENTRY_BYTES: u64 = 256;
 /// URLs have no control characters, so this ends a key's URL.
@@ -35,10 +39,16 @@ pub(in crate::table) struct MetadataCache {
 /// What was last seen at a location. It outlasts the table's metadata.
 #[derive(Default)]
 struct KnownTable {
-    /// The format that its directory is read in.
-    format: Option<Format>,
+    /// The format that its directory is read in, and when that was found out.
+    format: Option<(Format, Instant)>,
     /// Its identity in each format, as one table may have the metadata of both.
     identities: [Option<u64>; 2],
+}
+
+impl KnownTable {
+    fn fresh_format(&self) -> Option<(Format, Instant)> {
+        self.format.filter(|(_, found_at)| found_at.elapsed() < FORMAT_TTL)
+    }
 }
 
 /// A value that stays charged to the memory while this is held.
@@ -141,7 +151,7 @@ impl MetadataCache {
 
     /// The format in which the directory at a location was last read.
     pub(in crate::table) fn format_at(&self, location: &str) -> Option<Format> {
-        self.known().get(location)?.format
+        self.known().get(location)?.fresh_format().map(|(format, _)| format)
     }
 
     pub(in crate::table) fn has_table_at(&self, location: &str) -> bool {
@@ -152,7 +162,7 @@ impl MetadataCache {
     pub(in crate::table) fn note(&self, location: &str, format: Format, identity: u64, is_of_directory: bool) -> bool {
         let mut known = self.known();
         let table = known.get_or_insert_mut(location.to_owned(), KnownTable::default);
-        table.format = is_of_directory.then_some(format).or(table.format);
+        table.format = table.fresh_format().or(is_of_directory.then(|| (format, Instant::now())));
         table.identities[format as usize].replace(identity).is_some_and(|before| before != identity)
     }
 
@@ -185,5 +195,29 @@ impl MetadataCache {
 
     fn known(&self) -> MutexGuard<'_, LruCache<String, KnownTable>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::{MemoryConfig, SegmentedLru};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_format_expires_and_each_format_has_its_own_identity() {
+        let policy = Box::new(SegmentedLru { protected_share: 0.8 });
+        let memory = Memory::new(MemoryConfig { capacity_bytes: 0, reserve_bytes: 0, reserve_timeout: Duration::ZERO, policy });
+        let cache = MetadataCache::new(&memory);
+        assert!(!cache.note("t/", Format::Iceberg, 1, true));
+        assert!(!cache.note("t/", Format::Delta, 2, false));
+        tokio::time::advance(FORMAT_TTL / 2).await;
+        assert!(!cache.note("t/", Format::Iceberg, 1, true));
+        assert_eq!(cache.format_at("t/"), Some(Format::Iceberg));
+        tokio::time::advance(FORMAT_TTL / 2).await;
+        assert_eq!(cache.format_at("t/"), None);
+        assert!(cache.note("t/", Format::Delta, 3, true), "the table was made anew");
+        assert_eq!(cache.format_at("t/"), Some(Format::Delta));
+        cache.evict_if(|_| true);
+        assert_eq!(cache.format_at("t/"), None);
     }
 }
