@@ -114,7 +114,7 @@ impl DeleteIndex {
                         by_data_file.entry(data_file.clone()).or_default().push(file);
                     }
                     DeleteKind::Positions { data_file: None } => {
-                        positions.entry(partition(&metadata, &manifest, entry)).or_default().push(file)
+                        positions.entry(partition(&metadata, &manifest, entry)).or_default().push(file);
                     }
                     DeleteKind::Equality { ids } => {
                         by_key
