@@ -3,14 +3,18 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, BooleanArray, UInt32Array, new_empty_array};
+use arrow::array::{Array as _, ArrayRef, UInt32Array, new_empty_array};
 use arrow::buffer::BooleanBuffer;
-use arrow::compute::{cast, concat, filter, interleave, take};
+use arrow::compute::interleave;
 use arrow::datatypes::DataType;
 use flightcache_proto::{Error, ErrorKind, Result};
 
+use crate::assembly::Assembly;
+use crate::decoder::{DecodedValues, Decoder, Layout};
 use crate::encoded::{Comparison, EncodedArray};
 use crate::parquet::{ParquetChunk, ParquetReader};
+use crate::reader::PieceReader;
+use crate::rows::Rows;
 use crate::selection::Selection;
 use crate::size::{compact, copied_bytes, held_bytes};
 
@@ -20,6 +24,8 @@ pub const PIECE_ROWS: usize = 64 << 10;
 const MAX_PIECE_BYTES: usize = 16 << 20;
 /// Fewer rows are not cut into pieces of their own for being long.
 const MIN_PIECE_ROWS: usize = 64;
+/// A larger dictionary is decoded again for each batch.
+const MAX_KEPT_DICTIONARY_BYTES: usize = 64 << 10;
 /// First rows that take as many bytes as they may are decoded in about so many steps.
 const FIRST_ROWS_STEPS: u64 = 4;
 
@@ -71,28 +77,16 @@ impl Piece {
         }
     }
 
-    /// Some of its rows as an array: those of `rows` for which `mask`, which begins with the first of them, is true.
-    fn read(&self, rows: Range<usize>, mask: Option<&BooleanBuffer>, data_type: &DataType) -> Result<ArrayRef> {
-        match self {
-            Self::Encoded(encoded) => encoded.read(rows, mask, data_type),
-            Self::Arrow(array) => {
-                let array = array.slice(rows.start, rows.len());
-                let array = match mask {
-                    Some(mask) => filter(&array, &BooleanArray::new(mask.clone(), None)).map_err(|e| failed(&e))?,
-                    None => array,
-                };
-                // A slice would keep the whole piece in memory.
-                as_type(compact(array), data_type)
-            }
-        }
+    pub(crate) fn decoder(&self) -> Option<&Decoder> {
+        if let Self::Encoded(encoded) = self { Some(encoded.decoder()) } else { None }
     }
 
-    fn take(&self, rows: &UInt32Array, data_type: &DataType) -> Result<ArrayRef> {
-        match self {
-            Self::Encoded(encoded) => encoded.take(rows, data_type),
-            // List views would keep all values of the piece.
-            Self::Arrow(array) => as_type(compact(take(array, rows, None).map_err(|e| failed(&e))?), data_type),
-        }
+    pub(crate) fn layout(&self) -> Option<&Layout> {
+        self.decoder().map(|decoder| &decoder.layout)
+    }
+
+    fn take(&self, rows: Vec<u32>, data_type: &DataType) -> Result<ArrayRef> {
+        PieceReader::new(self, data_type).array(&Rows::Listed(rows))
     }
 }
 
@@ -118,6 +112,11 @@ impl PieceList {
         self.starts.last().copied().unwrap_or(0)
     }
 
+    /// The first row of each piece, and behind the last one their number.
+    pub fn starts(&self) -> &[usize] {
+        &self.starts
+    }
+
     /// Those that begin within a range of rows.
     #[must_use]
     pub fn between(&self, rows: Range<usize>) -> Self {
@@ -139,38 +138,46 @@ impl PieceList {
         self.pieces.iter().map(Piece::weight_bytes).sum()
     }
 
-    /// Those that hold rows of a range, each with its own rows of it.
-    fn within(&self, rows: Range<usize>) -> impl Iterator<Item = (&Piece, Range<usize>, usize)> {
-        let first = self.starts.partition_point(|&start| start <= rows.start).saturating_sub(1);
-        let here = self.pieces.iter().zip(self.starts.windows(2)).skip(first);
-        here.take_while({
-            let end = rows.end;
-            move |(_, starts)| starts[0] < end
-        })
-        .map(move |(piece, starts)| {
-            let (from, to) = (rows.start.max(starts[0]), rows.end.min(starts[1]));
-            (piece, from - starts[0]..to - starts[0], from)
-        })
-    }
-
     /// Selected rows as an array.
     pub fn read(&self, selection: &Selection, data_type: &DataType) -> Result<ArrayRef> {
-        let (range, mask) = (selection.range(), selection.mask());
-        let mut parts = Vec::new();
-        for (piece, rows, at) in self.within(range.clone()) {
-            let mask = mask.as_ref().map(|mask| mask.slice(at - range.start, rows.len()));
-            if mask.as_ref().is_some_and(|mask| mask.count_set_bits() == 0) || rows.is_empty() {
-                continue;
+        self.read_on(selection, &mut None, data_type)
+    }
+
+    fn read_on(&self, selection: &Selection, last: &mut LastDictionary, data_type: &DataType) -> Result<ArrayRef> {
+        let mut assembly = Assembly::new(data_type, selection.len());
+        self.append(selection.range(), selection.mask().as_ref(), last, &mut assembly)?;
+        assembly.finish()
+    }
+
+    /// Appends the rows of `range` for which `mask`, which begins with the first of them, is true.
+    pub(crate) fn append(
+        &self,
+        range: Range<usize>,
+        mask: Option<&BooleanBuffer>,
+        last: &mut LastDictionary,
+        assembly: &mut Assembly<'_>,
+    ) -> Result<()> {
+        let first = self.starts.partition_point(|&start| start <= range.start).saturating_sub(1);
+        for (at, ends) in self.starts.windows(2).enumerate().skip(first).take_while(|(_, ends)| ends[0] < range.end) {
+            let from = range.start.max(ends[0]);
+            let to = range.end.min(ends[1]);
+            let mask = mask.map(|mask| mask.slice(from - range.start, to - from));
+            let rows = Rows::new(from - ends[0]..to - ends[0], mask.as_ref());
+            if rows.len() > 0 {
+                last.take_if(|(piece, _)| *piece != at);
+                let (_, decoded) = last.get_or_insert_with(|| (at, DecodedValues::default()));
+                self.pieces[at].append(&rows, decoded, assembly)?;
             }
-            parts.push(piece.read(rows, mask.as_ref(), data_type)?);
         }
-        joined(parts, data_type)
+        // A reader that pauses holds this beyond what is accounted for it.
+        last.take_if(|(_, decoded)| decoded.weight_bytes() > MAX_KEPT_DICTIONARY_BYTES);
+        Ok(())
     }
 
     /// Rows in any order, repeats included.
     pub fn take(&self, rows: &UInt32Array, data_type: &DataType) -> Result<ArrayRef> {
         if let [piece] = &*self.pieces {
-            return piece.take(rows, data_type);
+            return piece.take(rows.values().to_vec(), data_type);
         }
         let mut within: Vec<Vec<u32>> = vec![Vec::new(); self.pieces.len()];
         let place = |&row: &u32| {
@@ -184,7 +191,7 @@ impl PieceList {
         for (at, rows) in within.into_iter().enumerate() {
             if !rows.is_empty() {
                 numbers[at] = parts.len();
-                parts.push(self.pieces[at].take(&rows.into(), data_type)?);
+                parts.push(self.pieces[at].take(rows, data_type)?);
             }
         }
         if parts.len() == 1 {
@@ -197,23 +204,9 @@ impl PieceList {
         if parts.is_empty() { Ok(new_empty_array(data_type)) } else { interleave(&parts, &places).map_err(|e| failed(&e)) }
     }
 
-    /// The rows whose value compares so with that of `value`, an array of one row; `None` if some piece has to be read for that.
+    /// The rows whose value compares so with that of `value`, an array of one row. Never `None`: [`PieceList::rows_comparing`] replaces it.
     pub fn compare(&self, comparison: Comparison, value: &ArrayRef) -> Option<Result<BooleanBuffer>> {
-        let compare = |piece: &Piece| match piece {
-            Piece::Encoded(encoded) => Some(encoded.compare(comparison, value)),
-            Piece::Arrow(_) => None,
-        };
-        let masks: Result<Vec<BooleanBuffer>> = self.pieces.iter().map(compare).collect::<Option<_>>()?;
-        Some(masks.map(|mut masks| {
-            if masks.len() == 1 {
-                return masks.swap_remove(0);
-            }
-            let mut all = arrow::array::BooleanBufferBuilder::new(self.rows());
-            for mask in &masks {
-                all.append_buffer(mask);
-            }
-            all.finish()
-        }))
+        Some(self.rows_comparing(comparison, value, None))
     }
 
     /// Whether all of them are dictionaries, and best read as such.
@@ -302,15 +295,18 @@ pub struct ColumnReader {
 
 enum ChunkSource {
     Parquet(Box<ParquetReader>),
-    Pieces(PieceList),
+    Pieces(PieceList, LastDictionary),
 }
+
+/// The piece that was read last, and what is decoded of its dictionary.
+type LastDictionary = Option<(usize, DecodedValues)>;
 
 impl ColumnReader {
     /// A reader of `selection`, whose rows come as `data_type`, about `batch_rows` at a time.
     pub fn open(chunk: &Chunk, selection: &Selection, batch_rows: usize, data_type: &DataType) -> Result<Self> {
         let source = match chunk {
             Chunk::Parquet(chunk) => ChunkSource::Parquet(Box::new(chunk.read(selection, batch_rows, data_type)?)),
-            Chunk::Pieces(pieces) => ChunkSource::Pieces(pieces.clone()),
+            Chunk::Pieces(pieces) => ChunkSource::Pieces(pieces.clone(), None),
         };
         Ok(Self { source, data_type: data_type.clone() })
     }
@@ -319,7 +315,7 @@ impl ColumnReader {
     pub fn max_rows(&self) -> usize {
         match &self.source {
             ChunkSource::Parquet(reader) => reader.max_rows(),
-            ChunkSource::Pieces(_) => usize::MAX,
+            ChunkSource::Pieces(..) => usize::MAX,
         }
     }
 
@@ -327,7 +323,7 @@ impl ColumnReader {
     pub fn read(&mut self, next: &Selection) -> Result<ArrayRef> {
         match &mut self.source {
             ChunkSource::Parquet(reader) => reader.next(next.len()),
-            ChunkSource::Pieces(pieces) => pieces.read(next, &self.data_type),
+            ChunkSource::Pieces(pieces, last) => pieces.read_on(next, last, &self.data_type),
         }
     }
 }
@@ -383,18 +379,6 @@ impl Encoding {
     pub fn finish(self) -> PieceList {
         self.pieces.into_iter().collect()
     }
-}
-
-fn joined(mut parts: Vec<ArrayRef>, data_type: &DataType) -> Result<ArrayRef> {
-    match parts.len() {
-        0 => Ok(new_empty_array(data_type)),
-        1 => Ok(parts.swap_remove(0)),
-        _ => concat(&parts.iter().map(AsRef::as_ref).collect::<Vec<_>>()).map_err(|e| failed(&e)),
-    }
-}
-
-fn as_type(array: ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
-    if array.data_type() == data_type { Ok(array) } else { cast(&array, data_type).map_err(|e| failed(&e)) }
 }
 
 fn failed(error: &dyn std::fmt::Display) -> Error {

@@ -4,36 +4,36 @@
 //! them in place.
 
 use std::ops::Range;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array as _, ArrayRef, UInt32Array};
 use arrow::buffer::{BooleanBuffer, Buffer};
 use arrow::datatypes::{DataType, Field};
 use flightcache_proto::{Error, Result};
-use vortex_array::arrays::{ConstantArray, Dict};
-use vortex_array::builtins::ArrayBuiltins as _;
-use vortex_array::dtype::DType;
-use vortex_array::scalar_fn::fns::like::{Like, LikeOptions};
-use vortex_array::scalar_fn::fns::operators::Operator;
+use vortex_array::arrays::Dict;
 use vortex_array::serde::{SerializeOptions, SerializedArray};
-use vortex_array::{ArrayContext, IntoArray as _, VortexSessionExecute as _};
+use vortex_array::{ArrayContext, VortexSessionExecute as _};
 use vortex_arrow::ArrowSessionExt as _;
 use vortex_btrblocks::schemes::{float, integer, string};
 use vortex_btrblocks::{BtrBlocksCompressor, BtrBlocksCompressorBuilder, SchemeExt as _};
-use vortex_buffer::{Alignment, BitBuffer, ByteBuffer, ByteBufferMut};
+use vortex_buffer::{Alignment, ByteBuffer, ByteBufferMut};
 use vortex_edition::{EDITION_DECLARATIONS, EDITION_FAMILIES, EditionSessionExt as _};
-use vortex_mask::Mask;
 use vortex_session::VortexSession;
 use vortex_session::registry::{Id, ReadContext};
 
+use crate::chunk::{Piece, PieceList};
+use crate::decoder::Decoder;
+use crate::rows::Rows;
 use crate::size::copied_bytes;
 
 /// Smaller arrays are not worth it: an encoded one costs about as much to open.
 const MIN_BYTES: usize = 4 << 10;
 /// What an opened array takes beside its buffer, about.
 const OVERHEAD_BYTES: usize = 1 << 10;
-/// Rows that tell whether floats are worth encoding.
-const SAMPLE_ROWS: usize = 4 << 10;
+/// An encoding must save an eighth. Otherwise the array is cached, which is served without decoding.
+const MIN_SAVED_SHARE: usize = 8;
+/// Rows that tell whether floats are worth encoding: the most of these that are a quarter of the array at most.
+const SAMPLE_ROWS: [usize; 2] = [4 << 10, 1 << 10];
 /// Buffers begin at multiples of this.
 const ALIGNMENT: usize = 64;
 
@@ -59,7 +59,7 @@ const ENCODINGS: &[&str] = &[
     "fastlanes.for",
 ];
 
-static SESSION: LazyLock<VortexSession> = LazyLock::new(|| {
+pub(crate) static SESSION: LazyLock<VortexSession> = LazyLock::new(|| {
     let session = vortex_array::array_session().with::<vortex_btrblocks::CompressionSession>();
     vortex_arrow::initialize(&session);
     // Without an edition that is enabled nothing is compressed.
@@ -122,7 +122,7 @@ pub enum Comparison {
     Gt,
     /// The row's is greater or equal.
     GtEq,
-    /// The row's matches the pattern. Only for strings, and for patterns that are a text with `%` behind it, or on both sides.
+    /// The row's matches the pattern. Only for strings.
     Like,
     /// The row's does not match the pattern.
     NotLike,
@@ -131,19 +131,19 @@ pub enum Comparison {
 /// Rows of a column, encoded.
 #[derive(Clone)]
 pub struct EncodedArray {
-    array: vortex_array::ArrayRef,
+    decoder: Arc<Decoder>,
     bytes: ByteBuffer,
     plain_bytes: usize,
 }
 
 impl std::fmt::Debug for EncodedArray {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} rows in {} bytes as {}", self.rows(), self.bytes.len(), self.array.encoding_id())
+        write!(f, "{} rows in {} bytes as {}", self.rows(), self.bytes.len(), self.decoder)
     }
 }
 
 impl EncodedArray {
-    /// Encodes an array; `None` where that cannot be, or does not make it smaller.
+    /// Encodes an array; `None` where that cannot be, or does not make it an eighth smaller.
     ///
     /// CPU-bound: 0.5 GB/s.
     pub fn encode(array: &ArrayRef) -> Option<Self> {
@@ -152,18 +152,12 @@ impl EncodedArray {
             return None;
         }
         // Measurements seldom shrink, and finding that out hashes every value. So a sample is tried first.
-        if array.data_type().is_floating() && array.len() >= 4 * SAMPLE_ROWS {
-            Self::encode(&array.slice(array.len() / 2, SAMPLE_ROWS))?;
+        if let Some(rows) = SAMPLE_ROWS.into_iter().find(|rows| array.data_type().is_floating() && array.len() >= 4 * rows) {
+            let sample = array.slice(array.len() / 2, rows);
+            let bytes = copied_bytes(&sample);
+            compress(&sample, bytes - bytes / (2 * MIN_SAVED_SHARE))?;
         }
-        let mut context = SESSION.create_execution_ctx();
-        let plain = SESSION.arrow().from_arrow_array(array.clone(), true).ok()?;
-        let encoded = COMPRESSOR.compress(&plain, &mut context).ok()?;
-        let options = SerializeOptions { offset: 0, include_padding: true };
-        let parts = encoded.serialize(&WRITE_CONTEXT, &SESSION, &options).ok()?;
-        let len = parts.iter().map(vortex_buffer::Buffer::len).sum();
-        if len + OVERHEAD_BYTES >= plain_bytes {
-            return None;
-        }
+        let (parts, len) = compress(array, plain_bytes - plain_bytes / MIN_SAVED_SHARE - OVERHEAD_BYTES)?;
         let mut bytes = ByteBufferMut::with_capacity_aligned(len, Alignment::new(ALIGNMENT));
         for part in &parts {
             bytes.extend_from_slice(part);
@@ -183,18 +177,18 @@ impl EncodedArray {
     pub(crate) fn to_own_memory(&self) -> Result<Self> {
         let mut bytes = ByteBufferMut::with_capacity_aligned(self.bytes.len(), Alignment::new(ALIGNMENT));
         bytes.extend_from_slice(&self.bytes);
-        Self::open_as(bytes.freeze(), self.rows(), self.array.dtype(), self.plain_bytes)
+        Self::open(bytes.freeze(), self.rows(), &self.decoder.data_type, self.plain_bytes)
     }
 
     fn open(bytes: ByteBuffer, rows: usize, data_type: &DataType, plain_bytes: usize) -> Result<Self> {
         let dtype = SESSION.arrow().from_arrow_field(&Field::new("", data_type.clone(), true)).map_err(|e| failed(&e))?;
-        Self::open_as(bytes, rows, &dtype, plain_bytes)
+        let array = SerializedArray::try_from(bytes.clone()).map_err(|e| failed(&e))?;
+        let array = array.decode(&dtype, rows, &READ_CONTEXT, &SESSION).map_err(|e| failed(&e))?;
+        Ok(Self { decoder: Arc::new(Decoder::new(array, data_type)), bytes, plain_bytes })
     }
 
-    fn open_as(bytes: ByteBuffer, rows: usize, dtype: &DType, plain_bytes: usize) -> Result<Self> {
-        let array = SerializedArray::try_from(bytes.clone()).map_err(|e| failed(&e))?;
-        let array = array.decode(dtype, rows, &READ_CONTEXT, &SESSION).map_err(|e| failed(&e))?;
-        Ok(Self { array, bytes, plain_bytes })
+    pub(crate) fn decoder(&self) -> &Decoder {
+        &self.decoder
     }
 
     /// The bytes it rests as, shared.
@@ -204,12 +198,12 @@ impl EncodedArray {
 
     /// Rows.
     pub fn rows(&self) -> usize {
-        self.array.len()
+        self.decoder.rows()
     }
 
     /// Bytes of memory it takes.
     pub fn weight_bytes(&self) -> usize {
-        self.bytes.len() + OVERHEAD_BYTES
+        self.bytes.len() + self.decoder.weight_bytes() + OVERHEAD_BYTES
     }
 
     /// Bytes it takes as Arrow, about.
@@ -219,54 +213,32 @@ impl EncodedArray {
 
     /// Whether its values are a dictionary's: then it can be read as one.
     pub fn is_dictionary(&self) -> bool {
-        self.array.is::<Dict>()
+        self.decoder.array.is::<Dict>()
     }
 
     /// Some of its rows as an array: those of `rows` for which `mask`, which begins with the first of them, is true.
     pub fn read(&self, rows: Range<usize>, mask: Option<&BooleanBuffer>, data_type: &DataType) -> Result<ArrayRef> {
-        let mut array = self.array.slice(rows).map_err(|e| failed(&e))?;
-        if let Some(mask) = mask {
-            array = array.filter(Mask::from_buffer(BitBuffer::from(mask.clone()))).map_err(|e| failed(&e))?;
-        }
-        plain(array, data_type)
+        self.decoder.read(&Rows::new(rows, mask), data_type)
     }
 
     /// Rows in any order, repeats included.
     pub fn take(&self, rows: &UInt32Array, data_type: &DataType) -> Result<ArrayRef> {
-        let rows = vortex_buffer::Buffer::<u32>::from_arrow_scalar_buffer(rows.values().clone()).into_array();
-        plain(self.array.take(rows).map_err(|e| failed(&e))?, data_type)
+        self.decoder.read(&Rows::Listed(rows.values().to_vec()), data_type)
     }
 
     /// The rows whose value compares so with that of `value`, an array of one row; none of them NULL.
     pub fn compare(&self, comparison: Comparison, value: &ArrayRef) -> Result<BooleanBuffer> {
-        let mut context = SESSION.create_execution_ctx();
-        let mut compared = || {
-            let value = SESSION.arrow().from_arrow_array(value.clone(), true)?.execute_scalar(0, &mut context)?;
-            let value = ConstantArray::new(value, self.array.len()).into_array();
-            let compare = |operator| self.array.binary(value.clone(), operator);
-            let like = |negated| {
-                let options = LikeOptions { negated, case_insensitive: false };
-                Ok(Like::try_new(self.array.clone(), value.clone(), options)?.into_array())
-            };
-            let compared = match comparison {
-                Comparison::Eq => compare(Operator::Eq),
-                Comparison::NotEq => compare(Operator::NotEq),
-                Comparison::Lt => compare(Operator::Lt),
-                Comparison::LtEq => compare(Operator::Lte),
-                Comparison::Gt => compare(Operator::Gt),
-                Comparison::GtEq => compare(Operator::Gte),
-                Comparison::Like => like(false),
-                Comparison::NotLike => like(true),
-            };
-            compared?.fill_null(false)?.execute::<Mask>(&mut context)
-        };
-        Ok(compared().map_err(|e| failed(&e))?.into_bit_buffer().into())
+        PieceList::from_iter([Piece::Encoded(self.clone())]).rows_comparing(comparison, value, None)
     }
 }
 
-fn plain(array: vortex_array::ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
-    let field = Field::new("", data_type.clone(), true);
-    SESSION.arrow().execute_arrow(array, Some(&field), &mut SESSION.create_execution_ctx()).map_err(|e| failed(&e))
+/// The parts of an array's encoding and their bytes, if these are fewer than `max_bytes`.
+fn compress(array: &ArrayRef, max_bytes: usize) -> Option<(Vec<ByteBuffer>, usize)> {
+    let plain = SESSION.arrow().from_arrow_array(array.clone(), true).ok()?;
+    let encoded = COMPRESSOR.compress(&plain, &mut SESSION.create_execution_ctx()).ok()?;
+    let parts = encoded.serialize(&WRITE_CONTEXT, &SESSION, &SerializeOptions { offset: 0, include_padding: true }).ok()?;
+    let len = parts.iter().map(vortex_buffer::Buffer::len).sum();
+    (len < max_bytes).then_some((parts, len))
 }
 
 /// Types whose values come back as they were: seen for each by a test.
@@ -303,7 +275,7 @@ fn is_encodable(data_type: &DataType) -> bool {
     )
 }
 
-fn failed(error: &dyn std::fmt::Display) -> Error {
+pub(crate) fn failed(error: &dyn std::fmt::Display) -> Error {
     Error::internal(format!("encoded rows: {error}"))
 }
 

@@ -7,25 +7,46 @@
 //! ```
 //!
 //! A chunk is first what was read: Parquet pages. If it is of use again, it is encoded in pieces, which are smaller, are read several times
-//! as fast, and can be compared with a value and asked for single rows as they are.
+//! as fast, and can be filtered, grouped and asked for single rows as they are.
 //!
-//! Reading order: [`Selection`] (which rows), [`Chunk`], [`ParquetChunk`], [`EncodedArray`].
+//! Reading order: [`Selection`] (which rows), [`Chunk`], [`ParquetChunk`], [`EncodedArray`], `decoder.rs` (kernels for the encodings),
+//! `filter.rs`, [`PieceReader`] and [`Form`] (what aggregation computes on).
 
+// Only inlined code is compiled for the instructions that `vectorized` chooses.
+#![allow(clippy::inline_always)]
+
+mod assembly;
+mod bits;
 mod byte_segments;
 mod chunk;
+mod decoder;
 mod encoded;
+mod filter;
+mod form;
+mod instructions;
+mod key_set;
+mod keys;
+mod lane;
 mod leaves;
 mod parquet;
+mod reader;
 mod row_limit;
+mod rows;
 mod selection;
 mod size;
 mod wire;
 
+pub use bits::expand_mask;
 pub use byte_segments::ByteSegments;
 pub use chunk::{Chunk, ColumnReader, Encoding, PIECE_ROWS, Piece, PieceList};
 pub use encoded::{Comparison, EncodedArray};
+pub use form::{Form, Integers, Offsets};
+pub use instructions::{instruction_set, use_baseline_instructions, vectorized};
+pub use key_set::{KeySet, KeySetBuilder};
+pub use keys::is_integer_like;
 pub use leaves::{children, leaf_types, map_children, map_leaves};
 pub use parquet::ParquetChunk;
+pub use reader::PieceReader;
 pub use row_limit::check_row_limit;
 pub use selection::Selection;
 pub use size::{compact, copied_bytes, copied_bytes_with, copy, held_bytes};

@@ -6,6 +6,8 @@ use arrow::array::BooleanBufferBuilder;
 use arrow::buffer::BooleanBuffer;
 use parquet::arrow::arrow_reader::RowSelection;
 
+use crate::bits;
+
 /// Rows of a row group, in order: a range of them, or those of a range for which a filter is true. Plain data: a reader that pauses keeps
 /// what is left of it, and nothing else.
 #[derive(Clone, Debug)]
@@ -71,11 +73,7 @@ impl Selection {
             None => rows,
             Some(_) if rows == self.selected => self.range.len(),
             Some(_) if rows == 0 => 0,
-            Some(mask) => {
-                let rest = mask.slice(self.range.start, self.range.len());
-                // The last one is there: more than `rows` are set.
-                rest.set_indices().nth(rows - 1).map_or(rest.len(), |last| last + 1)
-            }
+            Some(mask) => bits::end_of_first(&mask.slice(self.range.start, self.range.len()), rows),
         };
         let end = self.range.start + len;
         let front = Self { range: self.range.start..end, mask: self.mask.clone(), selected: rows };

@@ -1,0 +1,139 @@
+//! Direct access to Vortex's encodings.
+//!
+//! Vortex executes a tree of encodings one node at a time, with an array between any two. Here the tree is parsed once, when a piece is
+//! opened, and kernels go from the stored bytes to the result in steps that stay in the processor's cache. Vortex still decodes what has
+//! no [`Layout`] here.
+//!
+//! Reading order: `tree.rs`, `packed.rs`, `numbers.rs`, `parse.rs`.
+
+mod dictionary;
+mod fsst;
+mod nulls;
+mod numbers;
+mod packed;
+mod parse;
+mod patches;
+mod runs;
+mod tree;
+
+use arrow::array::ArrayRef;
+use arrow::datatypes::{DataType, Field};
+use flightcache_proto::Result;
+use vortex_array::{IntoArray as _, VortexSessionExecute as _};
+use vortex_arrow::ArrowSessionExt as _;
+use vortex_buffer::BitBuffer;
+use vortex_mask::Mask;
+
+pub(crate) use self::dictionary::{DecodedValues, Dictionary};
+use self::fsst::Fsst;
+pub(crate) use self::numbers::Numbers;
+pub(crate) use self::tree::Tree;
+use crate::assembly::{Assembly, is_text};
+use crate::encoded::{SESSION, failed};
+use crate::rows::Rows;
+
+/// Longer arrays stay with Vortex. No piece is as long, and positions fit 32 bits.
+const MAX_ROWS: usize = 1 << 20;
+
+/// An encoded array, ready to be read.
+pub(crate) struct Decoder {
+    pub(crate) array: vortex_array::ArrayRef,
+    pub(crate) data_type: DataType,
+    pub(crate) layout: Layout,
+}
+
+/// What kernels know of an array's encoding.
+pub(crate) enum Layout {
+    /// Integer-like values or floats, in any nesting of the encodings for numbers.
+    Numbers(Box<Numbers>),
+    Dictionary(Box<Dictionary>),
+    Fsst(Box<Fsst>),
+    /// NULL in each row, or one value that is no number.
+    Constant,
+    Other,
+}
+
+/// The nesting of encodings that kernels read, such as `dictionary(runs(packed), fsst)`. What Vortex reads has Vortex's name.
+impl std::fmt::Display for Decoder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.layout {
+            Layout::Numbers(numbers) => write!(f, "{}", numbers.tree),
+            Layout::Dictionary(dictionary) => write!(f, "dictionary({}, {})", dictionary.codes.tree, dictionary.values),
+            Layout::Fsst(_) => write!(f, "fsst"),
+            Layout::Constant | Layout::Other => write!(f, "{}", self.array.encoding_id()),
+        }
+    }
+}
+
+impl Decoder {
+    pub(crate) fn new(array: vortex_array::ArrayRef, data_type: &DataType) -> Self {
+        let layout = (array.len() <= MAX_ROWS).then(|| parse::layout(&array, data_type)).flatten().unwrap_or(Layout::Other);
+        Self { array, data_type: data_type.clone(), layout }
+    }
+
+    pub(crate) fn rows(&self) -> usize {
+        self.array.len()
+    }
+
+    /// Bytes that it comes to hold beside the piece's buffer and a few nodes.
+    pub(crate) fn weight_bytes(&self) -> usize {
+        match &self.layout {
+            Layout::Numbers(numbers) => numbers.weight_bytes(),
+            Layout::Dictionary(dictionary) => dictionary.codes.weight_bytes() + dictionary.values.weight_bytes(),
+            Layout::Fsst(fsst) => fsst.lengths.weight_bytes(),
+            Layout::Constant | Layout::Other => 0,
+        }
+    }
+
+    /// Its numbers, if they are of this type.
+    pub(crate) fn numbers(&self, data_type: &DataType) -> Option<&Numbers> {
+        match &self.layout {
+            Layout::Numbers(numbers) if self.data_type == *data_type => Some(numbers),
+            _ => None,
+        }
+    }
+
+    /// Whether rows are read as this type without Vortex.
+    pub(crate) fn is_direct(&self, data_type: &DataType) -> bool {
+        match (&self.layout, data_type) {
+            (Layout::Numbers(_), _) => self.data_type == *data_type,
+            (Layout::Dictionary(_), DataType::Dictionary(key, _)) => **key == DataType::Int32,
+            (Layout::Dictionary(_), _) => true,
+            (Layout::Fsst(_), _) => is_text(data_type),
+            (Layout::Constant | Layout::Other, _) => false,
+        }
+    }
+
+    pub(crate) fn read(&self, rows: &Rows, data_type: &DataType) -> Result<ArrayRef> {
+        let mut assembly = Assembly::new(data_type, rows.len());
+        self.append(rows, &mut DecodedValues::default(), &mut assembly)?;
+        assembly.finish()
+    }
+
+    pub(crate) fn append(&self, rows: &Rows, decoded: &mut DecodedValues, assembly: &mut Assembly<'_>) -> Result<()> {
+        if !rows.are_within(self.rows()) {
+            return Err(failed(&"a row is out of range"));
+        }
+        let is_direct = self.is_direct(assembly.data_type());
+        match &self.layout {
+            _ if rows.len() == 0 => Ok(()),
+            Layout::Numbers(numbers) if is_direct => numbers.append(rows, assembly),
+            Layout::Dictionary(dictionary) if is_direct => dictionary.append(rows, decoded, assembly),
+            Layout::Fsst(fsst) if is_direct => fsst.append(rows, assembly),
+            _ => assembly.push(self.read_with_vortex(rows, assembly.data_type())?),
+        }
+    }
+
+    fn read_with_vortex(&self, rows: &Rows, data_type: &DataType) -> Result<ArrayRef> {
+        let array = match rows {
+            Rows::Range(range) => self.array.slice(range.clone()),
+            Rows::Masked { range, mask, .. } => {
+                self.array.slice(range.clone()).and_then(|array| array.filter(Mask::from_buffer(BitBuffer::from(mask.clone()))))
+            }
+            Rows::Listed(positions) => self.array.take(vortex_buffer::Buffer::copy_from(positions).into_array()),
+        };
+        let field = Field::new("", data_type.clone(), true);
+        let execute = |array| SESSION.arrow().execute_arrow(array, Some(&field), &mut SESSION.create_execution_ctx());
+        array.and_then(execute).map_err(|e| failed(&e))
+    }
+}

@@ -1,0 +1,147 @@
+//! Strings that are compressed with FSST (Boncz, Neumann and Leis, VLDB 2020).
+//!
+//! Each byte of a compressed string is the code of a symbol of up to eight bytes, or an escape with one literal byte behind it. The codes of
+//! all wanted rows are decompressed as one string, since a loop for each row would mispredict its end.
+
+use flightcache_proto::Result;
+use vortex_fsst::FSSTArray;
+
+use super::numbers::Numbers;
+use super::tree::Tree;
+use crate::assembly::{Assembly, copy_ranges};
+use crate::encoded::failed;
+use crate::instructions::vectorized;
+use crate::rows::{Rows, Step};
+
+const ESCAPE: u8 = 255;
+const MAX_SYMBOL_BYTES: usize = 8;
+/// Eight symbols are written into a window of this size, without a check for each.
+const WINDOW_BYTES: usize = 64 + MAX_SYMBOL_BYTES;
+
+pub(crate) struct Fsst {
+    pub(super) array: FSSTArray,
+    /// Where each row's codes begin, and behind the last row where they end.
+    pub(super) offsets: Tree,
+    /// Bytes of each row, decompressed. It has the column's NULLs.
+    pub(crate) lengths: Numbers,
+}
+
+/// Symbols by code.
+struct Symbols {
+    bytes: [[u8; MAX_SYMBOL_BYTES]; 256],
+    lengths: [u8; 256],
+}
+
+impl Fsst {
+    /// Appends rows to an assembly of `Utf8` or `Binary`.
+    pub(super) fn append(&self, rows: &Rows, assembly: &mut Assembly<'_>) -> Result<()> {
+        let symbols = self.symbols();
+        let texts = assembly.extend_texts(rows.len(), rows.nulls(self.lengths.nulls()?).as_ref())?;
+        let mut row = texts.offsets.len() - 1;
+        let bytes = texts.push_lengths(self.lengths.tree.select::<u32>(rows, 0).into_iter())?;
+        // Lengths are trusted only as far as the codes can fill them.
+        texts.bytes.reserve(bytes.min(self.array.codes_bytes().len() * MAX_SYMBOL_BYTES) + WINDOW_BYTES);
+        let mut gathered = Vec::new();
+        for step in rows.steps() {
+            let codes = self.codes(step, &mut gathered).ok_or_else(|| failed(&"offsets of strings are out of range"))?;
+            row += step.len();
+            let start = texts.bytes.len();
+            let len = texts.offsets[row] as usize - start;
+            texts.bytes.resize(start + len.min(codes.len() * MAX_SYMBOL_BYTES) + WINDOW_BYTES, 0);
+            if symbols.decompress(codes, &mut texts.bytes[start..]) != Some(len) {
+                return Err(failed(&"strings do not have their recorded lengths"));
+            }
+            texts.bytes.truncate(start + len);
+        }
+        Ok(())
+    }
+
+    fn symbols(&self) -> Symbols {
+        let mut symbols = Symbols { bytes: [[0; MAX_SYMBOL_BYTES]; 256], lengths: [0; 256] };
+        for (bytes, symbol) in symbols.bytes.iter_mut().zip(self.array.symbols()) {
+            *bytes = symbol.to_u64().to_le_bytes();
+        }
+        for (length, &stored) in symbols.lengths.iter_mut().zip(self.array.symbol_lengths()) {
+            *length = stored.min(MAX_SYMBOL_BYTES as u8);
+        }
+        symbols
+    }
+
+    /// The codes of a step's rows, one behind the other.
+    fn codes<'a>(&'a self, step: Step<'_>, gathered: &'a mut Vec<u8>) -> Option<&'a [u8]> {
+        let all = self.array.codes_bytes().as_slice();
+        let rows = match step {
+            Step::Range { start, len } => {
+                return all.get(self.offsets.get(start) as usize..self.offsets.get(start + len) as usize);
+            }
+            Step::Ascending(rows) | Step::Unordered(rows) => rows,
+        };
+        let next: Vec<u32> = rows.iter().map(|row| row.wrapping_add(1)).collect();
+        let mut starts = vec![0_u32; rows.len()];
+        let mut ends = vec![0_u32; rows.len()];
+        self.offsets.fill(step, 0, &mut starts);
+        self.offsets.fill(
+            if matches!(step, Step::Ascending(_)) { Step::Ascending(&next) } else { Step::Unordered(&next) },
+            0,
+            &mut ends,
+        );
+        let ranges = starts.iter().zip(&ends).map(|(&start, &end)| (start, end.wrapping_sub(start)));
+        let len = ranges.clone().map(|(_, len)| len as usize).sum();
+        // Only repeated rows can have more codes than the piece.
+        if starts.iter().zip(&ends).any(|(&start, &end)| start > end || end as usize > all.len()) || len > i32::MAX as usize {
+            return None;
+        }
+        gathered.resize(len, 0);
+        copy_ranges(all, ranges, gathered);
+        Some(gathered)
+    }
+}
+
+impl Symbols {
+    /// The bytes written; `None` if `out` has no room for them and a window more, or the codes end with an escape.
+    fn decompress(&self, mut codes: &[u8], out: &mut [u8]) -> Option<usize> {
+        vectorized(
+            #[inline(always)]
+            move || {
+                let mut at = 0_usize;
+                while let Some(&first) = codes.first() {
+                    let window = out.get_mut(at..)?.first_chunk_mut::<WINDOW_BYTES>()?;
+                    let (written, read) = match codes.first_chunk::<8>() {
+                        _ if first == ESCAPE => {
+                            window[0] = *codes.get(1)?;
+                            (1, 2)
+                        }
+                        Some(eight) => match first_escape(*eight) {
+                            8 => (self.write(eight, window), 8),
+                            before => (self.write(&eight[..before], window), before),
+                        },
+                        None => (self.write(&[first], window), 1),
+                    };
+                    at = at.wrapping_add(written);
+                    codes = &codes[read..];
+                }
+                Some(at)
+            },
+        )
+    }
+
+    /// Writes up to eight symbols, each with all its eight bytes; the bytes that count.
+    #[inline(always)]
+    fn write(&self, codes: &[u8], window: &mut [u8; WINDOW_BYTES]) -> usize {
+        let mut at = 0_usize;
+        for &code in codes {
+            window[at % 64..][..MAX_SYMBOL_BYTES].copy_from_slice(&self.bytes[usize::from(code)]);
+            at = at.wrapping_add(usize::from(self.lengths[usize::from(code)]));
+        }
+        at
+    }
+}
+
+/// The position of the first escape, or 8.
+#[inline(always)]
+fn first_escape(codes: [u8; 8]) -> usize {
+    let word = u64::from_le_bytes(codes);
+    // Only in a byte of all ones does adding 1 to the low seven bits carry into a set high bit.
+    let escapes = (word & 0x7f7f_7f7f_7f7f_7f7f).wrapping_add(0x0101_0101_0101_0101) & word & 0x8080_8080_8080_8080;
+    escapes.trailing_zeros() as usize / 8
+}

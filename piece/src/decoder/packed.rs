@@ -1,0 +1,169 @@
+//! Integers that are stored whole, or bit-packed.
+//!
+//! Packed integers are in the layout of `FastLanes` (Afroozeh and Boncz, VLDB 2023). A block of 1,024 values is a table of `BITS` rows and
+//! `1024 / BITS` lanes, where `BITS` is the size of a word. Each lane packs its values into `width` words, and the words of all lanes
+//! alternate. A row of the table is a *segment* of consecutive values, which all lie at the same bit of their lanes. So a segment is
+//! unpacked with the same two shifts for all values, and no code for each width is needed.
+
+use arrow::buffer::ScalarBuffer;
+
+use crate::instructions::vectorized;
+use crate::lane::{Lane, each_lane};
+
+const BLOCK_VALUES: usize = 1024;
+/// The order of a block's groups of 16 values, among the rows of its table.
+const GROUP_ORDER: [u8; 8] = [0, 4, 2, 6, 1, 5, 3, 7];
+
+/// A buffer of unsigned integers.
+pub(super) enum Words {
+    U8(ScalarBuffer<u8>),
+    U16(ScalarBuffer<u16>),
+    U32(ScalarBuffer<u32>),
+    U64(ScalarBuffer<u64>),
+}
+
+/// A word for each value.
+pub(super) struct Plain {
+    pub(super) words: Words,
+    pub(super) is_signed: bool,
+}
+
+/// Whole blocks of values of `width` bits, which is 1 at least and less than a word has.
+pub(super) struct Packed {
+    pub(super) words: Words,
+    pub(super) width: usize,
+}
+
+impl Plain {
+    pub(super) fn get(&self, row: usize) -> u64 {
+        each_lane!(Words, &self.words, words => extended(words[row], self.is_signed))
+    }
+
+    pub(super) fn decode<T: Lane>(&self, start: usize, add: T, out: &mut [T]) {
+        let is_signed = self.is_signed;
+        each_lane!(Words, &self.words, words => {
+            let words = &words[start..start + out.len()];
+            vectorized(#[inline(always)] move || {
+                for (out, &word) in out.iter_mut().zip(words) {
+                    *out = T::truncate(extended(word, is_signed)).plus(add);
+                }
+            });
+        });
+    }
+
+    pub(super) fn gather<T: Lane>(&self, rows: &[u32], add: T, out: &mut [T]) {
+        each_lane!(Words, &self.words, words => {
+            let words: &[_] = words;
+            for (out, &row) in out.iter_mut().zip(rows) {
+                *out = T::truncate(extended(words[row as usize], self.is_signed)).plus(add);
+            }
+        });
+    }
+}
+
+#[inline(always)]
+fn extended<W: Lane>(word: W, is_signed: bool) -> u64 {
+    if is_signed { word.widen_signed() } else { word.widen() }
+}
+
+impl Packed {
+    pub(super) fn get(&self, row: usize) -> u64 {
+        each_lane!(Words, &self.words, words => unpack_one(words, self.width, row).widen())
+    }
+
+    pub(super) fn decode<T: Lane>(&self, start: usize, add: T, out: &mut [T]) {
+        match &self.words {
+            Words::U8(words) => unpack::<_, _, 128>(words, self.width, start, add, out),
+            Words::U16(words) => unpack::<_, _, 64>(words, self.width, start, add, out),
+            Words::U32(words) => unpack::<_, _, 32>(words, self.width, start, add, out),
+            Words::U64(words) => unpack::<_, _, 16>(words, self.width, start, add, out),
+        }
+    }
+
+    pub(super) fn gather<T: Lane>(&self, rows: &[u32], add: T, out: &mut [T]) {
+        let width = self.width;
+        each_lane!(Words, &self.words, words => {
+            let words: &[_] = words;
+            vectorized(#[inline(always)] move || {
+                for (out, &row) in out.iter_mut().zip(rows) {
+                    *out = T::truncate(unpack_one(words, width, row as usize).widen()).plus(add);
+                }
+            });
+        });
+    }
+}
+
+/// Where a value lies in its lane: the words with its first and last bit, counted over all blocks, and the position of the first bit.
+#[inline(always)]
+fn locate<W: Lane>(width: usize, row: usize) -> (usize, usize, usize) {
+    let segment = row % BLOCK_VALUES - row % (BLOCK_VALUES / W::BITS);
+    let table_row = usize::from(GROUP_ORDER[segment % 128 / 16]) * 8 + segment / 128;
+    let bit = (row / BLOCK_VALUES * W::BITS).wrapping_add(table_row).wrapping_mul(width);
+    (bit / W::BITS, bit.wrapping_add(width).wrapping_sub(1) / W::BITS, bit % W::BITS)
+}
+
+/// The bits from `shift` on. If a value lies in one word, `high` is that word too, and its bits land above the value's.
+#[inline(always)]
+fn joined<W: Lane>(low: W, high: W, shift: usize) -> W {
+    low.right(shift) | high.left(W::BITS.wrapping_sub(shift))
+}
+
+#[inline(always)]
+fn low_bits<W: Lane>(width: usize) -> W {
+    W::truncate(1_u64.left(width).wrapping_sub(1))
+}
+
+#[inline(always)]
+fn unpack_one<W: Lane>(words: &[W], width: usize, row: usize) -> W {
+    let lanes = BLOCK_VALUES / W::BITS;
+    let (low, high, shift) = locate::<W>(width, row);
+    let lane = row % lanes;
+    joined(words[low.wrapping_mul(lanes) | lane], words[high.wrapping_mul(lanes) | lane], shift) & low_bits(width)
+}
+
+#[inline(always)]
+fn unpack_segment<W: Lane, T: Lane, const LANES: usize>(words: &[[W; LANES]], width: usize, row: usize, add: T) -> [T; LANES] {
+    let (low, high, shift) = locate::<W>(width, row);
+    let low = &words[low];
+    let high = &words[high];
+    let mask = low_bits::<W>(width);
+    let mut values = [add; LANES];
+    for lane in 0..LANES {
+        values[lane] = T::truncate((joined(low[lane], high[lane], shift) & mask).widen()).plus(add);
+    }
+    values
+}
+
+fn unpack<W: Lane, T: Lane, const LANES: usize>(words: &[W], width: usize, start: usize, add: T, out: &mut [T]) {
+    let (words, _) = words.as_chunks::<LANES>();
+    let (head, rest) = out.split_at_mut((start.next_multiple_of(LANES) - start).min(out.len()));
+    let (segments, tail) = rest.as_chunks_mut::<LANES>();
+    let first = start + head.len();
+    for (row, part) in [(start, head), (first + segments.len() * LANES, tail)] {
+        if !part.is_empty() {
+            let mut whole = [[add; LANES]];
+            unpack_segments(words, width, row, add, &mut whole);
+            part.copy_from_slice(&whole[0][row % LANES..][..part.len()]);
+        }
+    }
+    unpack_segments(words, width, first, add, segments);
+}
+
+#[inline(never)]
+fn unpack_segments<W: Lane, T: Lane, const LANES: usize>(
+    words: &[[W; LANES]],
+    width: usize,
+    mut row: usize,
+    add: T,
+    segments: &mut [[T; LANES]],
+) {
+    vectorized(
+        #[inline(always)]
+        move || {
+            for segment in segments {
+                *segment = unpack_segment(words, width, row, add);
+                row = row.wrapping_add(LANES);
+            }
+        },
+    );
+}

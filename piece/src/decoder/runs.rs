@@ -1,0 +1,111 @@
+//! Runs of equal values, by their ends.
+
+use std::ops::Range;
+
+use super::tree::Tree;
+use crate::bits;
+use crate::instructions::vectorized;
+use crate::lane::Lane;
+use crate::rows::Rows;
+
+pub(crate) struct Runs {
+    /// The row behind each run, ascending.
+    pub(super) ends: Tree,
+    pub(crate) values: Tree,
+    /// Runs: one at least.
+    pub(crate) len: usize,
+}
+
+impl Runs {
+    fn run_of(&self, row: usize) -> usize {
+        self.ends.lower_bound(self.len - 1, row + 1)
+    }
+
+    /// The runs that hold rows of a range, which is not empty.
+    fn runs_of(&self, rows: Range<usize>) -> Range<usize> {
+        self.run_of(rows.start)..self.run_of(rows.end - 1) + 1
+    }
+
+    pub(super) fn decode<T: Lane>(&self, start: usize, add: u64, out: &mut [T]) {
+        let runs = Rows::Range(self.runs_of(start..start + out.len()));
+        let ends = self.ends.select::<u32>(&runs, (start as u64).wrapping_neg());
+        let values = self.values.select::<T>(&runs, add);
+        vectorized(
+            #[inline(always)]
+            move || {
+                let mut at = 0_usize;
+                for (&end, &value) in ends.iter().zip(&values) {
+                    let end = (end as usize).min(out.len());
+                    // A short run is written as if it had this length, and the next one overwrites the excess: lengths are hard to predict.
+                    let short = if T::BITS == 64 { 8 } else { 16 };
+                    if end.wrapping_sub(at) <= short
+                        && let Some(run) = out[at..].get_mut(..short)
+                    {
+                        run.fill(value);
+                    } else {
+                        for out in &mut out[at..end] {
+                            *out = value;
+                        }
+                    }
+                    at = end;
+                }
+            },
+        );
+    }
+
+    pub(super) fn gather<T: Lane>(&self, rows: &[u32], add: u64, out: &mut [T]) {
+        for (out, &row) in out.iter_mut().zip(rows) {
+            *out = T::truncate(self.values.get(self.run_of(row as usize)).wrapping_add(add));
+        }
+    }
+
+    /// The runs that hold some of the rows of `range`, or of `selected` among them, and where each ends among those rows.
+    pub(crate) fn cut(&self, range: Range<usize>, selected: Option<&[u32]>) -> (Rows, Vec<u32>) {
+        let runs = self.runs_of(range.clone());
+        let Some(selected) = selected else {
+            let runs = Rows::Range(runs);
+            let mut ends = self.ends.select::<u32>(&runs, (range.start as u64).wrapping_neg());
+            if let Some(last) = ends.last_mut() {
+                *last = range.len() as u32;
+            }
+            return (runs, ends);
+        };
+        let mut kept = Vec::new();
+        let mut ends = Vec::new();
+        let mut at = 0;
+        for (run, end) in runs.clone().zip(self.ends.select::<u32>(&Rows::Range(runs), 0)) {
+            let inside = selected[at..].iter().take_while(|&&row| row < end).count();
+            if inside > 0 {
+                at += inside;
+                kept.push(run as u32);
+                ends.push(at as u32);
+            }
+        }
+        (Rows::Listed(kept), ends)
+    }
+
+    /// Clears the rows of each run whose bit in `found` is not set.
+    ///
+    /// 1. Find the runs whose bit differs from the next one's. Only their ends are decoded.
+    /// 2. Mark these ends in a mask of rows.
+    /// 3. A row is found if the marks up to it are odd in number, which is a prefix sum of XOR.
+    pub(crate) fn narrow(&self, found: &[u64], words: &mut [u64]) {
+        let changed = |at: usize| found[at] ^ (found[at] >> 1 | found.get(at + 1).map_or(0, |next| next << 63));
+        let changes: Vec<u64> = (0..found.len()).map(changed).collect();
+        let mut marks = vec![0_u64; words.len()];
+        for end in self.ends.select::<u32>(&Rows::Listed(bits::positions(&changes, 0)), 0) {
+            if let Some(word) = marks.get_mut(end as usize / 64) {
+                *word ^= 1 << (end % 64);
+            }
+        }
+        let mut carry = (found[0] & 1).wrapping_neg();
+        for (word, mut odd) in words.iter_mut().zip(marks) {
+            for shift in [1, 2, 4, 8, 16, 32] {
+                odd ^= odd << shift;
+            }
+            odd ^= carry;
+            carry = (odd >> 63).wrapping_neg();
+            *word &= odd;
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Encodings of numbers, which nest.
+//!
+//! A tree has a 64-bit value for each row, NULL or not: an integer in two's complement, or the bits of a float. It is decoded straight
+//! into the lane that the caller wants, with a constant added, so a frame of reference costs no pass of its own.
+
+use super::packed::{Packed, Plain};
+use super::patches::Patches;
+use super::runs::Runs;
+use crate::instructions::vectorized;
+use crate::lane::Lane;
+use crate::rows::{Rows, STEP_ROWS, Step};
+
+pub(crate) struct Tree(pub(super) Node);
+
+pub(super) enum Node {
+    Constant(u64),
+    Plain(Plain),
+    Packed(Packed),
+    /// A frame of reference.
+    Shifted {
+        base: u64,
+        offsets: Box<Tree>,
+    },
+    ZigZag(Box<Tree>),
+    Patched {
+        most: Box<Tree>,
+        patches: Box<Patches>,
+    },
+    Runs(Box<Runs>),
+    /// `high * factor + low`: the parts of a timestamp.
+    Scaled {
+        high: Box<Tree>,
+        factor: u64,
+        low: Box<Tree>,
+    },
+    /// ALP: each integer times both factors, in this order.
+    Doubles {
+        integers: Box<Tree>,
+        factors: [f64; 2],
+    },
+    Singles {
+        integers: Box<Tree>,
+        factors: [f32; 2],
+    },
+}
+
+impl std::fmt::Display for Tree {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.0 {
+            Node::Constant(_) => write!(f, "constant"),
+            Node::Plain(_) => write!(f, "plain"),
+            Node::Packed(packed) => write!(f, "packed {}", packed.width),
+            Node::Shifted { offsets, .. } => write!(f, "shifted({offsets})"),
+            Node::ZigZag(folded) => write!(f, "zigzag({folded})"),
+            Node::Patched { most, .. } => write!(f, "patched({most})"),
+            Node::Runs(runs) => write!(f, "runs({})", runs.values),
+            Node::Scaled { high, low, .. } => write!(f, "scaled({high}, {low})"),
+            Node::Doubles { integers, .. } | Node::Singles { integers, .. } => write!(f, "alp({integers})"),
+        }
+    }
+}
+
+impl Tree {
+    pub(crate) fn as_runs(&self) -> Option<&Runs> {
+        if let Node::Runs(runs) = &self.0 { Some(runs) } else { None }
+    }
+
+    /// The values of `rows`, plus `add`.
+    pub(crate) fn select<T: Lane>(&self, rows: &Rows, add: u64) -> Vec<T> {
+        let mut values = Vec::with_capacity(rows.len());
+        self.append(rows, add, &mut values);
+        values
+    }
+
+    /// Appends the values of `rows`, plus `add`.
+    pub(crate) fn append<T: Lane>(&self, rows: &Rows, add: u64, out: &mut Vec<T>) {
+        for step in rows.steps() {
+            let at = out.len();
+            out.resize(at + step.len(), T::default());
+            self.fill(step, add, &mut out[at..]);
+        }
+    }
+
+    /// Writes the values of a step, plus `add`, to `out`, which has its length.
+    pub(crate) fn fill<T: Lane>(&self, step: Step<'_>, add: u64, out: &mut [T]) {
+        match step {
+            Step::Ascending(rows) if self.is_dense(rows) => self.fill_by_windows(rows, add, out),
+            _ => self.evaluate(step, add, out),
+        }
+    }
+
+    /// The value of one row.
+    pub(crate) fn get(&self, row: usize) -> u64 {
+        match &self.0 {
+            Node::Constant(value) => *value,
+            Node::Plain(plain) => plain.get(row),
+            Node::Packed(packed) => packed.get(row),
+            Node::Shifted { base, offsets } => offsets.get(row).wrapping_add(*base),
+            _ => {
+                let mut value = [0];
+                self.evaluate(Step::Unordered(&[row as u32]), 0, &mut value);
+                value[0]
+            }
+        }
+    }
+
+    /// The first of `len` ascending values that is `value` or more; `len` if there is none.
+    pub(super) fn lower_bound(&self, len: usize, value: usize) -> usize {
+        let mut range = 0..len;
+        while !range.is_empty() {
+            let middle = range.start.midpoint(range.end);
+            range = if self.get(middle) < value as u64 { middle + 1..range.end } else { range.start..middle };
+        }
+        range.start
+    }
+
+    /// About how many consecutive rows are decoded in the time that one single row takes.
+    fn single_row_cost(&self) -> usize {
+        match &self.0 {
+            Node::Constant(_) | Node::Plain(_) => 0,
+            Node::Packed(_) => 8,
+            Node::Runs(_) => 128,
+            Node::Patched { most, .. } => most.single_row_cost().max(8),
+            Node::Scaled { high, low, .. } => high.single_row_cost().max(low.single_row_cost()),
+            Node::Shifted { offsets: child, .. }
+            | Node::ZigZag(child)
+            | Node::Doubles { integers: child, .. }
+            | Node::Singles { integers: child, .. } => child.single_row_cost(),
+        }
+    }
+
+    /// Whether it is faster to decode the rows between these too.
+    fn is_dense(&self, rows: &[u32]) -> bool {
+        matches!(rows, [first, .., last] if ((last - first) as usize) < rows.len() * self.single_row_cost())
+    }
+
+    /// Decodes windows of consecutive rows, and picks from them.
+    fn fill_by_windows<T: Lane>(&self, mut rows: &[u32], add: u64, mut out: &mut [T]) {
+        let mut window = [T::default(); STEP_ROWS];
+        while let Some(&first) = rows.first() {
+            // Aligned windows begin with a whole segment of packed values.
+            let start = first as usize / 128 * 128;
+            let (here, later) = rows.split_at(rows.partition_point(|&row| (row as usize) < start + STEP_ROWS));
+            let len = here[here.len() - 1] as usize + 1 - start;
+            self.evaluate(Step::Range { start, len }, add, &mut window[..len]);
+            let (picked, rest) = out.split_at_mut(here.len());
+            for (value, &row) in picked.iter_mut().zip(here) {
+                *value = window[(row as usize).wrapping_sub(start) % STEP_ROWS];
+            }
+            rows = later;
+            out = rest;
+        }
+    }
+
+    /// Computes exactly the rows of a step.
+    fn evaluate<T: Lane>(&self, step: Step<'_>, add: u64, out: &mut [T]) {
+        let added = T::truncate(add);
+        match (&self.0, step) {
+            (Node::Constant(value), _) => out.fill(T::truncate(*value).plus(added)),
+            (Node::Plain(plain), Step::Range { start, .. }) => plain.decode(start, added, out),
+            (Node::Plain(plain), Step::Ascending(rows) | Step::Unordered(rows)) => plain.gather(rows, added, out),
+            (Node::Packed(packed), Step::Range { start, .. }) => packed.decode(start, added, out),
+            (Node::Packed(packed), Step::Ascending(rows) | Step::Unordered(rows)) => packed.gather(rows, added, out),
+            (Node::Runs(runs), Step::Range { start, .. }) => runs.decode(start, add, out),
+            (Node::Runs(runs), Step::Ascending(rows) | Step::Unordered(rows)) => runs.gather(rows, add, out),
+            (Node::Shifted { base, offsets }, _) => offsets.evaluate(step, add.wrapping_add(*base), out),
+            (Node::Patched { most, patches }, _) => {
+                most.evaluate(step, add, out);
+                patches.apply(step, add, out);
+            }
+            (Node::ZigZag(folded), _) => {
+                // The shift needs the bits that a narrow lane would drop.
+                let mut wide = vec![0_u64; out.len()];
+                folded.evaluate(step, 0, &mut wide);
+                combine(out, &wide, move |_, value| T::truncate(value >> 1 ^ (value & 1).wrapping_neg()).plus(added));
+            }
+            (Node::Scaled { high, factor, low }, _) => {
+                if let Node::Constant(high) = high.0 {
+                    return low.evaluate(step, add.wrapping_add(high.wrapping_mul(*factor)), out);
+                }
+                let mut highs = vec![T::default(); out.len()];
+                high.fill(step, 0, &mut highs);
+                low.fill(step, add, out);
+                let factor = T::truncate(*factor);
+                combine(out, &highs, move |low, high| high.times(factor).plus(low));
+            }
+            (&Node::Doubles { ref integers, factors: [up, down] }, _) => {
+                integers.evaluate(step, 0, out);
+                convert(out, move |value| T::truncate((value.widen() as i64 as f64 * up * down).to_bits()));
+            }
+            (&Node::Singles { ref integers, factors: [up, down] }, _) => {
+                integers.evaluate(step, 0, out);
+                convert(out, move |value| T::truncate((value.widen() as i32 as f32 * up * down).to_bits().into()));
+            }
+        }
+    }
+}
+
+fn convert<T: Lane>(values: &mut [T], function: impl Fn(T) -> T) {
+    vectorized(
+        #[inline(always)]
+        move || {
+            for value in values {
+                *value = function(*value);
+            }
+        },
+    );
+}
+
+fn combine<T: Lane, U: Lane>(values: &mut [T], others: &[U], function: impl Fn(T, U) -> T) {
+    vectorized(
+        #[inline(always)]
+        move || {
+            for (value, &other) in values.iter_mut().zip(others) {
+                *value = function(*value, other);
+            }
+        },
+    );
+}

@@ -1,0 +1,263 @@
+//! Filters on pieces.
+//!
+//! Each takes the rows that are still in question, `within`, and returns those of them that pass. Both masks have a bit for each row of the
+//! list. Rows that are out of question are mostly not decoded. Values have the column's type, and compare as in Arrow's kernels.
+//!
+//! Each filter is a test of decoded arrays, which works for any piece (`values.rs`). Most also have a test of keys, which runs on encoded
+//! integers (`keys.rs`).
+
+mod keys;
+mod like;
+mod list;
+mod values;
+
+use std::ops::Bound;
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _, Datum, Scalar};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::cast;
+use arrow::compute::kernels::{cmp, comparison};
+use arrow::datatypes::DataType;
+use flightcache_proto::Result;
+
+use self::keys::{KeyTest, narrow_by_pairs};
+use self::like::Pattern;
+use self::list::SortedList;
+use self::values::{Test, by_rows};
+use crate::assembly::{Assembly, text_parts};
+use crate::bits;
+use crate::chunk::{Piece, PieceList};
+use crate::decoder::Layout;
+use crate::encoded::{Comparison, failed};
+use crate::key_set::KeySet;
+use crate::keys::Keys;
+use crate::reader::PieceReader;
+use crate::rows::Rows;
+
+impl PieceList {
+    /// The rows whose value compares so with that of `value`, an array of one row. NULL passes no comparison.
+    pub fn rows_comparing(
+        &self,
+        comparison: Comparison,
+        value: &ArrayRef,
+        within: Option<&BooleanBuffer>,
+    ) -> Result<BooleanBuffer> {
+        if is_null(value)? {
+            return Ok(BooleanBuffer::new_unset(self.rows()));
+        }
+        match comparison {
+            Comparison::Lt => self.rows_between(Bound::Unbounded, Bound::Excluded(value), within),
+            Comparison::LtEq => self.rows_between(Bound::Unbounded, Bound::Included(value), within),
+            Comparison::Gt => self.rows_between(Bound::Excluded(value), Bound::Unbounded, within),
+            Comparison::GtEq => self.rows_between(Bound::Included(value), Bound::Unbounded, within),
+            Comparison::Eq | Comparison::NotEq => self.rows_in_list(value, comparison == Comparison::NotEq, within),
+            Comparison::Like | Comparison::NotLike => self.rows_like(comparison, value, within),
+        }
+    }
+
+    /// The rows between two values, each an array of one row. One bound at least is needed.
+    pub fn rows_between(
+        &self,
+        low: Bound<&ArrayRef>,
+        high: Bound<&ArrayRef>,
+        within: Option<&BooleanBuffer>,
+    ) -> Result<BooleanBuffer> {
+        let mut limits = Vec::new();
+        let mut range = Some((i128::MIN, i128::MAX));
+        for (bound, inclusive, exclusive) in [(low, Comparison::GtEq, Comparison::Gt), (high, Comparison::LtEq, Comparison::Lt)] {
+            let (comparison, value) = match bound {
+                Bound::Included(value) => (inclusive, value),
+                Bound::Excluded(value) => (exclusive, value),
+                Bound::Unbounded => continue,
+            };
+            if is_null(value)? {
+                return Ok(BooleanBuffer::new_unset(self.rows()));
+            }
+            let is_same_type = limits.iter().all(|(_, other): &(_, &ArrayRef)| other.data_type() == value.data_type());
+            let key = Keys::of(value).filter(|keys| is_same_type && !keys.has_wide).map(|keys| i128::from(keys.values[0]));
+            range = range.zip(key).map(|((low, high), key)| match comparison {
+                Comparison::GtEq => (key, high),
+                Comparison::Gt => (key + 1, high),
+                Comparison::LtEq => (low, key),
+                _ => (low, key - 1),
+            });
+            limits.push((comparison, value));
+        }
+        let [(comparison, value), others @ ..] = limits.as_slice() else { return Err(failed(&"a range has no bound")) };
+        let keys = range.map(|(low, high)| KeyTest::between(low, high));
+        self.narrowed_by(value.data_type(), keys.as_ref(), within, &mut |array| {
+            let found = compare(array, *comparison, &Scalar::new(value))?;
+            others
+                .iter()
+                .try_fold(found, |found, (comparison, value)| Ok(&found & &compare(array, *comparison, &Scalar::new(value))?))
+        })
+    }
+
+    /// The rows for which `IN (list)` is true, or `NOT IN (list)`, as in SQL.
+    pub fn rows_in_list(&self, list: &ArrayRef, is_negated: bool, within: Option<&BooleanBuffer>) -> Result<BooleanBuffer> {
+        if is_negated && list.logical_null_count() > 0 {
+            return Ok(BooleanBuffer::new_unset(self.rows()));
+        }
+        let data_type = list.data_type();
+        let list = SortedList::of(list)?;
+        let keys = Keys::of(&list.0).filter(|keys| !keys.has_wide);
+        let keys = keys.map(|keys| KeyTest::in_list(keys.values.iter().copied()).negated_if(is_negated));
+        let lengths = text_parts(&list.0).map(|(offsets, _)| {
+            let mut lengths: Vec<i64> = offsets.windows(2).map(|ends| i64::from(ends[1] - ends[0])).collect();
+            lengths.sort_unstable();
+            KeyTest::in_list(lengths.into_iter())
+        });
+        self.narrowed(within, &mut |piece, words| {
+            let list = &list;
+            let test = |is_negated| move |array: &ArrayRef| Ok(without_nulls(list.matching(array)?, is_negated, array));
+            // Compressed strings have their lengths beside them. Only rows with the length of a listed value are decompressed.
+            if let (Some(Layout::Fsst(fsst)), Some(lengths)) = (piece.layout(), &lengths)
+                && let Some(bounds) = fsst.lengths.bounds()
+            {
+                let mut listed = words.to_vec();
+                lengths.narrow(&fsst.lengths, bounds, false, &mut listed)?;
+                values::narrow(piece, data_type, None, &mut test(false), &mut listed)?;
+                if is_negated {
+                    bits::subtract(words, &listed);
+                    return KeyTest::between(i128::MIN, i128::MAX).narrow(&fsst.lengths, bounds, false, words);
+                }
+                words.copy_from_slice(&listed);
+                return Ok(());
+            }
+            values::narrow(piece, data_type, keys.as_ref(), &mut test(is_negated), words)
+        })
+    }
+
+    /// The rows that [`KeySet::contains`] gives.
+    pub fn rows_in_set(&self, set: &KeySet, data_type: &DataType, within: Option<&BooleanBuffer>) -> Result<BooleanBuffer> {
+        self.narrowed_by(data_type, Some(&KeyTest::in_set(set)), within, &mut |array| Ok(set.contains(array)))
+    }
+
+    /// The rows whose value compares so with that of `other`, which has the same type and as many rows.
+    pub fn rows_comparing_column(
+        &self,
+        comparison: Comparison,
+        other: &Self,
+        data_type: &DataType,
+        within: Option<&BooleanBuffer>,
+    ) -> Result<BooleanBuffer> {
+        if self.rows() != other.rows() {
+            return Err(failed(&"compared columns differ in their number of rows"));
+        }
+        let is_order = !matches!(comparison, Comparison::Like | Comparison::NotLike);
+        self.narrowed_at(within, &mut |at, words| {
+            let piece = &self.as_slice()[at];
+            let start = self.starts()[at];
+            let twin = other.starts().binary_search(&start).ok().and_then(|at| other.as_slice().get(at));
+            if let Some(left) = piece.decoder().and_then(|decoder| decoder.numbers(data_type))
+                && let Some(right) = twin.and_then(|twin| twin.decoder()?.numbers(data_type))
+                && is_order
+                && left.rows() == right.rows()
+                && narrow_by_pairs(left, comparison, right, words)?
+            {
+                return Ok(());
+            }
+            let mut reader = PieceReader::new(piece, data_type);
+            by_rows(piece.rows(), words, &mut |rows| {
+                let (range, mask) = match rows {
+                    Rows::Masked { range, mask, .. } => (range, Some(mask)),
+                    Rows::Range(range) => (range, None),
+                    Rows::Listed(_) => return Err(failed(&"a filter lists rows")),
+                };
+                let mut assembly = Assembly::new(data_type, rows.len());
+                other.append(start + range.start..start + range.end, mask, &mut None, &mut assembly)?;
+                compare(&reader.view(rows)?, comparison, &assembly.finish()?)
+            })
+        })
+    }
+
+    /// The rows for which a deterministic function of their value is true. `test` gives a bit for each row of an array of `data_type`.
+    ///
+    /// Where a piece has few distinct values, `test` sees these and one NULL in place of the rows. So it may see values that no row in
+    /// question has. If it fails on those, it is called again with the rows in question, and only that error counts.
+    pub fn rows_where(
+        &self,
+        data_type: &DataType,
+        within: Option<&BooleanBuffer>,
+        test: &mut dyn FnMut(&ArrayRef) -> Result<BooleanBuffer>,
+    ) -> Result<BooleanBuffer> {
+        self.narrowed_by(data_type, None, within, test)
+    }
+
+    fn rows_like(&self, comparison: Comparison, value: &ArrayRef, within: Option<&BooleanBuffer>) -> Result<BooleanBuffer> {
+        let text = value.data_type().is_string().then(|| cast(value, &DataType::Utf8)).transpose().map_err(|e| failed(&e))?;
+        let pattern = text.as_ref().and_then(|text| Pattern::parse(text.as_string::<i32>().value(0)));
+        let mut test = |array: &ArrayRef| match pattern.as_ref().and_then(|pattern| pattern.matching(array)) {
+            Some(found) => Ok(without_nulls(found, comparison == Comparison::NotLike, array)),
+            None => compare(array, comparison, &Scalar::new(value)),
+        };
+        self.narrowed(within, &mut |piece, words| {
+            // Bytes need no check for UTF-8.
+            let as_bytes = pattern.is_some() && matches!(piece.layout(), Some(Layout::Fsst(_)));
+            values::narrow(piece, if as_bytes { &DataType::Binary } else { value.data_type() }, None, &mut test, words)
+        })
+    }
+
+    fn narrowed_by(
+        &self,
+        data_type: &DataType,
+        keys: Option<&KeyTest<'_>>,
+        within: Option<&BooleanBuffer>,
+        test: &mut Test<'_>,
+    ) -> Result<BooleanBuffer> {
+        self.narrowed(within, &mut |piece, words| values::narrow(piece, data_type, keys, test, words))
+    }
+
+    fn narrowed(&self, within: Option<&BooleanBuffer>, narrow: &mut Narrow<'_>) -> Result<BooleanBuffer> {
+        self.narrowed_at(within, &mut |at, words| narrow(&self.as_slice()[at], words))
+    }
+
+    /// Lets `narrow` clear bits in the mask of each piece that has rows in question.
+    fn narrowed_at(
+        &self,
+        within: Option<&BooleanBuffer>,
+        narrow: &mut dyn FnMut(usize, &mut [u64]) -> Result<()>,
+    ) -> Result<BooleanBuffer> {
+        if within.is_some_and(|within| within.len() != self.rows()) {
+            return Err(failed(&"a mask has another number of rows than its chunk"));
+        }
+        let mut all = vec![0_u64; self.rows().div_ceil(64)];
+        for (at, ends) in self.starts().windows(2).enumerate() {
+            let start = ends[0];
+            let rows = ends[1] - start;
+            let mut words = within.map_or_else(|| bits::ones(rows), |within| bits::words_of(&within.slice(start, rows)));
+            if !bits::is_zero(&words) {
+                narrow(at, &mut words)?;
+                bits::place(&words, start, &mut all);
+            }
+        }
+        Ok(bits::mask_of(all, self.rows()))
+    }
+}
+
+/// Clears bits in the mask of a piece.
+type Narrow<'a> = dyn FnMut(&Piece, &mut [u64]) -> Result<()> + 'a;
+
+fn is_null(value: &ArrayRef) -> Result<bool> {
+    if value.len() == 1 { Ok(value.logical_null_count() == 1) } else { Err(failed(&"a compared value is not one row")) }
+}
+
+fn compare(array: &ArrayRef, how: Comparison, other: &dyn Datum) -> Result<BooleanBuffer> {
+    let kernel = match how {
+        Comparison::Eq => cmp::eq,
+        Comparison::NotEq => cmp::neq,
+        Comparison::Lt => cmp::lt,
+        Comparison::LtEq => cmp::lt_eq,
+        Comparison::Gt => cmp::gt,
+        Comparison::GtEq => cmp::gt_eq,
+        Comparison::Like => comparison::like,
+        Comparison::NotLike => comparison::nlike,
+    };
+    let (found, nulls) = kernel(array, other).map_err(|e| failed(&e))?.into_parts();
+    Ok(nulls.map_or_else(|| found.clone(), |nulls| &found & nulls.inner()))
+}
+
+fn without_nulls(found: BooleanBuffer, is_negated: bool, array: &ArrayRef) -> BooleanBuffer {
+    let found = if is_negated { !&found } else { found };
+    array.logical_nulls().map_or_else(|| found.clone(), |nulls| &found & nulls.inner())
+}

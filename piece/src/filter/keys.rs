@@ -1,0 +1,215 @@
+//! Tests of integer-like keys and of dictionary codes, on their encoded form.
+//!
+//! 1. The piece's bounds may decide the test for all its rows.
+//! 2. Otherwise the rows in question are unpacked as offsets from the least key, into the narrowest lane, a step at a time.
+//! 3. The test writes a byte for each row, which compilers vectorise, and the bytes are packed into bits.
+
+use std::borrow::Cow;
+
+use flightcache_proto::Result;
+
+use crate::bits;
+use crate::decoder::{Numbers, Tree};
+use crate::encoded::Comparison;
+use crate::instructions::vectorized;
+use crate::key_set::KeySet;
+use crate::lane::{Lane, narrowest};
+use crate::rows::{STEP_ROWS, Step};
+
+/// So many passes over a step, one for each range, take as long as one pass of look-ups.
+const MAX_COMPARED_RANGES: usize = 6;
+/// A larger bitmap takes longer to make, for each chunk, than it saves.
+const MAX_LIST_BITMAP_BYTES: usize = 256 << 10;
+/// With fewer than one in so many rows in question, only these are compared …
+const SPARSE_FOR_COMPARING: usize = 24;
+/// … or looked up.
+const SPARSE_FOR_LOOKUPS: usize = 3;
+/// With more than so many runs for each row in question, the rows are tested and not the runs.
+const MAX_RUNS_PER_ROW: usize = 48;
+
+/// Which keys pass.
+pub(super) struct KeyTest<'a> {
+    members: Members<'a>,
+    is_negated: bool,
+}
+
+enum Members<'a> {
+    /// Inclusive, ascending, and apart from each other.
+    Ranges(Vec<(i64, i64)>),
+    Set(Cow<'a, KeySet>),
+}
+
+impl<'a> KeyTest<'a> {
+    pub(super) fn in_set(set: &'a KeySet) -> Self {
+        Self { members: Members::Set(Cow::Borrowed(set)), is_negated: false }
+    }
+
+    /// Passes `low..=high`, which may be empty.
+    pub(super) fn between(low: i128, high: i128) -> Self {
+        let low = low.max(i64::MIN.into());
+        let high = high.min(i64::MAX.into());
+        let ranges = if low <= high { vec![(low as i64, high as i64)] } else { Vec::new() };
+        Self { members: Members::Ranges(ranges), is_negated: false }
+    }
+
+    /// Passes the keys of an ascending list.
+    pub(super) fn in_list(keys: impl Iterator<Item = i64> + Clone) -> Self {
+        let mut ranges: Vec<(i64, i64)> = Vec::new();
+        for key in keys.clone() {
+            match ranges.last_mut() {
+                Some((_, high)) if key.abs_diff(*high) <= 1 => *high = key,
+                _ => ranges.push((key, key)),
+            }
+        }
+        let set = (ranges.len() > MAX_COMPARED_RANGES).then(|| KeySet::from_keys(keys, MAX_LIST_BITMAP_BYTES)).flatten();
+        Self { members: set.map_or(Members::Ranges(ranges), |set| Members::Set(Cow::Owned(set))), is_negated: false }
+    }
+
+    pub(super) fn negated_if(self, is_negated: bool) -> Self {
+        Self { is_negated, ..self }
+    }
+
+    /// Clears the rows whose key does not pass. NULL rows are kept if `keeps_nulls`. `bounds` are those of `numbers`.
+    pub(super) fn narrow(&self, numbers: &Numbers, bounds: (i64, i64), keeps_nulls: bool, words: &mut [u64]) -> Result<()> {
+        let mut null_rows = Vec::new();
+        if let Some(nulls) = numbers.nulls()? {
+            let valid = bits::words_of(nulls.inner());
+            if keeps_nulls {
+                null_rows = words.to_vec();
+                bits::subtract(&mut null_rows, &valid);
+            }
+            bits::intersect(words, &valid);
+        }
+        if self.is_negated {
+            let mut members = words.to_vec();
+            self.members.narrow(&numbers.tree, numbers.rows(), bounds, &mut members);
+            bits::subtract(words, &members);
+        } else {
+            self.members.narrow(&numbers.tree, numbers.rows(), bounds, words);
+        }
+        for (word, null_rows) in words.iter_mut().zip(null_rows) {
+            *word |= null_rows;
+        }
+        Ok(())
+    }
+}
+
+impl Members<'_> {
+    fn narrow(&self, tree: &Tree, rows: usize, (min, max): (i64, i64), words: &mut [u64]) {
+        let clipped = match self {
+            Self::Set(set) if !set.overlaps(min, max) => return words.fill(0),
+            Self::Set(set) if set.covers(min, max) => return,
+            Self::Set(set) => Members::Set(Cow::Borrowed(&**set)),
+            Self::Ranges(ranges) => {
+                let clipped = ranges.iter().map(|&(low, high)| (low.max(min), high.min(max)));
+                match clipped.filter(|(low, high)| low <= high).collect::<Vec<_>>() {
+                    none if none.is_empty() => return words.fill(0),
+                    all if all == [(min, max)] => return,
+                    some => Members::Ranges(some),
+                }
+            }
+        };
+        match tree.as_runs().filter(|runs| runs.len <= bits::count(words) * MAX_RUNS_PER_ROW) {
+            Some(runs) => {
+                let mut found = bits::ones(runs.len);
+                clipped.narrow(&runs.values, runs.len, (min, max), &mut found);
+                runs.narrow(&found, words);
+            }
+            None => narrowest!(max.abs_diff(min), narrow_offsets(&clipped, tree, rows, min, words)),
+        }
+    }
+}
+
+/// `members` have no range outside the tree's bounds, of which `base` is the lower one.
+fn narrow_offsets<T: Lane>(members: &Members<'_>, tree: &Tree, rows: usize, base: i64, words: &mut [u64]) {
+    let is_compared = matches!(members, Members::Ranges(ranges) if ranges.len() <= MAX_COMPARED_RANGES);
+    let mut offsets = [T::default(); STEP_ROWS];
+    narrow_steps(rows, if is_compared { SPARSE_FOR_COMPARING } else { SPARSE_FOR_LOOKUPS }, words, &mut |step, flags| {
+        let offsets = &mut offsets[..step.len()];
+        tree.fill(step, base.wrapping_neg() as u64, offsets);
+        match members {
+            Members::Set(set) => set.flag(base, offsets, flags),
+            Members::Ranges(ranges) if is_compared => {
+                flags.fill(0);
+                for &(low, high) in ranges {
+                    flag_range(offsets, T::truncate(low.abs_diff(base)), T::truncate(high.abs_diff(low)), flags);
+                }
+            }
+            Members::Ranges(ranges) => {
+                for (flag, offset) in flags.iter_mut().zip(offsets) {
+                    let key = base.wrapping_add(offset.widen() as i64);
+                    let next = ranges.get(ranges.partition_point(|&(_, high)| high < key));
+                    *flag = next.is_some_and(|&(low, _)| low <= key).into();
+                }
+            }
+        }
+    });
+}
+
+/// Sets the flags of the offsets in `low..=low + span`.
+fn flag_range<T: Lane>(offsets: &[T], low: T, span: T, flags: &mut [u8]) {
+    vectorized(
+        #[inline(always)]
+        move || {
+            for (flag, offset) in flags.iter_mut().zip(offsets) {
+                *flag |= u8::from(offset.minus(low) <= span);
+            }
+        },
+    );
+}
+
+/// Clears the rows in which two columns do not compare so, or one is NULL. False if one has no keys: then nothing is cleared.
+pub(super) fn narrow_by_pairs(left: &Numbers, comparison: Comparison, right: &Numbers, words: &mut [u64]) -> Result<bool> {
+    let Some(((left_min, left_max), (right_min, right_max))) = left.bounds().zip(right.bounds()) else { return Ok(false) };
+    for nulls in [left.nulls()?, right.nulls()?].into_iter().flatten() {
+        bits::intersect(words, &bits::words_of(nulls.inner()));
+    }
+    let base = left_min.min(right_min);
+    narrowest!(left_max.max(right_max).abs_diff(base), compare_offsets(left, comparison, right, base, words));
+    Ok(true)
+}
+
+fn compare_offsets<T: Lane>(left: &Numbers, comparison: Comparison, right: &Numbers, base: i64, words: &mut [u64]) {
+    use Comparison::{Eq, Gt, GtEq, LtEq, NotEq};
+    let (left, right) = if matches!(comparison, Gt | LtEq) { (right, left) } else { (left, right) };
+    let is_equality = matches!(comparison, Eq | NotEq);
+    let negation = u8::from(matches!(comparison, NotEq | GtEq | LtEq));
+    let mut lefts = [T::default(); STEP_ROWS];
+    let mut rights = [T::default(); STEP_ROWS];
+    narrow_steps(left.rows(), SPARSE_FOR_COMPARING, words, &mut |step, flags| {
+        left.tree.fill(step, base.wrapping_neg() as u64, &mut lefts[..step.len()]);
+        right.tree.fill(step, base.wrapping_neg() as u64, &mut rights[..step.len()]);
+        let pairs = flags.iter_mut().zip(lefts.iter().zip(&rights));
+        vectorized(
+            #[inline(always)]
+            move || {
+                for (flag, (left, right)) in pairs {
+                    *flag = u8::from(if is_equality { left == right } else { left < right }) ^ negation;
+                }
+            },
+        );
+    });
+}
+
+/// Clears the rows for which `flag` writes 0. If fewer than one in `sparse` rows are in question, it sees only these. Otherwise it sees each
+/// step that has one.
+fn narrow_steps(rows: usize, sparse: usize, words: &mut [u64], flag: &mut dyn FnMut(Step<'_>, &mut [u8])) {
+    let mut flags = [0; STEP_ROWS];
+    let mut test = |step: Step<'_>, words: &mut [u64]| {
+        flag(step, &mut flags[..step.len()]);
+        bits::keep_flagged(words, &flags);
+    };
+    if bits::count(words) * sparse < rows {
+        let candidates = bits::positions(words, 0);
+        let mut found = bits::ones(candidates.len());
+        for (candidates, found) in candidates.chunks(STEP_ROWS).zip(found.chunks_mut(STEP_ROWS / 64)) {
+            test(Step::Ascending(candidates), found);
+        }
+        return bits::keep_found(words, 0, &candidates, &found);
+    }
+    for (start, words) in (0..rows).step_by(STEP_ROWS).zip(words.chunks_mut(STEP_ROWS / 64)) {
+        if !bits::is_zero(words) {
+            test(Step::Range { start, len: STEP_ROWS.min(rows - start) }, words);
+        }
+    }
+}

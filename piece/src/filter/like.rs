@@ -1,0 +1,70 @@
+//! `LIKE` patterns whose only wildcard is `%`.
+//!
+//! A pattern with a text between two `%` is searched in the bytes of all rows at once. Only rows with a hit are matched one by one. Bytes
+//! can stand for characters here, since no UTF-8 character begins inside another.
+
+use arrow::array::Array;
+use arrow::buffer::BooleanBuffer;
+use memchr::memmem::Finder;
+
+use crate::assembly::text_parts;
+use crate::bits;
+
+/// `prefix%inner%inner%suffix`.
+pub(super) struct Pattern<'a> {
+    prefix: &'a [u8],
+    inner: Vec<Finder<'a>>,
+    suffix: &'a [u8],
+}
+
+impl<'a> Pattern<'a> {
+    /// `None` for a pattern without `%`, or with `_` or an escape.
+    pub(super) fn parse(pattern: &'a str) -> Option<Self> {
+        if pattern.contains(['_', '\\']) {
+            return None;
+        }
+        let (prefix, rest) = pattern.split_once('%')?;
+        let (inner, suffix) = rest.rsplit_once('%').unwrap_or(("", rest));
+        let inner = inner.split('%').filter(|text| !text.is_empty()).map(Finder::new).collect();
+        Some(Self { prefix: prefix.as_bytes(), inner, suffix: suffix.as_bytes() })
+    }
+
+    /// The rows that match, with any bit for NULLs. `None` unless the array is `Utf8` or `Binary`.
+    pub(super) fn matching(&self, array: &dyn Array) -> Option<BooleanBuffer> {
+        let (offsets, bytes) = text_parts(array)?;
+        let text = |row: usize| &bytes[offsets[row] as usize..offsets[row + 1] as usize];
+        let Some(longest) = self.inner.iter().max_by_key(|finder| finder.needle().len()) else {
+            return Some(BooleanBuffer::collect_bool(array.len(), |row| self.matches(text(row))));
+        };
+        let is_contains = self.inner.len() == 1 && self.prefix.is_empty() && self.suffix.is_empty();
+        let end = offsets[array.len()] as usize;
+        let mut words = vec![0_u64; array.len().div_ceil(64)];
+        let mut row = 0;
+        while let Some(distance) = longest.find(&bytes[offsets[row] as usize..end]) {
+            let hit = offsets[row] as usize + distance;
+            while offsets[row + 1] as usize <= hit {
+                row += 1;
+            }
+            // A hit that runs into the next row is the first in its row, so no other fits there.
+            let is_inside = hit + longest.needle().len() <= offsets[row + 1] as usize;
+            words[row / 64] |= u64::from(is_inside && (is_contains || self.matches(text(row)))) << (row % 64);
+            row += 1;
+        }
+        Some(bits::mask_of(words, array.len()))
+    }
+
+    #[inline]
+    fn matches(&self, text: &[u8]) -> bool {
+        let Some(len) = text.len().checked_sub(self.prefix.len() + self.suffix.len()) else { return false };
+        let (prefix, rest) = text.split_at(self.prefix.len());
+        let (inner, suffix) = rest.split_at(len);
+        // Most rows differ in the first byte, which a call of `memcmp` would take longer to see.
+        prefix.iter().zip(self.prefix).all(|(a, b)| a == b)
+            && suffix.iter().zip(self.suffix).all(|(a, b)| a == b)
+            && self
+                .inner
+                .iter()
+                .try_fold(inner, |rest, finder| Some(&rest[finder.find(rest)? + finder.needle().len()..]))
+                .is_some()
+    }
+}
