@@ -1,0 +1,172 @@
+//! Sums, minima and maxima of integers and decimals, and sums of floats.
+//!
+//! Integer sums are kept in 128 bits and cut to the state's width at the end. That is the same as `DataFusion`'s wrapping additions.
+
+use std::sync::Arc;
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _, Decimal128Array, Float64Array, UInt64Array};
+use arrow::buffer::NullBuffer;
+use arrow::datatypes::{DataType, Decimal128Type, Float64Type, UInt64Type};
+use datafusion::common::{Result, internal_datafusion_err};
+use flightcache_piece::{Integers, PIECE_ROWS};
+
+use super::targets::{Mask, Targets};
+use crate::vector::{Offset, array_of, with_offsets};
+
+/// The offsets of a step add up within 64 bits if none is larger.
+const MAX_NARROW_SPAN: u64 = u64::MAX / PIECE_ROWS as u64;
+
+/// The integer-like values of a step.
+pub(super) enum Numbers {
+    Narrow(Arc<Integers>),
+    Wide(Vec<i128>),
+}
+
+impl Numbers {
+    pub(super) fn of_integers(integers: Arc<Integers>) -> Self {
+        if integers.span() <= MAX_NARROW_SPAN {
+            Self::Narrow(integers)
+        } else {
+            Self::Wide(integers.to_i64().into_iter().map(i128::from).collect())
+        }
+    }
+
+    /// Of an array that has values beyond 64 signed bits.
+    pub(super) fn of_wide_array(array: &ArrayRef) -> Result<Self> {
+        let decimals = array.as_primitive_opt::<Decimal128Type>().map(|array| array.values().to_vec());
+        let unsigned = || array.as_primitive_opt::<UInt64Type>().map(|array| array.values().iter().map(|&v| v.into()).collect());
+        decimals.or_else(unsigned).map(Self::Wide).ok_or_else(|| internal_datafusion_err!("{} is no integer", array.data_type()))
+    }
+}
+
+/// The sum and the number of values of each group.
+#[derive(Default)]
+pub(super) struct Sums<T> {
+    sums: Vec<T>,
+    counts: Vec<u64>,
+}
+
+impl<T: Copy + Default> Sums<T> {
+    pub(super) fn grow(&mut self, groups: usize) {
+        self.sums.resize(groups, T::default());
+        self.counts.resize(groups, 0);
+    }
+
+    pub(super) fn weight_bytes(&self) -> usize {
+        self.sums.capacity() * size_of::<T>() + self.counts.capacity() * size_of::<u64>()
+    }
+
+    /// The groups without values.
+    fn nulls(&self) -> Option<NullBuffer> {
+        self.counts.contains(&0).then(|| self.counts.iter().map(|&count| count > 0).collect())
+    }
+
+    /// The first state of `avg`. `DataFusion` has NULL for no values only if there are keys.
+    pub(super) fn counts(&self, is_grouped: bool) -> ArrayRef {
+        Arc::new(UInt64Array::new(self.counts.clone().into(), self.nulls().filter(|_| is_grouped)))
+    }
+}
+
+impl Sums<i128> {
+    pub(super) fn add(&mut self, numbers: &Numbers, mask: &Mask, targets: &mut Targets) {
+        self.grow(targets.groups);
+        let sums = &mut self.sums[..];
+        let counts = &mut self.counts[..];
+        let mut add = |group: usize, sum: i128| sums[group] = sums[group].wrapping_add(sum);
+        match numbers {
+            Numbers::Narrow(integers) => {
+                if integers.span() > 0 {
+                    with_offsets!(&integers.offsets, offsets => {
+                        let add_offset = |sum: u64, offset| sum.wrapping_add(Offset::wide(offset));
+                        targets.reduce(offsets, mask, 0, add_offset, |group, sum| add(group, sum.into()));
+                    });
+                }
+                let base = i128::from(integers.base);
+                targets.count(mask, |group, count| {
+                    add(group, base.wrapping_mul(count.into()));
+                    counts[group] += u64::from(count);
+                });
+            }
+            Numbers::Wide(values) => {
+                targets.reduce(values, mask, 0, i128::wrapping_add, add);
+                targets.count(mask, |group, count| counts[group] += u64::from(count));
+            }
+        }
+    }
+
+    pub(super) fn sums(&self, data_type: &DataType) -> Result<ArrayRef> {
+        array_of_wide(self.sums.iter().copied(), self.nulls(), data_type)
+    }
+}
+
+impl Sums<f64> {
+    pub(super) fn add(&mut self, array: &ArrayRef, mask: &Mask, targets: &mut Targets) -> Result<()> {
+        let values = array.as_primitive_opt::<Float64Type>();
+        let values = values.ok_or_else(|| internal_datafusion_err!("{} is no float", array.data_type()))?;
+        self.grow(targets.groups);
+        let sums = &mut self.sums[..];
+        let counts = &mut self.counts[..];
+        targets.reduce(values.values(), mask, 0.0, |sum, value| sum + value, |group, sum| sums[group] += sum);
+        targets.count(mask, |group, count| counts[group] += u64::from(count));
+        Ok(())
+    }
+
+    pub(super) fn sums(&self) -> ArrayRef {
+        Arc::new(Float64Array::new(self.sums.clone().into(), self.nulls()))
+    }
+}
+
+/// The minimum or the maximum of each group.
+pub(super) struct Extremes {
+    is_max: bool,
+    /// Minima are kept with their bits inverted, which reverses the order.
+    greatest: Vec<Option<i128>>,
+}
+
+impl Extremes {
+    pub(super) fn new(is_max: bool) -> Self {
+        Self { is_max, greatest: Vec::new() }
+    }
+
+    pub(super) fn weight_bytes(&self) -> usize {
+        self.greatest.capacity() * size_of::<Option<i128>>()
+    }
+
+    fn inversion(&self) -> i128 {
+        if self.is_max { 0 } else { !0 }
+    }
+
+    pub(super) fn add(&mut self, numbers: &Numbers, mask: &Mask, targets: &Targets) {
+        self.greatest.resize(targets.groups, None);
+        let inversion = self.inversion();
+        let greatest = &mut self.greatest[..];
+        let mut fold = |group: usize, value: Option<i128>| greatest[group] = greatest[group].max(value);
+        match numbers {
+            Numbers::Narrow(integers) => {
+                // A value's rank is its distance from the worst possible value, plus one. Zero stands for no value.
+                let worst = i128::from(if self.is_max { integers.base } else { integers.max }) ^ inversion;
+                let (flip, shift) = if self.is_max { (0, 1) } else { (!0, integers.span() as i64 + 2) };
+                with_offsets!(&integers.offsets, offsets => {
+                    let best = |best: i64, offset| best.max((Offset::wide(offset) as i64 ^ flip).wrapping_add(shift));
+                    targets.reduce(offsets, mask, 0, best, |group, rank| fold(group, (rank > 0).then(|| worst + i128::from(rank - 1))));
+                });
+            }
+            Numbers::Wide(values) => targets.reduce(values, mask, None, |best, value| best.max(Some(value ^ inversion)), fold),
+        }
+    }
+
+    pub(super) fn values(&mut self, groups: usize, data_type: &DataType) -> Result<ArrayRef> {
+        self.greatest.resize(groups, None);
+        let nulls = self.greatest.contains(&None).then(|| self.greatest.iter().map(Option::is_some).collect());
+        array_of_wide(self.greatest.iter().map(|value| value.map_or(0, |value| value ^ self.inversion())), nulls, data_type)
+    }
+}
+
+fn array_of_wide(values: impl Iterator<Item = i128>, nulls: Option<NullBuffer>, data_type: &DataType) -> Result<ArrayRef> {
+    Ok(match data_type {
+        DataType::Decimal128(..) => Arc::new(Decimal128Array::new(values.collect(), nulls).with_data_type(data_type.clone())),
+        DataType::UInt64 => Arc::new(UInt64Array::new(values.map(|value| value as u64).collect(), nulls)),
+        DataType::Float64 => Arc::new(Float64Array::new(values.map(|value| value as f64).collect(), nulls)),
+        _ => array_of(values.map(|value| value as i64), nulls, data_type)?,
+    })
+}

@@ -1,0 +1,101 @@
+//! The groups and states of the rows seen so far.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use datafusion::common::Result;
+
+use crate::accumulator::{Accumulator, Targets};
+use crate::cursor::Cursor;
+use crate::expression::{Caches, Step};
+use crate::groups::Groups;
+use crate::path::Paths;
+use crate::plan::Plan;
+
+/// Aggregates the rows of one row group, or of several. After an error it must be dropped.
+pub struct Aggregator {
+    plan: Arc<Plan>,
+    groups: Groups,
+    /// Created with the first rows, and dropped when their states are emitted.
+    accumulators: Vec<Accumulator>,
+    caches: Caches,
+    paths: Paths,
+}
+
+impl Aggregator {
+    /// An aggregator that has seen no rows.
+    pub fn new(plan: Arc<Plan>) -> Self {
+        Self {
+            groups: Groups::new(&plan),
+            accumulators: Vec::new(),
+            caches: Caches::new(&plan.graph),
+            paths: Paths::default(),
+            plan,
+        }
+    }
+
+    /// Aggregates the next rows of a cursor, if it has any. CPU-bound, for about 0.1 ms on encoded chunks.
+    pub fn step(&mut self, cursor: &mut Cursor) -> Result<()> {
+        if cursor.rows_left() == 0 {
+            return Ok(());
+        }
+        self.create_accumulators()?;
+        let (rows, columns) = cursor.next()?;
+        let mut step = Step::new(&self.plan.graph, rows, columns, &mut self.caches, &mut self.paths);
+        let ids = self.groups.assign(&self.plan, &mut step)?;
+        let mut targets = Targets::new(ids, self.groups.len(), rows);
+        for (accumulator, plan) in self.accumulators.iter_mut().zip(&self.plan.accumulators) {
+            accumulator.update(plan, &mut step, &mut targets)?;
+        }
+        Ok(())
+    }
+
+    fn create_accumulators(&mut self) -> Result<()> {
+        if self.accumulators.is_empty() {
+            self.accumulators = self.plan.accumulators.iter().map(Accumulator::new).collect::<Result<_>>()?;
+        }
+        Ok(())
+    }
+
+    /// The rows of states that [`Aggregator::emit`] would give now.
+    pub fn groups(&self) -> usize {
+        self.groups.len()
+    }
+
+    /// Whether later rows are unlikely to join the groups so far: the key ascends, or keys hardly repeat.
+    pub fn are_groups_complete(&self) -> bool {
+        self.groups.are_complete()
+    }
+
+    /// Bytes of memory that the groups and their states take.
+    pub fn weight_bytes(&self) -> usize {
+        self.groups.weight_bytes() + self.accumulators.iter().map(Accumulator::weight_bytes).sum::<usize>()
+    }
+
+    /// Drops what is cached of the last row group's dictionaries, which may pin its chunks.
+    pub fn release_chunks(&mut self) {
+        self.caches = Caches::new(&self.plan.graph);
+        self.groups.release_dictionaries();
+        self.accumulators.iter_mut().for_each(Accumulator::release_dictionaries);
+    }
+
+    /// Takes the states out. Without keys there is always one row.
+    pub fn emit(&mut self) -> Result<RecordBatch> {
+        let rows = self.groups.len();
+        if rows == 0 {
+            return Ok(RecordBatch::new_empty(Arc::clone(self.plan.schema())));
+        }
+        self.create_accumulators()?;
+        let mut columns = self.groups.emit(&self.plan)?;
+        let mut accumulators = std::mem::take(&mut self.accumulators);
+        for (accumulator, output) in &self.plan.outputs {
+            columns.extend(accumulators[*accumulator].state(output, rows)?);
+        }
+        self.plan.batch(columns, rows)
+    }
+
+    /// The algorithms used so far.
+    pub fn paths(&self) -> Paths {
+        self.paths
+    }
+}

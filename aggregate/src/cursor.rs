@@ -1,0 +1,293 @@
+//! Reads the selected rows of a row group in steps, each column in its cheapest form.
+//!
+//! A step lies within one piece of each column, so a column has one dictionary or one base for all of its rows.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use arrow::array::{Array as _, ArrayRef};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::cast;
+use arrow::datatypes::DataType;
+use datafusion::common::{Result, internal_datafusion_err};
+use flightcache_piece::{Chunk, ColumnReader, Form, Integers, PIECE_ROWS, PieceList, PieceReader, Selection, is_integer_like};
+use flightcache_proto::Error;
+
+use crate::plan::Plan;
+use crate::vector::{Dictionary, Vector, external, nulls_of, with_null_appended};
+
+/// Selected rows of a step at most: its vectors stay in the CPU's second-level cache.
+const STEP_ROWS: usize = 16 << 10;
+/// Fewer rows are read if the columns and expressions of a step are estimated to take more than this.
+const STEP_BYTES: u64 = 8 << 20;
+/// Bytes a row takes in the vector of one expression, about.
+const NODE_BYTES: u64 = 16;
+/// Bit-packed values are unpacked in blocks of so many.
+const BLOCK_ROWS: usize = 1024;
+/// A dictionary with more values for each row of a step is not worth evaluating expressions on.
+const MAX_VALUES_A_ROW: usize = 4;
+/// A dictionary of no more values is always kept.
+const FEW_VALUES: usize = 256;
+
+/// Converts values of the file's type to the table's, each on its own.
+pub type Conversion = Box<dyn Fn(&ArrayRef) -> Result<ArrayRef, Error> + Send + Sync>;
+
+/// Where the values of one column of a [`Plan`] come from.
+pub enum Column<'a> {
+    /// An array of one row, whose value all rows have.
+    Constant(ArrayRef),
+    /// A column of the file.
+    Chunk(ChunkColumn<'a>),
+}
+
+/// A column of the file in one row group.
+pub struct ChunkColumn<'a> {
+    /// Its rows.
+    pub chunk: &'a Chunk,
+    /// Its type in the file.
+    pub data_type: DataType,
+    /// `None` if the table has the same type.
+    pub conversion: Option<Conversion>,
+    /// Adds the column's name to an error.
+    pub name_error: Box<dyn Fn(Error) -> Error + Send + Sync>,
+}
+
+/// The selected rows of a row group that were not aggregated yet.
+pub struct Cursor {
+    /// `None` for a column that the plan does not use.
+    columns: Vec<Option<Source>>,
+    selection: Selection,
+    /// The next row of the row group.
+    position: usize,
+    rows_left: usize,
+    step_rows: usize,
+    /// Parquet is decoded in batches of `step_rows`. Steps then follow those batches, and not the borders of pieces.
+    has_parquet: bool,
+    decoding: Duration,
+}
+
+enum Source {
+    Constant(ArrayRef),
+    Chunk(Box<ChunkReader>),
+}
+
+struct ChunkReader {
+    rows: Rows,
+    data_type: DataType,
+    conversion: Option<Conversion>,
+    name_error: Box<dyn Fn(Error) -> Error + Send + Sync>,
+    dictionary: Option<PreparedDictionary>,
+}
+
+enum Rows {
+    Parquet(ColumnReader),
+    /// With the reader of the piece that was read last, and that piece's index.
+    Pieces(PieceList, Option<(usize, PieceReader)>),
+}
+
+/// The values of a dictionary in the table's type.
+struct PreparedDictionary {
+    stored: ArrayRef,
+    /// `None` if some value cannot be converted. No selected row may have it.
+    values: Option<ArrayRef>,
+    ends_with_null: bool,
+}
+
+/// The rows of one step.
+struct Window {
+    range: Range<usize>,
+    mask: Option<BooleanBuffer>,
+    rows: usize,
+    /// The same rows, if some column is Parquet.
+    selection: Option<Selection>,
+}
+
+impl Cursor {
+    /// Opens the columns of a plan, in its order. CPU-bound if a chunk is Parquet.
+    pub fn open(plan: &Plan, columns: Vec<Column<'_>>, selection: Selection) -> Result<Self> {
+        let row_bytes = columns.iter().map(|column| match column {
+            Column::Constant(value) => value.get_buffer_memory_size() as u64,
+            Column::Chunk(column) => column.chunk.row_bytes(),
+        });
+        let row_bytes = row_bytes.fold(1 + NODE_BYTES * plan.graph.len() as u64, u64::saturating_add);
+        let mut step_rows = (STEP_BYTES / row_bytes).clamp(1, STEP_ROWS as u64) as usize;
+        let mut has_parquet = false;
+        let mut sources = Vec::with_capacity(columns.len());
+        for (at, column) in columns.into_iter().enumerate() {
+            sources.push(match column {
+                _ if !plan.graph.reads(at) => None,
+                Column::Constant(value) => Some(Source::Constant(value)),
+                Column::Chunk(column) => {
+                    let reader = ChunkReader::open(column, &selection, step_rows)?;
+                    if let Rows::Parquet(parquet) = &reader.rows {
+                        has_parquet = true;
+                        step_rows = step_rows.min(parquet.max_rows()).max(1);
+                    }
+                    Some(Source::Chunk(Box::new(reader)))
+                }
+            });
+        }
+        let position = selection.range().start;
+        let rows_left = selection.len();
+        Ok(Self { columns: sources, selection, position, rows_left, step_rows, has_parquet, decoding: Duration::ZERO })
+    }
+
+    /// Selected rows that were not aggregated yet.
+    pub fn rows_left(&self) -> usize {
+        self.rows_left
+    }
+
+    /// The time spent decoding since the last call.
+    pub fn take_decoding_time(&mut self) -> Duration {
+        std::mem::take(&mut self.decoding)
+    }
+
+    /// The number of rows of the next step, and their columns. There must be rows left.
+    pub(crate) fn next(&mut self) -> Result<(usize, Vec<Option<Vector>>)> {
+        let started = Instant::now();
+        let window = if self.has_parquet { self.next_batch() } else { self.next_in_piece()? };
+        self.rows_left -= window.rows;
+        let read = |column: &mut Option<Source>| match column {
+            None => Ok(None),
+            Some(Source::Constant(value)) => Ok(Some(Vector::Constant(Arc::clone(value)))),
+            Some(Source::Chunk(reader)) => reader.read(&window).map(Some).map_err(|error| external((reader.name_error)(error))),
+        };
+        let columns = self.columns.iter_mut().map(read).collect::<Result<_>>()?;
+        self.decoding += started.elapsed();
+        Ok((window.rows, columns))
+    }
+
+    fn next_batch(&mut self) -> Window {
+        let next = self.selection.split_front(self.step_rows);
+        Window { range: next.range(), mask: next.mask(), rows: next.len(), selection: Some(next) }
+    }
+
+    fn next_in_piece(&mut self) -> Result<Window> {
+        let all = self.selection.range();
+        let mask = self.selection.mask();
+        while self.position < all.end {
+            let start = self.position;
+            let borders = self.columns.iter().filter_map(|column| match column {
+                Some(Source::Chunk(reader)) => reader.piece_end(start),
+                _ => None,
+            });
+            let mut len = borders.fold(all.end.min(start + PIECE_ROWS), usize::min) - start;
+            let within = |len| mask.as_ref().map(|mask| mask.slice(start - all.start, len));
+            let selected = |len| within(len).map_or(len, |mask| mask.count_set_bits());
+            let mut rows = selected(len);
+            while rows > self.step_rows {
+                len = if len > BLOCK_ROWS { (len / 2).next_multiple_of(BLOCK_ROWS) } else { len / 2 };
+                rows = selected(len);
+            }
+            self.position += len;
+            if rows > 0 {
+                return Ok(Window { range: start..start + len, mask: within(len).filter(|_| rows < len), rows, selection: None });
+            }
+        }
+        Err(internal_datafusion_err!("no selected row is left"))
+    }
+}
+
+impl ChunkReader {
+    fn open(column: ChunkColumn<'_>, selection: &Selection, step_rows: usize) -> Result<Self> {
+        let ChunkColumn { chunk, data_type, conversion, name_error } = column;
+        let rows = match chunk {
+            Chunk::Pieces(pieces) => Rows::Pieces(pieces.clone(), None),
+            Chunk::Parquet(_) => {
+                let read_as = match &data_type {
+                    DataType::Utf8 | DataType::Utf8View if chunk.is_dictionary() => {
+                        DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8))
+                    }
+                    other => other.clone(),
+                };
+                let reader = ColumnReader::open(chunk, selection, step_rows, &read_as);
+                Rows::Parquet(reader.map_err(|error| external(name_error(error)))?)
+            }
+        };
+        Ok(Self { rows, data_type, conversion, name_error, dictionary: None })
+    }
+
+    /// The end of the piece that has a row.
+    fn piece_end(&self, row: usize) -> Option<usize> {
+        let Rows::Pieces(pieces, _) = &self.rows else { return None };
+        pieces.starts().get(pieces.starts().partition_point(|&start| start <= row)).copied()
+    }
+
+    fn read(&mut self, window: &Window) -> Result<Vector, Error> {
+        let array = match self.form(window)? {
+            Form::Constant { value, .. } => return self.convert(value).map(Vector::Constant),
+            Form::Dictionary { codes, values } => return self.dictionary(codes, &values),
+            Form::Integers(integers) if self.conversion.is_none() => return Ok(Vector::Integers(Arc::new(integers))),
+            Form::Integers(integers) => integers.to_array(&self.data_type)?,
+            Form::Runs { .. } => return Err(Error::internal("runs were not asked for")),
+            Form::Arrow(array) => array,
+        };
+        self.convert(array).map(Vector::Array)
+    }
+
+    fn form(&mut self, window: &Window) -> Result<Form, Error> {
+        // Other arrays are narrowed later, if an expression or accumulator profits.
+        let of_array = |array: ArrayRef| {
+            if matches!(array.data_type(), DataType::Dictionary(..)) { Form::of_array(array) } else { Form::Arrow(array) }
+        };
+        let batch = || window.selection.as_ref().ok_or_else(|| Error::internal("a step crosses pieces"));
+        let (pieces, current) = match &mut self.rows {
+            Rows::Parquet(reader) => return reader.read(batch()?).map(of_array),
+            Rows::Pieces(pieces, current) => (pieces, current),
+        };
+        let starts = pieces.starts();
+        let at = starts.partition_point(|&start| start <= window.range.start) - 1;
+        if starts.get(at + 1).is_none_or(|&end| end < window.range.end) {
+            return pieces.read(batch()?, &self.data_type).map(of_array);
+        }
+        current.take_if(|(index, _)| *index != at);
+        let (_, reader) = current.get_or_insert_with(|| (at, PieceReader::new(&pieces.as_slice()[at], &self.data_type)));
+        let rows = window.range.start - starts[at]..window.range.end - starts[at];
+        let mask = window.mask.as_ref();
+        if !is_integer_like(&self.data_type) {
+            return reader.form(rows, mask);
+        }
+        match reader.integers(rows.clone(), mask)? {
+            Some(integers) => Ok(Form::Integers(integers)),
+            None => reader.read(rows, mask).map(Form::Arrow),
+        }
+    }
+
+    /// Converts values as they were decoded to the table's type.
+    fn convert(&self, array: ArrayRef) -> Result<ArrayRef, Error> {
+        let array = if *array.data_type() == self.data_type { array } else { cast(&array, &self.data_type).map_err(failed)? };
+        match &self.conversion {
+            Some(convert) => convert(&array),
+            None => Ok(array),
+        }
+    }
+
+    fn dictionary(&mut self, codes: Integers, stored: &ArrayRef) -> Result<Vector, Error> {
+        let rows = codes.len();
+        let has_nulls = nulls_of(&codes).is_some();
+        let codes = Arc::new(codes);
+        let is_same = |last: &PreparedDictionary| {
+            (last.ends_with_null || !has_nulls)
+                && (Arc::ptr_eq(&last.stored, stored) || last.stored.to_data().ptr_eq(&stored.to_data()))
+        };
+        if stored.len() <= FEW_VALUES.max(MAX_VALUES_A_ROW * rows) {
+            if !self.dictionary.as_ref().is_some_and(is_same) {
+                let values = if has_nulls { with_null_appended(stored).map_err(failed)? } else { Arc::clone(stored) };
+                let values = self.convert(values).ok();
+                self.dictionary = Some(PreparedDictionary { stored: Arc::clone(stored), values, ends_with_null: has_nulls });
+            }
+            if let Some(values) = self.dictionary.as_ref().and_then(|prepared| prepared.values.clone()) {
+                return Ok(Vector::Dictionary(Dictionary::new(codes, values)));
+            }
+        }
+        let indices = Integers { base: 0, ..Arc::unwrap_or_clone(codes) }.to_array(&DataType::UInt32)?;
+        self.convert(arrow::compute::take(stored, &indices, None).map_err(failed)?).map(Vector::Array)
+    }
+}
+
+// Errors are mapped by value.
+#[allow(clippy::needless_pass_by_value)]
+fn failed(error: impl std::fmt::Display) -> Error {
+    Error::internal(format!("rows of a dictionary: {error}"))
+}

@@ -1,0 +1,102 @@
+//! `CASE WHEN … THEN …` whose results are constants or narrow integers.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, new_null_array};
+use arrow::buffer::{BooleanBuffer, NullBuffer};
+use arrow::compute::concat;
+use arrow::datatypes::DataType;
+use datafusion::common::Result;
+use flightcache_piece::{Integers, Offsets};
+
+use super::{Graph, NodeId, Step};
+use crate::path::Path;
+use crate::vector::{Dictionary, Offset as _, Vector, nulls_of, with_offsets};
+
+pub(super) struct Case {
+    /// Conditions and results.
+    branches: Vec<(NodeId, NodeId)>,
+    otherwise: Option<NodeId>,
+    /// The result without `ELSE`.
+    null: ArrayRef,
+}
+
+impl Case {
+    pub(super) fn new(
+        graph: &Graph,
+        branches: Vec<(NodeId, NodeId)>,
+        otherwise: Option<NodeId>,
+        result: &DataType,
+    ) -> Option<Self> {
+        let is_result = |node| graph.data_type(node) == result;
+        let are_typed = branches.iter().all(|&(when, then)| *graph.data_type(when) == DataType::Boolean && is_result(then));
+        let is_supported = are_typed && otherwise.is_none_or(is_result) && u8::try_from(branches.len()).is_ok();
+        is_supported.then(|| Self { branches, otherwise, null: new_null_array(result, 1) })
+    }
+
+    fn results(&self) -> impl Iterator<Item = NodeId> {
+        self.branches.iter().map(|&(_, then)| then).chain(self.otherwise)
+    }
+
+    pub(super) fn evaluate(&self, step: &mut Step<'_>, id: NodeId) -> Result<Option<Vector>> {
+        let constant = |node| Ok(if let Vector::Constant(value) = step.vector(node)? { Some(value) } else { None });
+        let vector = match self.results().map(constant).collect::<Result<Option<Vec<_>>>>()? {
+            Some(constants) => self.of_constants(step, id, constants)?,
+            None => self.of_integers(step)?,
+        };
+        if vector.is_some() {
+            step.paths.insert(Path::NarrowCase);
+        }
+        Ok(vector)
+    }
+
+    /// The rows of each branch, then those of `ELSE`.
+    fn taken(&self, step: &mut Step<'_>) -> Result<Vec<BooleanBuffer>> {
+        let mut left = BooleanBuffer::new_set(step.rows);
+        let mut taken = Vec::with_capacity(self.branches.len() + 1);
+        for &(when, _) in &self.branches {
+            let rows = &left & &step.is_true(when)?;
+            left = &left ^ &rows;
+            taken.push(rows);
+        }
+        taken.push(left);
+        Ok(taken)
+    }
+
+    /// A dictionary whose codes are the numbers of the branches.
+    fn of_constants(&self, step: &mut Step<'_>, id: NodeId, mut constants: Vec<ArrayRef>) -> Result<Option<Vector>> {
+        if self.otherwise.is_none() {
+            constants.push(Arc::clone(&self.null));
+        }
+        let joined = |constants: &[ArrayRef]| Ok(concat(&constants.iter().map(AsRef::as_ref).collect::<Vec<_>>())?);
+        let Some(values) = step.cached(id, constants, joined) else { return Ok(None) };
+        let taken = self.taken(step)?;
+        let most = (0..taken.len()).max_by_key(|&branch| taken[branch].count_set_bits()).unwrap_or(0);
+        let mut codes = vec![most as u8; step.rows];
+        for (branch, rows) in taken.iter().enumerate().filter(|(branch, _)| *branch != most) {
+            rows.set_indices().for_each(|row| codes[row] = branch as u8);
+        }
+        let codes = Integers { base: 0, max: self.branches.len() as i64, offsets: Offsets::U8(codes), nulls: None };
+        Ok(Some(Vector::Dictionary(Dictionary { codes: Arc::new(codes), values })))
+    }
+
+    fn of_integers(&self, step: &mut Step<'_>) -> Result<Option<Vector>> {
+        let Some(results) = self.results().map(|node| step.integers(node)).collect::<Result<Option<Vec<_>>>>()? else {
+            return Ok(None);
+        };
+        let base = results.iter().map(|result| result.base).min().unwrap_or(0);
+        let max = results.iter().map(|result| result.max).max().unwrap_or(0);
+        let mut values = vec![0_u64; step.rows];
+        let mut valid = BooleanBuffer::new_unset(step.rows);
+        for (result, rows) in results.iter().zip(self.taken(step)?) {
+            let shift = result.base.abs_diff(base);
+            // `ELSE 0` mostly has nothing to write.
+            if result.max > base {
+                with_offsets!(&result.offsets, offsets => rows.set_indices().for_each(|row| values[row] = offsets[row].wide() + shift));
+            }
+            valid = &valid | &nulls_of(result).map_or_else(|| rows.clone(), |nulls| &rows & nulls.inner());
+        }
+        let nulls = Some(NullBuffer::new(valid)).filter(|nulls| nulls.null_count() > 0);
+        Ok(Some(Vector::Integers(Arc::new(Integers { base, max, offsets: Offsets::U64(values), nulls }))))
+    }
+}

@@ -1,0 +1,285 @@
+//! Keys, arguments and filters as a graph in which equal subexpressions are one node.
+//!
+//! Each node can be evaluated by `DataFusion`, over arrays of its inputs. Most have a cheaper way as well, which `step.rs` tries first.
+//!
+//! `CASE`, `AND` and `OR` evaluate their operands only for some rows, and the graph evaluates them for all. So a guard is put above them: if an
+//! operand fails, as `a / b` does in `CASE WHEN b > 0 THEN a / b END`, `DataFusion` evaluates the whole expression, and that result counts.
+
+mod arithmetic;
+mod case;
+mod step;
+mod strings;
+mod time;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{Result, internal_datafusion_err};
+use datafusion::logical_expr::{Operator, Volatility};
+use datafusion::physical_expr::expressions::{
+    BinaryExpr, CaseExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, LikeExpr, NegativeExpr, NotExpr, TryCastExpr,
+};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use datafusion::physical_expr_common::physical_expr::is_volatile;
+
+use self::arithmetic::{Arithmetic, Rescale};
+use self::case::Case;
+pub(crate) use self::step::{Caches, Step};
+use self::time::Buckets;
+
+/// A larger expression is one node. That bounds the depth of the recursion, and the vectors that a step keeps.
+const MAX_EXPRESSION_NODES: usize = 200;
+/// In a graph of so many nodes, each further expression is one node.
+const MAX_NODES: usize = 1000;
+
+type Expr = Arc<dyn PhysicalExpr>;
+
+/// An index into the graph's nodes. The first ones are the columns.
+pub(crate) type NodeId = usize;
+
+pub(crate) struct Graph {
+    nodes: Vec<Node>,
+    known: HashMap<(Vec<NodeId>, Expr), NodeId>,
+    /// For each column, whether an expression uses it.
+    is_read: Vec<bool>,
+    is_immutable: bool,
+}
+
+struct Node {
+    field: FieldRef,
+    /// `None` for a column.
+    call: Option<Call>,
+    shortcut: Shortcut,
+}
+
+/// An expression whose column `i` is the node `inputs[i]`.
+pub(crate) struct Call {
+    inputs: Vec<NodeId>,
+    schema: SchemaRef,
+    expr: Expr,
+}
+
+enum Shortcut {
+    None,
+    /// It must be evaluated for each row.
+    Volatile,
+    /// It has the value of this node, unless that fails.
+    Guard(NodeId),
+    Arithmetic(Arithmetic),
+    Rescale(Rescale),
+    Case(Case),
+    /// `AND` or `OR` of two nodes.
+    Logic(Operator, NodeId, NodeId),
+    Time(Buckets),
+}
+
+/// The columns that an expression may name, and their nodes.
+pub(crate) struct Scope {
+    pub(crate) schema: SchemaRef,
+    nodes: Vec<NodeId>,
+}
+
+impl From<(SchemaRef, Vec<NodeId>)> for Scope {
+    fn from((schema, nodes): (SchemaRef, Vec<NodeId>)) -> Self {
+        Self { schema, nodes }
+    }
+}
+
+impl Graph {
+    pub(crate) fn over(columns: SchemaRef) -> (Self, Scope) {
+        let node = |field: &FieldRef| Node { field: Arc::clone(field), call: None, shortcut: Shortcut::None };
+        let nodes: Vec<Node> = columns.fields().iter().map(node).collect();
+        let scope = Scope { schema: columns, nodes: (0..nodes.len()).collect() };
+        (Self { is_read: vec![false; nodes.len()], nodes, known: HashMap::new(), is_immutable: true }, scope)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    pub(crate) fn reads(&self, column: usize) -> bool {
+        self.is_read.get(column).is_some_and(|is_read| *is_read)
+    }
+
+    pub(crate) fn is_immutable(&self) -> bool {
+        self.is_immutable
+    }
+
+    pub(crate) fn is_column(&self, node: NodeId) -> bool {
+        self.nodes[node].call.is_none()
+    }
+
+    pub(crate) fn data_type(&self, node: NodeId) -> &DataType {
+        self.nodes[node].field.data_type()
+    }
+
+    /// The operand of a node that is a cast.
+    pub(crate) fn cast_operand(&self, node: NodeId) -> Option<NodeId> {
+        let call = self.nodes[node].call.as_ref()?;
+        call.expr.downcast_ref::<CastExpr>().filter(|cast| cast.expr().is::<Column>()).and(call.inputs.first().copied())
+    }
+
+    /// Adds an expression, unless it is there already.
+    pub(crate) fn add(&mut self, expr: &Expr, scope: &Scope) -> Result<NodeId> {
+        let mut size = 0;
+        let mut is_lazy = false;
+        expr.exists(|expr| {
+            size += 1;
+            is_lazy |= expr.is::<CaseExpr>() || logic_operator(expr).is_some();
+            let call = expr.downcast_ref::<ScalarFunctionExpr>();
+            self.is_immutable &= call.is_none_or(|call| call.fun().signature().volatility == Volatility::Immutable);
+            Ok(false)
+        })?;
+        if is_volatile(expr) {
+            self.is_immutable = false;
+            let call = self.whole(expr, scope)?;
+            self.nodes.push(Node { field: expr.return_field(&scope.schema)?, call: Some(call), shortcut: Shortcut::Volatile });
+            return Ok(self.nodes.len() - 1);
+        }
+        if size > MAX_EXPRESSION_NODES || (size > 1 && self.nodes.len() > MAX_NODES) {
+            return self.add_whole(expr, scope, Shortcut::None);
+        }
+        let node = self.add_parts(expr, scope)?;
+        if is_lazy && has_columns(expr) { self.add_whole(expr, scope, Shortcut::Guard(node)) } else { Ok(node) }
+    }
+
+    fn add_parts(&mut self, expr: &Expr, scope: &Scope) -> Result<NodeId> {
+        if let Some(column) = expr.downcast_ref::<Column>() {
+            return self.column(column, scope);
+        }
+        if !has_columns(expr) || !is_divisible(expr) {
+            return self.add_whole(expr, scope, Shortcut::None);
+        }
+        let mut inputs = Vec::new();
+        let mut children = Vec::new();
+        for child in expr.children() {
+            // Constants stay in the expression: many functions take some arguments only as scalars.
+            children.push(if has_columns(child) { input(self.add_parts(child, scope)?, &mut inputs) } else { Arc::clone(child) });
+        }
+        let call = self.call(inputs, Arc::clone(expr).with_new_children(children)?);
+        let field = expr.return_field(&scope.schema)?;
+        let shortcut = self.shortcut(expr, field.data_type(), scope, &call)?;
+        Ok(self.insert(field, call, shortcut))
+    }
+
+    fn add_whole(&mut self, expr: &Expr, scope: &Scope, shortcut: Shortcut) -> Result<NodeId> {
+        let call = self.whole(expr, scope)?;
+        Ok(self.insert(expr.return_field(&scope.schema)?, call, shortcut))
+    }
+
+    /// An undivided expression, over the columns that it names.
+    pub(crate) fn whole(&mut self, expr: &Expr, scope: &Scope) -> Result<Call> {
+        let mut inputs = Vec::new();
+        let renumbered = Arc::clone(expr).transform_up(|expr| match expr.downcast_ref::<Column>() {
+            Some(column) => Ok(Transformed::yes(input(self.column(column, scope)?, &mut inputs))),
+            None => Ok(Transformed::no(expr)),
+        })?;
+        Ok(self.call(inputs, renumbered.data))
+    }
+
+    fn column(&mut self, column: &Column, scope: &Scope) -> Result<NodeId> {
+        let node = *scope.nodes.get(column.index()).ok_or_else(|| internal_datafusion_err!("no column {column}"))?;
+        if let Some(is_read) = self.is_read.get_mut(node) {
+            *is_read = true;
+        }
+        Ok(node)
+    }
+
+    fn call(&self, inputs: Vec<NodeId>, expr: Expr) -> Call {
+        let field =
+            |(at, &node): (usize, &NodeId)| Field::clone(&self.nodes[node].field).with_name(at.to_string()).with_nullable(true);
+        Call { schema: Arc::new(Schema::new(inputs.iter().enumerate().map(field).collect::<Vec<_>>())), inputs, expr }
+    }
+
+    fn insert(&mut self, field: FieldRef, call: Call, shortcut: Shortcut) -> NodeId {
+        *self.known.entry((call.inputs.clone(), Arc::clone(&call.expr))).or_insert_with(|| {
+            self.nodes.push(Node { field, call: Some(call), shortcut });
+            self.nodes.len() - 1
+        })
+    }
+
+    fn shortcut(&mut self, expr: &Expr, data_type: &DataType, scope: &Scope, call: &Call) -> Result<Shortcut> {
+        // An operand is one of the call's inputs, or a constant.
+        let mut operand = |child: &Expr| match child.downcast_ref::<Column>() {
+            Some(column) => Ok(call.inputs[column.index()]),
+            None => self.add_whole(child, scope, Shortcut::None),
+        };
+        let shortcut = if let Some(binary) = call.expr.downcast_ref::<BinaryExpr>() {
+            let left = operand(binary.left())?;
+            let right = operand(binary.right())?;
+            let are_boolean = [left, right].iter().all(|&node| *self.data_type(node) == DataType::Boolean);
+            match logic_operator(expr) {
+                Some(operator) => are_boolean.then_some(Shortcut::Logic(operator, left, right)),
+                None => Arithmetic::new(self, *binary.op(), left, right, data_type).map(Shortcut::Arithmetic),
+            }
+        } else if let Some(case) = call.expr.downcast_ref::<CaseExpr>().filter(|case| case.expr().is_none()) {
+            let branches = case.when_then_expr().iter().map(|(when, then)| Ok((operand(when)?, operand(then)?)));
+            let branches = branches.collect::<Result<Vec<_>>>()?;
+            let otherwise = case.else_expr().map(&mut operand).transpose()?;
+            Case::new(self, branches, otherwise, data_type).map(Shortcut::Case)
+        } else if let [input] = call.inputs[..] {
+            let from = self.data_type(input);
+            let rescale = call.expr.is::<CastExpr>().then(|| Rescale::new(input, from, data_type)).flatten();
+            rescale.map(Shortcut::Rescale).or_else(|| Buckets::new(&call.expr, from).map(Shortcut::Time))
+        } else {
+            None
+        };
+        Ok(shortcut.unwrap_or(Shortcut::None))
+    }
+}
+
+impl Call {
+    fn batch(&self, inputs: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+        let options = RecordBatchOptions::new().with_row_count(Some(rows));
+        Ok(RecordBatch::try_new_with_options(Arc::clone(&self.schema), inputs, &options)?)
+    }
+
+    fn evaluate(&self, inputs: Vec<ArrayRef>, rows: usize) -> Result<ArrayRef> {
+        self.expr.evaluate(&self.batch(inputs, rows)?)?.into_array_of_size(rows)
+    }
+}
+
+/// The column that stands for a node among the inputs of a call.
+fn input(node: NodeId, inputs: &mut Vec<NodeId>) -> Expr {
+    let at = inputs.iter().position(|&input| input == node).unwrap_or_else(|| {
+        inputs.push(node);
+        inputs.len() - 1
+    });
+    Arc::new(Column::new(&at.to_string(), at))
+}
+
+fn contains(expr: &Expr, test: &dyn Fn(&Expr) -> bool) -> bool {
+    test(expr) || expr.children().into_iter().any(|child| contains(child, test))
+}
+
+fn has_columns(expr: &Expr) -> bool {
+    contains(expr, &|expr| expr.is::<Column>())
+}
+
+fn logic_operator(expr: &Expr) -> Option<Operator> {
+    expr.downcast_ref::<BinaryExpr>()
+        .map(|binary| *binary.op())
+        .filter(|operator| matches!(operator, Operator::And | Operator::Or))
+}
+
+/// Whether the children of an expression may be evaluated first, for all rows.
+fn is_divisible(expr: &Expr) -> bool {
+    if let Some(case) = expr.downcast_ref::<CaseExpr>() {
+        // A function may be dear, and a branch may be for few rows.
+        let mut results = case.when_then_expr().iter().map(|(_, then)| then).chain(case.else_expr());
+        return !results.any(|result| contains(result, &|expr| expr.is::<ScalarFunctionExpr>() && has_columns(expr)));
+    }
+    expr.is::<BinaryExpr>()
+        || expr.is::<CastExpr>()
+        || expr.is::<TryCastExpr>()
+        || expr.is::<ScalarFunctionExpr>()
+        || expr.is::<NotExpr>()
+        || expr.is::<IsNullExpr>()
+        || expr.is::<IsNotNullExpr>()
+        || expr.is::<NegativeExpr>()
+        || expr.is::<LikeExpr>()
+        || expr.is::<InListExpr>()
+}

@@ -1,0 +1,175 @@
+//! Small numbers that stand for the values of a key: dictionary codes, offsets from a base, or the states of a boolean.
+
+use std::sync::Arc;
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _};
+use arrow::datatypes::{Field, Schema};
+use datafusion::common::Result;
+use datafusion::physical_plan::aggregates::group_values::new_group_values;
+use datafusion::physical_plan::aggregates::order::GroupOrdering;
+use flightcache_piece::{Integers, Offsets, vectorized};
+
+use crate::expression::{NodeId, Step};
+use crate::vector::{Offset as _, Vector, gather, nulls_of, with_offsets};
+
+/// The repeated values of a computed dictionary get one code, if it has more values than this.
+const FEW_VALUES: usize = 8;
+
+/// What the codes of one key stand for. It is kept from step to step for as long as it fits, and with it the tables that the codes index.
+#[derive(Default)]
+pub(crate) enum Domain {
+    #[default]
+    Unknown,
+    Constant(ArrayRef),
+    /// With the code of each value and the number of codes, if repeated values share one.
+    Dictionary(ArrayRef, Option<(Vec<u32>, u64)>),
+    /// The least and the greatest integer.
+    Range(i64, i64),
+}
+
+/// The codes of one key in one step.
+pub(crate) struct Codes {
+    /// All codes are less.
+    pub(crate) cardinality: u64,
+    /// The codes stand for other values than in the last step.
+    pub(crate) is_new_domain: bool,
+    /// A row's code is its offset plus `shift`, or the last code if it is NULL. `None` for a constant.
+    rows: Option<Arc<Integers>>,
+    shift: u64,
+}
+
+impl Domain {
+    /// The codes of a node; `None` if its values have none.
+    pub(crate) fn encode(&mut self, step: &mut Step<'_>, node: NodeId) -> Result<Option<Codes>> {
+        let vector = match step.vector(node)? {
+            Vector::Array(array) if array.data_type().is_string() => {
+                step.dictionary(node)?.map_or(Vector::Array(array), Vector::Dictionary)
+            }
+            vector => vector,
+        };
+        Ok(match vector {
+            Vector::Constant(value) => {
+                let is_new_domain = !matches!(self, Self::Constant(last) if **last == *value);
+                *self = Self::Constant(value);
+                Some(Codes { cardinality: 1, is_new_domain, rows: None, shift: 0 })
+            }
+            Vector::Dictionary(dictionary) => {
+                let values = dictionary.values;
+                let is_new_domain = !matches!(self, Self::Dictionary(last, _) if Arc::ptr_eq(last, &values));
+                if is_new_domain {
+                    let may_repeat = !step.graph.is_column(node) && values.len() > FEW_VALUES;
+                    *self = Self::Dictionary(Arc::clone(&values), if may_repeat { distinct_codes(&values)? } else { None });
+                }
+                let (rows, cardinality) = if let Self::Dictionary(_, Some((codes, cardinality))) = self {
+                    let offsets = Offsets::U32(with_offsets!(&dictionary.codes.offsets, rows => gather(codes, rows)));
+                    (Arc::new(Integers { base: 0, max: *cardinality as i64 - 1, offsets, nulls: None }), *cardinality)
+                } else {
+                    (dictionary.codes, values.len() as u64)
+                };
+                Some(Codes { cardinality, is_new_domain, rows: Some(rows), shift: 0 })
+            }
+            Vector::Array(array) if array.as_boolean_opt().is_some() => {
+                let offsets = Offsets::U8(array.as_boolean().values().iter().map(u8::from).collect());
+                self.range(Arc::new(Integers { base: 0, max: 1, offsets, nulls: array.nulls().cloned() }))
+            }
+            _ => step.integers(node)?.and_then(|integers| self.range(integers)),
+        })
+    }
+
+    fn range(&mut self, integers: Arc<Integers>) -> Option<Codes> {
+        let span = Some(integers.span()).filter(|span| *span < 1 << 60)?;
+        let fits = |base: i64, max: i64| base <= integers.base && integers.max <= max && max.abs_diff(base) <= 4 * span + 16;
+        let (base, max, is_new_domain) = match *self {
+            Self::Range(base, max) if fits(base, max) => (base, max, false),
+            // The next pieces mostly have slightly other bounds.
+            _ => (integers.base.saturating_sub_unsigned(span / 16), integers.max.saturating_add_unsigned(span / 16), true),
+        };
+        *self = Self::Range(base, max);
+        Some(Codes {
+            cardinality: max.abs_diff(base) + 2,
+            is_new_domain,
+            shift: integers.base.abs_diff(base),
+            rows: Some(integers),
+        })
+    }
+
+    /// Drops a dictionary or a constant, which may pin a chunk.
+    pub(crate) fn release(&mut self) {
+        if !matches!(self, Self::Range(..)) {
+            *self = Self::Unknown;
+        }
+    }
+}
+
+impl Codes {
+    /// Adds `code * stride` to the slot of each row. The caller has checked that no sum overflows.
+    pub(crate) fn add_to<S: Slot>(&self, slots: &mut [S], stride: u64) {
+        let Some(rows) = &self.rows else { return };
+        let shift = S::of(self.shift);
+        let stride = S::of(stride);
+        let null = S::of(self.cardinality - 1);
+        with_offsets!(&rows.offsets, offsets => {
+            vectorized(
+                #[inline(always)]
+                || {
+                    for (slot, offset) in slots.iter_mut().zip(offsets) {
+                        *slot = slot.plus(S::of(offset.wide()).plus(shift).times(stride));
+                    }
+                },
+            );
+            if let Some(nulls) = nulls_of(rows) {
+                for row in (!nulls.inner()).set_indices() {
+                    slots[row] = slots[row].plus(null.minus(S::of(offsets[row].wide()).plus(shift)).times(stride));
+                }
+            }
+        });
+    }
+}
+
+/// The codes of several keys as one number. Its arithmetic wraps, so that loops have no checks.
+pub(crate) trait Slot: Copy {
+    fn of(value: u64) -> Self;
+    fn plus(self, other: Self) -> Self;
+    fn minus(self, other: Self) -> Self;
+    fn times(self, other: Self) -> Self;
+}
+
+macro_rules! impl_slot {
+    ($($slot:ty),*) => {$(
+        impl Slot for $slot {
+            #[inline(always)]
+            fn of(value: u64) -> Self {
+                value as Self
+            }
+
+            #[inline(always)]
+            fn plus(self, other: Self) -> Self {
+                self.wrapping_add(other)
+            }
+
+            #[inline(always)]
+            fn minus(self, other: Self) -> Self {
+                self.wrapping_sub(other)
+            }
+
+            #[inline(always)]
+            fn times(self, other: Self) -> Self {
+                self.wrapping_mul(other)
+            }
+        }
+    )*};
+}
+impl_slot!(u32, u64);
+
+/// A code for each value that equal values share, and the number of codes; `None` if all values differ.
+fn distinct_codes(values: &ArrayRef) -> Result<Option<(Vec<u32>, u64)>> {
+    // Groups treat 0.0 and -0.0 as one value, and accumulators of distinct values may not.
+    if values.data_type().is_floating() || values.data_type().is_nested() {
+        return Ok(None);
+    }
+    let schema = Schema::new(vec![Field::new("", values.data_type().clone(), true)]);
+    let mut table = new_group_values(Arc::new(schema), &GroupOrdering::None)?;
+    let mut codes = Vec::new();
+    table.intern(std::slice::from_ref(values), &mut codes)?;
+    Ok((table.len() < values.len()).then(|| (codes.into_iter().map(|code| code as u32).collect(), table.len() as u64)))
+}

@@ -1,0 +1,96 @@
+//! A cache from the codes of a row's keys to its group id.
+//!
+//! The codes are the digits of one number in a mixed radix. With 3 flags and 2 statuses, flag 2 and status 1 are `2 + 1 * 3`. If there are few
+//! such numbers, they index a table directly. Otherwise a hash table maps them to slots of that table.
+
+use datafusion::common::{HashMap, Result};
+
+use super::codes::{Codes, Slot};
+use crate::vector::gather;
+
+/// Slots of a direct table at most, …
+pub(super) const MAX_DIRECT_SLOTS: u64 = 5 << 18;
+/// … and for each row of a step: the table is cleared whenever a dictionary changes.
+const MAX_SLOTS_A_ROW: u64 = 80;
+/// Marks a slot without a group.
+const EMPTY: u32 = u32::MAX;
+/// Marks a slot whose group is being looked up.
+const PENDING: u32 = u32::MAX - 1;
+
+#[derive(Default)]
+pub(super) struct SlotTable {
+    /// The group of each slot. Empty if the table is not valid.
+    ids: Vec<u32>,
+    /// The slot of each number; `None` if the number is the slot.
+    packed: Option<HashMap<u64, u32>>,
+}
+
+impl SlotTable {
+    pub(super) fn clear(&mut self) {
+        self.ids.clear();
+    }
+
+    /// Whether the last step's codes indexed the table directly.
+    pub(super) fn is_direct(&self) -> bool {
+        self.packed.is_none() && !self.ids.is_empty()
+    }
+
+    pub(super) fn weight_bytes(&self) -> usize {
+        self.ids.capacity() * size_of::<u32>() + self.packed.as_ref().map_or(0, |packed| packed.capacity() * 17)
+    }
+
+    /// The slot of each row; `None` if the keys have too many combinations.
+    pub(super) fn slots(&mut self, keys: &[Codes], rows: usize, may_pack: bool) -> Option<Vec<u32>> {
+        let combinations = keys.iter().try_fold(1_u64, |product, key| product.checked_mul(key.cardinality))?;
+        if self.ids.is_empty() || keys.iter().any(|key| key.is_new_domain) {
+            self.ids.clear();
+            if combinations <= MAX_DIRECT_SLOTS.min(MAX_SLOTS_A_ROW * (rows as u64).max(64)) {
+                self.ids.resize(combinations as usize, EMPTY);
+                self.packed = None;
+            } else {
+                self.packed.get_or_insert_default().clear();
+            }
+        }
+        let Some(packed) = &mut self.packed else { return Some(numbers(keys, rows)) };
+        if !may_pack {
+            return None;
+        }
+        let slot = |number: u64| {
+            let next = packed.len() as u32;
+            *packed.entry(number).or_insert(next)
+        };
+        let slots = numbers(keys, rows).into_iter().map(slot).collect();
+        self.ids.resize(packed.len(), EMPTY);
+        Some(slots)
+    }
+
+    /// The group of each slot. `look_up` gives the groups of some rows: the first one of each slot that has no group yet.
+    pub(super) fn groups(&mut self, slots: &[u32], look_up: impl FnOnce(Vec<u32>) -> Result<Vec<u32>>) -> Result<Vec<u32>> {
+        let ids = gather(&self.ids, slots);
+        if !ids.contains(&EMPTY) {
+            return Ok(ids);
+        }
+        let mut first_rows = Vec::new();
+        for (row, &slot) in slots.iter().enumerate() {
+            let id = &mut self.ids[slot as usize];
+            if *id == EMPTY {
+                *id = PENDING;
+                first_rows.push(row as u32);
+            }
+        }
+        for (slot, id) in gather(slots, &first_rows).into_iter().zip(look_up(first_rows)?) {
+            self.ids[slot as usize] = id;
+        }
+        Ok(gather(&self.ids, slots))
+    }
+}
+
+fn numbers<S: Slot>(keys: &[Codes], rows: usize) -> Vec<S> {
+    let mut numbers = vec![S::of(0); rows];
+    let mut stride = 1;
+    for key in keys {
+        key.add_to(&mut numbers, stride);
+        stride *= key.cardinality;
+    }
+    numbers
+}

@@ -1,0 +1,32 @@
+//! Partial aggregates of row groups, computed on dictionary codes and narrow integers. No I/O.
+//!
+//! ```text
+//!  AggregateExec --> Plan
+//!                     |
+//!  chunks, Selection --Cursor--> vectors --expression/--> keys ------groups/--> group ids --+
+//!                                                     +--> arguments ----------------------+--accumulator/--> states --Merger--> fewer
+//! ```
+//!
+//! The states have `DataFusion`'s partial schema, and a group may have several. Each shortcut applies only where the values at hand prove it
+//! exact. Everything else is computed by `DataFusion`'s own expressions, group table and accumulators.
+//!
+//! Reading order: [`Plan`], `vector`, [`Cursor`], [`Aggregator`], then `expression`, `groups`, `accumulator` and [`Merger`].
+
+// `flightcache_piece::vectorized` compiles only inlined code for the CPU's vector instructions.
+#![allow(clippy::inline_always)]
+
+mod accumulator;
+mod aggregator;
+mod cursor;
+mod expression;
+mod groups;
+mod merger;
+mod path;
+mod plan;
+mod vector;
+
+pub use aggregator::Aggregator;
+pub use cursor::{ChunkColumn, Column, Conversion, Cursor};
+pub use merger::Merger;
+pub use path::{Path, Paths};
+pub use plan::Plan;

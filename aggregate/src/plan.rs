@@ -1,0 +1,84 @@
+//! A partial aggregate, analysed once for all row groups.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow::datatypes::{Schema, SchemaRef};
+use datafusion::common::{Result, not_impl_err};
+use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
+use datafusion::physical_plan::projection::ProjectionExec;
+use flightcache_piece::compact;
+
+use crate::accumulator::{AccumulatorPlan, Output};
+use crate::expression::{Graph, NodeId};
+
+/// What to compute of each row group.
+pub struct Plan {
+    pub(crate) graph: Graph,
+    pub(crate) keys: Vec<NodeId>,
+    pub(crate) key_schema: SchemaRef,
+    /// Aggregates share them: `sum(x)` and `avg(x)` have one.
+    pub(crate) accumulators: Vec<AccumulatorPlan>,
+    /// For each aggregate, its accumulator and what it takes from it.
+    pub(crate) outputs: Vec<(usize, Output)>,
+    pub(crate) aggregates: Vec<Arc<AggregateFunctionExpr>>,
+    schema: SchemaRef,
+}
+
+impl Plan {
+    /// Analyses a partial aggregate. Its columns are those of the first operator below it that is not a projection.
+    pub fn new(exec: &AggregateExec) -> Result<Self> {
+        let is_ordered = exec.aggr_expr().iter().any(|aggregate| !aggregate.order_bys().is_empty());
+        if *exec.mode() != AggregateMode::Partial || exec.group_expr().has_grouping_set() || is_ordered {
+            return not_impl_err!("only partial aggregates without grouping sets and ORDER BY run at a row group");
+        }
+        let mut projections = Vec::new();
+        let mut input = exec.input();
+        while let Some(projection) = input.downcast_ref::<ProjectionExec>() {
+            projections.push(projection);
+            input = projection.input();
+        }
+        let (mut graph, mut scope) = Graph::over(input.schema());
+        for projection in projections.into_iter().rev() {
+            let nodes = projection.expr().iter().map(|column| graph.add(&column.expr, &scope)).collect::<Result<_>>()?;
+            scope = (projection.schema(), nodes).into();
+        }
+        let keys = exec.group_expr().expr().iter().map(|(key, _)| graph.add(key, &scope)).collect::<Result<Vec<_>>>()?;
+        let mut accumulators: Vec<AccumulatorPlan> = Vec::new();
+        let mut outputs = Vec::new();
+        for (aggregate, filter) in exec.aggr_expr().iter().zip(exec.filter_expr()) {
+            let (accumulator, output) = AccumulatorPlan::new(aggregate, filter.as_ref(), !keys.is_empty(), &mut graph, &scope)?;
+            let shared = accumulators.iter().position(|other| other.computes_the_same(&accumulator));
+            outputs.push((shared.unwrap_or(accumulators.len()), output));
+            if shared.is_none() {
+                accumulators.push(accumulator);
+            }
+        }
+        let schema = exec.schema();
+        let key_schema = Arc::new(Schema::new(schema.fields()[..keys.len()].to_vec()));
+        Ok(Self { graph, keys, key_schema, accumulators, outputs, aggregates: exec.aggr_expr().to_vec(), schema })
+    }
+
+    /// The schema of the states: the keys, then the state columns of each aggregate.
+    pub fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    /// Whether rows are grouped. If not, even no rows have one row of states.
+    pub fn has_keys(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
+    /// Whether the same rows always give the same states.
+    pub fn is_immutable(&self) -> bool {
+        self.graph.is_immutable()
+    }
+
+    /// States in buffers that hold nothing else, so that they pin no chunk.
+    pub(crate) fn batch(&self, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+        let options = RecordBatchOptions::new().with_row_count(Some(rows));
+        Ok(RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns.into_iter().map(compact).collect(), &options)?)
+    }
+}
