@@ -5,14 +5,14 @@ use arrow::buffer::{BooleanBuffer, Buffer};
 use crate::instructions::vectorized;
 
 /// For each byte, the positions of its set bits.
-static SET_BITS: [[u8; 8]; 256] = {
+static SET_BITS: [[u32; 8]; 256] = {
     let mut table = [[0; 8]; 256];
     let mut byte = 0;
     while byte < 256 {
         let mut left = byte;
         let mut at = 0;
         while left != 0 {
-            table[byte][at] = usize::trailing_zeros(left) as u8;
+            table[byte][at] = usize::trailing_zeros(left);
             left &= left - 1;
             at += 1;
         }
@@ -96,7 +96,7 @@ pub(crate) fn place(words: &[u64], start: usize, all: &mut [u64]) {
 /// Both loops write more positions than they keep, which spares a mispredicted branch for each word.
 pub(crate) fn positions(words: &[u64], first: usize) -> Vec<u32> {
     let count = count(words);
-    let mut positions = vec![0_u32; count + 8];
+    let mut positions = vec![0_u32; count + 72];
     let out = positions.as_mut_slice();
     vectorized(
         #[inline(always)]
@@ -116,15 +116,18 @@ pub(crate) fn positions(words: &[u64], first: usize) -> Vec<u32> {
                     base = base.wrapping_add(64);
                 }
             } else {
-                for word in words {
-                    for byte in word.to_le_bytes() {
-                        let bits = SET_BITS[usize::from(byte)];
-                        for (position, bit) in out[at..][..8].iter_mut().zip(bits) {
-                            *position = base.wrapping_add(u32::from(bit));
-                        }
-                        at = at.wrapping_add(byte.count_ones() as usize);
+                for &(mut word) in words {
+                    // With room for a whole word, the compiler drops the check for each byte.
+                    let room = &mut out[at..][..72];
+                    let mut used = 0_usize;
+                    for _ in 0..8 {
+                        let byte = word as u8;
+                        room[used % 64..][..8].copy_from_slice(&SET_BITS[usize::from(byte)].map(|bit| base.wrapping_add(bit)));
+                        used = used.wrapping_add(byte.count_ones() as usize);
+                        word >>= 8;
                         base = base.wrapping_add(8);
                     }
+                    at = at.wrapping_add(used);
                 }
             }
         },

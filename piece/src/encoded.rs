@@ -3,6 +3,8 @@
 //! What is encoded rests as one buffer of bytes, which are the same in memory, on disk and on the wire, and an array that is opened over
 //! them in place.
 
+mod compress;
+
 use std::ops::Range;
 use std::sync::{Arc, LazyLock};
 
@@ -10,17 +12,16 @@ use arrow::array::{Array as _, ArrayRef, UInt32Array};
 use arrow::buffer::{BooleanBuffer, Buffer};
 use arrow::datatypes::{DataType, Field};
 use flightcache_proto::{Error, Result};
+use vortex_array::ArrayContext;
 use vortex_array::arrays::Dict;
-use vortex_array::serde::{SerializeOptions, SerializedArray};
-use vortex_array::{ArrayContext, VortexSessionExecute as _};
+use vortex_array::serde::SerializedArray;
 use vortex_arrow::ArrowSessionExt as _;
-use vortex_btrblocks::schemes::{float, integer, string};
-use vortex_btrblocks::{BtrBlocksCompressor, BtrBlocksCompressorBuilder, SchemeExt as _};
 use vortex_buffer::{Alignment, ByteBuffer, ByteBufferMut};
 use vortex_edition::{EDITION_DECLARATIONS, EDITION_FAMILIES, EditionSessionExt as _};
 use vortex_session::VortexSession;
 use vortex_session::registry::{Id, ReadContext};
 
+use self::compress::compress;
 use crate::chunk::{Piece, PieceList};
 use crate::decoder::Decoder;
 use crate::rows::Rows;
@@ -79,24 +80,6 @@ pub(crate) static SESSION: LazyLock<VortexSession> = LazyLock::new(|| {
     vortex_fastlanes::initialize(&session);
     vortex_runend::initialize(&session);
     session
-});
-
-/// Without the schemes that cost twice the time for 4 % of the bytes.
-static COMPRESSOR: LazyLock<BtrBlocksCompressor> = LazyLock::new(|| {
-    BtrBlocksCompressorBuilder::from_session(&SESSION)
-        .exclude_schemes([
-            integer::IntDictScheme.id(),
-            integer::SparseScheme.id(),
-            integer::IntRLEScheme.id(),
-            integer::DeltaScheme::default().id(),
-            integer::SequenceScheme.id(),
-            string::OnPairScheme.id(),
-            string::NullDominatedSparseScheme.id(),
-            float::ALPRDScheme.id(),
-            float::FloatRLEScheme.id(),
-            float::NullDominatedSparseScheme.id(),
-        ])
-        .build()
 });
 
 static READ_CONTEXT: LazyLock<ReadContext> = LazyLock::new(|| ReadContext::new(encodings()));
@@ -230,15 +213,6 @@ impl EncodedArray {
     pub fn compare(&self, comparison: Comparison, value: &ArrayRef) -> Result<BooleanBuffer> {
         PieceList::from_iter([Piece::Encoded(self.clone())]).rows_comparing(comparison, value, None)
     }
-}
-
-/// The parts of an array's encoding and their bytes, if these are fewer than `max_bytes`.
-fn compress(array: &ArrayRef, max_bytes: usize) -> Option<(Vec<ByteBuffer>, usize)> {
-    let plain = SESSION.arrow().from_arrow_array(array.clone(), true).ok()?;
-    let encoded = COMPRESSOR.compress(&plain, &mut SESSION.create_execution_ctx()).ok()?;
-    let parts = encoded.serialize(&WRITE_CONTEXT, &SESSION, &SerializeOptions { offset: 0, include_padding: true }).ok()?;
-    let len = parts.iter().map(vortex_buffer::Buffer::len).sum();
-    (len < max_bytes).then_some((parts, len))
 }
 
 /// Types whose values come back as they were: seen for each by a test.

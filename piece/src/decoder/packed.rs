@@ -122,14 +122,13 @@ fn unpack_one<W: Lane>(words: &[W], width: usize, row: usize) -> W {
 }
 
 #[inline(always)]
-fn unpack_segment<W: Lane, T: Lane, const LANES: usize>(words: &[[W; LANES]], width: usize, row: usize, add: T) -> [T; LANES] {
+fn unpack_segment<W: Lane, const LANES: usize>(words: &[[W; LANES]], width: usize, row: usize) -> [W; LANES] {
     let (low, high, shift) = locate::<W>(width, row);
-    let low = &words[low];
     let high = &words[high];
     let mask = low_bits::<W>(width);
-    let mut values = [add; LANES];
+    let mut values = words[low];
     for lane in 0..LANES {
-        values[lane] = T::truncate((joined(low[lane], high[lane], shift) & mask).widen()).plus(add);
+        values[lane] = joined(values[lane], high[lane], shift) & mask;
     }
     values
 }
@@ -161,7 +160,10 @@ fn unpack_segments<W: Lane, T: Lane, const LANES: usize>(
         #[inline(always)]
         move || {
             for segment in segments {
-                *segment = unpack_segment(words, width, row, add);
+                let values = unpack_segment(words, width, row);
+                for lane in 0..LANES {
+                    segment[lane] = T::truncate(values[lane].widen()).plus(add);
+                }
                 row = row.wrapping_add(LANES);
             }
         },

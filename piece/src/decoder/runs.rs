@@ -6,7 +6,10 @@ use super::tree::Tree;
 use crate::bits;
 use crate::instructions::vectorized;
 use crate::lane::Lane;
-use crate::rows::Rows;
+use crate::rows::{Rows, Step};
+
+/// With more runs than this between two wanted rows, searching is faster than merging.
+const MAX_MERGED_PER_ROW: usize = 64;
 
 pub(crate) struct Runs {
     /// The row behind each run, ascending.
@@ -51,6 +54,30 @@ impl Runs {
                 }
             },
         );
+    }
+
+    /// For ascending rows.
+    pub(super) fn merge<T: Lane>(&self, rows: &[u32], add: u64, out: &mut [T]) {
+        let &[first, .., last] = rows else { return self.gather(rows, add, out) };
+        let runs = self.runs_of(first as usize..last as usize + 1);
+        if runs.len() > rows.len() * MAX_MERGED_PER_ROW {
+            return self.gather(rows, add, out);
+        }
+        let ends = self.ends.select::<u32>(&Rows::Range(runs.clone()), 0);
+        let mut at = 0;
+        let run_of = |&row: &u32| {
+            // Counting takes no branch on how far the run is.
+            while let Some(next) = ends[at..].first_chunk::<8>() {
+                let passed = next.iter().filter(|&&end| end <= row).count();
+                at += passed;
+                if passed < next.len() {
+                    return (runs.start + at) as u32;
+                }
+            }
+            at += ends[at..].iter().filter(|&&end| end <= row).count();
+            (runs.start + at) as u32
+        };
+        self.values.fill(Step::Ascending(&rows.iter().map(run_of).collect::<Vec<_>>()), add, out);
     }
 
     pub(super) fn gather<T: Lane>(&self, rows: &[u32], add: u64, out: &mut [T]) {

@@ -119,7 +119,7 @@ impl Tree {
         match &self.0 {
             Node::Constant(_) | Node::Plain(_) => 0,
             Node::Packed(_) => 8,
-            Node::Runs(_) => 128,
+            Node::Runs(_) => 16,
             Node::Patched { most, .. } => most.single_row_cost().max(8),
             Node::Scaled { high, low, .. } => high.single_row_cost().max(low.single_row_cost()),
             Node::Shifted { offsets: child, .. }
@@ -162,7 +162,8 @@ impl Tree {
             (Node::Packed(packed), Step::Range { start, .. }) => packed.decode(start, added, out),
             (Node::Packed(packed), Step::Ascending(rows) | Step::Unordered(rows)) => packed.gather(rows, added, out),
             (Node::Runs(runs), Step::Range { start, .. }) => runs.decode(start, add, out),
-            (Node::Runs(runs), Step::Ascending(rows) | Step::Unordered(rows)) => runs.gather(rows, add, out),
+            (Node::Runs(runs), Step::Ascending(rows)) => runs.merge(rows, add, out),
+            (Node::Runs(runs), Step::Unordered(rows)) => runs.gather(rows, add, out),
             (Node::Shifted { base, offsets }, _) => offsets.evaluate(step, add.wrapping_add(*base), out),
             (Node::Patched { most, patches }, _) => {
                 most.evaluate(step, add, out);
@@ -178,10 +179,14 @@ impl Tree {
                 if let Node::Constant(high) = high.0 {
                     return low.evaluate(step, add.wrapping_add(high.wrapping_mul(*factor)), out);
                 }
+                let factor = T::truncate(*factor);
+                if let Node::Constant(low) = low.0 {
+                    high.fill(step, 0, out);
+                    return convert(out, move |high| high.times(factor).plus(T::truncate(low).plus(added)));
+                }
                 let mut highs = vec![T::default(); out.len()];
                 high.fill(step, 0, &mut highs);
                 low.fill(step, add, out);
-                let factor = T::truncate(*factor);
                 combine(out, &highs, move |low, high| high.times(factor).plus(low));
             }
             (&Node::Doubles { ref integers, factors: [up, down] }, _) => {

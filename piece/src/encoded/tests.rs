@@ -6,6 +6,10 @@ use arrow::compute::{cast, filter, like, nlike, take};
 use arrow::datatypes::TimeUnit;
 use proptest::prelude::*;
 
+use vortex_array::VortexSessionExecute as _;
+use vortex_array::serde::SerializeOptions;
+
+use super::compress::COMPRESSOR;
 use super::*;
 
 /// Arrays of each type that is encoded, with NULLs, of a length that ends within a block.
@@ -96,6 +100,27 @@ fn every_type_comes_back_as_it_was() {
             let rows = UInt32Array::from(vec![20_010, 3, 3, 0, 14, 9_999]);
             assert_same(&encoded.take(&rows, data_type).unwrap(), &take(&array, &rows, None).unwrap(), &what);
         }
+    }
+}
+
+/// Released clients decode with Vortex alone.
+#[test]
+fn vortex_reads_the_encodings_that_we_choose() {
+    let rows = 20_000;
+    let path = |row: usize| format!("/items/{}", row * 7_919 % 3_001);
+    let paths: ArrayRef = Arc::new(StringArray::from_iter_values((0..rows).map(path)));
+    let some_paths: ArrayRef = Arc::new((0..rows).map(|row| (row % 9 != 0).then(|| path(row))).collect::<StringArray>());
+    let time = |row: usize| (!row.is_multiple_of(9)).then_some(1_700_000_000_000_000 + row as i64 * 9_000);
+    let times: ArrayRef = Arc::new((0..rows).map(time).collect::<TimestampMicrosecondArray>());
+    let views = cast(&some_paths, &DataType::Utf8View).unwrap();
+    for array in [paths, some_paths, views, times] {
+        let encoded = EncodedArray::encode(&array).unwrap();
+        assert_eq!(encoded.is_dictionary(), array.data_type().is_string(), "{encoded:?}");
+        let field = Field::new("", array.data_type().clone(), true);
+        let read =
+            SESSION.arrow().execute_arrow(encoded.decoder.array.clone(), Some(&field), &mut SESSION.create_execution_ctx());
+        assert_same(&read.unwrap(), &array, "by Vortex");
+        assert_same(&encoded.read(0..rows, None, array.data_type()).unwrap(), &array, "by our kernels");
     }
 }
 
