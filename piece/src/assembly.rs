@@ -15,7 +15,7 @@ use flightcache_proto::Result;
 use crate::encoded::failed;
 use crate::form::Offsets;
 use crate::instructions::vectorized;
-use crate::keys::stored;
+use crate::keys::{is_integer_like, stored};
 use crate::lane::each_lane;
 use crate::rows::Rows;
 
@@ -80,8 +80,8 @@ impl<'a> Assembly<'a> {
         if let Values::Texts(texts) = self.extend(rows, nulls) { Ok(texts) } else { Err(failed(&"text is read as numbers")) }
     }
 
-    /// Appends rows of an array of numbers, which has the assembly's type.
-    pub(crate) fn copy_numbers(&mut self, array: &dyn Array, rows: &Rows) {
+    /// Appends rows of an array of numbers, which has the assembly's type. Those of `nulls` become NULL too.
+    pub(crate) fn copy_numbers(&mut self, array: &dyn Array, rows: &Rows, nulls: Option<&NullBuffer>) {
         fn copy<T: ArrowNativeType>(data: &ArrayData, rows: &Rows, out: &mut Vec<T>) {
             let values: &[T] = &stored(data);
             match rows {
@@ -92,7 +92,7 @@ impl<'a> Assembly<'a> {
             }
         }
         let data = array.to_data();
-        match self.extend(rows.len(), rows.nulls(array.nulls()).as_ref()) {
+        match self.extend(rows.len(), NullBuffer::union(rows.nulls(array.nulls()).as_ref(), nulls).as_ref()) {
             Values::Narrow(values) => each_lane!(Offsets, values, values => copy(&data, rows, values)),
             Values::Wide(values) => copy(&data, rows, values),
             Values::Texts(_) => {}
@@ -171,6 +171,11 @@ impl Texts {
         }
         if end > i32::MAX as u64 { Err(failed(&"strings take more than 2 GiB")) } else { Ok((end - start) as usize) }
     }
+}
+
+/// Whether kernels write the type as numbers.
+pub(crate) fn is_number(data_type: &DataType) -> bool {
+    is_integer_like(data_type) || data_type.is_floating()
 }
 
 /// Whether kernels write the type as [`Texts`].

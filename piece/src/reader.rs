@@ -8,7 +8,7 @@ use arrow::compute::{cast, filter, take};
 use arrow::datatypes::DataType;
 use flightcache_proto::Result;
 
-use crate::assembly::Assembly;
+use crate::assembly::{Assembly, is_number};
 use crate::chunk::Piece;
 use crate::decoder::{DecodedValues, Layout};
 use crate::encoded::failed;
@@ -122,11 +122,10 @@ impl Piece {
             return Err(failed(&"a row is out of range"));
         }
         let data_type = assembly.data_type();
-        let is_number = array.data_type() == data_type && (is_integer_like(data_type) || data_type.is_floating());
         // A range that is the whole result, and most of the piece, is shared by `compact`.
         let is_alone = matches!(rows, Rows::Range(_)) && assembly.is_empty() && assembly.rows_left() == rows.len();
-        if is_number && !is_alone {
-            assembly.copy_numbers(array, rows);
+        if array.data_type() == data_type && is_number(data_type) && !is_alone {
+            assembly.copy_numbers(array, rows, None);
             return Ok(());
         }
         // Slices and list views would keep the whole piece in memory.

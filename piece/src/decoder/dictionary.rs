@@ -10,7 +10,8 @@ use flightcache_proto::Result;
 
 use super::Decoder;
 use super::numbers::Numbers;
-use crate::assembly::{Assembly, COPY_BYTES, copy_ranges, is_text, text_parts};
+use crate::assembly::{Assembly, COPY_BYTES, copy_ranges, is_number, is_text, text_parts};
+use crate::bits;
 use crate::encoded::failed;
 use crate::rows::{Rows, nulls_at};
 
@@ -71,7 +72,10 @@ impl Dictionary {
     /// Appends rows to an assembly of the values' type, or of a dictionary of it with `Int32` keys.
     pub(super) fn append(&self, rows: &Rows, decoded: &mut DecodedValues, assembly: &mut Assembly<'_>) -> Result<()> {
         let mut codes = self.codes.tree.select::<u32>(rows, 0);
-        let nulls = rows.nulls(self.codes.nulls()?);
+        // A slice of the stored bitmap would keep the whole piece in memory.
+        let nulls = rows
+            .nulls(self.codes.nulls()?)
+            .map(|nulls| NullBuffer::new(bits::mask_of(bits::words_of(nulls.inner()), nulls.len())));
         if let DataType::Dictionary(_, value_type) = assembly.data_type() {
             let keys = Int32Array::new(arrow::buffer::Buffer::from_vec(codes).into(), nulls);
             let array = DictionaryArray::try_new(keys, self.values(decoded, value_type)?).map_err(|e| failed(&e))?;
@@ -85,6 +89,10 @@ impl Dictionary {
             return self.values.append(&Rows::Listed(codes), &mut DecodedValues::default(), assembly);
         }
         let values = self.values(decoded, assembly.data_type())?;
+        if is_number(assembly.data_type()) {
+            assembly.copy_numbers(&values, &Rows::Listed(codes), nulls.as_ref());
+            return Ok(());
+        }
         if !is_text(assembly.data_type()) {
             return assembly.push(take(&values, &UInt32Array::new(codes.into(), nulls), None).map_err(|e| failed(&e))?);
         }
