@@ -19,7 +19,10 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::cache::{Cache, SharedScanStats, to_datafusion};
+use crate::join_filters::{ScanFilter, conditions_for};
+use crate::object_runs::ObjectRun;
 use crate::order::ReadOrder;
+use crate::predicate::HintOptions;
 use crate::snapshot::TableSnapshot;
 use crate::{predicate, prune};
 
@@ -41,6 +44,7 @@ pub(crate) struct Opener {
     pub(crate) order: Option<ReadOrder>,
     pub(crate) exact: Vec<Arc<dyn PhysicalExpr>>,
     pub(crate) dynamic: Vec<Arc<dyn PhysicalExpr>>,
+    pub(crate) join_filters: Vec<ScanFilter>,
     pub(crate) limit: Option<u64>,
     pub(crate) metrics: ExecutionPlanMetricsSet,
     pub(crate) partition: usize,
@@ -56,6 +60,8 @@ struct ObjectReader {
     object: Arc<TableObject>,
     /// Of all its rows, where they are known.
     statistics: Option<Arc<Statistics>>,
+    /// The conditions that the joins' keys put on this object's rows.
+    join_conditions: Vec<Arc<dyn PhysicalExpr>>,
     metrics: ScanMetrics,
     /// In the order in which they are asked for.
     left: VecDeque<u32>,
@@ -66,6 +72,9 @@ struct ObjectReader {
 
 impl FileOpener for Opener {
     fn open(&self, file: PartitionedFile) -> Result<FileOpenFuture> {
+        if let Some(run) = file.extension::<ObjectRun>() {
+            return Ok(run.open(self));
+        }
         let Some(object) = file.extension::<Arc<TableObject>>() else {
             return internal_err!("{}: a file of another table", file.path());
         };
@@ -84,17 +93,22 @@ impl Opener {
         statistics: Option<Arc<Statistics>>,
         groups: Vec<u32>,
     ) -> BoxStream<'static, Result<RecordBatch>> {
+        let metrics = ScanMetrics::new(&self.metrics, self.partition);
+        let Some(join_conditions) = self.join_conditions(statistics.as_ref()).await else {
+            metrics.row_groups_ruled_out.add(groups.len());
+            return futures::stream::empty().boxed();
+        };
         // What is learned of the first rows spares others only where filters tell it.
         let groups = match self.order.as_ref().filter(|_| !self.dynamic.is_empty()) {
             Some(order) => order.row_groups(&self.cache, object, groups).await,
             None => groups,
         };
-        let changes = |filter: &Arc<dyn PhysicalExpr>| DynamicFilterTracking::classify(filter).contains_dynamic_filter();
         let reader = ObjectReader {
             object: Arc::clone(object),
             statistics,
-            metrics: ScanMetrics::new(&self.metrics, self.partition),
-            at_a_time: if self.dynamic.iter().any(changes) { MIN_ROW_GROUPS } else { usize::MAX },
+            join_conditions,
+            metrics,
+            at_a_time: MIN_ROW_GROUPS,
             left: groups.into(),
             generation: None,
             opener: self,
@@ -104,6 +118,63 @@ impl Opener {
             Ok::<_, DataFusionError>(next.map(|batches| (batches, reader)))
         });
         batches.try_flatten().boxed()
+    }
+
+    /// Waits for the keys of the joins above, and returns their conditions on rows with these statistics. `None` if no such row can match.
+    pub(crate) async fn join_conditions(&self, statistics: Option<&Arc<Statistics>>) -> Option<Vec<Arc<dyn PhysicalExpr>>> {
+        conditions_for(&self.join_filters, &self.table, statistics, self.aggregation.is_some(), self.cache.is_in_process()).await
+    }
+
+    /// The batches of one request for `objects`, whose named row groups have `rows` rows. It has the dynamic filters as they are now.
+    pub(crate) fn request(
+        &self,
+        url: &str,
+        objects: Vec<ObjectShare>,
+        rows: u64,
+        join_conditions: &[Arc<dyn PhysicalExpr>],
+        metrics: &ScanMetrics,
+    ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+        let Self { cache, table, columns, schema, aggregation, exact, dynamic, limit, .. } = self;
+        let options = HintOptions { server_version: table.predicate_version, is_in_process: cache.is_in_process(), rows };
+        let Some(predicate) = predicate::write_with_hints(exact, dynamic, join_conditions, &table.schema, options) else {
+            // What was sayable when the plan was made still is: its values are the same.
+            return internal_err!("{}: a filter can no longer be said", table.url);
+        };
+        table.is_read.store(true, std::sync::atomic::Ordering::Relaxed);
+        let share = Share {
+            scan: ScanRequest {
+                columns: Some(columns.clone()),
+                predicate: predicate.map(|predicate| predicate.to_bytes()),
+                limit: *limit,
+                aggregation: aggregation.clone(),
+                ..ScanRequest::new(url)
+            },
+            objects,
+            epoch: 0,
+            schema: table.ipc_schema.clone(),
+            schema_hash: aggregation.as_deref().map_or(0, aggregation::schema_hash),
+            asked_at_us: 0,
+        };
+        let stats = SharedScanStats::default();
+        let mut metrics = RequestMetrics { scan: metrics.clone(), stats: stats.clone(), counted: ScanStats::default() };
+        let (schema, url) = (Arc::clone(schema), url.to_owned());
+        let mut rows_left_out = Some(rows).filter(|_| limit.is_none() && aggregation.is_none());
+        let batches = cache.read(share, stats).map(Some).chain(futures::stream::once(async { None }));
+        let batches = batches.filter_map(move |batch| {
+            metrics.update();
+            let Some(batch) = batch else {
+                // All came that will: the rest was left out.
+                metrics.scan.rows_pruned.add(rows_left_out.take().unwrap_or_default() as usize);
+                return std::future::ready(None);
+            };
+            let batch = batch.map_err(to_datafusion).and_then(|batch| shaped(&batch, &schema, &url));
+            rows_left_out = match &batch {
+                Ok(batch) => rows_left_out.map(|left| left.saturating_sub(batch.num_rows() as u64)),
+                Err(_) => None,
+            };
+            std::future::ready(Some(batch))
+        });
+        Ok(batches.boxed())
     }
 }
 
@@ -149,8 +220,9 @@ impl ObjectReader {
         if self.left.is_empty() {
             return Ok(None);
         }
-        let Opener { cache, table, columns, schema, aggregation, exact, dynamic, limit, .. } = &self.opener;
-        if self.at_a_time != usize::MAX {
+        let Opener { aggregation, dynamic, .. } = &self.opener;
+        let tracking: Vec<_> = dynamic.iter().map(DynamicFilterTracking::classify).collect();
+        if tracking.iter().any(DynamicFilterTracking::contains_dynamic_filter) {
             let generation = dynamic.iter().map(snapshot_generation).fold(0, u64::wrapping_add);
             let is_same = self.generation.replace(generation) == Some(generation);
             if !is_same && self.is_ruled_out() {
@@ -159,51 +231,13 @@ impl ObjectReader {
             }
             self.at_a_time = if is_same { (2 * self.at_a_time).min(MAX_ROW_GROUPS) } else { MIN_ROW_GROUPS };
         }
-        let groups: Vec<u32> = self.left.drain(..self.at_a_time.min(self.left.len())).collect();
+        let may_change = tracking.iter().any(|filter| matches!(filter, DynamicFilterTracking::Watching(_)));
+        let count = if may_change && aggregation.is_none() { self.at_a_time.min(self.left.len()) } else { self.left.len() };
+        let groups: Vec<u32> = self.left.drain(..count).collect();
         let rows: u64 = groups.iter().map(|&group| self.object.row_groups[group as usize].0).sum();
-        let Some(predicate) = predicate::write(exact, dynamic, &table.schema) else {
-            // What was sayable when the plan was made still is: its values are the same.
-            return internal_err!("{}: a filter can no longer be said", table.url);
-        };
-        table.is_read.store(true, std::sync::atomic::Ordering::Relaxed);
-        let share = Share {
-            scan: ScanRequest {
-                columns: Some(columns.clone()),
-                predicate: predicate.map(|predicate| predicate.to_bytes()),
-                limit: *limit,
-                aggregation: aggregation.clone(),
-                ..ScanRequest::new(&self.object.url)
-            },
-            objects: vec![ObjectShare {
-                url: self.object.url.clone(),
-                version: self.object.version.clone(),
-                row_groups: Some(groups),
-            }],
-            epoch: 0,
-            schema: table.ipc_schema.clone(),
-            schema_hash: aggregation.as_deref().map_or(0, aggregation::schema_hash),
-            asked_at_us: 0,
-        };
-        let stats = SharedScanStats::default();
-        let mut metrics = RequestMetrics { scan: self.metrics.clone(), stats: stats.clone(), counted: ScanStats::default() };
-        let (schema, url) = (Arc::clone(schema), self.object.url.clone());
-        let mut rows_left_out = Some(rows).filter(|_| limit.is_none() && aggregation.is_none());
-        let batches = cache.read(share, stats).map(Some).chain(futures::stream::once(async { None }));
-        let batches = batches.filter_map(move |batch| {
-            metrics.update();
-            let Some(batch) = batch else {
-                // All came that will: the rest was left out.
-                metrics.scan.rows_pruned.add(rows_left_out.take().unwrap_or_default() as usize);
-                return std::future::ready(None);
-            };
-            let batch = batch.map_err(to_datafusion).and_then(|batch| shaped(&batch, &schema, &url));
-            rows_left_out = match &batch {
-                Ok(batch) => rows_left_out.map(|left| left.saturating_sub(batch.num_rows() as u64)),
-                Err(_) => None,
-            };
-            std::future::ready(Some(batch))
-        });
-        Ok(Some(batches.boxed()))
+        let TableObject { url, version, .. } = &*self.object;
+        let objects = vec![ObjectShare { url: url.clone(), version: version.clone(), row_groups: Some(groups) }];
+        self.opener.request(url, objects, rows, &self.join_conditions, &self.metrics).map(Some)
     }
 }
 
@@ -237,17 +271,17 @@ impl Drop for RequestMetrics {
 
 /// The cache's figures as metrics of the plan.
 #[derive(Clone)]
-struct ScanMetrics {
+pub(crate) struct ScanMetrics {
     /// Rows that were asked for, and were not wanted where they lie.
     rows_pruned: Count,
     /// Row groups that were not asked for.
-    row_groups_ruled_out: Count,
-    counts: [(Count, StatField); 9],
+    pub(crate) row_groups_ruled_out: Count,
+    counts: [(Count, StatField); 11],
     times: [(Time, StatField); 4],
 }
 
 impl ScanMetrics {
-    fn new(metrics: &ExecutionPlanMetricsSet, partition: usize) -> Self {
+    pub(crate) fn new(metrics: &ExecutionPlanMetricsSet, partition: usize) -> Self {
         let count = |name: &'static str| MetricBuilder::new(metrics).counter(name, partition);
         let time = |name: &'static str| MetricBuilder::new(metrics).subset_time(name, partition);
         Self {
@@ -261,6 +295,8 @@ impl ScanMetrics {
                 (count("chunks_pulled"), |stats| stats.chunks_pulled),
                 (count("row_groups"), |stats| stats.row_groups),
                 (count("row_groups_pruned"), |stats| stats.row_groups_pruned),
+                (count("masks_reused"), |stats| stats.masks_reused),
+                (count("states_reused"), |stats| stats.states_reused),
                 (count("store_requests"), |stats| stats.store_requests),
                 (count("store_bytes"), |stats| stats.store_bytes),
             ],

@@ -4,10 +4,23 @@ use prost::Message as _;
 
 use crate::error::{Error, Result};
 pub use crate::pb::expression::Kind;
-pub use crate::pb::{Binary, Bloom, Call, Case, Cast, Expression, Expressions, InList, Like, Operator, Predicate, Values, When};
+pub use crate::pb::hint::Kind as HintKind;
+pub use crate::pb::key_set::Keys;
+pub use crate::pb::{
+    Binary, Bloom, Call, Case, Cast, Expression, Expressions, Hint, InList, KeySet, Like, Operator, Predicate, Values, When,
+};
 
-/// The newest version there is.
-pub const VERSION: u32 = 1;
+/// The newest version there is. Version 2 adds hints and [`LATER_FUNCTIONS`].
+pub const VERSION: u32 = 2;
+
+/// The version that every server with predicates reads.
+pub const FIRST_VERSION: u32 = 1;
+
+/// Hints of one predicate. A reader skips the ones beyond.
+pub const MAX_HINTS: usize = 64;
+
+/// Bytes of memory that the encoded key sets of one predicate may take together, once they are read.
+pub const MAX_KEY_SET_BYTES: usize = 32 << 20;
 
 /// Levels an expression may nest. Protobuf's readers stop at 100 messages, and a level may take three.
 pub const MAX_DEPTH: usize = 30;
@@ -18,7 +31,7 @@ pub const MAX_BYTES: usize = 4 << 20;
 /// Items of lists that a predicate refers to, all references together: each becomes an expression.
 pub const MAX_ITEMS: usize = 1 << 18;
 
-/// The functions of [`VERSION`], by `DataFusion`'s names: of their arguments alone, and the same everywhere and always.
+/// The functions of [`FIRST_VERSION`], by `DataFusion`'s names: of their arguments alone, and the same everywhere and always.
 pub const FUNCTIONS: [&str; 37] = [
     "abs",
     "ascii",
@@ -57,6 +70,30 @@ pub const FUNCTIONS: [&str; 37] = [
     "substr",
     "trunc",
     "upper",
+];
+
+/// The functions that version 2 adds. A message that calls one states version 2.
+pub const LATER_FUNCTIONS: [&str; 20] = [
+    "date_bin",
+    "from_unixtime",
+    "get_field",
+    "greatest",
+    "least",
+    "ln",
+    "log",
+    "log10",
+    "log2",
+    "make_date",
+    "power",
+    "sqrt",
+    "to_date",
+    "to_local_time",
+    "to_timestamp",
+    "to_timestamp_micros",
+    "to_timestamp_millis",
+    "to_timestamp_nanos",
+    "to_timestamp_seconds",
+    "to_unixtime",
 ];
 
 impl Predicate {
@@ -100,6 +137,6 @@ mod tests {
 
     #[test]
     fn functions_are_sorted() {
-        assert!(FUNCTIONS.is_sorted());
+        assert!(FUNCTIONS.is_sorted() && LATER_FUNCTIONS.is_sorted());
     }
 }

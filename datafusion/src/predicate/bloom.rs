@@ -65,7 +65,7 @@ fn each(values: &dyn Array, mut f: impl FnMut(Option<&[u8]>)) -> Option<()> {
 }
 
 /// Membership as a function of one value.
-pub(super) struct InBloom {
+pub(crate) struct InBloom {
     filter: Sbbf,
     bytes: Arc<[u8]>,
     signature: Signature,
@@ -75,6 +75,15 @@ impl InBloom {
     pub(super) fn new(bytes: &[u8]) -> Option<Self> {
         let filter = Sbbf::from_bytes(bytes).ok().filter(|filter| filter.num_blocks() > 0)?;
         Some(Self { filter, bytes: bytes.into(), signature: Signature::any(1, Volatility::Immutable) })
+    }
+
+    /// The filter of these values. `None` if their type has no plain Parquet encoding here.
+    pub(crate) fn of(values: &ArrayRef) -> Option<Self> {
+        Self::new(&write(values)?)
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
     }
 }
 

@@ -3,20 +3,28 @@
 //! ```text
 //!  PhysicalExpr --write--> Predicate --(the wire)--> Predicate --read--> Expr
 //! ```
+//!
+//! A predicate has an exact part, and hints: conditions from joins and top-k operators, which the plan checks again (`hints.rs`).
 
 mod bloom;
+mod hints;
+mod key_set;
 mod read;
 #[cfg(test)]
 mod tests;
 mod values;
 mod write;
 
+pub(crate) use bloom::InBloom;
 use datafusion::logical_expr::Operator as Op;
 use flightcache_proto::predicate::Operator;
+pub(crate) use hints::{HintOptions, write_with_hints};
+pub(crate) use key_set::InKeySet;
+pub use key_set::key_set_of;
 pub(crate) use read::Reader;
-pub use read::read;
-pub(crate) use write::Writer;
+pub use read::{read, read_parts};
 pub use write::write;
+pub(crate) use write::{Writer, write_for};
 
 /// The operators that predicates know, as `DataFusion` has them and as they are sent.
 const OPERATORS: [(Op, Operator); 14] = [

@@ -6,19 +6,55 @@ use arrow::array::{Array, ArrayRef};
 use datafusion::common::{Column, ScalarValue};
 use datafusion::logical_expr::expr::{BinaryExpr, Case, Cast, InList, Like, ScalarFunction, TryCast};
 use datafusion::logical_expr::{Expr, Operator as Op, ScalarUDF};
-use flightcache_piece::copied_bytes;
-use flightcache_proto::predicate::{self as wire, Expression, Kind, MAX_BYTES, MAX_DEPTH, MAX_ITEMS, Predicate, Values};
+use flightcache_piece::{KeySet, copied_bytes};
+use flightcache_proto::predicate::{
+    self as wire, Expression, HintKind, Keys, Kind, MAX_BYTES, MAX_DEPTH, MAX_HINTS, MAX_ITEMS, MAX_KEY_SET_BYTES, Predicate,
+    Values,
+};
 use flightcache_proto::{Error, Result};
 
 use super::bloom::InBloom;
+use super::key_set::{self, InKeySet};
 use super::write::BUILT_IN;
 use super::{OPERATORS, values};
 
 const MAX_EXPRESSIONS: usize = 100_000;
 
-/// What a predicate says. Column names are those of the table; whether it has them is for the planner to say.
+/// What a predicate says, without its hints. Column names are those of the table; whether it has them is for the planner to say.
 pub fn read(predicate: &Predicate) -> Result<Expr> {
     Reader::new(predicate.values.as_ref())?.expr(predicate.expression.as_ref(), 0)
+}
+
+/// A predicate's exact part (`None` if that is true for all rows), and its hints in the sender's order.
+pub fn read_parts(predicate: &Predicate) -> Result<(Option<Expr>, Vec<Expr>)> {
+    let mut reader = Reader::new(predicate.values.as_ref())?;
+    let exact = reader.expr(predicate.expression.as_ref(), 0)?;
+    let exact = Some(exact).filter(|exact| !matches!(exact, Expr::Literal(ScalarValue::Boolean(Some(true)), _)));
+    let mut hints = Vec::new();
+    let mut bytes_left = MAX_KEY_SET_BYTES;
+    for hint in predicate.hints.iter().take(MAX_HINTS) {
+        match &hint.kind {
+            Some(HintKind::Expression(expression)) => hints.push(reader.expr(Some(expression), 0)?),
+            Some(HintKind::KeySet(set)) => hints.extend(read_key_set(set, &mut bytes_left)?),
+            None => {}
+        }
+    }
+    Ok((exact, hints))
+}
+
+/// `None` if the keys are in another process, or in a form that is not known here.
+fn read_key_set(set: &wire::KeySet, bytes_left: &mut usize) -> Result<Option<Expr>> {
+    let keys = match &set.keys {
+        Some(Keys::Encoded(bytes)) => {
+            let keys = KeySet::from_bytes_within(bytes, *bytes_left).map_err(|e| invalid(e.message))?;
+            *bytes_left = bytes_left.saturating_sub(keys.weight_bytes());
+            Some(Arc::new(keys))
+        }
+        Some(Keys::Reference(reference)) => key_set::referred_to(reference),
+        None => None,
+    };
+    let column = Expr::Column(Column::new_unqualified(&set.column));
+    Ok(keys.map(|keys| ScalarUDF::new_from_impl(InKeySet::new(keys)).call(vec![column])))
 }
 
 /// Reads expressions that share their values.

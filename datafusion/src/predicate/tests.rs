@@ -229,7 +229,9 @@ fn one_list_that_is_referred_to_often_is_refused() {
     let chain = |times: usize, kind: fn() -> Expression| {
         Expression::new(Kind::Or(flightcache_proto::predicate::Expressions { items: (0..times).map(|_| kind()).collect() }))
     };
-    let read = |expression, list| read(&Predicate { version: VERSION, expression: Some(expression), values: Some(values(list)) });
+    let read = |expression, list| {
+        read(&Predicate { version: VERSION, expression: Some(expression), values: Some(values(list)), hints: Vec::new() })
+    };
     let long = vec!["x".repeat(1 << 20)];
     let (strings, views) = (StringArray::from(long.clone()), StringViewArray::from_iter_values(long));
     for long in [Arc::new(strings) as ArrayRef, Arc::new(views) as ArrayRef] {
@@ -251,7 +253,7 @@ fn one_list_that_is_referred_to_often_is_refused() {
 
 #[test]
 fn foreign_bytes_fail_typed() {
-    let wrap = |kind: Option<Kind>| Predicate { version: VERSION, expression: Some(Expression { kind }), values: None };
+    let wrap = |kind: Option<Kind>| Predicate { version: VERSION, expression: Some(Expression { kind }), ..Predicate::default() };
     let refused = [
         Predicate { version: VERSION, ..Predicate::default() },
         wrap(None),

@@ -13,11 +13,11 @@ use datafusion::physical_expr::expressions::{
 };
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use flightcache_proto::predicate::{
-    Binary, Bloom, Call, Case, Cast, Expression, Expressions, FUNCTIONS, InList, Kind, Like, MAX_BYTES, MAX_DEPTH, MAX_ITEMS,
-    Predicate, VERSION, Values, When,
+    Binary, Bloom, Call, Case, Cast, Expression, Expressions, FIRST_VERSION, FUNCTIONS, Hint, InList, Kind, LATER_FUNCTIONS,
+    Like, MAX_BYTES, MAX_DEPTH, MAX_ITEMS, Predicate, VERSION, Values, When,
 };
 
-use super::{OPERATORS, bloom, values};
+use super::{InBloom, OPERATORS, bloom, values};
 
 /// Lists longer than this go as Bloom filters, where a wider filter will do: an eighth of the bytes of 64-bit integers or less.
 const LONG_LIST: usize = 1_024;
@@ -25,53 +25,47 @@ const LONG_LIST: usize = 1_024;
 /// The functions a predicate may call, as `DataFusion` has them.
 pub(super) static BUILT_IN: LazyLock<HashMap<&'static str, Arc<ScalarUDF>>> = LazyLock::new(|| {
     let known = datafusion::functions::all_default_functions();
-    FUNCTIONS.iter().filter_map(|name| Some((*name, Arc::clone(known.iter().find(|known| known.name() == *name)?)))).collect()
+    let names = FUNCTIONS.iter().chain(&LATER_FUNCTIONS);
+    names.filter_map(|name| Some((*name, Arc::clone(known.iter().find(|known| known.name() == *name)?)))).collect()
 });
 
-/// The predicate that is true where all of these are: where all `exact` ones are, which have to be sayable, and of the `dynamic`
-/// ones, as they stand now, what can be said. `None` if the exact ones are not sayable together; `Some(None)` if there is nothing to
-/// say.
+/// The predicate of [`FIRST_VERSION`] that is true where all of these are: where all `exact` ones are, which have to be sayable, and of
+/// the `dynamic` ones, as they stand now, what can be said. `None` if the exact ones are not sayable together; `Some(None)` if there is
+/// nothing to say.
 #[allow(clippy::option_option)]
 pub fn write<'a>(
     exact: impl IntoIterator<Item = &'a Arc<dyn PhysicalExpr>> + Clone,
     dynamic: impl IntoIterator<Item = &'a Arc<dyn PhysicalExpr>>,
     table: &Schema,
 ) -> Option<Option<Predicate>> {
-    // What is too long with the dynamic ones may not be without.
-    write_all(exact.clone(), dynamic, table).or_else(|| write_all(exact, [], table))
+    write_for(FIRST_VERSION, exact, dynamic, table)
 }
 
+/// Like [`write()`], with the functions that a server of this version knows.
 #[allow(clippy::option_option)]
-fn write_all<'a>(
-    exact: impl IntoIterator<Item = &'a Arc<dyn PhysicalExpr>>,
+pub(crate) fn write_for<'a>(
+    server_version: u32,
+    exact: impl IntoIterator<Item = &'a Arc<dyn PhysicalExpr>> + Clone,
     dynamic: impl IntoIterator<Item = &'a Arc<dyn PhysicalExpr>>,
     table: &Schema,
 ) -> Option<Option<Predicate>> {
-    let mut writer = Writer::new(table);
-    let mut all = Vec::new();
-    for expr in exact {
-        all.push(writer.exact(expr, 0)?);
-    }
-    for expr in dynamic {
-        let before = writer.lists.len();
-        match writer.wider(expr, 0) {
-            Some(expression) => all.push(expression),
-            None => writer.lists.truncate(before),
-        }
-    }
-    if all.is_empty() {
-        return Some(None);
-    }
-    let values = writer.values()?;
-    let predicate = Predicate { version: VERSION, expression: Some(all_of(all)), values };
-    // What is longer would be refused.
-    (predicate.to_bytes().len() <= MAX_BYTES).then_some(Some(predicate))
+    let mut writer = Writer::for_server(table, server_version);
+    let conjuncts = writer.conjuncts(exact.clone(), dynamic)?;
+    // What is too long with the dynamic ones may not be without.
+    writer.predicate(conjuncts, Vec::new()).or_else(|| {
+        let mut writer = Writer::for_server(table, server_version);
+        let conjuncts = writer.conjuncts(exact, [])?;
+        writer.predicate(conjuncts, Vec::new())
+    })
 }
 
 /// Writes expressions over a table's columns that share their values.
 pub(crate) struct Writer<'a> {
     table: &'a Schema,
     lists: Vec<ArrayRef>,
+    server_version: u32,
+    /// The version that a reader needs for the expressions so far.
+    version: u32,
 }
 
 fn all_of(mut items: Vec<Expression>) -> Expression {
@@ -100,13 +94,56 @@ fn operands<'a>(expr: &'a Arc<dyn PhysicalExpr>, op: Op, into: &mut Vec<&'a Arc<
 }
 
 impl<'a> Writer<'a> {
-    pub(crate) fn new(table: &'a Schema) -> Self {
-        Self { table, lists: Vec::new() }
+    /// A writer that uses the functions that a server of this version knows.
+    pub(crate) fn for_server(table: &'a Schema, server_version: u32) -> Self {
+        Self { table, lists: Vec::new(), server_version, version: FIRST_VERSION }
+    }
+
+    /// The version that a reader needs for the expressions so far.
+    pub(crate) fn version(&self) -> u32 {
+        self.version
+    }
+
+    /// All `exact` expressions, and what can be said of the `wider` ones. `None` if an exact one cannot be said.
+    pub(super) fn conjuncts<'e>(
+        &mut self,
+        exact: impl IntoIterator<Item = &'e Arc<dyn PhysicalExpr>>,
+        wider: impl IntoIterator<Item = &'e Arc<dyn PhysicalExpr>>,
+    ) -> Option<Vec<Expression>> {
+        let mut all = exact.into_iter().map(|expr| self.exact(expr, 0)).collect::<Option<Vec<_>>>()?;
+        all.extend(wider.into_iter().filter_map(|expr| self.try_wider(expr)));
+        Some(all)
+    }
+
+    /// An expression that is true at least where `expr` is. If there is none, no values are left behind.
+    pub(super) fn try_wider(&mut self, expr: &Arc<dyn PhysicalExpr>) -> Option<Expression> {
+        let before = self.lists.len();
+        let expression = self.wider(expr, 0);
+        if expression.is_none() {
+            self.lists.truncate(before);
+        }
+        expression
+    }
+
+    /// The predicate of what was written. `None` if it is too long; `Some(None)` if it would be empty.
+    #[allow(clippy::option_option)]
+    pub(super) fn predicate(mut self, mut conjuncts: Vec<Expression>, hints: Vec<Hint>) -> Option<Option<Predicate>> {
+        if conjuncts.is_empty() {
+            if hints.is_empty() {
+                return Some(None);
+            }
+            // A reader of version 1 skips the hints, and needs an expression.
+            conjuncts.push(self.literal(&ScalarValue::Boolean(Some(true)))?);
+        }
+        let version = self.version();
+        let predicate = Predicate { version, expression: Some(all_of(conjuncts)), values: self.values()?, hints };
+        // What is longer would be refused.
+        (predicate.to_bytes().len() <= MAX_BYTES).then_some(Some(predicate))
     }
 
     /// The same, whose next expressions are over other columns.
     pub(crate) fn over(self, table: &Schema) -> Writer<'_> {
-        Writer { table, lists: self.lists }
+        Writer { table, lists: self.lists, server_version: self.server_version, version: self.version }
     }
 
     /// The values of what was written. `None` if they cannot be said, or are too many.
@@ -172,6 +209,12 @@ impl<'a> Writer<'a> {
         } else if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
             // A function of the same name may be another's.
             BUILT_IN.get(call.fun().name()).filter(|known| ***known == *call.fun())?;
+            if LATER_FUNCTIONS.contains(&call.fun().name()) {
+                if self.server_version < VERSION {
+                    return None;
+                }
+                self.version = VERSION;
+            }
             let arguments = call.args().iter().map(|argument| self.exact(argument, deeper)).collect::<Option<_>>()?;
             Kind::Call(Call { function: call.fun().name().to_owned(), arguments })
         } else {
@@ -254,6 +297,12 @@ impl<'a> Writer<'a> {
             let expression = Some(Box::new(self.exact(list.expr(), deeper)?));
             return Some(Expression::new(Kind::Bloom(Box::new(Bloom { expression, filter }))));
         }
+        if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>()
+            && let Some(bloom) = call.fun().inner().downcast_ref::<InBloom>()
+        {
+            let expression = Some(Box::new(self.exact(call.args().first()?, deeper)?));
+            return Some(Expression::new(Kind::Bloom(Box::new(Bloom { expression, filter: bloom.bytes().to_vec() }))));
+        }
         if let Some(literal) = expr.downcast_ref::<Literal>() {
             return match literal.value() {
                 // Nothing to say.
@@ -286,7 +335,7 @@ fn plain(value: &ScalarValue) -> &ScalarValue {
 }
 
 /// The items of a list, if they are constants.
-fn items(list: &InListExpr) -> Option<ArrayRef> {
+pub(super) fn items(list: &InListExpr) -> Option<ArrayRef> {
     let values = list.list().iter().map(constant).collect::<Option<Vec<_>>>()?;
     if values.is_empty() {
         return None;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::{FileOpener, FileScanConfig, FileSource, ParquetSource};
 use datafusion::datasource::projection::{ProjectionOpener, SplitProjection};
@@ -21,31 +21,31 @@ use datafusion::physical_expr::expressions::DynamicFilterTracking;
 use datafusion::physical_expr::projection::ProjectionExprs;
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr, PhysicalSortExpr, conjunction};
 use datafusion::physical_expr_adapter::DefaultPhysicalExprAdapterFactory;
-use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::DisplayFormatType;
 use datafusion::physical_plan::filter_pushdown::{FilterPushdownPropagation, PushedDown};
 use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
 use datafusion::physical_plan::sort_pushdown::SortOrderPushdownResult;
-use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan as _};
 use flightcache_proto::action::SourcesInfo;
-use flightcache_proto::{ScanRequest, aggregation, predicate};
+use flightcache_proto::{ScanRequest, predicate};
 
 use self::routed_files::RoutedFiles;
 pub(crate) use self::routed_files::file_url;
 use self::routed_opener::RoutedOpener;
 use crate::aggregate::PushedAggregate;
 use crate::cache::Cache;
+use crate::join_filters::ScanFilter;
 use crate::opener::Opener;
 use crate::order::ReadOrder;
-use crate::predicate::write;
+use crate::predicate::write_for;
 use crate::snapshot::TableSnapshot;
 
 /// What a plan reads from a table: under `DataFusion`'s own `DataSourceExec`.
 #[derive(Clone, Debug)]
 pub struct CachedSource {
     cache: Arc<dyn Cache>,
-    table: Arc<TableSnapshot>,
+    pub(crate) table: Arc<TableSnapshot>,
     /// The files of a native plan, where it reads those.
-    routed: Option<Arc<RoutedFiles>>,
+    pub(crate) routed: Option<Arc<RoutedFiles>>,
     /// Of the rows, whatever becomes of them.
     rows_schema: TableSchema,
     table_schema: TableSchema,
@@ -54,8 +54,10 @@ pub struct CachedSource {
     pub(crate) exact: Vec<Arc<dyn PhysicalExpr>>,
     /// Evaluated above, and by the cache as far as it can be told.
     pub(crate) dynamic: Vec<Arc<dyn PhysicalExpr>>,
+    /// The keys of joins above. The scan waits for them, and sends them as hints.
+    pub(crate) join_filters: Vec<ScanFilter>,
     /// Asked for instead of rows.
-    aggregate: Option<Arc<PushedAggregate>>,
+    pub(crate) aggregate: Option<Arc<PushedAggregate>>,
     /// How to read row groups, if not as they are.
     pub(crate) order: Option<ReadOrder>,
     metrics: ExecutionPlanMetricsSet,
@@ -77,6 +79,7 @@ impl CachedSource {
             table_schema: schema,
             exact: Vec::new(),
             dynamic: Vec::new(),
+            join_filters: Vec::new(),
             aggregate: None,
             order: None,
             metrics: ExecutionPlanMetricsSet::new(),
@@ -92,7 +95,7 @@ impl CachedSource {
         source.projection = SplitProjection::new(source.table_schema.file_schema(), parquet.projection()?);
         if let Some(filter) = parquet.filter() {
             let is_exact = parquet.table_parquet_options().global.pushdown_filters;
-            if is_exact && (source.table.predicate_version < predicate::VERSION || !source.can_say_too(&filter)) {
+            if is_exact && (source.table.predicate_version < predicate::FIRST_VERSION || !source.can_say_too(&filter)) {
                 return None;
             }
             // Otherwise it is evaluated above, and only spares work here.
@@ -106,49 +109,36 @@ impl CachedSource {
         &self.rows_schema
     }
 
-    /// What reads the states of a partial aggregate over this. `None` if they cannot be asked for.
-    pub(crate) fn aggregated(&self, partial: &AggregateExec) -> Option<Self> {
-        if self.table.aggregation_version < aggregation::VERSION || self.aggregate.is_some() {
-            return None;
+    /// What reads the states of `pushed` instead of these rows.
+    pub(crate) fn aggregated(&self, pushed: PushedAggregate) -> Self {
+        Self {
+            table_schema: pushed.schema.clone(),
+            projection: SplitProjection::unprojected(&pushed.schema),
+            aggregate: Some(Arc::new(pushed)),
+            order: None,
+            metrics: ExecutionPlanMetricsSet::new(),
+            ..self.clone()
         }
-        let inputs: Vec<_> = self.projection.source.expr_iter().collect();
-        let pushed = PushedAggregate::new(&inputs, partial, &self.table.schema)?;
-        // What the aggregate would tell of what it has seen, nobody will.
-        let own: Vec<_> = partial.dynamic_expressions_produced().iter().map(|expr| expr.expression_id()).collect();
-        let is_own = |expr: &Arc<dyn PhysicalExpr>| {
-            let is_produced =
-                |expr: &Arc<dyn PhysicalExpr>| expr.expression_id().is_some() && own.contains(&expr.expression_id());
-            expr.exists(|expr| Ok(is_produced(expr))).unwrap_or(false)
-        };
-        let mut source = self.clone();
-        source.dynamic.retain(|filter| !is_own(filter));
-        source.table_schema = pushed.schema.clone();
-        source.projection = SplitProjection::unprojected(&pushed.schema);
-        source.aggregate = Some(Arc::new(pushed));
-        source.order = None;
-        source.metrics = ExecutionPlanMetricsSet::new();
-        Some(source)
     }
 
-    /// The table, if its rows are read, and no files of a native plan.
-    #[cfg(feature = "codec")]
-    pub(crate) fn plain_table(&self) -> Option<&TableSnapshot> {
-        (self.aggregate.is_none() && self.routed.is_none()).then_some(&*self.table)
-    }
-
-    /// What it reads of its table, and whether it has dynamic filters. `None` if it reads states, or the files of a native plan.
+    /// The rows that it reads of its table, and whether it has dynamic filters. `None` if it reads the files of a native plan.
     pub(crate) fn request(&self, limit: Option<usize>) -> Option<(ScanRequest, bool)> {
-        if self.aggregate.is_some() || self.routed.is_some() {
+        if self.routed.is_some() {
             return None;
         }
-        let names = self.projection.file_indices.iter().map(|&column| self.table.schema.field(column).name().clone());
-        let request = ScanRequest {
-            columns: Some(names.collect()),
-            predicate: write(&self.exact, [], &self.table.schema)?.map(|predicate| predicate.to_bytes()),
-            limit: limit.map(|limit| limit as u64),
-            ..ScanRequest::new(&self.table.url)
+        let table = &self.table;
+        let columns = match &self.aggregate {
+            Some(pushed) => pushed.columns.clone(),
+            None => self.projection.file_indices.iter().map(|&column| table.schema.field(column).name().clone()).collect(),
         };
-        Some((request, !self.dynamic.is_empty()))
+        let predicate = write_for(table.predicate_version, &self.exact, [], &table.schema)?;
+        let request = ScanRequest {
+            columns: Some(columns),
+            predicate: predicate.map(|predicate| predicate.to_bytes()),
+            limit: limit.map(|limit| limit as u64),
+            ..ScanRequest::new(&table.url)
+        };
+        Some((request, !self.dynamic.is_empty() || !self.join_filters.is_empty()))
     }
 
     fn all_filters(&self) -> Option<Arc<dyn PhysicalExpr>> {
@@ -159,7 +149,7 @@ impl CachedSource {
     /// Whether a filter can be said beside those that are.
     fn can_say_too(&self, filter: &Arc<dyn PhysicalExpr>) -> bool {
         let all: Vec<_> = self.exact.iter().chain([filter]).collect();
-        write(all, [], &self.table.schema).is_some_and(|predicate| predicate.is_some())
+        write_for(self.table.predicate_version, all, [], &self.table.schema).is_some_and(|predicate| predicate.is_some())
     }
 }
 
@@ -191,6 +181,7 @@ impl FileSource for CachedSource {
             aggregation: self.aggregate.as_ref().map(|pushed| pushed.aggregation.clone()),
             exact: self.exact.clone(),
             dynamic: self.dynamic.clone(),
+            join_filters: self.join_filters.clone(),
             // A filter that is evaluated above needs more rows than come out of it.
             limit: limit.filter(|_| self.dynamic.is_empty()),
             metrics: self.metrics.clone(),
@@ -229,7 +220,9 @@ impl FileSource for CachedSource {
         let filter = self.all_filters().map(|filter| format!("predicate={filter}"));
         let aggregate = self.aggregate.as_ref().map(ToString::to_string);
         let order = self.order.as_ref().map(|order| format!("read={order}"));
-        for extra in [aggregate, filter, order].into_iter().flatten() {
+        let keys: Vec<_> = self.join_filters.iter().map(ToString::to_string).collect();
+        let keys = (!keys.is_empty()).then(|| format!("join_keys=[{}]", keys.join(", ")));
+        for extra in [aggregate, filter, keys, order].into_iter().flatten() {
             match format {
                 DisplayFormatType::Default | DisplayFormatType::Verbose => write!(f, ", {extra}")?,
                 DisplayFormatType::TreeRender => writeln!(f, "{extra}")?,
@@ -246,7 +239,7 @@ impl FileSource for CachedSource {
         let mut source = self.clone();
         let mut answers = Vec::new();
         for filter in filters {
-            answers.push(if self.table.predicate_version < predicate::VERSION || self.aggregate.is_some() {
+            answers.push(if self.table.predicate_version < predicate::FIRST_VERSION || self.aggregate.is_some() {
                 // The server would not understand; or they are of states.
                 PushedDown::No
             } else if DynamicFilterTracking::classify(&filter).contains_dynamic_filter() {

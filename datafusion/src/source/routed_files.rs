@@ -19,7 +19,7 @@ type ResolveFuture = Shared<BoxFuture<'static, Result<Arc<ResolvedFile>, Error>>
 
 /// The files of one scan, each looked up when it is first opened: whatever is read of it is of one version.
 #[derive(Debug)]
-pub(super) struct RoutedFiles {
+pub(crate) struct RoutedFiles {
     cache: Arc<dyn Cache>,
     /// URL of the plan's object store.
     store: String,

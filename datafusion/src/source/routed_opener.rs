@@ -111,8 +111,8 @@ impl RoutedOpener {
         let mut filters = FileFilters { exact: Vec::new(), dynamic: Vec::new(), here: Vec::new() };
         for filter in &source.exact {
             let filter = fit.exact(filter)?;
-            let is_sayable =
-                predicate::write(filters.exact.iter().chain([&filter]), [], schema).is_some_and(|said| said.is_some());
+            let said = predicate::write_for(resolved.table.predicate_version, filters.exact.iter().chain([&filter]), [], schema);
+            let is_sayable = said.is_some_and(|said| said.is_some());
             if is_sayable { filters.exact.push(filter) } else { filters.here.push(filter) }
         }
         filters.dynamic = source.dynamic.iter().map(|filter| fit.dynamic(filter)).collect::<Result<_>>()?;
@@ -126,7 +126,7 @@ impl RoutedOpener {
         };
         let inputs = pushed.inputs.iter().map(|input| fit.exact(input)).collect::<Result<Vec<_>>>()?;
         if filters.here.is_empty()
-            && let Some(fitted) = PushedAggregate::new(&inputs, &pushed.exec, schema)
+            && let Some(fitted) = PushedAggregate::new(&inputs, &pushed.exec, &resolved.table)
         {
             let states = Arc::clone(fitted.schema.table_schema());
             return Ok(self.read(file, resolved, fitted.columns, states, Some(fitted.aggregation), filters).await);
@@ -157,6 +157,7 @@ impl RoutedOpener {
             limit: self.limit.filter(|_| filters.dynamic.is_empty() && filters.here.is_empty()),
             exact: filters.exact,
             dynamic: filters.dynamic,
+            join_filters: Vec::new(),
             metrics: self.source.metrics.clone(),
             partition: self.partition,
         };

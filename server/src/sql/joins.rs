@@ -26,42 +26,75 @@ use tokio_util::sync::CancellationToken;
 
 use super::error::cancelled;
 
-/// Has joins yield after some batches. By itself a plan yields where it reads, and a join may make a thousand batches of one that it reads.
-///
-/// And has joins by conditions read their right side as one partition if they tell which left rows matched: once they spill, each partition knows its
-/// own matches only, and tells the same left rows again.
-///
-/// And hides limits from the planner of stages. It would move one on the left side of a join behind the broadcast, where each node keeps other rows.
+/// Makes joins yield after some batches. By itself a plan yields where it reads, and a join may make a thousand batches of one input batch.
 #[derive(Debug)]
-pub(super) struct MendJoins;
+pub(super) struct YieldInJoins;
 
-impl PhysicalOptimizerRule for MendJoins {
+impl PhysicalOptimizerRule for YieldInJoins {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        plan.transform_up(|plan| {
-            let is_join = plan.is::<HashJoinExec>()
+        make_cooperative(plan, |plan| {
+            plan.is::<HashJoinExec>()
                 || plan.is::<NestedLoopJoinExec>()
                 || plan.is::<CrossJoinExec>()
-                || plan.is::<SortMergeJoinExec>();
-            let plan = match plan.downcast_ref::<NestedLoopJoinExec>() {
-                Some(join) if tells_left_rows(*join.join_type()) && join.right().output_partitioning().partition_count() > 1 => {
-                    let right = Arc::new(CoalescePartitionsExec::new(Arc::clone(join.right())));
-                    let children = vec![Arc::clone(join.left()), right as Arc<dyn ExecutionPlan>];
-                    plan.replace_children(children, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))?
-                }
-                _ => plan,
-            };
-            let is_limit = plan.is::<CoalescePartitionsExec>() && plan.fetch().is_some();
-            Ok(if is_join || is_limit {
-                Transformed::yes(Arc::new(CooperativeExec::new(plan)) as _)
-            } else {
-                Transformed::no(plan)
-            })
+                || plan.is::<SortMergeJoinExec>()
+        })
+    }
+
+    fn name(&self) -> &'static str {
+        "yield_in_joins"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// Hides limits from the planner of stages. It would move a limit on a join's left side behind the broadcast, where each node keeps other rows.
+#[derive(Debug)]
+pub(super) struct HideLimitsFromStages;
+
+impl PhysicalOptimizerRule for HideLimitsFromStages {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        make_cooperative(plan, |plan| plan.is::<CoalescePartitionsExec>() && plan.fetch().is_some())
+    }
+
+    fn name(&self) -> &'static str {
+        "hide_limits_from_stages"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+fn make_cooperative(plan: Arc<dyn ExecutionPlan>, is_chosen: fn(&dyn ExecutionPlan) -> bool) -> Result<Arc<dyn ExecutionPlan>> {
+    plan.transform_up(|plan| {
+        Ok(if is_chosen(&*plan) { Transformed::yes(Arc::new(CooperativeExec::new(plan)) as _) } else { Transformed::no(plan) })
+    })
+    .data()
+}
+
+/// Gives a nested loop join its right side as one partition, if it emits left rows by whether they matched. Once it spills, each partition
+/// knows only its own matches, and would emit the same left rows again.
+#[derive(Debug)]
+pub(super) struct CoalesceNestedLoopInput;
+
+impl PhysicalOptimizerRule for CoalesceNestedLoopInput {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        plan.transform_up(|plan| match plan.downcast_ref::<NestedLoopJoinExec>() {
+            Some(join) if tells_left_rows(*join.join_type()) && join.right().output_partitioning().partition_count() > 1 => {
+                let right = Arc::new(CoalescePartitionsExec::new(Arc::clone(join.right())));
+                let children = vec![Arc::clone(join.left()), right as Arc<dyn ExecutionPlan>];
+                plan.replace_children(children, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
+                    .map(Transformed::yes)
+            }
+            _ => Ok(Transformed::no(plan)),
         })
         .data()
     }
 
     fn name(&self) -> &'static str {
-        "mend_joins"
+        "coalesce_nested_loop_input"
     }
 
     fn schema_check(&self) -> bool {
@@ -211,7 +244,7 @@ mod tests {
         for (join, expected) in [("LEFT", 1), ("FULL", 1), ("INNER", 4)] {
             let sql = format!("SELECT * FROM t a {join} JOIN (SELECT column1 FROM t GROUP BY 1) b ON a.column1 < b.column1");
             let plan = context.sql(&sql).await.unwrap().create_physical_plan().await.unwrap();
-            let plan = MendJoins.optimize(plan, &ConfigOptions::new()).unwrap();
+            let plan = CoalesceNestedLoopInput.optimize(plan, &ConfigOptions::new()).unwrap();
             let mut partitions = None;
             plan.apply(|plan| {
                 partitions = partitions.or(plan
