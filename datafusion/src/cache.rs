@@ -10,6 +10,8 @@ use flightcache_proto::{Error, ErrorKind, Result, ScanStats, Share};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
+use crate::snapshot::TableSnapshot;
+
 /// A cache, wherever it is.
 pub trait Cache: fmt::Debug + Send + Sync + 'static {
     /// What a URL holds now: an object, a prefix or a glob.
@@ -25,6 +27,17 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
         self.table(url)
     }
 
+    /// What [`Cache::table_part`] describes, if this cache keeps descriptions parsed. Only the server's own does.
+    #[doc(hidden)]
+    fn snapshot(&self, _url: &str, _part: &TablePart) -> Option<BoxFuture<'static, Result<TableSnapshot>>> {
+        None
+    }
+
+    /// Whether every share is evaluated in this process. A predicate may then refer to a key set instead of holding its bytes.
+    fn is_in_process(&self) -> bool {
+        false
+    }
+
     /// What may be read. Nothing, unless it says.
     fn sources(&self) -> BoxFuture<'static, Result<SourcesInfo>> {
         Box::pin(std::future::ready(Ok(SourcesInfo::default())))
@@ -36,7 +49,7 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
         Box::pin(std::future::ready(Err(error)))
     }
 
-    /// The rows of a share, in order. Its row groups are of one object. Dropping the stream stops the work.
+    /// The rows of a share, in order. Its row groups are of one object, unless its plan has `object_runs`. Dropping the stream stops the work.
     fn read(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch>>;
 }
 

@@ -15,8 +15,8 @@ use crate::cache::{Cache, to_datafusion};
 use crate::{predicate, prune, schema, statistics};
 
 /// A table as it was at one time.
-#[derive(Debug)]
-pub(crate) struct TableSnapshot {
+#[derive(Clone, Debug)]
+pub struct TableSnapshot {
     pub(crate) url: String,
     /// Without the files' metadata, which is not true of what statements compute.
     pub(crate) schema: SchemaRef,
@@ -42,14 +42,13 @@ impl TableSnapshot {
     /// What a table is opened with: all its objects, unless its columns may be stated without them or some object cannot be read.
     pub(crate) async fn open(cache: &Arc<dyn Cache>, url: &str) -> Result<Self> {
         let is_url = url.contains("://") && !url.starts_with('{');
-        let info = match cache.table_part(url, if is_url { TablePart::Open } else { TablePart::Schema }).await {
+        let table = match Self::of_part(cache, url, if is_url { TablePart::Open } else { TablePart::Schema }).await {
             Err(error) if is_url && matches!(error.kind, ErrorKind::Corrupt | ErrorKind::Denied | ErrorKind::Unsupported) => {
-                cache.table_part(url, TablePart::Schema).await.map_err(|_| error)
+                Self::of_part(cache, url, TablePart::Schema).await.map_err(|_| error)
             }
-            info => info,
+            table => table,
         };
-        let info = info.map_err(to_datafusion)?;
-        let table = Self::read(url, info)?;
+        let table = table.map_err(to_datafusion)?;
         Ok(if table.objects.is_empty() { Self { statistics: Statistics::new_unknown(&table.schema), ..table } } else { table })
     }
 
@@ -70,18 +69,43 @@ impl TableSnapshot {
         if let Some(conflict) = fields.iter().copied().chain(filtered).find_map(schema::conflict) {
             return Err(to_datafusion(conflict));
         }
-        let info = if self.has_parts {
-            let columns = fields.iter().map(|field| field.name().clone()).collect();
-            // As with dynamic filters, what cannot be said is left out.
-            let predicate = predicate::write([], filters, &self.schema).flatten().map(|predicate| predicate.to_bytes());
-            cache.table_part(pinned.unwrap_or(&self.url), TablePart::Scan { columns, predicate }).await
-        } else {
-            cache.table(&self.url).await
-        };
-        Self::read(&self.url, info.map_err(to_datafusion)?)
+        if !self.has_parts {
+            return Self::read(&self.url, cache.table(&self.url).await.map_err(to_datafusion)?);
+        }
+        let columns = fields.iter().map(|field| field.name().clone()).collect();
+        // As with dynamic filters, what cannot be said is left out.
+        let predicate = predicate::write([], filters, &self.schema).flatten().map(|predicate| predicate.to_bytes());
+        let table = Self::of_part(cache, pinned.unwrap_or(&self.url), TablePart::Scan { columns, predicate }).await;
+        Ok(Self { url: self.url.clone(), ..table.map_err(to_datafusion)? })
     }
 
-    pub(crate) fn read(url: &str, info: TableInfo) -> Result<Self> {
+    async fn of_part(cache: &Arc<dyn Cache>, url: &str, part: TablePart) -> Result<Self, Error> {
+        if let Some(parsed) = cache.snapshot(url, &part) {
+            return Ok(Self { url: url.to_owned(), is_read: Arc::default(), ..parsed.await? });
+        }
+        let info = cache.table_part(url, part).await?;
+        Self::read(url, info).map_err(|error| Error::internal(error.strip_backtrace()))
+    }
+
+    /// The versions of predicates and of aggregations that its server reads.
+    pub fn versions(&self) -> (u32, u32) {
+        (self.predicate_version, self.aggregation_version)
+    }
+
+    /// Its objects, each with its statistics.
+    pub fn objects(&self) -> impl Iterator<Item = (&Arc<TableObject>, &Arc<Statistics>)> {
+        self.objects.iter().zip(&self.of_objects)
+    }
+
+    /// The same table with these objects, each with its statistics.
+    pub fn with_objects(self, objects: impl IntoIterator<Item = (Arc<TableObject>, Arc<Statistics>)>) -> Result<Self> {
+        let (objects, of_objects): (Vec<_>, Vec<Arc<Statistics>>) = objects.into_iter().unzip();
+        let statistics = merged(of_objects.iter().map(AsRef::as_ref), &self.schema)?;
+        Ok(Self { objects, of_objects, statistics, ..self })
+    }
+
+    /// Parses a description.
+    pub fn read(url: &str, info: TableInfo) -> Result<Self> {
         let unreadable = |e| to_datafusion(Error::internal(format!("{url}: the server's schema: {e}")));
         let (header, schema) = schema::read_with_header(&info.schema).map_err(unreadable)?;
         let schema = Schema::new(schema.fields);
@@ -145,5 +169,7 @@ pub(crate) fn merged<'a>(objects: impl Iterator<Item = &'a Statistics>, schema: 
     if objects.is_empty() {
         return Ok(Statistics { num_rows: Precision::Exact(0), ..Statistics::new_unknown(schema) });
     }
-    Statistics::try_merge_iter(objects, schema)
+    let mut table = Statistics::try_merge_iter(objects.iter().copied(), schema)?;
+    statistics::merge_distinct_counts(&mut table, &objects);
+    Ok(table)
 }

@@ -24,6 +24,7 @@ mod predicate;
 mod prune;
 mod schema;
 mod statistics;
+mod versions;
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -40,13 +41,15 @@ pub(crate) use self::footer::{panicked, task_panicked};
 pub use self::footers::{FooterCache, PeerFooter, PeerFooterFuture, PeerFooterQuery};
 pub(crate) use self::growth::GrowthBound;
 pub use self::packed::{FooterSummary, PackedFooter};
+use self::plan::DescriptionCache;
 pub use self::plan::ScanPlan;
 pub(crate) use self::plan::{
-    ColumnDecoder, MAX_SHARE_OBJECTS, ObjectPlan, OpenTable, Purpose, Unit, restart_on_change, schema_hash, versions,
+    ColumnDecoder, MAX_SHARE_OBJECTS, ObjectPlan, OpenTable, Purpose, RowGroupPlan, TableDescription, Unit, restart_on_change,
+    schema_hash, versions,
 };
 use self::plan_cache::PlanCache;
 use self::predicate::Planner;
-pub(crate) use self::predicate::{ColumnComparison, Predicate, on_deep_stack};
+pub(crate) use self::predicate::{Conjunct, Shape, on_deep_stack};
 pub use self::schema::{FileSchema, announced_schema, sql_schema};
 use crate::access::Caller;
 use crate::disk::DiskCache;
@@ -81,6 +84,11 @@ pub trait PeerFooterSource: Send + Sync {
     fn has_older_nodes(&self) -> bool {
         false
     }
+
+    /// Whether some of them have another version than this server.
+    fn has_other_versions(&self) -> bool {
+        false
+    }
 }
 
 /// Objects, footers and plans, cached in the server's memory.
@@ -94,6 +102,7 @@ pub struct Catalog {
     /// See [`Catalog::decode_columns_by`].
     decoder: OnceLock<ColumnDecoder>,
     plans: PlanCache,
+    descriptions: DescriptionCache,
     planner: Arc<Planner>,
     peers: Arc<dyn PeerFooterSource>,
     metrics: Arc<Metrics>,
@@ -114,6 +123,7 @@ impl Catalog {
             blooms: BloomFilterCache::new(memory, limits.clone()),
             decoder: OnceLock::new(),
             plans: PlanCache::new(memory),
+            descriptions: DescriptionCache::new(memory),
             planner: Arc::default(),
             peers,
             metrics,
@@ -162,7 +172,7 @@ impl Catalog {
             UrlTarget::Many(pattern) => pattern.fixed_beginning(),
         }));
         self.tables.evict_metadata(|url| targets.iter().any(|target| target.matches(url)));
-        self.plans.clear();
+        self.invalidate_plans();
         self.blooms.invalidate_if(|object| targets.iter().any(|target| target.matches(&object.url)));
         let footers = targets.iter().map(|target| match target {
             UrlTarget::Object(object) => self.footers.invalidate(object.url()),
@@ -179,9 +189,10 @@ impl Catalog {
         }
     }
 
-    /// Invalidates all cached plans.
+    /// Invalidates all cached plans and descriptions.
     pub(crate) fn invalidate_plans(&self) {
         self.plans.clear();
+        self.descriptions.clear();
     }
 
     /// Evicts the Bloom filters of objects whose version matches.

@@ -85,7 +85,9 @@ impl PlanCache {
             Ticket::Share(share) => share.asked_at_us == 0,
         };
         let is_of_its_time = is_of_now && plan.predicate.as_ref().is_some_and(|predicate| predicate.depends_on_time());
-        if is_never_kept(&plan.request) || is_of_its_time {
+        // The keys of a join never come again.
+        let has_hints = plan.predicate.as_ref().is_some_and(|predicate| predicate.has_hints());
+        if is_never_kept(&plan.request) || is_of_its_time || has_hints {
             return;
         }
         let hash = TicketHash(self.hashes.hash_one((ticket, purpose)));
@@ -133,7 +135,12 @@ fn bytes_of(ticket: &Ticket, plan: &ScanPlan) -> usize {
             objects.sum::<usize>() + share.schema.as_ref().map_or(0, Vec::len)
         }
     };
-    let filter = filter_bytes(request) * BYTES_PER_FILTER_BYTE;
+    request.url.len() + 2 * names(request) + parts + plan_bytes(plan)
+}
+
+/// Estimated bytes of a plan, without the names in its request.
+pub(super) fn plan_bytes(plan: &ScanPlan) -> usize {
+    let filter = filter_bytes(&plan.request) * BYTES_PER_FILTER_BYTE;
     let of_object = |object: &ObjectPlan| {
         // Objects of one partition share their mapping.
         let columns = size_of_val(&object.columns[..]) / Arc::strong_count(&object.columns);
@@ -142,5 +149,5 @@ fn bytes_of(ticket: &Ticket, plan: &ScanPlan) -> usize {
     };
     let fields = plan.table.fields().len() + plan.schema.fields().len();
     let objects = plan.objects.iter().map(of_object).sum::<usize>();
-    PLAN_BYTES + fields * FIELD_BYTES + filter + request.url.len() + 2 * names(request) + parts + objects
+    PLAN_BYTES + fields * FIELD_BYTES + filter + objects
 }

@@ -82,7 +82,11 @@ impl Flags {
             settings.otlp_headers = Some(headers.to_string_lossy().into_owned());
         }
         settings.file.clone_from(&self.config);
-        settings.apply_default_host(|key| self.given.0.value_source(key).is_some() || written.has(key));
+        let is_set = |key: &str| self.given.0.value_source(key).is_some() || written.has(key);
+        settings.apply_default_host(is_set);
+        if !is_set("sql_memory") {
+            settings.size_sql_memory();
+        }
         complete(&mut settings);
         settings.check()?;
         warnings.extend(settings.warnings().map(str::to_owned));

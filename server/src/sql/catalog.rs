@@ -2,8 +2,10 @@
 //! of external catalogs. Each may have a version ([`time_travel`]).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{Hash as _, Hasher};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::information_schema::INFORMATION_SCHEMA;
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, TableProvider};
@@ -31,7 +33,7 @@ pub(super) struct StatementSchema {
 #[derive(Default)]
 struct OpenTables {
     by_text: HashMap<String, Arc<dyn TableProvider>>,
-    by_name: HashMap<ResolvedTableReference, ResolvedTable>,
+    by_name: BTreeMap<ResolvedTableReference, ResolvedTable>,
     /// The names that were made at run time, with their URLs.
     created: BTreeMap<String, String>,
 }
@@ -63,6 +65,38 @@ impl StatementSchema {
     pub(super) fn urls(&self) -> Vec<String> {
         let urls: BTreeSet<String> = self.lock().by_name.values().map(|table| table.url.clone()).collect();
         urls.into_iter().collect()
+    }
+
+    /// The table that a name was resolved to.
+    pub(super) fn opened(&self, name: &TableReference) -> Option<Arc<dyn TableProvider>> {
+        let opened = self.lock();
+        opened.by_text.get(&opened.by_name.get(&name.clone().resolve(CATALOG, SCHEMA))?.text).cloned()
+    }
+
+    /// The names that were resolved, each with its table's schema.
+    pub(super) fn schemas(&self) -> Vec<(ResolvedTableReference, SchemaRef)> {
+        let opened = self.lock();
+        opened
+            .by_name
+            .iter()
+            .filter_map(|(name, table)| Some((name.clone(), opened.by_text.get(&table.text)?.schema())))
+            .collect()
+    }
+
+    /// Whether the objects of all tables are known, before any scan is planned.
+    pub(super) fn has_all_objects(&self) -> bool {
+        let texts: Vec<String> = self.lock().by_text.keys().cloned().collect();
+        texts.iter().all(|text| self.cache.has_all_objects(text))
+    }
+
+    /// Writes what each name stands for, and what was read of each table. Returns the URLs of the tables and their objects, or `None` if an
+    /// object has no version.
+    pub(super) fn identify(&self, key: &mut impl Hasher) -> Option<Vec<Arc<str>>> {
+        let names: Vec<_> = self.lock().by_name.iter().map(|(name, table)| (name.clone(), table.text.clone())).collect();
+        names.hash(key);
+        let mut urls = self.cache.identify(key)?;
+        urls.extend(self.urls().into_iter().map(Arc::from));
+        Some(urls)
     }
 
     /// Forgets what was read of the statement's tables: some of it turned out overwritten.

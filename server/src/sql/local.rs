@@ -1,24 +1,24 @@
 //! The cache as the tables of one statement see it: in this process, without a network and without an encoding.
 
 use std::collections::HashMap;
-use std::pin::Pin;
+use std::hash::Hasher;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::Fields;
-use flightcache_datafusion::{Cache, SharedScanStats, schema};
+use flightcache_datafusion::{Cache, SharedScanStats, TableSnapshot};
 use flightcache_proto::action::{Bounds, TableInfo, TablePart};
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, ScanStats, Share, Ticket};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use tokio::runtime::Handle;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::error::with_kind_in_text;
+use super::table_lookups::TableLookups;
 use crate::access::Caller;
-use crate::catalog::{Described, OpenTable, Purpose};
+use crate::catalog::{Described, OpenTable, Purpose, ScanPlan, TableDescription};
 use crate::engine::Engine;
 use crate::scan::{Batch, ReadAt};
 use crate::telemetry::meter::ScanMeter;
@@ -36,20 +36,10 @@ pub(super) struct LocalCache {
     io: Handle,
     /// What all of it takes.
     meter: Arc<ScanMeter>,
+    /// The lock guards map operations and comparisons of versions only.
     looked_up: Arc<Mutex<TableLookups>>,
     /// Any so many rows of a table answer the statement.
     limit: Option<u64>,
-}
-
-#[derive(Default)]
-struct TableLookups {
-    open: HashMap<String, Arc<OpenTable>>,
-    /// The tables that were described with all their objects.
-    tables: HashMap<String, TableInfo>,
-    /// The columns of tables whose schema alone was described.
-    columns: HashMap<String, Option<Fields>>,
-    /// The version of each object that was described.
-    versions: HashMap<String, Option<String>>,
 }
 
 impl LocalCache {
@@ -65,28 +55,27 @@ impl LocalCache {
         &self.caller
     }
 
-    /// Forgets what was looked up, some of which turned out overwritten; the next statement asks the store.
+    /// Invalidates what was looked up, some of which turned out overwritten; the next statement asks the store.
     pub(super) fn invalidate(&self) {
         let looked_up = std::mem::take(&mut *self.looked_up());
-        self.engine.catalog().invalidate_objects(looked_up.versions.keys().map(String::as_str));
+        self.engine.catalog().invalidate_objects(looked_up.object_urls().map(|url| &**url));
     }
 
     /// Fails with `Changed` if a scan would find that out only after rows have left. See [`Engine::confirm`].
     pub(super) async fn confirm(&self, scan: ScanRequest, may_skip: bool, since: tokio::time::Instant) -> Result<()> {
-        let cache = self.clone();
-        self.at_io(async move {
-            let open = cache.open(&scan.url).await?;
+        self.at_io(async {
+            let open = self.open(&scan.url).await?;
             if open.table().is_versioned() {
                 return Ok(());
             }
             // What is wrong with the scan is for the scan itself to report.
-            let Ok(plan) = cache.engine.catalog().plan_table(&open, &Ticket::Scan(scan), Purpose::Describe).await else {
+            let Ok(plan) = self.engine.catalog().plan_table(&open, &Ticket::Scan(scan), Purpose::Describe).await else {
                 return Ok(());
             };
             if plan.row_groups().nth(1).is_none() {
                 Ok(())
             } else {
-                cache.engine.confirm(&plan, may_skip, since, &cache.meter).await
+                self.engine.confirm(&plan, may_skip, since, &self.meter).await
             }
         })
         .await
@@ -94,85 +83,88 @@ impl LocalCache {
 
     /// The metadata of the files of a table that was described.
     pub(super) fn file_metadata(&self, url: &str) -> Option<HashMap<String, String>> {
-        Some(schema::read_with_header(&self.looked_up().tables.get(url)?.schema).ok()?.1.metadata)
+        Some(self.looked_up().whole(url)?.schema().metadata().clone())
     }
 
-    async fn at_io<T: Send + 'static>(&self, work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
-        AbortOnDropHandle::new(self.io.spawn(work)).await.unwrap_or_else(|_| Err(Error::internal("planning panicked")))
+    /// Whether a table was described with all its objects.
+    pub(super) fn has_all_objects(&self, url: &str) -> bool {
+        self.looked_up().whole(url).is_some()
     }
 
-    async fn open(&self, url: &str) -> Result<Arc<OpenTable>> {
-        if let Some(open) = self.looked_up().open.get(url) {
-            return Ok(Arc::clone(open));
-        }
-        let open = Arc::new(self.engine.catalog().open_table(url, &self.caller, &self.meter).await?);
-        let mut looked_up = self.looked_up();
-        // A name and a URL may stand for the same table.
-        let open = Arc::clone(looked_up.open.entry(open.table().definition().to_string()).or_insert(open));
-        Ok(Arc::clone(looked_up.open.entry(url.to_owned()).or_insert(open)))
+    /// See [`TableLookups::identify`].
+    pub(super) fn identify(&self, key: &mut impl Hasher) -> Option<Vec<Arc<str>>> {
+        self.looked_up().identify(key)
     }
 
-    fn described(&self, url: &str, part: Option<TablePart>) -> BoxFuture<'static, Result<TableInfo>> {
-        let (cache, url) = (self.clone(), url.to_owned());
-        async move {
-            if let Some(table) = cache.looked_up().tables.get(&url) {
-                return Ok(table.clone());
-            }
-            let opening = (cache.clone(), url.clone());
-            let open = cache.at_io(async move { opening.0.open(&opening.1).await }).await?;
-            let what = Described::of(part, cache.limit, &open);
-            let is_whole = matches!(what, Described::Objects(_));
-            let is_schema = matches!(what, Described::Schema);
-            let mut table = cache.describe(&url, what).await?;
-            let columns = |table: &TableInfo| schema::read(&table.schema).ok().map(|schema| schema.fields);
-            if is_schema {
-                cache.looked_up().columns.insert(url.clone(), columns(&table));
-            } else if is_whole && cache.limit.is_some() {
-                // The statement was planned with the columns of all files, which the first files may lack or have in narrower types.
-                let planned = cache.looked_up().columns.get(&url).cloned();
-                if planned.is_some_and(|planned| planned != columns(&table)) {
-                    table = cache.describe(&url, Described::Objects(None)).await?;
-                }
-            }
-            if is_whole { cache.keep(url, table) } else { cache.check_versions(&table).map(|()| table) }
-        }
-        .boxed()
-    }
-
-    async fn describe(&self, url: &str, what: Described) -> Result<TableInfo> {
-        let (cache, url) = (self.clone(), url.to_owned());
-        self.at_io(async move {
-            let (mut table, mut more) = cache.engine.catalog().describe(&*cache.open(&url).await?, what, &cache.meter).await?;
-            while let Some(more) = more.try_next().await? {
-                table.extend(more);
-            }
-            Ok(table)
+    /// Polls work in the current task, as a hop to another thread would cost more than most of it. The loads that it starts run at `io`.
+    async fn at_io<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = Box::pin(work);
+        std::future::poll_fn(|cx| {
+            let _entered = self.io.enter();
+            work.as_mut().poll(cx)
         })
         .await
     }
 
-    /// Takes a table up, unless another mention was first: then that one's version is the one.
-    fn keep(&self, url: String, table: TableInfo) -> Result<TableInfo> {
-        if let Some(kept) = self.looked_up().tables.get(&url) {
-            return Ok(kept.clone());
+    async fn open(&self, url: &str) -> Result<Arc<OpenTable>> {
+        if let Some(open) = self.looked_up().open(url) {
+            return Ok(open);
         }
-        self.check_versions(&table)?;
-        Ok(self.looked_up().tables.entry(url).or_insert(table).clone())
+        let open = self.engine.catalog().open_table(url, &self.caller, &self.meter).await?;
+        Ok(self.looked_up().add_open(url, open))
     }
 
-    /// Fails if another table of the statement has one of these objects in another version.
-    fn check_versions(&self, table: &TableInfo) -> Result<()> {
-        let mut looked_up = self.looked_up();
-        for object in &table.objects {
-            let known = looked_up.versions.entry(object.url.clone()).or_insert_with(|| object.version.clone());
-            if *known != object.version {
-                let message = format!("{}: overwritten while the statement was planned", object.url);
-                drop(looked_up);
-                self.invalidate();
-                return Err(Error::new(ErrorKind::Changed, message));
-            }
+    async fn describe(&self, url: &str, part: TablePart) -> Result<TableSnapshot> {
+        if let Some(table) = self.looked_up().whole(url) {
+            return Ok(table.snapshot().clone());
         }
-        Ok(())
+        let open = self.open(url).await?;
+        let what = Described::of(Some(part), self.limit, &open);
+        if matches!(what, Described::Schema) {
+            let info = self.info(&open, what).await?;
+            self.looked_up().add_schema(url, &info.schema);
+            return TableSnapshot::read(url, info).map_err(|error| Error::internal(error.strip_backtrace()));
+        }
+        let is_whole = matches!(what, Described::Objects(_));
+        let catalog = self.engine.catalog();
+        let mut table = catalog.description(&open, what, &self.meter).await?;
+        // The statement was planned with the columns of all files, which the first files may lack or have in narrower types.
+        if is_whole && self.limit.is_some() && self.looked_up().has_other_columns(url, table.schema()) {
+            table = catalog.description(&open, Described::Objects(None), &self.meter).await?;
+        }
+        let added = self.looked_up().add_description(url, table, is_whole);
+        let table = added.map_err(|object| {
+            self.invalidate();
+            Error::new(ErrorKind::Changed, format!("{object}: overwritten while the statement was planned"))
+        })?;
+        Ok(table.snapshot().clone())
+    }
+
+    async fn info(&self, open: &OpenTable, what: Described) -> Result<TableInfo> {
+        let (mut table, mut more) = self.engine.catalog().describe(open, what, &self.meter).await?;
+        while let Some(more) = more.try_next().await? {
+            table.extend(more);
+        }
+        Ok(table)
+    }
+
+    /// Plans a share from the statement's description of its table. The tasks of another node's statement have none.
+    async fn plan(&self, share: Share, meter: &Arc<ScanMeter>) -> Result<Arc<ScanPlan>> {
+        let catalog = self.engine.catalog();
+        let Some(table) = self.looked_up().covering(&share) else {
+            return catalog.plan(&Ticket::Share(share), &self.caller, meter).await;
+        };
+        let bound = self.bound(&table, &share.scan)?;
+        catalog.plan_described(&table, &bound, share, meter).await
+    }
+
+    fn bound(&self, table: &Arc<TableDescription>, request: &ScanRequest) -> Result<Arc<ScanPlan>> {
+        if let Some(bound) = self.looked_up().bound(table, request) {
+            return Ok(bound);
+        }
+        let bound = Arc::new(self.engine.catalog().bind_to(table, request.clone())?);
+        self.looked_up().add_bound(table, &bound);
+        Ok(bound)
     }
 
     fn looked_up(&self) -> MutexGuard<'_, TableLookups> {
@@ -188,29 +180,38 @@ impl std::fmt::Debug for LocalCache {
 
 impl Cache for LocalCache {
     fn table(&self, url: &str) -> BoxFuture<'static, Result<TableInfo>> {
-        self.described(url, None)
+        let cache = self.clone();
+        let url = url.to_owned();
+        async move { cache.at_io(async { cache.info(&*cache.open(&url).await?, Described::Objects(None)).await }).await }.boxed()
     }
 
-    fn table_part(&self, url: &str, part: TablePart) -> BoxFuture<'static, Result<TableInfo>> {
-        self.described(url, Some(part))
+    fn snapshot(&self, url: &str, part: &TablePart) -> Option<BoxFuture<'static, Result<TableSnapshot>>> {
+        let cache = self.clone();
+        let url = url.to_owned();
+        let part = part.clone();
+        Some(async move { cache.at_io(cache.describe(&url, part)).await }.boxed())
+    }
+
+    fn is_in_process(&self) -> bool {
+        self.engine.slot_map().nodes().len() <= 1
     }
 
     fn bounds(&self, url: &str, column: &str) -> BoxFuture<'static, Result<Bounds>> {
-        let (cache, url, column) = (self.clone(), url.to_owned(), column.to_owned());
-        let asking = self.clone();
-        async move { cache.at_io(async move { asking.engine.catalog().bounds(&url, &column, &asking.caller).await }).await }
-            .boxed()
+        let cache = self.clone();
+        let url = url.to_owned();
+        let column = column.to_owned();
+        async move { cache.at_io(cache.engine.catalog().bounds(&url, &column, &cache.caller)).await }.boxed()
     }
 
     fn read(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch>> {
-        let (engine, caller) = (Arc::clone(&self.engine), self.caller.clone());
+        let cache = self.clone();
         let part = Arc::new(self.meter.part());
         let mut counted = ReadMeter { meter: part, whole: Arc::clone(&self.meter), told: ScanStats::default() };
         let batches = async_stream::try_stream! {
             let meter = Arc::clone(&counted.meter);
-            let plan = engine.catalog().plan(&Ticket::Share(share), &caller, &meter).await?;
+            let plan = cache.plan(share, &meter).await?;
             figures.set(counted.tell());
-            let mut batches = std::pin::pin!(engine.scanner().execute(plan, meter, ReadAt::Owners));
+            let mut batches = pin!(cache.engine.scanner().execute(plan, meter, ReadAt::Owners));
             while let Some(batch) = batches.next().await {
                 // What a batch shows stays accounted until the next is asked for; operators that keep it account for it themselves.
                 let Batch { rows, held: _held } = batch?;
@@ -262,37 +263,5 @@ impl<T> Stream for RuntimeStream<T> {
         let this = &mut *self;
         let _entered = this.runtime.enter();
         this.stream.poll_next_unpin(cx)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use flightcache_proto::action::TableObject;
-    use flightcache_proto::{Node, SlotMap};
-
-    use super::*;
-    use crate::cluster::Cluster;
-    use crate::object::SourceRegistry;
-    use crate::settings::Settings;
-    use crate::telemetry::metrics::Metrics;
-
-    #[tokio::test]
-    async fn urls_that_overlap_have_to_agree() {
-        let map = SlotMap::single(1, Node::default());
-        let metrics = Arc::new(Metrics::new().unwrap());
-        let cluster = Arc::new(Cluster::fixed(map));
-        let engine = Engine::new(&Settings::default().engine(), SourceRegistry::default(), metrics, cluster, None).unwrap();
-        let cache = LocalCache::new(engine, Caller::everybody(), Handle::current(), Arc::default());
-        let table = |version: &str| TableInfo {
-            objects: vec![TableObject { url: "s3://lake/a".into(), version: Some(version.into()), ..TableObject::default() }],
-            ..TableInfo::default()
-        };
-        cache.keep("s3://lake/a".into(), table("1")).unwrap();
-        cache.keep("s3://lake/".into(), table("1")).unwrap();
-        let kept = cache.keep("s3://lake/".into(), table("2")).unwrap();
-        assert_eq!(kept, table("1"), "what was looked up first is the one");
-        let error = cache.keep("s3://lake/*".into(), table("2")).unwrap_err();
-        assert_eq!(error.kind, ErrorKind::Changed, "{error}");
-        cache.keep("s3://lake/*".into(), table("2")).unwrap();
     }
 }

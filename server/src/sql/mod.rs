@@ -1,8 +1,8 @@
 //! SQL over cached chunks: `DataFusion` plans and executes, tables are read from the engine, in this process.
 //!
 //! ```text
-//!  Handle --statement.rs--> Statement --session.rs--> plan --run.rs--> batches
-//!                                          |             |
+//!  Handle --statement.rs--> Statement --plan/, rules/--> operators --run.rs, execution.rs--> batches <--> answers/
+//!                                          |                 |
 //!                        catalog.rs: names, URLs      local.rs: the engine as the tables' cache
 //!                                                     (CachedTable and all below it: flightcache-datafusion)
 //! ```
@@ -12,15 +12,17 @@
 //! In a cluster, statements that read much run on all nodes (`stages/`).
 //!
 //! What a statement may take is bounded: its text (`statement.rs`), what one call makes (`catalog/growth.rs`), what operators keep, in memory and
-//! on disk (`session.rs`, `compact_batches.rs`).
+//! on disk (`memory/`, `compact_batches.rs`).
 //!
 //! It is read only: beside queries, only names may be made and dropped (`table/names.rs`), which all servers are told of (`replicate_tables.rs`, `learn_tables.rs`). A statement is all there is to a request:
 //! no session, nothing kept for a client ([`Handle`]) but, while an answer is read, how to cancel it (`statement_registry.rs`).
 
+mod answers;
 mod bare_limit;
 mod catalog;
 mod compact_batches;
 mod error;
+mod execution;
 mod external_catalogs;
 mod file_metadata;
 mod full_sorts;
@@ -29,17 +31,24 @@ mod information_schema;
 mod joins;
 mod learn_tables;
 mod local;
+mod memory;
 mod not_in;
 mod parameters;
+mod plan;
 mod replicate_tables;
+mod rules;
 mod run;
 mod runtime;
 mod session;
 mod size;
 mod stages;
+mod state;
 mod statement;
+mod statement_list;
 mod statement_registry;
 mod subqueries;
+mod table_changes;
+mod table_lookups;
 mod turns;
 
 use std::collections::BTreeMap;

@@ -16,11 +16,11 @@ use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan, LogicalPlanBui
 const ROWS: &str = "__not_in_rows";
 const VALUES: &str = "__not_in_values";
 
-/// Rewrites an optimised plan. Subqueries that refer to the outer table stay as they are.
-pub(super) fn as_plain_joins(plan: LogicalPlan) -> Result<LogicalPlan> {
+/// Rewrites the joins of an optimised plan whose outer table `is_too_large`. Subqueries that refer to the outer table stay as they are.
+pub(super) fn as_plain_joins(plan: LogicalPlan, is_too_large: impl Fn(&LogicalPlan) -> bool) -> Result<LogicalPlan> {
     plan.transform_up_with_subqueries(|plan| match plan {
         LogicalPlan::Join(join @ Join { null_aware: true, join_type: JoinType::LeftAnti, filter: None, .. })
-            if join.on.len() == 1 && !may_vary(&join.right)? =>
+            if join.on.len() == 1 && is_too_large(&join.left) && !may_vary(&join.right)? =>
         {
             as_plain_join(join).map(Transformed::yes)
         }
@@ -65,7 +65,7 @@ mod tests {
         context.sql("CREATE TABLE t (id BIGINT, k BIGINT) AS VALUES (1, 1), (2, 2), (3, NULL)").await.unwrap();
         for (inner, expected) in [("id = 0", &[1, 2, 3][..]), ("id = 1", &[2]), ("id > 1", &[])] {
             let sql = format!("SELECT id FROM t WHERE k NOT IN (SELECT k FROM t WHERE {inner}) ORDER BY id");
-            let plan = as_plain_joins(context.sql(&sql).await.unwrap().into_optimized_plan().unwrap()).unwrap();
+            let plan = as_plain_joins(context.sql(&sql).await.unwrap().into_optimized_plan().unwrap(), |_| true).unwrap();
             assert!(plan.to_string().contains(ROWS), "{plan}");
             let batches = context.execute_logical_plan(plan).await.unwrap().collect().await.unwrap();
             let ids = batches.iter().flat_map(|batch| batch.column(0).as_primitive::<Int64Type>().values());
@@ -80,7 +80,7 @@ mod tests {
         for inner in ["LIMIT 1", "WHERE random() < 0.5"] {
             let sql = format!("SELECT k FROM t WHERE k NOT IN (SELECT k FROM t {inner})");
             let plan = context.sql(&sql).await.unwrap().into_optimized_plan().unwrap();
-            assert_eq!(as_plain_joins(plan.clone()).unwrap(), plan);
+            assert_eq!(as_plain_joins(plan.clone(), |_| true).unwrap(), plan);
         }
     }
 }

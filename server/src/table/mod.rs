@@ -332,6 +332,14 @@ impl Table {
         matches!(self.files, TableFiles::Versioned(_))
     }
 
+    /// Identifies the listing of a directory, if that states the version of every file. No file needs revalidation while it is fresh.
+    pub(crate) fn versioned_listing(&self) -> Option<(u64, Instant)> {
+        match &self.files {
+            TableFiles::Directory(directory) => directory.versioned_listing(),
+            TableFiles::Versioned(_) => None,
+        }
+    }
+
     /// Its state, with the files that a scan may need.
     pub async fn snapshot(&self, wanted: Wanted<'_>, footers: &dyn FooterReader) -> Result<Snapshot> {
         match &self.files {

@@ -62,7 +62,7 @@ pub(crate) fn trips(first: i64, rows: i64) -> Bytes {
     parquet_of(&RecordBatch::try_from_iter_with_nullable(columns.map(|(name, array)| (name, array, true))).unwrap())
 }
 
-fn parquet_of(batch: &RecordBatch) -> Bytes {
+pub(crate) fn parquet_of(batch: &RecordBatch) -> Bytes {
     let properties = WriterProperties::builder().set_max_row_group_row_count(Some(4_000)).build();
     let mut bytes = Vec::new();
     let mut writer = ArrowWriter::try_new(&mut bytes, batch.schema(), Some(properties)).unwrap();
@@ -130,7 +130,7 @@ pub(crate) fn client(server: &Server) -> Sql {
     Sql::new_from_inner(FlightServiceClient::new(channel))
 }
 
-async fn read(client: &mut Sql, info: FlightInfo) -> Result<Vec<RecordBatch>, FlightError> {
+pub(crate) async fn read(client: &mut Sql, info: FlightInfo) -> Result<Vec<RecordBatch>, FlightError> {
     let announced = info.clone().try_decode_schema()?;
     let mut batches = Vec::new();
     for endpoint in info.endpoint {
@@ -146,7 +146,7 @@ pub(crate) async fn ask(client: &mut Sql, sql: &str) -> Result<Vec<RecordBatch>,
     read(client, info).await
 }
 
-async fn text(client: &mut Sql, sql: &str) -> String {
+pub(crate) async fn text(client: &mut Sql, sql: &str) -> String {
     pretty_format_batches(&ask(client, sql).await.unwrap()).unwrap().to_string()
 }
 

@@ -11,7 +11,7 @@ use futures::TryStreamExt as _;
 use futures::future::select;
 use prost::Message as _;
 
-use crate::sql::{Lake, act, ask, assert_kind, flight, trips};
+use crate::sql::{Lake, act, ask, assert_kind, flight, text, trips};
 use crate::support::{file, settings, until};
 
 const ROWS: i64 = 40_000;
@@ -87,6 +87,26 @@ async fn what_does_not_fit_is_planned_so_that_it_spills() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_the_join_that_will_not_fit_spills_and_the_statement_runs_once() {
+    let lake = Lake::with(Settings { sql_memory: bytesize::ByteSize::mib(16), ..settings() }).await;
+    lake.cache.store.put("wide.parquet", file(0, 200_000, 20_000, 8)).await;
+    let statement = "SELECT count(*), max(greatest(a.c2, a.c3, a.c4, a.c5, a.c6, a.c7) - greatest(b.c2, b.c3, b.c4, b.c5, b.c6, b.c7)) \
+        FROM 's3://lake/wide.parquet' a JOIN 's3://lake/wide.parquet' b ON a.c1 = b.c1 JOIN 's3://lake/zones.parquet' z ON z.zone = (a.c0 + b.c0) % 50";
+    let plan = text(&mut lake.client(), &format!("EXPLAIN {statement}")).await;
+    assert_eq!((plan.matches("SortMergeJoinExec").count(), plan.matches("HashJoinExec").count()), (1, 1), "{plan}");
+    let answer = ask(&mut lake.client(), statement).await.unwrap();
+    let values: Vec<i64> = answer[0].columns().iter().map(|column| column.as_primitive::<Int64Type>().value(0)).collect();
+    assert_eq!(values, [200_000, 0]);
+    assert_eq!(lake.cache.server.engine().metrics().statement_retries.get(), 0);
+
+    let not_in = "EXPLAIN SELECT * FROM (SELECT nullif(c1, c0) AS k, * FROM 's3://lake/wide.parquet') \
+        WHERE k NOT IN (SELECT c1 FROM 's3://lake/wide.parquet' WHERE c0 < 9)";
+    let plan = text(&mut lake.client(), not_in).await;
+    assert!(plan.contains("__not_in_rows"), "{plan}");
+    lake.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_last_try_takes_small_batches() {
     // A sort needs room for a batch twice, which is a MiB of these rows unless batches are small.
     let few = Lake::with(Settings { sql_memory: bytesize::ByteSize::kb(900), ..settings() }).await;
@@ -99,6 +119,7 @@ async fn the_last_try_takes_small_batches() {
         answers.push(concat_batches(&batches[0].schema(), &batches).unwrap());
     }
     assert_eq!(answers[0], answers[1]);
+    assert!(few.cache.server.engine().metrics().statement_retries.get() > 0);
     few.stop().await;
     enough.stop().await;
 }

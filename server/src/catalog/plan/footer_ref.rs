@@ -48,6 +48,16 @@ impl FooterRef {
         }
     }
 
+    /// Holds the opened footer, whether or not one was held before.
+    pub(super) fn hold(&mut self, opened: &Arc<Footer>) {
+        self.held = Some(HeldFooter::Opened(Arc::clone(opened)));
+    }
+
+    /// False once the footer was evicted, invalidated or replaced by that of another version, and nothing else holds it.
+    pub(super) fn is_cached(&self) -> bool {
+        self.packed.strong_count() > 0
+    }
+
     /// Bytes of memory that it holds.
     pub(in super::super) fn held_bytes(&self) -> usize {
         match &self.held {

@@ -4,12 +4,17 @@
 //!  Ticket --table/--> Snapshot --objects.rs--> files and their footers --planning.rs--> ScanPlan --shares.rs--> tickets of its shares
 //! ```
 //!
-//! Reading order: [`ScanPlan`], `planning`, `objects`, `shares`, `changes`.
+//! The server's own SQL plans its scans from a [`TableDescription`] instead, which statements share.
+//!
+//! Reading order: [`ScanPlan`], `planning`, `objects`, `object_plan`, `shares`, `changes`, `description`.
 
 mod changes;
 mod data_files;
+mod description;
+mod description_cache;
 mod footer_reads;
 mod footer_ref;
+mod object_plan;
 mod objects;
 mod planning;
 mod shares;
@@ -29,6 +34,8 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 pub(crate) use self::changes::restart_on_change;
 pub(crate) use self::data_files::ColumnDecoder;
+pub(crate) use self::description::TableDescription;
+pub(super) use self::description_cache::DescriptionCache;
 pub(crate) use self::footer_ref::FooterRef;
 pub(crate) use self::objects::{OpenTable, Purpose};
 pub(crate) use self::shares::{MAX_SHARE_OBJECTS, schema_hash};
@@ -61,6 +68,8 @@ pub struct ScanPlan {
     answer_format: OnceLock<Arc<dyn Any + Send + Sync>>,
     /// What query planners are told of its objects. Set by the first request for it, if it is not much.
     pub(super) described: OnceLock<Arc<[TableInfoPart]>>,
+    /// Set by the first request that may reuse results (`scan/reuse_keys.rs`).
+    pub(crate) digests: OnceLock<crate::reuse::PlanDigests>,
 }
 
 /// The snapshot that a plan is of.
@@ -98,6 +107,12 @@ pub(crate) struct RowGroupPlan {
     pub(crate) number: u32,
     /// Without the deleted ones.
     pub(crate) rows: u64,
+    /// The number of its first row in the file.
+    pub(crate) first_row: u64,
+    /// With the deleted ones.
+    pub(crate) file_rows: u64,
+    /// Bit `i` is set if statistics prove conjunct `i` of the filter true for all of its rows.
+    pub(crate) proven: u64,
     /// Estimated bytes of the answer's columns as Arrow.
     pub(crate) decoded_bytes: u64,
     /// Bytes in the object of all columns that are read, the filter's included.
@@ -146,6 +161,10 @@ impl ScanPlan {
                 .collect::<Vec<_>>()
         };
         self.objects.iter().enumerate().flat_map(of_object)
+    }
+
+    pub(crate) fn row_group(&self, unit: Unit) -> &RowGroupPlan {
+        &self.objects[unit.object].row_groups[unit.at]
     }
 
     /// The same plan for some of its units, which are in the plan's order.
@@ -256,6 +275,7 @@ impl ScanPlan {
             was_confirmed: AtomicBool::new(false),
             answer_format: OnceLock::new(),
             described: OnceLock::new(),
+            digests: OnceLock::new(),
             ..*self
         }
     }

@@ -3,31 +3,29 @@
 //! 1. `table/` finds the ticket's snapshot, and `objects.rs` the footers of its files, as fresh as their sources ask.
 //! 2. A plan that was made for the same ticket on the same snapshot and footers is used again (`plan_cache.rs`).
 //! 3. Otherwise filter and aggregate are bound to the snapshot's schema.
-//! 4. In each object, statistics and Bloom filters rule out row groups (`prune.rs`).
+//! 4. In each object, statistics and Bloom filters rule out row groups (`object_plan.rs`).
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use flightcache_datafusion::schema::conflict;
-use flightcache_proto::{Error, ErrorKind, ObjectShare, Result, ScanRequest, Share, Ticket};
+use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Share, Ticket};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 
 use super::super::Catalog;
 use super::super::aggregate::Aggregate;
 use super::super::footer::Footer;
 use super::super::partition_filter::RequestFilter;
-use super::super::prune::prune_row_groups;
 use super::changes::restart_on_change;
 use super::footer_reads::FooterReads;
 use super::objects::{OpenTable, Purpose, ScannedObject, bare_limit, with_footers};
 use super::shares::answer_hash;
-use super::{ObjectPlan, PlannedSnapshot, RowGroupPlan, ScanPlan, versions};
+use super::{PlannedSnapshot, ScanPlan, versions};
 use crate::access::Caller;
 use crate::object::ObjectRef;
 use crate::table::{
-    ColumnMapper, ColumnSource, FOOTERS_AT_A_TIME, FooterReader as _, Snapshot, TableDefinition, Wanted, column_position,
-    metadata_of_part,
+    ColumnSource, FOOTERS_AT_A_TIME, FooterReader as _, Snapshot, TableDefinition, Wanted, column_position, metadata_of_part,
 };
 use crate::telemetry::meter::ScanMeter;
 
@@ -191,8 +189,41 @@ impl Catalog {
         planning: Planning<'_>,
     ) -> Result<ScanPlan> {
         let Planning { ticket, purpose, definition, footers, asked_at_us, .. } = planning;
-        let request = ticket.request().clone();
         let table = Arc::clone(snapshot.schema());
+        let mapper = snapshot.mapper();
+        let snapshot = Arc::new(PlannedSnapshot {
+            header: snapshot.header(),
+            definition: definition.cloned(),
+            is_one_object: snapshot.is_one_object,
+            left_out: snapshot.left_out,
+            summary: snapshot.summary,
+            is_for_older_nodes: footers.has_older_nodes,
+            ticket_schema: OnceLock::new(),
+        });
+        let mut plan = self.bind(ticket, purpose, table, snapshot, asked_at_us)?;
+        let planned =
+            futures::stream::iter(objects).map(|object| self.plan_object(&plan, object, &mapper, purpose, footers.meter()));
+        let planned = planned.buffered(FOOTERS_AT_A_TIME).try_collect().await?;
+        plan.objects = planned;
+        plan.versions = versions(&plan.objects);
+        plan.check_row_numbers()?;
+        plan.stop_at_limit();
+        if purpose == Purpose::Read {
+            plan.check_columns()?;
+        }
+        Ok(plan)
+    }
+
+    /// Binds a ticket's columns, filter and aggregate to a table's schema. The plan has no objects yet.
+    pub(super) fn bind(
+        &self,
+        ticket: &Ticket,
+        purpose: Purpose,
+        table: SchemaRef,
+        snapshot: Arc<PlannedSnapshot>,
+        asked_at_us: i64,
+    ) -> Result<ScanPlan> {
+        let request = ticket.request().clone();
         let output = output_columns(&request, &table)?;
         let schema = answer_schema(&request, &table, &output);
         if matches!(ticket, Ticket::Share(share) if share.schema_hash != 0 && share.schema_hash != answer_hash(&request, &schema))
@@ -211,17 +242,7 @@ impl Catalog {
         if aggregate.is_some() && (request.limit.is_some() || request.rows.is_some()) {
             return Err(Error::invalid(format!("{}: neither limits nor row numbers go with aggregates", request.url)));
         }
-        let mapper = snapshot.mapper();
-        let snapshot = Arc::new(PlannedSnapshot {
-            header: snapshot.header(),
-            definition: definition.cloned(),
-            is_one_object: snapshot.is_one_object,
-            left_out: snapshot.left_out,
-            summary: snapshot.summary,
-            is_for_older_nodes: footers.has_older_nodes,
-            ticket_schema: OnceLock::new(),
-        });
-        let mut plan = ScanPlan {
+        Ok(ScanPlan {
             request,
             schema,
             table,
@@ -235,62 +256,8 @@ impl Catalog {
             was_confirmed: false.into(),
             answer_format: OnceLock::new(),
             described: OnceLock::new(),
-        };
-        let planned =
-            futures::stream::iter(objects).map(|object| self.plan_object(&plan, object, &mapper, purpose, footers.meter()));
-        let planned = planned.buffered(FOOTERS_AT_A_TIME).try_collect().await?;
-        plan.objects = planned;
-        plan.versions = versions(&plan.objects);
-        plan.check_row_numbers()?;
-        plan.stop_at_limit();
-        if purpose == Purpose::Read {
-            plan.check_columns()?;
-        }
-        Ok(plan)
-    }
-
-    /// Plans one object: where the table's columns are in it, and which of its row groups may have matching rows.
-    async fn plan_object(
-        self: &Arc<Self>,
-        plan: &ScanPlan,
-        object: ScannedObject,
-        mapper: &ColumnMapper,
-        purpose: Purpose,
-        meter: &Arc<ScanMeter>,
-    ) -> Result<ObjectPlan> {
-        let ScannedObject { file, mut footer, share } = object;
-        // Where all footers are resident, nothing else here waits: others get this thread after some hundred objects.
-        tokio::task::coop::consume_budget().await;
-        let opened = self.open(&footer, meter).await.map_err(|error| self.invalidate_after(error, &footer))?;
-        footer.keep_opened(&opened);
-        let requested = requested_row_groups(&opened, share.as_ref())?;
-        let whole = requested.is_none();
-        let mut row_groups = requested.unwrap_or_else(|| (0..opened.metadata.num_row_groups() as u32).collect());
-        let columns = mapper.map(&file, &footer.head);
-        row_groups.retain(|&group| opened.row_group_rows(group) > 0);
-        let mut pruned = 0;
-        if let (Some(predicate), None) = (&plan.predicate, &plan.request.rows) {
-            let before = row_groups.len();
-            let left =
-                prune_row_groups(&opened, row_groups, predicate.announced(), &plan.table, &columns, &self.blooms, meter).await;
-            row_groups = left.map_err(|error| self.invalidate_after(error, &footer))?;
-            pruned = (before - row_groups.len()) as u64;
-        }
-        // A description counts the rows of all row groups, pruned or not.
-        let deleted = match file.deleted.as_ref().filter(|_| !row_groups.is_empty() || purpose != Purpose::Read) {
-            Some(deleted) => Some(deleted.load(footer.rows).await?).filter(|deleted| deleted.live_rows() < footer.rows),
-            None => None,
-        };
-        let mut object = ObjectPlan { footer, columns, deleted, row_groups: Vec::new(), pruned, whole };
-        let read = object.file_columns(&plan.read_columns());
-        let planned = |number: u32| RowGroupPlan {
-            number,
-            rows: object.row_group_rows(&opened, number),
-            decoded_bytes: plan.decoded_bytes(&object.columns, &opened, number),
-            compressed_bytes: read.iter().map(|&column| opened.compressed_bytes(number, column)).fold(0, u64::saturating_add),
-        };
-        object.row_groups = row_groups.into_iter().map(planned).filter(|group| group.rows > 0).collect();
-        Ok(object)
+            digests: OnceLock::new(),
+        })
     }
 
     /// The footer of an object, as fresh as its source asks.
@@ -301,7 +268,7 @@ impl Catalog {
 
 impl ScanPlan {
     /// Fails if an object whose rows are read has a column that cannot be read as the table's.
-    fn check_columns(&self) -> Result<()> {
+    pub(super) fn check_columns(&self) -> Result<()> {
         let read = self.read_columns();
         for object in self.objects.iter().filter(|object| !object.row_groups.is_empty()) {
             for &column in &read {
@@ -332,7 +299,7 @@ impl ScanPlan {
     }
 
     /// Without a filter, row groups beyond the limit need not be opened.
-    fn stop_at_limit(&mut self) {
+    pub(super) fn stop_at_limit(&mut self) {
         let (Some(mut left), None, None) = (self.request.limit, &self.predicate, &self.request.rows) else { return };
         for object in &mut self.objects {
             object.row_groups.retain(|group| {
@@ -341,21 +308,6 @@ impl ScanPlan {
                 is_wanted
             });
         }
-    }
-}
-
-/// The row groups that a share names of an object; `None` if all are to be read. Numbers mean something in one version only, so the share
-/// has to be of the version that the footer is of.
-fn requested_row_groups(footer: &Footer, share: Option<&ObjectShare>) -> Result<Option<Vec<u32>>> {
-    let Some((share, row_groups)) = share.and_then(|share| Some((share, share.row_groups.clone()?))) else { return Ok(None) };
-    if share.version != footer.version().map(ToString::to_string) {
-        let message = format!("{}: overwritten since the ticket was made; ask for the flight again", share.url);
-        return Err(Error::new(ErrorKind::Changed, message));
-    }
-    let there = footer.metadata.num_row_groups() as u32;
-    match row_groups.iter().find(|&&group| group >= there) {
-        Some(bad) => Err(Error::invalid(format!("{}: no row group {bad}, there are {there}", footer.object.url()))),
-        None => Ok(Some(row_groups)),
     }
 }
 

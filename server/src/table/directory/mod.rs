@@ -18,6 +18,7 @@ use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{Field, Schema};
 use flightcache_proto::{ErrorKind, Result};
 use futures::{StreamExt as _, TryStreamExt as _};
+use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
 
 use self::keys::{NOT_PARQUET, has_parquet_extension, no_files};
@@ -58,6 +59,12 @@ impl Directory {
     /// The format of the table that the directory has turned out to be.
     pub(super) fn format(&self) -> Option<Format> {
         if let Self::Listed(files) = self { files.format } else { None }
+    }
+
+    /// The id of its listing and when that was requested, if it states the version of every file.
+    pub(super) fn versioned_listing(&self) -> Option<(u64, Instant)> {
+        let Self::Listed(files) = self else { return None };
+        files.listing.listed().iter().all(|object| object.version.is_some()).then_some((files.id, files.listing.asked_at))
     }
 
     /// A snapshot without files, if the schema is declared completely.

@@ -1,0 +1,128 @@
+//! One request for many small objects.
+//!
+//! A scan asks for each object by itself. Where an object's result is small or cached, that request costs more than the result. So a cache
+//! that takes shares of many objects gets runs of them.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
+use datafusion::datasource::listing::PartitionedFile;
+use datafusion::datasource::physical_plan::{FileGroup, FileOpenFuture, FileScanConfig};
+use datafusion::datasource::source::DataSourceExec;
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use datafusion::physical_plan::ExecutionPlan;
+use flightcache_proto::ObjectShare;
+use flightcache_proto::action::TableObject;
+use futures::StreamExt as _;
+
+use crate::opener::{Opener, ScanMetrics, row_groups_of};
+use crate::source::CachedSource;
+use crate::spread::cached_scan;
+
+/// A scan of fewer files stays as it is, so that idle partitions can take over single files.
+const MIN_FILES: usize = 8;
+/// A run has at most so many objects, whose footers its plan holds.
+const MAX_RUN_OBJECTS: usize = 64;
+/// A run ends once its objects have so many bytes. An idle partition can take over only whole runs.
+const MAX_RUN_BYTES: u64 = 128 << 20;
+
+/// The extension of a file that stands for several objects, each with the row groups to read.
+#[derive(Clone)]
+pub(crate) struct ObjectRun(Arc<[(Arc<TableObject>, Vec<u32>)]>);
+
+impl ObjectRun {
+    /// The batches of all its objects, in order.
+    pub(crate) fn open(&self, opener: &Opener) -> FileOpenFuture {
+        let run = Arc::clone(&self.0);
+        let opener = opener.clone();
+        Box::pin(async move {
+            let metrics = ScanMetrics::new(&opener.metrics, opener.partition);
+            let Some(join_conditions) = opener.join_conditions(None).await else {
+                metrics.row_groups_ruled_out.add(run.iter().map(|(_, groups)| groups.len()).sum());
+                return Ok(futures::stream::empty().boxed());
+            };
+            let rows =
+                run.iter().flat_map(|(object, groups)| groups.iter().map(|&group| object.row_groups[group as usize].0)).sum();
+            let objects = run.iter().map(|(object, groups)| ObjectShare {
+                url: object.url.clone(),
+                version: object.version.clone(),
+                row_groups: Some(groups.clone()),
+            });
+            opener.request(&opener.table.url, objects.collect(), rows, &join_conditions, &metrics)
+        })
+    }
+}
+
+/// Packs the files of a plan's scans into runs. Apply it last: the plan can be run, but neither optimised nor sent to another node.
+pub fn pack(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    plan.transform_up(|plan| {
+        let packed = plan.downcast_ref::<DataSourceExec>().zip(cached_scan(&*plan)).and_then(|(exec, (config, source))| {
+            if !may_pack(config, source) {
+                return None;
+            }
+            let mut config = config.clone();
+            config.file_groups = config.file_groups.iter().map(runs).collect::<Option<_>>()?;
+            Some(exec.clone().with_data_source(Arc::new(config)))
+        });
+        Ok(packed.map_or(Transformed::no(plan), |packed| Transformed::yes(Arc::new(packed) as _)))
+    })
+    .data()
+}
+
+/// False for scans that decide object by object what to read, or that name each row's file.
+fn may_pack(config: &FileScanConfig, source: &CachedSource) -> bool {
+    let names_file = |expr: &Arc<dyn PhysicalExpr>| {
+        Ok(expr.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| call.name() == "input_file_name"))
+    };
+    config.file_groups.iter().map(FileGroup::len).sum::<usize>() >= MIN_FILES
+        && config.limit.is_none()
+        && source.routed.is_none()
+        && source.dynamic.is_empty()
+        && (source.join_filters.is_empty() || source.aggregate.is_some())
+        && !source.projection.source.iter().any(|projected| projected.expr.exists(names_file).unwrap_or(true))
+}
+
+/// The files of one partition as runs of about equal length. Each run is named after its first file.
+fn runs(files: &FileGroup) -> Option<FileGroup> {
+    let run_objects = files.len().div_ceil(files.len().div_ceil(MAX_RUN_OBJECTS).max(1));
+    let mut runs: Vec<PartitionedFile> = Vec::new();
+    let mut left = files.iter().peekable();
+    while let Some(&first) = left.peek() {
+        let mut objects = Vec::new();
+        let mut bytes = 0_u64;
+        while let Some(file) = left.next_if(|_| objects.len() < run_objects && bytes < MAX_RUN_BYTES) {
+            let object = file.extension::<Arc<TableObject>>()?;
+            bytes = bytes.saturating_add(file.effective_size());
+            objects.push((Arc::clone(object), row_groups_of(file, object)));
+        }
+        let run = PartitionedFile { range: None, statistics: None, ..first.clone() };
+        runs.push(run.with_extension(ObjectRun(objects.into())));
+    }
+    Some(FileGroup::new(runs))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run_lengths(files: usize, bytes: u64) -> Vec<usize> {
+        let file = |at: usize| {
+            let object = TableObject { url: at.to_string(), bytes, row_groups: vec![(1, 1)], ..TableObject::default() };
+            PartitionedFile::new(at.to_string(), bytes).with_extension(Arc::new(object))
+        };
+        let packed = runs(&FileGroup::new((0..files).map(file).collect())).unwrap();
+        let packed: Vec<_> = packed.iter().map(|file| Arc::clone(&file.extension::<ObjectRun>().unwrap().0)).collect();
+        let urls = packed.iter().flat_map(|run| run.iter().map(|(object, _)| object.url.clone()));
+        assert!(urls.eq((0..files).map(|at| at.to_string())));
+        packed.iter().map(|run| run.len()).collect()
+    }
+
+    #[test]
+    fn runs_keep_the_order_and_are_bounded() {
+        assert_eq!(run_lengths(0, 1), [0; 0]);
+        assert_eq!(run_lengths(64, 1), [64]);
+        assert_eq!(run_lengths(75, 1), [38, 37]);
+        assert_eq!(run_lengths(5, MAX_RUN_BYTES / 2), [2, 2, 1]);
+    }
+}

@@ -1,0 +1,63 @@
+//! Collects an answer while it is small.
+//!
+//! Other statements may wait for it. So the statement that collects does not wait for its own reader: it runs ahead, and what its reader has
+//! not taken yet waits here.
+
+use arrow::array::RecordBatch;
+
+use crate::reuse::{Publisher, compacted};
+
+/// Larger answers are not kept, whatever the capacity.
+const MAX_ANSWER_BYTES: u64 = 1 << 20;
+
+/// Dropping it publishes nothing, and lets one of the waiting statements compute the answer.
+pub(in crate::sql) struct AnswerCollector {
+    publisher: Publisher,
+    batches: Vec<RecordBatch>,
+    /// So many of the first batches went to the reader.
+    sent: usize,
+    bytes: u64,
+    max_bytes: u64,
+}
+
+impl AnswerCollector {
+    /// `None` if nobody wants the answer kept. `max_bytes` is the cache's own bound.
+    pub(in crate::sql) fn new(publisher: Publisher, max_bytes: u64) -> Option<Self> {
+        let max_bytes = max_bytes.min(MAX_ANSWER_BYTES);
+        publisher.is_wanted().then_some(Self { publisher, batches: Vec::new(), sent: 0, bytes: 0, max_bytes })
+    }
+
+    /// Adds a copy of a batch. Returns false, and adds nothing, if the answer cannot be kept with it.
+    pub(in crate::sql) fn push(&mut self, batch: &RecordBatch) -> bool {
+        let Some((copy, bytes)) = compacted(batch).filter(|(_, bytes)| self.bytes + bytes <= self.max_bytes) else {
+            return false;
+        };
+        self.bytes += bytes;
+        self.batches.push(copy);
+        true
+    }
+
+    /// The next batch that the reader has not got.
+    pub(in crate::sql) fn unsent(&self) -> Option<&RecordBatch> {
+        self.batches.get(self.sent)
+    }
+
+    pub(in crate::sql) fn mark_sent(&mut self) {
+        self.sent += 1;
+    }
+
+    /// The answer is complete, and is published if it `may_be_kept`. Returns the batches that the reader has not got.
+    pub(in crate::sql) fn finish(self, may_be_kept: bool) -> Vec<RecordBatch> {
+        let unsent = self.batches[self.sent..].to_vec();
+        if may_be_kept {
+            self.publisher.publish(self.batches, self.bytes);
+        }
+        unsent
+    }
+
+    /// The answer is too large. Returns the batches that the reader has not got.
+    pub(in crate::sql) fn give_up(mut self) -> Vec<RecordBatch> {
+        self.publisher.bypass();
+        self.batches.split_off(self.sent)
+    }
+}

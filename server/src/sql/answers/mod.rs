@@ -1,0 +1,61 @@
+//! Whole answers of statements, reused while their tables stay as they are.
+//!
+//! 1. The statement opens its tables for its caller, as fresh as their sources ask. So a hit obeys what a miss obeys.
+//! 2. Its key is its text, parameters and time (`key.rs`), what its names stand for, and the snapshots and objects that it reads.
+//! 3. On a miss it runs, and collects its batches while they are few (`collector.rs`). Statements with the same key wait for it.
+//!
+//! The answers are kept in the cache of `reuse/`.
+
+mod collector;
+mod key;
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use datafusion::common::DataFusionError;
+
+pub(super) use self::collector::AnswerCollector;
+pub(super) use self::key::StatementKey;
+use super::plan::{PhysicalPlan, PlannedStatement};
+use super::session::Sql;
+use super::state::Spilling;
+use crate::reuse::{Kept, Publisher, Reuse};
+use crate::telemetry::meter::ScanMeter;
+
+/// A cached answer, or the right to publish it.
+pub(super) type AnswerLookup = Reuse<Kept<Vec<RecordBatch>>, Publisher>;
+
+/// Everything that determines an answer.
+pub(super) struct AnswerKey {
+    bytes: Vec<u8>,
+    /// Its tables and their objects. Evicting one of them removes the answer.
+    urls: Vec<Arc<str>>,
+}
+
+impl PlannedStatement {
+    /// The key of its answer, unless that is never reused. Also its operators, if the key needed them.
+    ///
+    /// Iceberg and Delta tables, and those with declared columns, are opened without their files. Only planning their scans finds those, and
+    /// checks the caller's rights to them.
+    pub(super) async fn answer_key(
+        &self,
+        sql: &Sql,
+        spilling: Spilling,
+    ) -> Result<(Option<AnswerKey>, Option<PhysicalPlan>), DataFusionError> {
+        let bytes = self.analysed.key.as_ref().and_then(|key| key.at(self.now, sql.states.base().config_options()));
+        let Some(mut bytes) = bytes else { return Ok((None, None)) };
+        let physical = if self.names.has_all_objects() { None } else { Some(self.physical(sql, spilling).await?) };
+        let urls = self.names.identify(&mut key::KeyWriter(&mut bytes));
+        Ok((urls.map(|urls| AnswerKey { bytes, urls }), physical))
+    }
+}
+
+impl Sql {
+    /// Waits if another statement is computing the same answer.
+    pub(super) async fn look_up(&self, key: Option<AnswerKey>, meter: &ScanMeter) -> AnswerLookup {
+        match key {
+            Some(AnswerKey { bytes, urls }) => self.engine.results().answer(&bytes, urls, meter).await,
+            None => Reuse::Compute(Publisher::unwanted()),
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! A statement's logical plan, with settled names and types. It depends on the text, the parameters and the schemas of its tables only.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
+use datafusion::catalog::TableProvider;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{DataFusionError, ResolvedTableReference, TableReference, internal_err};
+use datafusion::datasource::cte_worktable::CteWorkTable;
+use datafusion::datasource::{provider_as_source, source_as_provider};
+use datafusion::execution::SessionState;
+use datafusion::execution::context::SQLOptions;
+use datafusion::logical_expr::builder::LogicalTableSource;
+use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, TableSource};
+use datafusion::sql::parser::Statement as Parsed;
+use flightcache_datafusion::{CachedTable, answer_schema, identifiers};
+use flightcache_proto::{Error, Result};
+
+use super::super::answers::StatementKey;
+use super::super::catalog::StatementSchema;
+use super::super::error::from_datafusion;
+use super::super::handle::Handle;
+use super::super::statement::refused_plan;
+use super::super::{file_metadata, size};
+use crate::catalog::sql_schema;
+
+/// Estimated bytes of a plan's node or expression, and of each column of a node.
+const NODE_BYTES: usize = 512;
+const COLUMN_BYTES: usize = 192;
+
+pub(in crate::sql) struct AnalysedStatement {
+    /// If it has `tables`, its scans have only their schemas.
+    plan: LogicalPlan,
+    /// The names that it resolved, with their schemas. `None` if the plan belongs to one request.
+    tables: Option<Vec<(ResolvedTableReference, SchemaRef)>>,
+    /// The columns of its answer.
+    pub(super) fields: Fields,
+    /// One field a parameter, in order.
+    pub(in crate::sql) parameters: SchemaRef,
+    is_bound: bool,
+    /// `None` if its answer is never reused.
+    pub(in crate::sql) key: Option<StatementKey>,
+}
+
+impl AnalysedStatement {
+    pub(super) async fn new(state: &SessionState, parsed: Parsed, handle: &Handle) -> Result<Self> {
+        let failed = |error: DataFusionError| from_datafusion(&error);
+        let plan = identifiers::plan_statement(state, parsed, &handle.sql).await.map_err(failed)?;
+        size::check(&plan).map_err(failed)?;
+        let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
+        read_only.verify_plan(&plan).map_err(|error| refused_plan(&error.strip_backtrace()))?;
+        let parameters = parameters(&plan).map_err(failed)?;
+        let values = handle.values()?;
+        let is_bound = values.is_some() || parameters.fields().is_empty();
+        let plan = match values {
+            Some(values) if !parameters.fields().is_empty() => plan.with_param_values(values).map_err(failed)?,
+            _ => plan,
+        };
+        let analyse = |plan| state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {});
+        let plan = match plan {
+            // The optimizer analyses it, so that it can show each step.
+            explain @ LogicalPlan::Explain(_) => explain,
+            plan if is_bound => analyse(plan).map_err(failed)?,
+            // Of open parameters not all types are known.
+            plan => analyse(plan.clone()).unwrap_or(plan),
+        };
+        let fields = sql_schema(&answer_schema(&plan)).fields;
+        Ok(Self { plan, tables: None, fields, parameters, is_bound, key: None })
+    }
+
+    /// Takes the request's tables out of the plan, if it is a plain query of such tables. Then other requests can use it.
+    pub(super) fn shareable(self, handle: &Handle, names: &StatementSchema, is_reuse_on: bool) -> Result<Self, DataFusionError> {
+        if !self.is_bound || !is_query_of_tables(&self.plan, names)? {
+            return Ok(self);
+        }
+        let plan = with_sources(self.plan, |scan| {
+            let is_table = provider(scan).is_some_and(|table| table.is::<CachedTable>());
+            Ok(is_table.then(|| Arc::new(LogicalTableSource::new(scan.source.schema())) as _))
+        })?;
+        let key = if is_reuse_on { StatementKey::new(handle, &plan)? } else { None };
+        Ok(Self { plan, tables: Some(names.schemas()), key, ..self })
+    }
+
+    /// Opens its tables by another request's names. Returns whether each is there, with the schema that it was analysed for.
+    pub(super) async fn holds_for(&self, names: &StatementSchema) -> Result<bool, DataFusionError> {
+        let Some(tables) = &self.tables else { return Ok(false) };
+        for (name, schema) in tables {
+            if names.table(&name.catalog, &name.schema, &name.table).await?.is_none_or(|table| table.schema() != *schema) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// The plan over the tables of a request that it [holds for](Self::holds_for).
+    pub(super) fn plan(&self, names: &StatementSchema) -> Result<LogicalPlan, DataFusionError> {
+        if self.tables.is_none() {
+            return Ok(self.plan.clone());
+        }
+        with_sources(self.plan.clone(), |scan| match (provider(scan), names.opened(&scan.table_name)) {
+            (Some(_), _) => Ok(None),
+            (None, Some(table)) => Ok(Some(provider_as_source(table))),
+            (None, None) => internal_err!("table {} was not opened", scan.table_name),
+        })
+    }
+
+    /// See [`file_metadata::table_of`].
+    pub(super) fn source_of_rows(&self) -> Option<&TableReference> {
+        file_metadata::table_of(&self.plan)
+    }
+
+    pub(in crate::sql) fn check_bound(&self) -> Result<()> {
+        if self.is_bound {
+            return Ok(());
+        }
+        let names: Vec<&str> = self.parameters.fields().iter().map(|field| field.name().as_str()).collect();
+        Err(Error::invalid(format!("parameters are not bound: {}", names.join(", "))))
+    }
+
+    /// Its estimated bytes, if other requests can use it.
+    pub(super) fn shared_bytes(&self) -> Option<usize> {
+        self.tables.as_ref()?;
+        let mut bytes = 0;
+        let walked = self.plan.apply_with_subqueries(|node| {
+            bytes += NODE_BYTES + COLUMN_BYTES * node.schema().fields().len();
+            node.apply_expressions(|expr| {
+                expr.apply(|expr| {
+                    bytes += NODE_BYTES + if let Expr::Literal(value, _) = expr { value.size() } else { 0 };
+                    Ok(TreeNodeRecursion::Continue)
+                })
+            })
+        });
+        walked.ok().map(|_| bytes)
+    }
+}
+
+fn provider(scan: &TableScan) -> Option<Arc<dyn TableProvider>> {
+    source_as_provider(&scan.source).ok()
+}
+
+/// Whether a plan reads tables of the cache and nothing else: no `information_schema`, no table function. `EXPLAIN` and `DESCRIBE` do not.
+fn is_query_of_tables(plan: &LogicalPlan, names: &StatementSchema) -> Result<bool, DataFusionError> {
+    let mut has_table = false;
+    let mut has_other = false;
+    plan.apply_with_subqueries(|node| {
+        match node {
+            LogicalPlan::TableScan(scan) => match (provider(scan), names.opened(&scan.table_name)) {
+                (Some(table), Some(named)) if Arc::ptr_eq(&table, &named) => has_table = true,
+                (table, _) => has_other |= !table.is_some_and(|table| table.is::<CteWorkTable>()),
+            },
+            LogicalPlan::Explain(_) | LogicalPlan::Analyze(_) | LogicalPlan::DescribeTable(_) | LogicalPlan::Extension(_) => {
+                has_other = true;
+            }
+            _ => {}
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(has_table && !has_other)
+}
+
+/// Replaces the sources of those scans for which `source` has another.
+fn with_sources(
+    plan: LogicalPlan,
+    source: impl Fn(&TableScan) -> Result<Option<Arc<dyn TableSource>>, DataFusionError>,
+) -> Result<LogicalPlan, DataFusionError> {
+    plan.transform_up_with_subqueries(|node| {
+        let LogicalPlan::TableScan(mut scan) = node else { return Ok(Transformed::no(node)) };
+        let Some(source) = source(&scan)? else { return Ok(Transformed::no(LogicalPlan::TableScan(scan))) };
+        scan.source = source;
+        Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
+    })
+    .data()
+}
+
+/// A field a parameter, by position; named ones after those, by name.
+fn parameters(plan: &LogicalPlan) -> Result<SchemaRef, DataFusionError> {
+    let mut parameters: Vec<(String, Option<DataType>)> = plan.get_parameter_types()?.into_iter().collect();
+    let position = |name: &str| name.trim_start_matches('$').parse::<usize>().unwrap_or(usize::MAX);
+    parameters.sort_by(|(a, _), (b, _)| (position(a), a).cmp(&(position(b), b)));
+    let fields = parameters.into_iter().map(|(name, data_type)| Field::new(name, data_type.unwrap_or(DataType::Null), true));
+    Ok(Arc::new(Schema::new(fields.collect::<Vec<_>>())))
+}

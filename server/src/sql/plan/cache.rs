@@ -1,0 +1,72 @@
+//! The statements that were analysed last, by their text and parameters. They hold no table and no rows, so all callers share them.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use lru::LruCache;
+use prost::Message as _;
+
+use super::super::handle::Handle;
+use super::AnalysedStatement;
+use crate::opaque::Opaque;
+
+/// Estimated bytes of all statements, and of one.
+const MAX_BYTES: usize = 8 << 20;
+const MAX_STATEMENT_BYTES: usize = 1 << 20;
+/// Longer texts and parameters are not looked up.
+const MAX_HANDLE_BYTES: usize = 64 << 10;
+
+/// The text, and the encoded parameters.
+type Key = (String, Option<Vec<u8>>);
+
+/// The lock guards map operations only.
+pub(in crate::sql) struct PlanCache(Opaque<Mutex<Entries>>);
+
+struct Entries {
+    statements: LruCache<Key, (Arc<AnalysedStatement>, usize)>,
+    bytes: usize,
+}
+
+impl Default for PlanCache {
+    fn default() -> Self {
+        Self(Opaque::new(Mutex::new(Entries { statements: LruCache::unbounded(), bytes: 0 })))
+    }
+}
+
+impl PlanCache {
+    pub(super) fn get(&self, handle: &Handle) -> Option<Arc<AnalysedStatement>> {
+        let key = key(handle)?;
+        self.lock().statements.get(&key).map(|(statement, _)| Arc::clone(statement))
+    }
+
+    /// Keeps a statement if other requests can use it, and it is small.
+    pub(super) fn keep(&self, handle: &Handle, statement: &Arc<AnalysedStatement>) {
+        let Some(key) = key(handle) else { return };
+        // The key of its answer has the text and the parameters too, less densely.
+        let bytes = statement.shared_bytes().map(|bytes| bytes + 8 * handle.encoded_len());
+        let Some(bytes) = bytes.filter(|&bytes| bytes <= MAX_STATEMENT_BYTES) else { return };
+        // Plans are dropped after the lock.
+        let mut removed = Vec::new();
+        let mut entries = self.lock();
+        entries.bytes += bytes;
+        let mut next = entries.statements.put(key, (Arc::clone(statement), bytes));
+        loop {
+            if let Some((statement, bytes)) = next {
+                entries.bytes -= bytes;
+                removed.push(statement);
+            }
+            if entries.bytes <= MAX_BYTES {
+                break;
+            }
+            next = entries.statements.pop_lru().map(|(_, entry)| entry);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Entries> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn key(handle: &Handle) -> Option<Key> {
+    (handle.encoded_len() <= MAX_HANDLE_BYTES)
+        .then(|| (handle.sql.clone(), handle.parameters.as_ref().map(prost::Message::encode_to_vec)))
+}

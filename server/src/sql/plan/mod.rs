@@ -1,0 +1,137 @@
+//! Planning a statement.
+//!
+//! ```text
+//!  text --parse, resolve names, analyse--> AnalysedStatement --with its tables--> PlannedStatement --physical.rs--> operators
+//!                                             ^  |
+//!                                           cache.rs
+//! ```
+//!
+//! A client's statement arrives two or three times: to be prepared, for its flight, and to be run. Its names are resolved each time, with
+//! their rights and freshness. It is analysed again only if one of them has another schema.
+
+mod analysed;
+mod cache;
+mod physical;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use arrow::datatypes::{Schema, SchemaRef};
+use chrono::{DateTime, Utc};
+use datafusion::sql::parser::Statement as Parsed;
+use flightcache_proto::{Error, ErrorKind, Result};
+
+pub(super) use self::analysed::AnalysedStatement;
+pub(super) use self::cache::PlanCache;
+pub(super) use self::physical::PhysicalPlan;
+use super::bare_limit::bare_limit;
+use super::catalog::{StatementCatalogs, StatementSchema};
+use super::error::from_datafusion;
+use super::handle::Handle;
+use super::information_schema::ListingScope;
+use super::session::Sql;
+use super::state::Spilling;
+use super::statement::Statement;
+use crate::access::Caller;
+use crate::table::metadata_of_part;
+use crate::telemetry::meter::ScanMeter;
+
+/// What a handle's text asks for.
+pub(super) enum StatementRequest {
+    Query(Query),
+    Change(Statement),
+}
+
+pub(super) enum Query {
+    Parsed(Box<Parsed>),
+    /// An earlier request had the same text and parameters.
+    Analysed(Arc<AnalysedStatement>),
+}
+
+/// An analysed statement with the tables that one request has opened.
+pub(super) struct PlannedStatement {
+    pub(super) analysed: Arc<AnalysedStatement>,
+    pub(super) names: Arc<StatementSchema>,
+    /// What `now()` means in it.
+    pub(super) now: DateTime<Utc>,
+    meter: Arc<ScanMeter>,
+}
+
+impl Sql {
+    pub(super) fn read(&self, handle: &Handle, meter: &ScanMeter) -> Result<StatementRequest> {
+        let query = match self.plans.get(handle) {
+            Some(analysed) => Query::Analysed(analysed),
+            None => match Statement::parse(&handle.sql)? {
+                Statement::Query(parsed) => Query::Parsed(parsed),
+                change => return Ok(StatementRequest::Change(change)),
+            },
+        };
+        // Not before: what is refused may hold secrets.
+        meter.describe("flightcache.sql", &handle.sql);
+        Ok(StatementRequest::Query(query))
+    }
+
+    /// Opens a query's tables for a caller, and analyses it unless that was done for the same schemas.
+    pub(super) async fn plan(
+        &self,
+        handle: &Handle,
+        query: &Query,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<PlannedStatement> {
+        let started = Instant::now();
+        let now = Utc::now();
+        let open = |limit| Arc::new(self.names(handle, limit, caller, meter));
+        let planned = |analysed, names| {
+            meter.stage("plan statement", started, &[]);
+            PlannedStatement { analysed, names, now, meter: Arc::clone(meter) }
+        };
+        let names = open(None);
+        let parsed = match query {
+            Query::Parsed(parsed) => Parsed::clone(parsed),
+            Query::Analysed(analysed) if analysed.holds_for(&names).await.map_err(|error| from_datafusion(&error))? => {
+                return Ok(planned(Arc::clone(analysed), names));
+            }
+            Query::Analysed(_) => match Statement::parse(&handle.sql)? {
+                Statement::Query(parsed) => *parsed,
+                _ => return Err(Error::internal("a cached statement is no query")),
+            },
+        };
+        if let Some(limit) = bare_limit(&handle.sql) {
+            let names = open(Some(limit));
+            match self.analyse(handle, parsed.clone(), &names, now).await {
+                // Later objects may have a column that the first ones lack.
+                Err(error) if error.kind == ErrorKind::NotFound => {}
+                analysed => return Ok(planned(Arc::new(analysed?), names)),
+            }
+        }
+        let analysed = self.analyse(handle, parsed, &names, now).await?;
+        let analysed =
+            Arc::new(analysed.shareable(handle, &names, self.engine.results().is_on()).map_err(|error| from_datafusion(&error))?);
+        self.plans.keep(handle, &analysed);
+        Ok(planned(analysed, names))
+    }
+
+    async fn analyse(
+        &self,
+        handle: &Handle,
+        parsed: Parsed,
+        names: &Arc<StatementSchema>,
+        now: DateTime<Utc>,
+    ) -> Result<AnalysedStatement> {
+        let mut state = self.states.of_statement(Spilling::AsEstimated, now, 1);
+        state.register_catalog_list(Arc::new(StatementCatalogs::new(Arc::clone(names), ListingScope::of(&parsed))));
+        AnalysedStatement::new(&state, parsed, handle).await
+    }
+}
+
+impl PlannedStatement {
+    /// Of the answer.
+    pub(super) fn schema(&self) -> SchemaRef {
+        let fields = self.analysed.fields.clone();
+        // Only a table's own rows keep their files' metadata. Their order is not that of a file.
+        let metadata = self.analysed.source_of_rows().and_then(|name| self.names.file_metadata(name));
+        let metadata = metadata_of_part(metadata.unwrap_or_default(), Some(&fields), false);
+        Arc::new(Schema::new_with_metadata(fields, metadata))
+    }
+}

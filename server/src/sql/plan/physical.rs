@@ -1,0 +1,80 @@
+//! From an analysed statement to operators that are ready to run.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::execution_plan::EmissionType;
+use datafusion::physical_plan::explain::ExplainExec;
+use flightcache_datafusion::{object_runs, spread, to_datafusion};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::super::joins::end_joins_with;
+use super::super::memory::{JoinBudget, hash_table_bytes};
+use super::super::session::Sql;
+use super::super::stages::ReadyPlan;
+use super::super::state::Spilling;
+use super::super::{not_in, rules, subqueries};
+use super::PlannedStatement;
+
+/// A statement's operators. Planning them has described the objects of all its scans, and read no rows.
+pub(in crate::sql) struct PhysicalPlan {
+    plan: Arc<dyn ExecutionPlan>,
+    state: SessionState,
+    /// Of `EXPLAIN`: the optimised plan that it explains.
+    explained: Option<Arc<LogicalPlan>>,
+}
+
+impl PlannedStatement {
+    pub(in crate::sql) async fn physical(&self, sql: &Sql, spilling: Spilling) -> Result<PhysicalPlan> {
+        let plan = self.analysed.plan(&self.names)?;
+        let nodes = if sql.stages.is_some() { sql.engine.slot_map().nodes().len().max(1) } else { 1 };
+        let mut state = sql.states.of_statement(spilling, self.now, nodes);
+        // Their results could not be sent to other nodes: where they can be joined instead, they are.
+        if sql.stages.is_some() && subqueries::can_be_joined(&plan)? {
+            state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = false;
+        }
+        let optimised = rules::optimize(plan, &state).await?;
+        let is_too_large = |build: &LogicalPlan| {
+            let build = rules::estimate(build);
+            let bytes = hash_table_bytes(build.rows, build.bytes());
+            spilling != Spilling::AsEstimated || (build.is_known && JoinBudget::new(state.config(), [bytes]).spills(bytes))
+        };
+        let optimised = not_in::as_plain_joins(optimised, is_too_large)?;
+        let plan = state.query_planner().create_physical_plan(&optimised, &state).await?;
+        let explained = if let LogicalPlan::Explain(explain) = optimised { Some(explain.plan) } else { None };
+        Ok(PhysicalPlan { plan, state, explained })
+    }
+
+    /// What is executed, and where: not on the nodes that are lost.
+    pub(in crate::sql) async fn ready(
+        &self,
+        physical: PhysicalPlan,
+        sql: &Sql,
+        lost: &HashSet<String>,
+        ended: &CancellationToken,
+        began_at: Instant,
+    ) -> Result<ReadyPlan> {
+        let PhysicalPlan { plan, state, explained } = physical;
+        let plan = end_joins_with(ended, plan)?;
+        // A statement whose rows all come at its end can still start over when it meets an overwrite.
+        if plan.properties().emission_type != EmissionType::Final {
+            for (scan, may_skip) in spread::requests(&*plan) {
+                self.names.cache().confirm(scan, may_skip, began_at).await.map_err(to_datafusion)?;
+            }
+        }
+        let ready = match (&sql.stages, explained, plan.downcast_ref::<ExplainExec>()) {
+            (None, ..) => ReadyPlan::here(plan, &state),
+            (Some(stages), Some(explained), Some(told)) => {
+                let explained = state.query_planner().create_physical_plan(&explained, &state).await?;
+                ReadyPlan::here(stages.explain(told, explained, &state).await?, &state)
+            }
+            (Some(stages), ..) => stages.ready(plan, &state, lost, &self.meter).await?,
+        };
+        if ready.nodes.is_empty() { Ok(ReadyPlan { plan: object_runs::pack(ready.plan)?, ..ready }) } else { Ok(ready) }
+    }
+}

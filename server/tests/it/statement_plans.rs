@@ -1,0 +1,85 @@
+//! What statements share of their planning: analysed plans, and descriptions of tables. And how few requests a scan of many files makes.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
+use flightcache_proto::ErrorKind;
+use flightcache_server::Settings;
+use flightcache_server::object::Freshness;
+
+use crate::sql::{ask, assert_kind, client, parquet_of, text};
+use crate::store::TestStore;
+use crate::support::{Cache, file, settings, values};
+
+async fn without_reuse(freshness: Freshness) -> Cache {
+    Cache::with(Settings { freshness, reuse: false, ..settings() }, TestStore::new()).await
+}
+
+async fn numbers(cache: &Cache, sql: &str) -> Vec<i64> {
+    values(&ask(&mut client(&cache.server), sql).await.unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_same_text_is_planned_anew_for_another_schema() {
+    let cache = without_reuse(Freshness::Always).await;
+    let mut sql = client(&cache.server);
+    let statement = "SELECT * FROM 's3://lake/t/' WHERE a IS NOT NULL";
+    let number: ArrayRef = Arc::new(Int64Array::from(vec![7]));
+    let word: ArrayRef = Arc::new(StringArray::from(vec!["seven"]));
+    for columns in [vec![("a", &number)], vec![("a", &word)], vec![("b", &number), ("a", &word)]] {
+        let rows = RecordBatch::try_from_iter(columns.into_iter().map(|(name, column)| (name, Arc::clone(column)))).unwrap();
+        cache.store.put("t/0.parquet", parquet_of(&rows)).await;
+        assert_eq!(text(&mut sql, statement).await, arrow::util::pretty::pretty_format_batches(&[rows]).unwrap().to_string());
+    }
+    cache.store.put("t/0.parquet", file(0, 1, 1, 1)).await;
+    assert_kind(&ask(&mut sql, statement).await.unwrap_err(), ErrorKind::NotFound, statement);
+    cache.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn statistics_follow_each_file_that_comes_or_changes() {
+    let cache = without_reuse(Freshness::Always).await;
+    // Statistics answer the first, and rule out files for the second.
+    let statements = ["SELECT max(c0) FROM 's3://lake/t/'", "SELECT count(c1 + 0) FROM 's3://lake/t/' WHERE c0 >= 15"];
+    for (key, first, expected) in
+        [("b", 10, [19, 5]), ("a", 0, [19, 5]), ("c", 20, [29, 15]), ("a", 50, [59, 25]), ("b", 0, [59, 20])]
+    {
+        cache.store.put(&format!("t/{key}.parquet"), file(first, 10, 4, 2)).await;
+        for (statement, expected) in statements.iter().zip(expected) {
+            assert_eq!(numbers(&cache, statement).await, [expected], "{statement}, after {key}");
+        }
+    }
+    cache.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_files_are_read_in_few_requests() {
+    let cache = without_reuse(Freshness::Immutable).await;
+    for at in 0..100 {
+        cache.store.put(&format!("t/part={}/{at:03}.parquet", at % 2), file(10 * at, 10, 5, 1)).await;
+    }
+    let plans = || cache.server.engine().metrics().plan_seconds.get_sample_count();
+    let ids = || (25..975).filter(|id| id / 10 % 2 == 1);
+    let before = plans();
+    let sum = "SELECT sum(c0 * part) FROM 's3://lake/t/' WHERE c0 >= 25 AND c0 < 975";
+    assert_eq!(numbers(&cache, sum).await, [ids().sum::<i64>()]);
+    // Two look-ups of the table, and a run or two for each partition.
+    let partitions = std::thread::available_parallelism().unwrap().get() as u64;
+    assert!(plans() - before <= 3 + partitions, "{} plans", plans() - before);
+    let rows = "SELECT c0 FROM 's3://lake/t/' WHERE c0 >= 25 AND c0 < 975 AND part = 1 ORDER BY c0";
+    assert!(numbers(&cache, rows).await.into_iter().eq(ids()));
+    cache.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_overwrite_that_one_url_has_seen_holds_for_its_directory() {
+    let cache = without_reuse(Freshness::Immutable).await;
+    cache.store.put("t/a.parquet", file(0, 10, 5, 2)).await;
+    cache.store.put("t/b.parquet", file(10, 10, 5, 2)).await;
+    let greatest = "SELECT max(c0) FROM 's3://lake/t/'";
+    assert_eq!(numbers(&cache, greatest).await, [19]);
+    cache.store.put("t/b.parquet", file(100, 10, 5, 2)).await;
+    assert_eq!(numbers(&cache, "SELECT sum(c0) FROM 's3://lake/t/b.parquet'").await, [1_045]);
+    assert_eq!(numbers(&cache, greatest).await, [109]);
+    cache.stop().await;
+}
