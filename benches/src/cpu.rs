@@ -1,9 +1,12 @@
 //! What a process used.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Linux counts in these for programs, whatever its own clock.
 const TICKS_PER_SECOND: u64 = 100;
+/// A process is idle if it takes at most a fifth of a core for so long.
+const IDLE_WINDOW: Duration = Duration::from_millis(100);
+const MAX_IDLE_WAIT: Duration = Duration::from_mins(2);
 
 /// Processor time of this process so far, user and system, of all its threads; zero where the system does not tell.
 pub(crate) fn cpu_time() -> Duration {
@@ -13,6 +16,19 @@ pub(crate) fn cpu_time() -> Duration {
 /// The same of another process.
 pub(crate) fn cpu_time_of(pid: u32) -> Duration {
     time_in(&format!("/proc/{pid}/stat"))
+}
+
+/// Waits until a process whose processor time `cpu` tells is idle, or `MAX_IDLE_WAIT` at most. A server encodes chunks after it has
+/// responded, which must neither be missing from its next turn nor slow down another side's.
+pub(crate) async fn until_idle(cpu: impl Fn() -> Duration) {
+    let started = Instant::now();
+    while started.elapsed() < MAX_IDLE_WAIT {
+        let before = cpu();
+        tokio::time::sleep(IDLE_WINDOW).await;
+        if cpu().saturating_sub(before) <= IDLE_WINDOW / 5 {
+            return;
+        }
+    }
 }
 
 fn time_in(path: &str) -> Duration {
@@ -40,7 +56,7 @@ mod tests {
     #[test]
     fn work_takes_time() {
         let before = cpu_time();
-        let started = std::time::Instant::now();
+        let started = Instant::now();
         let mut sum = 0_u64;
         while cpu_time() < before + Duration::from_millis(20) {
             sum = (0..100_000_u64).fold(sum, |sum, n| sum.wrapping_mul(31).wrapping_add(n));

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use flightcache_allocator as _;
 use flightcache_bench::{
-    ask, disk_index, export, generate, import, load, quickstart, replay, restart, scans, simulate, sql, tables, wire,
+    ask, dashboard, disk_index, export, generate, import, load, quickstart, replay, restart, scans, simulate, sql, tables, wire,
 };
 
 #[derive(Parser)]
@@ -42,8 +42,11 @@ enum Command {
     Export(export::Options),
     /// Read whole, projected and filtered, cold and warm through a server in this process, and directly with `DataFusion`.
     Scans(scans::Options),
-    /// Ask the queries of TPC-H, of web analytics or of a file through each door, and compare answers and times with plain `DataFusion`.
+    /// Ask the queries of TPC-H, of web analytics or of a file through each door, and compare answers and times with plain
+    /// `DataFusion`, `DuckDB` and `ClickHouse`.
     Sql(sql::Options),
+    /// Refresh a dashboard over a growing table, with results reused and without, and compare answers and times with `DuckDB`.
+    Dashboard(dashboard::Options),
     /// Measure the planning time, store requests and memory of an Iceberg or Delta table with many files.
     Tables(tables::Options),
     /// Measure what serving and receiving cost, against other servers and clients, each in a process of its own.
@@ -79,6 +82,7 @@ async fn run(command: Command) -> Result<(), Box<dyn std::error::Error>> {
         Command::Export(options) => Ok(export::run(&options)?),
         Command::Scans(options) => scans::run(options).await,
         Command::Sql(options) => sql::run(options).await,
+        Command::Dashboard(options) => dashboard::run(options).await,
         Command::Tables(options) => tables::run(options).await,
         Command::Wire(options) => wire::run(options).await,
         Command::WireEnd(options) => wire::run_end(options).await,

@@ -4,6 +4,7 @@ use std::fs::OpenOptions;
 use std::path::PathBuf;
 
 use clap::Args;
+use comfy_table::{CellAlignment, Table};
 
 use crate::report::Report;
 
@@ -62,6 +63,22 @@ pub fn report(title: &str) -> Report {
         machine: machine(),
         ..Report::default()
     }
+}
+
+/// A note that names what computes for each side. Sides without a version run in this program.
+pub(crate) fn versions<'a>(sides: impl Iterator<Item = (&'a str, Option<&'a str>)>) -> String {
+    let own = format!("This program: Flightcache {}, DataFusion {}.", env!("CARGO_PKG_VERSION"), datafusion::DATAFUSION_VERSION);
+    let others = sides.filter_map(|(name, version)| Some(format!("{name}: {}.", version?)));
+    std::iter::once(own).chain(others).collect::<Vec<_>>().join(" ")
+}
+
+/// A table of figures for the terminal.
+pub(crate) fn table(header: impl Iterator<Item = String>) -> Table {
+    let mut table = Table::new();
+    table.load_preset(comfy_table::presets::UTF8_HORIZONTAL_ONLY);
+    table.set_header(header);
+    table.column_iter_mut().for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+    table
 }
 
 fn command() -> String {

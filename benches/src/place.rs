@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use flightcache_proto::SlotMap;
 use flightcache_server::metrics::Metrics;
 use flightcache_server::object::SourceRegistry;
@@ -60,6 +60,25 @@ impl Distance {
     }
 }
 
+/// Whether servers reuse results. Benchmarks repeat their requests, so it is off wherever they measure computing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Reuse {
+    On,
+    Off,
+}
+
+impl Reuse {
+    /// As the server's flag takes it.
+    pub fn as_str(self) -> &'static str {
+        if self == Self::On { "on" } else { "off" }
+    }
+
+    /// Default settings apart from this one.
+    pub fn settings(self) -> Settings {
+        Settings { reuse: self == Self::On, ..Settings::default() }
+    }
+}
+
 /// Opens a directory, or a `file://` or `s3://bucket/prefix/` URL (settings from `AWS_*` variables).
 pub fn open(place: &str) -> Result<Arc<dyn ObjectStore>, Box<dyn std::error::Error>> {
     let url = match Url::parse(place) {
@@ -93,9 +112,9 @@ fn aws(variables: impl Iterator<Item = (OsString, OsString)>) -> impl Iterator<I
         .filter(|(name, _)| name.starts_with("AWS_"))
 }
 
-/// Starts a server in this process, on real sockets of the loopback, with `store` as [`SOURCE`].
+/// Starts a server in this process, on real sockets of the loopback, with `store` as [`SOURCE`]. It reuses no results.
 pub async fn serve(store: Arc<dyn ObjectStore>, capacity: ByteSize) -> Result<Server, Box<dyn std::error::Error>> {
-    serve_with(store, Settings { capacity, ..Settings::default() }).await
+    serve_with(store, Settings { capacity, ..Reuse::Off.settings() }).await
 }
 
 /// The same with other settings; their addresses are not used.

@@ -54,13 +54,17 @@ impl Process {
         Ok(())
     }
 
-    /// Reads a line.
+    /// Reads a line of JSON.
     pub(crate) fn receive<T: DeserializeOwned>(&mut self) -> Result<T> {
+        Ok(serde_json::from_str(&self.receive_line()?)?)
+    }
+
+    pub(crate) fn receive_line(&mut self) -> Result<String> {
         let mut line = String::new();
         if self.stdout.read_line(&mut line)? == 0 {
             return Err("a process of the measurement ended too early".into());
         }
-        Ok(serde_json::from_str(&line)?)
+        Ok(line)
     }
 
     /// Reads what follows a line.

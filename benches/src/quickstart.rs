@@ -7,7 +7,7 @@ mod summary;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytesize::ByteSize;
 use clap::Args;
@@ -21,6 +21,7 @@ use tempfile::TempDir;
 use crate::generate::{self, Files};
 use crate::output::{self, Output};
 use crate::place::{self, Distance};
+use crate::query_result::QueryResult;
 use crate::replay::side::Clients;
 use crate::replay::{self, plan::Servers};
 
@@ -35,8 +36,6 @@ const DISTANCE: Distance = Distance { latency: Duration::from_millis(30), bandwi
 /// Of the lake's tables.
 const SCALE: f64 = 0.1;
 const LAKE: &str = "s3://lake/";
-const QUERY: &str = "SELECT l_returnflag, l_shipmode, count(*), sum(l_extendedprice * (1 - l_discount)) FROM lineitem \
-                     WHERE l_shipdate < DATE '1998-09-02' GROUP BY l_returnflag, l_shipmode";
 
 /// Arguments of `quickstart`.
 #[derive(Args, Debug)]
@@ -83,14 +82,12 @@ async fn show(options: &Options, files: Files, scale: f64) -> Result<(Server, Te
     let directory = tempfile::tempdir()?;
     let server = serve_lake(directory.path(), scale).await?;
     let client = Client::connect(&format!("grpc://{}", server.flight_addr())).await?;
-    let started = Instant::now();
-    client.sql(QUERY).await?.collect().await?;
-    let first = started.elapsed();
-    // The second use has chunks encoded, beside the answer.
-    client.sql(QUERY).await?.collect().await?;
-    let started = Instant::now();
-    client.sql(QUERY).await?.collect().await?;
-    println!("{}", summary::query(first, started.elapsed()));
+    let first = query(&client, 1).await?;
+    // The second use has chunks encoded, beside the response.
+    query(&client, 2).await?;
+    let cached = query(&client, 3).await?;
+    let repeated = query(&client, 3).await?;
+    println!("{}", summary::query(first, cached, repeated));
     drop(client);
     let report = std::path::absolute(&options.html)?;
     if options.exit {
@@ -100,6 +97,15 @@ async fn show(options: &Options, files: Files, scale: f64) -> Result<(Server, Te
         println!("{}", summary::invitation(&report, &server.flight_addr().to_string(), &page));
     }
     Ok((server, directory))
+}
+
+/// Times a query. Each `day` makes another filter, so the server can reuse nothing that it computed for another day.
+async fn query(client: &Client, day: u8) -> Result<Duration, Box<dyn std::error::Error>> {
+    let sql = format!(
+        "SELECT l_returnflag, l_shipmode, count(*), sum(l_extendedprice * (1 - l_discount)) FROM lineitem \
+         WHERE l_shipdate < DATE '1998-09-{day:02}' GROUP BY l_returnflag, l_shipmode"
+    );
+    Ok(QueryResult::of_server(client, &sql).await?.elapsed)
 }
 
 /// Plays the traces on files made for it, writes the report and prints what it says.
@@ -119,6 +125,7 @@ async fn replay_traces(options: &Options, files: Files) -> Result<(), Box<dyn st
         data,
         traces: TRACES.map(ToOwned::to_owned).to_vec(),
         servers: Servers::Own(vec![1]),
+        server_program: None,
         url_prefix: None,
         sides: Vec::new(),
         clients: Clients::PerRequest,

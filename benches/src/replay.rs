@@ -26,6 +26,7 @@ pub mod whole_file;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytesize::ByteSize;
 use clap::{Args, ValueEnum};
@@ -39,8 +40,11 @@ use self::play::Problems;
 use self::side::{Clients, Side};
 use self::whole_file::WholeFileSide;
 use crate::output::{self, Output};
-use crate::place::{self, Distance};
+use crate::place::{self, Distance, Reuse, SOURCE};
 use crate::report::{Replay, Report, servers_text};
+use crate::s3_endpoint::S3Endpoint;
+use crate::server_program::{RunningProgram, ServerProgram};
+use crate::slow_store::SlowStore;
 use crate::workloads::Workload;
 
 /// Arguments of `replay`.
@@ -57,6 +61,10 @@ pub struct Options {
     /// <grpc://a:50051,grpc://b:50051>.
     #[arg(long, default_value = "1")]
     pub servers: Servers,
+    /// Measure this `flightcache` or `flightcache-server` program, in a process of its own. All sides then read the data through an S3
+    /// endpoint in this process.
+    #[arg(long, value_name = "PATH", conflicts_with = "servers")]
+    pub server_program: Option<ServerProgram>,
     /// URL prefix under which running servers know the data, and which stands for --data in traces that name URLs; without it
     /// the data's own URL.
     #[arg(long, value_name = "URL")]
@@ -133,17 +141,30 @@ impl Options {
         Ok(prefix)
     }
 
-    /// Sides, ready to be asked, each over a link of its own.
+    /// Sides, ready to be asked, each over a link of its own. Also returns the endpoints and the program that they need.
     async fn start(
         &self,
         store: &Arc<dyn ObjectStore>,
         prefix: Option<String>,
         count: usize,
-    ) -> Result<Vec<Arc<dyn Side>>, Box<dyn std::error::Error>> {
+    ) -> Result<(Vec<Arc<dyn Side>>, Services), Box<dyn std::error::Error>> {
         let (capacity, clients) = (self.capacity, self.clients);
         let mut sides: Vec<Arc<dyn Side>> = Vec::new();
+        let mut services = Services::default();
         for kind in self.sides() {
-            let store = self.distance.apply(Arc::clone(store));
+            let mut store = self.distance.apply(Arc::clone(store));
+            if let Some(program) = &self.server_program {
+                if kind == SideKind::Flightcache {
+                    let program = program.start(store, Reuse::Off, &[format!("--capacity={}B", capacity.as_u64())]).await?;
+                    let side = FlightcacheSide::connect(vec![program.location.clone()], SOURCE.to_owned(), clients).await?;
+                    sides.push(Arc::new(side));
+                    services.programs.push(program);
+                    continue;
+                }
+                let endpoint = S3Endpoint::start(store).await?;
+                store = Arc::new(SlowStore::new(endpoint.client()?, Duration::ZERO, None));
+                services.endpoints.push(endpoint);
+            }
             sides.push(match (kind, &self.servers) {
                 (SideKind::Direct, _) => Arc::new(DirectSide::new(store)),
                 (SideKind::WholeFile, _) => Arc::new(WholeFileSide::start(store, count, capacity, clients).await?),
@@ -156,8 +177,15 @@ impl Options {
                 }
             });
         }
-        Ok(sides)
+        Ok((sides, services))
     }
+}
+
+/// What has to run as long as the sides do.
+#[derive(Default)]
+struct Services {
+    endpoints: Vec<S3Endpoint>,
+    programs: Vec<RunningProgram>,
 }
 
 /// Replays, prints tables, and writes what was asked for.
@@ -182,7 +210,7 @@ pub async fn measure(options: &Options, mut report: Report, tell: impl Fn(&str))
 
     let mut problems = Problems::default();
     for count in options.servers.counts() {
-        let sides = options.start(&store, prefix.clone(), count).await?;
+        let (sides, _services) = options.start(&store, prefix.clone(), count).await?;
         let played = play(&schedules, &sides, &objects, (options.rounds, count as u64), &mut problems, &tell).await;
         for side in sides {
             side.stop().await;

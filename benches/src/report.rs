@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 mod axis;
 mod curves;
+mod dashboard;
 mod figure;
 mod html;
 mod plot;
@@ -22,6 +23,8 @@ mod tests;
 mod units;
 mod wire;
 
+pub use dashboard::{Dashboard, DashboardPanel, DashboardPhase, DashboardSide};
+pub(crate) use sql::{ANOTHER_RESULT, TIMED_OUT};
 pub use sql::{Sql, SqlQuery, SqlSide};
 pub use units::servers_text;
 pub use wire::{Wire, WireMemory, WirePoint, WireRate};
@@ -56,6 +59,8 @@ pub struct Report {
     pub wire: Wire,
     #[serde(default)]
     pub sql: Vec<Sql>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dashboard: Option<Dashboard>,
 }
 
 /// One trace, replayed against each side.

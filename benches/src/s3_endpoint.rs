@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::{Path as UrlPath, RawQuery, State};
 use axum::http::header::{CONTENT_LENGTH, CONTENT_RANGE, ETAG, LAST_MODIFIED, RANGE};
 use axum::http::{HeaderMap, Method, StatusCode};
@@ -15,6 +16,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::serve::ListenerExt as _;
 use futures::TryStreamExt as _;
+use object_store::aws::AmazonS3Builder;
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore};
 use tokio::net::TcpListener;
@@ -41,6 +43,12 @@ impl S3Endpoint {
             .with_state(store);
         Ok(Self { address, task: tokio::spawn(async move { axum::serve(listener, router).await }) })
     }
+
+    /// An S3 client of it.
+    pub(crate) fn client(&self) -> object_store::Result<Store> {
+        let builder = AmazonS3Builder::new().with_endpoint(format!("http://{}", self.address)).with_allow_http(true);
+        Ok(Arc::new(builder.with_bucket_name("bench").with_access_key_id("bench").with_secret_access_key("bench").build()?))
+    }
 }
 
 impl Drop for S3Endpoint {
@@ -65,12 +73,12 @@ async fn object(
     let headers = [
         (CONTENT_LENGTH, (range.end - range.start).to_string()),
         (LAST_MODIFIED, last_modified.format("%a, %d %b %Y %H:%M:%S GMT").to_string()),
-        (ETAG, format!("\"{}\"", e_tag.unwrap_or_default().trim_matches('"'))),
+        (ETAG, quoted(e_tag)),
     ];
     if method == Method::HEAD {
         return Ok(headers.into_response());
     }
-    let body = found.bytes().await.map_err(|error| status(&error))?;
+    let body = Body::from_stream(found.into_stream());
     if !is_partial {
         return Ok((headers, body).into_response());
     }
@@ -81,21 +89,31 @@ async fn object(
 async fn list(State(store): State<Store>, RawQuery(query): RawQuery) -> Result<String, StatusCode> {
     let query = query.unwrap_or_default();
     let parameters: HashMap<String, String> = url::form_urlencoded::parse(query.as_bytes()).into_owned().collect();
-    if parameters.contains_key("delimiter") {
-        return Err(StatusCode::NOT_IMPLEMENTED);
-    }
     let path = |name: &str| Path::parse(parameters.get(name).map_or("", String::as_str)).map_err(|_| StatusCode::BAD_REQUEST);
-    let listing = store.list_with_offset(Some(&path("prefix")?), &path("start-after")?);
-    let mut objects: Vec<ObjectMeta> = listing.try_collect().await.map_err(|error| status(&error))?;
+    let prefix = path("prefix")?;
+    let listing = if parameters.contains_key("delimiter") {
+        store.list_with_delimiter(Some(&prefix)).await.map(|listed| (listed.objects, listed.common_prefixes))
+    } else {
+        store.list_with_offset(Some(&prefix), &path("start-after")?).try_collect().await.map(|objects| (objects, Vec::new()))
+    };
+    let (mut objects, directories): (Vec<ObjectMeta>, _) = listing.map_err(|error| status(&error))?;
     objects.sort_by(|a, b| a.location.cmp(&b.location));
     let mut contents = String::new();
-    for ObjectMeta { location, size, last_modified, .. } in objects {
-        let key = location.as_ref().replace('&', "&amp;").replace('<', "&lt;");
-        let time = last_modified.to_rfc3339();
-        // Writing to a string cannot fail.
-        let _ = write!(contents, "<Contents><Key>{key}</Key><Size>{size}</Size><LastModified>{time}</LastModified></Contents>");
+    let escaped = |path: &Path| path.as_ref().replace('&', "&amp;").replace('<', "&lt;");
+    // Writing to a string cannot fail.
+    for ObjectMeta { location, size, last_modified, e_tag, .. } in objects {
+        let _ = write!(contents, "<Contents><Key>{}</Key><Size>{size}</Size>", escaped(&location));
+        let _ = write!(contents, "<LastModified>{}</LastModified>", last_modified.to_rfc3339());
+        let _ = write!(contents, "<ETag>{}</ETag></Contents>", quoted(e_tag));
+    }
+    for directory in directories {
+        let _ = write!(contents, "<CommonPrefixes><Prefix>{}/</Prefix></CommonPrefixes>", escaped(&directory));
     }
     Ok(format!("<ListBucketResult><IsTruncated>false</IsTruncated>{contents}</ListBucketResult>"))
+}
+
+fn quoted(e_tag: Option<String>) -> String {
+    format!("\"{}\"", e_tag.unwrap_or_default().trim_matches('"'))
 }
 
 fn parse_range(header: &str) -> Option<GetRange> {
@@ -113,7 +131,6 @@ fn status(error: &object_store::Error) -> StatusCode {
 #[cfg(test)]
 mod tests {
     use object_store::ObjectStoreExt as _;
-    use object_store::aws::AmazonS3Builder;
     use object_store::memory::InMemory;
 
     use super::*;
@@ -125,14 +142,7 @@ mod tests {
             store.put(&Path::parse(key).unwrap(), "0123456789".into()).await.unwrap();
         }
         let endpoint = S3Endpoint::start(store).await.unwrap();
-        let client = AmazonS3Builder::new()
-            .with_endpoint(format!("http://{}", endpoint.address))
-            .with_allow_http(true)
-            .with_bucket_name("bench")
-            .with_access_key_id("key")
-            .with_secret_access_key("secret")
-            .build()
-            .unwrap();
+        let client = endpoint.client().unwrap();
         let first = Path::from("log/1");
         assert_eq!(client.head(&first).await.unwrap().size, 10);
         for (range, expected) in [(None, "0123456789"), (Some(GetRange::Bounded(2..5)), "234"), (Some(GetRange::Suffix(2)), "89")]
@@ -143,5 +153,8 @@ mod tests {
         assert!(matches!(client.head(&Path::from("none")).await, Err(object_store::Error::NotFound { .. })));
         let listed: Vec<ObjectMeta> = client.list_with_offset(Some(&Path::from("log")), &first).try_collect().await.unwrap();
         assert_eq!(listed.iter().map(|object| object.location.as_ref()).collect::<Vec<&str>>(), ["log/2&3"]);
+        assert_eq!(listed[0].e_tag, client.head(&listed[0].location).await.unwrap().e_tag);
+        let top = client.list_with_delimiter(None).await.unwrap();
+        assert_eq!((top.objects.len(), top.common_prefixes), (1, vec![Path::from("log")]));
     }
 }

@@ -80,7 +80,7 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     let bandwidth = Some(options.bandwidth.as_u64()).filter(|bandwidth| *bandwidth > 0);
     let store = Arc::new(SlowStore::new(inner, options.latency, bandwidth));
     let any = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-    let settings = Settings { listen: any, admin: any, ..Settings::default() };
+    let settings = Settings { listen: any, admin: any, ..crate::place::Reuse::Off.settings() };
     let sources =
         SourceRegistry::default().with_store("s3://bench/", Arc::clone(&store) as Arc<dyn ObjectStore>, Freshness::default())?;
     let server = Server::start_with(&settings, sources, Arc::new(Metrics::new()?)).await?;

@@ -1,11 +1,13 @@
 //! A store with the latency and bandwidth of a distant one, injected in front of any other.
 
 use std::fmt;
+use std::os::unix::fs::FileExt as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::future::OptionFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
@@ -15,12 +17,15 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
 };
 use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::read_clock::ReadClock;
 
 /// The entries in one response to a listing, as on S3.
 const PAGE_ENTRIES: usize = 1_000;
+/// A local file is read in pieces of so many bytes. The library would read 8 KiB at a time.
+const FILE_PIECE_BYTES: u64 = 1 << 20;
 
 /// Delays each read by `latency`, and lets `bytes_per_second` through, all readers together. Counts both.
 #[derive(Debug)]
@@ -127,6 +132,26 @@ impl SlowStore {
     }
 }
 
+/// A body in pieces, as a socket delivers it. Collecting it first would cost a reader that streams one more copy than the others.
+fn pieces(result: GetResult) -> BoxStream<'static, Result<Bytes>> {
+    let file = match result.payload {
+        GetResultPayload::Stream(body) => return body,
+        GetResultPayload::File(file, _) => Arc::new(file),
+    };
+    let end = result.range.end;
+    let read = move |start: u64| {
+        let file = Arc::clone(&file);
+        async move {
+            let read = move || {
+                let mut piece = vec![0; (end - start).min(FILE_PIECE_BYTES) as usize];
+                file.read_exact_at(&mut piece, start).map(|()| Bytes::from(piece))
+            };
+            spawn_blocking(read).await?.map_err(|error| object_store::Error::Generic { store: "file", source: error.into() })
+        }
+    };
+    futures::stream::iter(result.range.step_by(FILE_PIECE_BYTES as usize)).then(read).boxed()
+}
+
 impl fmt::Display for SlowStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} behind {:?}", self.inner, self.latency)
@@ -153,8 +178,6 @@ impl ObjectStore for SlowStore {
             self.bytes_per_second.map(|bytes_per_second| Duration::from_secs_f64(len as f64 / bytes_per_second as f64));
         let link = Arc::clone(&self.link);
         let body = async move {
-            let _reading = reading;
-            let bytes = result.bytes().await?;
             if let Some(transfer) = transfer {
                 let arrives = {
                     let mut free_at = link.lock().await;
@@ -163,9 +186,12 @@ impl ObjectStore for SlowStore {
                 };
                 tokio::time::sleep_until(arrives).await;
             }
-            Ok(bytes)
+            // The clock runs as long as the body is held.
+            pieces(result).inspect(move |_| {
+                let _reading = &reading;
+            })
         };
-        Ok(GetResult { payload: GetResultPayload::Stream(body.into_stream().boxed()), meta, range, attributes })
+        Ok(GetResult { payload: GetResultPayload::Stream(body.flatten_stream().boxed()), meta, range, attributes })
     }
 
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {

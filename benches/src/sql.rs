@@ -1,10 +1,14 @@
-//! `sql`: the queries of TPC-H, of web analytics or of a file through each door of the cache, against plain `DataFusion` over the
-//! same Parquet: the same answers, and what they take. With `--format`, the doors read Iceberg or Delta tables over those files.
+//! `sql`: the queries of TPC-H, of web analytics or of a file through each door of the cache, against plain `DataFusion`, `DuckDB`
+//! and `ClickHouse` over the same Parquet: the same answers, and what they take.
+//!
+//! With `--format`, the doors read Iceberg or Delta tables over those files.
 
 mod answer;
 mod kill;
 mod layout;
+mod rounds;
 mod script;
+mod show;
 mod side;
 mod suite;
 mod table_sides;
@@ -12,26 +16,30 @@ mod table_sides;
 mod tests;
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
+use clap::builder::ArgPredicate;
 use clap::{Args, ValueEnum};
-use comfy_table::{CellAlignment, Table};
 use flightcache_server::object::Freshness;
-use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::output::{self, Output};
-use crate::place::Distance;
-use crate::report::{Sql, SqlQuery, SqlSide};
+use crate::peer::PeerOptions;
+use crate::place::{Distance, Reuse};
+use crate::report::{Sql, SqlSide};
+use crate::server_program::ProgramOptions;
 use crate::table_writer::TableFormat;
 
-use answer::QueryAnswer;
-use kill::{Expected, ask_and_kill};
+use kill::ask_and_kill;
+use rounds::Rounds;
 use side::{QueryPath, Side};
-use suite::{Query, QuerySet, Suite};
+use suite::{QuerySet, Suite};
 
 /// The default doors of Iceberg and Delta tables.
 const TABLE_DOORS: &str = "flight-sql,duckdb";
+/// The default doors beside server programs.
+const PEER_DOORS: &str = "duckdb,duckdb-files,duckdb-tables,clickhouse";
+/// Memory for SQL of a server in this process, which shares the machine with the other sides.
+const SQL_MEMORY: ByteSize = ByteSize::gib(1);
 
 /// What is asked, and of whom.
 #[derive(Args, Clone, Debug)]
@@ -57,16 +65,25 @@ pub struct Options {
     /// The fraction of each file's rows that is deleted in Iceberg or Delta tables.
     #[arg(long, value_name = "FRACTION", default_value = "0.01", value_parser = fraction)]
     pub deleted: f64,
-    /// Who answers them; plain always does.
+    /// Who answers them; the reference always does. With --server-program, the default is all sides of `DuckDB` and `ClickHouse`.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "plain,provider")]
     #[arg(default_value_ifs = [("format", "iceberg", TABLE_DOORS), ("format", "delta", TABLE_DOORS)])]
+    #[arg(default_value_if("server_program", ArgPredicate::IsPresent, PEER_DOORS))]
     pub doors: Vec<QueryPath>,
-    /// A directory with the same tables that plain `DataFusion` reads as local files, as one more side.
+    /// The side whose results are the expected ones: plain, or one of `DuckDB`, which saves the time of plain `DataFusion`.
+    #[arg(long, value_enum, value_name = "DOOR", default_value = "plain", hide_possible_values = true)]
+    pub reference: QueryPath,
+    #[command(flatten)]
+    pub programs: ProgramOptions,
+    /// Whether servers reuse results. Queries repeat, so with `on` the warm times are no measure of computing.
+    #[arg(long, value_enum, default_value = "off")]
+    pub reuse: Reuse,
+    /// A directory with the same tables, for the sides that read local files. If plain `DataFusion` is a side, it reads them too, as
+    /// one more side.
     #[arg(long, value_name = "DIRECTORY")]
     pub local: Option<String>,
-    /// Python with the package `flightcache` or `duckdb`, for those doors; without it `$FLIGHTCACHE_VENV/bin/python`, or python3.
-    #[arg(long, value_name = "PATH")]
-    pub python: Option<PathBuf>,
+    #[command(flatten)]
+    pub peers: PeerOptions,
     /// Servers of each cache, as a cluster. Over Flight SQL they are asked in turn.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16))]
     pub servers: u16,
@@ -79,9 +96,9 @@ pub struct Options {
     /// What it holds.
     #[arg(long)]
     pub disk_capacity: Option<ByteSize>,
-    /// Memory of each server for SQL.
-    #[arg(long, default_value = "1GiB")]
-    pub sql_memory: ByteSize,
+    /// Memory of each server for SQL [default: 1GiB, and a server program's own default].
+    #[arg(long)]
+    pub sql_memory: Option<ByteSize>,
     /// Statements that read more of a table than this run on all servers.
     #[arg(long, default_value = "128MiB")]
     pub sql_one_node: ByteSize,
@@ -91,7 +108,7 @@ pub struct Options {
     /// Staleness bound of what servers read.
     #[arg(long, default_value = "ttl=60s")]
     pub freshness: Freshness,
-    /// Rounds of all queries, after a first one on empty caches, which is shown as cold.
+    /// Rounds of all queries, after a first one on empty caches, which is shown as cold, and a warm-up.
     #[arg(long, default_value_t = 3)]
     pub rounds: u16,
     /// How far away the store is.
@@ -130,91 +147,47 @@ fn fraction(text: &str) -> Result<f64, String> {
         .ok_or_else(|| "a number from 0 to 1 is needed".to_owned())
 }
 
-/// What a query took on one side, once.
-#[derive(Clone, Copy, Debug, Default)]
-struct Turn {
-    elapsed: Duration,
-    /// Of this process, engine, server, and the store's client, and of the engine where it has another.
-    cpu: Duration,
-    moved_bytes: u64,
-    store_requests: u64,
-}
-
-/// Asks, compares, prints a table, and writes the report.
+/// Asks, compares, prints tables, and writes the report.
 ///
 /// # Errors
-/// Also where a side answered other rows than plain `DataFusion`, once everything was asked.
+/// Also where a side answered other rows than the reference, once everything was asked.
 pub async fn run(mut options: Options) -> Result<(), Box<dyn std::error::Error>> {
-    if options.kill && options.servers == 1 {
-        return Err("--kill needs several --servers: one has to go on".into());
-    }
+    check(&options)?;
     let QuerySet { name, queries } = options.suite.queries(options.query_file.as_deref(), &options.queries)?;
-    let without_duckdb = leave_out_missing_duckdb(&mut options);
+    let left_out = leave_out_missing_peers(&mut options);
     let table_format = options.format.table_format();
     if let Some(format) = table_format {
         table_sides::check(&options, format)?;
     }
     options.output.create()?;
-    // The expected results over all rows, and over those that are not deleted. A side plain adds them as it goes.
-    let (mut sides, mut known) = match table_format {
-        Some(format) => table_sides::start(&options, format, &queries).await?,
-        None => (side::start(&options).await?, [Vec::new(), Vec::new()]),
+    let mut rounds = if let Some(format) = table_format {
+        let (sides, known) = table_sides::start(&options, format, &queries).await?;
+        Rounds::new(sides, &queries, known, None)
+    } else {
+        let planner = side::planner(&options, crate::place::open(&options.data)?).await?;
+        Rounds::new(side::start(&options).await?, &queries, [Vec::new(), Vec::new()], Some(planner))
     };
     let mut report = output::report("Flightcache: SQL");
     report.notes = notes(&options, &name, queries.len());
     report.notes.extend(table_format.map(|format| table_sides::note(&options, format)));
+    report.notes.push(output::versions(rounds.sides.iter().map(|side| (side.name.as_str(), side.version()))));
     report.notes.iter().for_each(|note| println!("{note}"));
-    report.notes.extend(without_duckdb);
+    report.notes.extend(left_out);
 
-    let mut turns = vec![vec![Vec::new(); queries.len()]; sides.len()];
-    let mut differences = Vec::new();
-    let passes = usize::from(options.rounds) + 1;
-    let progress = ProgressBar::new((passes * queries.len() * sides.len()) as u64);
-    progress.set_style(ProgressStyle::with_template("{bar:32} {pos}/{len} {wide_msg}")?);
-    // All queries, and then all again: a query that is repeated at once would find more in a small cache than it does in life.
-    for pass in 0..passes {
-        for (at, query) in queries.iter().enumerate() {
-            for turn in 0..sides.len() {
-                // Plain first in the first pass, for what to expect; then each is first in turn.
-                let of = (turn + pass) % sides.len();
-                progress.set_message(format!("{} of {name}: {}", query.number, sides[of].name));
-                let (answer, took) = timed(&mut sides[of], query).await?;
-                turns[of][at].push(took);
-                progress.inc(1);
-                let known = &mut known[usize::from(sides[of].has_deletes)];
-                let Some(Expected { answer: expected, all, sorted_by, .. }) = known.get(at) else {
-                    known.push(expectation(&mut sides[0], query, answer).await?);
-                    continue;
-                };
-                if let Err(difference) = sides[of].comparable(answer, expected).check(expected, all.as_ref(), sorted_by) {
-                    let when = if pass == 0 { "cold" } else { "warm" };
-                    differences.push(format!("query {}, {}, {when}: {difference}", query.number, sides[of].name));
-                }
-            }
-        }
-    }
-    // Without a table format the first side is plain.
-    for side in &mut sides[usize::from(table_format.is_none())..] {
-        for Expected { query, all, sorted_by, .. } in &known[usize::from(side.has_deletes)] {
-            let (Some(all), Some(sql)) = (all, query.unlimited()) else { continue };
-            let answer = side.answer(&sql).await?;
-            if let Err(difference) = side.comparable(answer, all).check(all, None, sorted_by) {
-                differences.push(format!("query {} without its limit, {}: {difference}", query.number, side.name));
-            }
-        }
-    }
-    progress.finish_and_clear();
-
-    let measured = Sql {
-        suite: name,
-        queries: queries.iter().map(|query| query.number as u64).collect(),
-        sides: sides.iter().zip(&turns).map(|(side, turns)| measured(side, turns)).collect(),
-    };
-    println!("{}\n{}", table(&measured), measured.last_store_requests());
+    rounds.run(options.rounds.into()).await?;
+    let numbers = queries.iter().map(|query| query.number as u64).collect();
+    let measured = Sql { suite: name, queries: numbers, sides: rounds.figures() };
+    let Rounds { mut sides, known, measured: turns, mut differences, .. } = rounds;
+    println!("{}\n{}", show::figures(&measured), measured.last_store_requests());
     if table_format.is_some() {
         report.headlines = table_sides::ratios(&measured);
-        println!("{}", report.headlines.join("\n"));
+    } else if let Some((ours, others)) = contenders(&sides, &measured).filter(|_| options.rounds > 0) {
+        println!("{}", show::ratios(&measured, ours, &others));
+        report.headlines = others.iter().map(|other| show::headline(ours, other)).collect();
     }
+    let failures = show::failures(&measured);
+    failures.iter().chain(&report.headlines).for_each(|line| println!("{line}"));
+    report.notes.extend(failures);
     report.sql.push(measured);
     for (side, turns) in sides.iter_mut().zip(&turns) {
         let tasks = side.tasks();
@@ -236,50 +209,66 @@ pub async fn run(mut options: Options) -> Result<(), Box<dyn std::error::Error>>
     }
     options.output.write(&report)?;
     if differences.is_empty() {
-        println!("every side answered the {} queries as plain DataFusion did", queries.len());
+        let reference = if options.reference == QueryPath::Plain { "plain DataFusion" } else { "DuckDB" };
+        let is_whole = report.sql.iter().all(|sql| show::failures(sql).is_empty());
+        let exception = if is_whole { "" } else { ", but for those named above" };
+        println!("every side answered the {} queries as {reference} did{exception}", queries.len());
         return Ok(());
     }
     Err(differences.join("\n").into())
 }
 
-/// Removes the door `duckdb` if the Python cannot load it. Prints and returns the reason.
-fn leave_out_missing_duckdb(options: &mut Options) -> Option<String> {
-    if !options.doors.contains(&QueryPath::Duckdb) {
-        return None;
+/// Refuses options that do not go together.
+fn check(options: &Options) -> Result<(), String> {
+    if options.kill && options.servers == 1 {
+        return Err("--kill needs several --servers: one has to go on".to_owned());
     }
-    let note =
-        format!("DuckDB is left out, since the Python cannot load it (see --python): {}", side::duckdb::load(options).err()?);
-    println!("{note}");
-    options.doors.retain(|door| *door != QueryPath::Duckdb);
-    Some(note)
+    if !matches!(options.reference, QueryPath::Plain | QueryPath::Duckdb | QueryPath::DuckdbFiles | QueryPath::DuckdbTables) {
+        return Err("--reference is plain, duckdb, duckdb-files or duckdb-tables".to_owned());
+    }
+    if options.kill && options.reference != QueryPath::Plain {
+        return Err("--kill needs plain as --reference".to_owned());
+    }
+    if !options.programs.server_program.is_empty() && (options.servers > 1 || options.disk.is_some()) {
+        return Err("a --server-program runs alone and without a disk: leave out --servers and --disk".to_owned());
+    }
+    options.programs.check()
 }
 
-/// What other sides have to answer, given the answer of plain `DataFusion`.
-async fn expectation<'a>(
-    plain: &mut Side,
-    query: &'a Query,
-    answer: QueryAnswer,
-) -> Result<Expected<'a>, Box<dyn std::error::Error>> {
-    // For what a limit may choose among.
-    let all = match query.unlimited() {
-        Some(sql) => Some(plain.answer(&sql).await?),
-        None => None,
-    };
-    let sorted_by = plain.sorted_by(&query.sql).await?;
-    plain.take_counts();
-    Ok(Expected { query, answer, all, sorted_by })
+/// Removes the doors of peers that the Python cannot load, unless one is the reference. Prints and returns the reasons.
+fn leave_out_missing_peers(options: &mut Options) -> Vec<String> {
+    let mut notes = Vec::new();
+    for door in options.doors.clone() {
+        let Some(kind) = door.peer().filter(|_| door != options.reference) else { continue };
+        if let Err(error) = side::peers::load(options, kind) {
+            notes.push(kind.left_out(&error));
+            options.doors.retain(|other| *other != door);
+        }
+    }
+    for note in &notes {
+        println!("{note}");
+    }
+    notes
 }
 
-async fn timed(side: &mut Side, query: &Query) -> Result<(QueryAnswer, Turn), Box<dyn std::error::Error>> {
-    let (started, cpu) = (Instant::now(), side.cpu());
-    let asked = side.answer(&query.sql).await;
-    let answer = asked.map_err(|error| format!("query {}, {}: {error}", query.number, side.name))?;
-    let (elapsed, cpu) = (started.elapsed(), side.cpu().saturating_sub(cpu));
-    let (moved_bytes, store_requests) = side.take_counts();
-    Ok((answer, Turn { elapsed, cpu, moved_bytes, store_requests }))
+/// The side that stands for the cache, and those that it is held against: the peers and the other server programs.
+fn contenders<'a>(sides: &[Side], measured: &'a Sql) -> Option<(&'a SqlSide, Vec<&'a SqlSide>)> {
+    let first = |is_it: fn(&Side) -> bool| sides.iter().position(is_it);
+    let ours = first(Side::is_program).or_else(|| first(Side::runs_in_server)).or_else(|| first(Side::is_cache))?;
+    let is_other = |&at: &usize| at != ours && (sides[at].is_program() || sides[at].peer().is_some());
+    let others: Vec<&SqlSide> = (0..sides.len()).filter(is_other).map(|at| &measured.sides[at]).collect();
+    (!others.is_empty()).then(|| (&measured.sides[ours], others))
 }
 
 fn notes(options: &Options, name: &str, queries: usize) -> Vec<String> {
+    let sql_memory = match options.sql_memory {
+        None if !options.programs.server_program.is_empty() => "a program's default".to_owned(),
+        stated => stated.unwrap_or(SQL_MEMORY).display().iec().to_string(),
+    };
+    let reuse = match options.reuse {
+        Reuse::On => "Servers reuse results, so their warm times are no measure of computing.",
+        Reuse::Off => "Servers reuse no results: they compute each query each time.",
+    };
     vec![
         format!(
             "{name}: {queries} queries over {}; {}. Each cache has {} of {} of memory{}, and {} for SQL.{}",
@@ -288,7 +277,7 @@ fn notes(options: &Options, name: &str, queries: usize) -> Vec<String> {
             if options.servers == 1 { "one server".to_owned() } else { format!("{} servers", options.servers) },
             options.capacity.display().iec(),
             options.disk_capacity.map_or(String::new(), |disk| format!(" over {} of disk", disk.display().iec())),
-            options.sql_memory.display().iec(),
+            sql_memory,
             if options.servers == 1 {
                 String::new()
             } else {
@@ -296,57 +285,10 @@ fn notes(options: &Options, name: &str, queries: usize) -> Vec<String> {
             },
         ),
         format!(
-            "Sides take turns, query by query, in this process; a server is reached over loopback. Cold is the first time that a query is asked, of caches \
-             that hold what the queries before it have left there; warm is the median of {} more rounds of all queries. Bytes moved are those that plain DataFusion reads of the store, \
-             or that the server sends.",
+            "Sides take turns, query by query; a server is reached over loopback. {reuse} Cold is the first time that a query is asked, of caches \
+             that hold what the queries before it have left there; warm is the median of {} more rounds of all queries, once the caches have encoded their \
+             chunks. Bytes moved are those that an engine reads of the store, or that the server sends.",
             options.rounds,
         ),
     ]
-}
-
-fn measured(side: &Side, turns: &[Vec<Turn>]) -> SqlSide {
-    let query = |turns: &Vec<Turn>| {
-        let (cold, warm) = turns.split_first().map_or((Turn::default(), &[][..]), |(cold, warm)| (*cold, warm));
-        let median = |figure: fn(&Turn) -> f64| {
-            let mut values: Vec<f64> = warm.iter().map(figure).collect();
-            values.sort_by(f64::total_cmp);
-            values.get(values.len() / 2).copied().unwrap_or(0.0)
-        };
-        let ms = |time: Duration| time.as_secs_f64() * 1e3;
-        SqlQuery {
-            cold_ms: ms(cold.elapsed),
-            cold_store_requests: cold.store_requests,
-            warm_ms: median(|turn| turn.elapsed.as_secs_f64() * 1e3),
-            warm_cpu_ms: median(|turn| turn.cpu.as_secs_f64() * 1e3),
-            warm_bytes: median(|turn| turn.moved_bytes as f64) as u64,
-            last_store_requests: turns.last().map_or(0, |turn| turn.store_requests),
-        }
-    };
-    SqlSide { name: side.name.clone(), queries: turns.iter().map(query).collect() }
-}
-
-fn table(sql: &Sql) -> Table {
-    let mut table = Table::new();
-    table.load_preset(comfy_table::presets::UTF8_HORIZONTAL_ONLY);
-    let header = ["cold, ms", "warm, ms", "CPU, ms", "moved"];
-    let heads = sql.sides.iter().flat_map(|side| header.iter().map(move |head| format!("{}\n{head}", side.name)));
-    table.set_header(std::iter::once("query".to_owned()).chain(heads));
-    table.column_iter_mut().for_each(|column| column.set_cell_alignment(CellAlignment::Right));
-    let cells = |query: &SqlQuery| {
-        let bytes = ByteSize(query.warm_bytes).display().iec().to_string();
-        [format!("{:.0}", query.cold_ms), format!("{:.1}", query.warm_ms), format!("{:.0}", query.warm_cpu_ms), bytes]
-    };
-    for (at, number) in sql.queries.iter().enumerate() {
-        let figures = sql.sides.iter().flat_map(|side| cells(&side.queries[at]));
-        table.add_row(std::iter::once(number.to_string()).chain(figures));
-    }
-    let totals: Vec<SqlQuery> = sql.sides.iter().map(SqlSide::total).collect();
-    table.add_row(std::iter::once("all".to_owned()).chain(totals.iter().flat_map(cells)));
-    let first = totals.first().cloned().unwrap_or_default();
-    let ratios = totals.iter().flat_map(|total| {
-        let [cold, warm] = [total.cold_ms / first.cold_ms, first.warm_ms / total.warm_ms];
-        [format!("{cold:.2} of\nplain's"), format!("{warm:.2} times\nas fast"), String::new(), String::new()]
-    });
-    table.add_row(std::iter::once("to the first".to_owned()).chain(ratios));
-    table
 }

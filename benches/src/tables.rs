@@ -157,7 +157,7 @@ async fn measure(options: &Options) -> Result<Figures> {
 impl Session {
     async fn start(options: &Options, events: &Events, freshness: Freshness) -> Result<Self> {
         let store = options.distance.apply_logged(events.store());
-        let settings = Settings { freshness, ..Settings::default() };
+        let settings = Settings { freshness, ..place::Reuse::Off.settings() };
         let mut servers = place::serve_all(&(Arc::clone(&store) as Arc<dyn ObjectStore>), &settings, 1).await?;
         let server = servers.pop().ok_or("no server was started")?;
         let client = Client::connect(&format!("grpc://{}", server.flight_addr())).await?;

@@ -32,6 +32,7 @@ use self::link::Link;
 use self::process::Launcher;
 use self::tables::{Kind, Table};
 use crate::output::{self, Output};
+use crate::server_program::ServerProgram;
 
 /// What is measured: whole tables over the loopback, unless something else is named.
 #[derive(Args, Clone, Debug)]
@@ -57,6 +58,10 @@ pub struct Options {
     /// Python with pyarrow; without it `$FLIGHTCACHE_VENV/bin/python`, or python3.
     #[arg(long, value_name = "PROGRAM")]
     python: Option<PathBuf>,
+    /// Serve with this `flightcache` or `flightcache-server` program instead of this one. Only the sides that end in pyarrow are then
+    /// measured, since the others would measure this program.
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["small", "rss", "link"])]
+    server_program: Option<ServerProgram>,
     /// Measure whole tables, also when something else is named.
     #[arg(long)]
     tables: bool,

@@ -98,3 +98,32 @@ def test_three_servers(suite, data, options, least, request):
     told = ask(suite, request.getfixturevalue(data), *THREE_SERVERS, *options)
     [parts] = re.findall(r"its servers ran (\[.*\]) parts", told)
     assert min(json.loads(parts)) > least and "a server was killed" in told, told
+
+
+def test_server_programs_against_duckdb(small_tpch, tmp_path):
+    figures = tmp_path / "figures.json"
+    programs = ("--server-program", f"serve={BIN / 'flightcache'}", "--server-program", f"server={BIN / 'flightcache-server'}")
+    sides = ("--reference", "duckdb-files", "--doors", "duckdb-tables", *programs)
+    told = ask("tpch", small_tpch, *sides, "--queries", "1,3", "--rounds", "1", "--json", figures)
+    assert "as DuckDB did" in told and "DuckDB, own tables: DuckDB " in told and "Servers reuse no results" in told
+    report = json.loads(figures.read_text())
+    [suite] = report["sql"]
+    assert [side["name"] for side in suite["sides"]] == ["DuckDB, local Parquet", "DuckDB, own tables", "serve", "server"]
+    for side in suite["sides"][2:]:
+        assert all(query["cold_store_requests"] > 0 and query["last_store_requests"] == 0 for query in side["queries"])
+    assert [line.startswith("Warm, serve takes ") for line in report["headlines"]] == [True] * 3
+
+
+def test_a_query_that_a_peer_cannot_run_is_shown_as_such(small_tpch, tmp_path):
+    file = tmp_path / "queries.sql"
+    file.write_text("SELECT count(*) AS n FROM nation; SELECT arrow_typeof(max(n_nationkey)) AS t FROM nation")
+    told = ask("tpch", small_tpch, "--doors", "flight-sql,duckdb-files", "--query-file", file, "--rounds", "1")
+    assert "Query 2, DuckDB, local Parquet: " in told and "over the 1 queries that both ran" in told
+
+
+def test_the_dashboard_has_the_results_of_duckdb(tmp_path):
+    small = ("--rows", "40000", "--refreshes", "1", "--viewers", "0", "--unrepeated-rounds", "0", "--latency", "0s", "--freshness", "always")
+    command = [BIN / "flightcache-bench", "dashboard", "--data", tmp_path, "--sides", "duckdb-tables,reuse-on", *small]
+    asked = subprocess.run([*command, "--server-program", BIN / "flightcache-server"], capture_output=True, text=True)
+    assert asked.returncode == 0, asked.stderr[-3000:]
+    assert "times as fast as with DuckDB, own tables" in asked.stdout

@@ -132,7 +132,7 @@ async fn serve(options: &Options, servers: usize) -> Result<(Vec<LocalServer>, S
         store.put(&Path::from(file(at)), parquet.clone().into()).await?;
     }
     let store: Arc<dyn ObjectStore> = options.distance.apply(store);
-    Ok((place::serve_all(&store, &Settings { capacity: CAPACITY, ..Settings::default() }, servers).await?, place))
+    Ok((place::serve_all(&store, &Settings { capacity: CAPACITY, ..place::Reuse::Off.settings() }, servers).await?, place))
 }
 
 fn scan(client: &Client, url: &str, options: &Options) -> ScanBuilder {

@@ -58,11 +58,12 @@ pub(super) fn chart(replays: &[Replay]) -> String {
 }
 
 /// How long a query took at first, and then.
-pub(super) fn query(first: Duration, then: Duration) -> String {
+pub(super) fn query(first: Duration, cached: Duration, repeated: Duration) -> String {
     format!(
-        "A SQL query over 600,000 rows took {:.0} ms at first, and {:.0} ms from then on.",
+        "A SQL query over 600,000 rows took {:.0} ms at first, and {:.0} ms on cached columns. Repeated, it reused its result: {:.0} ms.",
         first.as_secs_f64() * 1e3,
-        then.as_secs_f64() * 1e3
+        cached.as_secs_f64() * 1e3,
+        repeated.as_secs_f64() * 1e3
     )
 }
 

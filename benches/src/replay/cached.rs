@@ -61,7 +61,7 @@ impl FlightcacheSide {
         connecting: Clients,
     ) -> Result<Self, Box<dyn std::error::Error>> {
         let shared = Arc::clone(&store) as Arc<dyn ObjectStore>;
-        let settings = Settings { capacity, ..Settings::default() };
+        let settings = Settings { capacity, ..place::Reuse::Off.settings() };
         let servers = place::serve_all(&shared, &settings, count).await?;
         let locations = servers.iter().take(1).map(|server| format!("grpc://{}", server.flight_addr())).collect();
         let counts = Counts::Own { servers: Mutex::new(servers), store };

@@ -15,6 +15,9 @@ impl Options {
 
     fn setting(&self) -> String {
         let machines = match self.servers {
+            Servers::Own(_) if self.server_program.is_some() => {
+                "All sides share this machine's cores, and read the data through an S3 endpoint in this process."
+            }
             Servers::Own(_) => "All sides share this machine's cores.",
             Servers::Running(_) => {
                 "Flightcache's servers are processes of their own, wherever they run; everything else is in this process."
@@ -65,9 +68,10 @@ impl Options {
                 )
             }
             (SideKind::Flightcache, servers) => {
-                let servers = match servers {
-                    Servers::Own(_) => format!("{count} in this process, {capacity} of memory each"),
-                    Servers::Running(locations) => format!("running at {}", locations.join(", ")),
+                let servers = match (servers, &self.server_program) {
+                    (Servers::Own(_), Some(program)) => format!("{} with {capacity} of memory", program.path.display()),
+                    (Servers::Own(_), None) => format!("{count} in this process, {capacity} of memory each"),
+                    (Servers::Running(locations), _) => format!("running at {}", locations.join(", ")),
                 };
                 format!(
                     "flightcache: server(s) {servers}; server is filtering and encoding, the transfer is in the rest. Its stages \

@@ -7,7 +7,7 @@ use super::curves::{self, distinct};
 use super::figure::{self, Rendered};
 use super::plot::{Bar, BarPlot, LinePlot};
 use super::units::{bytes, count, number, percent, ratio, servers_text};
-use super::{Load, Replay, Report, Side, Simulation, SimulationPoint, TwoTierPoint, sql, wire};
+use super::{Load, Replay, Report, Side, Simulation, SimulationPoint, TwoTierPoint, dashboard, sql, wire};
 
 /// Nothing may be loaded or run, whatever a trace is called.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
@@ -35,6 +35,7 @@ pub(super) fn page(report: &Report) -> Rendered {
                     @if !report.loads.is_empty() { (load_section(&report.loads)?) }
                     @if !report.wire.is_empty() { (wire::section(&report.wire)?) }
                     @if !report.sql.is_empty() { (sql::section(&report.sql)?) }
+                    @if let Some(measured) = &report.dashboard { (dashboard::section(measured)) }
                     section {
                         h2 { "How it was measured" }
                         pre { code { @for word in report.command.split_inclusive(' ') { span { (word) } } } }

@@ -8,6 +8,11 @@ use super::figure::{self, Rendered};
 use super::plot::{Bar, BarPlot, Line, LinePlot};
 use super::units::{bytes, count, number, ratio};
 
+/// How the failure of a query that took too long begins.
+pub(crate) const TIMED_OUT: &str = "timed out";
+/// How the failure of a query whose result is not the expected one begins.
+pub(crate) const ANOTHER_RESULT: &str = "another result";
+
 /// The queries of a suite, by each side.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Sql {
@@ -41,6 +46,29 @@ pub struct SqlQuery {
     /// Requests to the store in the last round.
     #[serde(default)]
     pub last_store_requests: u64,
+    /// Why there are no figures: the side could not run the query, took too long, or had another result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+}
+
+impl SqlQuery {
+    /// The failure, as a cell of a table.
+    pub fn short_failure(&self) -> Option<&'static str> {
+        let failure = self.failure.as_deref()?;
+        Some([TIMED_OUT, ANOTHER_RESULT].into_iter().find(|kind| failure.starts_with(kind)).unwrap_or("failed"))
+    }
+
+    fn sum<'a>(queries: impl Iterator<Item = &'a Self>) -> Self {
+        queries.fold(Self::default(), |sum, query| Self {
+            cold_ms: sum.cold_ms + query.cold_ms,
+            cold_store_requests: sum.cold_store_requests + query.cold_store_requests,
+            warm_ms: sum.warm_ms + query.warm_ms,
+            warm_cpu_ms: sum.warm_cpu_ms + query.warm_cpu_ms,
+            warm_bytes: sum.warm_bytes + query.warm_bytes,
+            last_store_requests: sum.last_store_requests + query.last_store_requests,
+            failure: None,
+        })
+    }
 }
 
 impl Sql {
@@ -54,14 +82,18 @@ impl Sql {
 impl SqlSide {
     /// Sums of all queries.
     pub fn total(&self) -> SqlQuery {
-        self.queries.iter().fold(SqlQuery::default(), |sum, query| SqlQuery {
-            cold_ms: sum.cold_ms + query.cold_ms,
-            cold_store_requests: sum.cold_store_requests + query.cold_store_requests,
-            warm_ms: sum.warm_ms + query.warm_ms,
-            warm_cpu_ms: sum.warm_cpu_ms + query.warm_cpu_ms,
-            warm_bytes: sum.warm_bytes + query.warm_bytes,
-            last_store_requests: sum.last_store_requests + query.last_store_requests,
-        })
+        SqlQuery::sum(self.queries.iter())
+    }
+
+    /// The queries that both sides ran: this side's figures, and the other's.
+    pub fn queries_beside<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a SqlQuery, &'a SqlQuery)> {
+        self.queries.iter().zip(&other.queries).filter(|(own, other)| own.failure.is_none() && other.failure.is_none())
+    }
+
+    /// Sums of the queries that both sides ran: this side's, and the other's.
+    pub fn totals_beside(&self, other: &Self) -> (SqlQuery, SqlQuery) {
+        let own = SqlQuery::sum(self.queries_beside(other).map(|(own, _)| own));
+        (own, SqlQuery::sum(self.queries_beside(other).map(|(_, other)| other)))
     }
 }
 
@@ -116,14 +148,19 @@ fn lines(sql: &Sql, value: fn(&SqlQuery) -> f64) -> Vec<Line> {
     let line = |(style, side): (usize, &SqlSide)| Line {
         name: side.name.clone(),
         style,
-        points: sql.queries.iter().zip(&side.queries).map(|(number, query)| (*number as f64, value(query))).collect(),
+        points: sql
+            .queries
+            .iter()
+            .zip(&side.queries)
+            .filter(|(_, query)| query.failure.is_none())
+            .map(|(number, query)| (*number as f64, value(query)))
+            .collect(),
     };
     sql.sides.iter().enumerate().map(line).collect()
 }
 
 fn table(sql: &Sql) -> Markup {
     let totals: Vec<SqlQuery> = sql.sides.iter().map(SqlSide::total).collect();
-    let first = totals.first().cloned().unwrap_or_default();
     html! {
         div.scroll { table {
             thead {
@@ -146,7 +183,7 @@ fn table(sql: &Sql) -> Markup {
                 }
                 tr {
                     th.name scope="row" { "times as fast as the first" }
-                    @for total in &totals {
+                    @for (total, first) in sql.sides.iter().map(|side| side.totals_beside(&sql.sides[0])) {
                         td { (ratio(Some(first.cold_ms / total.cold_ms))) }
                         td { (ratio(Some(first.warm_ms / total.warm_ms))) }
                         td {}
@@ -159,6 +196,9 @@ fn table(sql: &Sql) -> Markup {
 }
 
 fn cells(query: &SqlQuery) -> Markup {
+    if let Some(failure) = query.short_failure() {
+        return html! { td colspan="4" { (failure) } };
+    }
     html! {
         td { (number(query.cold_ms)) }
         td { (number(query.warm_ms)) }

@@ -42,7 +42,10 @@ pub(super) struct ServerProcess {
 
 /// Serves until the input ends.
 pub async fn run_server(options: ServerOptions) -> Result<()> {
-    let flags = ["flightcache-server", "--source", place::SOURCE].map(ToOwned::to_owned).into_iter().chain(options.flags);
+    let flags = ["flightcache-server", "--reuse", "off", "--source", place::SOURCE]
+        .map(ToOwned::to_owned)
+        .into_iter()
+        .chain(options.flags);
     let settings = Flags::try_parse_from(flags)?.settings()?;
     let server = place::serve_with(options.distance.apply(place::open(&options.data)?), settings).await?;
     println!("{}", serde_json::to_string(&ServerReady { flight: server.flight_addr(), admin: server.admin_addr() })?);

@@ -47,9 +47,9 @@ impl QueryAnswer {
         Ok(Self { columns, rows })
     }
 
-    /// Adapts another engine's result for [`Self::check`]. It gets the expected column names. A floating-point number gets the text of the
-    /// expected number in its place, if they differ by less than that one's last digit: `DataFusion` truncates quotients of decimals,
-    /// which `DuckDB` computes in floating point.
+    /// Adapts another engine's result for [`Self::check`]. It gets the expected column names. A number gets the text of the expected
+    /// number in its place, if they have other types and differ by less than the last digit of either: `DataFusion` truncates quotients of
+    /// decimals, which `DuckDB` computes in floating point.
     pub(super) fn aligned_with(mut self, expected: &Self) -> Self {
         if self.columns.len() != expected.columns.len() {
             return self;
@@ -78,7 +78,7 @@ impl QueryAnswer {
         };
         let in_turn = self.rows.iter().zip(&expected.rows).map(|(row, other)| (keys(row), keys(other)));
         if let Some((at, (key, other))) = in_turn.enumerate().find(|(_, (key, other))| key != other) {
-            return Err(format!("row {at} is sorted by {key:?}, plain's by {other:?}"));
+            return Err(format!("row {at} is sorted by {key:?}, the reference's by {other:?}"));
         }
         let mut left: HashMap<&str, usize> = HashMap::new();
         for row in &all.unwrap_or(expected).rows {
@@ -87,19 +87,22 @@ impl QueryAnswer {
         for row in &self.rows {
             match left.get_mut(row.as_str()) {
                 Some(count) if *count > 0 => *count -= 1,
-                _ => return Err(format!("a row that is not plain's: {}", row.replace('\u{1f}', " | "))),
+                _ => return Err(format!("a row that is not the reference's: {}", row.replace('\u{1f}', " | "))),
             }
         }
         Ok(())
     }
 }
 
-/// Whether `cell` is a floating-point number that equals `expected` in all the digits that both have.
+/// Whether two numbers are equal in all the digits that both have. Integers, and decimals of one scale, have to be the same text.
 fn is_same_number(cell: &str, expected: &str) -> bool {
+    if cell == expected {
+        return true;
+    }
     let (Ok(number), Ok(other)) = (cell.parse::<f64>(), expected.parse::<f64>()) else { return false };
-    let last_digit = match expected.split_once('.') {
-        Some((_, decimals)) if !decimals.contains('e') => 0.1_f64.powi(decimals.len() as i32),
-        _ => 0.0,
-    };
-    cell.contains('e') && (number - other).abs() <= last_digit + other.abs() * 0.1_f64.powi(DIGITS as i32)
+    // `None` for floating point.
+    let scale = |text: &str| (!text.contains('e')).then(|| text.split_once('.').map_or(0, |(_, decimals)| decimals.len()));
+    let last_digit = |text: &str| scale(text).filter(|scale| *scale > 0).map_or(0.0, |scale| 0.1_f64.powi(scale as i32));
+    let tolerance = last_digit(cell).max(last_digit(expected)) + other.abs() * 0.1_f64.powi(DIGITS as i32);
+    (scale(cell).is_none() || scale(cell) != scale(expected)) && (number - other).abs() <= tolerance
 }

@@ -2,8 +2,8 @@
 
 use flightcache::{Error, ErrorKind};
 
-use super::Turn;
 use super::answer::QueryAnswer;
+use super::rounds::QueryTurns;
 use super::side::Side;
 use super::suite::Query;
 
@@ -21,7 +21,7 @@ pub(super) struct Expected<'a> {
 /// Only that query may fail, with an error that says so: some of its rows may have left already. Returns whether it did.
 pub(super) async fn ask_and_kill(
     side: &mut Side,
-    turns: &[Vec<Turn>],
+    turns: &[QueryTurns],
     expected: &[Expected<'_>],
     differences: &mut Vec<String>,
 ) -> bool {
@@ -29,7 +29,7 @@ pub(super) async fn ask_and_kill(
     for (at, (expected, turns)) in expected.iter().zip(turns).enumerate() {
         let sql = &expected.query.sql;
         let answer = if at == middle {
-            let last = turns.last().copied().unwrap_or_default();
+            let last = turns.turns.last().copied().unwrap_or_default();
             side.answer_killing(sql, last.elapsed / 2).await
         } else {
             side.answer(sql).await

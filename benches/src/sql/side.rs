@@ -1,13 +1,11 @@
-//! Who answers: plain `DataFusion`, and the doors of the cache.
+//! Who answers: plain `DataFusion`, the doors of the cache, server programs, and peers.
 
-pub(super) mod duckdb;
+pub(super) mod peers;
 
-use std::io::Cursor;
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use arrow::ipc::reader::StreamReader;
 use clap::ValueEnum;
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::physical_expr::expressions::Column;
@@ -23,12 +21,14 @@ use serde::Deserialize;
 use tempfile::TempDir;
 use url::Url;
 
-use super::Options;
 use super::answer::QueryAnswer;
+use super::{Options, SQL_MEMORY};
 use crate::cpu::cpu_time;
-use crate::place::{self, LocalServer, SOURCE};
+use crate::peer::{Peer, PeerKind, timed_out};
+use crate::place::{self, LocalServer, Reuse, SOURCE};
 use crate::process::{self, Process};
-use crate::s3_endpoint::S3Endpoint;
+use crate::query_result::QueryResult;
+use crate::server_program::{RunningProgram, ServerProgram};
 use crate::slow_store::SlowStore;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -48,9 +48,27 @@ pub enum QueryPath {
     InMemory,
     /// The engine of the Python package, in a process of its own.
     Python,
-    /// `DuckDB` with its own cache, in a Python process. It is left out if the Python lacks duckdb, pyarrow or one of the packages
+    /// `DuckDB` over S3 with all its caches, in a Python process. It is left out if the Python lacks duckdb, pyarrow or one of the packages
     /// duckdb-extension-httpfs, -avro, -iceberg and -delta that the format needs.
     Duckdb,
+    /// `DuckDB` over local Parquet files.
+    DuckdbFiles,
+    /// `DuckDB` on its own tables, in memory. Loading them is not timed.
+    DuckdbTables,
+    /// `ClickHouse` over local Parquet files. It is left out if the Python lacks chdb or pyarrow.
+    Clickhouse,
+}
+
+impl QueryPath {
+    pub(super) fn peer(self) -> Option<PeerKind> {
+        match self {
+            Self::Duckdb => Some(PeerKind::DuckDbS3),
+            Self::DuckdbFiles => Some(PeerKind::DuckDbFiles),
+            Self::DuckdbTables => Some(PeerKind::DuckDbTables),
+            Self::Clickhouse => Some(PeerKind::ClickHouse),
+            Self::Plain | Self::Provider | Self::Rule | Self::FlightSql | Self::InMemory | Self::Python => None,
+        }
+    }
 }
 
 /// Answers in Arrow IPC what it is asked in lines of JSON.
@@ -82,7 +100,8 @@ enum Engine {
     Here(SessionContext),
     Server,
     Python(Process),
-    DuckDb { process: Process, _endpoint: S3Endpoint },
+    Program { program: RunningProgram, timeout: Duration, served_bytes: u64 },
+    Peer(Peer),
 }
 
 /// What the engine in Python says first.
@@ -92,18 +111,40 @@ struct Reply {
     error: Option<String>,
 }
 
-/// Plain first, then the others in the order in which they were asked for.
+/// The reference first, then the doors in the order in which they were asked for, then the server programs.
 pub(super) async fn start(options: &Options) -> Result<Vec<Side>> {
     let data = place::open(&options.data)?;
     let distant = || options.distance.apply(Arc::clone(&data));
-    let mut sides = vec![plain(options, distant()).await?];
-    if let Some(local) = &options.local {
-        sides.push(of_files(options, local).await?);
+    let mut sides = Vec::new();
+    for &door in std::iter::once(&options.reference).chain(options.doors.iter().filter(|door| **door != options.reference)) {
+        sides.push(open(options, door, distant()).await?);
+        if let (QueryPath::Plain, Some(local)) = (door, &options.local) {
+            sides.push(of_files(options, local).await?);
+        }
     }
-    for door in options.doors.iter().filter(|door| **door != QueryPath::Plain) {
-        sides.push(open(options, *door, distant()).await?);
+    for server in &options.programs.server_program {
+        sides.push(program(options, server, distant()).await?);
+    }
+    if options.reuse == Reuse::On {
+        for side in sides.iter_mut().filter(|side| side.is_cache()) {
+            side.name.push_str(", reuse on");
+        }
     }
     Ok(sides)
+}
+
+/// A session that only plans queries over the tables in `store`.
+pub(super) async fn planner(options: &Options, store: Arc<dyn ObjectStore>) -> Result<SessionContext> {
+    let context = SessionContext::new_with_config(config());
+    register(options, &context, &Arc::new(SlowStore::new(store, Duration::ZERO, None))).await?;
+    Ok(context)
+}
+
+/// The columns of a query's result that its rows are sorted by.
+pub(super) async fn sorted_by(planner: &SessionContext, sql: &str) -> Result<Vec<usize>> {
+    let plan = planner.sql(sql).await?.create_physical_plan().await?;
+    let order = plan.output_ordering().into_iter().flatten();
+    Ok(order.map_while(|by| by.expr.downcast_ref::<Column>()).map(Column::index).collect())
 }
 
 /// Starts one door over the tables in `store`.
@@ -118,7 +159,10 @@ pub(super) async fn open(options: &Options, door: QueryPath, store: Arc<SlowStor
             Ok(Side { name: "all in memory".to_owned(), ..flight_sql(&ample, store).await? })
         }
         QueryPath::Python => python(options, store).await,
-        QueryPath::Duckdb => duckdb::start(options, store).await,
+        QueryPath::Duckdb => peers::over_s3(options, store).await,
+        QueryPath::DuckdbFiles => peers::over_files(options, PeerKind::DuckDbFiles).await,
+        QueryPath::DuckdbTables => peers::over_files(options, PeerKind::DuckDbTables).await,
+        QueryPath::Clickhouse => peers::over_files(options, PeerKind::ClickHouse).await,
     }
 }
 
@@ -216,17 +260,31 @@ async fn rule(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
 
 async fn flight_sql(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
     let cache = serve(options, &store).await?;
+    create_tables(options, cache.client(), &store).await?;
+    Ok(Side::new("Flight SQL", Engine::Server, Some(store), Some(cache)))
+}
+
+async fn program(options: &Options, server: &ServerProgram, store: Arc<SlowStore>) -> Result<Side> {
+    let mut flags = vec![format!("--capacity={}B", options.capacity.as_u64()), format!("--freshness={}", options.freshness)];
+    flags.extend(options.sql_memory.map(|bytes| format!("--sql-memory={}B", bytes.as_u64())));
+    flags.extend_from_slice(&options.programs.server_flag);
+    let program = server.start(Arc::clone(&store) as Arc<dyn ObjectStore>, options.reuse, &flags).await?;
+    create_tables(options, &program.client, &store).await?;
+    Ok(Side::new(&server.label, Engine::Program { program, timeout: options.peers.timeout, served_bytes: 0 }, Some(store), None))
+}
+
+async fn create_tables(options: &Options, client: &Client, store: &SlowStore) -> Result<()> {
     for table in options.suite.tables() {
         let statement =
-            format!("CREATE EXTERNAL TABLE {table} STORED AS PARQUET LOCATION '{SOURCE}{}'", file(&*store, table).await?);
-        cache.client().sql(statement).await?.collect().await?;
+            format!("CREATE EXTERNAL TABLE {table} STORED AS PARQUET LOCATION '{SOURCE}{}'", file(store, table).await?);
+        client.sql(statement).await?.collect().await?;
     }
-    Ok(Side::new("Flight SQL", Engine::Server, Some(store), Some(cache)))
+    Ok(())
 }
 
 async fn python(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
     let cache = serve(options, &store).await?;
-    let mut command = Command::new(process::python(options.python.as_deref()));
+    let mut command = Command::new(process::python(options.peers.python.as_deref()));
     command.args(["-c", PYTHON, &format!("grpc://{}", cache.servers[0].0.flight_addr())]);
     let mut process = Process::start(command)?;
     for table in options.suite.tables() {
@@ -240,24 +298,20 @@ async fn python(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
 fn in_python(process: &mut Process, ask: &serde_json::Value) -> Result<Vec<u8>> {
     tokio::task::block_in_place(|| {
         process.send(ask)?;
-        python_reply(process)
+        let reply: Reply = process.receive()?;
+        match reply.error {
+            Some(error) => Err(error.into()),
+            None => process.receive_bytes(reply.bytes),
+        }
     })
-}
-
-fn python_reply(process: &mut Process) -> Result<Vec<u8>> {
-    let reply: Reply = process.receive()?;
-    match reply.error {
-        Some(error) => Err(error.into()),
-        None => process.receive_bytes(reply.bytes),
-    }
 }
 
 async fn serve(options: &Options, store: &Arc<SlowStore>) -> Result<ServedCache> {
     let disk = options.disk.as_ref().map(TempDir::new_in).transpose()?;
-    let base = Settings::default();
+    let base = options.reuse.settings();
     let settings = Settings {
         capacity: options.capacity,
-        sql_memory: options.sql_memory,
+        sql_memory: options.sql_memory.unwrap_or(SQL_MEMORY),
         sql_one_node: options.sql_one_node,
         freshness: options.freshness,
         disk: disk.iter().map(|disk| disk.path().to_owned()).collect(),
@@ -295,32 +349,66 @@ impl Side {
         Self { name: name.to_owned(), has_deletes: false, engine, store, cache }
     }
 
-    /// One of this side's results in the form that is compared with `expected`. Only `DuckDB`'s results change.
-    pub(super) fn comparable(&self, answer: QueryAnswer, expected: &QueryAnswer) -> QueryAnswer {
-        if matches!(self.engine, Engine::DuckDb { .. }) { answer.aligned_with(expected) } else { answer }
+    /// Whether it reads through a cache.
+    pub(super) fn is_cache(&self) -> bool {
+        self.cache.is_some() || self.is_program()
+    }
+
+    pub(super) fn is_program(&self) -> bool {
+        matches!(self.engine, Engine::Program { .. })
+    }
+
+    /// Whether a server in this process runs its queries.
+    pub(super) fn runs_in_server(&self) -> bool {
+        matches!(self.engine, Engine::Server)
+    }
+
+    pub(super) fn peer(&self) -> Option<PeerKind> {
+        if let Engine::Peer(peer) = &self.engine { Some(peer.kind) } else { None }
+    }
+
+    /// What computes its results, if that is not this program.
+    pub(super) fn version(&self) -> Option<&str> {
+        match &self.engine {
+            Engine::Program { program, .. } => Some(&program.version),
+            Engine::Peer(peer) => Some(&peer.version),
+            Engine::Here(_) | Engine::Server | Engine::Python(_) => None,
+        }
+    }
+
+    /// Runs and times a query.
+    pub(super) async fn run(&mut self, sql: &str) -> Result<QueryResult> {
+        match (&mut self.engine, &mut self.cache) {
+            (Engine::Here(context), _) => QueryResult::of_context(context, sql).await,
+            (Engine::Server, Some(cache)) => QueryResult::of_server(cache.next_client(), sql).await,
+            (Engine::Server, None) => Err("there is no server".into()),
+            (Engine::Python(process), _) => {
+                let started = Instant::now();
+                let stream = in_python(process, &serde_json::json!({ "sql": sql }))?;
+                QueryResult::of_stream(stream, started.elapsed())
+            }
+            (Engine::Program { program, timeout, .. }, _) => {
+                let running = QueryResult::of_server(&program.client, sql);
+                tokio::time::timeout(*timeout, running).await.map_err(|_| timed_out(*timeout))?
+            }
+            (Engine::Peer(peer), _) => peer.query(sql),
+        }
+    }
+
+    /// Runs a query outside the rounds. The servers of a cluster keep their turns.
+    pub(super) async fn repeat(&mut self, sql: &str) -> Result<()> {
+        let next = self.cache.as_ref().map(|cache| cache.next);
+        self.run(sql).await?;
+        if let (Some(cache), Some(next)) = (&mut self.cache, next) {
+            cache.next = next;
+        }
+        Ok(())
     }
 
     /// All rows of a query's answer.
     pub(super) async fn answer(&mut self, sql: &str) -> Result<QueryAnswer> {
-        match (&mut self.engine, &mut self.cache) {
-            (Engine::Here(context), _) => {
-                let frame = context.sql(sql).await?;
-                let schema = flightcache::datafusion::answer_schema(frame.logical_plan());
-                Ok(QueryAnswer::new(&schema, &frame.collect().await?)?)
-            }
-            (Engine::Server, Some(cache)) => {
-                let rows = cache.next_client().sql(sql).await?;
-                let schema = rows.schema();
-                Ok(QueryAnswer::new(&schema, &rows.collect().await?)?)
-            }
-            (Engine::Server, None) => Err("there is no server".into()),
-            (Engine::Python(process) | Engine::DuckDb { process, .. }, _) => {
-                let stream = in_python(process, &serde_json::json!({ "sql": sql }))?;
-                let rows = StreamReader::try_new(Cursor::new(stream), None)?;
-                let schema = rows.schema();
-                Ok(QueryAnswer::new(&schema, &rows.collect::<std::result::Result<Vec<_>, _>>()?)?)
-            }
-        }
+        let result = self.run(sql).await?;
+        Ok(QueryAnswer::new(&result.schema, &result.batches)?)
     }
 
     /// The same, while the last of its servers is killed, if that takes longer than `after`.
@@ -344,27 +432,25 @@ impl Side {
     /// Processor time so far, of engine and server.
     pub(super) fn cpu(&self) -> Duration {
         let elsewhere = match &self.engine {
-            Engine::Python(process) | Engine::DuckDb { process, .. } => process.cpu(),
+            Engine::Python(process) => process.cpu(),
+            Engine::Program { program, .. } => program.cpu(),
+            Engine::Peer(peer) => peer.cpu(),
             Engine::Here(_) | Engine::Server => Duration::ZERO,
         };
         cpu_time() + elsewhere
     }
 
-    /// The columns of a query's answer that its rows are sorted by.
-    pub(super) async fn sorted_by(&self, sql: &str) -> Result<Vec<usize>> {
-        let Engine::Here(context) = &self.engine else { return Ok(Vec::new()) };
-        let plan = context.sql(sql).await?.create_physical_plan().await?;
-        let order = plan.output_ordering().into_iter().flatten();
-        Ok(order.map_while(|by| by.expr.downcast_ref::<Column>()).map(Column::index).collect())
-    }
-
     /// Bytes moved to the engine, and requests to the store, since the last call.
-    pub(super) fn take_counts(&mut self) -> (u64, u64) {
+    pub(super) async fn take_counts(&mut self) -> Result<(u64, u64)> {
         let (requests, mut bytes) = self.store.as_ref().map_or((0, 0), |store| store.take_counts());
         if let Some(cache) = &mut self.cache {
             bytes = cache.take_served();
         }
-        (bytes, requests)
+        if let Engine::Program { program, served_bytes, .. } = &mut self.engine {
+            let served = program.client.stats().await?.served_bytes;
+            bytes = served.saturating_sub(std::mem::replace(served_bytes, served));
+        }
+        Ok((bytes, requests))
     }
 
     pub(super) async fn stop(self) {

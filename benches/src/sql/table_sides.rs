@@ -10,9 +10,10 @@ use object_store::ObjectStore;
 
 use super::kill::Expected;
 use super::layout::Layouts;
+use super::rounds::expectation;
 use super::side::{self, QueryPath, Side};
 use super::suite::Query;
-use super::{Format, Options, expectation};
+use super::{Format, Options};
 use crate::place;
 use crate::report::Sql;
 use crate::slow_store::SlowStore;
@@ -30,6 +31,15 @@ pub(super) fn check(options: &Options, format: TableFormat) -> std::result::Resu
     }
     if options.local.is_some() {
         return Err(format!("--local reads no {format} tables, only plain Parquet"));
+    }
+    let reads_files = |door: &QueryPath| door.peer().is_some() && *door != QueryPath::Duckdb;
+    if options.doors.iter().any(reads_files)
+        || options.reference != QueryPath::Plain
+        || !options.programs.server_program.is_empty()
+    {
+        return Err(format!(
+            "--server-program, --reference and the peers over local files read no {format} tables, only plain Parquet"
+        ));
     }
     if options.doors.iter().all(|door| *door == QueryPath::Plain) {
         return Err(format!("--doors needs a door that reads {format} tables, such as flight-sql"));
@@ -60,7 +70,7 @@ pub(super) async fn start<'a>(
             let mut side = side::open(options, *door, options.distance.apply_logged(Arc::clone(store))).await?;
             side.name = format!("{}, {layout}", side.name);
             side.has_deletes = *has_deletes;
-            side.take_counts();
+            side.take_counts().await?;
             sides.push(side);
         }
     }
@@ -68,11 +78,12 @@ pub(super) async fn start<'a>(
 }
 
 async fn expected<'a>(options: &Options, store: Arc<dyn ObjectStore>, queries: &'a [Query]) -> Result<Vec<Expected<'a>>> {
+    let planner = side::planner(options, Arc::clone(&store)).await?;
     let mut plain = side::open(options, QueryPath::Plain, Arc::new(SlowStore::new(store, Duration::ZERO, None))).await?;
     let mut expected = Vec::new();
     for query in queries {
         let answer = plain.answer(&query.sql).await.map_err(|error| format!("query {}, plain: {error}", query.number))?;
-        expected.push(expectation(&mut plain, query, answer).await?);
+        expected.push(expectation(&mut plain, &planner, query, answer).await?);
     }
     Ok(expected)
 }

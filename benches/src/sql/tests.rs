@@ -1,6 +1,7 @@
 //! Suites, answers, and a run over tables that were written here.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow::array::{ArrayRef, Decimal128Array, Float64Array, Int64Array, RecordBatch, StringArray};
 use bytesize::ByteSize;
@@ -11,7 +12,10 @@ use object_store::path::Path;
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 
+use super::answer::QueryAnswer;
+use super::suite::Query;
 use super::*;
+use crate::report::SqlQuery;
 
 fn answer(names: &[&str], numbers: &[f64]) -> QueryAnswer {
     let names: ArrayRef = Arc::new(StringArray::from(names.to_vec()));
@@ -90,7 +94,7 @@ fn answers_differ_by_rows_and_by_the_order_they_are_sorted_in() {
     let expected = answer(&["a", "b", "b"], &[1.0, 2.0, 2.0]);
     assert_eq!(answer(&["b", "a", "b"], &[2.0, 1.0 + 1e-13, 2.0]).check(&expected, None, &[]), Ok(()));
     for (names, numbers) in [(["a", "a", "b"], [1.0, 1.0, 2.0]), (["a", "b", "b"], [1.0, 2.0, 2.001])] {
-        assert!(answer(&names, &numbers).check(&expected, None, &[]).unwrap_err().contains("not plain's"));
+        assert!(answer(&names, &numbers).check(&expected, None, &[]).unwrap_err().contains("not the reference's"));
     }
     assert_eq!(answer(&["a"], &[1.0]).check(&expected, None, &[]), Err("1 rows instead of 3".to_owned()));
     // A limit may choose among rows, but not make any.
@@ -142,12 +146,15 @@ async fn every_side_answers_and_leaves_its_figures() {
         deleted: 0.01,
         // Python's needs its package, and has a test beside it.
         doors: vec![QueryPath::Plain, QueryPath::Provider, QueryPath::Rule, QueryPath::FlightSql],
-        python: None,
+        reference: QueryPath::Plain,
+        programs: ProgramOptions::default(),
+        reuse: Reuse::Off,
+        peers: PeerOptions { python: None, httpfs_python: None, timeout: Duration::from_mins(1) },
         servers: 2,
         capacity: ByteSize::mib(64),
         disk: Some(directory.path().to_owned()),
         disk_capacity: Some(ByteSize::mib(256)),
-        sql_memory: ByteSize::mib(128),
+        sql_memory: Some(ByteSize::mib(128)),
         sql_one_node: ByteSize::b(1),
         kill: true,
         freshness: Freshness::Immutable,
@@ -177,6 +184,38 @@ fn another_engines_quotients_match_to_the_last_expected_digit() {
     assert_eq!(check(Arc::new(Float64Array::from(vec![2.0 / 3.0]))), Ok(()));
     assert!(check(Arc::new(Float64Array::from(vec![0.6668]))).is_err());
     assert!(check(decimal(6_667)).is_err());
+    // The other engine may be the reference.
+    let expected = of("avg(a)", Arc::new(Float64Array::from(vec![2.0 / 3.0])));
+    let check = |numbers: ArrayRef| of("avg(t.a)", numbers).aligned_with(&expected).check(&expected, None, &[]);
+    assert_eq!(check(decimal(6_666)), Ok(()));
+    assert!(check(decimal(6_665)).is_err());
+    assert!(check(Arc::new(Int64Array::from(vec![1]))).is_err());
+}
+
+#[test]
+fn ratios_are_of_the_queries_that_both_sides_ran() {
+    let ran = |warm_ms| SqlQuery { warm_ms, ..SqlQuery::default() };
+    let failed = |failure: &str| SqlQuery { failure: Some(failure.to_owned()), ..SqlQuery::default() };
+    let ours = SqlSide { name: "ours".to_owned(), queries: vec![ran(500.0), ran(7e3), ran(9e3)] };
+    let queries = vec![ran(2e3), failed(&crate::peer::timed_out(Duration::from_secs(9))), failed("no such function\nat line 1")];
+    let peer = SqlSide { name: "peer".to_owned(), queries };
+    let sql = Sql { suite: String::new(), queries: vec![4, 5, 6], sides: vec![ours.clone(), peer.clone()] };
+    let table = show::ratios(&sql, &ours, &[&peer]);
+    let ratios: Vec<String> = table.column_cells_iter(2).flatten().map(comfy_table::Cell::content).collect();
+    assert_eq!(ratios, ["0.25", "timed out", "failed", "0.25"]);
+    assert!(show::headline(&ours, &peer).contains("0.25 of the time of peer: 0.50 s against 2.00 s, over the 1 queries"));
+    assert_eq!(show::failures(&sql), ["Query 5, peer: timed out after 9s", "Query 6, peer: no such function"]);
+}
+
+#[test]
+fn server_programs_compute_and_are_held_against_the_peers() {
+    let options = parse(&["--data", "none", "--server-program", "old=flightcache"]).unwrap();
+    assert_eq!((options.reuse, options.sql_memory), (Reuse::Off, None));
+    assert!(options.doors.len() == 4 && options.doors.iter().all(|door| door.peer().is_some()));
+    for (arguments, fault) in [(["--reference", "provider"], "--reference is plain"), (["--servers", "2"], "runs alone")] {
+        let options = parse(&[&["--data", "none", "--server-program", "flightcache"][..], &arguments].concat()).unwrap();
+        assert!(check(&options).unwrap_err().contains(fault));
+    }
 }
 
 fn parse(arguments: &[&str]) -> Result<Options, clap::Error> {

@@ -7,10 +7,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::link::{Link, LinkEnd};
-use super::tables::Table;
+use super::tables::{CAPACITY, Table};
 use super::tls::Certificate;
+use crate::place::Reuse;
 use crate::process;
 pub(super) use crate::process::Process;
+use crate::server_program::ServerProgram;
 
 /// A process that takes less than a tenth of this while it passes is idle.
 const IDLE: Duration = Duration::from_millis(500);
@@ -93,7 +95,15 @@ impl Launcher {
         serving(command)
     }
 
-    /// The same within TLS.
+    /// Another program as our server, over this table.
+    pub(super) fn server_program(program: &ServerProgram, table: &Table) -> Result<(Process, ServerReady)> {
+        let mut command = program.serving(Reuse::Off)?;
+        command.arg(format!("--capacity={}B", CAPACITY.as_u64())).arg("--source").arg(&table.directory);
+        let (process, location) = program.until_ready(command)?;
+        Ok((process, ServerReady { address: location.rsplit('/').next().unwrap_or_default().to_owned() }))
+    }
+
+    /// Our server within TLS.
     pub(super) fn flightcache_tls(&self, tables: &[Table], certificate: &Certificate) -> Result<(Process, ServerReady)> {
         let mut command = self.end(None, LinkEnd::Server);
         command.args(["flightcache", "--listen", host(None), "--tls"]).arg(certificate.directory());

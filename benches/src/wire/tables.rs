@@ -23,19 +23,22 @@ use rand::{Rng as _, SeedableRng as _};
 use url::Url;
 
 use super::Options;
+use crate::place::Reuse;
 
 /// Rows of a row group, made at a time.
 const GROUP_ROWS: usize = 131_072;
 /// What a generated table takes as Arrow.
 const BYTES: usize = 256 << 20;
 /// Room for every table.
-const CAPACITY: ByteSize = ByteSize::gib(8);
+pub(super) const CAPACITY: ByteSize = ByteSize::gib(8);
 
 /// A table that is generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Kind {
     /// 16 columns, every other one of integers, every other one of floats.
     Numeric,
+    /// 16 columns that no encoding shrinks: one of 32-bit integers, the others of floats.
+    Incompressible,
     /// 4 columns of strings.
     String,
     /// Numbers, strings, times and truth values, some of them null.
@@ -64,6 +67,7 @@ impl Kind {
     fn name(self) -> &'static str {
         match self {
             Self::Numeric => "numeric",
+            Self::Incompressible => "incompressible",
             Self::String => "string",
             Self::Mixed => "mixed",
         }
@@ -73,6 +77,7 @@ impl Kind {
     fn row_bytes(self) -> usize {
         match self {
             Self::Numeric => 128,
+            Self::Incompressible => 124,
             Self::String => 144,
             Self::Mixed => 104,
         }
@@ -87,7 +92,7 @@ pub(super) fn settings(directories: &[PathBuf]) -> Result<Settings, String> {
     };
     let any = ([127, 0, 0, 1], 0).into();
     let sources = directories.iter().map(source).collect::<Result<_, String>>()?;
-    Ok(Settings { listen: any, admin: any, capacity: CAPACITY, sources, ..Settings::default() })
+    Ok(Settings { listen: any, admin: any, capacity: CAPACITY, sources, ..Reuse::Off.settings() })
 }
 
 /// Writes the tables that are asked for.
@@ -198,6 +203,11 @@ fn columns(kind: Kind, random: &mut StdRng, start: usize, rows: usize) -> Column
                 |at: usize| (format!("c{at}"), if at.is_multiple_of(2) { integers(random, rows) } else { floats(random, rows) });
             (0..16).map(column).collect()
         }
+        Kind::Incompressible => {
+            let first: ArrayRef = Arc::new((0..rows).map(|_| random.random::<i32>()).collect::<Int32Array>());
+            let others = (1..16).map(|at| (format!("c{at}"), floats(random, rows)));
+            std::iter::once(("c0".to_owned(), first)).chain(others).collect()
+        }
         Kind::String => {
             let digits: StringArray = (0..rows).map(|_| Some(format!("{:012}", random.random_range(0..1_u64 << 32)))).collect();
             vec![
@@ -256,7 +266,7 @@ mod tests {
 
     #[test]
     fn generated_tables_are_as_large_as_they_say() {
-        for kind in [Kind::Numeric, Kind::String, Kind::Mixed] {
+        for kind in [Kind::Numeric, Kind::Incompressible, Kind::String, Kind::Mixed] {
             let rows = 10_000;
             let batch = RecordBatch::try_from_iter(columns(kind, &mut StdRng::seed_from_u64(7), 0, rows)).unwrap();
             let again = RecordBatch::try_from_iter(columns(kind, &mut StdRng::seed_from_u64(7), 0, rows)).unwrap();

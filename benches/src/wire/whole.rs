@@ -8,6 +8,7 @@ use super::tables::{ServedTable, Table};
 use super::tls::Certificate;
 use super::{Options, arrow_rs, median};
 use crate::report::WirePoint;
+use crate::server_program::ServerProgram;
 
 const GIB: f64 = (1_u64 << 30) as f64;
 
@@ -57,7 +58,10 @@ pub(super) fn measure(
     served: &ServedTable,
     link: Option<&Link>,
 ) -> Result<Vec<WirePoint>> {
-    let mut ends = start(launcher, table, served, link)?;
+    let mut ends = match &options.server_program {
+        Some(program) => start_for_pyarrow(launcher, program, table, served)?,
+        None => start(launcher, table, served, link)?,
+    };
     let mut sides = sides(&ends, table, served, link.is_some())?;
     check(&mut ends, &sides, served)?;
     let passes = ((options.bytes.as_u64() as f64 / served.bytes as f64).round() as u64).max(1);
@@ -93,6 +97,18 @@ fn start(launcher: &Launcher, table: &Table, served: &ServedTable, link: Option<
     }
     ends.readers.extend(launcher.pyarrow_reader(link)?.map(|reader| (PYARROW, reader)));
     Ok(ends)
+}
+
+/// A server program, and both ends of pyarrow.
+fn start_for_pyarrow(launcher: &Launcher, program: &ServerProgram, table: &Table, served: &ServedTable) -> Result<EndProcesses> {
+    let missing = || launcher.missing().unwrap_or_default();
+    let ours = Launcher::server_program(program, table)?;
+    let servers = [(FLIGHTCACHE, ours), (PYARROW, launcher.pyarrow(&served.files, None)?.ok_or_else(missing)?)];
+    Ok(EndProcesses {
+        servers: servers.map(|(name, (process, ready))| (name, (process, ready.address))).into(),
+        readers: [(PYARROW, launcher.pyarrow_reader(None)?.ok_or_else(missing)?)].into(),
+        certificate: None,
+    })
 }
 
 fn sides(ends: &EndProcesses, table: &Table, served: &ServedTable, is_linked: bool) -> Result<Vec<Side>> {

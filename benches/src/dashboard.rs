@@ -1,0 +1,197 @@
+//! `dashboard`: a dozen panels over a table that grows, refreshed with results reused and without, and by `DuckDB`.
+//!
+//! ```text
+//!  rows (what the tables hold) → lake (their files: appends, a compaction) ─┐
+//!  panels (statements over a sliding window) ───────────────────────────────┴→ phases (turns, times) → side (who computes)
+//!                                                                                   └→ compare (results of two sides)
+//! ```
+
+mod compare;
+mod lake;
+mod panels;
+mod phases;
+mod rows;
+mod side;
+#[cfg(test)]
+mod tests;
+
+use std::path::PathBuf;
+
+use bytesize::ByteSize;
+use clap::Args;
+use flightcache_server::object::Freshness;
+
+use self::lake::Lake;
+use self::panels::{PANELS, PanelKind, Window};
+use self::phases::Run;
+use self::side::Side;
+pub use self::side::SideKind;
+use crate::output::{self, Output};
+use crate::peer::PeerOptions;
+use crate::place::Distance;
+use crate::report::{Dashboard, DashboardPanel, DashboardPhase};
+use crate::server_program::ProgramOptions;
+
+/// Differences that the error of a run names.
+const MAX_SHOWN: usize = 10;
+
+/// Arguments of `dashboard`.
+#[derive(Args, Clone, Debug)]
+pub struct Options {
+    /// A directory that keeps the generated files for later runs; without it they are generated for this run only.
+    #[arg(long, value_name = "DIRECTORY")]
+    pub data: Option<PathBuf>,
+    /// Rows of the table at the start. Each new file has a 400th of them.
+    #[arg(long, default_value_t = 20_000_000, value_parser = clap::value_parser!(u64).range(400..=10_000_000_000))]
+    pub rows: u64,
+    /// Who refreshes the panels. Results are compared with those of the first.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "reuse-on,reuse-off,duckdb,duckdb-tables")]
+    pub sides: Vec<SideKind>,
+    /// Refreshes for one viewer. One more follows a compaction.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
+    pub refreshes: u16,
+    /// Viewers who then refresh at the same time; 0 leaves that phase out.
+    #[arg(long, default_value_t = 20)]
+    pub viewers: u16,
+    /// Panels that each of those viewers refreshes. With all 12, the sides that compute everything take minutes.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=12))]
+    pub viewer_panels: u16,
+    /// Rounds of all panels in which no statement repeats anything, for the cost of reuse; 0 leaves that phase out.
+    #[arg(long, default_value_t = 3)]
+    pub unrepeated_rounds: u16,
+    /// Capacity of each server's cache.
+    #[arg(long, default_value = "4GiB")]
+    pub capacity: ByteSize,
+    /// Staleness bound of the servers. A refresh begins that long after its new file.
+    #[arg(long, default_value = "ttl=1s")]
+    pub freshness: Freshness,
+    #[command(flatten)]
+    pub programs: ProgramOptions,
+    #[command(flatten)]
+    pub peers: PeerOptions,
+    #[command(flatten)]
+    pub distance: Distance,
+    #[command(flatten)]
+    pub output: Output,
+}
+
+/// Refreshes, compares, prints tables, and writes the report.
+///
+/// # Errors
+/// Also where a statement failed or two sides had different results, once everything was measured.
+pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
+    options.programs.check()?;
+    options.output.create()?;
+    let temporary = tempfile::tempdir()?;
+    let data = options.data.as_deref().unwrap_or(temporary.path());
+    let appends = u64::from(options.refreshes) + 2;
+    let lake = tokio::task::block_in_place(|| Lake::create(data, options.rows, appends)).map_err(|error| error.to_string())?;
+    let (sides, left_out) = side::start(&options, &lake).await?;
+    if sides.is_empty() {
+        return Err(format!("no side is left. {}", left_out.join(" ")).into());
+    }
+    let mut report = output::report("Flightcache: a dashboard");
+    report.notes = notes(&options, &lake);
+    report.notes.push(output::versions(sides.iter().map(|side| (side.name.as_str(), side.version()))));
+    report.notes.extend(left_out);
+    report.notes.iter().for_each(|note| println!("{note}"));
+
+    let window = Window { end_us: lake.now_us(), without_bytes: None };
+    let panels = PANELS.iter().map(|panel| DashboardPanel {
+        name: panel.name.to_owned(),
+        kind: panel.kind.name().to_owned(),
+        sql: panel.statement(window),
+    });
+    let mut dashboard = Dashboard { panels: panels.collect(), phases: Vec::new() };
+    let mut run = Run::new(lake, sides, options.freshness);
+    run.warm_up().await?;
+    add(&mut dashboard, run.one_viewer(options.refreshes).await?);
+    add(&mut dashboard, run.after_compaction().await?);
+    if options.viewers > 0 {
+        add(&mut dashboard, run.many_viewers(options.viewers.into(), options.viewer_panels.into()).await?);
+    }
+    let has_unrepeated = options.unrepeated_rounds > 0 && run.has(SideKind::ReuseOn) && run.has(SideKind::ReuseOff);
+    if has_unrepeated {
+        add(&mut dashboard, run.nothing_repeats(options.unrepeated_rounds).await?);
+    }
+    report.headlines = headlines(&dashboard, &run.sides, has_unrepeated);
+    report.headlines.iter().for_each(|line| println!("{line}"));
+    report.dashboard = Some(dashboard);
+    for side in run.sides {
+        side.stop().await;
+    }
+    options.output.write(&report)?;
+    if run.differences.is_empty() {
+        println!("every side had the same results");
+        return Ok(());
+    }
+    let shown = &run.differences[..run.differences.len().min(MAX_SHOWN)];
+    Err(format!("{} statements failed or differed:\n{}", run.differences.len(), shown.join("\n")).into())
+}
+
+/// Prints a phase, and keeps it.
+fn add(dashboard: &mut Dashboard, phase: DashboardPhase) {
+    let names = phase.sides.iter().map(|side| side.name.replace(", ", ",\n"));
+    let mut table = output::table(std::iter::once(format!("{}\ntimes in ms", phase.name)).chain(names));
+    for (name, times) in dashboard.rows(&phase) {
+        let cells = times.into_iter().map(|ms| ms.map_or_else(|| "–".to_owned(), |ms| format!("{ms:.1}")));
+        table.add_row(std::iter::once(name).chain(cells));
+    }
+    println!("{table}");
+    dashboard.phases.push(phase);
+}
+
+fn notes(options: &Options, lake: &Lake) -> Vec<String> {
+    vec![
+        format!(
+            "{} panels over the last 24 hours of {} rows; {} new rows before each refresh, some of them hours late. The store: {}, listings too. \
+             Each server has {} of memory and the staleness bound {}.",
+            PANELS.len(),
+            options.rows,
+            lake.appended_rows(),
+            options.distance.describe(),
+            options.capacity.display().iec(),
+            options.freshness,
+        ),
+        format!(
+            "Sides take turns, refresh by refresh. Every viewer has another window in every refresh, so no whole result can be reused. Servers list the \
+             files themselves; DuckDB is told them, and its inserts are not timed. Each of several viewers refreshes {} panels. Only the times with \
+             reuse off are a measure of computing.",
+            options.viewer_panels,
+        ),
+    ]
+}
+
+/// The servers against the peers for one viewer, and the cost of reuse.
+fn headlines(dashboard: &Dashboard, sides: &[Side], has_unrepeated: bool) -> Vec<String> {
+    let figures = |phase: &DashboardPhase, side: &Side| phase.sides.iter().find(|figures| figures.name == side.name).cloned();
+    let against_peer = |ours: &Side, peer: &Side| {
+        let kind = PanelKind::Aggregates.name();
+        let sum_ms = |side, kind| dashboard.sum_ms(&figures(dashboard.phases.first()?, side)?, kind);
+        Some(format!(
+            "1 viewer, {}: {kind} refresh {:.2} times as fast as with {}, and all panels {:.2} times.",
+            ours.name,
+            sum_ms(peer, Some(kind))? / sum_ms(ours, Some(kind))?,
+            peer.name,
+            sum_ms(peer, None)? / sum_ms(ours, None)?,
+        ))
+    };
+    let cost = |on: &Side| {
+        let off = sides.iter().find(|side| side.kind == SideKind::ReuseOff && side.program == on.program)?;
+        let phase = dashboard.phases.last().filter(|_| has_unrepeated)?;
+        let with = figures(phase, on)?;
+        let without = figures(phase, off)?;
+        Some(format!(
+            "When nothing repeats, {} takes {:+.1} % of the time and {:+.1} % of the CPU time of reuse off.",
+            on.name,
+            (dashboard.sum_ms(&with, None)? / dashboard.sum_ms(&without, None)? - 1.0) * 100.0,
+            (with.cpu_ms / without.cpu_ms - 1.0) * 100.0,
+        ))
+    };
+    let mut lines = Vec::new();
+    for ours in sides.iter().filter(|side| side.is_server()) {
+        lines.extend(sides.iter().filter(|side| side.is_peer()).filter_map(|peer| against_peer(ours, peer)));
+    }
+    lines.extend(sides.iter().filter(|side| side.kind == SideKind::ReuseOn).filter_map(cost));
+    lines
+}

@@ -1,0 +1,172 @@
+//! The files of the tables. They are generated once, and kept for later runs. A run links them into a directory of its own, which is
+//! its store.
+//!
+//! ```text
+//!  DATA/events-1-ROWS/  000000000000-000000500000.parquet …   files by the ids of their rows
+//!                       .tmpXXXXXX/                           the store of a run: events/ and tenants.parquet
+//! ```
+
+use std::fs::File;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use arrow::array::RecordBatch;
+use parquet::arrow::ArrowWriter;
+use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+use parquet::basic::Compression;
+use parquet::file::properties::WriterProperties;
+use tempfile::{NamedTempFile, TempDir};
+
+use super::rows::{self, EventGenerator, START_US};
+
+pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
+type Result<T> = std::result::Result<T, Error>;
+
+/// Part of the directory's name. Raise it when the rows change, so that no run takes files of another generator.
+const GENERATION: u32 = 1;
+/// The rows at the start span 26 hours, so a window of a day has both its edges within the table.
+const HISTORY_US: u64 = 26 * 3_600_000_000;
+/// Those rows lie in files of about so many, and in two files at least.
+const FILE_ROWS: u64 = 500_000;
+/// A new file has this part of the rows at the start, which is about four minutes.
+const APPENDED_PART: u64 = 400;
+const ROW_GROUP_ROWS: u64 = 128 << 10;
+pub(super) const TENANTS_FILE: &str = "tenants.parquet";
+
+pub(super) struct Lake {
+    generated: PathBuf,
+    store: TempDir,
+    history_rows: u64,
+    /// The files of `events` at the moment, by the ids of their rows, in order.
+    files: Vec<Range<u64>>,
+}
+
+impl Lake {
+    /// Generates what `data` lacks of a table of `rows` rows and of `appends` more files. The store then has the table without those.
+    pub(super) fn create(data: &Path, rows: u64, appends: u64) -> Result<Self> {
+        let generated = std::path::absolute(data)?.join(format!("events-{GENERATION}-{rows}"));
+        std::fs::create_dir_all(&generated).map_err(|error| format!("--data {}: {error}", data.display()))?;
+        let count = (rows / FILE_ROWS).max(2);
+        let files = (0..count).map(|at| rows * at / count..rows * (at + 1) / count).collect();
+        let lake = Self { store: TempDir::new_in(&generated)?, generated, history_rows: rows, files };
+        let step = lake.appended_rows();
+        let appended = (0..appends).map(|at| rows + at * step..rows + (at + 1) * step);
+        let mut missing: Vec<Range<u64>> = lake.files.iter().cloned().chain(appended).collect();
+        missing.retain(|ids| !lake.generated.join(file_name(ids)).exists());
+        if !missing.is_empty() {
+            lake.generate(&missing)?;
+        }
+        write(&lake.directory().join(TENANTS_FILE), std::iter::once(rows::tenants().map_err(Error::from)))?;
+        std::fs::create_dir(lake.directory().join("events"))?;
+        lake.files.iter().try_for_each(|ids| lake.link(ids).map(drop))?;
+        Ok(lake)
+    }
+
+    /// The store.
+    pub(super) fn directory(&self) -> &Path {
+        self.store.path()
+    }
+
+    /// The files of `events`, relative to the store.
+    pub(super) fn keys(&self) -> impl Iterator<Item = String> {
+        self.files.iter().map(key)
+    }
+
+    /// When the last row arrived.
+    pub(super) fn now_us(&self) -> i64 {
+        START_US + self.end() as i64 * self.step_us()
+    }
+
+    pub(super) fn appended_rows(&self) -> u64 {
+        self.history_rows / APPENDED_PART
+    }
+
+    /// Adds the next file, and returns its path.
+    pub(super) fn append(&mut self) -> Result<PathBuf> {
+        let ids = self.end()..self.end() + self.appended_rows();
+        let path = self.link(&ids)?;
+        self.files.push(ids);
+        Ok(path)
+    }
+
+    /// Replaces the appended files, and the last one before them, by one file of the same rows.
+    pub(super) fn compact(&mut self) -> Result<()> {
+        let merged = self.files.split_off(self.files.partition_point(|ids| ids.end < self.history_rows));
+        let ids = merged[0].start..merged[merged.len() - 1].end;
+        let path = self.generated.join(file_name(&ids));
+        if !path.exists() {
+            let mut readers = Vec::new();
+            for ids in &merged {
+                let file = File::open(self.generated.join(file_name(ids)))?;
+                readers.push(ParquetRecordBatchReaderBuilder::try_new(file)?.with_batch_size(ROW_GROUP_ROWS as usize).build()?);
+            }
+            write(&path, readers.into_iter().flatten().map(|batch| Ok(batch?)))?;
+        }
+        for ids in &merged {
+            std::fs::remove_file(self.directory().join(key(ids)))?;
+        }
+        self.link(&ids)?;
+        self.files.push(ids);
+        Ok(())
+    }
+
+    fn end(&self) -> u64 {
+        self.files.last().map_or(0, |ids| ids.end)
+    }
+
+    fn step_us(&self) -> i64 {
+        (HISTORY_US / self.history_rows).max(1) as i64
+    }
+
+    fn link(&self, ids: &Range<u64>) -> Result<PathBuf> {
+        let path = self.directory().join(key(ids));
+        std::fs::hard_link(self.generated.join(file_name(ids)), &path)?;
+        Ok(path)
+    }
+
+    /// Writes files, on all cores.
+    fn generate(&self, files: &[Range<u64>]) -> Result<()> {
+        eprintln!("generating {} files in {}", files.len(), self.generated.display());
+        let generator = EventGenerator::new(self.history_rows, self.step_us())?;
+        let next = AtomicUsize::new(0);
+        let work = || -> Result<()> {
+            while let Some(ids) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
+                let is_appended = ids.start >= self.history_rows;
+                let batch = |start: u64| Ok(generator.batch(start..ids.end.min(start + ROW_GROUP_ROWS), is_appended)?);
+                write(&self.generated.join(file_name(ids)), ids.clone().step_by(ROW_GROUP_ROWS as usize).map(batch))?;
+            }
+            Ok(())
+        };
+        std::thread::scope(|scope| {
+            let cores = std::thread::available_parallelism().map_or(1, usize::from);
+            let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
+            threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| Error::from("the generator panicked"))?)
+        })
+    }
+}
+
+fn file_name(ids: &Range<u64>) -> String {
+    format!("{:012}-{:012}.parquet", ids.start, ids.end)
+}
+
+fn key(ids: &Range<u64>) -> String {
+    format!("events/{}", file_name(ids))
+}
+
+/// Writes a file under another name first, so that an interrupted run leaves no half of one.
+fn write(path: &Path, mut batches: impl Iterator<Item = Result<RecordBatch>>) -> Result<()> {
+    let first = batches.next().ok_or("a file of no rows")??;
+    let properties = WriterProperties::builder()
+        .set_compression(Compression::SNAPPY)
+        .set_max_row_group_row_count(Some(ROW_GROUP_ROWS as usize))
+        .build();
+    let file = NamedTempFile::new_in(path.parent().ok_or("a file without a directory")?)?;
+    let mut writer = ArrowWriter::try_new(file, first.schema(), Some(properties))?;
+    writer.write(&first)?;
+    for batch in batches {
+        writer.write(&batch?)?;
+    }
+    writer.into_inner()?.persist(path)?;
+    Ok(())
+}

@@ -1,0 +1,230 @@
+//! Who refreshes the panels: servers with reuse on and off, `DuckDB`, and plain `DataFusion`.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum;
+use datafusion::prelude::{ParquetReadOptions, SessionConfig, SessionContext};
+use flightcache::Client;
+use flightcache::datafusion::without_aggregate_dynamic_filters;
+use flightcache_proto::ScanRequest;
+use flightcache_server::Settings;
+use futures::TryStreamExt as _;
+use futures::future::join_all;
+use object_store::ObjectStore;
+
+use super::Options;
+use super::lake::{Lake, TENANTS_FILE};
+use crate::cpu::cpu_time;
+use crate::peer::{Peer, PeerKind, timed_out};
+use crate::place::{self, LocalServer, Reuse, SOURCE};
+use crate::query_result::{QueryResult, SessionResults};
+use crate::server_program::{RunningProgram, ServerProgram};
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// A way to run the panels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum SideKind {
+    /// A server that reuses results, over Flight SQL.
+    ReuseOn,
+    /// A server that computes everything.
+    ReuseOff,
+    /// `DuckDB` over S3, with all its caches. It is left out if the Python lacks duckdb, duckdb-extension-httpfs or pyarrow.
+    Duckdb,
+    /// `DuckDB` on its own tables, in memory. Inserts are not timed.
+    DuckdbTables,
+    /// `DataFusion` over the local files.
+    Plain,
+}
+
+pub(super) struct Side {
+    pub(super) name: String,
+    pub(super) kind: SideKind,
+    /// The label of its server program, if it has one.
+    pub(super) program: Option<String>,
+    engine: Engine,
+    timeout: Duration,
+}
+
+enum Engine {
+    Server(Box<LocalServer>, Client),
+    Program(RunningProgram),
+    Peer(Peer),
+    Plain(SessionContext),
+}
+
+/// Starts the sides over the lake as it is. Also returns a note for each side that is left out.
+pub(super) async fn start(options: &Options, lake: &Lake) -> Result<(Vec<Side>, Vec<String>)> {
+    let files = place::open(&lake.directory().display().to_string())?;
+    let store = || options.distance.apply_logged(Arc::clone(&files)) as Arc<dyn ObjectStore>;
+    let mut sides = Vec::new();
+    let mut left_out = Vec::new();
+    for &kind in &options.sides {
+        let side =
+            |name: &str, engine| Side { name: name.to_owned(), kind, program: None, engine, timeout: options.peers.timeout };
+        match kind {
+            SideKind::ReuseOn | SideKind::ReuseOff => {
+                let reuse = if kind == SideKind::ReuseOn { Reuse::On } else { Reuse::Off };
+                let name = format!("reuse {}", reuse.as_str());
+                if options.programs.server_program.is_empty() {
+                    sides.push(side(&name, in_this_process(options, reuse, store()).await?));
+                }
+                for program in &options.programs.server_program {
+                    let name = format!("{}, {name}", program.label);
+                    if reuse == Reuse::On && !program.can_reuse()? {
+                        left_out.push(format!("{name} is left out, since that program has no --reuse."));
+                    } else {
+                        let engine = in_own_process(options, program, reuse, store()).await?;
+                        sides.push(Side { program: Some(program.label.clone()), ..side(&name, engine) });
+                    }
+                }
+            }
+            SideKind::Duckdb | SideKind::DuckdbTables => {
+                let peer_kind = if kind == SideKind::Duckdb { PeerKind::DuckDbS3 } else { PeerKind::DuckDbTables };
+                match Peer::start(peer_kind, "parquet", &options.peers) {
+                    Ok(mut peer) if kind == SideKind::Duckdb => {
+                        peer.read_from(store()).await?;
+                        sides.push(side("DuckDB over S3", Engine::Peer(peer)));
+                    }
+                    Ok(peer) => sides.push(side(peer_kind.name(), Engine::Peer(peer))),
+                    Err(error) => left_out.push(peer_kind.left_out(&error)),
+                }
+            }
+            SideKind::Plain => {
+                let context = SessionContext::new_with_config(without_aggregate_dynamic_filters(SessionConfig::new()));
+                sides.push(side("plain", Engine::Plain(context)));
+            }
+        }
+    }
+    for side in &mut sides {
+        side.create_tables(lake).await.map_err(|error| format!("{}: {error}", side.name))?;
+    }
+    Ok((sides, left_out))
+}
+
+async fn in_this_process(options: &Options, reuse: Reuse, store: Arc<dyn ObjectStore>) -> Result<Engine> {
+    let settings = Settings { capacity: options.capacity, freshness: options.freshness, ..reuse.settings() };
+    let server = place::serve_all(&store, &settings, 1).await?.pop().ok_or("no server was started")?;
+    let client = Client::connect(&format!("grpc://{}", server.flight_addr())).await?;
+    Ok(Engine::Server(Box::new(server), client))
+}
+
+async fn in_own_process(options: &Options, program: &ServerProgram, reuse: Reuse, store: Arc<dyn ObjectStore>) -> Result<Engine> {
+    let mut flags = vec![format!("--capacity={}B", options.capacity.as_u64()), format!("--freshness={}", options.freshness)];
+    flags.extend_from_slice(&options.programs.server_flag);
+    Ok(Engine::Program(program.start(store, reuse, &flags).await?))
+}
+
+impl Side {
+    fn client(&self) -> Option<&Client> {
+        match &self.engine {
+            Engine::Server(_, client) => Some(client),
+            Engine::Program(program) => Some(&program.client),
+            Engine::Peer(_) | Engine::Plain(_) => None,
+        }
+    }
+
+    pub(super) fn is_server(&self) -> bool {
+        self.client().is_some()
+    }
+
+    pub(super) fn is_peer(&self) -> bool {
+        matches!(self.engine, Engine::Peer(_))
+    }
+
+    /// What computes its results, if that is not this program.
+    pub(super) fn version(&self) -> Option<&str> {
+        match &self.engine {
+            Engine::Program(program) => Some(&program.version),
+            Engine::Peer(peer) => Some(&peer.version),
+            Engine::Server(..) | Engine::Plain(_) => None,
+        }
+    }
+
+    /// Processor time so far, of the process that computes.
+    pub(super) fn cpu(&self) -> Duration {
+        match &self.engine {
+            Engine::Program(program) => program.cpu(),
+            Engine::Peer(peer) => peer.cpu(),
+            Engine::Server(..) | Engine::Plain(_) => cpu_time(),
+        }
+    }
+
+    async fn create_tables(&mut self, lake: &Lake) -> Result<()> {
+        let Some(client) = self.client() else {
+            self.register("tenants", lake, vec![TENANTS_FILE.to_owned()]).await?;
+            return self.register("events", lake, lake.keys().collect()).await;
+        };
+        for (table, key) in [("tenants", TENANTS_FILE), ("events", "events/")] {
+            QueryResult::of_server(client, &format!("CREATE EXTERNAL TABLE {table} STORED AS PARQUET LOCATION '{SOURCE}{key}'"))
+                .await?;
+        }
+        self.use_chunks().await
+    }
+
+    /// Has a server use every chunk of the events once. A chunk's first use loads it, and its second use encodes it.
+    pub(super) async fn use_chunks(&self) -> Result<()> {
+        let Some(client) = self.client() else { return Ok(()) };
+        client.warm(&ScanRequest::new(format!("{SOURCE}events/"))).await?.try_for_each(|_| std::future::ready(Ok(()))).await?;
+        Ok(())
+    }
+
+    /// Tells the side that the lake has changed, and has the file `appended` now. A server is not told: it lists the files by itself.
+    pub(super) async fn follow(&mut self, lake: &Lake, appended: &Path) -> Result<()> {
+        match &mut self.engine {
+            Engine::Peer(peer) if peer.kind == PeerKind::DuckDbTables => peer.insert("events", appended),
+            _ => self.register("events", lake, lake.keys().collect()).await,
+        }
+    }
+
+    async fn register(&mut self, table: &str, lake: &Lake, keys: Vec<String>) -> Result<()> {
+        let root = if self.kind == SideKind::Duckdb { SOURCE.to_owned() } else { format!("{}/", lake.directory().display()) };
+        let urls: Vec<String> = keys.iter().map(|key| format!("{root}{key}")).collect();
+        match &mut self.engine {
+            Engine::Peer(peer) => peer.register(table, &urls)?,
+            Engine::Plain(context) => {
+                let view = context.read_parquet(urls, ParquetReadOptions::default()).await?.into_view();
+                context.deregister_table(table)?;
+                context.register_table(table, view)?;
+            }
+            Engine::Server(..) | Engine::Program(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Runs each viewer's statements in order, and the viewers side by side.
+    pub(super) async fn run(&mut self, viewers: &[Vec<String>]) -> Result<SessionResults> {
+        if let Engine::Peer(peer) = &mut self.engine {
+            return peer.run_sessions(viewers);
+        }
+        let started = Instant::now();
+        let results = join_all(viewers.iter().map(|statements| self.run_in_order(statements))).await;
+        Ok(SessionResults { elapsed: started.elapsed(), results: results.into_iter().flatten().collect() })
+    }
+
+    async fn run_in_order(&self, statements: &[String]) -> Vec<std::result::Result<QueryResult, String>> {
+        let mut results = Vec::with_capacity(statements.len());
+        for sql in statements {
+            let running = async {
+                match (&self.engine, self.client()) {
+                    (Engine::Plain(context), _) => QueryResult::of_context(context, sql).await,
+                    (_, client) => QueryResult::of_server(client.ok_or("there is no server")?, sql).await,
+                }
+            };
+            results.push(match tokio::time::timeout(self.timeout, running).await {
+                Ok(result) => result.map_err(|error| error.to_string()),
+                Err(_) => Err(timed_out(self.timeout)),
+            });
+        }
+        results
+    }
+
+    pub(super) async fn stop(self) {
+        if let Engine::Server(server, client) = self.engine {
+            drop(client);
+            server.shutdown().await;
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The engines that people would use instead of the cache: `DuckDB` and `ClickHouse`, each in a Python process (`peer/engines.py`).
+//!
+//! A peer times its statements itself, so the pipe to it does not count against it.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use object_store::ObjectStore;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tempfile::TempDir;
+use tokio::task::block_in_place;
+
+use crate::process::{self, Process};
+use crate::query_result::{QueryResult, SessionResults};
+use crate::report::TIMED_OUT;
+use crate::s3_endpoint::S3Endpoint;
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+const SCRIPT: &str = include_str!("peer/engines.py");
+
+/// Where the peers come from, and how long a statement may take.
+#[derive(Args, Clone, Debug)]
+pub struct PeerOptions {
+    /// Python with pyarrow and the package `flightcache`, `duckdb` or `chdb`, for those sides; without it
+    /// `$FLIGHTCACHE_VENV/bin/python`, or python3.
+    #[arg(long, value_name = "PATH")]
+    pub python: Option<PathBuf>,
+    /// Another Python for `DuckDB` over S3. Not every version of `DuckDB` has a package duckdb-extension-httpfs.
+    #[arg(long, value_name = "PATH")]
+    pub httpfs_python: Option<PathBuf>,
+    /// How long `DuckDB`, `ClickHouse` or a server program may take for one statement.
+    #[arg(long, default_value = "2m", value_parser = humantime::parse_duration)]
+    pub timeout: Duration,
+}
+
+/// An engine, and where its rows lie.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(crate) enum PeerKind {
+    /// Reads a store through an S3 endpoint in this process, with all its caches on.
+    #[serde(rename = "duckdb-s3")]
+    DuckDbS3,
+    #[serde(rename = "duckdb-files")]
+    DuckDbFiles,
+    /// Copies local files into tables of its own, in memory.
+    #[serde(rename = "duckdb-tables")]
+    DuckDbTables,
+    #[serde(rename = "clickhouse")]
+    ClickHouse,
+}
+
+impl PeerKind {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::DuckDbS3 => "DuckDB",
+            Self::DuckDbFiles => "DuckDB, local Parquet",
+            Self::DuckDbTables => "DuckDB, own tables",
+            Self::ClickHouse => "ClickHouse, local Parquet",
+        }
+    }
+
+    /// The note for a peer that could not be started.
+    pub(crate) fn left_out(self, cause: &dyn std::fmt::Display) -> String {
+        format!("{} is left out, since the Python cannot load it (see --python): {cause}", self.name())
+    }
+}
+
+/// A running engine. It ends when it is dropped.
+pub(crate) struct Peer {
+    pub(crate) kind: PeerKind,
+    /// Such as `DuckDB 1.5.5`.
+    pub(crate) version: String,
+    process: Process,
+    timeout: Duration,
+    endpoint: Option<S3Endpoint>,
+    _spill: TempDir,
+}
+
+/// The line before each response's body.
+#[derive(Deserialize)]
+struct Header {
+    bytes: usize,
+    seconds: f64,
+    error: Option<String>,
+}
+
+impl Peer {
+    /// Starts an engine for tables of `format`: `parquet`, `iceberg` or `delta`. Fails if the Python lacks a package.
+    pub(crate) fn start(kind: PeerKind, format: &str, options: &PeerOptions) -> Result<Self> {
+        let for_s3 = options.httpfs_python.as_deref().filter(|_| kind == PeerKind::DuckDbS3);
+        let spill = tempfile::tempdir()?;
+        let timeout = options.timeout;
+        let settings = json!({ "engine": kind, "format": format, "timeout_s": timeout.as_secs_f64(), "spill": spill.path() });
+        let mut command = Command::new(process::python(for_s3.or(options.python.as_deref())));
+        command.args(["-c", SCRIPT, &settings.to_string()]);
+        let process = Process::start(command)?;
+        let mut peer = Self { kind, version: String::new(), process, timeout, endpoint: None, _spill: spill };
+        peer.version = String::from_utf8(block_in_place(|| peer.response())?)?;
+        Ok(peer)
+    }
+
+    /// Makes `store` what the engine reads as S3.
+    pub(crate) async fn read_from(&mut self, store: Arc<dyn ObjectStore>) -> Result<()> {
+        let endpoint = S3Endpoint::start(store).await?;
+        self.request(&json!({ "endpoint": endpoint.address.to_string() }))?;
+        self.endpoint = Some(endpoint);
+        Ok(())
+    }
+
+    /// Creates or replaces a table of these files, or of the directory of an Iceberg or Delta table.
+    pub(crate) fn register(&mut self, name: &str, urls: &[String]) -> Result<()> {
+        self.request(&json!({ "name": name, "urls": urls }))
+    }
+
+    /// Adds a file's rows to one of the engine's own tables.
+    pub(crate) fn insert(&mut self, name: &str, file: &Path) -> Result<()> {
+        self.request(&json!({ "insert": name, "urls": [file] }))
+    }
+
+    pub(crate) fn query(&mut self, sql: &str) -> Result<QueryResult> {
+        let result = self.run_sessions(&[vec![sql.to_owned()]])?.results.pop();
+        Ok(result.ok_or("the engine did not respond")??)
+    }
+
+    /// Runs lists of statements side by side, each list in order and in a session of its own.
+    pub(crate) fn run_sessions(&mut self, sessions: &[Vec<String>]) -> Result<SessionResults> {
+        block_in_place(|| {
+            self.process.send(&json!({ "sessions": sessions }))?;
+            let mut results = Vec::new();
+            for _ in sessions.iter().flatten() {
+                let (header, body) = self.receive()?;
+                let elapsed = Duration::try_from_secs_f64(header.seconds)?;
+                results.push(match header.error {
+                    Some(_) if elapsed >= self.timeout => Err(timed_out(self.timeout)),
+                    // The request failed as a whole, and this is its only response.
+                    Some(error) if elapsed.is_zero() => return Err(error.into()),
+                    Some(error) => Err(error),
+                    None => Ok(QueryResult::of_stream(body, elapsed)?),
+                });
+            }
+            Ok(SessionResults { results, elapsed: Duration::try_from_secs_f64(self.receive()?.0.seconds)? })
+        })
+    }
+
+    /// Processor time so far.
+    pub(crate) fn cpu(&self) -> Duration {
+        self.process.cpu()
+    }
+
+    fn request(&mut self, request: &serde_json::Value) -> Result<()> {
+        block_in_place(|| {
+            self.process.send(request)?;
+            self.response().map(drop)
+        })
+    }
+
+    fn response(&mut self) -> Result<Vec<u8>> {
+        let (header, body) = self.receive()?;
+        header.error.map_or(Ok(body), |error| Err(error.into()))
+    }
+
+    fn receive(&mut self) -> Result<(Header, Vec<u8>)> {
+        let header: Header = self.process.receive()?;
+        let body = self.process.receive_bytes(header.bytes)?;
+        Ok((header, body))
+    }
+}
+
+/// The error of a statement that took longer than `--timeout`.
+pub(crate) fn timed_out(timeout: Duration) -> String {
+    format!("{TIMED_OUT} after {}", humantime::format_duration(timeout))
+}

@@ -1,0 +1,193 @@
+"""DuckDB or ClickHouse as a side of a benchmark. It reads requests as lines of JSON, and responds in Arrow IPC.
+
+The argument is JSON: the engine, the format of the tables, a timeout for statements, and a directory to spill to. The first response
+holds the engine's version, or says why the engine could not be loaded.
+"""
+
+import json
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from importlib.resources import files
+from typing import Any
+
+# In the order in which they must be loaded.
+EXTENSIONS = {"parquet": ["httpfs"], "iceberg": ["httpfs", "avro", "iceberg"], "delta": ["httpfs", "delta"]}
+# DuckDB keeps data and footers in memory, and never checks whether a file has changed.
+CACHING = {"enable_http_metadata_cache": "true", "parquet_metadata_cache": "true", "validate_external_file_cache": "NO_VALIDATION"}
+# DataFusion's names for DuckDB's functions, so that all sides get the same statements.
+MACROS = [
+    "date_bin(width, moment, origin) AS time_bucket(width, moment, origin)",
+    "approx_distinct(x) AS approx_count_distinct(x)",
+    "approx_percentile_cont(x, fraction) AS approx_quantile(x, fraction)",
+]
+
+
+@dataclass
+class Response:
+    table: Any = None
+    text: str = ""
+    seconds: float = 0
+    error: Exception | None = None
+
+
+def literal(text: str) -> str:
+    return "'" + text.replace("'", "''") + "'"
+
+
+def read_parquet(urls: list[str]) -> str:
+    return f"read_parquet([{', '.join(map(literal, urls))}], binary_as_string = true)"
+
+
+class DuckDb:
+    def __init__(self, settings: dict[str, Any]) -> None:
+        # Imported here, so that a missing package becomes a response.
+        import duckdb
+
+        self.version = f"DuckDB {duckdb.__version__}"
+        # From version 2 on, the rows of `execute` are copied once more. Before that, `sql` binds a statement twice.
+        self.has_fast_relations = not duckdb.__version__.startswith("1.")
+        self.format = settings["format"]
+        self.timeout_s = settings["timeout_s"]
+        self.has_own_tables = settings["engine"] == "duckdb-tables"
+        # Extensions come from their wheels. DuckDB must download none.
+        config = {"autoinstall_known_extensions": False, "autoload_known_extensions": False, "temp_directory": settings["spill"]}
+        self.connection = duckdb.connect(config=config)
+        for name in EXTENSIONS[self.format] if settings["engine"] == "duckdb-s3" else []:
+            path = files(f"duckdb_extension_{name}") / "extensions" / f"v{duckdb.__version__}" / f"{name}.duckdb_extension"
+            self.connection.execute(f"LOAD {literal(str(path))}")
+        for name, value in CACHING.items():
+            self.connection.execute(f"SET GLOBAL {name} = {literal(value)}")
+        for macro in MACROS:
+            self.connection.execute(f"CREATE MACRO {macro}")
+
+    def session(self) -> Any:
+        cursor = self.connection.cursor()
+        # The progress bar would go to standard output, between the responses.
+        cursor.execute("SET enable_progress_bar = false")
+        return cursor
+
+    def use_endpoint(self, address: str) -> None:
+        """The endpoint checks no signature. Without keys, the Delta extension would look for the host's."""
+        keys = "KEY_ID 'bench', SECRET 'bench', REGION 'us-east-1'"
+        self.connection.execute(f"CREATE SECRET (TYPE s3, ENDPOINT {literal(address)}, URL_STYLE 'path', USE_SSL false, {keys})")
+
+    def register(self, name: str, urls: list[str]) -> None:
+        """`urls` are the files of a plain table, or the directory of an Iceberg or Delta table."""
+        session = self.session()
+        if self.format == "parquet":
+            source = read_parquet(urls)
+        elif self.format == "iceberg":
+            # Without a version, DuckDB reads the hint again for each scan.
+            hint = literal(f"{urls[0]}metadata/version-hint.text")
+            [(version,)] = session.execute(f"SELECT content FROM read_text({hint})").fetchall()
+            source = f"iceberg_scan({literal(urls[0].rstrip('/'))}, version = {literal(version)})"
+        else:
+            # With a pinned snapshot, DuckDB does not look for new commits. It still reads the known ones again for each scan.
+            source = f"delta_{name}"
+            session.execute(f"ATTACH {literal(urls[0])} AS {source} (TYPE delta, READ_ONLY, PIN_SNAPSHOT)")
+        session.execute(f"CREATE OR REPLACE {'TABLE' if self.has_own_tables else 'VIEW'} {name} AS SELECT * FROM {source}")
+
+    def insert(self, name: str, urls: list[str]) -> None:
+        self.session().execute(f"INSERT INTO {name} SELECT * FROM {read_parquet(urls)}")
+
+    def query(self, session: Any, sql: str) -> Response:
+        timer = threading.Timer(self.timeout_s, session.interrupt)
+        timer.daemon = True
+        timer.start()
+        try:
+            started = time.perf_counter()
+            table = (session.sql(sql) if self.has_fast_relations else session.execute(sql)).to_arrow_table()
+            return Response(table, seconds=time.perf_counter() - started)
+        finally:
+            timer.cancel()
+
+
+class ClickHouse:
+    def __init__(self, settings: dict[str, Any]) -> None:
+        import chdb
+        from chdb.session import Session
+
+        self.version = f"ClickHouse {chdb.engine_version} (chdb {chdb.__version__})"
+        self.connection = Session(settings["spill"])
+        # Standard SQL: an outer join pads with NULLs.
+        self.connection.query("SET join_use_nulls = 1")
+        self.connection.query(f"SET max_execution_time = {settings['timeout_s']}")
+
+    def session(self) -> Any:
+        return self.connection
+
+    def register(self, name: str, urls: list[str]) -> None:
+        glob = urls[0] if len(urls) == 1 else "{" + ",".join(urls) + "}"
+        self.connection.query(f"CREATE OR REPLACE VIEW {name} AS SELECT * FROM file({literal(glob)}, Parquet)")
+
+    def query(self, session: Any, sql: str) -> Response:
+        import pyarrow
+
+        started = time.perf_counter()
+        table = pyarrow.ipc.open_file(session.query(sql, "Arrow").bytes()).read_all()
+        return Response(table, seconds=time.perf_counter() - started)
+
+
+def query(engine: Any, session: Any, sql: str) -> Response:
+    started = time.perf_counter()
+    try:
+        return engine.query(session, sql)
+    except Exception as error:
+        return Response(seconds=time.perf_counter() - started, error=error)
+
+
+def handle(engine: Any, request: dict[str, Any]) -> list[Response]:
+    """`sessions` holds lists of statements, which run side by side. Each gets a response, and the last one has the time of them all."""
+    if "sessions" in request:
+        sessions = [engine.session() for _ in request["sessions"]]
+        started = time.perf_counter()
+        with ThreadPoolExecutor(max(len(sessions), 1)) as threads:
+            done = list(threads.map(lambda session, texts: [query(engine, session, sql) for sql in texts], sessions, request["sessions"]))
+        return [*(response for responses in done for response in responses), Response(seconds=time.perf_counter() - started)]
+    if "endpoint" in request:
+        engine.use_endpoint(request["endpoint"])
+    elif "insert" in request:
+        engine.insert(request["insert"], request["urls"])
+    else:
+        engine.register(request["name"], request["urls"])
+    return [Response()]
+
+
+def respond(response: Response) -> None:
+    body = response.text.encode()
+    if response.table is not None:
+        import pyarrow
+
+        sink = pyarrow.BufferOutputStream()
+        with pyarrow.ipc.new_stream(sink, response.table.schema) as writer:
+            writer.write_table(response.table)
+        body = bytes(sink.getvalue())
+    error = response.error
+    header = {"bytes": len(body), "seconds": response.seconds, "error": None if error is None else f"{type(error).__name__}: {error}"}
+    sys.stdout.buffer.write(json.dumps(header).encode() + b"\n" + body)
+    sys.stdout.buffer.flush()
+
+
+def main() -> None:
+    settings = json.loads(sys.argv[1])
+    try:
+        import pyarrow  # noqa: F401
+
+        engine = ClickHouse(settings) if settings["engine"] == "clickhouse" else DuckDb(settings)
+    except Exception as error:
+        respond(Response(error=error))
+        return
+    respond(Response(text=engine.version))
+    for line in sys.stdin:
+        try:
+            responses = handle(engine, json.loads(line))
+        except Exception as error:
+            responses = [Response(error=error)]
+        for response in responses:
+            respond(response)
+
+
+main()

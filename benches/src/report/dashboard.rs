@@ -1,0 +1,90 @@
+//! Refreshes of a dashboard: figures, and their section on the page.
+
+use maud::{Markup, html};
+use serde::{Deserialize, Serialize};
+
+use super::curves::distinct;
+use super::units::number;
+
+/// The panels, and what they took in each phase.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Dashboard {
+    pub panels: Vec<DashboardPanel>,
+    pub phases: Vec<DashboardPhase>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct DashboardPanel {
+    pub name: String,
+    /// "filters and aggregates".
+    pub kind: String,
+    /// One of its statements.
+    pub sql: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct DashboardPhase {
+    /// "20 viewers".
+    pub name: String,
+    pub sides: Vec<DashboardSide>,
+}
+
+/// One side in one phase.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct DashboardSide {
+    pub name: String,
+    /// The median response time of each panel; `None` if it was not requested, or failed.
+    pub panels_ms: Vec<Option<f64>>,
+    /// The time of each refresh, until the last viewer has its last panel.
+    pub refreshes_ms: Vec<f64>,
+    /// The mean processor time of a refresh.
+    pub cpu_ms: f64,
+}
+
+impl Dashboard {
+    /// The kinds of panels, in their order.
+    pub fn kinds(&self) -> Vec<&str> {
+        distinct(self.panels.iter().map(|panel| panel.kind.as_str()))
+    }
+
+    /// The sum of a side's times over the panels of a kind, or over all; `None` if one of them has no time.
+    pub fn sum_ms(&self, side: &DashboardSide, kind: Option<&str>) -> Option<f64> {
+        let of_kind = self.panels.iter().zip(&side.panels_ms).filter(|(panel, _)| kind.is_none_or(|kind| panel.kind == kind));
+        of_kind.map(|(_, ms)| *ms).sum()
+    }
+
+    /// The rows of a phase's table, each with a time for every side: the panels, the sums by kind, and whole refreshes.
+    pub fn rows(&self, phase: &DashboardPhase) -> Vec<(String, Vec<Option<f64>>)> {
+        let row = |name: String, ms: &dyn Fn(&DashboardSide) -> Option<f64>| (name, phase.sides.iter().map(ms).collect());
+        let panels =
+            self.panels.iter().enumerate().map(|(at, panel)| row(panel.name.clone(), &|side| *side.panels_ms.get(at)?));
+        let kinds = self.kinds().into_iter().map(|kind| row(format!("sum: {kind}"), &|side| self.sum_ms(side, Some(kind))));
+        let mean_ms = |side: &DashboardSide| Some(side.refreshes_ms.iter().sum::<f64>() / side.refreshes_ms.len() as f64);
+        let totals = [row("a refresh".to_owned(), &mean_ms), row("its CPU time".to_owned(), &|side| Some(side.cpu_ms))];
+        panels.chain(kinds).chain(totals).collect()
+    }
+}
+
+pub(super) fn section(dashboard: &Dashboard) -> Markup {
+    html! {
+        section {
+            h2 { "Dashboard" }
+            p { "Times in ms. A panel's time is the median of its statements; that of a refresh is the mean." }
+            @for phase in &dashboard.phases {
+                h3 { (phase.name) }
+                div.scroll { table {
+                    thead { tr {
+                        th.name scope="col" { "panel" }
+                        @for side in &phase.sides { th scope="col" { (side.name) } }
+                    } }
+                    tbody {
+                        @for (name, times) in dashboard.rows(phase) { tr {
+                            th.name scope="row" { (name) }
+                            @for ms in times { td { (number(ms.unwrap_or(f64::NAN))) } }
+                        } }
+                    }
+                } }
+            }
+        }
+    }
+}

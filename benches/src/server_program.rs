@@ -1,0 +1,185 @@
+//! A server program in a process of its own, such as a release build or an older one. It reads a store through an S3 endpoint in this
+//! process.
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use flightcache::Client;
+use object_store::ObjectStore;
+
+use crate::place::{Reuse, SOURCE};
+use crate::process::Process;
+use crate::s3_endpoint::S3Endpoint;
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// Which programs are measured.
+#[derive(Args, Clone, Debug, Default)]
+pub struct ProgramOptions {
+    /// Measure this `flightcache` or `flightcache-server` program in a process of its own, over Flight SQL. Repeatable, so that an
+    /// older build is a side of the same run.
+    #[arg(long, value_name = "[LABEL=]PATH")]
+    pub server_program: Vec<ServerProgram>,
+    /// One more flag for each server program, such as --server-flag=--cores=1. Repeatable.
+    #[arg(long, value_name = "FLAG", requires = "server_program", allow_hyphen_values = true)]
+    pub server_flag: Vec<String>,
+}
+
+/// A program, and what its side is called.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServerProgram {
+    pub label: String,
+    pub path: PathBuf,
+}
+
+impl FromStr for ServerProgram {
+    type Err = String;
+
+    fn from_str(text: &str) -> std::result::Result<Self, String> {
+        let labelled = text.split_once('=').filter(|(label, _)| !label.contains('/'));
+        let (label, path) = labelled.unwrap_or(("Flightcache", text));
+        if label.is_empty() || path.is_empty() {
+            return Err("expected PATH or LABEL=PATH".to_owned());
+        }
+        Ok(Self { label: label.to_owned(), path: path.into() })
+    }
+}
+
+/// A program that serves. Dropping it kills it.
+pub(crate) struct RunningProgram {
+    pub(crate) client: Client,
+    /// Such as `grpc+tcp://127.0.0.1:50051`.
+    pub(crate) location: String,
+    /// What `--version` prints, and the program's path.
+    pub(crate) version: String,
+    process: Process,
+    _endpoint: S3Endpoint,
+}
+
+impl ProgramOptions {
+    /// Refuses two programs of one label.
+    pub(crate) fn check(&self) -> std::result::Result<(), String> {
+        let programs = &self.server_program;
+        match (1..programs.len()).find(|&at| programs[..at].iter().any(|other| other.label == programs[at].label)) {
+            Some(at) => Err(format!("two server programs are called {}: give each a label, as LABEL=PATH", programs[at].label)),
+            None => Ok(()),
+        }
+    }
+}
+
+impl ServerProgram {
+    /// Whether it has the flag `--reuse`. An older build reuses nothing.
+    pub(crate) fn can_reuse(&self) -> Result<bool> {
+        Ok(self.output(self.serve_command()?.arg("--help"))?.contains("--reuse"))
+    }
+
+    /// Starts it with default settings apart from `reuse` and `flags`, and waits until it is ready.
+    pub(crate) async fn start(&self, store: Arc<dyn ObjectStore>, reuse: Reuse, flags: &[String]) -> Result<RunningProgram> {
+        let endpoint = S3Endpoint::start(store).await?;
+        let mut command = self.serving(reuse)?;
+        command.args(["--source", SOURCE]).args(flags).env("AWS_ENDPOINT_URL", format!("http://{}", endpoint.address)).envs([
+            ("AWS_ALLOW_HTTP", "true"),
+            ("AWS_ACCESS_KEY_ID", "bench"),
+            ("AWS_SECRET_ACCESS_KEY", "bench"),
+            ("AWS_REGION", "us-east-1"),
+            ("NO_PROXY", "127.0.0.1"),
+        ]);
+        let (process, location) = tokio::task::block_in_place(|| self.until_ready(command))?;
+        let client = Client::connect(&location).await?;
+        let version = format!("{} ({})", self.version()?, self.path.display());
+        Ok(RunningProgram { client, location, version, process, _endpoint: endpoint })
+    }
+
+    /// The command that serves on free ports of the loopback. It lacks a source.
+    pub(crate) fn serving(&self, reuse: Reuse) -> Result<Command> {
+        let mut command = self.serve_command()?;
+        command.args(["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--log", "warn"]);
+        if self.can_reuse()? {
+            command.args(["--reuse", reuse.as_str()]);
+        }
+        // A benchmark has no business with the host's metadata service.
+        command.env("AWS_METADATA_ENDPOINT", "http://127.0.0.1:9");
+        Ok(command)
+    }
+
+    /// Runs that command. Returns the process once it is ready, and its Flight location.
+    pub(crate) fn until_ready(&self, command: Command) -> Result<(Process, String)> {
+        let mut process = Process::start(command)?;
+        let ready = process.receive_line().map_err(|error| self.error(&error))?;
+        let location = ready.split_whitespace().find_map(|word| word.strip_prefix("flight="));
+        Ok((process, location.ok_or_else(|| self.error(&format!("it printed {ready:?}")))?.to_owned()))
+    }
+
+    fn version(&self) -> Result<String> {
+        Ok(self.output(self.command().arg("--version"))?.lines().next().unwrap_or_default().to_owned())
+    }
+
+    /// `flightcache-server`, or `flightcache serve`.
+    fn serve_command(&self) -> Result<Command> {
+        let mut command = self.command();
+        match self.version()?.split_whitespace().next() {
+            Some("flightcache-server") => {}
+            Some("flightcache") => _ = command.arg("serve"),
+            _ => return Err(self.error(&"it is neither flightcache nor flightcache-server").into()),
+        }
+        Ok(command)
+    }
+
+    /// The program without the variables that would change its settings or its store.
+    fn command(&self) -> Command {
+        let mut command = Command::new(&self.path);
+        for (name, _) in std::env::vars_os() {
+            if name.to_str().is_some_and(|name| name.starts_with("FLIGHTCACHE_") || name.starts_with("AWS_")) {
+                command.env_remove(name);
+            }
+        }
+        command
+    }
+
+    fn output(&self, command: &mut Command) -> Result<String> {
+        let output = command.stdin(Stdio::null()).output().map_err(|error| self.error(&error))?;
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    fn error(&self, cause: &dyn std::fmt::Display) -> String {
+        format!("--server-program {}: {cause}", self.path.display())
+    }
+}
+
+impl RunningProgram {
+    /// Processor time so far.
+    pub(crate) fn cpu(&self) -> Duration {
+        self.process.cpu()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_label_comes_before_the_path() {
+        for (text, label, path) in [
+            ("bin/flightcache", "Flightcache", "bin/flightcache"),
+            ("old=/opt/a=b/flightcache", "old", "/opt/a=b/flightcache"),
+            ("/opt/a=b/flightcache", "Flightcache", "/opt/a=b/flightcache"),
+        ] {
+            assert_eq!(text.parse(), Ok(ServerProgram { label: label.to_owned(), path: path.into() }));
+        }
+        assert!("old=".parse::<ServerProgram>().is_err());
+    }
+
+    #[test]
+    fn labels_are_distinct() {
+        let options = |texts: [&str; 2]| ProgramOptions {
+            server_program: texts.map(|text| text.parse().unwrap()).to_vec(),
+            server_flag: Vec::new(),
+        };
+        assert_eq!(options(["a", "old=b"]).check(), Ok(()));
+        assert!(options(["a", "b"]).check().unwrap_err().contains("LABEL=PATH"));
+    }
+}

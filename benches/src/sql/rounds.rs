@@ -1,0 +1,220 @@
+//! The rounds of a run: the sides take turns query by query, and every result is compared with the reference's.
+//!
+//! 1. The cold round. The reference goes first, and says what to expect.
+//! 2. The warm-up, which is not timed. Each cache repeats the queries that loaded chunks, since a chunk's second use encodes it.
+//! 3. The warm rounds. Each side is first in turn.
+//!
+//! All queries run before any runs again: a query that is repeated at once would find more in a small cache than it does in life.
+
+use std::time::Duration;
+
+use datafusion::prelude::SessionContext;
+use indicatif::{ProgressBar, ProgressStyle};
+
+use super::answer::QueryAnswer;
+use super::kill::Expected;
+use super::side::{Side, sorted_by};
+use super::suite::Query;
+use crate::cpu::until_idle;
+use crate::peer::PeerKind;
+use crate::report::{ANOTHER_RESULT, SqlQuery, SqlSide};
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// What a query took on one side, once.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Turn {
+    pub(super) elapsed: Duration,
+    /// Of this process, and of the side's own if it has one.
+    cpu: Duration,
+    moved_bytes: u64,
+    store_requests: u64,
+}
+
+/// The turns of one query on one side, the cold one first.
+#[derive(Clone, Debug, Default)]
+pub(super) struct QueryTurns {
+    pub(super) turns: Vec<Turn>,
+    /// Why the side was not asked this query again.
+    failure: Option<String>,
+}
+
+pub(super) struct Rounds<'a> {
+    pub(super) sides: Vec<Side>,
+    queries: &'a [Query],
+    /// The expected results over all rows, and over those that are not deleted.
+    pub(super) known: [Vec<Expected<'a>>; 2],
+    /// Plans the queries, which tells how their results are sorted. `None` if all results are known beforehand; otherwise the first
+    /// side is the reference.
+    planner: Option<SessionContext>,
+    /// By side and query.
+    pub(super) measured: Vec<Vec<QueryTurns>>,
+    /// What makes the run fail in the end.
+    pub(super) differences: Vec<String>,
+}
+
+impl<'a> Rounds<'a> {
+    pub(super) fn new(
+        sides: Vec<Side>,
+        queries: &'a [Query],
+        known: [Vec<Expected<'a>>; 2],
+        planner: Option<SessionContext>,
+    ) -> Self {
+        let measured = vec![vec![QueryTurns::default(); queries.len()]; sides.len()];
+        Self { sides, queries, known, planner, measured, differences: Vec::new() }
+    }
+
+    pub(super) async fn run(&mut self, warm_rounds: usize) -> Result<()> {
+        let progress = ProgressBar::new(((warm_rounds + 1) * self.queries.len() * self.sides.len()) as u64);
+        progress.set_style(ProgressStyle::with_template("{bar:32} {pos}/{len} {wide_msg}")?);
+        for round in 0..=warm_rounds {
+            if round == 1 {
+                progress.set_message("the caches encode their chunks");
+                self.warm_up().await?;
+            }
+            for at in 0..self.queries.len() {
+                for turn in 0..self.sides.len() {
+                    let side = (turn + round) % self.sides.len();
+                    progress.set_message(format!("query {}: {}", self.queries[at].number, self.sides[side].name));
+                    self.take_turn(side, at).await?;
+                    progress.inc(1);
+                }
+            }
+        }
+        progress.finish_and_clear();
+        self.check_without_limits().await
+    }
+
+    async fn warm_up(&mut self) -> Result<()> {
+        for (side, measured) in self.sides.iter_mut().zip(&self.measured).filter(|(side, _)| side.is_cache()) {
+            for (query, QueryTurns { turns, failure }) in self.queries.iter().zip(measured) {
+                if failure.is_none() && turns.iter().any(|turn| turn.store_requests > 0) {
+                    let repeated = side.repeat(&query.sql).await;
+                    repeated.map_err(|error| format!("query {}, {}, warm-up: {error}", query.number, side.name))?;
+                }
+            }
+            until_idle(|| side.cpu()).await;
+            side.take_counts().await?;
+        }
+        Ok(())
+    }
+
+    async fn take_turn(&mut self, of: usize, at: usize) -> Result<()> {
+        let query = &self.queries[at];
+        let side = &mut self.sides[of];
+        let measured = &mut self.measured[of][at];
+        if measured.failure.is_some() {
+            return Ok(());
+        }
+        let is_cold = measured.turns.is_empty();
+        let place = format!("query {}, {}, {}", query.number, side.name, if is_cold { "cold" } else { "warm" });
+        let is_reference = self.known[usize::from(side.has_deletes)].len() <= at;
+        let cpu = side.cpu();
+        let result = side.run(&query.sql).await;
+        let cpu = side.cpu().saturating_sub(cpu);
+        if side.is_program() && (is_cold || result.is_err()) {
+            until_idle(|| side.cpu()).await;
+        }
+        let (moved_bytes, store_requests) = side.take_counts().await?;
+        let result = match result {
+            Ok(result) => result,
+            Err(error) if is_reference || !(side.is_program() || side.peer().is_some()) => {
+                return Err(format!("{place}: {error}").into());
+            }
+            Err(error) => {
+                self.differences.extend(side.is_program().then(|| format!("{place}: {error}")));
+                measured.failure = Some(error.to_string());
+                return Ok(());
+            }
+        };
+        measured.turns.push(Turn { elapsed: result.elapsed, cpu, moved_bytes, store_requests });
+        let answer = QueryAnswer::new(&result.schema, &result.batches)?;
+        if let Some(planner) = self.planner.as_ref().filter(|_| is_reference) {
+            self.known[0].push(expectation(side, planner, query, answer).await?);
+        } else if let Err(difference) = self.check(of, at, answer).await? {
+            // ClickHouse reads some standard SQL in its own way. That says nothing about the cache.
+            if self.sides[of].peer() == Some(PeerKind::ClickHouse) {
+                self.measured[of][at].failure = Some(format!("{ANOTHER_RESULT}: {difference}"));
+            } else {
+                self.differences.push(format!("{place}: {difference}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares a side's result of a query with the expected one.
+    async fn check(&mut self, of: usize, at: usize, answer: QueryAnswer) -> Result<std::result::Result<(), String>> {
+        let is_of_other_engine = self.sides[of].peer().is_some() || self.has_peer_as_reference();
+        let expected = &mut self.known[usize::from(self.sides[of].has_deletes)][at];
+        let answer = if is_of_other_engine { answer.aligned_with(&expected.answer) } else { answer };
+        let check = |expected: &Expected| answer.check(&expected.answer, expected.all.as_ref(), &expected.sorted_by);
+        let checked = check(expected);
+        // The limit may have chosen other rows among equals. A peer is asked for all rows only now, as they may be millions.
+        let Some(sql) = expected.query.unlimited().filter(|_| checked.is_err() && expected.all.is_none()) else {
+            return Ok(checked);
+        };
+        expected.all = Some(self.sides[0].answer(&sql).await?);
+        Ok(check(expected))
+    }
+
+    fn has_peer_as_reference(&self) -> bool {
+        self.planner.is_some() && self.sides[0].peer().is_some()
+    }
+
+    async fn check_without_limits(&mut self) -> Result<()> {
+        if self.has_peer_as_reference() {
+            return Ok(());
+        }
+        for side in self.sides.iter_mut().skip(usize::from(self.planner.is_some())).filter(|side| side.peer().is_none()) {
+            for Expected { query, all, sorted_by, .. } in &self.known[usize::from(side.has_deletes)] {
+                let (Some(all), Some(sql)) = (all, query.unlimited()) else { continue };
+                if let Err(difference) = side.answer(&sql).await?.check(all, None, sorted_by) {
+                    self.differences.push(format!("query {} without its limit, {}: {difference}", query.number, side.name));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn figures(&self) -> Vec<SqlSide> {
+        let figures = |(side, measured): (&Side, &Vec<QueryTurns>)| SqlSide {
+            name: side.name.clone(),
+            queries: measured.iter().map(QueryTurns::figures).collect(),
+        };
+        self.sides.iter().zip(&self.measured).map(figures).collect()
+    }
+}
+
+/// What the other sides have to answer, given the reference's result.
+pub(super) async fn expectation<'a>(
+    reference: &mut Side,
+    planner: &SessionContext,
+    query: &'a Query,
+    answer: QueryAnswer,
+) -> Result<Expected<'a>> {
+    // For what a limit may choose among.
+    let all = match query.unlimited().filter(|_| reference.peer().is_none()) {
+        Some(sql) => Some(reference.answer(&sql).await?),
+        None => None,
+    };
+    reference.take_counts().await?;
+    Ok(Expected { query, answer, all, sorted_by: sorted_by(planner, &query.sql).await? })
+}
+
+impl QueryTurns {
+    fn figures(&self) -> SqlQuery {
+        let Some((cold, warm)) = self.turns.split_first().filter(|_| self.failure.is_none()) else {
+            return SqlQuery { failure: self.failure.clone(), ..SqlQuery::default() };
+        };
+        let median = |figure: fn(&Turn) -> f64| if warm.is_empty() { 0.0 } else { crate::wire::median(warm.iter().map(figure)) };
+        SqlQuery {
+            cold_ms: cold.elapsed.as_secs_f64() * 1e3,
+            cold_store_requests: cold.store_requests,
+            warm_ms: median(|turn| turn.elapsed.as_secs_f64() * 1e3),
+            warm_cpu_ms: median(|turn| turn.cpu.as_secs_f64() * 1e3),
+            warm_bytes: median(|turn| turn.moved_bytes as f64) as u64,
+            last_store_requests: self.turns.last().map_or(0, |turn| turn.store_requests),
+            failure: None,
+        }
+    }
+}
