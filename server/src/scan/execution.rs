@@ -10,7 +10,7 @@ use flightcache_proto::Result;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 
-use super::{AnswerPart, ReadAt, Scanner};
+use super::{AnswerPart, Delivery, ReadAt, Scanner};
 use crate::catalog::{ObjectPlan, ScanPlan, restart_on_change, versions};
 use crate::telemetry::meter::ScanMeter;
 
@@ -21,7 +21,7 @@ struct Execution {
     scanner: Arc<Scanner>,
     plan: Arc<ScanPlan>,
     meter: Arc<ScanMeter>,
-    max_set_bytes: u64,
+    delivery: Delivery,
     read_at: ReadAt,
     /// The parts that are left, or the object at which they failed.
     parts: Result<Parts, usize>,
@@ -35,6 +35,7 @@ struct Execution {
 
 impl Scanner {
     /// As [`Scanner::execute`], for a client that may take column chunks as well, in sets of up to so many bytes.
+    /// Its batches may be slices of cached arrays.
     pub fn answer(
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,
@@ -42,13 +43,23 @@ impl Scanner {
         max_set_bytes: u64,
         read_at: ReadAt,
     ) -> impl Stream<Item = Result<AnswerPart>> + Send + use<> {
-        let parts = Ok(self.parts(&plan, &meter, max_set_bytes, read_at));
+        self.deliver(plan, meter, Delivery { max_set_bytes, takes_slices: true }, read_at)
+    }
+
+    pub(super) fn deliver(
+        self: &Arc<Self>,
+        plan: Arc<ScanPlan>,
+        meter: Arc<ScanMeter>,
+        delivery: Delivery,
+        read_at: ReadAt,
+    ) -> impl Stream<Item = Result<AnswerPart>> + Send + use<> {
+        let parts = Ok(self.parts(&plan, &meter, delivery, read_at));
         let left = plan.request.limit;
         let mut run = Execution {
             scanner: Arc::clone(self),
             plan,
             meter,
-            max_set_bytes,
+            delivery,
             read_at,
             parts,
             finished: Vec::new(),
@@ -77,7 +88,7 @@ impl Scanner {
         self: &Arc<Self>,
         plan: &Arc<ScanPlan>,
         meter: &Arc<ScanMeter>,
-        max_set_bytes: u64,
+        delivery: Delivery,
         read_at: ReadAt,
     ) -> Parts {
         let plan = Arc::clone(plan);
@@ -86,7 +97,7 @@ impl Scanner {
         match plan.aggregate.clone() {
             Some(aggregate) => self.states(&plan, &aggregate, &meter, read_at).map(unordered).boxed(),
             None if plan.request.rows.is_some() => self.rows(plan, meter, read_at).map(unordered).boxed(),
-            None => self.units(plan, meter, max_set_bytes, read_at).boxed(),
+            None => self.units(plan, meter, delivery, read_at).boxed(),
         }
     }
 }
@@ -116,7 +127,7 @@ impl Execution {
         let plan = self.scanner.catalog.replan(&self.plan, first, self.left, &self.meter).await?;
         self.finished.extend_from_slice(&self.plan.objects[..first.unwrap_or(0)]);
         self.meter.versions.store(versions(self.finished.iter().chain(&plan.objects)), Ordering::Relaxed);
-        self.parts = Ok(self.scanner.parts(&plan, &self.meter, self.max_set_bytes, self.read_at));
+        self.parts = Ok(self.scanner.parts(&plan, &self.meter, self.delivery, self.read_at));
         self.plan = plan;
         self.sent_of = None;
         Ok(())

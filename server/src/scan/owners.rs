@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::execution::Parts;
-use super::{Batch, ReadAt, Scanner};
+use super::{Batch, Delivery, ReadAt, Scanner};
 use crate::catalog::{ObjectPlan, ScanPlan};
 use crate::memory::Lease;
 use crate::store::peers::OwnerAnswer;
@@ -106,7 +106,7 @@ impl OwnerRead {
         }
         tracing::debug!(url = self.part.request.url, cause = %error, "read here instead of at its owner");
         self.rows_to_skip = self.delivered_rows;
-        Ok(Source::Here(self.scanner.parts(&self.part, &self.meter, 0, ReadAt::Here)))
+        Ok(Source::Here(self.scanner.parts(&self.part, &self.meter, Delivery::default(), ReadAt::Here)))
     }
 
     fn put(&mut self, source: Source) {

@@ -1,6 +1,6 @@
 //! One row group of a scan.
 //!
-//! 1. The filter's columns are loaded, and `filter.rs` finds the rows that match and are not deleted. Without a match, nothing else is loaded.
+//! 1. `selection.rs` finds the rows that match and are not deleted. Without a match, nothing else is loaded.
 //! 2. The answer's columns are loaded.
 //! 3. If all rows are asked for and the client takes column chunks, the chunks are sent in the form in which they are cached.
 //! 4. Otherwise the selected rows are decoded, a batch at a time, and converted to the table's types.
@@ -12,13 +12,14 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use arrow::array::ArrayRef;
-use flightcache_piece::{Chunk, ColumnReader, Selection, held_bytes};
+use flightcache_piece::{Chunk, ColumnReader, PIECE_ROWS, Selection, held_bytes};
 use flightcache_proto::chunks::MAX_MEAN_ROW_BYTES;
 use flightcache_proto::{Error, Result};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::owners::OwnerRead;
-use super::{Batch, Scanner, record_batch};
+use super::piece_slices::{aligned_batch_rows, piece_slices};
+use super::{Batch, Delivery, Scanner, record_batch};
 use crate::catalog::{ScanPlan, panicked};
 use crate::memory::Lease;
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
@@ -78,6 +79,7 @@ pub(super) struct RowGroupRows {
     group: RowGroupRef,
     rest: Selection,
     batch_rows: usize,
+    takes_slices: bool,
     lease: Lease<DecodeState>,
 }
 
@@ -132,19 +134,13 @@ impl Scanner {
         plan: Arc<ScanPlan>,
         object: usize,
         group: RowGroupRef,
-        max_set_bytes: u64,
+        delivery: Delivery,
     ) -> Result<OpenRowGroup> {
+        let Delivery { max_set_bytes, takes_slices } = delivery;
         let rows = group.rows();
         let sources = &plan.objects[object].columns;
-        group.meter.row_groups.fetch_add(1, Ordering::Relaxed);
-        let mut mask = plan.objects[object].deleted.as_ref().map(|deleted| deleted.live(group.footer.row_range(group.row_group)));
-        if let Some(predicate) = &plan.predicate {
-            mask = Some(self.matching(predicate, sources, mask, &group).await?);
-        }
-        let mut rest = mask.map_or_else(|| Selection::all(rows), Selection::matching);
+        let mut rest = self.selected_rows(&plan, object, &group).await?;
         if rest.is_empty() {
-            self.metrics.row_groups_pruned.inc();
-            group.meter.row_groups_pruned.fetch_add(1, Ordering::Relaxed);
             return Ok(OpenRowGroup::NoMatch);
         }
         if let (None, Some(limit)) = (&plan.predicate, plan.request.limit) {
@@ -157,7 +153,7 @@ impl Scanner {
         };
         let files: Option<Vec<usize>> = plan.output.iter().map(as_chunk).collect();
         let lease = self.store.memory().lease();
-        let mut rows = RowGroupRows { scanner: Arc::clone(&self), plan, object, group, rest, batch_rows: 1, lease };
+        let mut rows = RowGroupRows { scanner: Arc::clone(&self), plan, object, group, rest, batch_rows: 1, takes_slices, lease };
         let mut looked_up = None;
         if let Some(files) = files.filter(|_| max_set_bytes > 0 && is_whole) {
             let chunks = Arc::new(self.store.chunks(&rows.group, &files).await?);
@@ -199,6 +195,9 @@ impl RowGroupRows {
         let target = if is_slow { TARGET_DECODED_BYTES } else { TARGET_BATCH_BYTES };
         let steps = (target / row_bytes / STEP_ROWS).max(1) * STEP_ROWS;
         self.batch_rows = steps.min(MAX_BATCH_ROWS).min(MAX_STEP_BYTES / row_bytes).max(1) as usize;
+        if self.takes_slices && !is_slow && self.rest.mask().is_none() {
+            self.batch_rows = aligned_batch_rows(chunks.iter().map(|chunk| &**chunk), self.batch_rows);
+        }
         let open = |(&column, chunk): (&usize, &PinnedChunk)| {
             let data_type = self.group.footer.schema.field(column).data_type();
             let reader = ColumnReader::open(chunk, &self.rest, self.batch_rows, data_type);
@@ -237,7 +236,10 @@ impl RowGroupRows {
                 let what = format!("row group {}", self.group.row_group);
                 task.await.unwrap_or_else(|panic| Err(panicked(self.group.footer.object.url(), &what, panic)))
             }
-            Some(DecodeState::Idle(columns)) => self.read(columns).await,
+            Some(DecodeState::Idle(columns)) => match self.whole_pieces(&columns) {
+                Some(arrays) => Ok((arrays, columns)),
+                None => self.read(columns).await,
+            },
             // The lease was taken away while the reader paused.
             None => {
                 let columns = self.open(None).await?;
@@ -245,7 +247,7 @@ impl RowGroupRows {
             }
         };
         let (arrays, columns) = decoded?;
-        let rows = self.rest.split_front(self.batch_rows).len();
+        let rows = self.rest.split_front(arrays.first().map_or(self.batch_rows, |array| array.len())).len();
         let read = |file: usize| {
             let at = columns.readers.binary_search_by_key(&file, |(column, _)| *column);
             Ok(Arc::clone(&arrays[at.map_err(|_| Error::internal("a column was not read"))?]))
@@ -264,11 +266,41 @@ impl RowGroupRows {
         if columns.is_slow {
             return columns.decode(Arc::clone(&self.scanner.store), self.group.clone(), next).await;
         }
-        let ColumnReaders { mut readers, held, is_slow } = columns;
         let started = Instant::now();
-        let arrays = read_all(&mut readers, &next, &self.group)?;
+        let slices = self.slices(&columns, &next);
+        let ColumnReaders { mut readers, held, is_slow } = columns;
+        let read = |((column, reader), slice): (&mut (usize, ColumnReader), Option<ArrayRef>)| match slice {
+            Some(slice) => Ok(slice),
+            None => reader.read(&next).map_err(|error| self.group.column_error(*column, &error)),
+        };
+        let arrays = readers.iter_mut().zip(slices).map(read).collect::<Result<Vec<_>>>()?;
         add_time(&self.group.meter.decode_us, started.elapsed());
         Ok((arrays, ColumnReaders { readers, held, is_slow }))
+    }
+
+    /// For each file column, its `rows` as a slice of a cached array, if they need not be read.
+    fn slices(&self, columns: &ColumnReaders, rows: &Selection) -> Vec<Option<ArrayRef>> {
+        if !self.takes_slices {
+            return vec![None; columns.readers.len()];
+        }
+        let mut slices = piece_slices(columns.held.iter().map(|chunk| &**chunk), rows, self.scanner.store.memory());
+        for (slice, (column, _)) in slices.iter_mut().zip(&columns.readers) {
+            slice.take_if(|slice| slice.data_type() != self.group.footer.schema.field(*column).data_type());
+        }
+        slices
+    }
+
+    /// The rest of the current pieces as one batch, if all of it is sent as it is cached. That holds no more memory than a shorter batch.
+    fn whole_pieces(&self, columns: &ColumnReaders) -> Option<Vec<ArrayRef>> {
+        let is_as_cached = self.takes_slices
+            && self.plan.request.compression.is_none()
+            && self.rest.len() == self.rest.range().len()
+            && self.sources().all(|source| matches!(source, ColumnSource::File(_)));
+        if !is_as_cached || columns.is_slow {
+            return None;
+        }
+        let rows = self.rest.clone().split_front(PIECE_ROWS - self.rest.range().start % PIECE_ROWS);
+        self.slices(columns, &rows).into_iter().collect()
     }
 }
 

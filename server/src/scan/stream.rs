@@ -11,17 +11,12 @@ use futures::{FutureExt as _, Stream, TryFutureExt as _};
 
 use super::owners::OwnerRead;
 use super::row_group::OpenRowGroup;
-use super::{AnswerPart, ReadAt, Scanner};
+use super::unit_reader::UnitReader;
+use super::{AnswerPart, Delivery, ReadAt, Scanner};
 use crate::catalog::{ScanPlan, Unit, task_panicked};
 use crate::eager_task::{self, EagerTask};
-use crate::store::RowGroupRef;
 use crate::telemetry::meter::ScanMeter;
-use crate::telemetry::record::{RequestRecord, RowGroupRecord};
-
-/// Units that one scan opens ahead of its reader.
-const MAX_AHEAD: usize = 8;
-/// One scan reads ahead at most an eighth of the memory.
-const AHEAD_SHARE: u64 = 8;
+use crate::telemetry::record::RowGroupRecord;
 
 /// A unit that is being opened. Dropping it stops that; a load goes on if other requests wait for it.
 struct UnitTask {
@@ -32,31 +27,22 @@ struct UnitTask {
 
 /// What is left of a scan.
 struct Driver {
-    scanner: Arc<Scanner>,
-    plan: Arc<ScanPlan>,
-    meter: Arc<ScanMeter>,
-    request: u64,
-    record: Option<Arc<RequestRecord>>,
+    reader: UnitReader,
     queue: VecDeque<Unit>,
     running: VecDeque<UnitTask>,
     /// Units that may be running at the moment.
     ahead: usize,
     max_ahead: usize,
-    /// Bytes of the largest set of column chunks that the client takes; 0 if it takes none.
-    max_set_bytes: u64,
+    delivery: Delivery,
     read_at: ReadAt,
 }
 
 impl Driver {
-    fn new(scanner: Arc<Scanner>, plan: Arc<ScanPlan>, meter: Arc<ScanMeter>, max_set_bytes: u64, read_at: ReadAt) -> Self {
-        let queue: VecDeque<Unit> = plan.units().collect();
-        let mean_bytes =
-            plan.row_groups().map(|group| group.compressed_bytes).fold(0, u64::saturating_add) / (queue.len() as u64).max(1);
-        let ahead_bytes = scanner.read_ahead_bytes.min(scanner.store.memory().limit_bytes() / AHEAD_SHARE);
-        let max_ahead = (ahead_bytes / mean_bytes.max(1)).clamp(1, MAX_AHEAD as u64) as usize;
-        let ahead = if plan.request.limit.is_some() { 1 } else { max_ahead };
-        let (request, record) = scanner.next_request();
-        Self { scanner, plan, meter, request, record, queue, running: VecDeque::new(), ahead, max_ahead, max_set_bytes, read_at }
+    fn new(reader: UnitReader, delivery: Delivery, read_at: ReadAt) -> Self {
+        let queue = reader.plan.units().collect();
+        let max_ahead = reader.max_ahead();
+        let ahead = if reader.plan.request.limit.is_some() { 1 } else { max_ahead };
+        Self { reader, queue, running: VecDeque::new(), ahead, max_ahead, delivery, read_at }
     }
 
     /// Opens units until there are as many as may be ahead.
@@ -64,30 +50,28 @@ impl Driver {
         while self.running.len() < self.ahead
             && let Some(&unit) = self.queue.front()
         {
-            let scanner = Arc::clone(&self.scanner);
-            let meter = Arc::clone(&self.meter);
-            let object = &self.plan.objects[unit.object];
+            let UnitReader { scanner, plan, meter, .. } = &self.reader;
             let is_next = self.running.is_empty();
             let mut record = None;
-            let opening = if let Some((_, slot)) = scanner.owner_of(object, unit.row_group, self.read_at) {
+            let opening = if let Some((_, slot)) = scanner.owner_of(&plan.objects[unit.object], unit.row_group, self.read_at) {
                 let ahead = scanner.store.peers().ahead();
                 if ahead.is_none() && !is_next {
                     return;
                 }
-                OwnerRead::open(scanner, self.plan.of_units(&[unit]), slot, ahead, meter)
+                OwnerRead::open(Arc::clone(scanner), plan.of_units(&[unit]), slot, ahead, Arc::clone(meter))
                     .map_ok(|read| OpenRowGroup::Elsewhere(Box::new(read)))
                     .boxed()
+            } else if self.reader.skips(unit) {
+                self.queue.pop_front();
+                continue;
             } else {
-                record = self.record.as_ref().map(|record| record.row_group(&object.footer.traced(unit.row_group)));
-                let plan = Arc::clone(&self.plan);
-                let Self { request, max_set_bytes, .. } = *self;
+                record = self.reader.record(unit);
                 let record = record.clone();
+                let reader = self.reader.clone();
+                let delivery = self.delivery;
                 async move {
-                    let footer = scanner.catalog.open(&plan.objects[unit.object].footer, &meter).await?;
-                    let populate = plan.request.populate;
-                    let group =
-                        RowGroupRef { footer, row_group: unit.row_group, request, populate, meter, record, is_for_peer: false };
-                    scanner.open_row_group(plan, unit.object, group, max_set_bytes).await
+                    let group = reader.open_recorded(unit, record).await?;
+                    reader.scanner.open_row_group(reader.plan, unit.object, group, delivery).await
                 }
                 .boxed()
             };
@@ -105,13 +89,13 @@ impl Scanner {
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,
         meter: Arc<ScanMeter>,
-        max_set_bytes: u64,
+        delivery: Delivery,
         read_at: ReadAt,
     ) -> impl Stream<Item = (usize, Result<AnswerPart>)> + Send + use<> {
         let scanner = Arc::clone(self);
         async_stream::stream! {
             let mut left = plan.request.limit.unwrap_or(u64::MAX);
-            let mut driver = Driver::new(Arc::clone(&scanner), Arc::clone(&plan), Arc::clone(&meter), max_set_bytes, read_at);
+            let mut driver = Driver::new(UnitReader::new(Arc::clone(&scanner), Arc::clone(&plan), meter), delivery, read_at);
             while left > 0 {
                 driver.fill();
                 let Some(UnitTask { unit, opening, record }) = driver.running.pop_front() else { break };

@@ -3,13 +3,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Schema};
 use flightcache_piece::{Chunk, Encoding, ParquetChunk, PieceList};
 use flightcache_proto::Result;
+use tokio::time::Instant;
 
 use super::{ChunkKey, ResidentChunk, RowGroupRef, Store};
-use crate::catalog::panicked;
+use crate::catalog::{FooterSummary, panicked};
 use crate::disk::WriteReason;
 use crate::memory::{Pinned, Reservation};
 
@@ -19,6 +21,13 @@ const MAX_GROWTH: u64 = 4;
 const MAX_UNFOLDING: u64 = 256;
 /// And so many bytes in any case.
 const MIN_UNFOLDED_BYTES: u64 = 64 << 20;
+
+/// While scans keep all cores busy, the encoding of a chunk is put off for so long at most.
+const MAX_DELAY: Duration = Duration::from_secs(1);
+/// How often it looks whether they still do.
+const DELAY_STEP: Duration = Duration::from_millis(5);
+/// Cores that a scan keeps busy: one decodes, and one sends.
+const CORES_PER_SCAN: usize = 2;
 
 /// What came of encoding a chunk.
 enum EncodeOutcome {
@@ -32,6 +41,20 @@ enum EncodeOutcome {
 impl Store {
     /// Has a chunk that is of use encoded, if it rests as Parquet, by a task of its own; then it is written to disk.
     pub(super) fn settle_later(self: &Arc<Self>, key: &ChunkKey, entry: &Pinned<ResidentChunk>, group: &RowGroupRef) {
+        self.settle(key, entry, &group.footer.schema);
+    }
+
+    /// As [`Store::settle_later`], for the chunks of file columns that are resident. Counts as no look-up.
+    pub(crate) fn settle_resident(self: &Arc<Self>, footer: &FooterSummary, row_group: u32, columns: &[usize]) {
+        let key = |&column: &usize| Some(ChunkKey::new(footer.id.as_ref()?, row_group, column, footer.reading(column)?));
+        for key in columns.iter().filter_map(key) {
+            if let Some(entry) = self.chunks.peek(&key) {
+                self.settle(&key, &entry, &footer.schema.arrow);
+            }
+        }
+    }
+
+    fn settle(self: &Arc<Self>, key: &ChunkKey, entry: &Pinned<ResidentChunk>, file: &Schema) {
         if entry.is_settled.load(Ordering::Relaxed) || entry.is_settled.swap(true, Ordering::Relaxed) {
             return;
         }
@@ -43,10 +66,12 @@ impl Store {
         // In this order: who forgets it removes it from memory before the count changes.
         let forget_count = Some(self.disk.forget_count()).filter(|_| self.is_in_memory(key, entry));
         let (store, key, entry) = (Arc::clone(self), key.clone(), Arc::downgrade(entry));
-        let data_type = group.footer.schema.field(key.root_column()).data_type().clone();
+        let data_type = file.field(key.root_column()).data_type().clone();
+        let due = Instant::now() + MAX_DELAY;
         tokio::spawn(async move {
             // Few at a time ask for cores, so that readers wait for few; the others hold no memory meanwhile.
             let Ok(_turn) = store.encoders.acquire().await else { return };
+            store.until_a_core_is_idle(due).await;
             let Some(entry) = entry.upgrade() else { return };
             let Chunk::Parquet(chunk) = &entry.chunk else { return };
             match store.encode(&key, chunk.clone(), &data_type).await {
@@ -79,6 +104,14 @@ impl Store {
                 Err(error) => tracing::debug!(url = &*key.object.url, row_group = key.row_group, cause = %error, "not encoded"),
             }
         });
+    }
+
+    /// Lets a burst of scans go first. They gain nothing from an encoding that begins after them, and would share their cores with it.
+    async fn until_a_core_is_idle(&self, due: Instant) {
+        let is_busy = || usize::try_from(self.metrics.active_scans.get()).unwrap_or(0) * CORES_PER_SCAN >= self.cores;
+        while is_busy() && Instant::now() < due {
+            tokio::time::sleep(DELAY_STEP).await;
+        }
     }
 
     /// A chunk in pieces. Between them, whoever waits for a core has it.

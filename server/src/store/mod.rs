@@ -106,6 +106,7 @@ pub struct Store {
     memory: Arc<Memory>,
     catalog: Arc<Catalog>,
     limits: FetchLimits,
+    cores: usize,
     /// Work that keeps a core busy takes a permit each: as many at a time as there are cores.
     cpu: Arc<Semaphore>,
     /// Chunks that are being encoded take a permit each.
@@ -212,6 +213,7 @@ impl Store {
             memory: Arc::clone(memory),
             catalog: Arc::clone(catalog),
             limits,
+            cores,
             cpu: Arc::new(Semaphore::new(cores)),
             encoders: Semaphore::new((cores / 2).max(1)),
             disk,
