@@ -36,6 +36,8 @@ const MAX_HINT_BYTES: u64 = 4 << 20;
 /// Objects that are not larger are read whole, footer and data in one request, once their directory is known to hold such: at
 /// 100 MB/s that costs less than another request.
 const MAX_WHOLE_BYTES: u64 = 2 << 20;
+/// After so many large objects in a row, a directory is no longer expected to hold small ones.
+const MAX_SMALL_LEAD: u8 = 6;
 /// Objects of which it is remembered when they were forgotten; for others it is the last time that any was.
 const MAX_FORGOTTEN: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
 /// Objects whose last confirmation is remembered beside their footers on disk.
@@ -132,13 +134,25 @@ impl State {
 struct SizeHint {
     /// The longest metadata, in bytes from the end.
     tail_bytes: u64,
-    /// Size of the last object, in bytes.
-    size: u64,
+    /// Size of the last small object, in bytes.
+    small_size: u64,
+    /// By how many the recent small objects outnumber the large ones, up to [`MAX_SMALL_LEAD`].
+    small_lead: u8,
 }
 
 impl SizeHint {
+    /// The hint after an object of `size` bytes.
+    fn after(before: Option<Self>, tail_bytes: u64, size: u64) -> Self {
+        let Self { small_size, small_lead, .. } = before.unwrap_or(Self { tail_bytes, small_size: 0, small_lead: 0 });
+        if size <= MAX_WHOLE_BYTES {
+            Self { tail_bytes, small_size: size, small_lead: (small_lead + 1).min(MAX_SMALL_LEAD) }
+        } else {
+            Self { tail_bytes, small_size, small_lead: small_lead.saturating_sub(1) }
+        }
+    }
+
     fn suffix_bytes(self, may_be_whole: bool) -> u64 {
-        let whole = if may_be_whole && self.size <= MAX_WHOLE_BYTES { self.size + self.size / 4 } else { 0 };
+        let whole = if may_be_whole && self.small_lead > 0 { self.small_size + self.small_size / 4 } else { 0 };
         self.tail_bytes.max(whole)
     }
 }
@@ -466,7 +480,11 @@ impl FooterCache {
         if footer.tail_bytes() > hint_bytes {
             tail_bytes = tail_bytes.max(footer.tail_bytes().next_multiple_of(4 << 10)).min(MAX_HINT_BYTES);
         }
-        self.lock().hints.put(directory, SizeHint { tail_bytes, size: footer.size });
+        let mut state = self.lock();
+        // Other reads may have ended meanwhile, and each of them counts.
+        let hint = SizeHint::after(state.hints.peek(&directory).copied(), tail_bytes, footer.size);
+        state.hints.put(directory, hint);
+        drop(state);
         Ok((ConfirmedFooter { footer, confirmed_at }, whole))
     }
 

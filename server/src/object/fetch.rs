@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
@@ -12,7 +13,7 @@ use flightcache_piece::ByteSegments;
 use flightcache_proto::{Error, ErrorKind, Result, Version};
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::{GetOptions, GetRange, GetResult, GetResultPayload, ObjectMeta, ObjectStoreExt as _};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::spawn_blocking;
 
 use super::backend::{Backend, Remote};
@@ -32,6 +33,10 @@ const BUSY_REQUESTS: usize = 6;
 const MAX_BUSY_REQUEST_BYTES: u64 = 128 << 20;
 /// Requests one call keeps under way.
 const MAX_REQUESTS_PER_CALL: usize = 16;
+/// The smallest page of memory.
+const PAGE_BYTES: usize = 4 << 10;
+/// Memory is mapped so many bytes at a time, between which other tasks run. That takes about 0.1 ms.
+const MAP_STEP_BYTES: usize = 128 << 10;
 
 /// Times that an object may be overwritten between asking for its size and reading its end.
 const SIZED_SUFFIX_RETRIES: usize = 2;
@@ -294,7 +299,26 @@ impl ObjectRef {
             ..GetOptions::default()
         };
         let what = format!("bytes {}..{}", range.start, range.end);
-        let read = self.get(options, &what, limits, meter, |answer| fill(parts, answer, range)).await;
+        // `mapping` owns the parts until the store responds or the request fails. Both futures end, or are dropped together.
+        let has_responded = &AtomicBool::new(false);
+        let (hand_over, mapped) = oneshot::channel();
+        let mapping = async move {
+            let _unread = hand_over.send(map_pages(parts, has_responded).await);
+        };
+        let fill_mapped = |answer: GetResult| {
+            has_responded.store(true, Ordering::Relaxed);
+            async move {
+                let parts =
+                    mapped.await.map_err(|error| object_store::Error::Generic { store: "object", source: error.into() })?;
+                fill(parts, answer, range).await
+            }
+        };
+        let reading = async {
+            let read = self.get(options, &what, limits, meter, fill_mapped).await;
+            has_responded.store(true, Ordering::Relaxed);
+            read
+        };
+        let (read, ()) = futures::future::join(reading, mapping).await;
         let (meta, parts) = read.map_err(|error| store_error(&self.url, &what, &error))?;
         if let (Some(expected), Some(found)) = (version, Version::new(meta.e_tag.as_deref(), meta.version.as_deref())) {
             // Not every store honours If-Match.
@@ -349,6 +373,24 @@ impl ObjectRef {
     pub(crate) async fn size(&self) -> Option<u64> {
         self.source.store.head(&self.path).await.ok().map(|meta| meta.size)
     }
+}
+
+/// Has the system map the memory of large parts, until the store has responded.
+///
+/// The first write to each page is a page fault. These take longer than copying the bytes, and here they fall into the store's latency.
+async fn map_pages(mut parts: Vec<RangePart>, has_responded: &AtomicBool) -> Vec<RangePart> {
+    'parts: for part in &mut parts {
+        for step in part.bytes.spare_capacity_mut().chunks_exact_mut(MAP_STEP_BYTES) {
+            tokio::task::yield_now().await;
+            if has_responded.load(Ordering::Relaxed) {
+                break 'parts;
+            }
+            for byte in step.iter_mut().step_by(PAGE_BYTES) {
+                byte.write(0);
+            }
+        }
+    }
+    parts
 }
 
 /// Copies what an answer brings of `range` to the parts that it belongs to.

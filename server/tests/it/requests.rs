@@ -45,14 +45,15 @@ async fn small_objects_are_read_whole_once_their_directory_is_known() {
         cache.store.put(&format!("{name}.parquet"), file(first, rows, 10_000, 4)).await;
     }
     let mut reads = Vec::new();
-    for name in ["a", "b", "large", "a"] {
+    for name in ["a", "b", "large", "a", "large", "large", "a"] {
         let url = format!("s3://lake/{name}.parquet");
         cache.client.evict(&url).await.unwrap();
         cache.values(&url, "c0").await.unwrap();
         reads.push(cache.store.take_reads().len());
     }
-    // The footer and four row groups; all at once; the large one's tail and its row groups; as with the first.
-    assert_eq!(reads, [5, 1, 61, 5]);
+    // The footer and four row groups; all at once; the large one's tail and its row groups. Small objects are expected until
+    // as many large ones have been read.
+    assert_eq!(reads, [5, 1, 61, 1, 61, 61, 5]);
     let values = cache.values("s3://lake/b.parquet", "c3").await.unwrap();
     assert_eq!((values.len(), cache.store.take_reads().len()), (40_000, 4), "what came whole is not kept beyond its first use");
     cache.stop().await;
