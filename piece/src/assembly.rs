@@ -183,6 +183,14 @@ pub(crate) fn is_text(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Utf8 | DataType::Binary)
 }
 
+/// The type of [`Texts`] that has the values of a type of strings or of bytes.
+pub(crate) fn bytes_type(data_type: &DataType) -> Option<DataType> {
+    match data_type {
+        DataType::Binary | DataType::LargeBinary | DataType::BinaryView => Some(DataType::Binary),
+        _ => data_type.is_string().then_some(DataType::Utf8),
+    }
+}
+
 /// The offsets and the bytes of a `Utf8` or `Binary` array.
 pub(crate) fn text_parts(array: &dyn Array) -> Option<(&[i32], &[u8])> {
     match array.as_string_opt::<i32>() {

@@ -145,24 +145,21 @@ impl PieceList {
 
     fn read_on(&self, selection: &Selection, last: &mut LastDictionary, data_type: &DataType) -> Result<ArrayRef> {
         let mut assembly = Assembly::new(data_type, selection.len());
-        self.append(selection.range(), selection.mask().as_ref(), last, &mut assembly)?;
+        self.append(selection.range(), &|rows, first| selection.rows_of_piece(rows, first), last, &mut assembly)?;
         assembly.finish()
     }
 
-    /// Appends the rows of `range` for which `mask`, which begins with the first of them, is true.
+    /// Appends rows of `range`. `select` gets each piece's part of it and the piece's first row, and gives the rows of that piece.
     pub(crate) fn append(
         &self,
         range: Range<usize>,
-        mask: Option<&BooleanBuffer>,
+        select: &dyn Fn(Range<usize>, usize) -> Rows,
         last: &mut LastDictionary,
         assembly: &mut Assembly<'_>,
     ) -> Result<()> {
         let first = self.starts.partition_point(|&start| start <= range.start).saturating_sub(1);
         for (at, ends) in self.starts.windows(2).enumerate().skip(first).take_while(|(_, ends)| ends[0] < range.end) {
-            let from = range.start.max(ends[0]);
-            let to = range.end.min(ends[1]);
-            let mask = mask.map(|mask| mask.slice(from - range.start, to - from));
-            let rows = Rows::new(from - ends[0]..to - ends[0], mask.as_ref());
+            let rows = select(range.start.max(ends[0])..range.end.min(ends[1]), ends[0]);
             if rows.len() > 0 {
                 last.take_if(|(piece, _)| *piece != at);
                 let (_, decoded) = last.get_or_insert_with(|| (at, DecodedValues::default()));

@@ -17,6 +17,7 @@ mod runs;
 mod tree;
 
 use arrow::array::ArrayRef;
+use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field};
 use flightcache_proto::Result;
 use vortex_array::{IntoArray as _, VortexSessionExecute as _};
@@ -28,12 +29,14 @@ pub(crate) use self::dictionary::{DecodedValues, Dictionary};
 use self::fsst::Fsst;
 pub(crate) use self::numbers::Numbers;
 pub(crate) use self::tree::Tree;
-use crate::assembly::{Assembly, is_text};
+use crate::assembly::{Assembly, bytes_type, is_text};
 use crate::encoded::{SESSION, failed};
 use crate::rows::Rows;
 
 /// Longer arrays stay with Vortex. No piece is as long, and positions fit 32 bits.
 const MAX_ROWS: usize = 1 << 20;
+/// Fewer than one in so many rows are decompressed by our kernel even if their type has to be cast.
+const SPARSE_SHARE: usize = 4;
 
 /// An encoded array, ready to be read.
 pub(crate) struct Decoder {
@@ -120,6 +123,13 @@ impl Decoder {
             Layout::Numbers(numbers) if is_direct => numbers.append(rows, assembly),
             Layout::Dictionary(dictionary) if is_direct => dictionary.append(rows, decoded, assembly),
             Layout::Fsst(fsst) if is_direct => fsst.append(rows, assembly),
+            // Vortex makes views faster, but decodes the offsets of all rows of a range.
+            Layout::Fsst(_)
+                if let Some(direct) = bytes_type(assembly.data_type())
+                    && matches!(rows, Rows::Masked { range, .. } if rows.len() * SPARSE_SHARE < range.len()) =>
+            {
+                assembly.push(cast(&self.read(rows, &direct)?, assembly.data_type()).map_err(|e| failed(&e))?)
+            }
             _ => assembly.push(self.read_with_vortex(rows, assembly.data_type())?),
         }
     }

@@ -11,7 +11,7 @@ mod like;
 mod list;
 mod values;
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, Datum, Scalar};
 use arrow::buffer::BooleanBuffer;
@@ -24,7 +24,7 @@ use self::keys::{KeyTest, narrow_by_pairs};
 use self::like::Pattern;
 use self::list::SortedList;
 use self::values::{Test, by_rows};
-use crate::assembly::{Assembly, text_parts};
+use crate::assembly::{Assembly, bytes_type, text_parts};
 use crate::bits;
 use crate::chunk::{Piece, PieceList};
 use crate::decoder::Layout;
@@ -102,7 +102,8 @@ impl PieceList {
         let list = SortedList::of(list)?;
         let keys = Keys::of(&list.0).filter(|keys| !keys.has_wide);
         let keys = keys.map(|keys| KeyTest::in_list(keys.values.iter().copied()).negated_if(is_negated));
-        let lengths = text_parts(&list.0).map(|(offsets, _)| {
+        let texts = bytes_type(data_type).and_then(|_| cast(&list.0, &DataType::Binary).ok());
+        let lengths = texts.as_deref().and_then(text_parts).map(|(offsets, _)| {
             let mut lengths: Vec<i64> = offsets.windows(2).map(|ends| i64::from(ends[1] - ends[0])).collect();
             lengths.sort_unstable();
             KeyTest::in_list(lengths.into_iter())
@@ -165,7 +166,12 @@ impl PieceList {
                     Rows::Listed(_) => return Err(failed(&"a filter lists rows")),
                 };
                 let mut assembly = Assembly::new(data_type, rows.len());
-                other.append(start + range.start..start + range.end, mask, &mut None, &mut assembly)?;
+                let from = start + range.start;
+                let select = |part: Range<usize>, first: usize| {
+                    let mask = mask.map(|mask| mask.slice(part.start - from, part.len()));
+                    Rows::new(part.start - first..part.end - first, mask.as_ref())
+                };
+                other.append(from..start + range.end, &select, &mut None, &mut assembly)?;
                 compare(&reader.view(rows)?, comparison, &assembly.finish()?)
             })
         })

@@ -130,11 +130,11 @@ impl KeySet {
     /// Sets each flag to whether `base` plus its offset is in the set.
     pub(crate) fn flag<T: Lane>(&self, base: i64, offsets: &[T], flags: &mut [u8]) {
         let words = self.words.as_slice();
-        let Some(outside) = words.len().checked_sub(1) else { return };
         let base = base.wrapping_sub(self.first_word << 6) as u64;
         vectorized(
             #[inline(always)]
             move || {
+                let Some(outside) = words.len().checked_sub(1) else { return };
                 for (flag, offset) in flags.iter_mut().zip(offsets) {
                     let bit = base.wrapping_add(offset.widen());
                     *flag = (words[(bit >> 6).min(outside as u64) as usize] >> (bit & 63)) as u8 & 1;

@@ -1,12 +1,17 @@
 //! Which rows of a row group are read.
 
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use arrow::array::BooleanBufferBuilder;
 use arrow::buffer::BooleanBuffer;
 use parquet::arrow::arrow_reader::RowSelection;
 
 use crate::bits;
+use crate::rows::Rows;
+
+/// More positions would not stay in the processor's cache from one column to the next.
+const MAX_SHARED_POSITIONS: usize = 64 << 10;
 
 /// Rows of a row group, in order: a range of them, or those of a range for which a filter is true. Plain data: a reader that pauses keeps
 /// what is left of it, and nothing else.
@@ -16,18 +21,24 @@ pub struct Selection {
     /// Over the whole row group.
     mask: Option<BooleanBuffer>,
     selected: usize,
+    /// The set bits of `mask` in `range`. All columns of a batch need them, and the first one finds them.
+    positions: OnceLock<Vec<u32>>,
 }
 
 impl Selection {
     /// All rows of a row group of so many.
     pub fn all(rows: usize) -> Self {
-        Self { range: 0..rows, mask: None, selected: rows }
+        Self { range: 0..rows, mask: None, selected: rows, positions: OnceLock::new() }
     }
 
     /// The rows for which a mask over all of them is true.
     pub fn matching(mask: BooleanBuffer) -> Self {
         let selected = mask.count_set_bits();
-        if selected == mask.len() { Self::all(selected) } else { Self { range: 0..mask.len(), mask: Some(mask), selected } }
+        if selected == mask.len() {
+            Self::all(selected)
+        } else {
+            Self { range: 0..mask.len(), mask: Some(mask), selected, positions: OnceLock::new() }
+        }
     }
 
     /// Single rows of a row group of so many.
@@ -58,6 +69,27 @@ impl Selection {
         self.mask.as_ref().map(|mask| mask.slice(self.range.start, self.range.len()))
     }
 
+    /// The selected rows among `rows`, which lie in its range, for a piece that begins with row `first`.
+    pub(crate) fn rows_of_piece(&self, rows: Range<usize>, first: usize) -> Rows {
+        let range = rows.start - first..rows.end - first;
+        let Some(mask) = &self.mask else { return Rows::Range(range) };
+        let part = mask.slice(rows.start, rows.len());
+        if self.selected > MAX_SHARED_POSITIONS || u32::try_from(self.range.end).is_err() {
+            return Rows::new(range, Some(&part));
+        }
+        let all = self
+            .positions
+            .get_or_init(|| bits::positions(&bits::words_of(&mask.slice(self.range.start, self.range.len())), self.range.start));
+        let at = |end: usize| all.partition_point(|&row| (row as usize) < end);
+        match &all[at(rows.start)..at(rows.end)] {
+            [] => Rows::Range(0..0),
+            here if here.len() == range.len() => Rows::Range(range),
+            here => {
+                Rows::Masked { range, mask: part, positions: here.iter().map(|row| row.wrapping_sub(first as u32)).collect() }
+            }
+        }
+    }
+
     /// Leaves out all but the first `rows` selected ones.
     pub fn truncate(&mut self, rows: usize) {
         if rows < self.selected {
@@ -76,9 +108,10 @@ impl Selection {
             Some(mask) => bits::end_of_first(&mask.slice(self.range.start, self.range.len()), rows),
         };
         let end = self.range.start + len;
-        let front = Self { range: self.range.start..end, mask: self.mask.clone(), selected: rows };
+        let front = Self { range: self.range.start..end, mask: self.mask.clone(), selected: rows, positions: OnceLock::new() };
         self.range.start = end;
         self.selected -= rows;
+        self.positions.take();
         front
     }
 

@@ -13,6 +13,16 @@ use crate::lane::{Lane, each_lane};
 const BLOCK_VALUES: usize = 1024;
 /// The order of a block's groups of 16 values, among the rows of its table.
 const GROUP_ORDER: [u8; 8] = [0, 4, 2, 6, 1, 5, 3, 7];
+/// For each group of a block, the row of the table that would begin with it.
+static TABLE_ROWS: [u8; BLOCK_VALUES / 16] = {
+    let mut rows = [0; BLOCK_VALUES / 16];
+    let mut group = 0;
+    while group < rows.len() {
+        rows[group] = GROUP_ORDER[group % 8] * 8 + (group / 8) as u8;
+        group += 1;
+    }
+    rows
+};
 
 /// A buffer of unsigned integers.
 pub(super) enum Words {
@@ -97,7 +107,7 @@ impl Packed {
 #[inline(always)]
 fn locate<W: Lane>(width: usize, row: usize) -> (usize, usize, usize) {
     let segment = row % BLOCK_VALUES - row % (BLOCK_VALUES / W::BITS);
-    let table_row = usize::from(GROUP_ORDER[segment % 128 / 16]) * 8 + segment / 128;
+    let table_row = usize::from(TABLE_ROWS[segment / 16]);
     let bit = (row / BLOCK_VALUES * W::BITS).wrapping_add(table_row).wrapping_mul(width);
     (bit / W::BITS, bit.wrapping_add(width).wrapping_sub(1) / W::BITS, bit % W::BITS)
 }

@@ -37,6 +37,10 @@ const SECONDS_PER_DAY: u64 = 86_400;
 
 pub(super) fn layout(array: &ArrayRef, data_type: &DataType) -> Option<Layout> {
     if let Some(dict) = array.as_opt::<Dict>() {
+        // All values may be decoded at once, so damaged bytes must not claim any number of them.
+        if dict.values().len() > array.len() {
+            return None;
+        }
         let codes = Numbers::new(tree(dict.codes())?, Nulls::of(dict.codes())?, &DataType::UInt64);
         return Some(Layout::Dictionary(Box::new(Dictionary { codes, values: Decoder::new(dict.values().clone(), data_type) })));
     }

@@ -16,7 +16,7 @@ use super::*;
 fn arrays(rows: usize) -> Vec<ArrayRef> {
     use DataType::*;
     let sparse = |row: usize| row % 11 != 3;
-    let numbers: ArrayRef = Arc::new((0..rows).map(|row| sparse(row).then_some((row * 7 % 113) as i64)).collect::<Int64Array>());
+    let numbers: ArrayRef = Arc::new((0..rows).map(|row| sparse(row).then_some((row * 7 % 29) as i64)).collect::<Int64Array>());
     let sorted: ArrayRef = Arc::new((0..rows as i64).map(|row| row / 50 * 1_000_000_007).collect::<Int64Array>());
     let texts: ArrayRef = Arc::new(
         (0..rows).map(|row| sparse(row).then(|| format!("a comment of no. {}", row * row % 9_973))).collect::<StringArray>(),
