@@ -1,5 +1,8 @@
 //! Statistics of a table's objects, as [`TableInfo`](flightcache_proto::action::TableInfo) carries them.
 
+mod distinct;
+
+use std::collections::HashMap;
 use std::io::Cursor;
 use std::sync::Arc;
 
@@ -10,14 +13,20 @@ use arrow::ipc::writer::StreamWriter;
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, DataFusionError, Result, ScalarValue, Statistics, internal_err};
 
+pub(crate) use self::distinct::merge_distinct_counts;
+pub use self::distinct::{DistinctCount, values_between};
+
 /// Columns for each of the table's.
 const FIGURES: usize = 5;
 const MIN_IS_EXACT: u8 = 1;
 const MAX_IS_EXACT: u8 = 2;
+/// The metadata of each column's first field has the estimated distinct values under this key: a number or nothing for each object, with commas
+/// between. Released readers refuse further columns, and ignore metadata.
+const DISTINCT: &str = "distinct";
 
 /// Writes the columns' statistics of objects, each of which has one for each column of the table.
 pub fn write(table: &Schema, objects: &[Statistics]) -> Result<Vec<u8>> {
-    let mut fields = Vec::new();
+    let mut fields: Vec<Field> = Vec::new();
     let mut columns: Vec<ArrayRef> = Vec::new();
     for (number, field) in table.fields().iter().enumerate() {
         let of_column = || objects.iter().map(|object| &object.column_statistics[number]);
@@ -39,6 +48,9 @@ pub fn write(table: &Schema, objects: &[Statistics]) -> Result<Vec<u8>> {
             fields.push(Field::new(format!("{number}.{what}"), column.data_type().clone(), true));
             columns.push(column);
         }
+        let distinct = of_column().map(|column| column.distinct_count.get_value().map(usize::to_string).unwrap_or_default());
+        let distinct = distinct.collect::<Vec<_>>().join(",");
+        fields[FIGURES * number].set_metadata(HashMap::from([(DISTINCT.to_owned(), distinct)]));
     }
     let options = RecordBatchOptions::new().with_row_count(Some(objects.len()));
     let batch = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?;
@@ -98,6 +110,11 @@ fn read_batch(table: &Schema, batch: &RecordBatch) -> Result<Vec<Statistics>> {
     if batch.num_columns() != figures * table.fields().len() {
         return internal_err!("statistics of {} columns for a table of {}", batch.num_columns(), table.fields().len());
     }
+    let distinct_counts = |field: &Arc<Field>| {
+        let counts = field.metadata().get(DISTINCT).into_iter().flat_map(|counts| counts.split(','));
+        counts.take(batch.num_rows()).map(|count| count.parse().map_or(Precision::Absent, Precision::Inexact)).collect()
+    };
+    let distinct: Vec<Vec<Precision<usize>>> = batch.schema_ref().fields().iter().step_by(figures).map(distinct_counts).collect();
     (0..batch.num_rows())
         .map(|row| {
             let columns = table.fields().iter().enumerate().map(|(number, field)| {
@@ -123,7 +140,9 @@ fn read_batch(table: &Schema, batch: &RecordBatch) -> Result<Vec<Statistics>> {
                 let is_of_width = field.data_type().primitive_width().is_some();
                 let byte_size = bytes.first().map_or(Precision::Absent, |bytes| count(bytes, is_of_width));
                 let (min_value, max_value) = (bound(min, MIN_IS_EXACT)?, bound(max, MAX_IS_EXACT)?);
-                Ok(ColumnStatistics { null_count, min_value, max_value, byte_size, ..ColumnStatistics::new_unknown() })
+                let distinct_count = distinct[number].get(row).copied().unwrap_or_default();
+                let unknown = ColumnStatistics::new_unknown();
+                Ok(ColumnStatistics { null_count, max_value, min_value, distinct_count, byte_size, ..unknown })
             });
             let column_statistics = columns.collect::<Result<_>>()?;
             Ok(Statistics { num_rows: Precision::Absent, total_byte_size: Precision::Absent, column_statistics })
@@ -154,6 +173,7 @@ mod tests {
             null_count: Precision::Exact(3),
             min_value: Precision::Exact(ScalarValue::Int64(Some(-5))),
             max_value: Precision::Inexact(ScalarValue::Int64(Some(7))),
+            distinct_count: Precision::Inexact(6),
             byte_size: Precision::Exact(80),
             ..ColumnStatistics::new_unknown()
         };

@@ -36,6 +36,8 @@ pub struct CachedTable {
     /// What was last known of it.
     known: Mutex<Arc<TableSnapshot>>,
     statements: Arc<StatementSnapshots>,
+    /// Of [`Self::described_for`]: the filters for which `known` has the objects.
+    described_filters: Option<Vec<Arc<dyn PhysicalExpr>>>,
 }
 
 impl CachedTable {
@@ -49,6 +51,7 @@ impl CachedTable {
             sorted_by: Vec::new(),
             known: Mutex::new(known),
             statements: Arc::default(),
+            described_filters: None,
         })
     }
 
@@ -62,7 +65,16 @@ impl CachedTable {
             sorted_by: orders,
             known: Mutex::new(self.known()),
             statements: Arc::clone(&self.statements),
+            described_filters: None,
         }
+    }
+
+    /// The table for one scan of the statement that `state` plans. Its statistics are those of the objects that the scan may read, even if this
+    /// table was opened without objects. The scan reads those objects and does not look them up again, so use it for no other statement.
+    pub async fn described_for(&self, state: &dyn Session, columns: Option<&Vec<usize>>, filters: &[Expr]) -> Result<Self> {
+        let filters = self.physical_filters(state, filters)?;
+        let known = Mutex::new(self.snapshot(state, columns, &filters).await?);
+        Ok(Self { known, described_filters: Some(filters), ..self.sorted_by(self.sorted_by.clone()) })
     }
 
     /// A scan of all columns, for a caller that moves `filters` and a projection to `columns` into it. Until then it applies neither: they only
@@ -76,15 +88,16 @@ impl CachedTable {
         self.plan(state, columns, filters, None, None).await
     }
 
-    /// A scan that returns `projection`, of the objects as they are now for a reader of `columns` and `filters`.
-    async fn plan(
+    /// The objects as they are now, for a reader of `columns` and `filters`.
+    async fn snapshot(
         &self,
         state: &dyn Session,
         columns: Option<&Vec<usize>>,
         filters: &[Arc<dyn PhysicalExpr>],
-        projection: Option<&Vec<usize>>,
-        limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
+    ) -> Result<Arc<TableSnapshot>> {
+        if self.described_filters.as_deref() == Some(filters) {
+            return Ok(self.known());
+        }
         let pinned = self.statements.pinned(state);
         let now = Arc::new(self.known().for_scan(&self.cache, pinned.as_deref(), columns, filters).await?);
         if now.schema.fields() != self.schema.fields() {
@@ -98,6 +111,19 @@ impl CachedTable {
         if filters.is_empty() && now.pinned.is_none() {
             *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&now);
         }
+        Ok(now)
+    }
+
+    /// A scan that returns `projection`, of the objects as they are now for a reader of `columns` and `filters`.
+    async fn plan(
+        &self,
+        state: &dyn Session,
+        columns: Option<&Vec<usize>>,
+        filters: &[Arc<dyn PhysicalExpr>],
+        projection: Option<&Vec<usize>>,
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let now = self.snapshot(state, columns, filters).await?;
         // Of objects without rows there is nothing to read, and no order to be known.
         let has_rows = |object: &TableObject| object.row_groups.iter().any(|(rows, _)| *rows > 0);
         let may_pass = now.may_pass(filters);
@@ -148,6 +174,12 @@ impl CachedTable {
         files.split_files(partitions)
     }
 
+    /// What cannot be evaluated here is left out, and evaluated above the scan.
+    fn physical_filters(&self, state: &dyn Session, filters: &[Expr]) -> Result<Vec<Arc<dyn PhysicalExpr>>> {
+        let schema = DFSchema::try_from(Arc::clone(&self.schema))?;
+        Ok(filters.iter().filter_map(|filter| state.create_physical_expr(filter.clone(), &schema).ok()).collect())
+    }
+
     fn known(&self) -> Arc<TableSnapshot> {
         Arc::clone(&self.known.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -186,11 +218,7 @@ impl TableProvider for CachedTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let schema = DFSchema::try_from(Arc::clone(&self.schema))?;
-        // What cannot be evaluated here is evaluated where it can be.
-        let filters: Vec<_> =
-            filters.iter().filter_map(|filter| state.create_physical_expr(filter.clone(), &schema).ok()).collect();
-        self.plan(state, projection, &filters, projection, limit).await
+        self.plan(state, projection, &self.physical_filters(state, filters)?, projection, limit).await
     }
 }
 

@@ -1,15 +1,18 @@
-//! Tables for query planners: objects and row groups, and statistics from the footers (NULLs, minimum and maximum). Statistics are marked as
-//! exact only if the footers leave no doubt.
+//! Tables for query planners: objects and row groups, and statistics from the footers (NULLs, minimum, maximum, distinct values). Statistics are
+//! marked as exact only if the footers leave no doubt, and distinct values never are.
+
+mod dictionary;
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef};
+use arrow::array::{Array as _, ArrayRef, UInt64Array};
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, ScalarValue, Statistics};
 use flightcache_datafusion::schema;
+use flightcache_datafusion::statistics::{DistinctCount, values_between};
 use flightcache_proto::action::{Bounds, SortedBy, SourcesInfo, TableInfo, TableInfoPart, TableObject, TablePart};
-use flightcache_proto::{Error, Result, ScanRequest, Ticket, aggregation, predicate};
+use flightcache_proto::{Error, Result, ScanRequest, Ticket};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use parquet::basic::SortOrder;
@@ -59,8 +62,8 @@ impl Catalog {
     pub fn sources_info(&self, caller: &Caller) -> SourcesInfo {
         SourcesInfo {
             sources: self.sources().iter().flat_map(|source| caller.readable_within(source.root())).collect(),
-            predicate_version: predicate::VERSION,
-            aggregation_version: aggregation::VERSION,
+            predicate_version: self.predicate_version(),
+            aggregation_version: self.aggregation_version(),
             ..SourcesInfo::default()
         }
     }
@@ -99,44 +102,45 @@ impl Catalog {
         what: Described,
         meter: &Arc<ScanMeter>,
     ) -> Result<(TableInfo, TableParts)> {
-        let table = TableInfo {
-            predicate_version: predicate::VERSION,
-            aggregation_version: aggregation::VERSION,
-            spans_objects: true,
-            ..TableInfo::default()
-        };
-        let all = ScanRequest::new(open.table().definition().to_string());
+        if matches!(what, Described::Schema) {
+            let (header, schema) = open.schema().await?;
+            let statistics = write_statistics(&open.table().definition().to_string(), &schema, &[])?;
+            let table = TableInfo { schema: schema::write_with_header(&header, &schema), statistics, ..self.empty_table() };
+            return Ok((table, futures::stream::empty().boxed()));
+        }
         let started = std::time::Instant::now();
-        let plan = match what {
-            Described::Schema => {
-                let (header, schema) = open.schema().await?;
-                let statistics = write_statistics(&all.url, &schema, &[])?;
-                return Ok((
-                    TableInfo { schema: schema::write_with_header(&header, &schema), statistics, ..table },
-                    futures::stream::empty().boxed(),
-                ));
-            }
-            Described::Objects(limit) => {
-                self.plan_table(open, &Ticket::Scan(ScanRequest { limit, ..all }), Purpose::Describe).await?
-            }
+        let plan = self.plan_to_describe(open, what).await?;
+        self.count_plan(&plan, started, meter);
+        self.describe_plan(&plan, meter).await
+    }
+
+    /// A plan of the objects that are to be described; of all, if only the schema is.
+    pub(super) async fn plan_to_describe(self: &Arc<Self>, open: &OpenTable, what: Described) -> Result<Arc<ScanPlan>> {
+        let all = ScanRequest::new(open.table().definition().to_string());
+        let request = match what {
+            Described::Schema => all,
+            Described::Objects(limit) => ScanRequest { limit, ..all },
             Described::Matching(predicate) => {
                 // All objects are described once for all filters, unless that would open files in vain, or fail.
-                let of_all = if open.table().definition().is_declared() || open.table().is_versioned() {
-                    None
-                } else {
-                    self.plan_table(open, &Ticket::Scan(all.clone()), Purpose::Describe).await.ok()
-                };
-                match of_all {
-                    Some(plan) => plan,
-                    None => {
-                        self.plan_table(open, &Ticket::Scan(ScanRequest { predicate: Some(predicate), ..all }), Purpose::Describe)
-                            .await?
-                    }
+                if !open.table().definition().is_declared()
+                    && !open.table().is_versioned()
+                    && let Ok(plan) = self.plan_table(open, &Ticket::Scan(all.clone()), Purpose::Describe).await
+                {
+                    return Ok(plan);
                 }
+                ScanRequest { predicate: Some(predicate), ..all }
             }
         };
-        self.count_plan(&plan, started, meter);
-        let mut parts = Arc::clone(self).described(Arc::clone(&plan), Arc::clone(meter)).boxed();
+        self.plan_table(open, &Ticket::Scan(request), Purpose::Describe).await
+    }
+
+    /// Describes the objects of a plan as a table.
+    pub(super) async fn describe_plan(
+        self: &Arc<Self>,
+        plan: &Arc<ScanPlan>,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<(TableInfo, TableParts)> {
+        let mut parts = Arc::clone(self).described(Arc::clone(plan), Arc::clone(meter)).boxed();
         let first = parts.try_next().await?.unwrap_or_default();
         let table = TableInfo {
             schema: plan.ticket_schema().to_vec(),
@@ -144,13 +148,22 @@ impl Catalog {
             objects: first.objects,
             objects_total: plan.objects.len() as u64,
             statistics: first.statistics,
-            ..table
+            ..self.empty_table()
         };
         Ok((table, parts))
     }
 
+    fn empty_table(&self) -> TableInfo {
+        TableInfo {
+            predicate_version: self.predicate_version(),
+            aggregation_version: self.aggregation_version(),
+            spans_objects: true,
+            ..TableInfo::default()
+        }
+    }
+
     /// Describes the objects of a plan, some at a time. There is at least one part, even if there are no objects.
-    fn described(
+    pub(super) fn described(
         self: Arc<Self>,
         plan: Arc<ScanPlan>,
         meter: Arc<ScanMeter>,
@@ -190,7 +203,7 @@ impl Catalog {
             statistics.push(described.statistics());
             // Estimated: a URL, each row group's rows, bytes and offset, and each column's bounds and counts.
             bytes +=
-                256 + object.footer.object.url().len() + 32 * footer.metadata.num_row_groups() + 112 * plan.table.fields().len();
+                256 + object.footer.object.url().len() + 32 * footer.metadata.num_row_groups() + 120 * plan.table.fields().len();
             if bytes >= PART_BYTES {
                 break;
             }
@@ -334,10 +347,11 @@ impl<'a> ObjectDescription<'a> {
                 null_count: Precision::Exact(if value.is_null() { rows } else { 0 }),
                 min_value: Precision::Exact(value.clone()),
                 max_value: Precision::Exact(value.clone()),
+                distinct_count: Precision::Inexact(usize::from(!value.is_null())),
                 ..ColumnStatistics::new_unknown()
             },
             ColumnSource::File(column) | ColumnSource::Converted(column, _) => {
-                let known = self.of_chunks(source).with_byte_size(self.uncompressed(*column));
+                let known = self.of_chunks(source, *column).with_byte_size(self.uncompressed(*column));
                 // The footer counts deleted rows too.
                 if self.object.deleted.is_some() { known.to_inexact() } else { known }
             }
@@ -359,7 +373,7 @@ impl<'a> ObjectDescription<'a> {
         Precision::Inexact(bytes as usize)
     }
 
-    fn of_chunks(self, source: &ColumnSource) -> ColumnStatistics {
+    fn of_chunks(self, source: &ColumnSource, column: usize) -> ColumnStatistics {
         let groups: Vec<_> = self.groups().collect();
         let Some(nulls) = statistics::null_counts(self.footer, source, &groups) else { return ColumnStatistics::new_unknown() };
         let null_count = if nulls.null_count() == 0 {
@@ -368,7 +382,8 @@ impl<'a> ObjectDescription<'a> {
             Precision::Absent
         };
         let Some(bounds) = statistics::bounds(self.footer, source, &groups) else {
-            return ColumnStatistics { null_count, ..ColumnStatistics::new_unknown() };
+            let distinct_count = self.distinct_count(column, &nulls, None).estimate(&Precision::Absent, &Precision::Absent);
+            return ColumnStatistics { null_count, distinct_count, ..ColumnStatistics::new_unknown() };
         };
         let fold = |values: &ArrayRef, is_exact: bool, better: Ordering| {
             // Row groups of nothing but NULLs have no least value, and need none.
@@ -386,11 +401,25 @@ impl<'a> ObjectDescription<'a> {
                 .reduce(|best, value| if value.partial_cmp(&best) == Some(better) { value } else { best });
             best.map_or(Precision::Absent, if is_exact { Precision::Exact } else { Precision::Inexact })
         };
-        ColumnStatistics {
-            null_count,
-            min_value: fold(&bounds.least, bounds.is_least_exact, Ordering::Less),
-            max_value: fold(&bounds.greatest, bounds.is_greatest_exact, Ordering::Greater),
-            ..ColumnStatistics::new_unknown()
+        let min_value = fold(&bounds.least, bounds.is_least_exact, Ordering::Less);
+        let max_value = fold(&bounds.greatest, bounds.is_greatest_exact, Ordering::Greater);
+        let distinct_count = self.distinct_count(column, &nulls, Some(&bounds)).estimate(&min_value, &max_value);
+        ColumnStatistics { null_count, max_value, min_value, distinct_count, ..ColumnStatistics::new_unknown() }
+    }
+
+    /// Adds up the chunks of a file's column. `nulls` and `bounds` have a value for each of [`Self::groups`].
+    fn distinct_count(self, column: usize, nulls: &UInt64Array, bounds: Option<&statistics::ColumnBounds>) -> DistinctCount {
+        let leaves = self.footer.leaves(column);
+        let is_plain = leaves.len() == 1 && !self.footer.schema.field(column).data_type().is_nested();
+        let mut count = DistinctCount::default();
+        for (at, (group, nulls)) in self.groups().zip(nulls).enumerate() {
+            let values = group.num_rows().unsigned_abs().saturating_sub(nulls.unwrap_or(0));
+            let bound = |bounds: &ArrayRef| ScalarValue::try_from_array(bounds, at).ok().filter(|value| !value.is_null());
+            let range = bounds.and_then(|bounds| bound(&bounds.least).zip(bound(&bounds.greatest)));
+            let possible = range.as_ref().and_then(|(min, max)| values_between(min, max));
+            let distinct = is_plain.then(|| dictionary::distinct_values(group.column(leaves.start), values, possible));
+            count.add(values, distinct.flatten(), range);
         }
+        count
     }
 }

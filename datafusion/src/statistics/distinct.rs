@@ -1,0 +1,159 @@
+//! The distinct values of a column, estimated from those of its parts: row groups, or objects.
+
+use datafusion::common::stats::Precision;
+use datafusion::common::{ScalarValue, Statistics};
+
+/// A part with so many distinct values for each row is taken as unique. The counts of parts are estimates too.
+const UNIQUE: f64 = 0.9;
+/// Steps of the bisection: they fix a number up to 2⁶⁴ to within a millionth.
+const STEPS: usize = 26;
+
+/// Adds up the parts of a column, in their order.
+///
+/// 1. A part whose range does not overlap that of the part before it has new values, and begins a new *run*.
+/// 2. The parts of a run are random samples of the same values. How often a part repeats its values tells how many there are.
+///
+/// Ten row groups of 100,000 rows with 63,000 distinct values each thus have 630,000 if they are sorted, and otherwise 100,000.
+#[derive(Debug, Default)]
+pub struct DistinctCount {
+    parts: f64,
+    runs: f64,
+    /// Sums over the parts.
+    values: f64,
+    distinct: f64,
+    /// The sum of each part's distinct values times its values, and of its values squared: large parts say more.
+    weighted: [f64; 2],
+    largest: f64,
+    last_bounds: Option<(ScalarValue, ScalarValue)>,
+    is_unknown: bool,
+}
+
+impl DistinctCount {
+    /// Adds a part with `values` that are not NULL.
+    pub fn add(&mut self, values: u64, distinct: Option<u64>, bounds: Option<(ScalarValue, ScalarValue)>) {
+        if values == 0 {
+            return;
+        }
+        let Some(distinct) = distinct else {
+            self.is_unknown = true;
+            return;
+        };
+        let is_apart = bounds.as_ref().zip(self.last_bounds.as_ref()).is_some_and(|(this, last)| {
+            // Sorted parts may share the value at which they meet.
+            this != last && (this.0 >= last.1 || this.1 <= last.0)
+        });
+        self.runs += f64::from(is_apart || self.parts == 0.0);
+        self.last_bounds = bounds;
+        let distinct = distinct.clamp(1, values) as f64;
+        let values = values as f64;
+        self.parts += 1.0;
+        self.values += values;
+        self.distinct += distinct;
+        self.weighted[0] += distinct * values;
+        self.weighted[1] += values * values;
+        self.largest = self.largest.max(distinct);
+    }
+
+    /// The estimate for a column with these bounds. It is absent if a part has no count.
+    pub fn estimate(&self, min: &Precision<ScalarValue>, max: &Precision<ScalarValue>) -> Precision<usize> {
+        if self.is_unknown {
+            return Precision::Absent;
+        }
+        let [distinct, values] = self.weighted.map(|sum| sum / self.values.max(1.0));
+        let estimate = if self.runs >= self.parts || distinct >= UNIQUE * values {
+            self.distinct
+        } else {
+            let of_run = drawn(population(distinct, values), self.values / self.runs);
+            (of_run * self.runs).clamp(self.largest, self.distinct)
+        };
+        let possible = min.get_value().zip(max.get_value()).and_then(|(min, max)| values_between(min, max));
+        Precision::Inexact((estimate.round() as u64).min(possible.unwrap_or(u64::MAX)) as usize)
+    }
+}
+
+/// How many integers, dates or decimals lie between two, both included. For other types, 1 if the two are equal.
+pub fn values_between(min: &ScalarValue, max: &ScalarValue) -> Option<u64> {
+    let distance = match (min, max) {
+        _ if min == max => 0,
+        (ScalarValue::Date32(Some(min)), ScalarValue::Date32(Some(max))) => u64::from(max.abs_diff(*min)),
+        (ScalarValue::Decimal128(Some(min), ..), ScalarValue::Decimal128(Some(max), ..)) => max.abs_diff(*min).try_into().ok()?,
+        _ if min.data_type().is_integer() => max.distance_u64(min)?,
+        _ => return None,
+    };
+    distance.checked_add(1)
+}
+
+/// Sets a table's distinct counts from those of its objects. Its bounds are merged already.
+pub(crate) fn merge_distinct_counts(table: &mut Statistics, objects: &[&Statistics]) {
+    for (at, column) in table.column_statistics.iter_mut().enumerate() {
+        let mut count = DistinctCount::default();
+        for object in objects {
+            let Some(part) = object.column_statistics.get(at) else { continue };
+            let rows = object.num_rows.get_value().copied().unwrap_or(0);
+            let values = rows.saturating_sub(part.null_count.get_value().copied().unwrap_or(0));
+            let bounds = part.min_value.get_value().cloned().zip(part.max_value.get_value().cloned());
+            count.add(values as u64, part.distinct_count.get_value().map(|&distinct| distinct as u64), bounds);
+            if count.is_unknown {
+                break;
+            }
+        }
+        column.distinct_count = count.estimate(&column.min_value, &column.max_value);
+    }
+}
+
+/// The distinct values among `draws` from `population` values that are equally likely.
+fn drawn(population: f64, draws: f64) -> f64 {
+    population * -(-draws / population).exp_m1()
+}
+
+/// The inverse of [`drawn`].
+fn population(distinct: f64, draws: f64) -> f64 {
+    let mut low = distinct;
+    let mut high = u64::MAX as f64;
+    for _ in 0..STEPS {
+        let middle = (low * high).sqrt();
+        if drawn(middle, draws) < distinct {
+            low = middle;
+        } else {
+            high = middle;
+        }
+    }
+    high
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Of ten parts of 100,000 values, whose bounds `bounds` gives by their number.
+    fn estimate(distinct: u64, bounds: impl Fn(i64) -> (i64, i64)) -> usize {
+        let mut count = DistinctCount::default();
+        for (min, max) in (0..10).map(&bounds) {
+            count.add(100_000, Some(distinct), Some((min.into(), max.into())));
+        }
+        let [min, max] = [bounds(0).0, bounds(9).1].map(|bound| Precision::Exact(bound.into()));
+        let Precision::Inexact(estimate) = count.estimate(&min, &max) else { panic!("no inexact estimate") };
+        estimate
+    }
+
+    #[test]
+    fn parts_add_up_as_their_ranges_and_repeats_say() {
+        let wide = |_| (0, i64::MAX);
+        assert_eq!(estimate(63_000, |part| (part * 1_000_000, (part + 1) * 1_000_000)), 630_000, "sorted");
+        assert_eq!(estimate(63_212, wide).div_ceil(1_000), 100, "samples of 100,000 values");
+        assert_eq!(estimate(7, wide), 7, "every part has all values");
+        assert_eq!(estimate(100_000, wide), 1_000_000, "unique");
+        assert_eq!(estimate(100_000, |_| (1, 200_000)), 200_000, "no more than the range has");
+        assert_eq!(estimate(1, |part| (part / 5 * 100, part / 5 * 100)), 2, "partition values");
+    }
+
+    #[test]
+    fn a_part_without_a_count_makes_all_unknown_unless_it_is_empty() {
+        let mut count = DistinctCount::default();
+        count.add(10, Some(3), None);
+        count.add(0, None, None);
+        assert_eq!(count.estimate(&Precision::Absent, &Precision::Absent), Precision::Inexact(3));
+        count.add(1, None, None);
+        assert_eq!(count.estimate(&Precision::Absent, &Precision::Absent), Precision::Absent);
+    }
+}

@@ -1,0 +1,213 @@
+//! Chooses each join's build side, whether its inputs are partitioned by key, and whether it spills.
+//!
+//! `DataFusion` would choose both from the statistics of physical operators, which lose track after a few joins. So the query planner puts a
+//! [`JoinChoice`] above each logical join, and applies it to the operator that `DataFusion` makes of that join. `EXPLAIN` shows the choices with
+//! their estimates.
+
+use std::fmt;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::catalog::Session;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{DFSchemaRef, JoinType, Result, internal_err};
+use datafusion::execution::context::QueryPlanner;
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::logical_expr::{Expr, Extension, Join, LogicalPlan, UserDefinedLogicalNode, UserDefinedLogicalNodeCore};
+use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, PartitionMode};
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
+use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
+
+use super::estimate::Estimate;
+use super::join_order::build_cost;
+use super::repeated::RepeatedPlans;
+use crate::sql::memory::{JoinBudget, hash_table_bytes, sort_merge_join};
+
+/// `ReorderJoins` has chosen an inner join's build side with key filters in mind. That stands unless the other side is this much cheaper.
+const INNER_SWAP_FACTOR: f64 = 3.0;
+/// One thread builds a table of fewer rows in a few milliseconds.
+const MIN_PARTITIONED_ROWS: f64 = 250_000.0;
+/// A shared table's rows become one batch, whose strings have 32-bit offsets.
+const MAX_SHARED_BYTES: f64 = (512 << 20) as f64;
+/// In a cluster, a build side of this size is always sent to all nodes.
+const MIN_BROADCAST_BYTES: f64 = (1 << 20) as f64;
+/// A larger one is, up to this size, if the probe side that then stays in place is [`BROADCAST_FACTOR`] times as large.
+const MAX_BROADCAST_BYTES: f64 = (16 << 20) as f64;
+const BROADCAST_FACTOR: f64 = 8.0;
+
+/// `DataFusion`'s physical planner, with the joins' build sides and partition modes chosen by [`Estimate`]s.
+#[derive(Debug)]
+pub(super) struct JoinPlanner {
+    pub(super) is_cluster: bool,
+}
+
+#[async_trait]
+impl QueryPlanner for JoinPlanner {
+    async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
+        if !super::has_join(plan)? {
+            return DefaultPhysicalPlanner::default().create_physical_plan(plan, session).await;
+        }
+        // Shared rows stay in one process, and in memory.
+        let may_share = !self.is_cluster && session.config_options().optimizer.prefer_hash_join;
+        let repeated = if may_share { RepeatedPlans::of(plan)? } else { RepeatedPlans::default() };
+        let partitions = session.config().target_partitions();
+        let mut chooser = Chooser { is_cluster: self.is_cluster, partitions, table_bytes: Vec::new() };
+        let (chosen, _) = chooser.choose(repeated.mark(plan.clone())?.data)?;
+        let budget = JoinBudget::new(session.config(), chooser.table_bytes.into_iter().map(|bytes| bytes as f64));
+        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(ApplyChoices(budget)), Arc::new(repeated)]);
+        planner.create_physical_plan(&chosen, session).await
+    }
+}
+
+struct Chooser {
+    is_cluster: bool,
+    partitions: usize,
+    /// Of each choice so far.
+    table_bytes: Vec<u64>,
+}
+
+impl Chooser {
+    /// Returns the plan with a choice above each join, and its estimate.
+    fn choose(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Estimate)> {
+        let mut inputs = Vec::new();
+        let plan = plan.map_subqueries(|subquery| Ok(Transformed::yes(self.choose(subquery)?.0)))?.data;
+        let plan = plan.map_children(|input| {
+            let (input, estimate) = self.choose(input)?;
+            inputs.push(estimate);
+            Ok(Transformed::yes(input))
+        });
+        let plan = plan?.data;
+        let (LogicalPlan::Join(join), [left, right]) = (&plan, &inputs[..]) else {
+            let output = Estimate::of_node(&plan, inputs);
+            return Ok((plan, output));
+        };
+        let is_swapped = should_swap(join, left, right);
+        let (join_type, build, probe) =
+            if is_swapped { (join.join_type.swap(), right, left) } else { (join.join_type, left, right) };
+        let is_partitioned = !join.on.is_empty() && !join.null_aware && self.should_partition(join_type, build, probe);
+        let is_sized = build.is_known && !join.on.is_empty();
+        let table_bytes = if is_sized { hash_table_bytes(build.rows, build.bytes()) as u64 } else { 0 };
+        self.table_bytes.push(table_bytes);
+        let input_rows = [left.rows as u64, right.rows as u64];
+        let output = Estimate::of_node(&plan, inputs);
+        let choice = JoinChoice { join: plan, is_swapped, is_partitioned, table_bytes, input_rows, rows: output.rows as u64 };
+        Ok((LogicalPlan::Extension(Extension { node: Arc::new(choice) }), output))
+    }
+
+    fn should_partition(&self, join_type: JoinType, build: &Estimate, probe: &Estimate) -> bool {
+        if self.is_cluster {
+            // A join that returns build rows by themselves needs each of them on one node only.
+            let may_broadcast = matches!(
+                join_type,
+                JoinType::Inner | JoinType::Right | JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark
+            );
+            let worthwhile = if may_broadcast { probe.bytes() / BROADCAST_FACTOR } else { 0.0 };
+            return build.bytes() > worthwhile.clamp(MIN_BROADCAST_BYTES, MAX_BROADCAST_BYTES);
+        }
+        // One thread builds a shared table while the others wait. Partitioning spares that, and copies each row of both sides.
+        let idle = build.rows * self.partitions.saturating_sub(1) as f64;
+        build.bytes() > MAX_SHARED_BYTES || (build.rows > MIN_PARTITIONED_ROWS && idle > build.rows + probe.rows)
+    }
+}
+
+fn should_swap(join: &Join, left: &Estimate, right: &Estimate) -> bool {
+    let cost = |side: &Estimate| build_cost(side.rows, side.row_bytes());
+    let factor = if join.join_type == JoinType::Inner { INNER_SWAP_FACTOR } else { 1.0 };
+    !join.null_aware && cost(left) > factor * cost(right)
+}
+
+/// How the join below it runs.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Hash)]
+struct JoinChoice {
+    join: LogicalPlan,
+    /// The right input is the build side.
+    is_swapped: bool,
+    is_partitioned: bool,
+    /// Of the hash table with its rows. 0 if there is none, or a table below has no statistics.
+    table_bytes: u64,
+    input_rows: [u64; 2],
+    rows: u64,
+}
+
+impl JoinChoice {
+    fn apply(&self, plan: &Arc<dyn ExecutionPlan>, budget: JoinBudget) -> Result<Arc<dyn ExecutionPlan>> {
+        if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
+            // It drops the keys that were computed for the join.
+            let join = self.apply(projection.input(), budget)?;
+            return Arc::clone(plan).replace_children(vec![join], ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute));
+        }
+        if let Some(join) = plan.downcast_ref::<HashJoinExec>() {
+            if budget.spills(self.table_bytes as f64)
+                && let Some(merge) = sort_merge_join(join)?
+            {
+                return Ok(merge);
+            }
+            let mode = match join.partition_mode() {
+                PartitionMode::Auto if self.is_partitioned => PartitionMode::Partitioned,
+                PartitionMode::Auto => PartitionMode::CollectLeft,
+                required => *required,
+            };
+            return if self.is_swapped { join.swap_inputs(mode) } else { join.builder().with_partition_mode(mode).build_exec() };
+        }
+        match (self.is_swapped, plan.downcast_ref::<NestedLoopJoinExec>(), plan.downcast_ref::<CrossJoinExec>()) {
+            (true, Some(join), _) => join.swap_inputs(),
+            (true, _, Some(join)) => join.swap_inputs(),
+            // A sort-merge join has no build side.
+            _ => Ok(Arc::clone(plan)),
+        }
+    }
+}
+
+impl UserDefinedLogicalNodeCore for JoinChoice {
+    fn name(&self) -> &'static str {
+        "JoinChoice"
+    }
+
+    fn inputs(&self) -> Vec<&LogicalPlan> {
+        vec![&self.join]
+    }
+
+    fn schema(&self) -> &DFSchemaRef {
+        self.join.schema()
+    }
+
+    fn expressions(&self) -> Vec<Expr> {
+        Vec::new()
+    }
+
+    fn fmt_for_explain(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { input_rows: [left, right], rows, .. } = self;
+        let build = if self.is_swapped { "right" } else { "left" };
+        let partitioned = if self.is_partitioned { ", partitioned" } else { "" };
+        write!(f, "JoinChoice: build={build}{partitioned}, estimated rows: left={left}, right={right}, output={rows}")
+    }
+
+    fn with_exprs_and_inputs(&self, _: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<Self> {
+        match <[_; 1]>::try_from(inputs) {
+            Ok([join]) => Ok(Self { join, ..*self }),
+            Err(inputs) => internal_err!("{} inputs for the choice of one join", inputs.len()),
+        }
+    }
+}
+
+struct ApplyChoices(JoinBudget);
+
+#[async_trait]
+impl ExtensionPlanner for ApplyChoices {
+    async fn plan_extension(
+        &self,
+        _: &dyn PhysicalPlanner,
+        node: &dyn UserDefinedLogicalNode,
+        _: &[&LogicalPlan],
+        inputs: &[Arc<dyn ExecutionPlan>],
+        _: &dyn Session,
+        _: &PhysicalPlanningContext,
+    ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+        node.as_any()
+            .downcast_ref::<JoinChoice>()
+            .zip(inputs.first())
+            .map(|(choice, join)| choice.apply(join, self.0))
+            .transpose()
+    }
+}

@@ -1,0 +1,166 @@
+//! The selectivity of predicates.
+//!
+//! Conjuncts apply one after the other, and each narrows its column. So `d >= 10 AND d < 20` is one range, and a conjunct that is repeated or
+//! implied counts once.
+
+use datafusion::common::ScalarValue;
+use datafusion::logical_expr::utils::{iter_conjunction, split_binary};
+use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
+
+use super::values::number;
+use super::{Estimate, Values, key_domains};
+
+/// Of a predicate of which nothing is known.
+const DEFAULT: f64 = 0.25;
+/// Of `<` or `>` between two columns.
+const COLUMN_COMPARISON: f64 = 0.5;
+/// Of a pattern that a string matches.
+const PATTERN: f64 = 0.1;
+/// Of an equality with a column whose distinct values were not counted, at least.
+const UNCOUNTED_EQUALITY: f64 = 0.01;
+
+impl Estimate {
+    /// The fraction of the rows that a predicate is true for.
+    pub(in crate::sql) fn selectivity(&self, predicate: &Expr) -> f64 {
+        self.clone().narrow(predicate)
+    }
+
+    pub(super) fn filter(&mut self, predicate: &Expr) {
+        let before = self.columns.clone();
+        let fraction = self.narrow(predicate);
+        for (column, before) in self.columns.iter_mut().zip(before) {
+            // What the column's own conjuncts leave is sampled by the others.
+            let own = column.domain / before.domain;
+            column.sample(self.rows * own, fraction / own);
+        }
+        self.rows = (self.rows * fraction).max(1.0);
+    }
+
+    /// Returns a predicate's selectivity, and narrows the columns that it compares with constants.
+    fn narrow(&mut self, predicate: &Expr) -> f64 {
+        iter_conjunction(predicate).map(|conjunct| self.narrow_by_conjunct(conjunct).clamp(0.0, 1.0)).product()
+    }
+
+    fn narrow_by_conjunct(&mut self, conjunct: &Expr) -> f64 {
+        match conjunct {
+            Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }) => self.any_of(&split_binary(conjunct, Operator::Or)),
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) => match (is_constant(left), is_constant(right), op.swap()) {
+                (false, true, _) => self.compare(left, *op, right),
+                (true, false, Some(op)) => self.compare(right, op, left),
+                _ => self.compare_columns(left, *op, right),
+            },
+            Expr::Between(between) if !between.negated => {
+                self.compare(&between.expr, Operator::GtEq, &between.low)
+                    * self.compare(&between.expr, Operator::LtEq, &between.high)
+            }
+            Expr::InList(list) if list.negated => 1.0 - self.clone().one_of(&list.expr, list.list.len(), None).min(1.0 - PATTERN),
+            Expr::InList(list) => self.one_of(&list.expr, list.list.len(), None),
+            Expr::Like(like) | Expr::SimilarTo(like) if like.negated => 1.0 - PATTERN,
+            Expr::Like(_) | Expr::SimilarTo(_) => PATTERN,
+            // Outer joins and functions make NULLs that no statistics count.
+            Expr::IsNull(inner) => self.values(inner).nulls.max(UNCOUNTED_EQUALITY),
+            Expr::IsNotNull(inner) => {
+                let values = self.values(inner);
+                self.set(inner, Values { nulls: 0.0, ..values });
+                1.0 - values.nulls
+            }
+            Expr::Not(inner) | Expr::IsFalse(inner) | Expr::IsNotTrue(inner) => (1.0 - self.selectivity(inner)).max(PATTERN),
+            Expr::IsTrue(inner) => self.narrow(inner),
+            Expr::Literal(value, _) => f64::from(*value == ScalarValue::Boolean(Some(true))),
+            Expr::Column(_) => 0.5,
+            _ => DEFAULT,
+        }
+    }
+
+    /// Branches that all narrow one column are taken as disjoint, others as independent.
+    fn any_of(&mut self, branches: &[&Expr]) -> f64 {
+        let mut sum = 0.0;
+        let mut none = 1.0;
+        let mut merged: Option<Vec<Values>> = None;
+        for branch in branches {
+            let mut narrowed = self.clone();
+            let fraction = narrowed.narrow(branch);
+            sum += fraction;
+            none *= 1.0 - fraction;
+            let Some(merged) = &mut merged else {
+                merged = Some(narrowed.columns);
+                continue;
+            };
+            for (all, one) in merged.iter_mut().zip(narrowed.columns) {
+                *all = Values { distinct: all.distinct + one.distinct, domain: all.domain + one.domain, ..all.union(one) };
+            }
+        }
+        let mut are_disjoint = false;
+        for (column, merged) in self.columns.iter_mut().zip(merged.unwrap_or_default()) {
+            are_disjoint |= merged.domain <= column.domain;
+            if merged.domain < column.domain {
+                *column = Values { distinct: merged.distinct.min(column.distinct), ..merged };
+            }
+        }
+        if are_disjoint { sum } else { 1.0 - none }
+    }
+
+    fn compare(&mut self, expr: &Expr, op: Operator, constant: &Expr) -> f64 {
+        let value = constant.as_literal().and_then(number);
+        let values = self.values(expr);
+        let (low, high) = match (op, value) {
+            (Operator::Eq | Operator::IsNotDistinctFrom, _) => return self.one_of(expr, 1, value),
+            (Operator::NotEq | Operator::IsDistinctFrom, _) => {
+                return (1.0 - values.nulls) * (1.0 - 1.0 / values.domain.max(2.0));
+            }
+            (Operator::RegexMatch | Operator::RegexIMatch, _) => return PATTERN,
+            (Operator::RegexNotMatch | Operator::RegexNotIMatch, _) => return 1.0 - PATTERN,
+            (Operator::Lt, Some(value)) => (f64::MIN, value - values.step()),
+            (Operator::LtEq, Some(value)) => (f64::MIN, value),
+            (Operator::Gt, Some(value)) => (value + values.step(), f64::MAX),
+            (Operator::GtEq, Some(value)) => (value, f64::MAX),
+            _ => return DEFAULT,
+        };
+        let Some((min, max)) = values.range else { return DEFAULT };
+        let fraction = values.fraction_within(low, high);
+        let range = Some((low.clamp(min, max), high.clamp(min, max)));
+        let distinct = (values.distinct * fraction).max(1.0);
+        self.set(expr, Values { distinct, domain: (values.domain * fraction).max(1.0), range, nulls: 0.0, ..values });
+        fraction * (1.0 - values.nulls)
+    }
+
+    /// The expression equals one of `count` constants. `value` is the only one, if it is a number.
+    fn one_of(&mut self, expr: &Expr, count: usize, value: Option<f64>) -> f64 {
+        let values = self.values(expr);
+        let count = (count as f64).clamp(1.0, values.domain);
+        // Integers without a count have their range as a close bound.
+        let least = if values.is_counted || values.range.is_some() { 0.0 } else { UNCOUNTED_EQUALITY };
+        let range = value.map(|value| (value, value)).or(values.range);
+        self.set(
+            expr,
+            Values { distinct: values.distinct.min(count), domain: count, is_counted: true, range, nulls: 0.0, ..values },
+        );
+        (count * (1.0 / values.domain).max(least)).min(1.0) * (1.0 - values.nulls)
+    }
+
+    fn compare_columns(&self, left: &Expr, op: Operator, right: &Expr) -> f64 {
+        let equal = || 1.0 / key_domains(&[self.values(left), self.values(right)]).into_iter().fold(1.0, f64::max);
+        match op {
+            Operator::Eq | Operator::IsNotDistinctFrom => equal(),
+            Operator::NotEq | Operator::IsDistinctFrom => (1.0 - equal()).max(COLUMN_COMPARISON),
+            Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq => COLUMN_COMPARISON,
+            _ => DEFAULT,
+        }
+    }
+
+    /// Notes the values of an expression that is a column, or a cast that keeps the column's order.
+    fn set(&mut self, expr: &Expr, values: Values) {
+        let column = match expr {
+            Expr::Cast(cast) if values.range.is_some() => cast.expr.try_as_col(),
+            expr => expr.try_as_col(),
+        };
+        if let Some(at) = column.and_then(|column| self.schema.maybe_index_of_column(column)) {
+            self.columns[at] = values;
+        }
+    }
+}
+
+/// Literals, and subqueries that are computed once.
+fn is_constant(expr: &Expr) -> bool {
+    !expr.any_column_refs()
+}

@@ -1,0 +1,155 @@
+//! The sizes of joins.
+//!
+//! Two rows match with the probability 1 / *domain*, where the domain is the number of values that their keys are drawn from.
+
+use std::collections::BTreeMap;
+
+use datafusion::logical_expr::{Expr, Join, JoinType};
+
+use super::{Estimate, MAX_ROWS, Values};
+
+/// An anti join keeps at least this fraction: a statement seldom asks for rows that cannot exist.
+const MIN_UNMATCHED: f64 = 0.1;
+/// A key with more values than this many times the shared domain was not filtered to that domain.
+const CONTAINMENT_SLACK: f64 = 1.5;
+/// A column with this many distinct values for each row of its table is taken as its key.
+pub(in crate::sql::rules) const UNIQUE: f64 = 0.95;
+
+/// How two inputs are joined.
+#[derive(Clone, Copy)]
+pub(in crate::sql::rules) struct JoinClause<'a> {
+    pub(in crate::sql::rules) join_type: JoinType,
+    pub(in crate::sql::rules) on: &'a [(Expr, Expr)],
+    pub(in crate::sql::rules) filter: Option<&'a Expr>,
+}
+
+impl<'a> JoinClause<'a> {
+    pub(in crate::sql::rules) fn of(join: &'a Join) -> Self {
+        Self { join_type: join.join_type, on: &join.on, filter: join.filter.as_ref() }
+    }
+}
+
+/// The domain of each of several keys that a join equates.
+///
+/// 1. Only values in all keys' ranges can match. The key with the most values there gives the shared domain.
+/// 2. A filtered key is taken to lie within the shared domain, if it fits. Otherwise it keeps its own.
+///
+/// Example: a calendar has 200 years and sales have 5 of them, so the shared domain is 1,826 days. A filter on one year leaves 365 days. They fit,
+/// and match a fifth of the sales. A filter on one month of any year leaves 6,000 days of 73,000, and matches a twelfth.
+pub(in crate::sql::rules) fn key_domains(keys: &[Values]) -> Vec<f64> {
+    let shared = shared_range(keys);
+    let fraction = |key: &Values| shared.map_or(1.0, |(low, high)| key.fraction_within(low, high));
+    let within = |key: &Values| key.domain * fraction(key);
+    let counted = keys.iter().filter(|key| key.is_counted).map(within).fold(1.0, f64::max);
+    // Keys without a count are taken to refer to the smallest one that may be unique.
+    let may_be_unique = keys.iter().filter(|key| !key.is_counted || key.domain >= UNIQUE * key.source_rows);
+    let common = counted.max(may_be_unique.map(within).reduce(f64::min).unwrap_or(1.0));
+    let domain = |key: &Values| {
+        let own = key.domain.min(common / fraction(key));
+        let distinct = key.distinct.min(own);
+        if distinct <= CONTAINMENT_SLACK * common { common.max(distinct) } else { own }
+    };
+    keys.iter().map(domain).collect()
+}
+
+fn shared_range(keys: &[Values]) -> Option<(f64, f64)> {
+    let shared =
+        keys.iter().try_fold((f64::MIN, f64::MAX), |(low, high), key| key.range.map(|(min, max)| (low.max(min), high.min(max))));
+    shared.filter(|(low, high)| low <= high)
+}
+
+/// The domain of a key of several columns between two tables, given each column's domain and each table's rows.
+///
+/// The columns are seldom independent: together they are the key of one table, so the domain is that table's rows. Statistics do not tell which
+/// table that is. The geometric mean errs by the same factor either way.
+pub(in crate::sql::rules) fn composite_domain(columns: &[f64], table_rows: [f64; 2]) -> f64 {
+    let independent = columns.iter().product::<f64>();
+    columns.iter().copied().fold(independent.min((table_rows[0] * table_rows[1]).sqrt()), f64::max)
+}
+
+impl Estimate {
+    /// The domain of all keys of a join with `right`. 1 if there are none.
+    pub(in crate::sql::rules) fn join_domain(&self, right: &Self, on: &[(Expr, Expr)]) -> f64 {
+        let mut by_tables = BTreeMap::new();
+        for (left_key, right_key) in on {
+            let keys = [self.values(left_key), right.values(right_key)];
+            let (domains, _) =
+                by_tables.entry(keys.map(|key| key.source)).or_insert((Vec::new(), keys.map(|key| key.source_rows)));
+            domains.push(key_domains(&keys).into_iter().fold(1.0, f64::max));
+        }
+        by_tables.values().map(|(domains, rows)| composite_domain(domains, *rows)).product::<f64>().min(MAX_ROWS)
+    }
+
+    /// The join's rows and columns. The caller names the columns.
+    pub(in crate::sql::rules) fn join(&self, right: &Self, clause: &JoinClause<'_>) -> Self {
+        let left = self;
+        let domain = left.join_domain(right, clause.on);
+        let (left_keys, right_keys): (Vec<Expr>, Vec<Expr>) = clause.on.iter().cloned().unzip();
+        let mut both = Self::side_by_side([left, right]);
+        let passing = clause.filter.map_or(1.0, |filter| both.selectivity(filter));
+        let not_null = |side: &Self, keys: &[Expr]| keys.iter().map(|key| 1.0 - side.values(key).nulls).product::<f64>();
+        let inner = left.rows * not_null(left, &left_keys) * right.rows * not_null(right, &right_keys) * passing / domain;
+        // The fraction of a side's rows with a match: the other side has their key, and one of its rows of that key passes the filter.
+        let matched = |side: &Self, other: &Self, other_keys: &[Expr]| {
+            let keys = other.groups(other_keys);
+            let has_key = (keys / domain).min(1.0);
+            (has_key * (1.0 - (1.0 - passing).powf(other.rows / keys))).min(inner / side.rows)
+        };
+        let left_matched = matched(left, right, &right_keys);
+        let right_matched = matched(right, left, &left_keys);
+        let left_unmatched = left.rows * (1.0 - left_matched);
+        let right_unmatched = right.rows * (1.0 - right_matched);
+        let work = both.work + left.rows + right.rows;
+        let is_known = both.is_known;
+        let part = |side: &Self, fraction: f64| {
+            let mut side = Self { work, is_known, ..side.clone() };
+            side.sample(fraction);
+            side
+        };
+        let (rows, keeps_left, keeps_right) = match clause.join_type {
+            JoinType::LeftSemi => return part(left, left_matched),
+            JoinType::RightSemi => return part(right, right_matched),
+            JoinType::LeftAnti => return part(left, (1.0 - left_matched).max(MIN_UNMATCHED)),
+            JoinType::RightAnti => return part(right, (1.0 - right_matched).max(MIN_UNMATCHED)),
+            JoinType::LeftMark => return part(left, 1.0),
+            JoinType::RightMark => return part(right, 1.0),
+            JoinType::Inner => (inner, false, false),
+            JoinType::Left => (inner + left_unmatched, true, false),
+            JoinType::Right => (inner + right_unmatched, false, true),
+            JoinType::Full => (inner + left_unmatched + right_unmatched, true, true),
+        };
+        both.rows = rows.clamp(1.0, MAX_ROWS);
+        both.work = work;
+        let (left_columns, right_columns) = both.columns.split_at_mut(left.columns.len());
+        for (columns, side, matched, is_kept, padded) in [
+            (left_columns, left, left_matched, keeps_left, if keeps_right { right_unmatched } else { 0.0 }),
+            (right_columns, right, right_matched, keeps_right, if keeps_left { left_unmatched } else { 0.0 }),
+        ] {
+            for column in columns {
+                column.sample(side.rows, if is_kept { 1.0 } else { matched });
+                column.nulls = column.nulls.max(padded / both.rows).min(1.0);
+            }
+        }
+        if clause.join_type == JoinType::Inner {
+            both.equate(left, right, clause.on);
+        }
+        both
+    }
+
+    /// After an inner join, both columns of a key have the values that both had.
+    fn equate(&mut self, left: &Self, right: &Self, on: &[(Expr, Expr)]) {
+        for (left_key, right_key) in on {
+            let keys = [left.values(left_key), right.values(right_key)];
+            let domains = key_domains(&keys);
+            let domain = domains[0].min(domains[1]);
+            let distinct = (keys[0].distinct * keys[1].distinct / domains[0].max(domains[1])).clamp(1.0, domain);
+            let position = |side: &Self, key: &Expr| side.schema.maybe_index_of_column(key.try_as_col()?);
+            let positions = [position(left, left_key), position(right, right_key).map(|at| left.columns.len() + at)];
+            for at in positions.into_iter().flatten() {
+                let column = &mut self.columns[at];
+                let range = shared_range(&keys).or(column.range);
+                *column = Values { distinct: distinct.min(column.distinct), domain, range, nulls: 0.0, ..*column };
+            }
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! The estimated values of a column, or of an expression over columns.
+
+use arrow::datatypes::DataType;
+use datafusion::common::{ColumnStatistics, ScalarValue};
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable as _, Operator, TryCast};
+
+use super::Estimate;
+
+/// Bytes of a value whose type and statistics state no size.
+const DEFAULT_BYTES: f64 = 32.0;
+/// Bytes of a string beside its text.
+const STRING_OVERHEAD_BYTES: f64 = 8.0;
+const DAY_SECONDS: f64 = 86_400.0;
+const YEAR_DAYS: f64 = 365.25;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(in crate::sql::rules) struct Values {
+    /// Distinct values in the rows at hand.
+    pub(in crate::sql::rules) distinct: f64,
+    /// Distinct values that they are drawn from. A filter on another column lowers `distinct`, and leaves this.
+    pub(super) domain: f64,
+    /// The counts come from statistics. Otherwise they are upper bounds.
+    pub(super) is_counted: bool,
+    /// The least and the greatest value of a number, or of a point in time in days.
+    pub(super) range: Option<(f64, f64)>,
+    /// The fraction of rows that are NULL.
+    pub(in crate::sql::rules) nulls: f64,
+    /// The size of one value, as Arrow.
+    pub(in crate::sql::rules) bytes: f64,
+    /// Within one [`Estimate`], columns of the same table or aggregate have the same number.
+    pub(super) source: usize,
+    /// The rows of that table before any filter.
+    pub(in crate::sql::rules) source_rows: f64,
+}
+
+impl Values {
+    pub(super) fn of_type(data_type: &DataType, rows: f64) -> Self {
+        let (distinct, bytes) = match data_type {
+            DataType::Boolean => (rows.min(2.0), 1.0),
+            other => (rows, other.primitive_width().map_or(DEFAULT_BYTES, |bytes| bytes as f64)),
+        };
+        Self { distinct, domain: distinct, is_counted: false, range: None, nulls: 0.0, bytes, source: 0, source_rows: rows }
+    }
+
+    pub(super) fn of_statistics(column: &ColumnStatistics, data_type: &DataType, rows: f64) -> Self {
+        let mut values = Self::of_type(data_type, rows);
+        let bounds = column.min_value.get_value().zip(column.max_value.get_value());
+        values.range = bounds.and_then(|(min, max)| number(min).zip(number(max))).filter(|(min, max)| min <= max);
+        values.nulls = column.null_count.get_value().map_or(0.0, |&nulls| (nulls as f64 / rows).min(1.0));
+        if let Some(&distinct) = column.distinct_count.get_value() {
+            values.distinct = distinct as f64;
+            values.is_counted = true;
+        } else if let Some((min, max)) = values.range.filter(|_| data_type.is_integer() || *data_type == DataType::Date32) {
+            values.distinct = max - min + 1.0;
+        }
+        values.distinct = values.distinct.min(rows * (1.0 - values.nulls)).max(1.0);
+        values.domain = values.distinct;
+        if data_type.primitive_width().is_none()
+            && let Some(&bytes) = column.byte_size.get_value()
+        {
+            // Parquet's size of a dictionary-encoded column is far below Arrow's. Its bounds are samples of its values.
+            let length = |value: &ScalarValue| value.try_as_str().flatten().map_or(0.0, |text| text.len() as f64);
+            let of_bounds = bounds.map_or(0.0, |(min, max)| f64::midpoint(length(min), length(max)));
+            values.bytes = STRING_OVERHEAD_BYTES + of_bounds.max(bytes as f64 / rows);
+        }
+        values
+    }
+
+    /// The values of both. They are taken to share a domain, unless one is a constant that tags its rows.
+    pub(super) fn union(self, other: Self) -> Self {
+        let is_tag = self.domain.min(other.domain) <= 1.0;
+        let domain = if is_tag { self.domain + other.domain } else { self.domain.max(other.domain) };
+        Self {
+            distinct: (self.distinct + other.distinct).min(domain),
+            domain,
+            is_counted: self.is_counted && other.is_counted,
+            range: self.range.zip(other.range).map(|(a, b)| (a.0.min(b.0), a.1.max(b.1))),
+            nulls: f64::midpoint(self.nulls, other.nulls),
+            bytes: self.bytes.max(other.bytes),
+            ..self
+        }
+    }
+
+    /// Keeps a random fraction of `rows`. A value remains unless all its rows go.
+    pub(super) fn sample(&mut self, rows: f64, fraction: f64) {
+        if fraction < 1.0 {
+            let rows_of_value = (rows / self.distinct).max(1.0);
+            self.distinct = (self.distinct * -(rows_of_value * (-fraction).ln_1p()).exp_m1()).max(1.0);
+        }
+    }
+
+    /// The distance between neighbouring values.
+    pub(super) fn step(&self) -> f64 {
+        self.range.map_or(0.0, |(min, max)| (max - min) / (self.domain - 1.0).max(1.0))
+    }
+
+    /// The fraction of the domain between two values, both included.
+    pub(super) fn fraction_within(&self, low: f64, high: f64) -> f64 {
+        let Some((min, max)) = self.range else { return 1.0 };
+        let width = high.min(max) - low.max(min);
+        let fraction = match (width < 0.0, max > min) {
+            (true, _) => 0.0,
+            (false, true) => (width + self.step()) / (max - min + self.step()),
+            (false, false) => 1.0,
+        };
+        // Never none: statistics may be older than the table.
+        fraction.max(1.0 / self.domain).min(1.0)
+    }
+
+    /// At most so many values, of a function of these.
+    fn mapped_to(self, distinct: f64, range: Option<(f64, f64)>) -> Self {
+        let distinct = distinct.max(1.0);
+        Self { distinct: self.distinct.min(distinct), domain: self.domain.min(distinct), is_counted: true, range, ..self }
+    }
+}
+
+impl Estimate {
+    /// The values of an expression over the output's columns.
+    pub(in crate::sql::rules) fn values(&self, expr: &Expr) -> Values {
+        let known = match expr {
+            Expr::Column(column) => self.schema.maybe_index_of_column(column).map(|at| self.columns[at]),
+            Expr::Alias(alias) => Some(self.values(&alias.expr)),
+            Expr::Literal(value, _) => {
+                let range = number(value).map(|value| (value, value));
+                Some(Values { is_counted: true, range, ..Values::of_type(&value.data_type(), 1.0) })
+            }
+            Expr::Cast(Cast { expr: inner, .. }) | Expr::TryCast(TryCast { expr: inner, .. }) => self.cast(inner, expr),
+            Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::Plus | Operator::Minus), right }) => {
+                right.as_literal().and_then(number).map(|shift| {
+                    let shift = if *op == Operator::Plus { shift } else { -shift };
+                    let values = self.values(left);
+                    Values { range: values.range.map(|(min, max)| (min + shift, max + shift)), ..values }
+                })
+            }
+            Expr::ScalarFunction(call) => self.time_buckets(call),
+            _ => None,
+        };
+        known.unwrap_or_else(|| self.computed(expr))
+    }
+
+    fn cast(&self, inner: &Expr, cast: &Expr) -> Option<Values> {
+        let values = self.values(inner);
+        let from = inner.get_type(&self.schema).ok()?;
+        let to = cast.get_type(&self.schema).ok()?;
+        let keeps_range = (from.is_numeric() && to.is_numeric()) || (from.is_temporal() && to.is_temporal());
+        Some(match values.range.filter(|_| keeps_range) {
+            Some((min, max)) if to == DataType::Date32 => values.mapped_to(max - min + 1.0, values.range),
+            range => Values { range, ..values },
+        })
+    }
+
+    /// `date_part`, `date_trunc` and `date_bin` have as many values as their unit fits into the range.
+    fn time_buckets(&self, call: &ScalarFunction) -> Option<Values> {
+        let [Expr::Literal(unit, _), time, ..] = &call.args[..] else { return None };
+        let (days, parts) = match (call.name(), unit.try_as_str().flatten()) {
+            ("date_bin", _) => (number(unit).filter(|days| *days > 0.0)?, f64::INFINITY),
+            ("date_part" | "date_trunc", Some(unit)) => time_unit(&unit.to_ascii_lowercase())?,
+            _ => return None,
+        };
+        let values = self.values(time);
+        let buckets = values.range.map(|(min, max)| ((max - min) / days).ceil());
+        Some(match call.name() {
+            "date_part" => values.mapped_to(buckets.unwrap_or(parts).min(parts), None),
+            _ => values.mapped_to(buckets?, values.range),
+        })
+    }
+
+    /// Any other expression has at most as many values as its arguments have combinations.
+    fn computed(&self, expr: &Expr) -> Values {
+        let mut arguments: Vec<usize> =
+            expr.column_refs().into_iter().filter_map(|column| self.schema.maybe_index_of_column(column)).collect();
+        arguments.sort_unstable();
+        let arguments: Vec<Values> = arguments.into_iter().map(|at| self.columns[at]).collect();
+        let of_type = Values::of_type(&expr.get_type(&self.schema).unwrap_or(DataType::Null), self.rows);
+        let mut distinct = if expr.is_volatile() { self.rows } else { self.combinations(&arguments) }.min(of_type.distinct);
+        if let Expr::Case(case) = expr
+            && case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr).all(|then| then.as_literal().is_some())
+        {
+            distinct = distinct.min(case.when_then_expr.len() as f64 + 1.0);
+        }
+        match arguments[..] {
+            [argument] if distinct < argument.distinct => Values { bytes: of_type.bytes, ..argument.mapped_to(distinct, None) },
+            [argument] => Values { bytes: of_type.bytes, is_counted: false, range: None, ..argument },
+            _ => Values { distinct, domain: distinct, ..of_type },
+        }
+    }
+}
+
+/// A unit's length in days, and how many values `date_part` has for it.
+fn time_unit(name: &str) -> Option<(f64, f64)> {
+    Some(match name {
+        "year" => (YEAR_DAYS, 100.0),
+        "quarter" => (YEAR_DAYS / 4.0, 4.0),
+        "month" => (YEAR_DAYS / 12.0, 12.0),
+        "week" => (7.0, 53.0),
+        "day" => (1.0, 31.0),
+        "dow" | "isodow" => (1.0, 7.0),
+        "doy" => (1.0, 366.0),
+        "hour" => (1.0 / 24.0, 24.0),
+        "minute" => (60.0 / DAY_SECONDS, 60.0),
+        "second" => (1.0 / DAY_SECONDS, 60.0),
+        _ => return None,
+    })
+}
+
+/// A number as it is, and a point or a span of time in days. `None` for other types, and for what is not finite.
+pub(super) fn number(value: &ScalarValue) -> Option<f64> {
+    let days = |ticks: i64, per_second: f64| ticks as f64 / per_second / DAY_SECONDS;
+    let number = match value {
+        ScalarValue::Int32(value) | ScalarValue::Date32(value) => f64::from((*value)?),
+        ScalarValue::Int64(value) => (*value)? as f64,
+        ScalarValue::Decimal128(value, _, scale) => (*value)? as f64 / 10_f64.powi(i32::from(*scale)),
+        ScalarValue::TimestampSecond(ticks, _) => days((*ticks)?, 1.0),
+        ScalarValue::TimestampMillisecond(ticks, _) | ScalarValue::Date64(ticks) => days((*ticks)?, 1e3),
+        ScalarValue::TimestampMicrosecond(ticks, _) => days((*ticks)?, 1e6),
+        ScalarValue::TimestampNanosecond(ticks, _) => days((*ticks)?, 1e9),
+        ScalarValue::IntervalMonthDayNano(Some(span)) => {
+            f64::from(span.months) * YEAR_DAYS / 12.0 + f64::from(span.days) + days(span.nanoseconds, 1e9)
+        }
+        ScalarValue::Dictionary(_, value) => return number(value),
+        other if other.data_type().is_numeric() => match other.cast_to(&DataType::Float64) {
+            Ok(ScalarValue::Float64(value)) => value?,
+            _ => return None,
+        },
+        _ => return None,
+    };
+    // Differences of such numbers are finite too.
+    (number.abs() < 1e300).then_some(number)
+}

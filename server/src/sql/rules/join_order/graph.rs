@@ -1,0 +1,275 @@
+//! A tree of joins without its order.
+//!
+//! Inner joins and filters commute with each other, and with a semi, anti or left join on its preserved side. So such a tree equals: the product
+//! of its inner relations, then the other joins, each after the relations that it refers to, then all conditions. Any other operator ends the tree,
+//! and is one of its relations.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::datatypes::FieldRef;
+use datafusion::common::{Column, DFSchema, NullEquality, TableReference};
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{Expr, ExprSchemable as _, Join, JoinType, LogicalPlan, Projection};
+
+/// Relations of a graph, one bit each.
+pub(super) type Set = u64;
+
+pub(super) fn is_subset(part: Set, whole: Set) -> bool {
+    part & !whole == 0
+}
+
+/// The numbers of a set's relations, ascending.
+pub(super) fn members(mut set: Set) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let first = (set != 0).then(|| set.trailing_zeros() as usize)?;
+        set &= set - 1;
+        Some(first)
+    })
+}
+
+#[derive(Default)]
+pub(super) struct JoinGraph {
+    pub(super) relations: Vec<Relation>,
+    /// The keys of each class are all equal.
+    pub(super) classes: Vec<Vec<Key>>,
+    pub(super) conditions: Vec<Condition>,
+}
+
+pub(super) struct Relation {
+    pub(super) plan: Arc<LogicalPlan>,
+    /// `None` for a relation of inner joins.
+    pub(super) attachment: Option<Attachment>,
+}
+
+/// A semi, anti or left join, whose right input is the relation that has this.
+pub(super) struct Attachment {
+    pub(super) join_type: JoinType,
+    pub(super) on: Vec<(Expr, Expr)>,
+    pub(super) filter: Option<Expr>,
+    pub(super) null_equality: NullEquality,
+    pub(super) null_aware: bool,
+    /// Its left input has at least these relations, one of which is inner.
+    pub(super) requires: Set,
+}
+
+/// An expression over one inner relation.
+pub(super) struct Key {
+    pub(super) expr: Expr,
+    pub(super) relation: usize,
+}
+
+/// A conjunct, which applies as soon as all its relations are joined.
+pub(super) struct Condition {
+    pub(super) expr: Expr,
+    pub(super) relations: Set,
+    /// Of an equality that may be a join's key: the relations of its two operands.
+    pub(super) operands: Option<[Set; 2]>,
+}
+
+impl Condition {
+    /// Whether a join of `left` and `right` is the first to have all its relations.
+    pub(super) fn applies_at(&self, left: Set, right: Set) -> bool {
+        is_subset(self.relations, left | right) && !is_subset(self.relations, left) && !is_subset(self.relations, right)
+    }
+
+    /// Whether it is a key whose first operand is of `first`, and whose second is of `second`.
+    pub(super) fn is_key(&self, first: Set, second: Set) -> bool {
+        self.operands.is_some_and(|operands| is_subset(operands[0], first) && is_subset(operands[1], second))
+    }
+}
+
+/// The predicates of a tree's inner joins and filters.
+#[derive(Default)]
+struct Predicates<'a> {
+    /// Each key, and whether both its operands have the same type.
+    keys: Vec<(&'a (Expr, Expr), bool)>,
+    conjuncts: Vec<&'a Expr>,
+}
+
+impl JoinGraph {
+    /// `None` if the plan is no tree of joins, has too many relations, or has columns that only its projections keep apart.
+    pub(super) fn of(plan: &LogicalPlan) -> Option<Self> {
+        let mut graph = Self::default();
+        let mut predicates = Predicates::default();
+        is_join_tree(plan).then(|| graph.take_apart(plan, &mut predicates))??;
+        let plans: Vec<_> = graph.relations.iter().map(|relation| Arc::clone(&relation.plan)).collect();
+        let mut names = Names::default();
+        for (at, plan) in plans.iter().enumerate().filter(|(at, _)| graph.relations[*at].has_visible_columns()) {
+            names.add(plan.schema(), at)?;
+        }
+        for at in 0..graph.relations.len() {
+            let Some(attachment) = &graph.relations[at].attachment else { continue };
+            let referred = names.relations(attachment.on.iter().map(|(left, _)| left).chain(&attachment.filter))? & !(1 << at);
+            let requires = graph.with_required(referred);
+            if let Some(attachment) = graph.relations[at].attachment.as_mut().filter(|_| requires != 0) {
+                attachment.requires = requires;
+            }
+        }
+        for ((left, right), is_of_one_type) in predicates.keys {
+            let operands = [graph.with_required(names.relations([left])?), graph.with_required(names.relations([right])?)];
+            if is_of_one_type && operands.iter().all(|relations| relations.is_power_of_two()) {
+                graph.equate([(left, operands[0]), (right, operands[1])]);
+            } else {
+                graph.add_condition(left.clone().eq(right.clone()), operands[0] | operands[1], Some(operands));
+            }
+        }
+        for conjunct in predicates.conjuncts {
+            graph.add_condition(conjunct.clone(), graph.with_required(names.relations([conjunct])?), None);
+        }
+        Some(graph)
+    }
+
+    /// The join of a set that is one attached relation.
+    pub(super) fn attachment(&self, set: Set) -> Option<&Attachment> {
+        set.is_power_of_two().then(|| self.relations[set.trailing_zeros() as usize].attachment.as_ref())?
+    }
+
+    fn take_apart<'a>(&mut self, plan: &'a LogicalPlan, predicates: &mut Predicates<'a>) -> Option<()> {
+        match plan {
+            LogicalPlan::Projection(projection) => self.add_input(&projection.input, predicates),
+            LogicalPlan::Filter(filter) => {
+                predicates.conjuncts.extend(split_conjunction(&filter.predicate));
+                self.add_input(&filter.input, predicates)
+            }
+            LogicalPlan::Join(join) if join.join_type == JoinType::Inner => {
+                let is_of_one_type = |(left, right): &(Expr, Expr)| {
+                    left.get_type(join.left.schema()).ok() == right.get_type(join.right.schema()).ok()
+                };
+                predicates.keys.extend(join.on.iter().map(|key| (key, is_of_one_type(key))));
+                predicates.conjuncts.extend(join.filter.iter().flat_map(split_conjunction));
+                self.add_input(&join.left, predicates)?;
+                self.add_input(&join.right, predicates)
+            }
+            LogicalPlan::Join(join) => {
+                let mut attachment = Attachment {
+                    join_type: join.join_type,
+                    on: join.on.clone(),
+                    filter: join.filter.clone(),
+                    null_equality: join.null_equality,
+                    null_aware: join.null_aware,
+                    // The first relation of its preserved side, in case it refers to none.
+                    requires: Set::checked_shl(1, self.relations.len() as u32)?,
+                };
+                let mut inputs = [&join.left, &join.right];
+                if matches!(join.join_type, JoinType::Right | JoinType::RightSemi | JoinType::RightAnti) {
+                    inputs.reverse();
+                    attachment.join_type = join.join_type.swap();
+                    attachment.on = attachment.on.into_iter().map(|(left, right)| (right, left)).collect();
+                }
+                self.add_input(inputs[0], predicates)?;
+                self.add_relation(inputs[1], Some(attachment))
+            }
+            _ => None,
+        }
+    }
+
+    fn add_input<'a>(&mut self, input: &'a Arc<LogicalPlan>, predicates: &mut Predicates<'a>) -> Option<()> {
+        if is_join_tree(input) { self.take_apart(input, predicates) } else { self.add_relation(input, None) }
+    }
+
+    fn add_relation(&mut self, plan: &Arc<LogicalPlan>, attachment: Option<Attachment>) -> Option<()> {
+        (self.relations.len() < Set::BITS as usize).then(|| self.relations.push(Relation { plan: Arc::clone(plan), attachment }))
+    }
+
+    /// A condition without columns applies to the first relation, which is inner.
+    fn add_condition(&mut self, expr: Expr, relations: Set, operands: Option<[Set; 2]>) {
+        self.conditions.push(Condition { expr, relations: relations.max(1), operands });
+    }
+
+    /// A set, and what its attached relations require. A condition on a left join's columns thus applies after that join.
+    fn with_required(&self, set: Set) -> Set {
+        members(set).filter_map(|at| self.relations[at].attachment.as_ref()).fold(set, |all, join| all | join.requires)
+    }
+
+    fn equate(&mut self, keys: [(&Expr, Set); 2]) {
+        let [first, second] = keys.map(|(expr, relation)| {
+            self.classes.iter().position(|class| class.iter().any(|key| key.expr == *expr)).unwrap_or_else(|| {
+                self.classes.push(vec![Key { expr: expr.clone(), relation: relation.trailing_zeros() as usize }]);
+                self.classes.len() - 1
+            })
+        });
+        if first != second {
+            let merged = self.classes.remove(first.max(second));
+            self.classes[first.min(second)].extend(merged);
+        }
+    }
+}
+
+impl Relation {
+    /// Semi and anti joins return no columns of their right input.
+    pub(super) fn has_output_columns(&self) -> bool {
+        self.attachment.as_ref().is_none_or(|join| join.join_type == JoinType::Left)
+    }
+
+    /// Whether any expression has both its columns and those of other relations in scope.
+    fn has_visible_columns(&self) -> bool {
+        self.has_output_columns() || self.attachment.as_ref().is_some_and(|join| join.filter.is_some())
+    }
+}
+
+/// Whether a plan is a join that may move, below any filters and selections of columns.
+fn is_join_tree(mut plan: &LogicalPlan) -> bool {
+    loop {
+        plan = match plan {
+            LogicalPlan::Projection(projection) if selects_columns(projection) => &projection.input,
+            LogicalPlan::Filter(filter) if !filter.predicate.is_volatile() => &filter.input,
+            LogicalPlan::Join(join) => return may_move(join),
+            _ => return false,
+        };
+    }
+}
+
+fn selects_columns(projection: &Projection) -> bool {
+    let is_unchanged = |(expr, (table, field)): (&Expr, (Option<&TableReference>, &FieldRef))| {
+        expr.try_as_col().is_some_and(|column| column.relation.as_ref() == table && column.name == *field.name())
+    };
+    projection.expr.iter().zip(projection.schema.iter()).all(is_unchanged)
+}
+
+fn may_move(join: &Join) -> bool {
+    let mut exprs = join.on.iter().flat_map(|(left, right)| [left, right]).chain(&join.filter);
+    // An inner join's key may become a filter, so both must mean the same. They may not for NULL, NaN and negative zero.
+    let is_plain_equality = |(left, _): &(Expr, Expr)| {
+        join.null_equality == NullEquality::NullEqualsNothing
+            && left.get_type(join.left.schema()).is_ok_and(|key| !key.is_floating() && !key.is_nested())
+    };
+    !exprs.any(Expr::is_volatile)
+        && match join.join_type {
+            JoinType::Inner => join.on.iter().all(is_plain_equality),
+            JoinType::Full | JoinType::LeftMark | JoinType::RightMark => false,
+            _ => true,
+        }
+}
+
+/// The relation that has each column.
+#[derive(Default)]
+struct Names<'a>(HashMap<&'a str, Vec<(Option<&'a TableReference>, usize)>>);
+
+impl<'a> Names<'a> {
+    /// `None` if a column could be taken for one that was added before.
+    fn add(&mut self, schema: &'a DFSchema, relation: usize) -> Option<()> {
+        for (table, field) in schema.iter() {
+            let namesakes = self.0.entry(field.name()).or_default();
+            if namesakes.iter().any(|(other, _)| may_be_same(table, *other)) {
+                return None;
+            }
+            namesakes.push((table, relation));
+        }
+        Some(())
+    }
+
+    /// The relations that expressions refer to. `None` if a column is of none, or may be of several.
+    fn relations<'e>(&self, exprs: impl IntoIterator<Item = &'e Expr>) -> Option<Set> {
+        let relation = |column: &Column| {
+            let namesakes = self.0.get(column.name.as_str())?;
+            let mut found = namesakes.iter().filter(|(table, _)| may_be_same(column.relation.as_ref(), *table));
+            found.next().filter(|_| found.next().is_none()).map(|(_, relation)| *relation)
+        };
+        exprs.into_iter().flat_map(Expr::column_refs).try_fold(0, |set, column| Some(set | (1 << relation(column)?)))
+    }
+}
+
+fn may_be_same(a: Option<&TableReference>, b: Option<&TableReference>) -> bool {
+    a.zip(b).is_none_or(|(a, b)| a.resolved_eq(b))
+}

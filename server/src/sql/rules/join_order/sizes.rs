@@ -1,0 +1,173 @@
+//! The estimated rows of any set of a graph's relations, joined. They do not depend on the order of the joins.
+
+use std::cmp::Reverse;
+
+use datafusion::common::Column;
+use datafusion::logical_expr::Expr;
+
+use super::graph::{JoinGraph, Key, Set, is_subset, members};
+use crate::sql::rules::estimate::{Estimate, JoinClause, MAX_ROWS, UNIQUE, composite_domain, estimate, key_domains};
+
+/// The least selectivity: its logarithm is finite.
+const MIN_FRACTION: f64 = 1e-30;
+/// A relation of whose rows other tables refer to a smaller fraction is taken to be like a calendar.
+const MAX_REFERRED: f64 = 0.25;
+
+/// Factors are natural logarithms, so that products of many tables stay finite.
+pub(super) struct Sizes {
+    pub(super) relations: Vec<RelationSize>,
+    classes: Vec<Class>,
+    /// Pairs of relations that share several classes, those with the most first; and what corrects the classes' product for them.
+    composite_keys: Vec<(Set, f64)>,
+    /// The relations and the selectivity of each condition.
+    conditions: Vec<(Set, f64)>,
+}
+
+pub(super) struct RelationSize {
+    pub(super) estimate: Estimate,
+    /// Bytes of a row's columns that are needed above the joins.
+    pub(super) payload_bytes: f64,
+    /// Relations that share a class with it.
+    pub(super) neighbors: Set,
+    /// Of an attached relation: the domain of its join's keys.
+    pub(super) key_domain: f64,
+    /// What it multiplies a set's rows by, before any condition.
+    factor: f64,
+}
+
+struct Class {
+    relations: Set,
+    keys: Vec<KeySize>,
+}
+
+struct KeySize {
+    relation: Set,
+    domain: f64,
+    not_null: f64,
+    distinct: f64,
+    table_rows: f64,
+}
+
+impl Sizes {
+    /// `output` are the columns that the tree of joins returns.
+    pub(super) fn of(graph: &JoinGraph, output: &[Column]) -> Self {
+        let estimates: Vec<Estimate> = graph.relations.iter().map(|relation| estimate(&relation.plan)).collect();
+        let is_visible = |at: &usize| graph.relations[*at].has_output_columns();
+        let mut all = Estimate::side_by_side((0..estimates.len()).filter(is_visible).map(|at| &estimates[at]));
+        // Enough rows that no fraction of them is rounded up to one.
+        all.rows = MAX_ROWS.sqrt();
+        let mut classes: Vec<Class> = graph.classes.iter().map(|keys| Class::of(keys, &estimates)).collect();
+        narrow_to_referred_rows(&mut classes, &estimates);
+        let conditions = graph.conditions.iter().map(|condition| (condition.relations, ln(all.selectivity(&condition.expr))));
+        let conditions = conditions.collect();
+        let relations = estimates.into_iter().zip(&graph.relations).enumerate().map(|(at, (estimate, relation))| {
+            let (factor, key_domain) = relation.attachment.as_ref().map_or((estimate.rows, 1.0), |join| {
+                let clause = JoinClause { join_type: join.join_type, on: &join.on, filter: join.filter.as_ref() };
+                (all.join(&estimate, &clause).rows / all.rows, all.join_domain(&estimate, &join.on))
+            });
+            let payload = output.iter().filter(|column| is_visible(&at) && relation.plan.schema().has_column(column));
+            let shared = classes.iter().map(|class| class.relations).filter(|relations| relations & (1 << at) != 0);
+            RelationSize {
+                payload_bytes: payload.map(|column| estimate.values(&Expr::Column(column.clone())).bytes).sum(),
+                neighbors: shared.fold(0, |all, relations| all | relations),
+                key_domain,
+                factor: ln(factor),
+                estimate,
+            }
+        });
+        let relations: Vec<_> = relations.collect();
+        Self { composite_keys: composite_keys(&classes, &relations), relations, classes, conditions }
+    }
+
+    /// The rows of a set, in which each attached relation has those that it requires.
+    pub(super) fn rows(&self, set: Set) -> f64 {
+        let mut rows: f64 = members(set).map(|at| self.relations[at].factor).sum();
+        rows += self.classes.iter().map(|class| class.selectivity(set)).sum::<f64>();
+        rows += self.conditions.iter().filter(|(relations, _)| is_subset(*relations, set)).map(|(_, factor)| factor).sum::<f64>();
+        // Three tables with one composite key make three pairs, of which one follows from the others.
+        let mut corrected = 0;
+        for (pair, correction) in &self.composite_keys {
+            if is_subset(*pair, set) && !is_subset(*pair, corrected) {
+                rows += correction;
+                corrected |= pair;
+            }
+        }
+        rows.exp().clamp(1.0, MAX_ROWS)
+    }
+}
+
+impl Class {
+    fn of(keys: &[Key], estimates: &[Estimate]) -> Self {
+        let values: Vec<_> = keys.iter().map(|key| estimates[key.relation].values(&key.expr)).collect();
+        let sizes = keys.iter().zip(&values).zip(key_domains(&values)).map(|((key, values), domain)| KeySize {
+            relation: 1 << key.relation,
+            domain: ln(domain),
+            not_null: ln(1.0 - values.nulls),
+            distinct: ln(values.distinct),
+            table_rows: values.source_rows,
+        });
+        Self { relations: keys.iter().fold(0, |all, key| all | (1 << key.relation)), keys: sizes.collect() }
+    }
+
+    /// Each key in the set has to hit the value of the one with the smallest domain.
+    fn selectivity(&self, set: Set) -> f64 {
+        if (self.relations & set).count_ones() < 2 {
+            return 0.0;
+        }
+        let keys = self.keys.iter().filter(|key| key.relation & set != 0);
+        let (all, smallest) =
+            keys.fold((0.0, f64::MAX), |(all, smallest), key| (all + key.not_null - key.domain, key.domain.min(smallest)));
+        all + smallest
+    }
+}
+
+/// Where other tables refer to few of a relation's rows, its other keys have only the values of those rows, and filters are taken to aim at them.
+///
+/// Example: stock refers to 5 years of a calendar of 200. Joining that calendar by week with one year of another keeps a large part of the stock,
+/// not a 200th.
+fn narrow_to_referred_rows(classes: &mut [Class], estimates: &[Estimate]) {
+    // The class that refers, the relation, and its rows that are referred to.
+    let mut referred = Vec::new();
+    for (number, class) in classes.iter().enumerate() {
+        let smallest = class.keys.iter().map(|key| key.domain).fold(f64::MAX, f64::min);
+        for key in &class.keys {
+            let rows = ln(estimates[key.relation.trailing_zeros() as usize].rows);
+            let is_unique = key.distinct >= rows + ln(UNIQUE);
+            if is_unique && smallest - key.domain < ln(MAX_REFERRED) {
+                referred.push((number, key.relation, (rows + smallest - key.domain).max(0.0)));
+            }
+        }
+    }
+    for (referring, relation, rows) in referred {
+        let others =
+            classes.iter_mut().enumerate().filter(|(number, class)| *number != referring && class.relations & relation != 0);
+        for key in others.flat_map(|(_, class)| &mut class.keys) {
+            key.domain = key.domain.min(if key.relation == relation { rows } else { rows.max(key.distinct) });
+        }
+    }
+}
+
+fn composite_keys(classes: &[Class], relations: &[RelationSize]) -> Vec<(Set, f64)> {
+    let mut pairs = Vec::new();
+    for (first, relation) in relations.iter().enumerate() {
+        for second in members(relation.neighbors).filter(|second| *second > first) {
+            let keys = classes.iter().filter_map(|class| {
+                let key = |at: usize| class.keys.iter().find(|key| key.relation == 1 << at);
+                key(first).zip(key(second))
+            });
+            let keys: Vec<_> = keys.collect();
+            if let [(a, b), _, ..] = keys[..] {
+                let domains: Vec<f64> = keys.iter().map(|(a, b)| a.domain.max(b.domain).exp()).collect();
+                let independent: f64 = domains.iter().copied().map(ln).sum();
+                let correction = independent - ln(composite_domain(&domains, [a.table_rows, b.table_rows]));
+                pairs.push((keys.len(), a.relation | b.relation, correction));
+            }
+        }
+    }
+    pairs.sort_by_key(|(columns, ..)| Reverse(*columns));
+    pairs.into_iter().map(|(_, pair, correction)| (pair, correction)).collect()
+}
+
+fn ln(factor: f64) -> f64 {
+    factor.max(MIN_FRACTION).ln()
+}

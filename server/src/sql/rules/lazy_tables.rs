@@ -1,0 +1,50 @@
+//! Statistics for tables that were opened without their objects: Iceberg and Delta tables, and directories with declared columns.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNodeRecursion};
+use datafusion::datasource::{provider_as_source, source_as_provider};
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::expr_rewriter::unnormalize_cols;
+use datafusion::logical_expr::{LogicalPlan, TableScan};
+use flightcache_datafusion::CachedTable;
+
+use super::estimate::table_statistics;
+
+/// Gives each scan of such a table the objects that its filters may match. The physical plan then reads those, and does not ask again.
+pub(super) async fn describe(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
+    let mut scans: Vec<TableScan> = Vec::new();
+    plan.apply_with_subqueries(|node| {
+        if let LogicalPlan::TableScan(scan) = node
+            && table_statistics(scan).is_none()
+            && !scans.iter().any(|other| reads_the_same(scan, other))
+        {
+            scans.push(scan.clone());
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    let mut described = Vec::new();
+    for scan in scans {
+        let Ok(provider) = source_as_provider(&scan.source) else { continue };
+        let Some(table) = provider.downcast_ref::<CachedTable>() else { continue };
+        let filters = unnormalize_cols(scan.filters.iter().cloned());
+        let table = table.described_for(state, scan.projection.as_ref(), &filters).await?;
+        described.push((scan, provider_as_source(Arc::new(table))));
+    }
+    if described.is_empty() {
+        return Ok(plan);
+    }
+    plan.transform_up_with_subqueries(|node| {
+        let LogicalPlan::TableScan(scan) = node else { return Ok(Transformed::no(node)) };
+        Ok(match described.iter().find(|(other, _)| reads_the_same(&scan, other)) {
+            Some((_, source)) => Transformed::yes(LogicalPlan::TableScan(TableScan { source: Arc::clone(source), ..scan })),
+            None => Transformed::no(LogicalPlan::TableScan(scan)),
+        })
+    })
+    .data()
+}
+
+fn reads_the_same(a: &TableScan, b: &TableScan) -> bool {
+    Arc::ptr_eq(&a.source, &b.source) && a.projection == b.projection && a.filters == b.filters
+}
