@@ -1,21 +1,21 @@
 //! Partial aggregates that a scan answers instead of its rows.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::common::DFSchema;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite as _;
-use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::empty::EmptyExec;
-use flightcache_proto::Result;
+use flightcache_aggregate::Plan;
 use flightcache_proto::aggregation::Aggregation;
+use flightcache_proto::predicate::{Expression, Kind};
+use flightcache_proto::{Error, Result};
 
 use super::growth::GrowthBound;
-use super::predicate::on_deep_stack;
+use super::on_deep_stack;
 
 /// Longer aggregations may nest too deep for a thread's own stack.
 const SHALLOW_BYTES: usize = 4 << 10;
@@ -23,28 +23,99 @@ const SHALLOW_BYTES: usize = 4 << 10;
 /// A partial aggregate over a scan's columns.
 pub(crate) struct Aggregate {
     aggregation: Aggregation,
+    columns: SchemaRef,
+    canonical: OnceLock<Option<Vec<u8>>>,
+    pub(crate) plan: Arc<Plan>,
     pub(crate) schema: SchemaRef,
     /// It may nest too deep for a thread's own stack.
     pub(crate) is_deep: bool,
 }
 
 impl Aggregate {
-    /// Reads a `flightcache.v1.Aggregation` over columns.
+    /// Reads a `flightcache.v1.Aggregation` over columns. Its expressions are bounded in what they allocate (`growth.rs`).
     pub(crate) fn read(bytes: &[u8], columns: &SchemaRef) -> Result<Self> {
         let aggregation = Aggregation::parse(bytes)?;
-        let none = Arc::new(EmptyExec::new(Arc::clone(columns)));
-        let schema = planned(&aggregation, none)?.schema();
-        Ok(Self { aggregation, schema, is_deep: bytes.len() > SHALLOW_BYTES })
+        let options = ConfigOptions::new();
+        let bound = |expr: Expr, over: &DFSchema| Ok(expr.transform_up(|expr| GrowthBound.rewrite(expr, over, &options))?.data);
+        let plan = on_deep_stack(|| {
+            let exec =
+                flightcache_datafusion::aggregate::read(&aggregation, Arc::new(EmptyExec::new(Arc::clone(columns))), &bound)?;
+            Plan::new(&exec).map_err(|error| Error::invalid(format!("aggregation: {}", error.strip_backtrace())))
+        })?;
+        Ok(Self {
+            aggregation,
+            columns: Arc::clone(columns),
+            canonical: OnceLock::new(),
+            schema: Arc::clone(plan.schema()),
+            plan: Arc::new(plan),
+            is_deep: bytes.len() > SHALLOW_BYTES,
+        })
     }
 
-    pub(crate) fn over(&self, rows: Arc<dyn ExecutionPlan>) -> Result<Arc<AggregateExec>> {
-        planned(&self.aggregation, rows).map(Arc::new)
+    /// Bytes that are equal only for aggregates that make the same states of the same values. They have no aliases, and each column is its
+    /// position among the scan's columns. `None` if the states may differ from one time to the next.
+    pub(crate) fn canonical(&self) -> Option<&[u8]> {
+        self.canonical.get_or_init(|| self.plan.is_immutable().then(|| canonical(&self.aggregation, &self.columns))?).as_deref()
     }
 }
 
-/// The operator for an aggregation. Its expressions are bounded in what they allocate (`growth.rs`).
-fn planned(aggregation: &Aggregation, rows: Arc<dyn ExecutionPlan>) -> Result<AggregateExec> {
-    let options = ConfigOptions::new();
-    let bound = |expr: Expr, over: &DFSchema| Ok(expr.transform_up(|expr| GrowthBound.rewrite(expr, over, &options))?.data);
-    on_deep_stack(|| flightcache_datafusion::aggregate::read(aggregation, rows, &bound))
+fn canonical(aggregation: &Aggregation, columns: &Schema) -> Option<Vec<u8>> {
+    // The types of the states follow from the rest. So their place is free for the types of the columns.
+    let types = columns.fields().iter().map(|field| Field::new("", field.data_type().clone(), true));
+    let state = flightcache_datafusion::schema::write(&Schema::new(types.collect::<Vec<_>>()));
+    let mut aggregation = Aggregation { state, ..aggregation.clone() };
+    let mut left: Vec<&mut Expression> = aggregation.inputs.iter_mut().collect();
+    // Without inputs, the other expressions are over the columns themselves.
+    if left.is_empty() {
+        left.extend(&mut aggregation.groups);
+        for aggregate in &mut aggregation.aggregates {
+            left.extend(aggregate.arguments.iter_mut().chain(&mut aggregate.filter));
+        }
+    }
+    while let Some(expression) = left.pop() {
+        match expression.kind.as_mut()? {
+            Kind::Column(name) => *name = columns.fields().find(name)?.0.to_string(),
+            Kind::Literal(_) => {}
+            Kind::And(all) | Kind::Or(all) => left.extend(&mut all.items),
+            Kind::Not(operand) | Kind::IsNull(operand) | Kind::IsNotNull(operand) | Kind::Negative(operand) => left.push(operand),
+            Kind::Binary(binary) => left.extend(binary.left.as_deref_mut().into_iter().chain(binary.right.as_deref_mut())),
+            Kind::InList(list) => left.extend(list.expression.as_deref_mut()),
+            Kind::Like(like) => left.extend(like.expression.as_deref_mut().into_iter().chain(like.pattern.as_deref_mut())),
+            Kind::Cast(cast) => left.extend(cast.expression.as_deref_mut()),
+            Kind::Case(case) => {
+                left.extend(case.expression.as_deref_mut().into_iter().chain(case.r#else.as_deref_mut()));
+                left.extend(case.whens.iter_mut().flat_map(|branch| branch.when.iter_mut().chain(&mut branch.then)));
+            }
+            Kind::Call(call) => left.extend(&mut call.arguments),
+            Kind::Bloom(bloom) => left.extend(bloom.expression.as_deref_mut()),
+        }
+    }
+    Some(aggregation.to_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::datatypes::DataType;
+    use flightcache_proto::aggregation;
+
+    use super::*;
+
+    /// `count(counted)` over columns of one type.
+    fn count(names: [&str; 2], data_type: &DataType, counted: &str, alias: &str) -> Vec<u8> {
+        let column = |name: &str| Expression::new(Kind::Column(name.into()));
+        let function = aggregation::Aggregate { function: "count".into(), arguments: vec![column("0")], ..Default::default() };
+        let state = flightcache_datafusion::schema::write(&Schema::new(vec![Field::new(alias, DataType::Int64, true)]));
+        let aggregation =
+            Aggregation { version: 1, inputs: vec![column(counted)], aggregates: vec![function], state, ..Default::default() };
+        let columns = Arc::new(Schema::new(names.map(|name| Field::new(name, data_type.clone(), true)).to_vec()));
+        Aggregate::read(&aggregation.to_bytes(), &columns).unwrap().canonical().unwrap().to_vec()
+    }
+
+    #[test]
+    fn canonical_bytes_have_positions_and_types_but_no_names() {
+        let first = count(["a", "b"], &DataType::Int32, "a", "n");
+        assert_eq!(first, count(["x", "y"], &DataType::Int32, "x", "total"));
+        assert_ne!(first, count(["b", "a"], &DataType::Int32, "a", "n"));
+        assert_ne!(first, count(["a", "b"], &DataType::Int64, "a", "n"));
+    }
 }

@@ -1,38 +1,40 @@
-//! Partial aggregates over the rows of a scan.
+//! Partial aggregates over the rows of a scan. Their states are the response, and the client merges them.
 //!
-//! `DataFusion`'s own aggregation runs over the scan's batches. Its states are the answer, and the client merges them. When the groups take
-//! more memory than they may, their states are sent early: then a group may have several.
+//! 1. Each owner aggregates its own units.
+//! 2. A unit's states come from the cache of results, or a task computes them (`unit.rs`). Several tasks run ahead of the reader.
+//! 3. Few states are merged with those of other units, and sent at the end. Many states, and states that take more memory than they may
+//!    (`memory.rs`), are sent at once. So a group may have several.
+//!
+//! No task waits for the reader: one that has states to send ends, and another goes on with the rest of its row group.
 
+mod memory;
+mod unit;
+
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::{fmt, task};
+use std::time::Instant;
 
 use arrow::array::RecordBatch;
 use datafusion::common::DataFusionError;
-use datafusion::execution::memory_pool::{MemoryLimit, MemoryPool, MemoryReservation};
-use datafusion::execution::runtime_env::RuntimeEnvBuilder;
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_plan::ExecutionPlan;
-use flightcache_datafusion::single_pass;
+use flightcache_aggregate::{Aggregator, Merger};
+use flightcache_piece::held_bytes;
 use flightcache_proto::{Error, ErrorKind, Result};
-use futures::stream::{BoxStream, SelectAll};
+use futures::stream::SelectAll;
 use futures::{Stream, StreamExt as _};
-use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::memory::Share;
+use self::unit::{Progress, Run};
 use super::owners::{OwnerRead, by_owner};
-use super::{AnswerPart, Batch, ReadAt, Scanner};
-use crate::catalog::{Aggregate, MAX_SHARE_OBJECTS, ScanPlan, on_deep_stack, task_panicked};
-use crate::telemetry::meter::ScanMeter;
+use super::unit_reader::UnitReader;
+use super::{Batch, ReadAt, Scanner};
+use crate::catalog::{Aggregate, MAX_SHARE_OBJECTS, ScanPlan, Unit, task_panicked};
+use crate::telemetry::meter::{ScanMeter, add_time};
 
-/// Bytes that the groups of one answer may take.
-const MAX_BYTES: usize = 32 << 20;
-/// Bytes that they may take even if those of other answers take all that there is.
-const MIN_BYTES: usize = 2 << 20;
-/// Bytes that the groups of all answers may take together, apart from the `MIN_BYTES` of each.
-const ALL_BYTES: usize = 128 << 20;
-/// Batches of states that are computed ahead of the reader.
-const STATES_AHEAD: usize = 1;
+/// Rows of a batch of the response.
+const BATCH_ROWS: usize = 8 << 10;
+/// Larger batches of states are not merged here: that would hold up the task that answers.
+const MAX_MERGED_ROWS: usize = 32 << 10;
 
 impl Scanner {
     /// The states of a scan's aggregate, of its owners each for its rows; in no order. Dropping the stream stops the work.
@@ -74,43 +76,136 @@ impl Scanner {
     ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
         let scanner = Arc::clone(self);
         async_stream::try_stream! {
-            let url = plan.request.url.clone();
-            let pool = Arc::new(AggregateMemoryPool { all: Arc::clone(&scanner.aggregates), own: AtomicUsize::new(0) });
-            let runtime = RuntimeEnvBuilder::new().with_memory_pool(pool).build_arc().map_err(|e| failed(&url, &e))?;
-            let context = Arc::new(TaskContext::default().with_runtime(runtime));
-            let rows = single_pass(&plan.schema, rows_of(&scanner, &plan, &meter));
-            let exec = aggregate.over(rows.map_err(|e| failed(&url, &e))?)?;
-            let mut states = Box::pin(deep(exec.execute(0, context).map_err(|e| failed(&url, &e))?, aggregate.is_deep));
-            let (sender, mut made) = mpsc::channel(STATES_AHEAD);
-            // Aggregation keeps a core busy, so it has a task of its own. The task that answers may serve other requests as well.
-            let making = AbortOnDropHandle::new(tokio::spawn(async move {
-                while let Some(batch) = states.next().await {
-                    // The reader is gone.
-                    if sender.send(batch).await.is_err() {
-                        return;
-                    }
+            let mut driver = Driver::new(UnitReader::new(scanner, plan, meter), aggregate);
+            while let Some(Batch { rows, held }) = driver.next().await? {
+                for first in (0..rows.num_rows()).step_by(BATCH_ROWS) {
+                    yield Batch { rows: rows.slice(first, BATCH_ROWS.min(rows.num_rows() - first)), held: held.clone() };
                 }
-            }));
-            let mut counted_us = 0;
-            while let Some(batch) = made.recv().await {
-                let rows = batch.map_err(|e| failed(&url, &e))?;
-                let spent = exec.metrics().and_then(|metrics| metrics.elapsed_compute()).unwrap_or_default() as u64 / 1_000;
-                meter.aggregate_us.fetch_add(spent.saturating_sub(counted_us), Ordering::Relaxed);
-                counted_us = spent;
-                yield Batch { rows, held: None };
             }
-            making.await.map_err(|panic| task_panicked(&url, "aggregating", panic))?;
         }
     }
 }
 
-/// Polls a stream on a larger stack if its expressions are deeply nested.
-fn deep(mut states: SendableRecordBatchStream, is_deep: bool) -> impl Stream<Item = Result<RecordBatch, DataFusionError>> {
-    futures::stream::poll_fn(
-        move |cx: &mut task::Context<'_>| {
-            if is_deep { on_deep_stack(|| states.poll_next_unpin(cx)) } else { states.poll_next_unpin(cx) }
-        },
-    )
+/// What is left of an aggregate on this server.
+struct Driver {
+    run: Arc<Run>,
+    queue: VecDeque<Unit>,
+    running: VecDeque<(Unit, AbortOnDropHandle<Result<Progress>>)>,
+    max_ahead: usize,
+    merger: Merger,
+    merger_memory: Share,
+    /// States that the reader gets next.
+    ready: VecDeque<Batch>,
+    has_states: bool,
+}
+
+impl Driver {
+    fn new(reader: UnitReader, aggregate: Arc<Aggregate>) -> Self {
+        let merger = Merger::new(Arc::clone(&aggregate.plan));
+        let run = Arc::new(Run::new(reader, aggregate));
+        Self {
+            queue: run.reader.plan.units().collect(),
+            running: VecDeque::new(),
+            max_ahead: run.reader.max_ahead(),
+            merger,
+            merger_memory: run.memory.share(),
+            ready: VecDeque::new(),
+            has_states: false,
+            run,
+        }
+    }
+
+    /// The next states; `None` after the last.
+    async fn next(&mut self) -> Result<Option<Batch>> {
+        loop {
+            // Cached states may be ready to send without any task, so starting units stops at those.
+            if self.running.len() < self.max_ahead
+                && self.ready.len() <= self.max_ahead
+                && let Some(unit) = self.queue.pop_front()
+            {
+                self.start(unit)?;
+                tokio::task::coop::consume_budget().await;
+            } else if let Some(batch) = self.ready.pop_front() {
+                return Ok(Some(batch));
+            } else if let Some((unit, task)) = self.running.pop_front() {
+                let progress = task.await.unwrap_or_else(|panic| Err(task_panicked(self.run.url(), "aggregating", panic)));
+                self.take(unit, progress.map_err(|error| self.run.reader.failed(unit, error))?)?;
+            } else if let Some(mut idle) = self.run.take_idle() {
+                if idle.has_rows {
+                    let states = self.timed(|_| idle.aggregator.emit())?;
+                    self.merge(states)?;
+                }
+            } else {
+                return self.last();
+            }
+        }
+    }
+
+    fn start(&mut self, unit: Unit) -> Result<()> {
+        let reader = &self.run.reader;
+        if let Some(states) = reader.cached_states(unit) {
+            return states.into_iter().try_for_each(|states| self.merge(states));
+        }
+        let task = tokio::spawn(Arc::clone(&self.run).aggregate(unit, reader.record(unit)));
+        self.running.push_back((unit, AbortOnDropHandle::new(task)));
+        Ok(())
+    }
+
+    fn take(&mut self, unit: Unit, progress: Progress) -> Result<()> {
+        match progress {
+            Progress::Mergeable(states) => states.into_iter().try_for_each(|states| self.merge(states))?,
+            Progress::Emitted { states, memory, rest } => {
+                if let Some(rest) = rest {
+                    self.running.push_front((unit, AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self.run).resume(*rest)))));
+                }
+                self.send(states);
+                drop(memory);
+            }
+        }
+        Ok(())
+    }
+
+    fn merge(&mut self, states: RecordBatch) -> Result<()> {
+        if states.num_rows() > MAX_MERGED_ROWS || !self.merger.is_worthwhile() {
+            self.send(states);
+            return Ok(());
+        }
+        self.timed(|merger| merger.push(states))?;
+        self.merger_memory.resize(self.merger.weight_bytes());
+        if self.merger_memory.is_too_large() { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        if let Some(states) = self.timed(Merger::emit)? {
+            self.send(states);
+        }
+        self.merger_memory.resize(0);
+        Ok(())
+    }
+
+    fn last(&mut self) -> Result<Option<Batch>> {
+        self.flush()?;
+        // Without keys, an aggregate over no rows has states too.
+        if !self.has_states && !self.run.aggregate.plan.has_keys() {
+            let mut empty = Aggregator::new(Arc::clone(&self.run.aggregate.plan));
+            let states = self.timed(|_| empty.emit())?;
+            self.send(states);
+        }
+        Ok(self.ready.pop_front())
+    }
+
+    fn send(&mut self, rows: RecordBatch) {
+        let held = self.run.reader.scanner.store.memory().charge(held_bytes(rows.columns()) as u64);
+        self.has_states = true;
+        self.ready.push_back(Batch { rows, held: Some(Arc::new(held)) });
+    }
+
+    fn timed<T>(&mut self, work: impl FnOnce(&mut Merger) -> Result<T, DataFusionError>) -> Result<T> {
+        let started = Instant::now();
+        let result = work(&mut self.merger);
+        add_time(&self.run.reader.meter.aggregate_us, started.elapsed());
+        result.map_err(|error| failed(self.run.url(), &error))
+    }
 }
 
 /// The error of the rows, or of the aggregation over them.
@@ -123,70 +218,5 @@ fn failed(url: &str, error: &DataFusionError) -> Error {
             Error::new(ErrorKind::ResourceExhausted, format!("{url}: aggregating: {message}"))
         }
         _ => Error::invalid(format!("{url}: aggregating: {}", error.strip_backtrace())),
-    }
-}
-
-fn rows_of(
-    scanner: &Arc<Scanner>,
-    plan: &Arc<ScanPlan>,
-    meter: &Arc<ScanMeter>,
-) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
-    let parts = scanner.units(Arc::clone(plan), Arc::clone(meter), 0, ReadAt::Here);
-    let batches = async_stream::try_stream! {
-        for await (_, part) in parts {
-            let Batch { rows, held } = part.and_then(AnswerPart::into_batch).map_err(flightcache_datafusion::to_datafusion)?;
-            yield rows;
-            drop(held);
-            // If all chunks are resident, nothing here ever waits. Other tasks need this thread too.
-            tokio::task::yield_now().await;
-        }
-    };
-    batches.boxed()
-}
-
-/// The memory of one answer's groups.
-#[derive(Debug)]
-struct AggregateMemoryPool {
-    all: Arc<AtomicUsize>,
-    own: AtomicUsize,
-}
-
-impl fmt::Display for AggregateMemoryPool {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}({} of {MAX_BYTES} bytes)", self.name(), self.reserved())
-    }
-}
-
-impl MemoryPool for AggregateMemoryPool {
-    fn name(&self) -> &'static str {
-        "aggregate"
-    }
-
-    fn grow(&self, _: &MemoryReservation, additional: usize) {
-        self.own.fetch_add(additional, Ordering::Relaxed);
-        self.all.fetch_add(additional, Ordering::Relaxed);
-    }
-
-    fn shrink(&self, _: &MemoryReservation, bytes: usize) {
-        self.own.fetch_sub(bytes, Ordering::Relaxed);
-        self.all.fetch_sub(bytes, Ordering::Relaxed);
-    }
-
-    fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<(), DataFusionError> {
-        let own = self.own.load(Ordering::Relaxed).saturating_add(additional);
-        let all = self.all.load(Ordering::Relaxed).saturating_add(additional);
-        if own > MIN_BYTES && (own > MAX_BYTES || all > ALL_BYTES) {
-            return Err(DataFusionError::ResourcesExhausted(format!("groups take more than {own} bytes")));
-        }
-        self.grow(reservation, additional);
-        Ok(())
-    }
-
-    fn reserved(&self) -> usize {
-        self.own.load(Ordering::Relaxed)
-    }
-
-    fn memory_limit(&self) -> MemoryLimit {
-        MemoryLimit::Finite(MAX_BYTES)
     }
 }

@@ -1,0 +1,82 @@
+//! The memory that groups and their states take, counted for one response and for all.
+//!
+//! Nothing waits for this memory and nothing fails for lack of it: states that take too much are sent early.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Bytes that the groups of one response may take.
+const MAX_BYTES: usize = 32 << 20;
+/// Bytes that one table of groups may take even if others take all that there is.
+const MIN_BYTES: usize = 2 << 20;
+/// Bytes that the groups of all responses may take together, apart from the `MIN_BYTES` of each table.
+const ALL_BYTES: usize = 128 << 20;
+
+/// The counters that one response adds to.
+#[derive(Clone)]
+pub(super) struct ResponseMemory {
+    all: Arc<AtomicUsize>,
+    own: Arc<AtomicUsize>,
+}
+
+/// The bytes of one table of groups. They are counted until it is dropped.
+pub(super) struct Share {
+    memory: ResponseMemory,
+    bytes: usize,
+}
+
+impl ResponseMemory {
+    pub(super) fn new(all: Arc<AtomicUsize>) -> Self {
+        Self { all, own: Arc::default() }
+    }
+
+    pub(super) fn share(&self) -> Share {
+        Share { memory: self.clone(), bytes: 0 }
+    }
+}
+
+impl Share {
+    pub(super) fn resize(&mut self, bytes: usize) {
+        // Atomic additions wrap, so this subtracts as well.
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
+        self.memory.own.fetch_add(change, Ordering::Relaxed);
+        self.memory.all.fetch_add(change, Ordering::Relaxed);
+    }
+
+    /// Whether its states have to be sent now.
+    pub(super) fn is_too_large(&self) -> bool {
+        let ResponseMemory { all, own } = &self.memory;
+        self.bytes > MIN_BYTES && (own.load(Ordering::Relaxed) > MAX_BYTES || all.load(Ordering::Relaxed) > ALL_BYTES)
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_tables_give_way_and_small_ones_stay() {
+        let all = Arc::new(AtomicUsize::new(0));
+        let response = ResponseMemory::new(Arc::clone(&all));
+        let mut small = response.share();
+        let mut large = response.share();
+        small.resize(MIN_BYTES);
+        large.resize(MAX_BYTES - MIN_BYTES);
+        assert!(!large.is_too_large());
+        large.resize(MAX_BYTES);
+        assert!(large.is_too_large() && !small.is_too_large());
+        large.resize(MIN_BYTES + 1);
+        assert!(!large.is_too_large());
+        let mut other = ResponseMemory::new(Arc::clone(&all)).share();
+        other.resize(ALL_BYTES);
+        assert!(large.is_too_large() && !small.is_too_large());
+        drop((small, large, other));
+        assert_eq!(all.load(Ordering::Relaxed), 0);
+    }
+}

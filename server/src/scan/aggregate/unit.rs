@@ -1,0 +1,293 @@
+//! The task that aggregates one row group.
+//!
+//! If the row group's states may be reused, it has an aggregator to itself. Otherwise it borrows one that has the groups of earlier row groups,
+//! and gives it back. An error, a panic or an abort drops the aggregator, and the response fails or is gone.
+
+use std::sync::atomic::{AtomicIsize, Ordering};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use arrow::array::{ArrayRef, RecordBatch};
+use datafusion::common::DataFusionError;
+use flightcache_aggregate::{Aggregator, ChunkColumn, Column, Conversion, Cursor};
+use flightcache_piece::{Chunk, Selection, held_bytes};
+use flightcache_proto::{Error, Result};
+use tokio::sync::Semaphore;
+
+use super::failed;
+use super::memory::{ResponseMemory, Share};
+use crate::catalog::{Aggregate, Unit, on_deep_stack, panicked};
+use crate::memory::Lease;
+use crate::reuse::Reuse;
+use crate::scan::reused_states::StatesPublisher;
+use crate::scan::unit_reader::UnitReader;
+use crate::store::{PinnedChunk, RowGroupRef};
+use crate::table::ColumnSource;
+use crate::telemetry::meter::add_time;
+use crate::telemetry::record::RowGroupRecord;
+
+/// Encoded chunks are aggregated on the async threads, which other tasks get after this time.
+const ASYNC_SLICE: Duration = Duration::from_millis(1);
+/// Parquet pages are decoded and aggregated on blocking threads. A cancelled request stops after this time.
+const BLOCKING_SLICE: Duration = Duration::from_millis(20);
+/// Groups that no later row is likely to join are sent at the end of a row group if there are so many, …
+const COMPLETE_GROUPS: usize = 4 << 10;
+/// … and within one if there are so many.
+const MAX_COMPLETE_GROUPS: usize = 128 << 10;
+/// Once so many more row groups had too many states to keep than had few enough, the others are not tried.
+const MAX_EXCESS_BYPASSES: isize = 3;
+
+static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+
+/// What the tasks of one response share.
+pub(super) struct Run {
+    pub(super) reader: UnitReader,
+    pub(super) aggregate: Arc<Aggregate>,
+    pub(super) memory: ResponseMemory,
+    /// Locked only to push or pop.
+    idle: Mutex<Vec<Table>>,
+    /// Limits the tasks that compute, and so the number of aggregators, to the cores. A holder waits for nothing but a core.
+    computing: Semaphore,
+    excess_bypasses: AtomicIsize,
+}
+
+/// An aggregator, and the count of its memory.
+pub(super) struct Table {
+    pub(super) aggregator: Aggregator,
+    /// It has seen rows since it last emitted.
+    pub(super) has_rows: bool,
+    memory: Share,
+}
+
+/// What a task has achieved.
+pub(super) enum Progress {
+    /// The row group is finished. These are its states, unless they stayed in an idle aggregator.
+    Mergeable(Vec<RecordBatch>),
+    /// States to send as they are, and the rows that are left.
+    Emitted { states: RecordBatch, memory: Share, rest: Option<Box<Rest>> },
+}
+
+/// The rows of a row group that were not aggregated yet. If the reader pauses and others need the memory, their chunks are loaded again.
+pub(super) struct Rest {
+    object: usize,
+    group: RowGroupRef,
+    selection: Selection,
+    lease: Lease<OpenChunks>,
+}
+
+struct OpenChunks {
+    cursor: Cursor,
+    has_parquet: bool,
+    _pinned: Vec<PinnedChunk>,
+}
+
+/// What moves to a blocking thread and back.
+struct Work {
+    table: Table,
+    chunks: OpenChunks,
+    /// The states are for a publisher, so they stay together if memory allows.
+    is_wanted: bool,
+}
+
+impl Run {
+    pub(super) fn new(reader: UnitReader, aggregate: Arc<Aggregate>) -> Self {
+        let memory = ResponseMemory::new(Arc::clone(&reader.scanner.aggregates));
+        Self { reader, aggregate, memory, idle: Mutex::default(), computing: Semaphore::new(*CORES), excess_bypasses: 0.into() }
+    }
+
+    pub(super) fn url(&self) -> &str {
+        &self.reader.plan.request.url
+    }
+
+    pub(super) fn take_idle(&self) -> Option<Table> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop()
+    }
+
+    /// Returns the table if there is an idle one for each core already.
+    fn give_back(&self, table: Table) -> Option<Table> {
+        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        if idle.len() >= *CORES {
+            return Some(table);
+        }
+        idle.push(table);
+        None
+    }
+
+    pub(super) async fn aggregate(self: Arc<Self>, unit: Unit, record: Option<Arc<RowGroupRecord>>) -> Result<Progress> {
+        let UnitReader { scanner, plan, .. } = &self.reader;
+        let group = self.reader.open_recorded(unit, record).await?;
+        let may_keep = self.reader.reuses_states() && self.excess_bypasses.load(Ordering::Relaxed) < MAX_EXCESS_BYPASSES;
+        let (selection, publisher) = if may_keep {
+            match scanner.reused_states(plan, unit.object, &group).await {
+                Reuse::Hit(states) => return Ok(Progress::Mergeable(states)),
+                Reuse::Compute(mut publisher) => {
+                    let selection = scanner.rows_to_aggregate(plan, unit.object, &group, &mut publisher).await?;
+                    (selection, Some(publisher).filter(StatesPublisher::is_wanted))
+                }
+            }
+        } else {
+            (scanner.selected_rows(plan, unit.object, &group).await?, None)
+        };
+        if selection.is_empty() {
+            if let Some(publisher) = publisher {
+                publisher.publish(&[]);
+            }
+            return Ok(Progress::Mergeable(Vec::new()));
+        }
+        let chunks = self.open(unit.object, &group, selection.clone()).await?;
+        if let Some(record) = &group.record {
+            record.rows(selection.len() as u64);
+        }
+        self.compute(unit.object, group, selection, chunks, publisher).await
+    }
+
+    pub(super) async fn resume(self: Arc<Self>, rest: Rest) -> Result<Progress> {
+        let Rest { object, group, selection, lease } = rest;
+        let chunks = match lease.take() {
+            Some(chunks) => chunks,
+            None => self.open(object, &group, selection.clone()).await?,
+        };
+        self.compute(object, group, selection, chunks, None).await
+    }
+
+    async fn open(&self, object: usize, group: &RowGroupRef, selection: Selection) -> Result<OpenChunks> {
+        let UnitReader { scanner, plan, .. } = &self.reader;
+        let object = &plan.objects[object];
+        let files = object.file_columns(&plan.output);
+        let pinned = scanner.store.chunks(group, &files).await?;
+        let of_file = |file: usize, conversion: Option<Conversion>| {
+            let chunk = files.binary_search(&file).ok().and_then(|at| pinned.get(at));
+            let chunk = chunk.ok_or_else(|| Error::internal("a column was not loaded"))?;
+            let data_type = group.footer.schema.field(file).data_type().clone();
+            let group = group.clone();
+            let name_error = Box::new(move |error: Error| group.column_error(file, &error));
+            Ok(Column::Chunk(ChunkColumn { chunk, data_type, conversion, name_error }))
+        };
+        let column = |&column: &usize| match &object.columns[column] {
+            ColumnSource::File(file) => of_file(*file, None),
+            ColumnSource::Converted(file, conversion) => {
+                let conversion = Arc::clone(conversion);
+                of_file(*file, Some(Box::new(move |array: &ArrayRef| conversion.apply(array))))
+            }
+            // A constant, or the error of a column that cannot be read.
+            source => group.values(source, 1, |_| Err(Error::internal("it is not in the file"))).map(Column::Constant),
+        };
+        let columns = plan.output.iter().map(column).collect::<Result<Vec<_>>>()?;
+        let cursor = Cursor::open(&self.aggregate.plan, columns, selection).map_err(|error| failed(self.url(), &error))?;
+        let parquet_chunks = pinned.iter().filter(|chunk| matches!(***chunk, Chunk::Parquet(_))).count();
+        scanner.store.metrics().decoded_chunks.inc_by(parquet_chunks as u64);
+        Ok(OpenChunks { cursor, has_parquet: parquet_chunks > 0, _pinned: pinned })
+    }
+
+    /// Aggregates the rows of `selection`, over which `chunks` are open, until they end or states have to be sent.
+    async fn compute(
+        self: &Arc<Self>,
+        object: usize,
+        group: RowGroupRef,
+        mut selection: Selection,
+        chunks: OpenChunks,
+        publisher: Option<StatesPublisher>,
+    ) -> Result<Progress> {
+        let _computing = self.computing.acquire().await.map_err(|_| Error::internal("the aggregate is shut down"))?;
+        let is_wanted = publisher.is_some();
+        let new = || Table {
+            aggregator: Aggregator::new(Arc::clone(&self.aggregate.plan)),
+            has_rows: false,
+            memory: self.memory.share(),
+        };
+        let table = if is_wanted { new() } else { self.take_idle().unwrap_or_else(new) };
+        let Work { mut table, chunks, .. } = self.advance(Work { table, chunks, is_wanted }, &group).await?;
+        table.aggregator.release_chunks();
+        table.has_rows = true;
+        let rows_left = chunks.cursor.rows_left();
+        if let Some(publisher) = publisher {
+            if rows_left == 0 && table.aggregator.groups() <= publisher.max_rows() && !table.memory.is_too_large() {
+                self.excess_bypasses.fetch_sub(1, Ordering::Relaxed);
+                let states = vec![self.emit(&mut table)?];
+                publisher.publish(&states);
+                return Ok(Progress::Mergeable(states));
+            }
+            self.excess_bypasses.fetch_add(1, Ordering::Relaxed);
+            publisher.bypass();
+        }
+        if rows_left == 0 && !table.has_to_emit(COMPLETE_GROUPS) {
+            let surplus = self.give_back(table).map(|mut table| self.emit(&mut table)).transpose()?;
+            return Ok(Progress::Mergeable(surplus.into_iter().collect()));
+        }
+        let states = self.emit(&mut table)?;
+        let mut memory = self.memory.share();
+        memory.resize(held_bytes(states.columns()));
+        // It is empty now, and remembers whether grouping pays.
+        self.give_back(table);
+        let rest = (rows_left > 0).then(|| {
+            let _aggregated = selection.split_front(selection.len() - rows_left);
+            let lease = self.reader.scanner.store.memory().lease();
+            lease.put(chunks);
+            Box::new(Rest { object, group, selection, lease })
+        });
+        Ok(Progress::Emitted { states, memory, rest })
+    }
+
+    async fn advance(self: &Arc<Self>, mut work: Work, group: &RowGroupRef) -> Result<Work> {
+        loop {
+            let has_ended;
+            if work.chunks.has_parquet {
+                let cpu = Arc::clone(self.reader.scanner.store.cpu());
+                let permit = cpu.acquire_owned().await.map_err(|_| Error::internal("the decoders are shut down"))?;
+                let run = Arc::clone(self);
+                let slice = tokio::task::spawn_blocking(move || {
+                    let _permit = permit;
+                    run.slice(&mut work, BLOCKING_SLICE).map(|has_ended| (work, has_ended))
+                });
+                let named = |panic| Err(panicked(group.footer.object.url(), &format!("row group {}", group.row_group), panic));
+                (work, has_ended) = slice.await.unwrap_or_else(named)?;
+            } else {
+                has_ended = self.slice(&mut work, ASYNC_SLICE)?;
+            }
+            if has_ended {
+                return Ok(work);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Aggregates for about some time. Returns whether the rows have ended, or states have to be sent.
+    fn slice(&self, work: &mut Work, time: Duration) -> Result<bool> {
+        let Work { table, chunks, is_wanted } = work;
+        let started = Instant::now();
+        let mut steps = || -> Result<bool, DataFusionError> {
+            loop {
+                table.aggregator.step(&mut chunks.cursor)?;
+                table.memory.resize(table.aggregator.weight_bytes());
+                let has_ended = chunks.cursor.rows_left() == 0
+                    || table.has_to_emit(if *is_wanted { usize::MAX } else { MAX_COMPLETE_GROUPS });
+                if has_ended || started.elapsed() >= time {
+                    return Ok(has_ended);
+                }
+            }
+        };
+        let has_ended = if self.aggregate.is_deep { on_deep_stack(steps) } else { steps() };
+        let decoding = chunks.cursor.take_decoding_time();
+        add_time(&self.reader.meter.decode_us, decoding);
+        add_time(&self.reader.meter.aggregate_us, started.elapsed().saturating_sub(decoding));
+        if chunks.has_parquet {
+            self.reader.scanner.store.metrics().decode_seconds.observe(decoding.as_secs_f64());
+        }
+        has_ended.map_err(|error| failed(self.url(), &error))
+    }
+
+    fn emit(&self, table: &mut Table) -> Result<RecordBatch> {
+        let started = Instant::now();
+        let states = table.aggregator.emit();
+        table.has_rows = false;
+        table.memory.resize(table.aggregator.weight_bytes());
+        add_time(&self.reader.meter.aggregate_us, started.elapsed());
+        states.map_err(|error| failed(self.url(), &error))
+    }
+}
+
+impl Table {
+    fn has_to_emit(&self, complete_groups: usize) -> bool {
+        self.memory.is_too_large() || (self.aggregator.are_groups_complete() && self.aggregator.groups() >= complete_groups)
+    }
+}
