@@ -16,9 +16,9 @@ use datafusion_proto::physical_plan::to_proto::serialize_file_scan_config;
 use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalPlanDecodeContext, PhysicalProtoConverterExtension};
 use datafusion_proto::protobuf::{FileScanExecConf, PhysicalExprNode};
 use flightcache_proto::action::{SourcesInfo, TableObject};
-use flightcache_proto::predicate;
 use prost::Message;
 
+use crate::aggregate::PushedAggregate;
 use crate::cache::Cache;
 use crate::opener::{RowGroups, row_groups_of};
 use crate::order::ReadOrder;
@@ -52,6 +52,28 @@ struct ScanMessage {
     /// The columns, by number, that the files' statistics are of: those that dynamic filters compare.
     #[prost(uint32, repeated, tag = "9")]
     compared: Vec<u32>,
+    #[prost(message, optional, tag = "10")]
+    aggregate: Option<AggregateMessage>,
+    /// Of the predicates that all nodes read, also those that run no task.
+    #[prost(uint32, tag = "11")]
+    predicate_version: u32,
+}
+
+/// The partial aggregate of a scan that returns states.
+#[derive(Clone, PartialEq, Message)]
+struct AggregateMessage {
+    /// A `flightcache.v1.Aggregation`.
+    #[prost(bytes = "vec", tag = "1")]
+    aggregation: Vec<u8>,
+    /// The table's columns that it reads.
+    #[prost(string, repeated, tag = "2")]
+    columns: Vec<String>,
+    /// The schema of the states, with the plan's names, as an IPC message.
+    #[prost(bytes = "vec", tag = "3")]
+    states: Vec<u8>,
+    /// What `EXPLAIN` shows.
+    #[prost(string, tag = "4")]
+    display: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -79,9 +101,10 @@ pub fn write(
     converter: &dyn PhysicalProtoConverterExtension,
 ) -> Result<Option<Vec<u8>>> {
     let Some((config, source)) = cached_scan(plan) else { return Ok(None) };
-    let Some(table) = source.plain_table() else {
-        return not_impl_err!("a scan of states, or of rerouted files, on other nodes");
-    };
+    if source.routed.is_some() {
+        return not_impl_err!("a scan of rerouted files on other nodes");
+    }
+    let table = &source.table;
     let exprs = |exprs: &[Arc<dyn PhysicalExpr>]| {
         exprs.iter().map(|expr| converter.physical_expr_to_proto(expr, codec)).collect::<Result<Vec<_>>>()
     };
@@ -99,7 +122,9 @@ pub fn write(
     compared.sort_unstable();
     compared.dedup();
     let told = |file: &PartitionedFile| {
-        let statistics = file.statistics.as_ref().filter(|_| !compared.is_empty()).map(|all| {
+        // A scan of states has the statistics of its rows as an extension only.
+        let of_rows = file.extension::<Arc<Statistics>>().or(file.statistics.as_ref());
+        let statistics = of_rows.filter(|_| !compared.is_empty()).map(|all| {
             let column_statistics = compared.iter().map(|&column| all.column_statistics[column].clone()).collect();
             Arc::new(Statistics { num_rows: all.num_rows, total_byte_size: all.total_byte_size, column_statistics })
         });
@@ -122,6 +147,13 @@ pub fn write(
         dynamic: exprs(&source.dynamic)?,
         order,
         compared: compared.iter().map(|&column| column as u32).collect(),
+        predicate_version: table.predicate_version,
+        aggregate: source.aggregate.as_ref().map(|pushed| AggregateMessage {
+            aggregation: pushed.aggregation.clone(),
+            columns: pushed.columns.clone(),
+            states: schema::write(pushed.schema.table_schema()),
+            display: pushed.to_string(),
+        }),
     };
     Ok(Some(scan.encode_to_vec()))
 }
@@ -139,7 +171,7 @@ pub fn read(
     let exprs = |exprs: &[PhysicalExprNode]| {
         exprs.iter().map(|expr| converter.proto_to_physical_expr(expr, &schema, context)).collect::<Result<Vec<_>>>()
     };
-    let ours = SourcesInfo { predicate_version: predicate::VERSION, ..SourcesInfo::default() };
+    let ours = SourcesInfo { predicate_version: scan.predicate_version, ..SourcesInfo::default() };
     let mut table = TableSnapshot::of_columns(&scan.url, Arc::clone(&schema), &ours);
     table.ipc_schema = scan.ipc_schema;
     let mut source = CachedSource::new(cache, Arc::new(table));
@@ -148,6 +180,11 @@ pub fn read(
         Some(column) => ReadOrder::By { column, descending: order.descending },
         None => ReadOrder::Backwards,
     });
+    let is_of_rows = scan.aggregate.is_none();
+    if let Some(AggregateMessage { aggregation, columns, states, display }) = scan.aggregate {
+        let states = schema::read(&states).map_err(|e| unreadable(&e))?;
+        source = source.aggregated(PushedAggregate::decode(aggregation, columns, &schema, states, display)?);
+    }
     let config = scan.config.ok_or_else(|| unreadable(&"it has no files"))?;
     let mut config = parse_protobuf_file_scan_config(&config, context, converter, Arc::new(source))?;
     let mut told = scan.files.into_iter();
@@ -166,7 +203,7 @@ pub fn read(
             }
             Arc::new(Statistics { num_rows: some.num_rows, total_byte_size: some.total_byte_size, column_statistics })
         });
-        let file = PartitionedFile { statistics: statistics.clone(), ..file.clone() };
+        let file = PartitionedFile { statistics: statistics.clone().filter(|_| is_of_rows), ..file.clone() };
         let file = file.with_extension(Arc::new(object)).with_extension(RowGroups(told.row_groups));
         Ok::<_, DataFusionError>(match statistics {
             Some(statistics) => file.with_extension(statistics),

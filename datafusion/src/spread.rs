@@ -42,7 +42,7 @@ pub fn size(plan: &dyn ExecutionPlan) -> Option<ScanSize> {
     };
     let all: u64 = config.file_groups.iter().flat_map(FileGroup::iter).filter_map(bytes).sum();
     let columns = source.rows_schema().table_schema().fields().len().max(1) as u64;
-    let read = source.projection.file_indices.len() as u64;
+    let read = source.aggregate.as_ref().map_or(source.projection.file_indices.len(), |pushed| pushed.columns.len()) as u64;
     Some(ScanSize { bytes: all / columns * read, is_limited: config.limit.is_some() })
 }
 

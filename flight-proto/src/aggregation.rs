@@ -8,14 +8,20 @@ pub use crate::pb::{Aggregate, Aggregation};
 use crate::predicate::MAX_BYTES;
 
 /// The newest version there is.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 3;
+
+/// The version that adds `DISTINCT`, percentiles, covariances and the functions of predicates of version 2.
+pub const DISTINCT_VERSION: u32 = 2;
+
+/// The version that adds `approx_distinct`, whose states depend on a hash function.
+pub const SKETCH_VERSION: u32 = 3;
 
 const HASH_SEED: u64 = 0x6167_6772;
 
 /// Expressions of an aggregation that are not within others, at most: inputs, groups, arguments and filters.
 pub const MAX_EXPRESSIONS: usize = 2_000;
 
-/// The aggregates of [`VERSION`], by `DataFusion`'s names. In whatever order their rows come, and however they are cut, the merged
+/// The aggregates of version 1, by `DataFusion`'s names. In whatever order their rows come, and however they are cut, the merged
 /// states say the same, but for how sums of floats are rounded.
 pub const AGGREGATES: [&str; 14] = [
     "avg",
@@ -33,6 +39,25 @@ pub const AGGREGATES: [&str; 14] = [
     "var",
     "var_pop",
 ];
+
+/// The aggregates that later versions add, each with its version. Approximate percentiles depend a little on how their rows are cut.
+pub const LATER_AGGREGATES: [(&str, u32); 6] = [
+    ("approx_distinct", SKETCH_VERSION),
+    ("approx_median", DISTINCT_VERSION),
+    ("approx_percentile_cont", DISTINCT_VERSION),
+    ("corr", DISTINCT_VERSION),
+    ("covar_pop", DISTINCT_VERSION),
+    ("covar_samp", DISTINCT_VERSION),
+];
+
+/// The first version that has an aggregate. `None` if none has it.
+pub fn version_of(function: &str, is_distinct: bool) -> Option<u32> {
+    if is_distinct {
+        return matches!(function, "count" | "sum").then_some(DISTINCT_VERSION);
+    }
+    let later = || LATER_AGGREGATES.iter().find(|(name, _)| *name == function).map(|(_, version)| *version);
+    AGGREGATES.contains(&function).then_some(1).or_else(later)
+}
 
 /// What stands for the schema of a share's answer where states are asked for: never that of any schema, so a server that knows no
 /// aggregations refuses the share instead of answering its rows.

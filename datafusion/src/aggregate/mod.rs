@@ -8,6 +8,7 @@
 //! ```
 
 mod read;
+mod sketches;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -16,13 +17,15 @@ use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
 use datafusion::logical_expr::AggregateUDF;
-use flightcache_proto::aggregation::AGGREGATES;
+use flightcache_proto::aggregation::{AGGREGATES, LATER_AGGREGATES};
 
 pub use read::{ExprRewrite, read};
-pub(crate) use write::PushedAggregate;
+pub use sketches::version;
+pub(crate) use write::{PushedAggregate, can_say, needed_version};
 
 /// The aggregates that may be asked for, as `DataFusion` has them.
 static BUILT_IN: LazyLock<HashMap<&'static str, Arc<AggregateUDF>>> = LazyLock::new(|| {
     let known = datafusion::functions_aggregate::all_default_aggregate_functions();
-    AGGREGATES.iter().filter_map(|name| Some((*name, Arc::clone(known.iter().find(|known| known.name() == *name)?)))).collect()
+    let names = AGGREGATES.into_iter().chain(LATER_AGGREGATES.map(|(name, _)| name));
+    names.filter_map(|name| Some((name, Arc::clone(known.iter().find(|known| known.name() == name)?)))).collect()
 });

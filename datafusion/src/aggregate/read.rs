@@ -3,23 +3,27 @@
 use std::sync::{Arc, LazyLock};
 
 use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
-use datafusion::common::{DFSchema, DataFusionError};
+use datafusion::common::{DFSchema, DataFusionError, ScalarValue};
 use datafusion::execution::SessionState;
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
+use datafusion::physical_expr::expressions::Literal;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode, PhysicalGroupBy};
 use datafusion::physical_plan::projection::ProjectionExec;
-use flightcache_proto::aggregation::{Aggregate, Aggregation};
+use flightcache_proto::aggregation::{Aggregate, Aggregation, version_of};
 use flightcache_proto::predicate::Expression;
 use flightcache_proto::{Error, ErrorKind, Result};
 
-use super::BUILT_IN;
+use super::{BUILT_IN, version};
 use crate::predicate::Reader;
 use crate::schema;
+
+/// Centroids of a t-digest, at most: each group allocates as many at once.
+const MAX_CENTROIDS: i64 = 10_000;
 
 /// Plans expressions. What they may call they bring with them.
 static PLANNER: LazyLock<SessionState> = LazyLock::new(|| SessionStateBuilder::new().build());
@@ -99,16 +103,32 @@ impl ExpressionReader<'_> {
     fn aggregate(&mut self, aggregate: &Aggregate, at: usize, schema: &SchemaRef) -> Result<AggregateFunctionExpr> {
         let function = BUILT_IN.get(aggregate.function.as_str());
         let function = function.ok_or_else(|| refused(format!("no aggregate {:?}", aggregate.function)))?;
+        let needed = version_of(&aggregate.function, aggregate.distinct);
+        let needed = needed.ok_or_else(|| refused(format!("no {} of distinct values", aggregate.function)))?;
+        if needed > version() {
+            let message = format!("aggregation: this build has other states of {} than version {needed}", aggregate.function);
+            return Err(Error::new(ErrorKind::Unsupported, message));
+        }
         let arguments = aggregate.arguments.iter().map(|argument| self.read(Some(argument))).collect::<Result<Vec<_>>>()?;
         let fields: Vec<FieldRef> =
             arguments.iter().map(|argument| argument.return_field(schema)).collect::<Result<_, _>>().map_err(invalid)?;
         // Whoever asked has made the types agree.
         let agreed = fields_with_udf(&fields, function.as_ref()).map_err(invalid)?;
-        if arguments.is_empty() || fields.iter().zip(&agreed).any(|(field, agreed)| field.data_type() != agreed.data_type()) {
+        let is_one_value = matches!(&fields[..], [field] if !field.data_type().is_nested() && !field.data_type().is_null());
+        let is_counted = !arguments.is_empty() && (is_one_value || !aggregate.distinct);
+        if !is_counted || fields.iter().zip(&agreed).any(|(field, agreed)| field.data_type() != agreed.data_type()) {
             let types: Vec<_> = fields.iter().map(|field| field.data_type().to_string()).collect();
             return Err(refused(format!("no {} of ({})", aggregate.function, types.join(", "))));
         }
+        if aggregate.function == "approx_percentile_cont" && !arguments.get(2).is_none_or(is_few_centroids) {
+            return Err(refused(format!("approx_percentile_cont takes a constant of 1 to {MAX_CENTROIDS} centroids")));
+        }
         let builder = AggregateExprBuilder::new(Arc::clone(function), arguments).schema(Arc::clone(schema));
-        builder.alias(format!("aggregate {at}")).build().map_err(invalid)
+        builder.with_distinct(aggregate.distinct).alias(format!("aggregate {at}")).build().map_err(invalid)
     }
+}
+
+fn is_few_centroids(centroids: &Arc<dyn PhysicalExpr>) -> bool {
+    let count = centroids.downcast_ref::<Literal>().and_then(|literal| literal.value().cast_to(&DataType::Int64).ok());
+    matches!(count, Some(ScalarValue::Int64(Some(1..=MAX_CENTROIDS))))
 }

@@ -11,9 +11,16 @@ use datafusion::physical_expr::expressions::col;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::{ExecutionPlan, collect};
 use datafusion::prelude::{SessionConfig, SessionContext};
-use flightcache_proto::aggregation::Aggregation;
+use flightcache_proto::action::SourcesInfo;
+use flightcache_proto::aggregation::{Aggregation, VERSION};
 
 use super::{PushedAggregate, read};
+use crate::snapshot::TableSnapshot;
+
+/// The table at a server that reads aggregations up to a version.
+fn table(aggregation_version: u32) -> TableSnapshot {
+    TableSnapshot::of_columns("t", batch().schema(), &SourcesInfo { aggregation_version, ..SourcesInfo::default() })
+}
 
 fn batch() -> RecordBatch {
     let columns: [(&str, ArrayRef); 3] = [
@@ -69,19 +76,20 @@ async fn states(exec: impl ExecutionPlan + 'static) -> String {
     lines.join("\n")
 }
 
-const SELECTS: [&str; 5] = [
+const SELECTS: [&str; 6] = [
     "key, count(*), sum(n), avg(price), min(price), max(key) FROM t GROUP BY key",
     "sum(price * (1 - 0.05)), sum(n * n - 1), stddev_pop(n), bool_or(n > 88), bit_xor(n) FROM t",
     "count(*) FILTER (WHERE key LIKE '%1'), sum(n) FILTER (WHERE price > 3.5) FROM t",
     "upper(key), n % 3, count(price) FROM t GROUP BY upper(key), n % 3",
     "key FROM t GROUP BY key",
+    "key, approx_percentile_cont(n, 0.9, 50), corr(n + 1, price), max(to_timestamp(n)) FROM t GROUP BY key",
 ];
 
 #[tokio::test]
 async fn states_are_those_of_the_plan() {
     for select in SELECTS {
         let exec = partial(select).await;
-        let pushed = PushedAggregate::new(&inputs(&exec), &exec, &batch().schema()).unwrap_or_else(|| panic!("{select}"));
+        let pushed = PushedAggregate::new(&inputs(&exec), &exec, &table(VERSION)).unwrap_or_else(|| panic!("{select}"));
         let aggregation = Aggregation::parse(&pushed.aggregation).unwrap();
         let arrived = read(&aggregation, scan(), &|expr, _| Ok(expr)).unwrap();
         assert_eq!(states(arrived).await, states(exec).await, "{select}");
@@ -92,7 +100,7 @@ async fn states_are_those_of_the_plan() {
 async fn garbage_is_refused_or_says_something_else() {
     for select in SELECTS {
         let exec = partial(select).await;
-        let good = PushedAggregate::new(&inputs(&exec), &exec, &batch().schema()).unwrap().aggregation;
+        let good = PushedAggregate::new(&inputs(&exec), &exec, &table(VERSION)).unwrap().aggregation;
         for at in 0..good.len() {
             for bit in [1, 0x80] {
                 let mut bad = good.clone();
@@ -108,13 +116,32 @@ async fn garbage_is_refused_or_says_something_else() {
 #[tokio::test]
 async fn what_is_not_alike_is_not_said() {
     for select in [
-        "count(DISTINCT n), count(DISTINCT price) FROM t",
+        "avg(DISTINCT n), count(DISTINCT price) FROM t",
+        "approx_percentile_cont(n, 0.5, 1000000000000) FROM t",
         "array_agg(n) FROM t",
         "sum(n) FILTER (WHERE regexp_like(key, 'k[1-2]')) FROM t",
         "key, count(*) FROM t GROUP BY CUBE(key, n)",
         "median(n) FROM t",
     ] {
         let exec = partial(select).await;
-        assert!(PushedAggregate::new(&inputs(&exec), &exec, &batch().schema()).is_none(), "{select}");
+        assert!(PushedAggregate::new(&inputs(&exec), &exec, &table(VERSION)).is_none(), "{select}");
+    }
+}
+
+#[tokio::test]
+async fn a_server_is_asked_for_what_its_version_has() {
+    for (select, version) in [
+        ("key, sum(n) FROM t GROUP BY key", 1),
+        ("count(DISTINCT n), count(DISTINCT key) FROM t", 2),
+        ("approx_median(n) FROM t", 2),
+        ("count(*) FROM t GROUP BY date_bin(INTERVAL '1 minute', to_timestamp(n))", 2),
+        ("approx_distinct(key) FROM t", 3),
+    ] {
+        let exec = partial(select).await;
+        for server in 0..=VERSION {
+            let pushed = PushedAggregate::new(&inputs(&exec), &exec, &table(server));
+            let stated = pushed.map(|pushed| Aggregation::parse(&pushed.aggregation).unwrap().version);
+            assert_eq!(stated, (server >= version).then_some(version), "{select} at version {server}");
+        }
     }
 }

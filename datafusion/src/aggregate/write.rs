@@ -1,22 +1,26 @@
 //! Partial aggregates of a plan as aggregations: exactly, or not at all.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema};
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::datasource::table_schema::TableSchema;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
+use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_plan::ExecutionPlan as _;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::empty::EmptyExec;
-use flightcache_proto::aggregation::{Aggregate, Aggregation, MAX_EXPRESSIONS, VERSION};
+use flightcache_proto::aggregation::{Aggregate, Aggregation, DISTINCT_VERSION, MAX_EXPRESSIONS, version_of};
 use flightcache_proto::predicate::MAX_BYTES;
 
 use super::BUILT_IN;
 use crate::predicate::Writer;
 use crate::schema;
+use crate::snapshot::TableSnapshot;
 
 /// What is asked for instead of rows.
 #[derive(Debug)]
@@ -35,8 +39,9 @@ pub(crate) struct PushedAggregate {
 }
 
 impl PushedAggregate {
-    /// The partial aggregate `exec` over `inputs`, which are over the columns of `table`. `None` if it cannot be said.
-    pub(crate) fn new(inputs: &[Arc<dyn PhysicalExpr>], exec: &AggregateExec, table: &Schema) -> Option<Self> {
+    /// The partial aggregate `exec` over `inputs`, which are over the columns of a table. `None` if its server cannot be asked for it.
+    pub(crate) fn new(inputs: &[Arc<dyn PhysicalExpr>], exec: &AggregateExec, snapshot: &TableSnapshot) -> Option<Self> {
+        let table = &snapshot.schema;
         let mut columns: Vec<usize> = inputs.iter().flat_map(collect_columns).map(|column| column.index()).collect();
         columns.sort_unstable();
         columns.dedup();
@@ -46,7 +51,12 @@ impl PushedAggregate {
         if columns.iter().any(|name| table.fields().iter().filter(|field| field.name() == name).count() > 1) {
             return None;
         }
-        let aggregation = write(inputs, exec, table)?;
+        // So do the columns of states, in the scan that returns them.
+        let states = exec.schema();
+        if states.fields().iter().map(|field| field.name()).collect::<HashSet<_>>().len() < states.fields().len() {
+            return None;
+        }
+        let aggregation = write(inputs, exec, snapshot)?;
         // What is read must say the same: of the states' types that is made sure here, rather than by a refusal later.
         super::read(&aggregation, Arc::new(EmptyExec::new(Arc::new(rows))), &|expr, _| Ok(expr)).ok()?;
         let aggregation = aggregation.to_bytes();
@@ -56,9 +66,41 @@ impl PushedAggregate {
             exec: exec.clone(),
             aggregation,
             columns,
-            schema: TableSchema::from(exec.schema()),
+            schema: TableSchema::from(states),
             display: display(exec),
         })
+    }
+
+    /// The aggregate that another node has written. It is over `columns` of `table`, and `states` is what it returns.
+    #[cfg(feature = "codec")]
+    pub(crate) fn decode(
+        aggregation: Vec<u8>,
+        columns: Vec<String>,
+        table: &Schema,
+        states: Schema,
+        display: String,
+    ) -> datafusion::common::Result<Self> {
+        use datafusion::physical_expr::utils::reassign_expr_columns;
+        use datafusion::physical_plan::projection::ProjectionExec;
+
+        let indices = columns.iter().map(|name| table.index_of(name)).collect::<Result<Vec<_>, _>>()?;
+        let rows = Arc::new(EmptyExec::new(Arc::new(table.project(&indices)?)));
+        let exec = Aggregation::parse(&aggregation).and_then(|parsed| super::read(&parsed, rows, &|expr, _| Ok(expr)));
+        let exec = exec.map_err(crate::to_datafusion)?;
+        let projected = exec.input().downcast_ref::<ProjectionExec>().map_or(&[][..], ProjectionExec::expr);
+        let inputs = projected.iter().map(|input| reassign_expr_columns(Arc::clone(&input.expr), table));
+        let inputs = inputs.collect::<Result<_, _>>()?;
+        Ok(Self { inputs, exec, aggregation, columns, schema: TableSchema::from(Arc::new(states)), display })
+    }
+
+    /// The group key that a column of the answer holds, over the table's columns. `None` for a column of states.
+    pub(crate) fn key(&self, column: usize) -> Option<Arc<dyn PhysicalExpr>> {
+        let (key, _) = self.exec.group_expr().expr().get(column)?;
+        let inlined = Arc::clone(key).transform_up(|expr| {
+            let input = expr.downcast_ref::<Column>().and_then(|column| self.inputs.get(column.index()));
+            Ok(input.map_or(Transformed::no(expr), |input| Transformed::yes(Arc::clone(input))))
+        });
+        Some(inlined.ok()?.data)
     }
 }
 
@@ -75,20 +117,33 @@ fn display(exec: &AggregateExec) -> String {
     format!("aggregate=[{}]{groups}", aggregates.join(", "))
 }
 
-fn write(inputs: &[Arc<dyn PhysicalExpr>], exec: &AggregateExec, table: &Schema) -> Option<Aggregation> {
+/// Whether an aggregation for a table's server may hold an expression over the table's columns.
+pub(crate) fn can_say(expr: &Arc<dyn PhysicalExpr>, table: &TableSnapshot) -> bool {
+    writer(table).exact(expr, 0).is_some()
+}
+
+fn writer(table: &TableSnapshot) -> Writer<'_> {
+    Writer::for_server(&table.schema, table.aggregation_version.min(DISTINCT_VERSION))
+}
+
+/// The aggregation states the oldest version that has all of it, so older servers take what they know.
+fn write(inputs: &[Arc<dyn PhysicalExpr>], exec: &AggregateExec, table: &TableSnapshot) -> Option<Aggregation> {
     let groups = exec.group_expr();
     if groups.has_grouping_set() || inputs.len() + groups.expr().len() + 3 * exec.aggr_expr().len() > MAX_EXPRESSIONS {
         return None;
     }
-    let mut writer = Writer::new(table);
+    let mut writer = writer(table);
     let inputs = inputs.iter().map(|input| writer.exact(input, 0)).collect::<Option<Vec<_>>>()?;
     let numbers = Schema::new((0..inputs.len()).map(|at| Field::new(at.to_string(), DataType::Null, true)).collect::<Vec<_>>());
     let mut writer = writer.over(&numbers);
     let groups = groups.expr().iter().map(|(group, _)| writer.exact(group, 0)).collect::<Option<Vec<_>>>()?;
     let mut aggregates = Vec::new();
+    let mut version = 1;
     for (aggregate, filter) in exec.aggr_expr().iter().zip(exec.filter_expr()) {
+        version = version.max(needed_version(aggregate)?);
         aggregates.push(Aggregate {
-            function: function(aggregate)?,
+            function: aggregate.fun().name().to_owned(),
+            distinct: aggregate.is_distinct(),
             arguments: aggregate.expressions().iter().map(|argument| writer.exact(argument, 0)).collect::<Option<_>>()?,
             filter: match filter {
                 Some(filter) => Some(writer.exact(filter, 0)?),
@@ -96,18 +151,22 @@ fn write(inputs: &[Arc<dyn PhysicalExpr>], exec: &AggregateExec, table: &Schema)
             },
         });
     }
-    let state: Vec<_> =
-        exec.schema().fields().iter().map(|field| Field::new(field.name(), field.data_type().clone(), true)).collect();
-    let state = schema::write(&Schema::new(state));
-    Some(Aggregation { version: VERSION, inputs, groups, aggregates, values: writer.values()?, state })
+    let version = version.max(writer.version());
+    if version > table.aggregation_version {
+        return None;
+    }
+    // Without aliases, statements that differ in those alone send the same bytes.
+    let states = exec.schema();
+    let state = states.fields().iter().enumerate().map(|(at, field)| Field::new(at.to_string(), field.data_type().clone(), true));
+    let state = schema::write(&Schema::new(state.collect::<Vec<_>>()));
+    Some(Aggregation { version, inputs, groups, aggregates, values: writer.values()?, state })
 }
 
-/// The name of an aggregate, if it is one of those, of all rows as they come.
-fn function(aggregate: &AggregateFunctionExpr) -> Option<String> {
-    let is_plain =
-        !aggregate.is_distinct() && !aggregate.ignore_nulls() && !aggregate.is_reversed() && aggregate.order_bys().is_empty();
+/// The first version of aggregations that has an aggregate. `None` unless it is `DataFusion`'s own, and takes its rows in any order.
+pub(crate) fn needed_version(aggregate: &AggregateFunctionExpr) -> Option<u32> {
+    let is_plain = !aggregate.ignore_nulls() && !aggregate.is_reversed() && aggregate.order_bys().is_empty();
     let name = aggregate.fun().name();
     // An aggregate of the same name may be another's.
     BUILT_IN.get(name).filter(|known| is_plain && ***known == *aggregate.fun())?;
-    Some(name.to_owned())
+    version_of(name, aggregate.is_distinct())
 }

@@ -1,6 +1,6 @@
 //! The rules that have plans read through the cache.
 
-mod aggregate;
+mod aggregates;
 mod reroute;
 
 use std::sync::Arc;
@@ -9,10 +9,13 @@ use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::prelude::SessionConfig;
 
-pub use aggregate::AggregatePushdown;
+pub use aggregates::{AggregatePushdown, EagerAggregation, UnorderPercentiles};
 pub use reroute::Reroute;
 
-/// Adds the rules of this crate to a session, each in its place: [`Reroute`], if there is one, and [`AggregatePushdown`].
+use crate::join_filters::JoinFilters;
+
+/// Adds the rules of this crate to a session, each in its place: [`Reroute`], if there is one, [`UnorderPercentiles`],
+/// [`EagerAggregation`], [`AggregatePushdown`] and [`JoinFilters`].
 ///
 /// Also applies [`without_aggregate_dynamic_filters`] to the builder's configuration, so call it after `with_config`.
 pub fn with_rules(mut builder: SessionStateBuilder, reroute: Option<Reroute>) -> SessionStateBuilder {
@@ -20,11 +23,14 @@ pub fn with_rules(mut builder: SessionStateBuilder, reroute: Option<Reroute>) ->
     builder = builder.with_config(without_aggregate_dynamic_filters(config));
     let rules = builder.physical_optimizers().take();
     let mut rules = rules.map_or_else(|| PhysicalOptimizer::new().rules, |optimizer| optimizer.rules);
+    let first = rules.iter().position(|rule| rule.name() == "FilterPushdown").unwrap_or(0);
+    rules.insert(first, Arc::new(EagerAggregation));
+    rules.insert(first, Arc::new(UnorderPercentiles));
     if let Some(reroute) = reroute {
-        let first = rules.iter().position(|rule| rule.name() == "FilterPushdown").unwrap_or(0);
         rules.insert(first, Arc::new(reroute));
     }
     rules.push(Arc::new(AggregatePushdown));
+    rules.push(Arc::new(JoinFilters));
     builder.with_physical_optimizer_rules(rules)
 }
 

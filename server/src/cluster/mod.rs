@@ -214,6 +214,12 @@ impl Cluster {
         self.status.profiles.borrow().values().any(|profile| crate::plan_version::is_first_release(&profile.version))
     }
 
+    /// Whether some node has another version than this one, and may not read its predicates and aggregations.
+    pub(crate) fn has_other_versions(&self) -> bool {
+        let profiles = self.status.profiles.borrow();
+        profiles.get(&self.id).is_some_and(|own| profiles.values().any(|profile| profile.version != own.version))
+    }
+
     /// Whether a node has all sources of this one, as far as is known.
     pub(crate) fn has_own_sources(&self, node: &str) -> bool {
         let profiles = self.status.profiles.borrow();

@@ -183,7 +183,7 @@ async fn one_partition_is_merged_here() {
 async fn what_the_cache_cannot_do_alike_stays() {
     let sessions = Sessions::open(&[rows(0), rows(ROWS)], 2).await;
     for sql in [
-        "SELECT count(DISTINCT small), count(DISTINCT word) FROM t",
+        "SELECT avg(DISTINCT small), count(DISTINCT word) FROM t",
         "SELECT word, array_agg(id ORDER BY id) FROM t GROUP BY word",
         "SELECT first_value(id ORDER BY id) FROM t",
         "SELECT word, flag, count(*) FROM t GROUP BY ROLLUP(word, flag)",
@@ -198,6 +198,7 @@ async fn what_the_cache_cannot_do_alike_stays() {
     // Distinct values of one column are groups, and a filter is an expression like others.
     for sql in [
         "SELECT count(DISTINCT small) FROM t",
+        "SELECT count(DISTINCT small), count(DISTINCT word) FROM t",
         "SELECT sum(fare) FILTER (WHERE flag), count(*) FILTER (WHERE word = 'beta') FROM t",
         "SELECT word, max(id) AS m FROM t GROUP BY word ORDER BY m DESC LIMIT 2",
         "SELECT DISTINCT word, flag FROM t",
@@ -317,7 +318,12 @@ fn statements() -> impl Strategy<Value = String> {
         "round(var(fare), 6)",
         "round(var_pop(tiny), 6)",
         "count(DISTINCT word)",
+        "count(DISTINCT dict)",
+        "count(DISTINCT tiny) FILTER (WHERE flag)",
+        "count(DISTINCT at)",
         "sum(DISTINCT small)",
+        "approx_distinct(id)",
+        "approx_distinct(tiny)",
         "median(small)",
         "first_value(text ORDER BY id)",
         "count(date_part('hour', at))",
@@ -335,6 +341,8 @@ fn statements() -> impl Strategy<Value = String> {
         "small",
         "id % 7",
         "date_trunc('hour', at)",
+        "date_bin(INTERVAL '5 hours', at)",
+        "to_char(day, '%m')",
         "upper(dict)",
         "word || v",
         "CASE WHEN fare > 10 THEN 'much' ELSE word END",
@@ -352,6 +360,7 @@ fn statements() -> impl Strategy<Value = String> {
         "isnan(f)",
         "at >= TIMESTAMP '1970-01-01T10:00:00Z' AND price < 25.5",
         "regexp_like(text, '1[2-4]')",
+        "regexp_like(CAST(small AS TEXT), '[2-4]')",
         "day IN (DATE '2023-12-12', DATE '2024-01-01')",
     ]);
     let groups = prop::collection::vec(group, 0..3);
@@ -389,7 +398,7 @@ async fn what_a_server_does_not_know_it_refuses() {
     cache.store.put("t.parquet", parquet(&rows(0))).await;
     let column = |name: &str| Expression::new(Kind::Column(name.into()));
     let count = |function: &str, version| {
-        let aggregates = vec![Aggregate { function: function.into(), arguments: vec![column("0")], filter: None }];
+        let aggregates = vec![Aggregate { function: function.into(), arguments: vec![column("0")], ..Aggregate::default() }];
         Aggregation { version, inputs: vec![column("id")], aggregates, ..Aggregation::default() }
     };
     let ask = |aggregation: Aggregation| ScanRequest {
@@ -438,7 +447,7 @@ fn valid() -> Aggregation {
     Aggregation {
         version: VERSION,
         inputs: vec![column("id")],
-        aggregates: vec![Aggregate { function: "count".into(), arguments: vec![column("0")], filter: None }],
+        aggregates: vec![Aggregate { function: "count".into(), arguments: vec![column("0")], ..Aggregate::default() }],
         state: flightcache_datafusion::schema::write(&state),
         ..Aggregation::default()
     }

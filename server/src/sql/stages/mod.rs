@@ -42,7 +42,7 @@ use datafusion_distributed::{
     DistributedExec, DistributedExt as _, GetWorkerInfoRequest, MaybeEncoded, SessionStateBuilderExt as _, Worker,
     display_plan_ascii,
 };
-use flightcache_datafusion::rules::AggregatePushdown;
+use flightcache_datafusion::join_filters::JoinFilters;
 use flightcache_datafusion::spread;
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
 use flightcache_proto::{Result, ScanStats};
@@ -142,12 +142,8 @@ impl Stages {
         lost: &HashSet<String>,
         meter: &Arc<ScanMeter>,
     ) -> Result<ReadyPlan, DataFusionError> {
-        // What one node runs alone has others aggregate what they own.
-        let here = |plan| {
-            let are_others = self.engine.slot_map().nodes().len() > 1;
-            let plan = if are_others { AggregatePushdown.optimize(plan, state.config_options())? } else { plan };
-            Ok(ReadyPlan::here(plan, state))
-        };
+        // A join hands its keys to scans within one process only.
+        let here = |plan| Ok(ReadyPlan::here(JoinFilters.optimize(plan, state.config_options())?, state));
         if let Some(analyze) = plan.downcast_ref::<AnalyzeExec>() {
             let ready = Box::pin(self.ready(Arc::clone(analyze.input()), state, lost, meter)).await?;
             return if ready.nodes.is_empty() { here(plan) } else { Ok(ReadyPlan { is_analyzed: true, ..ready }) };
@@ -191,7 +187,7 @@ impl Stages {
             } else {
                 "this plan cannot be cut into stages".to_owned()
             };
-            // As it was told, in the format that was asked for, unless owners aggregate.
+            // As it was told, in the format that was asked for, unless joins filter its scans.
             let unchanged =
                 plans.iter().find(|told| told.plan_type == PlanType::FinalPhysicalPlan && Arc::ptr_eq(&ready.plan, &plan));
             let operators = unchanged

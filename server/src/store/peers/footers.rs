@@ -34,6 +34,10 @@ impl PeerFooterSource for PeerPool {
         self.cluster.has_older_nodes()
     }
 
+    fn has_other_versions(&self) -> bool {
+        self.cluster.has_other_versions()
+    }
+
     fn footer(
         self: Arc<Self>,
         url: Arc<str>,

@@ -1,0 +1,233 @@
+//! The rule that aggregates before a join: eager aggregation (Yan and Larson, VLDB 1995).
+//!
+//! Take `SELECT d.region, avg(f.price) FROM f JOIN d ON f.shop = d.id GROUP BY d.region`.
+//!
+//! 1. All aggregates read one side of the join, `f`.
+//! 2. That side is grouped by all else that is needed of it: here `f.shop`.
+//! 3. The join pairs each row of states with the rows of `d` that each of the group's rows would have met.
+//! 4. The final aggregate merges the states. Those that met two rows are merged twice, as the rows would have counted twice.
+//!
+//! The states are `DataFusion`'s own, so no aggregate is rewritten and no result changes its type.
+
+use std::sync::Arc;
+
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
+use datafusion::common::{JoinSide, JoinType, Result};
+use datafusion::physical_expr::expressions::{CastExpr, Column, Literal, case, is_null, lit};
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::joins::HashJoinExec;
+use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter, build_join_schema};
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan as _, ReplaceChildrenOptions};
+
+use super::cases::by_cases;
+use super::estimate::Estimator;
+use super::expressions::{cannot_fail, column, columns, inlined, is_exact_key, is_null_of_nulls};
+use super::grouping::{FinerKeys, Grouping, Measure, replace_parts};
+use super::scan_rows::ScanRows;
+use super::{Expr, Plan};
+
+/// Rows for each state that have to be known. A join's filter reaches the scan either way, and removes rows and groups alike.
+const MIN_REDUCTION: f64 = 4.0;
+/// Rows of a request below which a join costs less than one more operator.
+const MIN_ROWS: f64 = 1_000.0;
+
+/// Moves a partial aggregate below joins, to the scan of the cache that its aggregates read, if statistics say that it reduces the rows.
+///
+/// To be applied after the sides of joins are chosen, and before filters and repartitions are placed:
+/// [`with_rules`](crate::rules::with_rules) puts it there.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct EagerAggregation;
+
+impl PhysicalOptimizerRule for EagerAggregation {
+    fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+        let eager = Eager { partitions: config.execution.target_partitions };
+        let rewrite = |node: Plan| match eager.input_of_final(&node) {
+            Some(states) => {
+                let options = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
+                node.replace_children(vec![states], options).map(Transformed::yes)
+            }
+            None => Ok(Transformed::no(node)),
+        };
+        plan.transform_up(rewrite).data()
+    }
+
+    fn name(&self) -> &'static str {
+        "flightcache_eager_aggregation"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+struct Eager {
+    partitions: usize,
+}
+
+impl Eager {
+    /// What replaces the partial aggregate under a final one.
+    fn input_of_final(&self, plan: &Plan) -> Option<Plan> {
+        let last = plan.downcast_ref::<AggregateExec>()?;
+        let partial = last.input().downcast_ref::<AggregateExec>()?;
+        let is_pair = matches!(last.mode(), AggregateMode::Final | AggregateMode::FinalPartitioned)
+            && *partial.mode() == AggregateMode::Partial;
+        if !is_pair || ScanRows::of(partial.input()).is_some() {
+            return None;
+        }
+        // Inlining refuses volatile expressions.
+        self.states(&Grouping::of(partial)?.inlined(&[])?, partial.input())
+    }
+
+    /// The output of `grouping` over `rows`, from a partial aggregate over a scan below.
+    fn states(&self, grouping: &Grouping, rows: &Plan) -> Option<Plan> {
+        if let Some(scan) = ScanRows::of(rows) {
+            let estimator = Estimator::new(&scan, self.partitions)?;
+            let pays =
+                estimator.rows >= MIN_ROWS && estimator.least_reduction(&grouping.inlined(&scan.columns)?) >= MIN_REDUCTION;
+            // Without keys there are states of no rows too.
+            return (pays && !grouping.keys.is_empty()).then(|| Some(Arc::new(grouping.partial(Arc::clone(rows))?) as Plan))?;
+        }
+        if rows.fetch().is_some() {
+            return None;
+        }
+        if let Some(projection) = rows.downcast_ref::<ProjectionExec>() {
+            let inputs: Vec<_> = projection.projection_expr().expr_iter().collect();
+            return self.states(&grouping.inlined(&inputs)?, projection.input());
+        }
+        if let Some(filter) = rows.downcast_ref::<FilterExec>() {
+            return self.below_filter(grouping, filter);
+        }
+        let join = rows.downcast_ref::<HashJoinExec>()?;
+        let below = |grouping: &Grouping| {
+            [JoinSide::Right, JoinSide::Left].into_iter().find_map(|side| self.below_join(grouping, join, side))
+        };
+        below(grouping).or_else(|| by_cases(grouping, &rows.schema(), &below))
+    }
+
+    fn below_filter(&self, grouping: &Grouping, filter: &FilterExec) -> Option<Plan> {
+        let schema = filter.input().schema();
+        let kept = filter.projection().as_ref().map(|kept| kept.iter().map(|&index| column(&schema, index)).collect());
+        let grouping = grouping.inlined(&kept.unwrap_or_else(|| columns(&schema)))?;
+        grouping.operands().all(|operand| cannot_fail(operand, &schema)).then_some(())?;
+        let mut finer = FinerKeys::default();
+        // The filter itself is evaluated for all rows anyway.
+        let predicate = Arc::new(finer.add(&inlined(filter.predicate(), &[])?));
+        let is_key = |part: &Expr| cannot_fail(part, &schema) && is_exact_key(part, &schema);
+        let keys = grouping.keys.iter().map(|(key, _)| finer.split(key, &is_key)).collect::<Option<_>>()?;
+        let states = FilterExec::try_new(predicate, self.states(&grouping.by(&finer), filter.input())?).ok()?;
+        grouping.projected(keys, finer.states(&states.schema()), Arc::new(states))
+    }
+
+    /// With the input on `side` aggregated.
+    fn below_join(&self, grouping: &Grouping, join: &HashJoinExec, side: JoinSide) -> Option<Plan> {
+        let is_left = side == JoinSide::Left;
+        let (is_padded, has_other) = role(*join.join_type(), is_left)?;
+        let (input, other) = if is_left { (join.left(), join.right()) } else { (join.right(), join.left()) };
+        let schema = input.schema();
+        let (_, mut origins) = build_join_schema(&join.left().schema(), &join.right().schema(), join.join_type());
+        if let Some(kept) = &join.projection {
+            origins = kept.iter().map(|&index| origins[index].clone()).collect();
+        }
+        let is_of_input = |expr: &Expr| collect_columns(expr).iter().all(|column| origins[column.index()].side == side);
+        // The columns of the other side are never inlined.
+        let of_origin = |origin: &ColumnIndex| if origin.side == side { column(&schema, origin.index) } else { lit(false) };
+        let to_input: Vec<Expr> = origins.iter().map(of_origin).collect();
+        grouping.operands().all(is_of_input).then_some(())?;
+        let measures = grouping.by(&FinerKeys::default()).inlined(&to_input)?;
+        measures.operands().all(|operand| cannot_fail(operand, &schema)).then_some(())?;
+
+        let mut finer = FinerKeys::default();
+        let is_key = |part: &Expr| cannot_fail(part, &schema) && is_exact_key(part, &schema);
+        let mut on = join.on().to_vec();
+        for (left, right) in &mut on {
+            let own = if is_left { left } else { right };
+            // A join's filter reaches the scan through a column, not through its cast.
+            *own = finer.split(&inlined(own, &[])?, &|part| !part.is::<CastExpr>() && is_key(part))?;
+        }
+        let filter = match join.filter() {
+            Some(filter) => Some(filter_of_keys(filter, side, &mut finer, &columns(&schema), &is_key)?),
+            None => None,
+        };
+        // A key over the join of the states, given where the columns of each side begin.
+        let key_over = |finer: &mut FinerKeys, key: &Expr, input_at: usize, other_at: usize| {
+            replace_parts(key, &mut |part| {
+                if !is_of_input(part) {
+                    let index = origins[part.downcast_ref::<Column>()?.index()].index;
+                    return Some(Arc::new(Column::new(other.schema().field(index).name(), other_at + index)));
+                }
+                // An outer join pads with NULLs, whatever an expression would make of those.
+                let part = inlined(part, &to_input).filter(|part| is_key(part) && (!is_padded || part.is::<Column>()))?;
+                let added = finer.add(&part);
+                Some(Arc::new(Column::new(added.name(), input_at + added.index())))
+            })
+        };
+        // The first pass collects the finer keys, whose number the second one needs.
+        grouping.keys.iter().try_for_each(|(key, _)| key_over(&mut finer, key, 0, 0).map(drop))?;
+        let state_columns = measures.measures.iter().map(|measure| Some(measure.planned.state_fields().ok()?.len()));
+        let state_columns = state_columns.collect::<Option<Vec<_>>>()?;
+        let key_columns = finer.len();
+        let input_at = if is_left || !has_other { 0 } else { other.schema().fields().len() };
+        let other_at = if is_left { key_columns + state_columns.iter().sum::<usize>() } else { 0 };
+        let keys = grouping.keys.iter().map(|(key, _)| key_over(&mut finer, key, input_at, other_at)).collect::<Option<_>>()?;
+
+        let states = self.states(&measures.by(&finer), input)?;
+        let children = if is_left { vec![states, Arc::clone(other)] } else { vec![Arc::clone(other), states] };
+        let builder = join.builder().reset_state().with_on(on).with_filter(filter).with_projection(None);
+        let joined = builder.with_new_children(children).ok()?.build_exec().ok()?;
+        let mut joined_states = columns(&joined.schema()).into_iter().skip(input_at + key_columns);
+        let mut states = Vec::new();
+        for (measure, count) in measures.measures.iter().zip(state_columns) {
+            let own: Vec<_> = joined_states.by_ref().take(count).collect();
+            states.extend(if is_padded { padded(measure, own)? } else { own });
+        }
+        grouping.projected(keys, states, joined)
+    }
+}
+
+/// Whether a join pads an input with NULLs, and whether it returns the other's columns. `None` unless it returns the input's rows.
+fn role(join: JoinType, is_left: bool) -> Option<(bool, bool)> {
+    match join {
+        JoinType::Inner => Some((false, true)),
+        JoinType::Left => Some((!is_left, true)),
+        JoinType::Right => Some((is_left, true)),
+        JoinType::Full => Some((true, true)),
+        JoinType::LeftSemi | JoinType::LeftAnti => is_left.then_some((false, false)),
+        JoinType::RightSemi | JoinType::RightAnti => (!is_left).then_some((false, false)),
+        JoinType::LeftMark | JoinType::RightMark => None,
+    }
+}
+
+/// A join's condition, with the columns that it reads on `side` among the finer keys.
+fn filter_of_keys(
+    filter: &JoinFilter,
+    side: JoinSide,
+    finer: &mut FinerKeys,
+    columns: &[Expr],
+    is_key: &dyn Fn(&Expr) -> bool,
+) -> Option<JoinFilter> {
+    let mut origins = filter.column_indices().to_vec();
+    for origin in origins.iter_mut().filter(|origin| origin.side == side) {
+        origin.index = finer.add(columns.get(origin.index).filter(|column| is_key(column))?).index();
+    }
+    Some(JoinFilter::new(inlined(filter.expression(), &[])?, origins, Arc::clone(filter.schema())))
+}
+
+/// An aggregate's states above an outer join. Where the join has padded them with NULLs, they become the states of one row of NULLs.
+fn padded(measure: &Measure, states: Vec<Expr>) -> Option<Vec<Expr>> {
+    let [argument] = &measure.arguments[..] else { return None };
+    let is_constant = argument.downcast_ref::<Literal>().is_some_and(|literal| !literal.value().is_null());
+    let count: i64 = match measure.planned.fun().name() {
+        _ if measure.planned.is_distinct() => return None,
+        "avg" | "max" | "min" | "sum" if is_null_of_nulls(argument) => return Some(states),
+        "count" if is_null_of_nulls(argument) => 0,
+        "count" if is_constant && measure.filter.is_none() => 1,
+        _ => return None,
+    };
+    let or_count = |state: Expr| case(None, vec![(is_null(Arc::clone(&state)).ok()?, lit(count))], Some(state)).ok();
+    states.into_iter().map(or_count).collect()
+}

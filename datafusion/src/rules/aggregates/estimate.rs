@@ -1,0 +1,235 @@
+//! How many groups a grouping makes of a scan's rows, by the statistics of its columns.
+//!
+//! Filters are left out. If they keep few rows, it matters little where those are aggregated.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Schema, TimeUnit};
+use datafusion::common::{ScalarValue, Statistics};
+use datafusion::datasource::physical_plan::FileGroup;
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::ScalarFunctionExpr;
+use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Column, Literal, TryCastExpr};
+
+use super::Expr;
+use super::expressions::number;
+use super::grouping::Grouping;
+use super::scan_rows::ScanRows;
+
+const DAY_SECONDS: f64 = 86_400.0;
+/// Files of about so few rows are not split among partitions.
+const UNSPLIT_ROWS: usize = 100_000;
+/// The state of a sketch costs as much as so many of sums.
+const SKETCH_WEIGHT: f64 = 16.0;
+
+/// Estimates for one request of a scan: for its largest file, or a partition's part of that.
+pub(super) struct Estimator<'a> {
+    schema: &'a Schema,
+    table: Statistics,
+    file: Option<&'a Arc<Statistics>>,
+    /// Rows of the request.
+    pub(super) rows: f64,
+}
+
+/// The statistics that an estimate is made from.
+struct Columns<'a> {
+    schema: &'a Schema,
+    /// The first that says something of a column counts.
+    statistics: Vec<&'a Statistics>,
+}
+
+/// A number of distinct values.
+#[derive(Clone, Copy)]
+struct Distinct {
+    /// What it probably reaches.
+    least: f64,
+    /// What it probably stays below; infinite if unknown.
+    most: f64,
+}
+
+impl Distinct {
+    const UNKNOWN: Self = Self { least: 1.0, most: f64::INFINITY };
+
+    fn about(count: f64) -> Self {
+        Self { least: count, most: count }
+    }
+
+    fn at_most(self, most: f64) -> Self {
+        Self { least: self.least.min(most), most: self.most.min(most) }
+    }
+}
+
+impl<'a> Estimator<'a> {
+    /// `None` if the scan's rows are not counted.
+    pub(super) fn new(scan: &ScanRows<'a>, partitions: usize) -> Option<Self> {
+        let table = scan.config.statistics();
+        let rows = |statistics: &Statistics| statistics.num_rows.get_value().copied();
+        let files = scan.config.file_groups.iter().flat_map(FileGroup::iter).filter_map(|file| file.statistics.as_ref());
+        let file = files.max_by_key(|file| rows(file));
+        let of_partition = rows(&table)?.div_ceil(partitions.max(1));
+        let rows = file.and_then(|file| rows(file)).map_or(of_partition, |of_file| of_file.min(of_partition.max(UNSPLIT_ROWS)));
+        Some(Self { schema: &scan.source.table.schema, table, file, rows: rows as f64 })
+    }
+
+    /// Rows for each state of a request, at least. 1 if nothing is known. `grouping` is over the table's columns.
+    pub(super) fn least_reduction(&self, grouping: &Grouping) -> f64 {
+        let groups: f64 = self.of_request().of_keys(grouping).map(|distinct| distinct.most).product();
+        let has_sketch = grouping.measures.iter().any(|measure| measure.planned.fun().name().starts_with("approx_"));
+        self.reduction(if has_sketch { groups * SKETCH_WEIGHT } else { groups })
+    }
+
+    /// Rows for each state of a request, at most. Keys may depend on each other, so all but the largest count by their square root.
+    pub(super) fn most_reduction(&self, grouping: &Grouping) -> f64 {
+        let counts: Vec<f64> = self.of_request().of_keys(grouping).map(|distinct| distinct.least).collect();
+        let largest = counts.iter().copied().fold(1.0, f64::max);
+        self.reduction((largest * counts.iter().product::<f64>()).sqrt())
+    }
+
+    /// Groups of the whole table, at most.
+    pub(super) fn most_groups(&self, grouping: &Grouping) -> f64 {
+        Columns { schema: self.schema, statistics: vec![&self.table] }.of_keys(grouping).map(|distinct| distinct.most).product()
+    }
+
+    fn of_request(&self) -> Columns<'_> {
+        Columns { schema: self.schema, statistics: self.file.map(Arc::as_ref).into_iter().chain([&self.table]).collect() }
+    }
+
+    /// Rows for each group, if rows fall into `possible` groups at random (Cardenas, 1975).
+    fn reduction(&self, possible: f64) -> f64 {
+        let ratio = self.rows / possible.max(1.0);
+        if ratio > 0.0 { ratio / -(-ratio).exp_m1() } else { 1.0 }
+    }
+}
+
+impl Columns<'_> {
+    /// Of each key. The argument of a `DISTINCT` aggregate is one: the states list its values.
+    fn of_keys(&self, grouping: &Grouping) -> impl Iterator<Item = Distinct> {
+        let listed = grouping.measures.iter().filter(|measure| measure.planned.is_distinct());
+        let listed = listed.flat_map(|measure| &measure.arguments).map(|argument| self.distinct(argument));
+        let listed = listed.reduce(|a, b| Distinct { least: a.least.max(b.least), most: a.most + b.most });
+        grouping.keys.iter().map(|(key, _)| self.distinct(key)).chain(listed)
+    }
+
+    fn distinct(&self, expr: &Expr) -> Distinct {
+        let distinct = if let Some(column) = expr.downcast_ref::<Column>() {
+            let of =
+                |statistics: &&Statistics| statistics.column_statistics.get(column.index())?.distinct_count.get_value().copied();
+            self.statistics.iter().find_map(of).map_or(Distinct::UNKNOWN, |count| Distinct::about(count.max(1) as f64))
+        } else if let Some(case) = expr.downcast_ref::<CaseExpr>() {
+            let outcomes = case.when_then_expr().iter().map(|(_, then)| then).chain(case.else_expr());
+            Distinct { least: 1.0, most: outcomes.map(|outcome| self.distinct(outcome).most).sum() }
+        } else {
+            // A function has no more values than its arguments together.
+            Distinct { least: 1.0, most: expr.children().into_iter().map(|child| self.distinct(child).most).product() }
+        };
+        distinct.at_most(self.steps(expr).map_or(f64::INFINITY, |steps| steps.floor() + 1.0))
+    }
+
+    /// The steps between the least and the greatest value of an expression that takes its values in steps.
+    fn steps(&self, expr: &Expr) -> Option<f64> {
+        if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
+            match (call.name(), call.args()) {
+                ("date_bin", [stride, time, ..]) => return Some(self.span(time)? / seconds_of_interval(stride)?),
+                ("date_trunc", [unit, time]) => return Some(self.span(time)? / calendar_unit(unit)?.0),
+                ("date_part", [unit, time]) => {
+                    let (seconds, values) = calendar_unit(unit)?;
+                    return Some(self.span(time).map_or(values, |span| values.min(span / seconds + 1.0)));
+                }
+                ("ceil" | "floor" | "round" | "trunc", [value]) => return self.span(value),
+                _ => {}
+            }
+        }
+        match expr.data_type(self.schema).ok()? {
+            DataType::Boolean => Some(1.0),
+            DataType::Date32 => Some(self.span(expr)? / DAY_SECONDS),
+            data_type if data_type.is_integer() => self.span(expr),
+            _ => None,
+        }
+    }
+
+    /// The greatest value of an expression less its least. Of times it is in seconds.
+    fn span(&self, expr: &Expr) -> Option<f64> {
+        if let Some(column) = expr.downcast_ref::<Column>() {
+            let of = |statistics: &&Statistics| {
+                let known = statistics.column_statistics.get(column.index())?;
+                Some(magnitude(known.max_value.get_value()?)? - magnitude(known.min_value.get_value()?)?)
+            };
+            return self.statistics.iter().find_map(of).filter(|span| *span >= 0.0);
+        }
+        if let Some(binary) = expr.downcast_ref::<BinaryExpr>() {
+            let constant = number(binary.right())?.abs();
+            return match binary.op() {
+                Operator::Plus | Operator::Minus => self.span(binary.left()),
+                Operator::Multiply => Some(self.span(binary.left())? * constant),
+                Operator::Divide if constant > 0.0 => Some(self.span(binary.left())? / constant),
+                Operator::Modulo => Some(constant),
+                _ => None,
+            };
+        }
+        if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
+            return match (call.name(), call.args()) {
+                ("date_part", [unit, time]) if text(unit)? == "epoch" => self.span(time),
+                ("ceil" | "floor" | "to_local_time" | "to_unixtime" | "from_unixtime" | "to_timestamp", [value]) => {
+                    self.span(value)
+                }
+                _ => None,
+            };
+        }
+        let input = *expr.children().first().filter(|_| expr.is::<CastExpr>() || expr.is::<TryCastExpr>())?;
+        // Between numbers and times the unit would change.
+        let is_time = |expr: &Expr| expr.data_type(self.schema).is_ok_and(|data_type| data_type.is_temporal());
+        self.span(input).filter(|_| is_time(input) == is_time(expr))
+    }
+}
+
+/// A number as it is, and a time in seconds.
+fn magnitude(value: &ScalarValue) -> Option<f64> {
+    let (plain, factor) = match value.data_type() {
+        DataType::Date32 => (DataType::Int32, DAY_SECONDS),
+        DataType::Timestamp(TimeUnit::Second, _) => (DataType::Int64, 1.0),
+        DataType::Timestamp(TimeUnit::Millisecond, _) => (DataType::Int64, 1e-3),
+        DataType::Timestamp(TimeUnit::Microsecond, _) => (DataType::Int64, 1e-6),
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => (DataType::Int64, 1e-9),
+        numeric if numeric.is_numeric() => (DataType::Float64, 1.0),
+        _ => return None,
+    };
+    match value.cast_to(&plain).ok()?.cast_to(&DataType::Float64).ok()? {
+        ScalarValue::Float64(value) => Some(value? * factor),
+        _ => None,
+    }
+}
+
+fn seconds_of_interval(stride: &Expr) -> Option<f64> {
+    let seconds = match stride.downcast_ref::<Literal>()?.value() {
+        ScalarValue::IntervalMonthDayNano(Some(stride)) => {
+            (f64::from(stride.months) * 30.0 + f64::from(stride.days)) * DAY_SECONDS + stride.nanoseconds as f64 * 1e-9
+        }
+        ScalarValue::IntervalDayTime(Some(stride)) => {
+            f64::from(stride.days) * DAY_SECONDS + f64::from(stride.milliseconds) * 1e-3
+        }
+        _ => return None,
+    };
+    (seconds > 0.0).then_some(seconds)
+}
+
+/// The seconds of a unit of the calendar, and the values that `date_part` has for it.
+fn calendar_unit(unit: &Expr) -> Option<(f64, f64)> {
+    Some(match text(unit)?.as_str() {
+        "second" => (1.0, 60.0),
+        "minute" => (60.0, 60.0),
+        "hour" => (3_600.0, 24.0),
+        "day" => (DAY_SECONDS, 31.0),
+        "dow" | "isodow" => (DAY_SECONDS, 7.0),
+        "doy" => (DAY_SECONDS, 366.0),
+        "week" => (7.0 * DAY_SECONDS, 53.0),
+        "month" => (30.0 * DAY_SECONDS, 12.0),
+        "quarter" => (91.0 * DAY_SECONDS, 4.0),
+        "year" => (365.0 * DAY_SECONDS, 100.0),
+        _ => return None,
+    })
+}
+
+/// The text of a literal, in lower case.
+fn text(expr: &Expr) -> Option<String> {
+    Some(expr.downcast_ref::<Literal>()?.value().try_as_str()??.to_ascii_lowercase())
+}

@@ -1,0 +1,161 @@
+//! What has to be known of an expression before it moves to another place of a plan.
+
+use std::sync::{Arc, LazyLock};
+
+use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Schema};
+use datafusion::common::ScalarValue;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::logical_expr::{Operator, ScalarUDF};
+use datafusion::physical_expr::ScalarFunctionExpr;
+use datafusion::physical_expr::expressions::{
+    BinaryExpr, CaseExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, LambdaExpr, LikeExpr, Literal, NegativeExpr,
+    NotExpr, TryCastExpr,
+};
+use datafusion::physical_expr_common::physical_expr::is_volatile;
+
+use super::Expr;
+
+/// Nodes of an expression after inlining, at most. Each projection may double them.
+const MAX_NODES: usize = 10_000;
+
+/// Built-in functions that have a result for each value of a column. Those of times fail only beyond the calendar.
+const TOTAL_FUNCTIONS: [&str; 16] = [
+    "btrim",
+    "character_length",
+    "coalesce",
+    "contains",
+    "date_bin",
+    "date_part",
+    "date_trunc",
+    "ends_with",
+    "get_field",
+    "greatest",
+    "isnan",
+    "least",
+    "lower",
+    "nullif",
+    "starts_with",
+    "upper",
+];
+
+/// A column of a schema.
+pub(super) fn column(schema: &Schema, index: usize) -> Expr {
+    Arc::new(Column::new(schema.field(index).name(), index))
+}
+
+/// All columns of a schema.
+pub(super) fn columns(schema: &Schema) -> Vec<Expr> {
+    (0..schema.fields().len()).map(|index| column(schema, index)).collect()
+}
+
+/// An expression with `inputs[i]` in place of its column `i`. `None` if the result is too large, or must not be evaluated elsewhere.
+pub(super) fn inlined(expr: &Expr, inputs: &[Expr]) -> Option<Expr> {
+    let inlined = Arc::clone(expr).transform_up(|expr| {
+        let input = expr.downcast_ref::<Column>().and_then(|column| inputs.get(column.index()));
+        Ok(input.map_or(Transformed::no(expr), |input| Transformed::yes(Arc::clone(input))))
+    });
+    let inlined = inlined.ok()?.data;
+    let mut nodes = 0;
+    let is_refused = inlined.exists(|expr| {
+        nodes += 1;
+        // The variables of a lambda are numbered after the columns of its input.
+        Ok(nodes > MAX_NODES || expr.is::<LambdaExpr>())
+    });
+    (!is_refused.ok()? && !is_volatile(&inlined)).then_some(inlined)
+}
+
+/// Whether equal keys of a type are the same value to every expression. Zeros and NaNs of floats are not.
+pub(super) fn is_exact_key(expr: &Expr, schema: &Schema) -> bool {
+    let is_exact = |data_type: &DataType| !data_type.is_floating() && !data_type.is_nested();
+    expr.data_type(schema).is_ok_and(|data_type| match &data_type {
+        DataType::Dictionary(_, values) => is_exact(values),
+        plain => is_exact(plain),
+    })
+}
+
+/// Whether an expression has a value for every row, so that it may be evaluated for rows that a join, a filter or a `CASE` would spare it.
+pub(super) fn cannot_fail(expr: &Expr, schema: &Schema) -> bool {
+    let is_total = if let Some(binary) = expr.downcast_ref::<BinaryExpr>() {
+        expr.data_type(schema).is_ok_and(|result| is_total_operation(binary, &result))
+    } else if let Some(cast) = expr.downcast_ref::<CastExpr>() {
+        cast.expr().data_type(schema).is_ok_and(|from| is_total_cast(&from, cast.cast_type()))
+    } else if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
+        let rounds_float = matches!(call.name(), "ceil" | "floor" | "round" | "trunc") && call.return_type().is_floating();
+        is_built_in(call.fun()) && (TOTAL_FUNCTIONS.contains(&call.name()) || rounds_float)
+    } else if let Some(like) = expr.downcast_ref::<LikeExpr>() {
+        like.pattern().is::<Literal>()
+    } else {
+        expr.is::<Column>()
+            || expr.is::<Literal>()
+            || expr.is::<CaseExpr>()
+            || expr.is::<InListExpr>()
+            || expr.is::<IsNullExpr>()
+            || expr.is::<IsNotNullExpr>()
+            || expr.is::<NotExpr>()
+            || expr.is::<TryCastExpr>()
+    };
+    is_total && expr.children().into_iter().all(|child| cannot_fail(child, schema))
+}
+
+/// A function of the same name may be a user's own.
+fn is_built_in(function: &ScalarUDF) -> bool {
+    static ALL: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(datafusion::functions::all_default_functions);
+    ALL.iter().any(|known| known.name() == function.name() && **known == *function)
+}
+
+fn is_total_operation(binary: &BinaryExpr, result: &DataType) -> bool {
+    use Operator::{
+        And, Divide, Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, Minus, Modulo, Multiply, NotEq, Or, Plus,
+    };
+    match (binary.op(), result) {
+        (And | Or | Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom, _) => true,
+        // At the greatest precision the result may have been cut to it.
+        (Plus | Minus | Multiply, DataType::Decimal128(precision, _)) => *precision < DECIMAL128_MAX_PRECISION,
+        // Integers wrap.
+        (Plus | Minus | Multiply, _) => result.is_integer() || result.is_floating(),
+        (Divide | Modulo, _) => {
+            result.is_floating() || (result.is_integer() && number(binary.right()).is_some_and(|by| by > 0.0))
+        }
+        _ => false,
+    }
+}
+
+fn is_total_cast(from: &DataType, to: &DataType) -> bool {
+    use DataType::{Date32, Decimal128, Dictionary, Timestamp};
+    match (from, to) {
+        _ if CastExpr::check_bigger_cast(to, from) => true,
+        (Dictionary(_, values), _) => is_total_cast(values, to),
+        (Decimal128(from_precision, from_scale), Decimal128(precision, scale)) => {
+            let digits = |precision: u8, scale: i8| i16::from(precision) - i16::from(scale);
+            scale >= from_scale && digits(*precision, *scale) >= digits(*from_precision, *from_scale)
+        }
+        (_, Decimal128(precision, scale)) if from.is_integer() => {
+            let digits = from.primitive_width().map_or(i16::MAX, |bytes| (bytes as i16 * 5 + 1) / 2);
+            *scale >= 0 && i16::from(*precision) - i16::from(*scale) >= digits
+        }
+        // A local time may not exist in a zone.
+        (Timestamp(from_unit, from_zone), Timestamp(unit, zone)) => from_unit == unit && (from_zone.is_some() || zone.is_none()),
+        (Timestamp(..), Date32) => true,
+        _ if from.is_integer() && to.is_signed_integer() => from.primitive_width() < to.primitive_width(),
+        _ => (from.is_numeric() && to.is_floating()) || (from.is_string() && to.is_string()),
+    }
+}
+
+/// Whether an expression is NULL in a row whose columns all are.
+pub(super) fn is_null_of_nulls(expr: &Expr) -> bool {
+    let is_arithmetic = |binary: &BinaryExpr| binary.op().is_numerical_operators();
+    let passes_nulls = expr.is::<CastExpr>()
+        || expr.is::<TryCastExpr>()
+        || expr.is::<NegativeExpr>()
+        || expr.downcast_ref::<BinaryExpr>().is_some_and(is_arithmetic);
+    expr.is::<Column>() || (passes_nulls && expr.children().into_iter().any(is_null_of_nulls))
+}
+
+/// The value of a numeric literal.
+pub(super) fn number(expr: &Expr) -> Option<f64> {
+    let value = expr.downcast_ref::<Literal>()?.value();
+    match value.data_type().is_numeric().then(|| value.cast_to(&DataType::Float64))? {
+        Ok(ScalarValue::Float64(value)) => value,
+        _ => None,
+    }
+}

@@ -1,0 +1,32 @@
+//! The rules that move partial aggregates to the scans.
+//!
+//! ```text
+//!  Final                          Final                          Final
+//!   Partial          eager.rs      Join            pushdown.rs    Join
+//!    Join            ------->       dimension      ---------->     dimension
+//!     dimension                     Partial                        scan of states
+//!     scan of rows                   scan of rows
+//! ```
+//!
+//! A final aggregate merges any number of states for each group. So a partial aggregate may group by more than its keys, as long as the
+//! keys can be computed from what it groups by, and its states may pass through filters and joins.
+
+mod cases;
+mod eager;
+mod estimate;
+mod expressions;
+mod grouping;
+mod percentiles;
+mod pushdown;
+mod scan_rows;
+
+use std::sync::Arc;
+
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_plan::ExecutionPlan;
+pub use eager::EagerAggregation;
+pub use percentiles::UnorderPercentiles;
+pub use pushdown::AggregatePushdown;
+
+type Expr = Arc<dyn PhysicalExpr>;
+type Plan = Arc<dyn ExecutionPlan>;

@@ -1,0 +1,69 @@
+//! The rule that spares approximate percentiles a sort of all rows.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
+use datafusion::functions_aggregate::approx_percentile_cont::approx_percentile_cont_udaf;
+use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
+use datafusion::physical_expr::expressions::lit;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
+
+use super::expressions::number;
+use super::{Expr, Plan};
+
+/// Removes the order from the partial step of `approx_percentile_cont(p) WITHIN GROUP (ORDER BY x)`.
+///
+/// `DataFusion` sorts all rows for that order, although a t-digest takes them in any. A descending order becomes
+/// the percentile `1 - p`: if the two steps are later combined into one, that has the partial step's arguments.
+///
+/// To be applied before sorts are planned: [`with_rules`](crate::rules::with_rules) puts it there.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct UnorderPercentiles;
+
+impl PhysicalOptimizerRule for UnorderPercentiles {
+    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
+        let unorder = |node: Plan| {
+            let partial = node.downcast_ref::<AggregateExec>().filter(|aggregate| *aggregate.mode() == AggregateMode::Partial);
+            match partial.filter(|partial| partial.aggr_expr().iter().any(|aggregate| ascending_arguments(aggregate).is_some())) {
+                Some(partial) => Ok(Transformed::yes(Arc::new(unordered(partial)?) as Plan)),
+                None => Ok(Transformed::no(node)),
+            }
+        };
+        plan.transform_up(unorder).data()
+    }
+
+    fn name(&self) -> &'static str {
+        "flightcache_unorder_percentiles"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// Of an approximate percentile with an order: the arguments that say the same without one.
+fn ascending_arguments(aggregate: &AggregateFunctionExpr) -> Option<Vec<Expr>> {
+    let order = aggregate.order_bys().first().filter(|_| *aggregate.fun() == *approx_percentile_cont_udaf())?;
+    let mut arguments = aggregate.expressions();
+    if order.options.descending {
+        let percentile = arguments.get_mut(1)?;
+        *percentile = lit(1.0 - number(percentile)?);
+    }
+    Some(arguments)
+}
+
+fn unordered(partial: &AggregateExec) -> Result<AggregateExec> {
+    let unordered = |aggregate: &Arc<AggregateFunctionExpr>| {
+        let Some(arguments) = ascending_arguments(aggregate) else { return Ok(Arc::clone(aggregate)) };
+        let builder = AggregateExprBuilder::new(approx_percentile_cont_udaf(), arguments);
+        let builder = builder.with_distinct(aggregate.is_distinct()).with_ignore_nulls(aggregate.ignore_nulls());
+        builder.schema(partial.input_schema()).alias(aggregate.name()).build().map(Arc::new)
+    };
+    let aggregates = partial.aggr_expr().iter().map(unordered).collect::<Result<_>>()?;
+    let keys = partial.group_expr().clone();
+    let filters = partial.filter_expr().to_vec();
+    AggregateExec::try_new(AggregateMode::Partial, keys, aggregates, filters, Arc::clone(partial.input()), partial.input_schema())
+}

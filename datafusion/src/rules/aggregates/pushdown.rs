@@ -1,0 +1,206 @@
+//! The rule that has partial aggregates computed where the rows are.
+
+use std::sync::Arc;
+
+use arrow::datatypes::Schema;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{Result, Statistics};
+use datafusion::datasource::listing::PartitionedFile;
+use datafusion::datasource::physical_plan::{FileGroup, FileScanConfigBuilder, FileSource as _};
+use datafusion::datasource::source::DataSourceExec;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
+use datafusion::physical_plan::empty::EmptyExec;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::union::UnionExec;
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _};
+
+use super::estimate::Estimator;
+use super::expressions::{cannot_fail, column, columns, is_exact_key};
+use super::grouping::{FinerKeys, Grouping};
+use super::scan_rows::{ScanRows, passed_on};
+use super::{Expr, Plan};
+use crate::aggregate::{PushedAggregate, can_say};
+
+/// A request that is known to have fewer rows for each state returns its rows: their states would be grouped twice for little.
+const MIN_REDUCTION: f64 = 2.0;
+/// Rows of a request below which that loss does not matter.
+const SMALL_REQUEST_ROWS: f64 = 65_536.0;
+/// Rows for each state that have to be known, where the scan groups by more than the statement does.
+const MIN_FINER_REDUCTION: f64 = 8.0;
+/// Rows for each state that have to be known, where states are sorted in place of rows that came in order.
+const MIN_SORTED_REDUCTION: f64 = 32.0;
+
+/// Has the cache aggregate what is read only to be aggregated: the scan under a partial aggregate becomes one of its states.
+///
+/// To be applied after all other rules, which know nothing of such scans:
+/// [`SessionStateBuilder::with_physical_optimizer_rule`](datafusion::execution::session_state::SessionStateBuilder::with_physical_optimizer_rule)
+/// puts it there.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AggregatePushdown;
+
+impl PhysicalOptimizerRule for AggregatePushdown {
+    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
+        let mut dropped_filters = Vec::new();
+        plan.apply(|node| {
+            if node.is::<SortExec>() || node.is::<AggregateExec>() {
+                dropped_filters.extend(node.dynamic_expressions_produced().iter().filter_map(|filter| filter.expression_id()));
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        let push = |node: Plan| {
+            Ok(match node.downcast_ref::<AggregateExec>().and_then(|aggregate| pushed(aggregate, &dropped_filters)) {
+                Some(pushed) => Transformed::yes(pushed),
+                None => Transformed::no(node),
+            })
+        };
+        plan.transform_up(push).data()
+    }
+
+    fn name(&self) -> &'static str {
+        "flightcache_aggregate_pushdown"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// What takes an aggregate's place, if it can be had from the cache.
+fn pushed(aggregate: &AggregateExec, dropped_filters: &[u64]) -> Option<Plan> {
+    let merging = match aggregate.mode() {
+        AggregateMode::Partial => None,
+        AggregateMode::Single => Some(AggregateMode::Final),
+        AggregateMode::SinglePartitioned => Some(AggregateMode::FinalPartitioned),
+        AggregateMode::Final | AggregateMode::FinalPartitioned | AggregateMode::PartialReduce => return None,
+    };
+    let order = aggregate.properties().output_ordering();
+    let pushdown = Pushdown {
+        dropped_filters,
+        enough_groups: aggregate.limit_options().filter(|limit| limit.descending().is_none()).map(|limit| limit.limit()),
+        is_ordered: order.is_some(),
+    };
+    let mut states = pushdown.states(&Grouping::of(aggregate)?, aggregate.input())?;
+    // Something above may count on the order of groups, whose keys are the same columns of the states.
+    if let Some(order) = order {
+        let keys = aggregate.group_expr().output_exprs();
+        order.iter().all(|sort| keys.contains(&sort.expr)).then_some(())?;
+        states = Arc::new(SortExec::new(order.clone(), states).with_preserve_partitioning(true));
+    }
+    merging.map_or(Some(Arc::clone(&states)), |mode| merged(aggregate, states, mode))
+}
+
+/// The second step of an aggregate that had one.
+fn merged(single: &AggregateExec, states: Plan, mode: AggregateMode) -> Option<Plan> {
+    if states.output_partitioning().partition_count() != 1 {
+        return None;
+    }
+    let aggregates = single.aggr_expr().to_vec();
+    let filters = single.filter_expr().to_vec();
+    let merged =
+        AggregateExec::try_new(mode, single.group_expr().as_final(), aggregates, filters, states, single.input_schema()).ok()?;
+    let order = single.properties().output_ordering().into_iter().flatten().cloned();
+    let is_alike = merged.schema() == single.schema() && merged.properties().eq_properties.ordering_satisfy(order).ok()?;
+    is_alike.then(|| Arc::new(merged.with_limit_options(single.limit_options())) as _)
+}
+
+/// The circumstances of one aggregate.
+struct Pushdown<'a> {
+    /// The dynamic filters of sorts and aggregates. They learn nothing before all states have come, and would keep those from being reused.
+    dropped_filters: &'a [u64],
+    /// The aggregate ends once it has so many groups, whichever they are.
+    enough_groups: Option<usize>,
+    /// Its groups come in order.
+    is_ordered: bool,
+}
+
+impl Pushdown<'_> {
+    /// The output of `grouping` over `rows`, if some scan below computes it.
+    fn states(&self, grouping: &Grouping, rows: &Plan) -> Option<Plan> {
+        if let Some(scan) = ScanRows::of(rows) {
+            return self.of_scan(grouping, &rows.schema(), &scan);
+        }
+        if let Some(projection) = rows.downcast_ref::<ProjectionExec>() {
+            let inputs: Vec<_> = projection.projection_expr().expr_iter().collect();
+            return self.states(&grouping.inlined(&inputs)?, projection.input());
+        }
+        if let Some(union) = rows.downcast_ref::<UnionExec>() {
+            let mut is_pushed = false;
+            let branch = |branch: &Plan| {
+                let grouping = grouping.inlined(&columns(&branch.schema()))?;
+                let states = self.states(&grouping, branch);
+                is_pushed |= states.is_some();
+                states.or_else(|| Some(Arc::new(grouping.partial(Arc::clone(branch))?)))
+            };
+            let branches = union.inputs().iter().map(branch).collect::<Option<_>>()?;
+            return UnionExec::try_new(branches).ok().filter(|_| is_pushed);
+        }
+        self.states(grouping, passed_on(rows)?)
+    }
+
+    /// `grouping` is over the columns of `scan`, which have the schema `rows`.
+    fn of_scan(&self, grouping: &Grouping, rows: &Schema, scan: &ScanRows<'_>) -> Option<Plan> {
+        let over_table = grouping.inlined(&scan.columns)?;
+        let estimator = Estimator::new(scan, scan.config.file_groups.len());
+        let is_known_to_reduce =
+            |grouping: &Grouping, by: f64| estimator.as_ref().is_some_and(|known| known.least_reduction(grouping) >= by);
+        let may_end_early = |enough: usize| estimator.as_ref().is_none_or(|known| known.most_groups(&over_table) > enough as f64);
+        let hardly_reduces =
+            |known: &Estimator<'_>| known.rows >= SMALL_REQUEST_ROWS && known.most_reduction(&over_table) < MIN_REDUCTION;
+        if self.enough_groups.is_some_and(may_end_early)
+            || estimator.as_ref().is_some_and(hardly_reduces)
+            || (self.is_ordered && !is_known_to_reduce(&over_table, MIN_SORTED_REDUCTION))
+        {
+            return None;
+        }
+        if scan.filters.is_empty()
+            && let Some(states) = self.scan_of_states(grouping, rows, &scan.columns, scan)
+        {
+            return Some(states);
+        }
+        // The scan groups by the parts of the keys and filters that it can be told. The rest is evaluated for its states.
+        let table = &scan.source.table;
+        let is_key = |part: &Expr| cannot_fail(part, &table.schema) && is_exact_key(part, &table.schema) && can_say(part, table);
+        let mut finer = FinerKeys::default();
+        let filters = scan.filters.iter().map(|filter| finer.split(filter, &is_key)).collect::<Option<Vec<_>>>()?;
+        let keys = over_table.keys.iter().map(|(key, _)| finer.split(key, &is_key)).collect::<Option<Vec<_>>>()?;
+        let finer_grouping = over_table.by(&finer);
+        let may_fail = !filters.is_empty() && !over_table.operands().all(|operand| cannot_fail(operand, &table.schema));
+        // Without keys there are states of no rows too.
+        if may_fail || finer.len() == 0 || !is_known_to_reduce(&finer_grouping, MIN_FINER_REDUCTION) {
+            return None;
+        }
+        let mut states = self.scan_of_states(&finer_grouping, &table.schema, &columns(&table.schema), scan)?;
+        for filter in filters {
+            states = Arc::new(FilterExec::try_new(filter, states).ok()?);
+        }
+        grouping.projected(keys, finer.states(&states.schema()), states)
+    }
+
+    /// The scan that returns the states of `grouping`. That is over `inputs`, which have the schema `rows` and are over the table's columns.
+    fn scan_of_states(&self, grouping: &Grouping, rows: &Schema, inputs: &[Expr], scan: &ScanRows<'_>) -> Option<Plan> {
+        let used = grouping.columns();
+        let narrow = Arc::new(rows.project(&used).ok()?);
+        let mut renumbered = columns(rows);
+        for (at, &input) in used.iter().enumerate() {
+            renumbered[input] = column(&narrow, at);
+        }
+        let partial = grouping.inlined(&renumbered)?.partial(Arc::new(EmptyExec::new(narrow)))?;
+        let inputs: Vec<_> = used.iter().map(|&input| Arc::clone(&inputs[input])).collect();
+        let mut source = scan.source.aggregated(PushedAggregate::new(&inputs, &partial, &scan.source.table)?);
+        let is_dropped = |expr: &Expr| Ok(expr.expression_id().is_some_and(|id| self.dropped_filters.contains(&id)));
+        source.dynamic.retain(|filter| !filter.exists(is_dropped).unwrap_or(false));
+        // What is known of the files' rows does not hold for states.
+        let file = |file: &PartitionedFile| PartitionedFile { statistics: None, ordering: None, ..file.clone() };
+        let groups = scan.config.file_groups.iter().map(|group| FileGroup::new(group.iter().map(file).collect())).collect();
+        let statistics = Statistics::new_unknown(source.table_schema().table_schema());
+        let config = FileScanConfigBuilder::new(scan.config.object_store_url.clone(), Arc::new(source))
+            .with_file_groups(groups)
+            .with_statistics(statistics)
+            .with_expr_adapter(scan.config.expr_adapter_factory.clone());
+        Some(DataSourceExec::from_data_source(config.build()))
+    }
+}
