@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, UInt32Array, new_null_array};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
-use arrow::compute::{concat, take};
+use arrow::compute::{cast, concat, take};
 use arrow::datatypes::DataType;
 use datafusion::common::{DataFusionError, Result};
 use flightcache_piece::{Integers, Offsets, is_integer_like, vectorized};
@@ -47,6 +47,8 @@ pub(crate) enum Vector {
     Dictionary(Dictionary),
     Integers(Arc<Integers>),
     Array(ArrayRef),
+    /// A struct in which some strings are dictionaries, unlike in its type; and each of its fields.
+    Struct(ArrayRef, Arc<[Self]>),
 }
 
 /// Row `i` is `values[codes.offsets[i]]`. The codes have no NULLs, and their base means nothing.
@@ -114,6 +116,7 @@ impl Vector {
             Self::Dictionary(Dictionary { codes, values }) => take(values, &UInt32Array::from(indices(&codes.offsets)), None)?,
             Self::Integers(integers) => integers.to_array(data_type).map_err(external)?,
             Self::Array(array) => Arc::clone(array),
+            Self::Struct(array, _) => cast(array, data_type)?,
         })
     }
 
@@ -136,6 +139,7 @@ impl Vector {
             }
             Self::Integers(integers) => picked(integers).to_array(data_type).map_err(external),
             Self::Array(array) => Ok(take(array, rows, None)?),
+            Self::Struct(array, _) => Ok(cast(&take(array, rows, None)?, data_type)?),
         }
     }
 
@@ -150,7 +154,7 @@ impl Vector {
             }
             Self::Dictionary(dictionary) => dictionary.integers().map(Arc::new),
             Self::Integers(integers) => Some(Arc::clone(integers)),
-            Self::Array(array) => Integers::of_array(array).map(Arc::new),
+            Self::Array(array) | Self::Struct(array, _) => Integers::of_array(array).map(Arc::new),
         }
     }
 
@@ -160,7 +164,7 @@ impl Vector {
             Self::Constant(value) => (value.logical_null_count() > 0).then(|| NullBuffer::new_null(rows)),
             Self::Dictionary(dictionary) => dictionary.nulls(),
             Self::Integers(integers) => nulls_of(integers).cloned(),
-            Self::Array(array) => array.logical_nulls().filter(|nulls| nulls.null_count() > 0),
+            Self::Array(array) | Self::Struct(array, _) => array.logical_nulls().filter(|nulls| nulls.null_count() > 0),
         }
     }
 
@@ -172,7 +176,7 @@ impl Vector {
         };
         match self {
             Self::Constant(value) if of_array(value).value(0) => BooleanBuffer::new_set(rows),
-            Self::Constant(_) | Self::Integers(_) => BooleanBuffer::new_unset(rows),
+            Self::Constant(_) | Self::Integers(_) | Self::Struct(..) => BooleanBuffer::new_unset(rows),
             Self::Dictionary(dictionary) => dictionary.spread(&of_array(&dictionary.values)),
             Self::Array(array) => of_array(array),
         }

@@ -16,12 +16,14 @@ const MIN_ROWS_A_GROUP: usize = 32;
 /// Partial results if all rows are in one group: two vectors' worth.
 const VECTOR_LANES: usize = 8;
 
+/// The filter of a mask, and the argument whose NULLs it leaves out. Masks with equal origins are equal.
+type Origin = (Option<NodeId>, Option<NodeId>);
+
 /// The rows that count for an aggregate.
 pub(super) struct Mask {
     /// `None` for all rows.
     pub(super) rows: Option<BooleanBuffer>,
-    /// The filter, and the argument whose NULLs are left out. Masks with equal origins are equal.
-    pub(super) origin: (Option<NodeId>, Option<NodeId>),
+    pub(super) origin: Origin,
 }
 
 pub(crate) struct Targets {
@@ -30,8 +32,7 @@ pub(crate) struct Targets {
     pub(super) groups: usize,
     rows: usize,
     /// The rows of each lane, by the origin of the mask.
-    #[allow(clippy::type_complexity)]
-    counts: Vec<((Option<NodeId>, Option<NodeId>), Vec<u32>)>,
+    counts: Vec<(Origin, Vec<u32>)>,
     indices: Option<Vec<usize>>,
 }
 
@@ -119,19 +120,32 @@ impl Targets {
         match &self.ids {
             Ids::One(id) => fold(*id, mask.rows.as_ref().map_or(self.rows, BooleanBuffer::count_set_bits) as u32),
             Ids::Lanes(lanes) => {
-                let at = self.counts.iter().position(|(origin, _)| *origin == mask.origin).unwrap_or_else(|| {
-                    let mut counts = vec![0_u32; self.groups * LANES];
-                    for_each(lanes, lanes, mask.rows.as_ref(), |lane, _| counts[lane] = counts[lane].wrapping_add(1));
-                    self.counts.push((mask.origin, counts));
-                    self.counts.len() - 1
-                });
-                for (lane, count) in self.counts[at].1.iter().enumerate() {
+                let counts = lane_counts(&mut self.counts, lanes, self.groups * LANES, mask);
+                for (lane, count) in counts.iter().enumerate() {
                     fold(lane / LANES, *count);
                 }
             }
             Ids::Each(ids) => for_each(ids, ids, mask.rows.as_ref(), |id, _| fold(id, 1)),
         }
     }
+}
+
+/// The rows of a mask in each of `len` lanes. They are counted once for each origin.
+fn lane_counts<'a>(known: &'a mut Vec<(Origin, Vec<u32>)>, lanes: &[u32], len: usize, mask: &Mask) -> &'a [u32] {
+    if let Some(at) = known.iter().position(|(origin, _)| *origin == mask.origin) {
+        return &known[at].1;
+    }
+    // If a mask has most rows, the others are taken from all rows.
+    let (mut counts, rows, change) = match &mask.rows {
+        Some(rows) if rows.count_set_bits() > rows.len() / 4 * 3 => {
+            (lane_counts(known, lanes, len, &Mask { rows: None, origin: (None, None) }).to_vec(), Some(!rows), -1)
+        }
+        rows => (vec![0_u32; len], rows.clone(), 1),
+    };
+    let slots = &mut counts[..];
+    for_each(lanes, lanes, rows.as_ref(), |lane, _| slots[lane] = slots[lane].wrapping_add_signed(change));
+    known.push((mask.origin, counts));
+    &known[known.len() - 1].1
 }
 
 #[inline(always)]

@@ -20,7 +20,8 @@ use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::logical_expr::{Operator, Volatility};
 use datafusion::physical_expr::expressions::{
-    BinaryExpr, CaseExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, LikeExpr, NegativeExpr, NotExpr, TryCastExpr,
+    BinaryExpr, CaseExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, LikeExpr, Literal, NegativeExpr, NotExpr,
+    TryCastExpr,
 };
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_expr_common::physical_expr::is_volatile;
@@ -74,6 +75,8 @@ enum Shortcut {
     /// `AND` or `OR` of two nodes.
     Logic(Operator, NodeId, NodeId),
     Time(Buckets),
+    /// A field of a struct, by its position.
+    Field(usize),
 }
 
 /// The columns that an expression may name, and their nodes.
@@ -102,6 +105,12 @@ impl Graph {
 
     pub(crate) fn reads(&self, column: usize) -> bool {
         self.is_read.get(column).is_some_and(|is_read| *is_read)
+    }
+
+    /// Whether an expression takes a field of this column.
+    pub(crate) fn reads_fields(&self, column: usize) -> bool {
+        let is_of_column = |node: &Node| node.call.as_ref().is_some_and(|call| call.inputs == [column]);
+        self.nodes.iter().any(|node| matches!(node.shortcut, Shortcut::Field(_)) && is_of_column(node))
     }
 
     pub(crate) fn is_immutable(&self) -> bool {
@@ -223,7 +232,8 @@ impl Graph {
         } else if let [input] = call.inputs[..] {
             let from = self.data_type(input);
             let rescale = call.expr.is::<CastExpr>().then(|| Rescale::new(input, from, data_type)).flatten();
-            rescale.map(Shortcut::Rescale).or_else(|| Buckets::new(&call.expr, from).map(Shortcut::Time))
+            let field = || field_position(&call.expr, from).map(Shortcut::Field);
+            rescale.map(Shortcut::Rescale).or_else(field).or_else(|| Buckets::new(&call.expr, from).map(Shortcut::Time))
         } else {
             None
         };
@@ -249,6 +259,14 @@ fn input(node: NodeId, inputs: &mut Vec<NodeId>) -> Expr {
         inputs.len() - 1
     });
     Arc::new(Column::new(&at.to_string(), at))
+}
+
+/// The position of the field that an expression takes of its column, whose type is `input`.
+fn field_position(expr: &Expr, input: &DataType) -> Option<usize> {
+    let call = expr.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == "get_field")?;
+    let (DataType::Struct(fields), [column, name]) = (input, call.args()) else { return None };
+    let name = name.downcast_ref::<Literal>().filter(|_| column.is::<Column>())?.value().try_as_str()??;
+    fields.find(name).map(|(position, _)| position)
 }
 
 fn contains(expr: &Expr, test: &dyn Fn(&Expr) -> bool) -> bool {

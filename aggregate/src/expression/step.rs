@@ -133,6 +133,10 @@ impl<'a> Step<'a> {
     fn shortcut(&mut self, id: NodeId, call: &Call, shortcut: &Shortcut) -> Result<Option<Vector>> {
         let narrow = match shortcut {
             Shortcut::Volatile => return Ok(None),
+            Shortcut::Field(position) => match self.vector(call.inputs[0])? {
+                Vector::Struct(_, fields) => return Ok(fields.get(*position).cloned()),
+                _ => None,
+            },
             Shortcut::Guard(inner) if !self.caches.0[id].has_failed => {
                 if let Ok(vector) = self.vector(*inner) {
                     return Ok(Some(vector));

@@ -78,6 +78,9 @@ const AGGREGATES: &[&str] = &[
     "count(*)",
     "count(word)",
     "count(nothing)",
+    "count(nest)",
+    "max(nest['s'])",
+    "sum(nest['n'])",
     "count(small, word)",
     "sum(small)",
     "sum(tiny)",
@@ -232,6 +235,8 @@ async fn each_shortcut_is_taken() {
     assert!([DirectTable, ByValue, NarrowArithmetic].iter().all(|path| cold.paths.contains(*path)), "{:?}", cold.paths);
     let fields = oracle.check("SELECT nest['s'], nest['n'], count(*) FROM t GROUP BY 1, 2", &oracle.all_rows(ENCODED)).await;
     assert!(fields.paths.contains(DirectTable) && !fields.paths.contains(HashedKeys), "{:?}", fields.paths);
+    let cold_fields = oracle.check("SELECT nest['s'], sum(nest['n']) FROM t GROUP BY 1", &oracle.all_rows(Form::Parquet)).await;
+    assert!(cold_fields.paths.contains(DirectTable) && !cold_fields.paths.contains(ByRow), "{:?}", cold_fields.paths);
     // Hours do not begin at a quarter of an hour of UTC here.
     let odd = oracle.check("SELECT date_trunc('hour', odd), count(*) FROM t GROUP BY 1", &oracle.all_rows(ENCODED)).await;
     assert!(!odd.paths.contains(ByTimeBucket));

@@ -45,6 +45,10 @@ pub(crate) fn table(rows: usize) -> RecordBatch {
     let floats = [1.5, -2.0, f64::NAN, f64::INFINITY, 0.0, -0.0];
     let nested: ArrayRef = Arc::new(Int32Array::from(values(rng, rows, 0.1, |rng, _| rng.random_range(0..9))));
     let nested_words: ArrayRef = Arc::new(StringViewArray::from(values(rng, rows, 0.1, word)));
+    // As a reader of Parquet gives them: the fields of a NULL are NULL.
+    let is_null: BooleanArray = (0..rows).map(|row| Some(row % 11 == 0)).collect();
+    let nested = arrow::compute::nullif(&nested, &is_null).unwrap();
+    let nested_words = arrow::compute::nullif(&nested_words, &is_null).unwrap();
     let fields = vec![Field::new("n", DataType::Int32, true), Field::new("s", DataType::Utf8View, true)];
     let columns: Vec<(&str, ArrayRef)> = vec![
         ("id", Arc::new(Int64Array::from(values(rng, rows, 0.0, |_, row| row / 3 * 7 - 50)))),
@@ -91,7 +95,14 @@ pub(crate) fn table(rows: usize) -> RecordBatch {
             "early",
             Arc::new(TimestampNanosecondArray::from(values(rng, rows, 0.1, |rng, _| rng.random_range(-40..40) * HOUR_US * 999))),
         ),
-        ("nest", Arc::new(StructArray::new(fields.into(), vec![nested, nested_words], None))),
+        (
+            "nest",
+            Arc::new(StructArray::new(
+                fields.into(),
+                vec![nested, nested_words],
+                Some((0..rows).map(|row| row % 11 != 0).collect()),
+            )),
+        ),
     ];
     RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, array)| (name, array, true))).unwrap()
 }

@@ -2,20 +2,23 @@
 //!
 //! A step lies within one piece of each column, so a column has one dictionary or one base for all of its rows.
 
+mod dictionaries;
+
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use arrow::array::{Array as _, ArrayRef};
+use arrow::array::{Array as _, ArrayRef, AsArray as _};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use datafusion::common::{Result, internal_datafusion_err};
-use flightcache_piece::{Chunk, ColumnReader, Form, Integers, PIECE_ROWS, PieceList, PieceReader, Selection, is_integer_like};
+use flightcache_piece::{Chunk, ColumnReader, Form, PIECE_ROWS, PieceList, PieceReader, Selection, is_integer_like};
 use flightcache_proto::Error;
 
+use self::dictionaries::{DictionaryCache, read_type};
 use crate::plan::Plan;
-use crate::vector::{Dictionary, Vector, external, nulls_of, with_null_appended};
+use crate::vector::{Vector, external};
 
 /// Selected rows of a step at most: its vectors stay in the CPU's second-level cache.
 const STEP_ROWS: usize = 16 << 10;
@@ -25,10 +28,6 @@ const STEP_BYTES: u64 = 8 << 20;
 const NODE_BYTES: u64 = 16;
 /// Bit-packed values are unpacked in blocks of so many.
 const BLOCK_ROWS: usize = 1024;
-/// A dictionary with more values for each row of a step is not worth evaluating expressions on.
-const MAX_VALUES_A_ROW: usize = 4;
-/// A dictionary of no more values is always kept.
-const FEW_VALUES: usize = 256;
 
 /// Converts values of the file's type to the table's, each on its own.
 pub type Conversion = Box<dyn Fn(&ArrayRef) -> Result<ArrayRef, Error> + Send + Sync>;
@@ -77,21 +76,15 @@ struct ChunkReader {
     data_type: DataType,
     conversion: Option<Conversion>,
     name_error: Box<dyn Fn(Error) -> Error + Send + Sync>,
-    dictionary: Option<PreparedDictionary>,
+    dictionary: DictionaryCache,
+    /// For each field of a struct that is read with dictionaries. Otherwise empty.
+    fields: Vec<DictionaryCache>,
 }
 
 enum Rows {
     Parquet(ColumnReader),
     /// With the reader of the piece that was read last, and that piece's index.
     Pieces(PieceList, Option<(usize, PieceReader)>),
-}
-
-/// The values of a dictionary in the table's type.
-struct PreparedDictionary {
-    stored: ArrayRef,
-    /// `None` if some value cannot be converted. No selected row may have it.
-    values: Option<ArrayRef>,
-    ends_with_null: bool,
 }
 
 /// The rows of one step.
@@ -119,7 +112,7 @@ impl Cursor {
                 _ if !plan.graph.reads(at) => None,
                 Column::Constant(value) => Some(Source::Constant(value)),
                 Column::Chunk(column) => {
-                    let reader = ChunkReader::open(column, &selection, step_rows)?;
+                    let reader = ChunkReader::open(column, &selection, step_rows, plan.graph.reads_fields(at))?;
                     if let Rows::Parquet(parquet) = &reader.rows {
                         has_parquet = true;
                         step_rows = step_rows.min(parquet.max_rows()).max(1);
@@ -190,22 +183,23 @@ impl Cursor {
 }
 
 impl ChunkReader {
-    fn open(column: ChunkColumn<'_>, selection: &Selection, step_rows: usize) -> Result<Self> {
+    fn open(column: ChunkColumn<'_>, selection: &Selection, step_rows: usize, reads_fields: bool) -> Result<Self> {
         let ChunkColumn { chunk, data_type, conversion, name_error } = column;
+        let mut fields = Vec::new();
         let rows = match chunk {
             Chunk::Pieces(pieces) => Rows::Pieces(pieces.clone(), None),
-            Chunk::Parquet(_) => {
-                let read_as = match &data_type {
-                    DataType::Utf8 | DataType::Utf8View if chunk.is_dictionary() => {
-                        DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8))
-                    }
-                    other => other.clone(),
-                };
+            Chunk::Parquet(pages) => {
+                let read_as = read_type(pages, &data_type, reads_fields && conversion.is_none());
+                if let DataType::Struct(read_fields) = &read_as
+                    && read_as != data_type
+                {
+                    fields.resize_with(read_fields.len(), DictionaryCache::default);
+                }
                 let reader = ColumnReader::open(chunk, selection, step_rows, &read_as);
                 Rows::Parquet(reader.map_err(|error| external(name_error(error)))?)
             }
         };
-        Ok(Self { rows, data_type, conversion, name_error, dictionary: None })
+        Ok(Self { rows, data_type, conversion, name_error, dictionary: DictionaryCache::default(), fields })
     }
 
     /// The end of the piece that has a row.
@@ -215,15 +209,40 @@ impl ChunkReader {
     }
 
     fn read(&mut self, window: &Window) -> Result<Vector, Error> {
-        let array = match self.form(window)? {
-            Form::Constant { value, .. } => return self.convert(value).map(Vector::Constant),
-            Form::Dictionary { codes, values } => return self.dictionary(codes, &values),
-            Form::Integers(integers) if self.conversion.is_none() => return Ok(Vector::Integers(Arc::new(integers))),
-            Form::Integers(integers) => integers.to_array(&self.data_type)?,
-            Form::Runs { .. } => return Err(Error::internal("runs were not asked for")),
-            Form::Arrow(array) => array,
+        let form = self.form(window)?;
+        let convert = |array: ArrayRef| {
+            let array = as_type(array, &self.data_type)?;
+            match &self.conversion {
+                Some(convert) => convert(&array),
+                None => Ok(array),
+            }
         };
-        self.convert(array).map(Vector::Array)
+        match form {
+            Form::Constant { value, .. } => convert(value).map(Vector::Constant),
+            Form::Dictionary { codes, values } => self.dictionary.vector(codes, &values, &convert),
+            Form::Integers(integers) if self.conversion.is_none() => Ok(Vector::Integers(Arc::new(integers))),
+            Form::Integers(integers) => convert(integers.to_array(&self.data_type)?).map(Vector::Array),
+            Form::Runs { .. } => Err(Error::internal("runs were not asked for")),
+            Form::Arrow(array) if self.fields.is_empty() => convert(array).map(Vector::Array),
+            Form::Arrow(array) => self.split(array),
+        }
+    }
+
+    /// A struct that was read with dictionaries, and its fields in their own types.
+    fn split(&mut self, array: ArrayRef) -> Result<Vector, Error> {
+        let (DataType::Struct(types), Some(read)) = (&self.data_type, array.as_struct_opt()) else {
+            return Err(Error::internal("it is no struct"));
+        };
+        let mut fields = Vec::with_capacity(types.len());
+        for ((field, values), cache) in types.iter().zip(read.columns()).zip(&mut self.fields) {
+            let convert = |values| as_type(values, field.data_type());
+            let form = (values.data_type() != field.data_type()).then(|| Form::of_array(Arc::clone(values)));
+            fields.push(match form {
+                Some(Form::Dictionary { codes, values }) => cache.vector(codes, &values, &convert)?,
+                _ => Vector::Array(convert(Arc::clone(values))?),
+            });
+        }
+        Ok(Vector::Struct(array, fields.into()))
     }
 
     fn form(&mut self, window: &Window) -> Result<Form, Error> {
@@ -253,37 +272,10 @@ impl ChunkReader {
             None => reader.read(rows, mask).map(Form::Arrow),
         }
     }
+}
 
-    /// Converts values as they were decoded to the table's type.
-    fn convert(&self, array: ArrayRef) -> Result<ArrayRef, Error> {
-        let array = if *array.data_type() == self.data_type { array } else { cast(&array, &self.data_type).map_err(failed)? };
-        match &self.conversion {
-            Some(convert) => convert(&array),
-            None => Ok(array),
-        }
-    }
-
-    fn dictionary(&mut self, codes: Integers, stored: &ArrayRef) -> Result<Vector, Error> {
-        let rows = codes.len();
-        let has_nulls = nulls_of(&codes).is_some();
-        let codes = Arc::new(codes);
-        let is_same = |last: &PreparedDictionary| {
-            (last.ends_with_null || !has_nulls)
-                && (Arc::ptr_eq(&last.stored, stored) || last.stored.to_data().ptr_eq(&stored.to_data()))
-        };
-        if stored.len() <= FEW_VALUES.max(MAX_VALUES_A_ROW * rows) {
-            if !self.dictionary.as_ref().is_some_and(is_same) {
-                let values = if has_nulls { with_null_appended(stored).map_err(failed)? } else { Arc::clone(stored) };
-                let values = self.convert(values).ok();
-                self.dictionary = Some(PreparedDictionary { stored: Arc::clone(stored), values, ends_with_null: has_nulls });
-            }
-            if let Some(values) = self.dictionary.as_ref().and_then(|prepared| prepared.values.clone()) {
-                return Ok(Vector::Dictionary(Dictionary::new(codes, values)));
-            }
-        }
-        let indices = Integers { base: 0, ..Arc::unwrap_or_clone(codes) }.to_array(&DataType::UInt32)?;
-        self.convert(arrow::compute::take(stored, &indices, None).map_err(failed)?).map(Vector::Array)
-    }
+fn as_type(array: ArrayRef, data_type: &DataType) -> Result<ArrayRef, Error> {
+    if array.data_type() == data_type { Ok(array) } else { cast(&array, data_type).map_err(failed) }
 }
 
 // Errors are mapped by value.
