@@ -11,6 +11,8 @@ use crate::sql::{ask, assert_kind, client, parquet_of, text};
 use crate::store::TestStore;
 use crate::support::{Cache, file, settings, values};
 
+type Holds = fn(Option<i64>) -> bool;
+
 async fn without_reuse(freshness: Freshness) -> Cache {
     Cache::with(Settings { freshness, reuse: false, ..settings() }, TestStore::new()).await
 }
@@ -72,14 +74,30 @@ async fn many_files_are_read_in_few_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_overwrite_that_one_url_has_seen_holds_for_its_directory() {
+async fn files_that_are_pruned_together_keep_their_own_statistics() {
     let cache = without_reuse(Freshness::Immutable).await;
-    cache.store.put("t/a.parquet", file(0, 10, 5, 2)).await;
-    cache.store.put("t/b.parquet", file(10, 10, 5, 2)).await;
-    let greatest = "SELECT max(c0) FROM 's3://lake/t/'";
-    assert_eq!(numbers(&cache, greatest).await, [19]);
-    cache.store.put("t/b.parquet", file(100, 10, 5, 2)).await;
-    assert_eq!(numbers(&cache, "SELECT sum(c0) FROM 's3://lake/t/b.parquet'").await, [1_045]);
-    assert_eq!(numbers(&cache, greatest).await, [109]);
+    // Some files have NULLs, some lack the column, and some have it in a narrower type.
+    let value = |id: i64| (id / 10 % 4 != 1 && (id / 10 % 4 != 2 || id % 3 > 0)).then_some(id);
+    for at in 0..24 {
+        let ids = 10 * at..10 * (at + 1);
+        let mut columns = vec![("id", Arc::new(ids.clone().collect::<Int64Array>()) as ArrayRef)];
+        let values: ArrayRef = Arc::new(ids.map(value).collect::<Int64Array>());
+        match at % 4 {
+            1 => {}
+            3 => columns.push(("v", arrow::compute::cast(&values, &arrow::datatypes::DataType::Int32).unwrap())),
+            _ => columns.push(("v", values)),
+        }
+        cache.store.put(&format!("t/{at:02}.parquet"), parquet_of(&RecordBatch::try_from_iter(columns).unwrap())).await;
+    }
+    let conditions: [(&str, Holds); 4] = [
+        ("v >= 35 AND v < 205", |v| v.is_some_and(|v| (35..205).contains(&v))),
+        ("v <> 64", |v| v.is_some_and(|v| v != 64)),
+        ("v IS NOT NULL", |v| v.is_some()),
+        ("v IS NULL", |v| v.is_none()),
+    ];
+    for (condition, holds) in conditions {
+        let ids = numbers(&cache, &format!("SELECT id FROM 's3://lake/t/' WHERE {condition} ORDER BY id")).await;
+        assert_eq!(ids, (0..240).filter(|&id| holds(value(id))).collect::<Vec<_>>(), "{condition}");
+    }
     cache.stop().await;
 }

@@ -21,7 +21,6 @@ use datafusion::logical_expr::{Expr, LogicalPlan, Volatility, WindowFunctionDefi
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
-use prost::Message as _;
 
 use super::super::handle::Handle;
 
@@ -51,13 +50,12 @@ impl StatementKey {
     /// `None` if two runs at the same time may differ.
     pub(in crate::sql) fn new(handle: &Handle, plan: &LogicalPlan) -> Result<Option<Self>> {
         let Some(time_constants) = time_constants(plan)? else { return Ok(None) };
-        let Ok(mut tokens) = Tokenizer::new(&GenericDialect {}, handle.sql.trim()).tokenize() else { return Ok(None) };
-        // Whether two tokens are apart can matter to the parser, so one separator stays.
-        tokens.dedup_by(|a, b| matches!((a, b), (Token::Whitespace(_), Token::Whitespace(_))));
+        let Ok(tokens) = Tokenizer::new(&GenericDialect {}, &handle.sql).tokenize() else { return Ok(None) };
+        // Whether two tokens are apart can matter to the parser, so they stay in groups. Comments count as whitespace.
         let tokens: Vec<_> =
-            tokens.iter().map(|token| Some(token).filter(|token| !matches!(token, Token::Whitespace(_)))).collect();
+            tokens.split(|token| matches!(token, Token::Whitespace(_))).filter(|group| !group.is_empty()).collect();
         let mut text_and_parameters = Vec::new();
-        (tokens, handle.parameters.as_ref().map(|values| values.encode_to_vec())).hash(&mut KeyWriter(&mut text_and_parameters));
+        (tokens, handle.parameters.as_ref().map(prost::Message::encode_to_vec)).hash(&mut KeyWriter(&mut text_and_parameters));
         Ok(Some(Self { text_and_parameters, time_constants }))
     }
 
