@@ -56,7 +56,7 @@ pub(crate) enum PeerKind {
 impl PeerKind {
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::DuckDbS3 => "DuckDB",
+            Self::DuckDbS3 => "DuckDB over S3",
             Self::DuckDbFiles => "DuckDB, local Parquet",
             Self::DuckDbTables => "DuckDB, own tables",
             Self::ClickHouse => "ClickHouse, local Parquet",

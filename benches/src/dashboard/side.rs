@@ -86,7 +86,7 @@ pub(super) async fn start(options: &Options, lake: &Lake) -> Result<(Vec<Side>, 
                 match Peer::start(peer_kind, "parquet", &options.peers) {
                     Ok(mut peer) if kind == SideKind::Duckdb => {
                         peer.read_from(store()).await?;
-                        sides.push(side("DuckDB over S3", Engine::Peer(peer)));
+                        sides.push(side(peer_kind.name(), Engine::Peer(peer)));
                     }
                     Ok(peer) => sides.push(side(peer_kind.name(), Engine::Peer(peer))),
                     Err(error) => left_out.push(peer_kind.left_out(&error)),

@@ -60,7 +60,7 @@ pub(super) fn chart(replays: &[Replay]) -> String {
 /// How long a query took at first, and then.
 pub(super) fn query(first: Duration, cached: Duration, repeated: Duration) -> String {
     format!(
-        "A SQL query over 600,000 rows took {:.0} ms at first, and {:.0} ms on cached columns. Repeated, it reused its result: {:.0} ms.",
+        "SQL over 600,000 rows: {:.0} ms cold, {:.0} ms computed warm, {:.0} ms reused.",
         first.as_secs_f64() * 1e3,
         cached.as_secs_f64() * 1e3,
         repeated.as_secs_f64() * 1e3
@@ -112,7 +112,7 @@ mod tests {
             "127.0.0.1:41234",
             "http://127.0.0.1:41235/",
         );
-        let query = query(Duration::from_millis(1_234), Duration::from_millis(12));
+        let query = query(Duration::from_millis(1_234), Duration::from_millis(12), Duration::from_millis(3));
         let screen = format!("{}\n\n{}\n{query}\n{page}", headlines(&replays).join("\n"), chart(&replays));
         assert!(screen.lines().count() <= 26, "{screen}");
         assert!(screen.lines().all(|line| line.chars().count() <= 80), "{screen}");

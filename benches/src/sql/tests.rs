@@ -249,7 +249,7 @@ async fn each_table_format_is_compared_with_plain_parquet() {
         assert_eq!(names, ["Flight SQL, Parquet", &table, &format!("{table}, 7 % deleted")]);
         assert_eq!(report.headlines.len(), 2);
         assert!(report.headlines[0].starts_with(&format!("{table}: warm ")), "{:?}", report.headlines);
-        assert!(report.notes.iter().any(|note| note.starts_with("DuckDB is left out")), "{:?}", report.notes);
+        assert!(report.notes.iter().any(|note| note.starts_with("DuckDB over S3 is left out")), "{:?}", report.notes);
     }
 }
 
