@@ -131,7 +131,7 @@ class ClickHouse:
         return Response(table, seconds=time.perf_counter() - started)
 
 
-def query(engine: Any, session: Any, sql: str) -> Response:
+def query(engine: DuckDb | ClickHouse, session: Any, sql: str) -> Response:
     started = time.perf_counter()
     try:
         return engine.query(session, sql)
