@@ -118,8 +118,13 @@ fn figures(stats: &Stats) -> Vec<(&'static str, String)> {
     let looked_up = stats.chunks_hit + stats.chunks_missed;
     let hit_rate =
         if looked_up == 0 { "–".to_owned() } else { format!("{:.1} %", stats.chunks_hit as f64 * 100.0 / looked_up as f64) };
+    let results = match stats.result_capacity_bytes {
+        0 => "off".to_owned(),
+        capacity => format!("{} of {}", bytes(stats.result_bytes), bytes(capacity)),
+    };
     let mut figures = vec![
         ("server version", stats.version.clone()),
+        ("instruction set", if stats.instruction_set.is_empty() { "–".to_owned() } else { stats.instruction_set.clone() }),
         ("uptime", format!("{} s", stats.uptime_s)),
         ("capacity", bytes(stats.capacity_bytes)),
         ("reserve", bytes(stats.reserve_bytes)),
@@ -140,6 +145,8 @@ fn figures(stats: &Stats) -> Vec<(&'static str, String)> {
         ("from other servers", format!("{} in {} chunks", bytes(stats.pulled_bytes), stats.chunks_pulled)),
         ("served", format!("{} in {} scans", bytes(stats.served_bytes), stats.scans)),
         ("stale responses", stats.stale_responses.to_string()),
+        ("results", results),
+        ("reused", format!("{} masks, {} states, {} answers", stats.masks_reused, stats.states_reused, stats.answers_reused)),
     ];
     if stats.disk_capacity_bytes > 0 {
         let off = if stats.disk_directories_off > 0 {

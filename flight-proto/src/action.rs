@@ -534,6 +534,8 @@ pub struct WarmProgress {
 pub struct Stats {
     /// Version of the server.
     pub version: String,
+    /// The vector instructions that its kernels use: `avx2`, `sse2` or `neon`. Empty from older servers.
+    pub instruction_set: String,
     /// Seconds since start.
     pub uptime_s: u64,
     /// Capacity of the chunk cache.
@@ -598,16 +600,32 @@ pub struct Stats {
     pub scans: u64,
     /// Requests served from the cache beyond their freshness bound, under `--stale-if-error`.
     pub stale_responses: u64,
+    /// The share of the capacity that reusable results may take; 0 with `--reuse off`.
+    pub result_capacity_bytes: u64,
+    /// Of the resident bytes: reusable results.
+    pub result_bytes: u64,
+    /// Row groups whose matching rows were cached, so that their filter was not evaluated.
+    pub masks_reused: u64,
+    /// Row groups whose aggregate states were cached, so that none of their columns was read.
+    pub states_reused: u64,
+    /// Statements whose whole result was cached.
+    pub answers_reused: u64,
+    /// Masks, states and whole results that were computed and offered to the cache.
+    pub results_published: u64,
+    /// Those that were computed and were too large for it.
+    pub results_bypassed: u64,
 }
 
 macro_rules! sum_of_stats {
     ($($field:ident),*) => {
-        /// Of several servers: figures are added; the version is the lowest, the time up the longest.
+        /// Of several servers: figures are added; the version is the lowest, the time up the longest, and the instruction set the last by
+        /// name, which of `avx2` and `sse2` is the slower.
         impl std::iter::Sum for Stats {
             fn sum<I: Iterator<Item = Self>>(servers: I) -> Self {
                 servers
                     .reduce(|a, b| Self {
                         version: a.version.min(b.version),
+                        instruction_set: a.instruction_set.max(b.instruction_set),
                         uptime_s: a.uptime_s.max(b.uptime_s),
                         $($field: a.$field.saturating_add(b.$field),)*
                     })
@@ -648,7 +666,14 @@ sum_of_stats!(
     store_bytes,
     served_bytes,
     scans,
-    stale_responses
+    stale_responses,
+    result_capacity_bytes,
+    result_bytes,
+    masks_reused,
+    states_reused,
+    answers_reused,
+    results_published,
+    results_bypassed
 );
 
 /// Output of [`INFO`]: one object.

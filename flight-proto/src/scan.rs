@@ -164,6 +164,15 @@ pub struct ScanStats {
     pub row_groups_as_chunks: u64,
     /// Row groups skipped by statistics, Bloom filters or because no row of their filter columns matched.
     pub row_groups_pruned: u64,
+    /// Row groups whose matching rows were cached, so that their filter was not evaluated.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub masks_reused: u64,
+    /// Row groups whose aggregate states were cached, so that none of their columns was read.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub states_reused: u64,
+    /// Statements whose whole result was cached.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub answers_reused: u64,
     /// Column chunks found in the cache.
     pub chunks_hit: u64,
     /// Column chunks that had to be loaded, or whose load by another request was waited for.
@@ -207,6 +216,9 @@ impl std::iter::Sum for ScanStats {
             row_groups: a.row_groups.saturating_add(b.row_groups),
             row_groups_as_chunks: a.row_groups_as_chunks.saturating_add(b.row_groups_as_chunks),
             row_groups_pruned: a.row_groups_pruned.saturating_add(b.row_groups_pruned),
+            masks_reused: a.masks_reused.saturating_add(b.masks_reused),
+            states_reused: a.states_reused.saturating_add(b.states_reused),
+            answers_reused: a.answers_reused.saturating_add(b.answers_reused),
             chunks_hit: a.chunks_hit.saturating_add(b.chunks_hit),
             chunks_missed: a.chunks_missed.saturating_add(b.chunks_missed),
             chunks_from_disk: a.chunks_from_disk.saturating_add(b.chunks_from_disk),

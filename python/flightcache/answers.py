@@ -36,6 +36,8 @@ class Stats(TypedDict):
 
     version: str
     """Version of the server."""
+    instruction_set: str
+    """The vector instructions that its kernels use: `avx2`, `sse2` or `neon`. Empty from older servers."""
     uptime_s: int
     """Seconds since start."""
     capacity_bytes: int
@@ -100,6 +102,20 @@ class Stats(TypedDict):
     """Scans answered or under way."""
     stale_responses: int
     """Requests served from the cache beyond their freshness bound, under `--stale-if-error`."""
+    result_capacity_bytes: int
+    """The share of the capacity that reusable results may take; 0 with `--reuse off`."""
+    result_bytes: int
+    """Of the resident bytes: reusable results."""
+    masks_reused: int
+    """Row groups whose matching rows were cached, so that their filter was not evaluated."""
+    states_reused: int
+    """Row groups whose aggregate states were cached, so that none of their columns was read."""
+    answers_reused: int
+    """Statements whose whole result was cached."""
+    results_published: int
+    """Masks, states and whole results that were computed and offered to the cache."""
+    results_bypassed: int
+    """Those that were computed and were too large for it."""
 
 
 class ColumnInfo(TypedDict):

@@ -29,6 +29,7 @@ use crate::cluster::{Cluster, DrainedNode};
 use crate::disk::{DiskCache, DiskConfig};
 use crate::memory::{Memory, MemoryConfig, SegmentedLru};
 use crate::object::{FetchLimits, SourceRegistry};
+use crate::reuse::{ResultCache, ResultKind};
 use crate::scan::Scanner;
 use crate::store::peers::{FooterAnswer, PeerAnswer, PeerPool, STALL, resident_footer};
 use crate::store::{RowGroupRef, Store};
@@ -57,6 +58,8 @@ pub struct EngineConfig {
     pub disk: DiskConfig,
     /// Share of the capacity that is kept from scans for chunks used more than once.
     pub protected_share: f64,
+    /// Whether masks, states and small results are kept and reused.
+    pub reuse: bool,
     /// How long a load waits for memory.
     pub memory_wait: Duration,
     /// Requests to object stores under way at a time.
@@ -126,6 +129,7 @@ type ResidentChunks = HashMap<(u32, u32), u64>;
 pub struct Engine {
     catalog: Arc<Catalog>,
     store: Arc<Store>,
+    results: Arc<ResultCache>,
     scanner: Arc<Scanner>,
     peers: Arc<PeerPool>,
     handed_over: OnceCell<()>,
@@ -158,10 +162,11 @@ impl Engine {
         let catalog = CatalogConfig { sources, peers: Arc::clone(&peers) as Arc<_>, disk: Arc::clone(&disk) };
         let catalog = Catalog::new(catalog, &memory, &limits, Arc::clone(&metrics));
         let store = Store::new(&memory, config.partitions, &catalog, disk, limits, Arc::clone(&peers), Arc::clone(&metrics));
-        let scanner = Scanner::new(&catalog, &store, Arc::clone(&metrics), config.read_ahead_bytes, recorder);
+        let results = ResultCache::new(&memory, config.reuse, &metrics);
+        let scanner = Scanner::new(&catalog, &store, &results, Arc::clone(&metrics), config.read_ahead_bytes, recorder);
         let (handed_over, started_at) = (OnceCell::new(), std::time::Instant::now());
         let slow_requests = Arc::new(SlowRequests::default());
-        Ok(Arc::new(Self { catalog, store, scanner, peers, handed_over, metrics, slow_requests, started_at }))
+        Ok(Arc::new(Self { catalog, store, results, scanner, peers, handed_over, metrics, slow_requests, started_at }))
     }
 
     /// What there is.
@@ -172,6 +177,11 @@ impl Engine {
     /// What runs plans.
     pub fn scanner(&self) -> &Arc<Scanner> {
         &self.scanner
+    }
+
+    /// Results that can be reused.
+    pub(crate) fn results(&self) -> &Arc<ResultCache> {
+        &self.results
     }
 
     /// Other servers.
@@ -332,8 +342,8 @@ impl Engine {
         }
     }
 
-    /// Forgets an object, a prefix or a glob: chunks, footers and listings, in memory and on disk. Loads under way keep their readers, but
-    /// their results do not stay.
+    /// Forgets an object, a prefix or a glob: chunks, footers, listings and results, in memory and on disk. Loads under way keep their
+    /// readers, but what they load does not stay.
     pub async fn evict(&self, url: &str, caller: &Caller) -> Result<Evicted> {
         caller.check_manage()?;
         let found = match self.catalog.evict(url, caller).await {
@@ -343,10 +353,24 @@ impl Engine {
         };
         caller.audit("evict", url, 0, 0, "ok");
         let Some((targets, footers)) = found else { return Ok(Evicted::default()) };
-        let ((chunks, bytes), forgotten) =
-            self.store.invalidate_if(None, |object| targets.iter().any(|target| target.matches(&object.url))).await;
+        let is_evicted = |url: &str| targets.iter().any(|target| target.matches(url));
+        let ((chunks, bytes), forgotten) = self.invalidate_if(None, |object| is_evicted(&object.url), is_evicted).await;
         forgotten?;
         Ok(Evicted { chunks, bytes, footers })
+    }
+
+    /// As [`Store::invalidate_if`], and removes the results that were computed from those objects. Whole answers know their objects by URL only.
+    async fn invalidate_if(
+        &self,
+        urls: Option<&[&str]>,
+        matches: impl Fn(&ObjectId) -> bool + Send + Sync,
+        matches_url: impl Fn(&str) -> bool + Send + Sync,
+    ) -> ((u64, u64), Result<()>) {
+        // Results go first, in case this future is dropped while a disk is slow. They go again last: until then, chunks could yield new ones.
+        self.results.invalidate_if(&matches, &matches_url);
+        let invalidated = self.store.invalidate_if(urls, &matches).await;
+        self.results.invalidate_if(&matches, &matches_url);
+        invalidated
     }
 
     /// Writes what is in memory to disk, the hottest first, until the deadline.
@@ -425,7 +449,7 @@ impl Engine {
         };
         let urls: Vec<&str> = current.keys().copied().collect();
         self.catalog.invalidate_bloom_filters(is_old);
-        if let (_, Err(error)) = self.store.invalidate_if(Some(&urls), is_old).await {
+        if let (_, Err(error)) = self.invalidate_if(Some(&urls), is_old, |url| current.contains_key(url)).await {
             tracing::warn!(%error, "overwritten versions are forgotten in memory only");
         }
     }
@@ -474,6 +498,7 @@ impl Engine {
         caller.check_manage()?;
         caller.audit(&format!("set capacity to {capacity_bytes} bytes"), "", 0, 0, "ok");
         self.store.memory().set_capacity(capacity_bytes);
+        self.results.shrink_to_share();
         Ok(())
     }
 
@@ -495,6 +520,7 @@ impl Engine {
         });
         Stats {
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            instruction_set: flightcache_piece::instruction_set().to_owned(),
             uptime_s: self.started_at.elapsed().as_secs(),
             capacity_bytes: memory.capacity_bytes(),
             reserve_bytes: memory.reserve_bytes(),
@@ -526,6 +552,13 @@ impl Engine {
             store_bytes: self.metrics.store_bytes.get(),
             served_bytes: self.metrics.served_bytes.get(),
             stale_responses: self.metrics.stale_responses.get(),
+            result_capacity_bytes: self.results.capacity_bytes(),
+            result_bytes: self.results.resident_bytes(),
+            masks_reused: self.results.counters(ResultKind::Mask).reused.get(),
+            states_reused: self.results.counters(ResultKind::States).reused.get(),
+            answers_reused: self.results.counters(ResultKind::Answer).reused.get(),
+            results_published: ResultKind::ALL.map(|kind| self.results.counters(kind).published.get()).iter().sum(),
+            results_bypassed: ResultKind::ALL.map(|kind| self.results.counters(kind).bypassed.get()).iter().sum(),
             scans: self.metrics.scan_seconds.get_sample_count() + u64::try_from(self.metrics.active_scans.get()).unwrap_or(0),
         }
     }
@@ -567,6 +600,8 @@ impl Engine {
             (&metrics.in_flight_bytes, stats.in_flight_bytes),
             (&metrics.streaming_bytes, stats.streaming_bytes),
             (&metrics.resident_chunks, stats.resident_chunks),
+            (&metrics.result_capacity_bytes, stats.result_capacity_bytes),
+            (&metrics.result_bytes, stats.result_bytes),
             (&metrics.footer_bytes, stats.footer_bytes),
             (&metrics.resident_footers, stats.resident_footers),
             (&metrics.disk_capacity_bytes, stats.disk_capacity_bytes),

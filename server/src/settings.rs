@@ -16,6 +16,7 @@ mod paths;
 mod sources;
 #[cfg(test)]
 mod spelling_tests;
+mod sql_memory;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -131,6 +132,11 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_PROTECTED_SHARE", value_name = "0..1", value_parser = values::share)]
     #[serde(with = "keys::share")]
     pub protected_share: f64,
+    /// Keep the rows that match a filter, the states of aggregates and small results, in up to an eighth of the capacity, and reuse them
+    /// for all users.
+    #[arg(long, env = "FLIGHTCACHE_REUSE", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
+    #[serde(with = "keys::switch")]
+    pub reuse: bool,
     /// Staleness bound of sources that state none: immutable, always, or a time such as 60s.
     #[arg(long, env = "FLIGHTCACHE_FRESHNESS", value_name = "BOUND")]
     #[serde(with = "keys::freshness")]
@@ -165,7 +171,8 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_SQL_TIMEOUT", value_name = "DURATION", value_parser = values::duration_or_off)]
     #[serde(with = "keys::duration_or_off")]
     pub sql_timeout: Duration,
-    /// Memory for all running SQL statements together, beyond the cache: sorts, joins, aggregates. What needs more spills.
+    /// Memory for all running SQL statements together, beyond the cache: sorts, joins, aggregates. What needs more spills [default: half of
+    /// what capacity and reserve leave of the host's or cgroup's memory, at least 512 MiB].
     #[arg(long, env = "FLIGHTCACHE_SQL_MEMORY", value_name = "BYTES", value_parser = values::memory_size)]
     #[serde(with = "keys::memory_size")]
     pub sql_memory: ByteSize,
@@ -330,6 +337,7 @@ impl Default for Settings {
             cores: 0,
             partitions: 16,
             protected_share: 0.8,
+            reuse: true,
             freshness: Freshness::default(),
             store_requests: 64,
             store_timeout: Duration::from_secs(30),
@@ -339,7 +347,7 @@ impl Default for Settings {
             memory_wait: Duration::from_secs(30),
             sql_statements: 128,
             sql_timeout: Duration::from_hours(1),
-            sql_memory: ByteSize::mib(512),
+            sql_memory: sql_memory::default_beside(ByteSize::gib(1).as_u64() + (256 << 20)),
             sql_one_node: ByteSize::mib(128),
             sql_spill: ByteSize::gib(8),
             sql_spill_directory: None,
@@ -391,6 +399,7 @@ impl Settings {
             },
             partitions: self.partitions,
             protected_share: self.protected_share,
+            reuse: self.reuse,
             memory_wait: self.memory_wait,
             store_requests: self.store_requests,
             read_ahead_bytes: self.read_ahead.as_u64(),

@@ -1,6 +1,6 @@
 //! Confirming versions before the first row leaves.
 //!
-//! A scan whose chunks are all cached answers from the version that it planned on, within the source's freshness. One that has to read some
+//! A scan whose chunks or states are all cached answers from the version that it planned on, within the source's freshness. One that has to read some
 //! from the store would fail there if the object was overwritten meanwhile, perhaps after rows have left. So it asks the store first.
 //! With a stale-if-error window, it waits no longer for that than for any revalidation.
 
@@ -16,8 +16,9 @@ use tokio::time::Instant;
 
 use super::Engine;
 use crate::access::Caller;
-use crate::catalog::{Described, ObjectPlan, Purpose, ScanPlan, TableParts, restart_on_change};
+use crate::catalog::{Described, Purpose, RowGroupPlan, ScanPlan, TableParts, restart_on_change};
 use crate::object::{Outcome, Subject};
+use crate::scan::PlannedUnit;
 use crate::store::ChunkKey;
 use crate::telemetry::meter::ScanMeter;
 
@@ -101,12 +102,11 @@ impl Engine {
         since: Instant,
         meter: &Arc<ScanMeter>,
     ) -> Result<()> {
-        let columns = match (plan.was_confirmed.load(Ordering::Relaxed), &plan.predicate) {
+        let needs_output = match (plan.was_confirmed.load(Ordering::Relaxed), &plan.predicate) {
             (true, _) if may_skip || plan.request.limit.is_some() => return Ok(()),
-            (true, Some(predicate)) => predicate.columns().to_vec(),
-            _ => plan.read_columns(),
+            (was_confirmed, predicate) => !was_confirmed || predicate.is_none(),
         };
-        if self.catalog.is_unconfirmed(plan, since) && !self.is_cached(plan, &columns).await {
+        if self.catalog.is_unconfirmed(plan, since) && !self.is_cached(plan, needs_output).await {
             match self.ask_store(plan, since, meter).await {
                 Outcome::Responded(Err(error @ Error { kind: ErrorKind::Changed, .. })) => return Err(error),
                 // The scan meets any other failure itself, if it does need the store.
@@ -133,20 +133,30 @@ impl Engine {
         revalidation.store().ask(Subject::Plan(plan.request.url.as_str().into()), confirm, meter).await
     }
 
-    /// Whether this server or their owners have the chunks of these columns, in all units of a plan.
-    async fn is_cached(&self, plan: &ScanPlan, columns: &[usize]) -> bool {
-        let missing_here = |object: &ObjectPlan| {
-            let chunks = ObjectChunks {
-                url: object.footer.object.url().to_owned(),
-                footer: object.footer.id.as_ref()?.footer,
-                row_groups: object.row_groups.iter().map(|group| group.number).collect(),
-                columns: object.file_columns(columns).into_iter().map(|column| column as u32).collect(),
-            };
-            Some(ObjectChunks { row_groups: self.uncached_row_groups(&chunks), ..chunks })
-                .filter(|missing| !missing.row_groups.is_empty())
-        };
-        let missing: Vec<ObjectChunks> =
-            plan.objects.iter().filter(|object| !object.row_groups.is_empty()).filter_map(missing_here).collect();
+    /// Whether this server or their owners have the chunks that a plan's filter reads, and those of its answer if it `needs_output`.
+    async fn is_cached(&self, plan: &ScanPlan, needs_output: bool) -> bool {
+        let mut missing = Vec::new();
+        for object in &plan.objects {
+            let Some(id) = &object.footer.id else { continue };
+            // The columns of proven conjuncts are not read, so row groups differ in what they need.
+            for row_groups in object.row_groups.chunk_by(|a, b| a.proven == b.proven) {
+                let first = PlannedUnit { plan, object, row_group: &row_groups[0] };
+                let of_filter = first.conjuncts().flat_map(|conjunct| conjunct.columns());
+                let columns: Vec<usize> = of_filter.chain(plan.output.iter().filter(|_| needs_output)).copied().collect();
+                let mut chunks = ObjectChunks {
+                    url: object.footer.object.url().to_owned(),
+                    footer: id.footer,
+                    row_groups: Vec::new(),
+                    columns: object.file_columns(&columns).into_iter().map(|column| column as u32).collect(),
+                };
+                let is_computed = |row_group: &&RowGroupPlan| !self.scanner.has_states(PlannedUnit { plan, object, row_group });
+                chunks.row_groups = row_groups.iter().filter(is_computed).map(|row_group| row_group.number).collect();
+                chunks.row_groups = self.uncached_row_groups(&chunks);
+                if !chunks.row_groups.is_empty() {
+                    missing.push(chunks);
+                }
+            }
+        }
         missing.is_empty() || self.have_owners_cached(missing).await
     }
 
@@ -172,7 +182,7 @@ impl Engine {
                     return false;
                 }
                 let asked = &mut requests.entry(&owner.id).or_insert((owner, CachedRequest::default())).1.objects;
-                match asked.last_mut().filter(|last| last.url == object.url) {
+                match asked.last_mut().filter(|last| last.url == object.url && last.columns == object.columns) {
                     Some(last) => last.row_groups.push(row_group),
                     None => asked.push(ObjectChunks {
                         row_groups: vec![row_group],

@@ -2,13 +2,13 @@
 
 use std::cmp::Reverse;
 use std::hash::Hash;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use super::entry::{Entry, Pinned};
 use super::evict::{Evict, Memory};
-use super::partition::{OldestTicks, Partition, Use};
-use super::policy::Segment;
+use super::partition::{FoundEntry, OldestTicks, Partition, Use};
+use super::policy::{EvictionCandidates, Segment};
 use super::reserve::Reservation;
 use super::stats::{CacheStats, Counters};
 
@@ -26,13 +26,29 @@ pub struct Cache<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync +
     partitions: Vec<LockedPartition<K, V, E>>,
     pub(super) memory: Arc<Memory>,
     pub(super) counters: Counters,
+    /// Bytes of its resident entries, by segment. They change under the lock of the entry's partition.
+    bytes: [AtomicU64; 2],
+    /// See [`Cache::sheltered`]; 0 if it has no shelter.
+    shelter_divisor: u64,
 }
 
 impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Cache<K, V, E> {
     /// An empty cache, of at least one partition.
     pub fn new(memory: &Arc<Memory>, partitions: usize) -> Arc<Self> {
+        Self::sheltered(memory, partitions, 0)
+    }
+
+    /// An empty cache of entries that are small for what they cost to make. While its entries on probation take no more than the capacity
+    /// divided by `shelter_divisor`, other caches can evict them only as they evict protected ones.
+    pub fn sheltered(memory: &Arc<Memory>, partitions: usize, shelter_divisor: u64) -> Arc<Self> {
         let partitions = (0..partitions.max(1)).map(|_| (Mutex::new(Partition::new()), OldestTicks::default())).collect();
-        let cache = Arc::new(Self { partitions, memory: Arc::clone(memory), counters: Counters::default() });
+        let cache = Arc::new(Self {
+            partitions,
+            memory: Arc::clone(memory),
+            counters: Counters::default(),
+            bytes: Default::default(),
+            shelter_divisor,
+        });
         memory.add(Arc::downgrade(&cache) as Weak<dyn Evict>);
         cache
     }
@@ -53,9 +69,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
             self.detach(&replaced, segment);
             // It may be the larger one: what that is too much is evicted below.
             entry.admit_anyway();
-            if segment == Segment::Protected {
-                self.memory.protected_bytes.fetch_add(weight_bytes, Ordering::AcqRel);
-            }
+            self.add_to(segment, weight_bytes);
             Some(replaced)
         });
         self.memory.evict_overflow();
@@ -84,15 +98,21 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
 
     /// Uses an entry, if it is resident. Who loads what is missing is not this cache's business then: see [`Cache::put`].
     pub fn get(&self, key: &K, request: u64) -> Option<Pinned<V>> {
-        let used = Use { request, tick: self.memory.tick() };
-        let found = self.with_partition(key, |partition| partition.touch(key, used, &*self.memory.policy));
+        let found = self.with_partition(key, |partition| self.touch(partition, key, request));
         let counter = if found.is_some() { &self.counters.hits } else { &self.counters.misses };
         counter.fetch_add(1, Ordering::Relaxed);
-        let found = found?;
+        found.map(|found| found.entry)
+    }
+
+    /// Finds and uses an entry of a locked partition.
+    pub(super) fn touch(&self, partition: &mut Partition<K, V, E>, key: &K, request: u64) -> Option<FoundEntry<V>> {
+        let found = partition.touch(key, Use { request, tick: self.memory.tick() }, &*self.memory.policy)?;
         if found.is_newly_protected {
-            self.memory.protected_bytes.fetch_add(found.entry.weight_bytes(), Ordering::AcqRel);
+            // In this order, a concurrent reader of the sum never sees too little.
+            self.add_to(Segment::Protected, found.entry.weight_bytes());
+            self.take_from(Segment::Probation, found.entry.weight_bytes());
         }
-        Some(found.entry)
+        Some(found)
     }
 
     /// Removes an entry; whether there was one.
@@ -106,7 +126,28 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
 
     /// Evicts one of its own entries, of those used once if there are any; whether there was one.
     pub fn evict_coldest(&self) -> bool {
-        self.evict(Segment::Probation) || self.evict(Segment::Protected)
+        self.evict_from(Segment::Probation) || self.evict_from(Segment::Protected)
+    }
+
+    /// Evicts its own entries until they leave `room_bytes` free of `share_bytes`. The policy chooses among them as if that share were the
+    /// whole capacity.
+    pub fn make_room_in_share(&self, share_bytes: u64, room_bytes: u64) {
+        let oldest = |segment: Segment| self.oldest_partition(segment).map(|(tick, _)| tick);
+        while self.resident_bytes().saturating_add(room_bytes) > share_bytes {
+            let candidates = EvictionCandidates {
+                on_probation: oldest(Segment::Probation),
+                protected: oldest(Segment::Protected),
+                protected_bytes: self.bytes_in(Segment::Protected),
+                capacity_bytes: share_bytes,
+            };
+            let Some(segment) = self.memory.policy.victim(candidates) else { return };
+            self.evict_from(segment);
+        }
+    }
+
+    /// Bytes of its resident entries.
+    pub fn resident_bytes(&self) -> u64 {
+        self.bytes_in(Segment::Probation) + self.bytes_in(Segment::Protected)
     }
 
     /// An entry that is resident. Counts as no use.
@@ -166,10 +207,26 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     }
 
     pub(super) fn detach(&self, entry: &Entry<V>, segment: Segment) {
-        if segment == Segment::Protected {
-            self.memory.protected_bytes.fetch_sub(entry.weight_bytes(), Ordering::AcqRel);
-        }
+        self.take_from(segment, entry.weight_bytes());
         entry.detach();
+    }
+
+    pub(super) fn add_to(&self, segment: Segment, bytes: u64) {
+        self.bytes[segment as usize].fetch_add(bytes, Ordering::AcqRel);
+        if segment == Segment::Protected {
+            self.memory.protected_bytes.fetch_add(bytes, Ordering::AcqRel);
+        }
+    }
+
+    fn take_from(&self, segment: Segment, bytes: u64) {
+        self.bytes[segment as usize].fetch_sub(bytes, Ordering::AcqRel);
+        if segment == Segment::Protected {
+            self.memory.protected_bytes.fetch_sub(bytes, Ordering::AcqRel);
+        }
+    }
+
+    fn bytes_in(&self, segment: Segment) -> u64 {
+        self.bytes[segment as usize].load(Ordering::Acquire)
     }
 
     pub(super) fn with_partition<T>(&self, key: &K, work: impl FnOnce(&mut Partition<K, V, E>) -> T) -> T {
@@ -193,14 +250,21 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         let ticks = self.partitions.iter().enumerate().map(|(at, (_, oldest))| (oldest.of(segment), at));
         ticks.min().filter(|(tick, _)| *tick != u64::MAX)
     }
-}
 
-impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Evict for Cache<K, V, E> {
-    fn oldest(&self, segment: Segment) -> Option<u64> {
-        self.oldest_partition(segment).map(|(tick, _)| tick)
+    /// The entry that goes if the memory takes a victim from `segment`: its tick, and the segment that it really is in.
+    fn candidate(&self, segment: Segment) -> Option<(u64, Segment)> {
+        let oldest = |segment: Segment| self.oldest_partition(segment).map(|(tick, _)| (tick, segment));
+        let is_sheltered =
+            self.shelter_divisor > 0 && self.bytes_in(Segment::Probation) <= self.memory.capacity_bytes() / self.shelter_divisor;
+        match (is_sheltered, segment) {
+            (true, Segment::Probation) => None,
+            (true, Segment::Protected) => Segment::ALL.into_iter().filter_map(oldest).min(),
+            (false, _) => oldest(segment),
+        }
     }
 
-    fn evict(&self, segment: Segment) -> bool {
+    /// Evicts the least recently used entry of a segment; whether there was one.
+    fn evict_from(&self, segment: Segment) -> bool {
         let Some((_, at)) = self.oldest_partition(segment) else { return false };
         // Probation and ghosts together reach back as far as plain LRU would.
         let ghost_bytes = self.memory.protected_bytes.load(Ordering::Acquire);
@@ -214,5 +278,15 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ev
         self.counters.evictions.fetch_add(1, Ordering::Relaxed);
         self.counters.evicted_bytes.fetch_add(entry.weight_bytes(), Ordering::Relaxed);
         true
+    }
+}
+
+impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Evict for Cache<K, V, E> {
+    fn oldest(&self, segment: Segment) -> Option<u64> {
+        self.candidate(segment).map(|(tick, _)| tick)
+    }
+
+    fn evict(&self, segment: Segment) -> bool {
+        self.candidate(segment).is_some_and(|(_, segment)| self.evict_from(segment))
     }
 }

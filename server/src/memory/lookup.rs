@@ -9,7 +9,6 @@ use super::cache::{Cache, CacheKey};
 use super::entry::{Entry, Pinned};
 use super::flight::{InFlightLoad, LoadGroup, LoadResult, SharedLoad};
 use super::partition::{Insertion, Partition, Use};
-use super::policy::Segment;
 use super::reserve::Reservation;
 
 /// What a look-up found.
@@ -117,11 +116,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         populate: bool,
         group: &LoadGroup,
     ) -> Lookup<K, V, E> {
-        let used = Use { request, tick: self.memory.tick() };
-        if let Some(found) = partition.touch(key, used, &*self.memory.policy) {
-            if found.is_newly_protected {
-                self.memory.protected_bytes.fetch_add(found.entry.weight_bytes(), Ordering::AcqRel);
-            }
+        if let Some(found) = self.touch(partition, key, request) {
             return Lookup::Hit { entry: found.entry, is_reused: found.is_reused };
         }
         self.join_or_lead(partition, key, request, populate, group)
@@ -181,9 +176,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
                 let used = Use { request, tick: self.memory.tick() };
                 let inserted = partition.insert(key.clone(), Arc::clone(entry), used, admitted_bytes, &*self.memory.policy);
                 let Insertion { replaced, segment, is_returned } = inserted;
-                if segment == Segment::Protected {
-                    self.memory.protected_bytes.fetch_add(bytes, Ordering::AcqRel);
-                }
+                self.add_to(segment, bytes);
                 self.counters.returned.fetch_add(u64::from(is_returned), Ordering::Relaxed);
                 Admission::Inserted(replaced.map(|(replaced, segment)| {
                     self.detach(&replaced, segment);

@@ -22,6 +22,8 @@
 //!   tick is the smallest, which makes the order global, and lets a hot partition, or another cache, take space from a cold one. Ticks are
 //!   read without locks: a victim may be younger than the globally oldest entry only by uses that happened between reading the
 //!   ticks and locking the partition. With one thread the order is exact.
+//! - **Shares.** A cache may keep itself within a share of the capacity ([`Cache::make_room_in_share`]), and may have a small shelter in
+//!   which its entries outlast a scan though they were used only once ([`Cache::sheltered`]).
 //! - **Waiting for memory.** What fits is granted at once, whoever waits. Who waits holds no entries, so that none waits for
 //!   what another waiter holds. What a reader keeps between two turns is a [`Lease`]: it is revoked when others wait and the reader pauses.
 //! - **Locks.** Each partition has one mutex, the budget has one, and so has each lease. A partition's is never taken while another

@@ -93,6 +93,7 @@ modules! {
     address: SocketAddr = values::address, std::convert::identity;
     address_or_port: SocketAddr = values::address_or_port, std::convert::identity;
     share: f64 = values::share, std::convert::identity;
+    switch: bool = values::switch, |is_on| if is_on { "on" } else { "off" };
     freshness: Freshness = Freshness::from_str, std::convert::identity;
 }
 

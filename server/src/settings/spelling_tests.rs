@@ -57,6 +57,8 @@ fn a_flag_and_a_key_take_the_same_spellings() {
         ("connections", "12", "12"),
         ("log_format", "JSON", "\"json\""),
         ("log", "WARNING", "\"warn\""),
+        ("reuse", "OFF", "\"off\""),
+        ("reuse", "true", "\"on\""),
         ("open", "1", "true"),
         ("open", "No", "false"),
     ] {
@@ -84,6 +86,7 @@ fn what_is_ambiguous_is_refused_with_its_cause() {
         ("listen", "localhost", "with a port"),
         ("listen", "10.0.1:7", "with a port"),
         ("gossip", "7", "with a port"),
+        ("reuse", "sometimes", "on or off"),
         ("open", "maybe", "true or false"),
         ("disk", "s3://lake/cache/", "not a URL"),
     ] {

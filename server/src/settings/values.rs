@@ -18,6 +18,11 @@ pub(super) fn boolean(text: &str) -> Result<bool, String> {
     }
 }
 
+/// `on` or `off`, or any other spelling of a boolean.
+pub(super) fn switch(text: &str) -> Result<bool, String> {
+    boolean(text).map_err(|_| "expected on or off".to_owned())
+}
+
 /// `0.8` or `80%`.
 pub(super) fn share(text: &str) -> Result<f64, String> {
     let share = match text.trim().strip_suffix('%') {

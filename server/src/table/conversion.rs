@@ -12,6 +12,7 @@ use flightcache_proto::{Error, Result};
 
 use super::common_type::{common_type, digits, is_bytes, is_list};
 use super::rules::{MappingRules, absent_value};
+use crate::reuse::KeyWriter;
 
 /// How the values of a column in a file become those of the table.
 #[derive(Debug)]
@@ -105,6 +106,38 @@ impl Conversion {
     /// Whether it only changes how text is stored.
     pub fn is_of_text(&self) -> bool {
         self.from.is_string() && self.to.is_string()
+    }
+
+    /// Writes what tells it from other conversions between the same two types; `None` if a constant cannot be written.
+    pub(crate) fn write_steps(&self, key: &mut KeyWriter) -> Option<()> {
+        match &self.step {
+            Step::Keep => key.number(0),
+            Step::Nulls => key.number(1),
+            Step::Cast(loss) => {
+                key.number(2);
+                key.number(*loss as u64);
+            }
+            Step::Fields(_, sources) => {
+                key.number(3);
+                for source in sources {
+                    match source {
+                        FieldSource::File(at, conversion) => {
+                            key.number(*at as u64 + 1);
+                            conversion.write_steps(key)?;
+                        }
+                        FieldSource::Constant(value) => {
+                            key.number(0);
+                            key.scalar(value)?;
+                        }
+                    }
+                }
+            }
+            Step::Items(items) => {
+                key.number(4);
+                items.write_steps(key)?;
+            }
+        }
+        Some(())
     }
 
     fn convert(&self, array: &ArrayRef) -> Result<ArrayRef, ArrowError> {

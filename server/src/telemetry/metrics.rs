@@ -56,6 +56,7 @@ metrics! {
         store_bytes: "flightcache_store_bytes_total", "Bytes read from object stores";
         owner_answers: "flightcache_owner_answers_total", "Row groups, aggregates and single rows that other owners read for users of this server";
         stage_tasks: "flightcache_stage_tasks_total", "Parts of SQL statements that this node ran, for itself and for others";
+        statement_retries: "flightcache_statement_retries_total", "Runs of SQL statements that ran out of memory, and were repeated with operators that spill";
         stage_bytes: "flightcache_stage_bytes_total", "Bytes that this node took from other nodes' parts of SQL statements";
         peer_chunks: "flightcache_peer_chunks_total", "Chunks that came from other servers of the cluster instead of the store";
         peer_bytes: "flightcache_peer_bytes_total", "Bytes that came from other servers of the cluster: arrays, Parquet, footers";
@@ -85,6 +86,9 @@ metrics! {
         disk_skipped["reason"]: "flightcache_disk_skipped_total", "Chunks on disk that were read elsewhere: the disk is slower than the store, or did not answer";
         peer_pulls["ask", "status"]: "flightcache_peer_pulls_total", "Row groups and footers asked of other servers, by what was asked and how it ended";
         slot_touched_bytes["slots"]: "flightcache_slot_touched_bytes_total", "Bytes of chunks that were asked for, by range of slots; 64 KiB more for each request";
+        results_reused["kind"]: "flightcache_results_reused_total", "Results that were not computed again: masks and states of row groups, and whole answers";
+        results_published["kind"]: "flightcache_results_published_total", "Results that were computed and offered to the cache";
+        results_bypassed["kind"]: "flightcache_results_bypassed_total", "Results that were computed and were too large to cache";
         requests["method", "status"]: "flightcache_requests_total", "Requests answered, by Flight method and gRPC status";
     }
     gauges {
@@ -93,6 +97,8 @@ metrics! {
         in_flight_bytes: "flightcache_cache_in_flight_bytes", "Bytes reserved by loads under way";
         streaming_bytes: "flightcache_cache_streaming_bytes", "Bytes of evicted chunks that streams still hold";
         resident_chunks: "flightcache_cache_resident_chunks", "Resident chunks";
+        result_capacity_bytes: "flightcache_result_capacity_bytes", "The share of the capacity that reusable results may take; 0 if reuse is off";
+        result_bytes: "flightcache_result_resident_bytes", "Bytes of resident reusable results";
         footer_bytes: "flightcache_footer_resident_bytes", "Bytes of resident footers";
         resident_footers: "flightcache_footer_resident", "Resident footers";
         disk_capacity_bytes: "flightcache_disk_capacity_bytes", "Capacity of the disk cache";

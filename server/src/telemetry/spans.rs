@@ -170,7 +170,7 @@ fn bytes_of(span_id: NonZeroU64) -> Vec<u8> {
 }
 
 /// What a request took, by the names of attributes. Chunks are told by the tier that had them.
-fn figures(stats: &ScanStats) -> [(&'static str, u64); 16] {
+fn figures(stats: &ScanStats) -> [(&'static str, u64); 19] {
     let from_store = stats.chunks_missed.saturating_sub(stats.chunks_from_disk + stats.chunks_pulled);
     [
         ("flightcache.rows", stats.rows),
@@ -178,6 +178,9 @@ fn figures(stats: &ScanStats) -> [(&'static str, u64); 16] {
         ("flightcache.row_groups", stats.row_groups),
         ("flightcache.row_groups_as_chunks", stats.row_groups_as_chunks),
         ("flightcache.row_groups_pruned", stats.row_groups_pruned),
+        ("flightcache.masks_reused", stats.masks_reused),
+        ("flightcache.states_reused", stats.states_reused),
+        ("flightcache.answers_reused", stats.answers_reused),
         ("flightcache.chunks_from_memory", stats.chunks_hit),
         ("flightcache.chunks_from_disk", stats.chunks_from_disk),
         ("flightcache.chunks_from_servers", stats.chunks_pulled),

@@ -88,6 +88,11 @@ function showTiles({ tiers, stats, prices }) {
     ["store-requests", count(stats.store_requests), "requests to the store"],
     ["resident", `${bytes(stats.resident_bytes)} of ${bytes(stats.capacity_bytes)}`, "memory used"],
   ];
+  if (stats.result_capacity_bytes) {
+    tiles.push(["result-bytes", `${bytes(stats.result_bytes)} of ${bytes(stats.result_capacity_bytes)}`, "of it holds results"]);
+    tiles.push(["row-groups-reused", count(stats.masks_reused + stats.states_reused), "row groups reused a result"]);
+    tiles.push(["answers-reused", count(stats.answers_reused), "whole answers reused"]);
+  }
   if (stats.disk_capacity_bytes) tiles.push(["disk", `${bytes(stats.disk_bytes)} of ${bytes(stats.disk_capacity_bytes)}`, "disk used"]);
   if (stats.stale_responses) tiles.push(["stale-responses", count(stats.stale_responses), "stale responses"]);
   byId("tiles").replaceChildren(...tiles.map(([id, value, text]) => {
@@ -182,11 +187,13 @@ function showStatements(statements) {
 
 function showSlow(requests) {
   const ms = (us) => ({ number: us ? duration(us / 1000) : "–" });
-  table(byId("slow"), ["took", "at", "who", "request", "rows", "hit", "missed", "fetch", "decode", "filter", "encode", "ended"], requests.map((request) => {
+  // These three are left out where they are zero.
+  const reused = (stats) => stats.answers_reused ? { number: "answer" } : (stats.masks_reused ?? 0) + (stats.states_reused ?? 0);
+  table(byId("slow"), ["took", "at", "who", "request", "rows", "hit", "missed", "reused", "fetch", "decode", "filter", "encode", "ended"], requests.map((request) => {
     const { stats } = request;
     return [
       { number: duration(request.elapsed_ms) }, clock(request.ended_at_ms), request.caller, { long: request.text }, stats.rows,
-      stats.chunks_hit, stats.chunks_missed, ms(stats.fetch_us), ms(stats.decode_us), ms(stats.filter_us + stats.aggregate_us), ms(stats.encode_us),
+      stats.chunks_hit, stats.chunks_missed, reused(stats), ms(stats.fetch_us), ms(stats.decode_us), ms(stats.filter_us + stats.aggregate_us), ms(stats.encode_us),
       stats.stale ? `${request.status}, stale` : request.status,
     ];
   }), "None yet.");

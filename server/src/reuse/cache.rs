@@ -1,0 +1,279 @@
+//! The cache of results: looking up, single flight, and publishing within the share.
+
+use std::any::Any;
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use flightcache_proto::ObjectId;
+use prometheus::IntCounter;
+
+use super::key::{ResultKey, ResultKind, Urls};
+use super::sightings::Sightings;
+use crate::memory::{Cache, LoadGroup, Lookup, Memory, Permit, Pinned, SharedLoad};
+use crate::telemetry::meter::ScanMeter;
+use crate::telemetry::metrics::Metrics;
+
+/// Results take at most the capacity divided by this, so they cannot flush the chunks.
+const SHARE_DIVISOR: u64 = 8;
+/// Results that were not reused yet are safe from scans up to the capacity divided by this. Otherwise a dashboard over a table larger than
+/// memory would lose its states before its next refresh. It is also all that chunks lose if nothing repeats.
+const SHELTER_DIVISOR: u64 = 32;
+/// One result takes at most the share divided by this, …
+const RESULT_DIVISOR: u64 = 16;
+/// … and at most so many bytes.
+const MAX_RESULT_BYTES: u64 = 4 << 20;
+/// What an entry takes beside its value: its key, list links and headers, roughly.
+const ENTRY_OVERHEAD_BYTES: u64 = 512;
+const PARTITIONS: usize = 8;
+
+/// What a look-up came to.
+pub(crate) enum Reuse<T, P> {
+    Hit(T),
+    /// The caller computes the result, and gives it to this publisher.
+    Compute(P),
+}
+
+enum Stored {
+    Result {
+        value: Arc<dyn Any + Send + Sync>,
+        was_reused: AtomicBool,
+        /// Keeps alive what the key refers to.
+        _urls: Option<Arc<Urls>>,
+    },
+    /// The result was not kept when results could take so many bytes. Requests compute it side by side, instead of waiting for each other.
+    Bypassed { max_bytes: u64 },
+}
+
+/// A result from the cache. Its bytes stay accounted while this is held.
+pub(crate) struct Kept<T> {
+    value: Arc<T>,
+    entry: Pinned<Stored>,
+}
+
+impl<T: Any + Send + Sync> Kept<T> {
+    fn of(entry: Pinned<Stored>) -> Option<Self> {
+        let Stored::Result { value, .. } = &**entry else { return None };
+        Some(Self { value: Arc::clone(value).downcast().ok()?, entry })
+    }
+
+    /// Notes that the result is reused. Returns whether this is the first time.
+    pub(crate) fn mark_reused(&self) -> bool {
+        matches!(&**self.entry, Stored::Result { was_reused, .. } if !was_reused.swap(true, Ordering::Relaxed))
+    }
+}
+
+impl<T> Clone for Kept<T> {
+    fn clone(&self) -> Self {
+        Self { value: Arc::clone(&self.value), entry: Arc::clone(&self.entry) }
+    }
+}
+
+impl<T> std::ops::Deref for Kept<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
+/// The metrics of one kind of result.
+pub(crate) struct ResultCounters {
+    pub(crate) reused: IntCounter,
+    pub(crate) published: IntCounter,
+    pub(crate) bypassed: IntCounter,
+}
+
+/// Masks, states and whole answers. See the module's documentation for its rules.
+pub(crate) struct ResultCache {
+    entries: Arc<Cache<ResultKey, Stored, Infallible>>,
+    is_on: bool,
+    /// Held from making room in the share until the result is inserted.
+    admission: Mutex<()>,
+    sightings: Sightings,
+    counters: [ResultCounters; 3],
+}
+
+impl ResultCache {
+    pub(crate) fn new(memory: &Arc<Memory>, is_on: bool, metrics: &Metrics) -> Arc<Self> {
+        let counters = ResultKind::ALL.map(|kind| ResultCounters {
+            reused: metrics.results_reused.with_label_values(&[kind.as_str()]),
+            published: metrics.results_published.with_label_values(&[kind.as_str()]),
+            bypassed: metrics.results_bypassed.with_label_values(&[kind.as_str()]),
+        });
+        let entries = Cache::sheltered(memory, PARTITIONS, SHELTER_DIVISOR);
+        Arc::new(Self { entries, is_on, admission: Mutex::default(), sightings: Sightings::new(), counters })
+    }
+
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on
+    }
+
+    /// The share of the capacity that results may take.
+    pub(crate) fn capacity_bytes(&self) -> u64 {
+        if self.is_on { self.entries.memory().capacity_bytes() / SHARE_DIVISOR } else { 0 }
+    }
+
+    pub(crate) fn resident_bytes(&self) -> u64 {
+        self.entries.resident_bytes()
+    }
+
+    /// Heavier results are bypassed.
+    pub(crate) fn max_result_bytes(&self) -> u64 {
+        (self.capacity_bytes() / RESULT_DIVISOR).min(MAX_RESULT_BYTES)
+    }
+
+    pub(crate) fn sightings(&self) -> &Sightings {
+        &self.sightings
+    }
+
+    pub(crate) fn counters(&self, kind: ResultKind) -> &ResultCounters {
+        &self.counters[kind as usize]
+    }
+
+    /// Counts a result that a request did not have to compute.
+    pub(crate) fn count_reuse(&self, kind: ResultKind, meter: &ScanMeter) {
+        self.counters(kind).reused.inc();
+        let of_request = match kind {
+            ResultKind::Mask => &meter.masks_reused,
+            ResultKind::States => &meter.states_reused,
+            ResultKind::Answer => &meter.answers_reused,
+        };
+        of_request.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Whether a result is resident. Counts as no use.
+    pub(crate) fn contains(&self, key: &ResultKey) -> bool {
+        self.entries.peek(key).is_some_and(|entry| matches!(**entry, Stored::Result { .. }))
+    }
+
+    /// Uses a result, if it is resident.
+    pub(crate) fn get<T: Any + Send + Sync>(&self, key: &ResultKey, request: u64) -> Option<Kept<T>> {
+        Kept::of(self.entries.get(key, request)?)
+    }
+
+    /// Finds a result, waits for the request that computes it, or has the caller compute it. Hold no chunks and no permits meanwhile.
+    pub(crate) async fn look_up<T: Any + Send + Sync>(
+        self: &Arc<Self>,
+        key: &ResultKey,
+        request: u64,
+    ) -> Reuse<Kept<T>, Publisher> {
+        loop {
+            let max_result_bytes = self.max_result_bytes();
+            let is_usable = |stored: &Stored| !matches!(stored, Stored::Bypassed { max_bytes } if *max_bytes < max_result_bytes);
+            let found = self.entries.lookup_usable(key, request, &LoadGroup::new(), is_usable).0;
+            let entry = match found {
+                Lookup::Hit { entry, .. } => Ok(entry),
+                Lookup::Wait { load, .. } => load.wait().await,
+                Lookup::Lead(permit, load) => {
+                    return Reuse::Compute(Publisher(Some(Leader { permit, _load: load, urls: None, cache: Arc::clone(self) })));
+                }
+            };
+            // An error means that the leader left.
+            if let Ok(entry) = entry {
+                return Kept::of(entry).map_or(Reuse::Compute(Publisher::unwanted()), Reuse::Hit);
+            }
+        }
+    }
+
+    /// Looks up the whole result of a statement, and counts a hit. `key` has everything that determines the result. Invalidating one of
+    /// `urls` removes it.
+    pub(crate) async fn answer<T: Any + Send + Sync>(
+        self: &Arc<Self>,
+        key: &[u8],
+        urls: Vec<Arc<str>>,
+        meter: &ScanMeter,
+    ) -> Reuse<Kept<T>, Publisher> {
+        if !self.is_on {
+            return Reuse::Compute(Publisher::unwanted());
+        }
+        let urls = Arc::new(urls);
+        let key = ResultKey::of_answer(key, &urls);
+        let mut found = self.look_up(&key, meter.number()).await;
+        match &mut found {
+            Reuse::Hit(_) => self.count_reuse(ResultKind::Answer, meter),
+            Reuse::Compute(Publisher(Some(leader))) => leader.urls = Some(urls),
+            Reuse::Compute(_) => {}
+        }
+        found
+    }
+
+    /// Removes the results of matching objects. Those that are being computed reach their waiters, and are not inserted.
+    pub(crate) fn invalidate_if(&self, matches: impl Fn(&ObjectId) -> bool, matches_url: impl Fn(&str) -> bool) {
+        self.entries.remove_if(|key| key.depends_on(&matches, &matches_url));
+    }
+
+    /// Evicts what exceeds the share, after the capacity has changed.
+    pub(crate) fn shrink_to_share(&self) {
+        let _admission = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
+        self.entries.make_room_in_share(self.capacity_bytes(), 0);
+    }
+
+    /// Hands an entry to the waiters, and inserts it if the share can hold it.
+    fn admit(&self, permit: ResultPermit, stored: Stored, value_bytes: u64) {
+        let weight_bytes = value_bytes + ENTRY_OVERHEAD_BYTES;
+        let _admission = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
+        let share_bytes = self.capacity_bytes();
+        if weight_bytes > share_bytes {
+            return permit.answer_with(self.entries.detached(stored, weight_bytes));
+        }
+        self.entries.make_room_in_share(share_bytes, weight_bytes);
+        permit.complete(stored, weight_bytes, None);
+    }
+}
+
+type ResultPermit = Permit<ResultKey, Stored, Infallible>;
+
+/// The right to publish one result. Dropping it publishes nothing.
+///
+/// Other requests may wait for it, so its holder must go on whether or not a reader polls it.
+pub(crate) struct Publisher(Option<Leader>);
+
+struct Leader {
+    permit: ResultPermit,
+    /// Others can join only while the load is held.
+    _load: SharedLoad<Stored, Infallible>,
+    urls: Option<Arc<Urls>>,
+    cache: Arc<ResultCache>,
+}
+
+impl Publisher {
+    /// A publisher that discards what it is given.
+    pub(crate) fn unwanted() -> Self {
+        Self(None)
+    }
+
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Publishes a complete result, or bypasses it if it is too heavy.
+    pub(crate) fn publish<T: Any + Send + Sync>(self, value: T, weight_bytes: u64) {
+        let Some(leader) = self.0 else { return };
+        let urls = leader.urls.iter().flat_map(|urls| urls.iter());
+        let url_bytes: usize = urls.map(|url| url.len() + 2 * size_of::<Arc<str>>()).sum();
+        let weight_bytes = weight_bytes.saturating_add(url_bytes as u64);
+        if weight_bytes > leader.cache.max_result_bytes() {
+            return leader.bypass();
+        }
+        let Leader { permit, urls, cache, .. } = leader;
+        cache.counters(permit.key().kind).published.inc();
+        let stored = Stored::Result { value: Arc::new(value), was_reused: AtomicBool::new(false), _urls: urls };
+        cache.admit(permit, stored, weight_bytes);
+    }
+
+    /// Records that the result is not worth keeping. Waiters and later requests then compute it for themselves.
+    pub(crate) fn bypass(self) {
+        if let Some(leader) = self.0 {
+            leader.bypass();
+        }
+    }
+}
+
+impl Leader {
+    fn bypass(self) {
+        let Self { permit, cache, .. } = self;
+        cache.counters(permit.key().kind).bypassed.inc();
+        cache.admit(permit, Stored::Bypassed { max_bytes: cache.max_result_bytes() }, 0);
+    }
+}

@@ -1,0 +1,153 @@
+//! The keys of results.
+
+use std::hash::{Hash, Hasher};
+use std::sync::{Arc, Weak};
+
+use datafusion::common::ScalarValue;
+use flightcache_proto::ObjectId;
+use prost::Message as _;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::memory::CacheKey;
+
+/// SHA-256 (FIPS 180-4).
+pub(crate) type Digest = [u8; 32];
+
+/// The URLs that a whole answer was computed from.
+pub(super) type Urls = Vec<Arc<str>>;
+
+/// What a result is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ResultKind {
+    /// The rows of a row group that match a filter.
+    Mask,
+    /// The states of a partial aggregate over a row group.
+    States,
+    /// The whole result of a statement.
+    Answer,
+}
+
+impl ResultKind {
+    pub(crate) const ALL: [Self; 3] = [Self::Mask, Self::States, Self::Answer];
+
+    /// Its label in metrics.
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::Mask => "mask",
+            Self::States => "states",
+            Self::Answer => "answer",
+        }
+    }
+}
+
+/// The parts of keys that all row groups of a plan share. Each is `None` if its result must not be kept.
+#[derive(Debug)]
+pub(crate) struct PlanDigests {
+    /// One for each conjunct of the filter, in its order.
+    pub(crate) conjuncts: Vec<Option<Digest>>,
+    pub(crate) aggregate: Option<Digest>,
+}
+
+/// Writes the parts of a key, so that different sequences of parts give different bytes.
+#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct KeyWriter(Vec<u8>);
+
+impl KeyWriter {
+    /// LEB128: most numbers are small, and hashing costs by the byte.
+    pub(crate) fn number(&mut self, number: u64) {
+        prost::encoding::encode_varint(number, &mut self.0);
+    }
+
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) {
+        self.number(bytes.len() as u64);
+        self.0.extend_from_slice(bytes);
+    }
+
+    pub(crate) fn part(&mut self, part: &Self) {
+        self.bytes(&part.0);
+    }
+
+    /// Writes a value bit for bit, with its time zone; `None` if it cannot be written. Printed floats and `ScalarValue`'s equality both
+    /// take different values for the same.
+    pub(crate) fn scalar(&mut self, value: &ScalarValue) -> Option<()> {
+        self.bytes(&datafusion_proto::protobuf::ScalarValue::try_from(value).ok()?.encode_to_vec());
+        Some(())
+    }
+
+    pub(crate) fn digest(&self) -> Digest {
+        sha256(&self.0)
+    }
+}
+
+fn sha256(bytes: &[u8]) -> Digest {
+    let mut digest = Digest::default();
+    digest.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref());
+    digest
+}
+
+/// Identifies a result, and tells what invalidates it.
+#[derive(Clone, Debug)]
+pub(crate) struct ResultKey {
+    pub(super) kind: ResultKind,
+    origin: Origin,
+    digest: Digest,
+    /// Places the key in tables. Equality never relies on it.
+    pub(super) hash: u64,
+}
+
+#[derive(Clone, Debug)]
+enum Origin {
+    RowGroup(Arc<ObjectId>, u32),
+    /// The result holds the list and pays for it. The cache remembers keys of evicted results, which must not keep it alive.
+    Urls(Weak<Urls>),
+}
+
+impl ResultKey {
+    /// The key of a result of one row group. `computation` has everything else that the result depends on.
+    pub(crate) fn of_row_group(kind: ResultKind, object: &Arc<ObjectId>, row_group: u32, computation: &KeyWriter) -> Self {
+        let digest = computation.digest();
+        let place = xxh3_64_with_seed(object.url.as_bytes(), object.footer.wrapping_add(u64::from(row_group)));
+        let hash = xxh3_64_with_seed(&digest, place.wrapping_add(kind as u64));
+        Self { kind, origin: Origin::RowGroup(Arc::clone(object), row_group), digest, hash }
+    }
+
+    pub(super) fn of_answer(bytes: &[u8], urls: &Arc<Urls>) -> Self {
+        let digest = sha256(bytes);
+        Self { kind: ResultKind::Answer, origin: Origin::Urls(Arc::downgrade(urls)), digest, hash: xxh3_64_with_seed(&digest, 0) }
+    }
+
+    /// Whether its result may have been computed from a matching object.
+    pub(super) fn depends_on(&self, matches: impl Fn(&ObjectId) -> bool, matches_url: impl Fn(&str) -> bool) -> bool {
+        match &self.origin {
+            Origin::RowGroup(object, _) => matches(object),
+            Origin::Urls(urls) => urls.upgrade().is_none_or(|urls| urls.iter().any(|url| matches_url(url))),
+        }
+    }
+
+    fn row_group(&self) -> Option<(&Arc<ObjectId>, u32)> {
+        match &self.origin {
+            Origin::RowGroup(object, row_group) => Some((object, *row_group)),
+            Origin::Urls(_) => None,
+        }
+    }
+}
+
+impl PartialEq for ResultKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.digest == other.digest && self.row_group() == other.row_group()
+    }
+}
+
+impl Eq for ResultKey {}
+
+impl Hash for ResultKey {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(self.hash);
+    }
+}
+
+impl CacheKey for ResultKey {
+    fn partition_hash(&self) -> u64 {
+        self.hash
+    }
+}

@@ -1,0 +1,30 @@
+//! Results that were computed once and can be used again, by any user. Knows neither plans nor chunks.
+//!
+//! ```text
+//!  scan/ --masks and states of row groups--+
+//!                                          +--key.rs--> cache.rs: Hit, or Compute with the right to publish --> memory/
+//!  sql/  --whole small answers-------------+
+//! ```
+//!
+//! - **Keys** (`key.rs`) hold a SHA-256 digest of everything that determines a result. Users share the cache, so a weaker hash would let one
+//!   of them choose another's results. Rights are checked while planning, before any look-up.
+//! - **Memory** (`cache.rs`). Results are entries of the one budget, and never take more than an eighth of the capacity.
+//! - **Single flight.** The first request for a key computes in its own task, and later ones wait. If it drops its [`Publisher`], because of an
+//!   error, a cancellation or a panic, one of the waiters takes over. Waits cannot cycle: answers wait for states, states for masks, and masks
+//!   for chunks.
+//! - **Locks.** One mutex admits a result at a time, so that the share holds. Partitions are locked inside it. It is never held across an await.
+//!
+//! Reading order: `key`, `cache`, `sightings`, `mask`, `compact`.
+
+mod cache;
+mod compact;
+mod key;
+mod mask;
+mod sightings;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::cache::{Kept, Publisher, ResultCache, Reuse};
+pub(crate) use self::compact::compacted;
+pub(crate) use self::key::{Digest, KeyWriter, PlanDigests, ResultKey, ResultKind};
+pub(crate) use self::mask::Mask;

@@ -1,0 +1,39 @@
+//! Keys that were seen lately, for results that are worth their cost only if they are asked for again.
+//!
+//! A fixed table of fingerprints, in which later keys overwrite earlier ones. A wrong response changes only when a result is kept, never
+//! what it is.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use super::key::ResultKey;
+
+/// 256 KiB.
+const SLOTS: usize = 1 << 16;
+
+pub(crate) struct Sightings(Box<[AtomicU32]>);
+
+impl Sightings {
+    pub(super) fn new() -> Self {
+        Self((0..SLOTS).map(|_| AtomicU32::new(0)).collect())
+    }
+
+    pub(crate) fn contains(&self, key: &ResultKey) -> bool {
+        self.slots(key).iter().any(|slot| slot.load(Ordering::Relaxed) == fingerprint(key))
+    }
+
+    /// Notes a key. Returns whether it was noted before.
+    pub(crate) fn note(&self, key: &ResultKey) -> bool {
+        self.slots(key).map(|slot| slot.swap(fingerprint(key), Ordering::Relaxed)).contains(&fingerprint(key))
+    }
+
+    /// A key has a slot in each half of the table. With one slot, two keys of a dashboard could overwrite each other at every refresh.
+    fn slots(&self, key: &ResultKey) -> [&AtomicU32; 2] {
+        const HALF: usize = SLOTS / 2;
+        [&self.0[key.hash as usize % HALF], &self.0[HALF + (key.hash >> 16) as usize % HALF]]
+    }
+}
+
+/// Never 0, which an empty slot holds.
+fn fingerprint(key: &ResultKey) -> u32 {
+    (key.hash >> 32) as u32 | 1
+}

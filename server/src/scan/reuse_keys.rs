@@ -1,0 +1,135 @@
+//! What determines the mask and the states of one row group.
+//!
+//! | part of the key | why |
+//! |---|---|
+//! | object version and row group | the data |
+//! | the deleted rows of that row group | an Iceberg or Delta table deletes without changing the file |
+//! | each conjunct that statistics do not prove, in any order | a window that slides then keeps the keys of the row groups inside it |
+//! | the aggregation | |
+//! | for each of their columns: its type in the table, with the time zone | |
+//! | … and the file's column with its reading and conversion, or the constant | names mean nothing: Iceberg can swap two over the same files |
+//!
+//! Expressions and types are hashed once for a plan. A row group adds a few bytes for each column.
+
+use std::sync::Arc;
+
+use arrow::buffer::BooleanBuffer;
+
+use crate::catalog::{Conjunct, ObjectPlan, RowGroupPlan, ScanPlan};
+use crate::reuse::{Digest, KeyWriter, PlanDigests, ResultKey, ResultKind};
+use crate::table::ColumnSource;
+
+/// A row group of a plan. None of its methods needs the footer.
+#[derive(Clone, Copy)]
+pub(crate) struct PlannedUnit<'a> {
+    pub(crate) plan: &'a ScanPlan,
+    pub(crate) object: &'a ObjectPlan,
+    pub(crate) row_group: &'a RowGroupPlan,
+}
+
+impl<'a> PlannedUnit<'a> {
+    /// The conjuncts that have to be evaluated here, each with its position in the filter.
+    fn numbered_conjuncts(self) -> impl Iterator<Item = (usize, &'a Arc<Conjunct>)> {
+        let proven = self.row_group.proven;
+        let conjuncts = self.plan.predicate.iter().flat_map(|predicate| predicate.conjuncts());
+        conjuncts.enumerate().filter(move |(at, _)| *at >= u64::BITS as usize || (proven >> at) & 1 == 0)
+    }
+
+    /// The conjuncts that have to be evaluated here.
+    pub(crate) fn conjuncts(self) -> impl Iterator<Item = &'a Arc<Conjunct>> {
+        self.numbered_conjuncts().map(|(_, conjunct)| conjunct)
+    }
+
+    pub(super) fn has_hints(self) -> bool {
+        self.conjuncts().any(|conjunct| conjunct.is_hint())
+    }
+
+    /// For each row, whether it is still in the table; `None` if all are.
+    pub(super) fn live(self) -> Option<BooleanBuffer> {
+        let RowGroupPlan { first_row, file_rows, rows, .. } = *self.row_group;
+        self.object.deleted.as_ref().filter(|_| rows < file_rows).map(|deleted| deleted.live(first_row..first_row + file_rows))
+    }
+
+    /// The key of the rows that match the conjuncts with a canonical form; `None` if there is no such conjunct, or the object has no version.
+    pub(super) fn mask_key(self) -> Option<ResultKey> {
+        self.conjuncts().find(|conjunct| conjunct.canonical().is_some())?;
+        self.key(ResultKind::Mask, KeyWriter::default())
+    }
+
+    /// The key of the states over the rows that match the filter without its hints; `None` if anything else has no canonical form.
+    pub(super) fn states_key(self) -> Option<ResultKey> {
+        if !self.conjuncts().all(|conjunct| conjunct.is_hint() || conjunct.canonical().is_some()) {
+            return None;
+        }
+        let aggregate = self.with_sources(digests(self.plan).aggregate.as_ref()?, &self.plan.output)?;
+        self.key(ResultKind::States, aggregate)
+    }
+
+    /// Completes a key with the rows that the result is of.
+    fn key(self, kind: ResultKind, mut key: KeyWriter) -> Option<ResultKey> {
+        let object = self.object.footer.id.as_ref()?;
+        let digests = &digests(self.plan).conjuncts;
+        let written =
+            |(at, conjunct): (usize, &Arc<Conjunct>)| Some(self.with_sources(digests[at].as_ref()?, conjunct.columns()));
+        let mut conjuncts = self.numbered_conjuncts().filter_map(written).collect::<Option<Vec<_>>>()?;
+        conjuncts.sort_unstable();
+        conjuncts.dedup();
+        key.number(conjuncts.len() as u64);
+        for conjunct in &conjuncts {
+            key.part(conjunct);
+        }
+        if let Some(live) = self.live() {
+            // Deletes are mostly few, so only the words that have one are written.
+            let words = live.bit_chunks();
+            for (at, word) in words.iter_padded().enumerate().filter(|(_, word)| *word != u64::MAX) {
+                key.number(at as u64);
+                key.number(!word);
+            }
+        }
+        Some(ResultKey::of_row_group(kind, object, self.row_group.number, &key))
+    }
+
+    /// An expression's digest, and where the table's `columns` that it reads are in this file.
+    fn with_sources(self, expression: &Digest, columns: &[usize]) -> Option<KeyWriter> {
+        let mut key = KeyWriter::default();
+        key.bytes(expression);
+        for &column in columns {
+            let source = &self.object.columns[column];
+            match source {
+                ColumnSource::File(_) => key.number(0),
+                ColumnSource::Converted(_, conversion) => {
+                    key.number(1);
+                    conversion.write_steps(&mut key)?;
+                }
+                ColumnSource::Constant(value) => {
+                    key.number(2);
+                    key.scalar(value)?;
+                }
+                ColumnSource::Unreadable(..) => return None,
+            }
+            if let Some(file_column) = source.file_column() {
+                key.number(file_column as u64);
+                key.number(self.object.footer.reading(file_column)? as u64);
+            }
+        }
+        Some(key)
+    }
+}
+
+fn digests(plan: &ScanPlan) -> &PlanDigests {
+    let with_types = |canonical: &[u8], columns: &[usize]| {
+        let mut key = KeyWriter::default();
+        key.bytes(canonical);
+        for &column in columns {
+            key.bytes(plan.table.field(column).data_type().to_string().as_bytes());
+        }
+        key.digest()
+    };
+    plan.digests.get_or_init(|| {
+        let conjuncts = plan.predicate.iter().flat_map(|predicate| predicate.conjuncts());
+        PlanDigests {
+            conjuncts: conjuncts.map(|conjunct| Some(with_types(conjunct.canonical()?, conjunct.columns()))).collect(),
+            aggregate: plan.aggregate.as_ref().and_then(|aggregate| Some(with_types(aggregate.canonical()?, &plan.output))),
+        }
+    })
+}

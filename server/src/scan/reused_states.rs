@@ -1,0 +1,167 @@
+//! The states of a partial aggregate, kept by row group.
+//!
+//! Kept states never depend on a hint. The planner checks a hint again, so a scan may ignore it. But ignoring a selective hint is dear if
+//! there are many groups. So a scan with hints goes in steps:
+//!
+//! 1. The first time, it applies its hints, and keeps nothing. If many rows fell into few groups, it notes the key.
+//! 2. With a noted key, it ignores its hints, and publishes the states.
+//! 3. Later scans reuse them, whatever their hints.
+//!
+//! Example: events are summed by country below a join with some countries. The states of all countries are kept, and the join drops the others.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use arrow::array::RecordBatch;
+use flightcache_piece::{Selection, copied_bytes};
+use flightcache_proto::{Populate, Result};
+
+use super::reuse_keys::PlannedUnit;
+use super::{Scanner, record_batch};
+use crate::catalog::ScanPlan;
+use crate::reuse::{Kept, Publisher, ResultCache, ResultKey, ResultKind, Reuse, compacted};
+use crate::store::RowGroupRef;
+use crate::telemetry::meter::ScanMeter;
+
+/// States are kept if there is at most one for so many rows of the row group: merging more takes about as long as computing them, …
+const ROWS_PER_STATE: usize = 8;
+/// … or if there are no more than this.
+const FEW_STATES: usize = 1_024;
+/// Hints are ignored only for states of which there is at most one for so many rows.
+const HINTED_ROWS_PER_STATE: usize = 16;
+
+/// All states of one row group.
+type States = Vec<RecordBatch>;
+
+/// Takes the states of one row group once they are complete. Dropping it publishes nothing.
+pub(super) struct StatesPublisher {
+    step: Step,
+    results: Arc<ResultCache>,
+    max_rows: usize,
+}
+
+enum Step {
+    /// Hints are applied, and nothing is kept.
+    Unwanted,
+    /// Hints are applied. The states only tell whether a later scan should keep its own.
+    Trial { key: ResultKey, selected_rows: usize },
+    /// Hints are ignored.
+    Publish(Publisher),
+}
+
+impl StatesPublisher {
+    /// Whether it needs the states of this row group by themselves.
+    pub(super) fn is_wanted(&self) -> bool {
+        !matches!(self.step, Step::Unwanted)
+    }
+
+    /// States of more rows are bypassed.
+    pub(super) fn max_rows(&self) -> usize {
+        self.max_rows
+    }
+
+    /// Publishes all states of the rows that [`Scanner::rows_to_aggregate`] selected, unless they are too large.
+    pub(super) fn publish(self, states: &[RecordBatch]) {
+        let rows = count_rows(states);
+        match self.step {
+            Step::Trial { key, selected_rows } if rows.max(1) <= selected_rows / HINTED_ROWS_PER_STATE => {
+                self.results.sightings().note(&key);
+            }
+            Step::Unwanted | Step::Trial { .. } => {}
+            Step::Publish(publisher) => {
+                let bytes =
+                    || states.iter().flat_map(RecordBatch::columns).map(|column| copied_bytes(column) as u64).sum::<u64>();
+                let is_small = rows <= self.max_rows && bytes() <= self.results.max_result_bytes();
+                let copies: Option<(States, Vec<u64>)> = if is_small { states.iter().map(compacted).collect() } else { None };
+                match copies {
+                    Some((states, weights)) => publisher.publish(states, weights.iter().sum()),
+                    None => publisher.bypass(),
+                }
+            }
+        }
+    }
+
+    /// Records that the states are too large to keep.
+    pub(super) fn bypass(self) {
+        if let Step::Publish(publisher) = self.step {
+            publisher.bypass();
+        }
+    }
+}
+
+impl Scanner {
+    /// Whether the states of a unit are cached, and a scan would use them. Counts as no use.
+    pub(crate) fn has_states(&self, unit: PlannedUnit<'_>) -> bool {
+        unit.plan.aggregate.is_some() && !unit.has_hints() && self.states_key(unit).is_some_and(|key| self.results.contains(&key))
+    }
+
+    /// The states of a unit, if they are cached. Counts the row group then.
+    pub(super) fn cached_states(&self, unit: PlannedUnit<'_>, request: u64, meter: &ScanMeter) -> Option<States> {
+        self.reuse(unit, &self.results.get(&self.states_key(unit)?, request)?, meter)
+    }
+
+    /// The states of a row group that another request has computed or is computing, or the publisher for the caller's own.
+    pub(super) async fn reused_states(
+        &self,
+        plan: &ScanPlan,
+        object: usize,
+        group: &RowGroupRef,
+    ) -> Reuse<States, StatesPublisher> {
+        let max_rows = (group.rows() / ROWS_PER_STATE).max(FEW_STATES);
+        let compute = |step: Step| Reuse::Compute(StatesPublisher { step, results: Arc::clone(&self.results), max_rows });
+        let unit = PlannedUnit::find(plan, object, group).ok().filter(|_| group.populate == Populate::Auto);
+        let Some((unit, key)) = unit.and_then(|unit| Some((unit, self.states_key(unit)?))) else {
+            return compute(Step::Unwanted);
+        };
+        if unit.has_hints() && !self.results.sightings().contains(&key) {
+            return compute(Step::Trial { key, selected_rows: 0 });
+        }
+        match self.results.look_up::<States>(&key, group.request).await {
+            Reuse::Hit(states) => self.reuse(unit, &states, &group.meter).map_or_else(|| compute(Step::Unwanted), Reuse::Hit),
+            Reuse::Compute(publisher) if publisher.is_wanted() => compute(Step::Publish(publisher)),
+            Reuse::Compute(_) => compute(Step::Unwanted),
+        }
+    }
+
+    /// The rows whose states `publisher` takes. Counts the row group.
+    pub(super) async fn rows_to_aggregate(
+        &self,
+        plan: &ScanPlan,
+        object: usize,
+        group: &RowGroupRef,
+        publisher: &mut StatesPublisher,
+    ) -> Result<Selection> {
+        let unit = PlannedUnit::find(plan, object, group)?;
+        let applies_hints = !matches!(publisher.step, Step::Publish(_));
+        let conjuncts = unit.conjuncts().filter(|conjunct| applies_hints || !conjunct.is_hint()).cloned().collect();
+        let selection = self.rows_matching(unit, conjuncts, group).await?;
+        if let Step::Trial { selected_rows, .. } = &mut publisher.step {
+            *selected_rows = selection.len();
+        }
+        Ok(selection)
+    }
+
+    fn states_key(&self, unit: PlannedUnit<'_>) -> Option<ResultKey> {
+        self.results.is_on().then(|| unit.states_key()).flatten()
+    }
+
+    /// Cached states under the names of the unit's plan; `None` if the unit's hints promise to leave far fewer.
+    fn reuse(&self, unit: PlannedUnit<'_>, states: &Kept<States>, meter: &ScanMeter) -> Option<States> {
+        if unit.has_hints() && count_rows(states) > unit.row_group.rows as usize / HINTED_ROWS_PER_STATE {
+            return None;
+        }
+        let renamed =
+            |batch: &RecordBatch| record_batch(unit.plan.answer_schema(), batch.columns().to_vec(), batch.num_rows()).ok();
+        let batches = states.iter().map(renamed).collect::<Option<States>>()?;
+        meter.row_groups.fetch_add(1, Ordering::Relaxed);
+        self.results.count_reuse(ResultKind::States, meter);
+        if states.mark_reused() {
+            self.settle_inputs(unit, if batches.is_empty() { &[] } else { &unit.plan.output });
+        }
+        Some(batches)
+    }
+}
+
+fn count_rows(states: &[RecordBatch]) -> usize {
+    states.iter().map(RecordBatch::num_rows).sum()
+}

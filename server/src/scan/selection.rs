@@ -1,0 +1,145 @@
+//! The rows of a row group that a scan reads: those that are not deleted, and match. Masks are reused where they can be.
+//!
+//! A mask is of the conjuncts that have a canonical form. Hints of joins and top-k, and volatile conjuncts, are evaluated on top of it.
+//!
+//! | the scan | its mask is published |
+//! |---|---|
+//! | has only such conjuncts, and neither an aggregate nor a limit | at once: it is there anyway |
+//! | has others | when it is asked for again. It is extra work, since a selective hint would leave few rows to evaluate |
+//! | has an aggregate or a limit | when it is asked for again. A repeated aggregate finds its states, and needs no mask |
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use arrow::buffer::BooleanBuffer;
+use flightcache_piece::Selection;
+use flightcache_proto::{Error, ErrorKind, Populate, Result};
+
+use super::Scanner;
+use super::reuse_keys::PlannedUnit;
+use crate::catalog::{Conjunct, ScanPlan};
+use crate::reuse::{Kept, Mask, Publisher, ResultKind, Reuse};
+use crate::store::RowGroupRef;
+use crate::telemetry::meter::ScanMeter;
+
+impl<'a> PlannedUnit<'a> {
+    /// The unit that `group` is, of the plan's object with this index.
+    pub(super) fn find(plan: &'a ScanPlan, object: usize, group: &RowGroupRef) -> Result<Self> {
+        let object = &plan.objects[object];
+        let planned = &object.row_groups;
+        // A ticket may name row groups in any order.
+        let at = planned.binary_search_by_key(&group.row_group, |planned| planned.number).ok();
+        let at = at.or_else(|| planned.iter().position(|planned| planned.number == group.row_group));
+        let at = at.ok_or_else(|| Error::internal("a row group is read that is not in the plan"))?;
+        Ok(Self { plan, object, row_group: &planned[at] })
+    }
+}
+
+impl Scanner {
+    /// The rows of a row group that are not deleted and match the plan's filter. Counts the row group.
+    pub(super) async fn selected_rows(&self, plan: &ScanPlan, object: usize, group: &RowGroupRef) -> Result<Selection> {
+        let unit = PlannedUnit::find(plan, object, group)?;
+        self.rows_matching(unit, unit.conjuncts().cloned().collect(), group).await
+    }
+
+    /// The rows that match `conjuncts`: the unit's own, with or without its hints.
+    pub(super) async fn rows_matching(
+        &self,
+        unit: PlannedUnit<'_>,
+        conjuncts: Vec<Arc<Conjunct>>,
+        group: &RowGroupRef,
+    ) -> Result<Selection> {
+        group.meter.row_groups.fetch_add(1, Ordering::Relaxed);
+        let mask = if conjuncts.is_empty() { unit.live() } else { Some(self.mask(unit, &conjuncts, group).await?) };
+        let selection = mask.map_or_else(|| Selection::all(group.rows()), Selection::matching);
+        if selection.is_empty() {
+            self.count_no_match(&group.meter);
+        }
+        Ok(selection)
+    }
+
+    /// Whether a cached mask says that no row of a unit matches. If so, the unit is counted, and need not be opened.
+    pub(super) fn skips(&self, unit: PlannedUnit<'_>, request: u64, meter: &ScanMeter) -> bool {
+        let key = self.results.is_on().then(|| unit.mask_key()).flatten();
+        let Some(mask) = key.and_then(|key| self.results.get::<Mask>(&key, request)).filter(|mask| mask.is_empty()) else {
+            return false;
+        };
+        self.count_mask(unit, &mask, meter);
+        meter.row_groups.fetch_add(1, Ordering::Relaxed);
+        self.count_no_match(meter);
+        true
+    }
+
+    async fn mask(&self, unit: PlannedUnit<'_>, conjuncts: &[Arc<Conjunct>], group: &RowGroupRef) -> Result<BooleanBuffer> {
+        let sources = &unit.object.columns[..];
+        let Some(key) = self.results.is_on().then(|| unit.mask_key()).flatten() else {
+            return self.matching(conjuncts, sources, unit.live(), group).await;
+        };
+        let (keyed, others): (Vec<_>, Vec<_>) = conjuncts.iter().cloned().partition(|conjunct| conjunct.canonical().is_some());
+        let is_kept_at_once = others.is_empty() && unit.plan.aggregate.is_none() && unit.plan.request.limit.is_none();
+        let found = if group.populate == Populate::Auto && (is_kept_at_once || self.results.sightings().note(&key)) {
+            self.results.look_up::<Mask>(&key, group.request).await
+        } else {
+            self.results.get(&key, group.request).map_or(Reuse::Compute(Publisher::unwanted()), Reuse::Hit)
+        };
+        let publisher = match found {
+            Reuse::Hit(mask) => {
+                self.count_mask(unit, &mask, &group.meter);
+                let bits = mask.bits(group.rows());
+                // Loading the hints' columns may wait for memory.
+                drop(mask);
+                return self.narrowed(bits, &others, unit, group).await;
+            }
+            Reuse::Compute(publisher) if publisher.is_wanted() => publisher,
+            Reuse::Compute(_) => return self.matching(conjuncts, sources, unit.live(), group).await,
+        };
+        match self.matching(&keyed, sources, unit.live(), group).await {
+            Ok(bits) => {
+                let mask = Mask::of(&bits);
+                let weight_bytes = mask.weight_bytes();
+                publisher.publish(mask, weight_bytes);
+                self.narrowed(bits, &others, unit, group).await
+            }
+            // A conjunct may fail on rows that the others rule out. Then the scan succeeds without reuse, and so it must with it.
+            Err(error) if error.kind == ErrorKind::InvalidRequest && !others.is_empty() => {
+                publisher.bypass();
+                self.matching(conjuncts, sources, unit.live(), group).await
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The rows of `bits` that match further conjuncts.
+    async fn narrowed(
+        &self,
+        bits: BooleanBuffer,
+        conjuncts: &[Arc<Conjunct>],
+        unit: PlannedUnit<'_>,
+        group: &RowGroupRef,
+    ) -> Result<BooleanBuffer> {
+        if conjuncts.is_empty() || bits.count_set_bits() == 0 {
+            return Ok(bits);
+        }
+        self.matching(conjuncts, &unit.object.columns, Some(bits), group).await
+    }
+
+    fn count_mask(&self, unit: PlannedUnit<'_>, mask: &Kept<Mask>, meter: &ScanMeter) {
+        self.results.count_reuse(ResultKind::Mask, meter);
+        if mask.mark_reused() {
+            self.settle_inputs(unit, &[]);
+        }
+    }
+
+    /// Treats the first reuse of a result as the second use of the chunks that it was computed from: those of its filter, and of `columns`.
+    /// Otherwise they would stay Parquet pages, which a window's edge or another query would have to decode, and never reach the disk.
+    pub(super) fn settle_inputs(&self, unit: PlannedUnit<'_>, columns: &[usize]) {
+        let keyed = unit.conjuncts().filter(|conjunct| conjunct.canonical().is_some());
+        let columns: Vec<usize> = keyed.flat_map(|conjunct| conjunct.columns()).chain(columns).copied().collect();
+        self.store.settle_resident(&unit.object.footer, unit.row_group.number, &unit.object.file_columns(&columns));
+    }
+
+    fn count_no_match(&self, meter: &ScanMeter) {
+        self.metrics.row_groups_pruned.inc();
+        meter.row_groups_pruned.fetch_add(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,85 @@
+//! What all units of one run of a plan share: the request's number, its meter, and its record in the access trace.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use flightcache_proto::{Error, Result};
+
+use super::Scanner;
+use super::reuse_keys::PlannedUnit;
+use crate::catalog::{ScanPlan, Unit};
+use crate::store::RowGroupRef;
+use crate::telemetry::meter::ScanMeter;
+use crate::telemetry::record::{RequestRecord, RowGroupRecord};
+
+/// Units that one scan opens ahead of its reader.
+const MAX_AHEAD: usize = 8;
+/// One scan reads ahead at most an eighth of the memory.
+const AHEAD_SHARE: u64 = 8;
+
+/// Opens the units of a plan that are read on this server.
+#[derive(Clone)]
+pub(super) struct UnitReader {
+    pub(super) scanner: Arc<Scanner>,
+    pub(super) plan: Arc<ScanPlan>,
+    pub(super) meter: Arc<ScanMeter>,
+    request: u64,
+    record: Option<Arc<RequestRecord>>,
+}
+
+impl UnitReader {
+    pub(super) fn new(scanner: Arc<Scanner>, plan: Arc<ScanPlan>, meter: Arc<ScanMeter>) -> Self {
+        let (request, record) = scanner.next_request();
+        Self { scanner, plan, meter, request, record }
+    }
+
+    /// How many units may be open at a time.
+    pub(super) fn max_ahead(&self) -> usize {
+        let bytes = self.plan.row_groups().map(|group| group.compressed_bytes).fold(0, u64::saturating_add);
+        let mean_bytes = bytes / (self.plan.row_groups().count() as u64).max(1);
+        let ahead_bytes = self.scanner.read_ahead_bytes.min(self.scanner.store.memory().limit_bytes() / AHEAD_SHARE);
+        (ahead_bytes / mean_bytes.max(1)).clamp(1, MAX_AHEAD as u64) as usize
+    }
+
+    /// Begins a unit's line in the access trace. Lines are written in the order of these calls.
+    pub(super) fn record(&self, unit: Unit) -> Option<Arc<RowGroupRecord>> {
+        self.record.as_ref().map(|record| record.row_group(&self.plan.objects[unit.object].footer.traced(unit.row_group)))
+    }
+
+    /// Opens the footer of a unit whose line has begun. Loads no chunk.
+    pub(super) async fn open_recorded(&self, unit: Unit, record: Option<Arc<RowGroupRecord>>) -> Result<RowGroupRef> {
+        Ok(RowGroupRef {
+            footer: self.scanner.catalog.open(&self.plan.objects[unit.object].footer, &self.meter).await?,
+            row_group: unit.row_group,
+            request: self.request,
+            populate: self.plan.request.populate,
+            meter: Arc::clone(&self.meter),
+            record,
+            is_for_peer: false,
+        })
+    }
+
+    /// Invalidates what a unit's error shows to be outdated, and returns the error.
+    pub(super) fn failed(&self, unit: Unit, error: Error) -> Error {
+        self.scanner.catalog.invalidate_after(error, &self.plan.objects[unit.object].footer)
+    }
+
+    /// Whether the states of any unit can be kept.
+    pub(super) fn reuses_states(&self) -> bool {
+        self.scanner.results.is_on() && self.plan.aggregate.as_ref().is_some_and(|aggregate| aggregate.canonical().is_some())
+    }
+
+    /// The states of a unit, if they are cached. Needs neither its footer nor a task.
+    pub(super) fn cached_states(&self, unit: Unit) -> Option<Vec<RecordBatch>> {
+        self.scanner.cached_states(self.planned(unit), self.request, &self.meter)
+    }
+
+    /// Whether a unit is known to have no matching row. Needs neither its footer nor a task.
+    pub(super) fn skips(&self, unit: Unit) -> bool {
+        self.scanner.skips(self.planned(unit), self.request, &self.meter)
+    }
+
+    fn planned(&self, unit: Unit) -> PlannedUnit<'_> {
+        PlannedUnit { plan: &self.plan, object: &self.plan.objects[unit.object], row_group: self.plan.row_group(unit) }
+    }
+}
