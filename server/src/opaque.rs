@@ -17,10 +17,6 @@ impl<T: Any + Send + Sync> Opaque<T> {
     pub(crate) fn new(value: T) -> Self {
         Self { value: Box::new(value), of: PhantomData }
     }
-
-    pub(crate) fn into_inner(self) -> T {
-        *self.value.downcast().expect("it was made of such a value")
-    }
 }
 
 impl<T: Any> Deref for Opaque<T> {

@@ -24,6 +24,8 @@ use datafusion::logical_expr::{
 use self::measure::{Growth, MAX_CONSTANT_BYTES, check};
 use super::fixed_bytes;
 
+/// The name of the function that checks the size of an operand.
+pub(super) const BOUNDED_OPERAND: &str = "bounded";
 /// Bytes that a NULL may take of a type that values are cast to.
 const MAX_FIXED_BYTES: u64 = 4 << 10;
 
@@ -95,7 +97,7 @@ struct BoundedOperand {
 
 impl ScalarUDFImpl for BoundedOperand {
     fn name(&self) -> &'static str {
-        "bounded"
+        BOUNDED_OPERAND
     }
 
     fn schema_name(&self, args: &[Expr]) -> Result<String> {

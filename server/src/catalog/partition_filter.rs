@@ -27,7 +27,7 @@ impl RequestFilter<'_> {
         let filter = request.filter.as_ref().map(|sql| Predicate::parse(planner, sql, table, asked_at_us)).transpose()?;
         let sent = request.predicate.as_ref().map(|bytes| Predicate::read(planner, bytes, table, asked_at_us)).transpose()?;
         match (filter, sent) {
-            (Some(filter), Some(sent)) => filter.and(sent).map(Some),
+            (Some(filter), Some(sent)) => Ok(Some(filter.and(sent))),
             (filter, sent) => Ok(filter.or(sent)),
         }
     }
@@ -38,9 +38,9 @@ impl PartitionFilter for RequestFilter<'_> {
         let files = values.num_rows();
         let conjuncts = Predicate::conjuncts_over(self.planner, self.request, values.schema_ref(), self.asked_at_us);
         let files = conjuncts.iter().fold(BooleanBuffer::new_set(files), |may_match, conjunct| {
-            let arrays = conjunct.columns().iter().map(|&column| Arc::clone(values.column(column))).collect();
+            let arrays: Vec<_> = conjunct.columns().iter().map(|&column| Arc::clone(values.column(column))).collect();
             // An error is for the scan itself to report, if it meets it.
-            let Ok(matches) = conjunct.evaluate(arrays, files) else { return may_match };
+            let Ok(matches) = conjunct.evaluate(&arrays, files) else { return may_match };
             &may_match & &conjunct.columns().iter().fold(matches.values().clone(), |matches, &column| &matches | &unknown[column])
         });
         FileMatches { files, depends_on_time: conjuncts.iter().any(Predicate::depends_on_time) }

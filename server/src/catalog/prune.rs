@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, BooleanArray, UInt64Array};
+use arrow::array::{Array as _, ArrayRef, BooleanArray, UInt64Array};
 use arrow::datatypes::SchemaRef;
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::{Column, ScalarValue};
@@ -13,12 +13,14 @@ use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, Column as ColumnExpr, InListExpr, Literal};
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
+use flightcache_piece::Integers;
 use flightcache_proto::{ErrorKind, Result};
 use futures::{StreamExt as _, TryStreamExt as _};
 use parquet::file::metadata::RowGroupMetaData;
 
 use super::bloom::BloomFilterCache;
 use super::footer::Footer;
+use super::predicate::{Predicate, Shape};
 use super::statistics::{self, ColumnBounds};
 use crate::table::ColumnSource;
 use crate::telemetry::meter::ScanMeter;
@@ -26,53 +28,94 @@ use crate::telemetry::meter::ScanMeter;
 /// Row groups whose Bloom filters are read at a time.
 const ROW_GROUPS_AT_A_TIME: usize = 16;
 
-/// The row groups of `candidates` that may hold a row for which `predicate` is true.
+/// `DataFusion`'s test of a filter against statistics. A [`Predicate`] builds it once.
+pub(super) struct Pruning {
+    predicate: PruningPredicate,
+    /// Columns whose NaN values never match the filter, see [`bounded_columns`].
+    bounded: HashSet<String>,
+    /// Columns that Bloom filters are asked about.
+    literal_columns: Vec<String>,
+}
+
+impl Pruning {
+    /// `None` if statistics cannot rule anything out.
+    pub(super) fn new(filter: &Arc<dyn PhysicalExpr>, table: &SchemaRef) -> Option<Self> {
+        let predicate = PruningPredicateBuilder::new().with_file_schema(Arc::clone(table)).try_build(Arc::clone(filter)).ok()?;
+        let literal_columns = predicate.literal_columns();
+        (!predicate.always_true()).then(|| Self { predicate, bounded: bounded_columns(filter), literal_columns })
+    }
+}
+
+/// The row groups of `candidates` that may hold a row for which `predicate` is true, each with the bits of [`Predicate::proven`].
 ///
-/// `sources` says where the columns of `schema` are in the file. What cannot be decided is kept.
+/// `sources` says where the table's columns are in the file. What cannot be decided is kept.
 pub(super) async fn prune_row_groups(
     footer: &Arc<Footer>,
     candidates: Vec<u32>,
-    predicate: &Arc<dyn PhysicalExpr>,
-    schema: &SchemaRef,
+    predicate: &Predicate,
     sources: &[ColumnSource],
     filters: &BloomFilterCache,
     meter: &Arc<ScanMeter>,
-) -> Result<Vec<u32>> {
-    let Ok(pruning) = PruningPredicateBuilder::new().with_file_schema(Arc::clone(schema)).try_build(Arc::clone(predicate)) else {
-        return Ok(candidates);
-    };
-    if pruning.always_true() || candidates.is_empty() {
-        return Ok(candidates);
+) -> Result<Vec<(u32, u64)>> {
+    let groups: Vec<_> = candidates.iter().map(|&index| footer.metadata.row_group(index as usize)).collect();
+    let proven = predicate.proven(footer, &groups, sources);
+    let all_match = proven.iter().all(|&proven| predicate.unproven(proven).next().is_none());
+    let mut kept: Vec<(u32, u64)> = candidates.into_iter().zip(proven).collect();
+    if all_match {
+        return Ok(kept);
     }
-    let bounded = bounded_columns(predicate);
-    let groups = candidates.iter().map(|&index| footer.metadata.row_group(index as usize)).collect();
-    let Ok(keep) = pruning.prune(&RowGroupStatistics { footer, schema, groups, sources, bounded, known: RefCell::default() })
-    else {
-        return Ok(candidates);
-    };
-    let mut kept: Vec<u32> = candidates.into_iter().zip(keep).filter_map(|(index, keep)| keep.then_some(index)).collect();
+    let mut keep = may_have_keys(footer, &groups, predicate, sources);
+    let pruning = predicate.pruning();
+    if let Some(Pruning { predicate, bounded, .. }) = pruning {
+        let statistics =
+            RowGroupStatistics { footer, schema: predicate.schema(), groups, sources, bounded, known: RefCell::default() };
+        for (keep, may_match) in keep.iter_mut().zip(predicate.prune(&statistics).unwrap_or_default()) {
+            *keep &= may_match;
+        }
+    }
+    let mut keep = keep.into_iter();
+    kept.retain(|_| keep.next().unwrap_or(true));
+    let Some(Pruning { predicate: pruning, literal_columns, .. }) = pruning else { return Ok(kept) };
+    let schema = pruning.schema();
     // Only columns of one leaf have a Bloom filter of their own.
-    let columns: Vec<(String, usize)> = pruning
-        .literal_columns()
-        .into_iter()
+    let columns: Vec<(String, usize)> = literal_columns
+        .iter()
         .filter_map(|name| {
             // A Bloom filter has hashes of the file's own values.
-            let ColumnSource::File(index) = sources[schema.index_of(&name).ok()?] else { return None };
+            let ColumnSource::File(index) = sources[schema.index_of(name).ok()?] else { return None };
             let leaves = footer.leaves(index);
             // Bloom filters compare bits. Floats may be equal and differ in their bits: 0 and -0, and all NaN.
             let is_exact = !footer.schema.field(index).data_type().is_floating();
-            (leaves.len() == 1 && is_exact).then_some((name, leaves.start))
+            (leaves.len() == 1 && is_exact).then(|| (name.clone(), leaves.start))
         })
         .collect();
     if !columns.is_empty() {
-        let decisions = futures::stream::iter(kept).map(|index| {
-            let (pruning, columns) = (&pruning, &columns);
-            async move { Result::<_>::Ok((index, may_contain(footer, index, pruning, columns, filters, meter).await?)) }
+        let decisions = futures::stream::iter(kept).map(|(index, proven)| {
+            let columns = &columns;
+            async move {
+                Result::<_>::Ok(may_contain(footer, index, pruning, columns, filters, meter).await?.then_some((index, proven)))
+            }
         });
-        let decided: Vec<(u32, bool)> = decisions.buffered(ROW_GROUPS_AT_A_TIME).try_collect().await?;
-        kept = decided.into_iter().filter_map(|(index, keep)| keep.then_some(index)).collect();
+        let decided: Vec<Option<(u32, u64)>> = decisions.buffered(ROW_GROUPS_AT_A_TIME).try_collect().await?;
+        kept = decided.into_iter().flatten().collect();
     }
     Ok(kept)
+}
+
+/// For each row group, whether every key set of a filter has a key within the bounds of its column.
+fn may_have_keys(footer: &Footer, groups: &[&RowGroupMetaData], predicate: &Predicate, sources: &[ColumnSource]) -> Vec<bool> {
+    let mut keep = vec![true; groups.len()];
+    for conjunct in predicate.conjuncts() {
+        if let (Shape::InSet(keys), &[column]) = (conjunct.shape(), conjunct.columns())
+            && let Some(ColumnBounds { least, greatest, .. }) = statistics::bounds(footer, &sources[column], groups)
+            && let (Some(low), Some(high)) = (Integers::of_array(&least), Integers::of_array(&greatest))
+        {
+            for (at, keep) in keep.iter_mut().enumerate() {
+                *keep &= least.is_null(at) || greatest.is_null(at) || keys.overlaps(low.value(at), high.value(at));
+            }
+        }
+    }
+    keep
 }
 
 struct RowGroupStatistics<'a> {
@@ -80,8 +123,7 @@ struct RowGroupStatistics<'a> {
     schema: &'a SchemaRef,
     groups: Vec<&'a RowGroupMetaData>,
     sources: &'a [ColumnSource],
-    /// Columns whose NaN values never match the filter, see [`bounded_columns`].
-    bounded: HashSet<String>,
+    bounded: &'a HashSet<String>,
     /// The bounds of the column that was asked for last: the least and the greatest are asked for one after the other.
     known: RefCell<Option<(usize, Option<ColumnBounds>)>>,
 }

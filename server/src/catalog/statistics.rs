@@ -137,7 +137,12 @@ pub(super) fn null_counts(footer: &Footer, source: &ColumnSource, groups: &[&Row
     match source {
         ColumnSource::File(column) if footer.schema.field(*column).data_type().is_null() => Some(of_constant(true)),
         ColumnSource::File(column) | ColumnSource::Converted(column, _) => {
-            converter(footer, *column)?.1.row_group_null_counts(groups.iter().copied()).ok()
+            let (leaf, converter) = converter(footer, *column)?;
+            // A required column has no NULL, whether or not its writer counted them.
+            if footer.metadata.file_metadata().schema_descr().column(leaf).max_def_level() == 0 {
+                return Some(of_constant(false));
+            }
+            converter.row_group_null_counts(groups.iter().copied()).ok()
         }
         ColumnSource::Constant(value) => Some(of_constant(ScalarValue::is_null(value))),
         ColumnSource::Unreadable(..) => None,

@@ -160,8 +160,8 @@ impl DistinctRows {
             Err(_) => Err(Error::internal("a column was not read")),
         };
         if let Some(predicate) = &plan.predicate {
-            let arrays = predicate.columns().iter().map(|at| column(&rows, at)).collect::<Result<_>>()?;
-            let mask = predicate.evaluate(arrays, rows.num_rows())?;
+            let arrays = predicate.columns().iter().map(|at| column(&rows, at)).collect::<Result<Vec<_>>>()?;
+            let mask = predicate.evaluate(&arrays, rows.num_rows())?;
             rows = filter_record_batch(&rows, &mask).map_err(failed)?;
         }
         let arrays = plan.output.iter().map(|at| column(&rows, at)).collect::<Result<_>>()?;

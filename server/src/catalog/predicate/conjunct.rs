@@ -1,0 +1,179 @@
+//! One operand of a filter's `AND`: the unit that is evaluated, proven by statistics, and named in the key of a reusable result.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch, RecordBatchOptions};
+use arrow::buffer::BooleanBuffer;
+use arrow::datatypes::{DataType, Schema, SchemaRef};
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{Column, DFSchema, DataFusionError};
+use datafusion::logical_expr::Expr;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion_proto::logical_plan::DefaultLogicalExtensionCodec;
+use datafusion_proto::logical_plan::to_proto::serialize_expr;
+use flightcache_proto::{Error, ErrorKind, Result};
+use prost::Message as _;
+
+use super::shape::Shape;
+use super::{Binder, depends_on_time, on_stack};
+use crate::opaque::Opaque;
+
+/// Characters of a filter that an error shows.
+const MAX_EXCERPT_CHARS: usize = 1_000;
+
+/// A boolean expression over some columns of a table.
+pub(crate) struct Conjunct {
+    expr: Opaque<Expr>,
+    /// Over `schema`.
+    physical: Arc<dyn PhysicalExpr>,
+    /// The table columns it refers to, ascending.
+    columns: Vec<usize>,
+    /// The fields of `columns`.
+    schema: SchemaRef,
+    shape: Shape,
+    is_hint: bool,
+    /// It may nest too deep for a thread's own stack.
+    is_deep: bool,
+    canonical: OnceLock<Option<Vec<u8>>>,
+    /// Rows that it was evaluated on, and those that matched. They decide the order of evaluation, and never a result.
+    tested: AtomicU64,
+    matched: AtomicU64,
+}
+
+impl Conjunct {
+    /// `expr` is simplified.
+    pub(super) fn new(binder: Binder<'_>, expr: Expr, is_hint: bool) -> Result<Self> {
+        let invalid = |e: DataFusionError| Error::invalid(e.strip_backtrace());
+        let (columns, schema) = referenced_columns(&expr, binder.table)?;
+        let physical = binder.planner.physical(expr.clone(), &schema).map_err(invalid)?;
+        let schema = Arc::clone(schema.inner());
+        let data_type = physical.data_type(&schema).map_err(invalid)?;
+        if !matches!(data_type, DataType::Boolean | DataType::Null) {
+            return Err(Error::invalid(format!("it is of type {data_type}, not boolean")));
+        }
+        Ok(Self {
+            shape: Shape::of(&expr, &schema),
+            expr: Opaque::new(expr),
+            physical,
+            columns,
+            schema,
+            is_hint,
+            is_deep: binder.is_deep,
+            canonical: OnceLock::new(),
+            tested: AtomicU64::new(0),
+            matched: AtomicU64::new(0),
+        })
+    }
+
+    /// The table columns it refers to, ascending.
+    pub(crate) fn columns(&self) -> &[usize] {
+        &self.columns
+    }
+
+    /// The fields of [`Conjunct::columns`].
+    pub(crate) fn schema(&self) -> &Schema {
+        &self.schema
+    }
+
+    pub(crate) fn shape(&self) -> &Shape {
+        &self.shape
+    }
+
+    /// Whether it comes from a join or a top-k. The client checks the rows again, so the scan may keep rows that do not match.
+    pub(crate) fn is_hint(&self) -> bool {
+        self.is_hint
+    }
+
+    pub(super) fn is_deep(&self) -> bool {
+        self.is_deep
+    }
+
+    pub(super) fn physical(&self) -> &Arc<dyn PhysicalExpr> {
+        &self.physical
+    }
+
+    /// Bytes that are equal only for conjuncts that compute the same from the same values; `None` for hints, and if there are no such bytes.
+    ///
+    /// They have the full types of columns and literals. A column appears as its position in [`Conjunct::columns`].
+    pub(crate) fn canonical(&self) -> Option<&[u8]> {
+        self.canonical.get_or_init(|| on_stack(self.is_deep, || self.write_canonical())).as_deref()
+    }
+
+    fn write_canonical(&self) -> Option<Vec<u8>> {
+        // A function is written by its name, which has to say all about it. That of a Bloom filter does not.
+        let is_opaque = |expr: &Expr| matches!(expr, Expr::ScalarFunction(call) if !is_known_by_name(call.func.name()));
+        if self.is_hint || depends_on_time(&self.expr) || self.expr.exists(|expr| Ok(is_opaque(expr))).ok()? {
+            return None;
+        }
+        let by_position = Expr::clone(&self.expr).transform(|expr| match expr {
+            Expr::Column(column) => {
+                let position = self.schema.index_of(&column.name)?;
+                Ok(Transformed::yes(Expr::Column(Column::new_unqualified(position.to_string()))))
+            }
+            other => Ok(Transformed::no(other)),
+        });
+        let mut bytes =
+            serialize_expr(&by_position.ok()?.data, &DefaultLogicalExtensionCodec {}).ok()?.encode_length_delimited_to_vec();
+        let types: Vec<&DataType> = self.schema.fields().iter().map(|field| field.data_type()).collect();
+        bytes.extend_from_slice(format!("{types:?}").as_bytes());
+        Some(bytes)
+    }
+
+    /// The rows for which it is true. `arrays` are the columns of [`Conjunct::columns`], in the table's types.
+    pub(crate) fn evaluate(&self, arrays: Vec<ArrayRef>, rows: usize) -> Result<BooleanBuffer> {
+        on_stack(self.is_deep, || {
+            let options = RecordBatchOptions::new().with_row_count(Some(rows));
+            let batch = RecordBatch::try_new_with_options(Arc::clone(&self.schema), arrays, &options);
+            let value = batch.map_err(DataFusionError::from).and_then(|batch| self.physical.evaluate(&batch)?.into_array(rows));
+            let value = value.map_err(|error| {
+                // The message travels in a header, which must be short.
+                let filter: String = self.expr.to_string().chars().take(MAX_EXCERPT_CHARS).collect();
+                Error::invalid(format!("filter {filter}: {}", error.strip_backtrace()))
+            })?;
+            let Some(value) = value.as_boolean_opt() else { return Ok(BooleanBuffer::new_unset(rows)) };
+            // NULL is not true.
+            Ok(value.nulls().map_or_else(|| value.values().clone(), |nulls| value.values() & nulls.inner()))
+        })
+    }
+
+    /// Records how many rows an evaluation tested, and how many of them matched. Earlier evaluations count half.
+    pub(crate) fn observe(&self, tested: usize, matched: usize) {
+        for (count, rows) in [(&self.tested, tested), (&self.matched, matched)] {
+            count.store(count.load(Ordering::Relaxed) / 2 + rows as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// The share of the rows that matched lately; `None` before the first evaluation.
+    pub(crate) fn selectivity(&self) -> Option<f64> {
+        let tested = self.tested.load(Ordering::Relaxed);
+        (tested > 0).then(|| (self.matched.load(Ordering::Relaxed) as f64 / tested as f64).min(1.0))
+    }
+}
+
+/// Whether a name means one function: one of `DataFusion`'s, or the bound on an operand's size.
+fn is_known_by_name(name: &str) -> bool {
+    static NAMES: OnceLock<Vec<String>> = OnceLock::new();
+    let names = NAMES.get_or_init(|| {
+        let functions = datafusion::execution::SessionStateDefaults::default_scalar_functions();
+        functions.iter().map(|function| function.name().to_owned()).collect()
+    });
+    name == crate::catalog::growth::BOUNDED_OPERAND || names.iter().any(|known| known == name)
+}
+
+/// The table columns that an expression refers to, ascending, and their fields.
+pub(super) fn referenced_columns(expr: &Expr, table: &Schema) -> Result<(Vec<usize>, DFSchema)> {
+    let mut columns = Vec::new();
+    for column in expr.column_refs() {
+        let column = table.index_of(&column.name).map_err(|e| Error::new(ErrorKind::NotFound, e.to_string()))?;
+        if let Some(conflict) = flightcache_datafusion::schema::conflict(table.field(column)) {
+            return Err(conflict);
+        }
+        columns.push(column);
+    }
+    columns.sort_unstable();
+    // Partition and merged columns may be NULL where the file says otherwise.
+    let fields: Vec<_> = columns.iter().map(|&column| table.field(column).clone().with_nullable(true)).collect();
+    let schema = DFSchema::try_from(Schema::new(fields)).map_err(|e| Error::invalid(e.strip_backtrace()))?;
+    Ok((columns, schema))
+}

@@ -1,0 +1,257 @@
+//! Filters over a scan's columns, as lists of conjuncts.
+//!
+//! ```text
+//!  SQL text, or flightcache.v1.Predicate --planner.rs--> Predicate --> Conjunct: an expression, and its Shape
+//! ```
+//!
+//! `proof.rs` finds the conjuncts that statistics prove true for a whole row group. `scan/filter.rs` evaluates the others.
+//!
+//! Reading order: [`Predicate`], `conjunct`, `shape`, `proof`, `planner`.
+
+mod conjunct;
+mod planner;
+mod proof;
+mod shape;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, OnceLock};
+
+use arrow::array::{ArrayRef, BooleanArray};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::filter;
+use arrow::datatypes::SchemaRef;
+use chrono::DateTime;
+use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{DFSchema, DataFusionError};
+use datafusion::logical_expr::utils::split_conjunction_owned;
+use datafusion::logical_expr::{BinaryExpr, Expr, Operator, Volatility};
+use datafusion::physical_expr::utils::reassign_expr_columns;
+use datafusion::physical_expr::{PhysicalExpr, conjunction};
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr as SqlExpr};
+use flightcache_datafusion::predicate::key_set_of;
+use flightcache_piece::expand_mask;
+use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
+
+pub(crate) use self::conjunct::Conjunct;
+use self::conjunct::referenced_columns;
+pub(crate) use self::planner::{Planner, on_deep_stack};
+use self::planner::{check_size, read_parts};
+pub(crate) use self::shape::Shape;
+use super::prune::Pruning;
+
+/// Expressions of no more operators need no larger stack: the 2 MiB of a Tokio thread are enough.
+const SHALLOW_OPERATORS: usize = 64;
+/// A filter is split into at most so many conjuncts, of which some may then be conjunctions. A request's filter, its predicate and its hints
+/// together have at most 64, one for each bit of [`Predicate::proven`].
+const MAX_CONJUNCTS: usize = 24;
+/// Further hints are ignored.
+const MAX_HINTS: usize = 16;
+
+/// A filter that is bound to a table's columns.
+pub(crate) struct Predicate {
+    /// In the order in which they were written, hints last.
+    conjuncts: Vec<Arc<Conjunct>>,
+    table: SchemaRef,
+    /// The table columns it refers to, ascending.
+    columns: Vec<usize>,
+    depends_on_time: bool,
+    announced: OnceLock<Arc<dyn PhysicalExpr>>,
+    pruning: OnceLock<Option<Pruning>>,
+}
+
+/// Binds expressions to a table.
+#[derive(Clone, Copy)]
+struct Binder<'a> {
+    planner: &'a Planner,
+    table: &'a SchemaRef,
+    /// The time that `now()` means, which is the same for all of a scan.
+    asked_at_us: i64,
+    /// The expressions may nest too deep for a thread's own stack. The binder's caller has then switched to a larger one.
+    is_deep: bool,
+}
+
+impl Binder<'_> {
+    fn predicate(self, exact: Option<Expr>, hints: Vec<Expr>) -> Result<Predicate> {
+        let depends_on_time = exact.iter().chain(&hints).any(depends_on_time);
+        let mut conjuncts = Vec::new();
+        for expr in exact.map(|exact| self.simplified(exact)).transpose()?.map(split).unwrap_or_default() {
+            conjuncts.push(Arc::new(Conjunct::new(self, expr, false)?));
+        }
+        let mut simplified_hints = Vec::new();
+        for hint in hints.into_iter().take(MAX_HINTS) {
+            simplified_hints.extend(if key_set_of(&hint).is_some() { vec![hint] } else { split(self.simplified(hint)?) });
+        }
+        for hint in simplified_hints.into_iter().take(MAX_HINTS) {
+            conjuncts.push(Arc::new(Conjunct::new(self, hint, true)?));
+        }
+        Ok(Predicate::new(conjuncts, Arc::clone(self.table), depends_on_time))
+    }
+
+    fn simplified(self, expr: Expr) -> Result<Expr> {
+        if expr.is_volatile() {
+            return Err(Error::invalid("volatile functions are not allowed"));
+        }
+        let (_, schema) = referenced_columns(&expr, self.table)?;
+        let asked_at = DateTime::from_timestamp_micros(self.asked_at_us).unwrap_or_default();
+        self.planner.simplified(expr, &Arc::new(schema), asked_at).map_err(|e| Error::invalid(e.strip_backtrace()))
+    }
+}
+
+impl Predicate {
+    fn new(conjuncts: Vec<Arc<Conjunct>>, table: SchemaRef, depends_on_time: bool) -> Self {
+        let mut columns: Vec<usize> = conjuncts.iter().flat_map(|conjunct| conjunct.columns()).copied().collect();
+        columns.sort_unstable();
+        columns.dedup();
+        Self { conjuncts, table, columns, depends_on_time, announced: OnceLock::new(), pruning: OnceLock::new() }
+    }
+
+    /// Reads a SQL boolean expression over the columns of `table`.
+    pub(crate) fn parse(planner: &Planner, sql: &str, table: &SchemaRef, asked_at_us: i64) -> Result<Self> {
+        let is_deep = check_size(sql)? > SHALLOW_OPERATORS;
+        let parse = || {
+            let schema = DFSchema::try_from(Arc::clone(table));
+            let expr = schema.and_then(|schema| planner.logical(planner.sql_expr(sql)?, &schema)).map_err(|e| {
+                let kind = if root_is_missing_column(&e) { ErrorKind::NotFound } else { ErrorKind::InvalidRequest };
+                Error::new(kind, e.strip_backtrace())
+            })?;
+            Binder { planner, table, asked_at_us, is_deep }.predicate(Some(expr), Vec::new())
+        };
+        on_stack(is_deep, parse).map_err(|e| Error::new(e.kind, format!("filter {sql:?}: {}", e.message)))
+    }
+
+    /// Reads a `flightcache.v1.Predicate` over the columns of `table`.
+    pub(crate) fn read(planner: &Planner, bytes: &[u8], table: &SchemaRef, asked_at_us: i64) -> Result<Self> {
+        let (exact, hints) = read_parts(bytes)?;
+        let is_deep = exact.iter().chain(&hints).any(may_be_deep);
+        let read = || Binder { planner, table, asked_at_us, is_deep }.predicate(exact, hints);
+        on_stack(is_deep, read).map_err(|e| Error::new(e.kind, format!("predicate: {}", e.message)))
+    }
+
+    /// The conjuncts of a request's filter and predicate that can be bound to these columns alone.
+    pub(super) fn conjuncts_over(planner: &Planner, request: &ScanRequest, columns: &SchemaRef, asked_at_us: i64) -> Vec<Self> {
+        on_deep_stack(|| {
+            let Ok(schema) = DFSchema::try_from(Arc::clone(columns)) else { return Vec::new() };
+            let (exact, hints) = request.predicate.as_deref().and_then(|bytes| read_parts(bytes).ok()).unwrap_or_default();
+            let mut conjuncts: Vec<Expr> = exact.into_iter().chain(hints).flat_map(split_conjunction_owned).collect();
+            let sql = request.filter.as_deref().filter(|sql| check_size(sql).is_ok());
+            let mut left: Vec<SqlExpr> = sql.and_then(|sql| planner.sql_expr(sql).ok()).into_iter().collect();
+            while let Some(expr) = left.pop() {
+                match expr {
+                    SqlExpr::BinaryOp { left: a, op: BinaryOperator::And, right: b } => left.extend([*a, *b]),
+                    SqlExpr::Nested(inner) => left.push(*inner),
+                    other => conjuncts.extend(planner.logical(other, &schema)),
+                }
+            }
+            let binder = Binder { planner, table: columns, asked_at_us, is_deep: true };
+            conjuncts.into_iter().filter_map(|expr| binder.predicate(Some(expr), Vec::new()).ok()).collect()
+        })
+    }
+
+    /// The conjunction of a request's filter, which has no hints, with its predicate.
+    pub(crate) fn and(mut self, other: Self) -> Self {
+        self.conjuncts.extend(other.conjuncts);
+        Self::new(self.conjuncts, self.table, self.depends_on_time || other.depends_on_time)
+    }
+
+    /// A row matches if all of these are true.
+    pub(crate) fn conjuncts(&self) -> &[Arc<Conjunct>] {
+        &self.conjuncts
+    }
+
+    /// The conjuncts that have to be evaluated in a row group, given what [`Predicate::proven`] returned for it.
+    pub(crate) fn unproven(&self, proven: u64) -> impl Iterator<Item = &Arc<Conjunct>> {
+        self.conjuncts.iter().enumerate().filter(move |(at, _)| proven >> at & 1 == 0).map(|(_, conjunct)| conjunct)
+    }
+
+    /// Whether a conjunct comes from a join or a top-k.
+    pub(crate) fn has_hints(&self) -> bool {
+        self.conjuncts.iter().any(|conjunct| conjunct.is_hint())
+    }
+
+    /// Whether its result may depend on when it is evaluated, as that of `ts > now()` does.
+    pub(crate) fn depends_on_time(&self) -> bool {
+        self.depends_on_time
+    }
+
+    /// The table columns it refers to, ascending.
+    pub(crate) fn columns(&self) -> &[usize] {
+        &self.columns
+    }
+
+    /// The physical expression over the whole table's schema, for pruning.
+    pub(crate) fn announced(&self) -> &Arc<dyn PhysicalExpr> {
+        self.announced.get_or_init(|| {
+            // Without one of its conjuncts, the expression only prunes less.
+            let over_table = |conjunct: &Arc<Conjunct>| reassign_expr_columns(Arc::clone(conjunct.physical()), &self.table).ok();
+            on_stack(self.is_deep(), || conjunction(self.conjuncts.iter().filter_map(over_table)))
+        })
+    }
+
+    /// What rules out row groups by their statistics; `None` if nothing can.
+    pub(super) fn pruning(&self) -> Option<&Pruning> {
+        self.pruning.get_or_init(|| on_stack(self.is_deep(), || Pruning::new(self.announced(), &self.table))).as_ref()
+    }
+
+    fn is_deep(&self) -> bool {
+        self.conjuncts.iter().any(|conjunct| conjunct.is_deep())
+    }
+
+    /// The rows for which it is true. `arrays` are the columns of [`Predicate::columns`], in that order and in the table's types.
+    ///
+    /// As in a scan, a conjunct that can fail sees only the rows that match all comparisons and the conjuncts before it.
+    pub(crate) fn evaluate(&self, arrays: &[ArrayRef], rows: usize) -> Result<BooleanArray> {
+        let mut conjuncts: Vec<_> = self.conjuncts.iter().collect();
+        conjuncts.sort_by_key(|conjunct| conjunct.shape().can_fail());
+        let mut mask = BooleanBuffer::new_set(rows);
+        for conjunct in conjuncts {
+            let left = BooleanArray::new(mask.clone(), None);
+            let own = self.columns.iter().zip(arrays).filter(|(column, _)| conjunct.columns().contains(column));
+            let own = own.map(|(_, array)| filter(array, &left)).collect::<Result<_, _>>();
+            let own = own.map_err(|e| Error::internal(format!("filtering rows: {e}")))?;
+            mask = expand_mask(&mask, &conjunct.evaluate(own, left.true_count())?);
+        }
+        Ok(BooleanArray::new(mask, None))
+    }
+}
+
+/// The operands of a conjunction, from left to right.
+fn split(expr: Expr) -> Vec<Expr> {
+    let mut conjuncts = Vec::new();
+    let mut left_over = vec![expr];
+    while let Some(expr) = left_over.pop() {
+        match expr {
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right })
+                if conjuncts.len() + left_over.len() + 2 <= MAX_CONJUNCTS =>
+            {
+                left_over.extend([*right, *left]);
+            }
+            other => conjuncts.push(other),
+        }
+    }
+    conjuncts
+}
+
+fn may_be_deep(expr: &Expr) -> bool {
+    let mut expressions = 0;
+    let _ = expr.apply(|_| {
+        expressions += 1;
+        Ok(if expressions > SHALLOW_OPERATORS { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    });
+    expressions > SHALLOW_OPERATORS
+}
+
+fn on_stack<T>(is_deep: bool, work: impl FnOnce() -> T) -> T {
+    if is_deep { on_deep_stack(work) } else { work() }
+}
+
+fn depends_on_time(expr: &Expr) -> bool {
+    let is_unstable =
+        |expr: &Expr| matches!(expr, Expr::ScalarFunction(call) if call.func.signature().volatility != Volatility::Immutable);
+    // The walk itself fails only where the question does.
+    expr.exists(|expr| Ok(is_unstable(expr))).unwrap_or(true)
+}
+
+fn root_is_missing_column(error: &DataFusionError) -> bool {
+    matches!(error.find_root(), DataFusionError::SchemaError(schema, _) if matches!(**schema, datafusion::common::SchemaError::FieldNotFound { .. }))
+}

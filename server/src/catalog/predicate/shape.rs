@@ -1,0 +1,157 @@
+//! The shapes of conjuncts that encoded chunks and statistics can answer.
+
+use std::sync::Arc;
+
+use arrow::array::ArrayRef;
+use arrow::datatypes::{DataType, Schema};
+use datafusion::common::ScalarValue;
+use datafusion::logical_expr::utils::split_binary;
+use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
+use flightcache_datafusion::predicate::key_set_of;
+use flightcache_piece::{Comparison, KeySet};
+
+/// Longer lists of `IN` become key sets, or are left to `DataFusion`'s hash set.
+const MAX_COMPARED_VALUES: usize = 8;
+/// Bytes that the key set of a list may take for each of its values.
+const KEY_SET_BYTES_PER_VALUE: usize = 64;
+
+/// What a conjunct asks of its columns. Values are arrays of the column's type in the table, and none is NULL.
+#[derive(Debug)]
+pub(crate) enum Shape {
+    /// Its column compared with one value, or with a pattern.
+    Compare(Comparison, ArrayRef),
+    /// `IN` or `NOT IN` with a short list.
+    InList { list: ArrayRef, is_negated: bool },
+    /// Its column is one of many integers.
+    InSet(Arc<KeySet>),
+    /// Its first column compared with its second, which has the same type.
+    Columns(Comparison),
+    /// `IS NOT NULL`.
+    NotNull,
+    /// A function of its column that keeps the order of values, compared with a value: `date_trunc('day', ts) >= …`. It is true for all
+    /// values between two for which it is true.
+    Monotone,
+    /// Any other expression.
+    General,
+}
+
+impl Shape {
+    /// The shape of a simplified expression, whose columns are those of `schema`.
+    pub(super) fn of(expr: &Expr, schema: &Schema) -> Self {
+        let shape = match &schema.fields()[..] {
+            [_] if matches!(expr, Expr::IsNotNull(inner) if is_column(inner)) => Some(Self::NotNull),
+            [field] if is_exact(field.data_type()) => Self::of_one_column(expr, field.data_type()),
+            [first, second] if is_exact(first.data_type()) && first.data_type() == second.data_type() => {
+                Self::of_two_columns(expr, first.name())
+            }
+            _ => None,
+        };
+        shape.unwrap_or(Self::General)
+    }
+
+    /// Whether evaluating it can fail for some values, as a division or a cast can.
+    pub(crate) fn can_fail(&self) -> bool {
+        matches!(self, Self::Monotone | Self::General)
+    }
+
+    fn of_one_column(expr: &Expr, data_type: &DataType) -> Option<Self> {
+        if let Some((_, keys)) = key_set_of(expr) {
+            return Some(Self::InSet(keys));
+        }
+        match expr {
+            Expr::InList(list) if is_column(&list.expr) => Self::of_list(list.list.iter(), list.negated, data_type),
+            Expr::Like(like) if is_column(&like.expr) && !like.case_insensitive && like.escape_char.is_none_or(|c| c == '\\') => {
+                let comparison = if like.negated { Comparison::NotLike } else { Comparison::Like };
+                Some(Self::Compare(comparison, value(&like.pattern, data_type)?.to_array().ok()?))
+            }
+            // The simplifier writes short lists this way.
+            Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }) => {
+                let items = split_binary(expr, Operator::Or).into_iter().map(|operand| match with_literal(operand)? {
+                    (column, Comparison::Eq, item) if is_column(column) => Some(item),
+                    _ => None,
+                });
+                Self::of_list(items.collect::<Option<Vec<_>>>()?.into_iter(), false, data_type)
+            }
+            _ => match with_literal(expr)? {
+                (column, comparison, literal) if is_column(column) => {
+                    Some(Self::Compare(comparison, value(literal, data_type)?.to_array().ok()?))
+                }
+                (function, comparison, _) => {
+                    (comparison != Comparison::NotEq && keeps_order(function, data_type)).then_some(Self::Monotone)
+                }
+            },
+        }
+    }
+
+    fn of_list<'a>(items: impl Iterator<Item = &'a Expr>, is_negated: bool, data_type: &DataType) -> Option<Self> {
+        let values = items.map(|item| value(item, data_type).cloned()).collect::<Option<Vec<_>>>()?;
+        let list = ScalarValue::iter_to_array(values).ok()?;
+        match list.len() {
+            ..=MAX_COMPARED_VALUES => Some(Self::InList { list, is_negated }),
+            _ if is_negated => None,
+            values => KeySet::from_arrays(&[list], values * KEY_SET_BYTES_PER_VALUE).map(|keys| Self::InSet(Arc::new(keys))),
+        }
+    }
+
+    fn of_two_columns(expr: &Expr, first: &str) -> Option<Self> {
+        let Expr::BinaryExpr(BinaryExpr { left, op, right }) = expr else { return None };
+        let (Expr::Column(left), Expr::Column(_)) = (&**left, &**right) else { return None };
+        comparison(if left.name == first { *op } else { op.swap()? }).map(Self::Columns)
+    }
+}
+
+/// Floats are not: `DataFusion`, encoded data and statistics each treat NaN and negative zero in their own way.
+fn is_exact(data_type: &DataType) -> bool {
+    let is_interval = matches!(data_type, DataType::Interval(_));
+    data_type.is_integer() || data_type.is_decimal() || data_type.is_string() || data_type.is_temporal() && !is_interval
+}
+
+fn is_column(expr: &Expr) -> bool {
+    matches!(expr, Expr::Column(_))
+}
+
+fn value<'a>(expr: &'a Expr, data_type: &DataType) -> Option<&'a ScalarValue> {
+    expr.as_literal().filter(|value| !value.is_null() && value.data_type() == *data_type)
+}
+
+/// A comparison with a literal, with the literal on the right.
+fn with_literal(expr: &Expr) -> Option<(&Expr, Comparison, &Expr)> {
+    let Expr::BinaryExpr(BinaryExpr { left, op, right }) = expr else { return None };
+    match (left.as_literal(), right.as_literal()) {
+        (None, Some(_)) => Some((left, comparison(*op)?, right)),
+        (Some(_), None) => Some((right, comparison(op.swap()?)?, left)),
+        _ => None,
+    }
+}
+
+fn comparison(operator: Operator) -> Option<Comparison> {
+    Some(match operator {
+        Operator::Eq => Comparison::Eq,
+        Operator::NotEq => Comparison::NotEq,
+        Operator::Lt => Comparison::Lt,
+        Operator::LtEq => Comparison::LtEq,
+        Operator::Gt => Comparison::Gt,
+        Operator::GtEq => Comparison::GtEq,
+        _ => return None,
+    })
+}
+
+/// Whether an expression never falls as its column, of this type, rises: casts between dates and timestamps, `date_trunc` and `date_bin`.
+fn keeps_order(expr: &Expr, column: &DataType) -> bool {
+    // The clocks of other zones are set back.
+    let is_steady = |data_type: &DataType| match data_type {
+        DataType::Timestamp(_, zone) => zone.as_deref().is_none_or(|zone| matches!(zone, "UTC" | "+00:00")),
+        other => *other == DataType::Date32,
+    };
+    match expr {
+        Expr::Column(_) => is_steady(column),
+        Expr::Cast(cast) => is_steady(cast.field.data_type()) && keeps_order(&cast.expr, column),
+        Expr::ScalarFunction(call) if matches!(call.func.name(), "date_trunc" | "date_bin") => match &call.args[..] {
+            [unit, time, origin @ ..] => {
+                origin.iter().chain([unit]).all(|argument| argument.as_literal().is_some()) && keeps_order(time, column)
+            }
+            _ => false,
+        },
+        _ => false,
+    }
+}

@@ -1,0 +1,111 @@
+//! Conjuncts on chunks that are cached as pieces.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use arrow::array::{Array as _, ArrayRef};
+use arrow::buffer::BooleanBuffer;
+use arrow::datatypes::DataType;
+use flightcache_piece::{Chunk, Comparison, PieceList};
+use flightcache_proto::Result;
+
+use super::FilterColumn;
+use crate::catalog::{Conjunct, Shape};
+use crate::table::ColumnSource;
+
+/// A column whose chunk is pieces.
+struct EncodedColumn<'a> {
+    pieces: &'a PieceList,
+    /// In the file.
+    data_type: &'a DataType,
+    source: &'a ColumnSource,
+}
+
+/// The rows of `within` for which conjuncts of the same columns are all true; `None` if the columns have to be decoded for that.
+pub(super) fn matching(
+    conjuncts: &[Arc<Conjunct>],
+    columns: &[&FilterColumn],
+    within: Option<&BooleanBuffer>,
+) -> Option<Result<BooleanBuffer>> {
+    match (columns, conjuncts) {
+        ([column], _) => EncodedColumn::of(column)?.matching(conjuncts, within).transpose(),
+        ([first, second], [conjunct]) => {
+            let Shape::Columns(comparison) = conjunct.shape() else { return None };
+            let first = EncodedColumn::of(first).filter(|column| matches!(column.source, ColumnSource::File(_)))?;
+            let second = EncodedColumn::of(second).filter(|column| matches!(column.source, ColumnSource::File(_)))?;
+            Some(first.pieces.rows_comparing_column(*comparison, second.pieces, first.data_type, within))
+        }
+        _ => None,
+    }
+}
+
+impl<'a> EncodedColumn<'a> {
+    fn of(column: &'a FilterColumn) -> Option<Self> {
+        let (chunk, data_type) = column.chunk.as_ref().filter(|_| !matches!(column.source, ColumnSource::Unreadable(..)))?;
+        let Chunk::Pieces(pieces) = &**chunk else { return None };
+        Some(Self { pieces, data_type, source: &column.source })
+    }
+
+    fn matching(&self, conjuncts: &[Arc<Conjunct>], within: Option<&BooleanBuffer>) -> Result<Option<BooleanBuffer>> {
+        let mut rest: Vec<&Conjunct> = conjuncts.iter().map(AsRef::as_ref).collect();
+        let low = self.take_bound(&mut rest, Comparison::GtEq, Comparison::Gt);
+        let high = self.take_bound(&mut rest, Comparison::LtEq, Comparison::Lt);
+        let mut found = match (&low, &high) {
+            (Bound::Unbounded, Bound::Unbounded) => None,
+            _ => Some(self.pieces.rows_between(low.as_ref(), high.as_ref(), within)?),
+        };
+        for conjunct in rest {
+            found = Some(self.rows_matching(conjunct, found.as_ref().or(within))?);
+        }
+        Ok(found)
+    }
+
+    /// Takes out the first conjunct that has one of two comparisons, and returns its value as a bound.
+    fn take_bound(&self, conjuncts: &mut Vec<&Conjunct>, included: Comparison, excluded: Comparison) -> Bound<ArrayRef> {
+        let bound = |(at, conjunct): (usize, &&Conjunct)| match conjunct.shape() {
+            Shape::Compare(comparison, value) if *comparison == included => Some((at, Bound::Included(self.in_file(value)?))),
+            Shape::Compare(comparison, value) if *comparison == excluded => Some((at, Bound::Excluded(self.in_file(value)?))),
+            _ => None,
+        };
+        let Some((at, bound)) = conjuncts.iter().enumerate().find_map(bound) else { return Bound::Unbounded };
+        conjuncts.remove(at);
+        bound
+    }
+
+    fn rows_matching(&self, conjunct: &Conjunct, within: Option<&BooleanBuffer>) -> Result<BooleanBuffer> {
+        let table_type = conjunct.schema().field(0).data_type();
+        let is_text = self.data_type.is_string() && table_type.is_string();
+        match conjunct.shape() {
+            Shape::Compare(comparison, value)
+                if (is_text || !matches!(comparison, Comparison::Like | Comparison::NotLike))
+                    && let Some(value) = self.in_file(value) =>
+            {
+                self.pieces.rows_comparing(*comparison, &value, within)
+            }
+            Shape::InList { list, is_negated } if let Some(list) = self.in_file(list) => {
+                self.pieces.rows_in_list(&list, *is_negated, within)
+            }
+            // An integer keeps its value when it is widened.
+            Shape::InSet(keys) if self.data_type == table_type || self.data_type.is_integer() && table_type.is_integer() => {
+                self.pieces.rows_in_set(keys, self.data_type, within)
+            }
+            // Text can be decoded as any of its types.
+            _ if is_text => self
+                .pieces
+                .rows_where(table_type, within, &mut |values| conjunct.evaluate(vec![Arc::clone(values)], values.len())),
+            _ => self.pieces.rows_where(self.data_type, within, &mut |values| {
+                let converted = self.source.values(values.len(), |_| Ok(Arc::clone(values)))?;
+                conjunct.evaluate(vec![converted], values.len())
+            }),
+        }
+    }
+
+    /// Values of the table's type in the file's, if all comparisons with them give the same result there.
+    fn in_file(&self, values: &ArrayRef) -> Option<ArrayRef> {
+        let values = match self.source {
+            ColumnSource::Converted(_, conversion) => conversion.constant_in_file(values)?,
+            _ => Arc::clone(values),
+        };
+        (values.data_type() == self.data_type && !self.data_type.is_floating()).then_some(values)
+    }
+}

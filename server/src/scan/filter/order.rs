@@ -1,0 +1,68 @@
+//! The order in which conjuncts are evaluated.
+//!
+//! Conjuncts that cannot fail come first: those that removed the most rows for their cost in earlier row groups lead. The others follow in the
+//! order in which they were written, so `b <> 0 AND a / b > 1` never divides by zero.
+
+use std::sync::Arc;
+
+use flightcache_piece::Comparison;
+
+use crate::catalog::{Conjunct, Shape};
+
+/// A hint that keeps a larger share of the rows costs more than it saves.
+const MAX_HINT_SELECTIVITY: f64 = 0.9;
+/// Such a hint is still evaluated in one of so many row groups, as the data may change along a file.
+const HINT_PROBE_INTERVAL: u32 = 4;
+/// The cost of searching or comparing text, where a comparison of numbers costs 1.
+const TEXT_COST: f64 = 2.0;
+const SEARCH_COST: f64 = 20.0;
+
+/// Conjuncts of the same columns that are evaluated in one pass over them, such as the two bounds of a range. Never empty.
+pub(super) type Step = Vec<Arc<Conjunct>>;
+
+pub(super) fn steps(conjuncts: &[Arc<Conjunct>], row_group: u32) -> Vec<Step> {
+    let is_useless = |conjunct: &Conjunct| {
+        conjunct.is_hint()
+            && !row_group.is_multiple_of(HINT_PROBE_INTERVAL)
+            && conjunct.selectivity().is_some_and(|share| share > MAX_HINT_SELECTIVITY)
+    };
+    // Other threads change the ranks, so each is read once.
+    let mut ranked: Vec<_> =
+        conjuncts.iter().filter(|conjunct| !is_useless(conjunct)).map(|conjunct| (rank(conjunct), conjunct)).collect();
+    ranked.sort_by(|(a, _), (b, _)| a.total_cmp(b));
+    let mut steps: Vec<Step> = Vec::new();
+    for (_, conjunct) in ranked {
+        let may_share = |conjunct: &Conjunct| !conjunct.shape().can_fail() && !conjunct.is_hint();
+        let shares = |step: &&mut Step| may_share(conjunct) && may_share(&step[0]) && step[0].columns() == conjunct.columns();
+        match steps.iter_mut().find(shares) {
+            Some(step) => step.push(Arc::clone(conjunct)),
+            None => steps.push(vec![Arc::clone(conjunct)]),
+        }
+    }
+    steps
+}
+
+/// Whether a conjunct takes about a nanosecond for each row of an encoded chunk.
+pub(super) fn is_cheap(conjunct: &Conjunct) -> bool {
+    cost(conjunct) < TEXT_COST
+}
+
+/// The cost for each row that it removes.
+fn rank(conjunct: &Conjunct) -> f64 {
+    let guess = match conjunct.shape() {
+        Shape::Compare(Comparison::Eq, _) | Shape::InSet(_) | Shape::InList { is_negated: false, .. } => 0.1,
+        Shape::Compare(Comparison::NotEq, _) | Shape::NotNull => 0.9,
+        _ => 0.5,
+    };
+    cost(conjunct) / (1.01 - conjunct.selectivity().unwrap_or(guess))
+}
+
+fn cost(conjunct: &Conjunct) -> f64 {
+    match conjunct.shape() {
+        shape if shape.can_fail() => f64::INFINITY,
+        Shape::Compare(Comparison::Like | Comparison::NotLike, _) => SEARCH_COST,
+        _ if conjunct.schema().fields().iter().any(|field| field.data_type().primitive_width().is_none()) => TEXT_COST,
+        Shape::Columns(_) | Shape::InSet(_) => 1.5,
+        _ => 1.0,
+    }
+}
