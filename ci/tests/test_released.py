@@ -142,6 +142,21 @@ def test_tickets_are_redeemed(store):
     assert sorted(tuple(row.values()) for row in states.to_pylist()) == sorted(tuple(row.values()) for row in groups.to_pylist())
 
 
+def test_an_aggregation_of_version_3_is_redeemed(store):
+    ticket = flight.Ticket((RELEASED / "aggregation-3/states.ticket").read_bytes())
+    with serving(store) as server:
+        states = server.client.do_get(ticket).read_all()
+    week_us = 7 * 86_400 * 10**6
+    rows = pq.read_table(WIRE / "types.parquet")
+    weeks = [at // week_us * week_us for at in rows["at"].cast("int64").to_pylist()]
+    groups = rows.append_column("week", [weeks]).group_by("week").aggregate([("kind", "distinct"), ("signed", "sum")])
+    # The key, the distinct values, the sketch, and then a t-digest: its size, its sum, and more.
+    week, kinds, sketches, _, sums, *_ = states.columns
+    found = zip(week.cast(rows["at"].type).cast("int64").to_pylist(), map(sorted, kinds.to_pylist()), map(round, sums.to_pylist()), strict=True)
+    assert sorted(found) == sorted((row["week"], sorted(row["kind_distinct"]), row["signed_sum"]) for row in groups.to_pylist())
+    assert all(sketches.to_pylist())
+
+
 def test_a_client_of_version_2_still_gets_chunk_sets(store):
     ticket = flight.Ticket(b'{"url": "s3://lake/types.parquet"}').serialize()
     with serving(store) as server, grpc.insecure_channel(server.uri.removeprefix("grpc+tcp://")) as channel:

@@ -224,7 +224,7 @@ async fn nothing_and_too_much_are_as_they_are_elsewhere() {
         "SELECT count(*), sum(id), min(word), avg(price), stddev(fare), bool_and(flag) FROM t WHERE id < 0",
         "SELECT word, count(*) FROM t WHERE id < 0 GROUP BY word",
         "SELECT sum(CAST(9223372036854775807 AS BIGINT) + tiny) FROM t",
-        "SELECT sum(CAST(id AS DECIMAL(38, 0)) * 99999999999999999999999999999999999) FROM t",
+        "SELECT sum(CAST(id AS DECIMAL(38, 0)) * CAST('9999999999999999999999999999999999999' AS DECIMAL(38, 0))) FROM t",
         "SELECT sum(id / (tiny - tiny)) FROM t",
     ] {
         sessions.ask(sql).await;

@@ -175,7 +175,7 @@ const DISTINCT_AND_TOP: [&str; 11] = [
     "SELECT round(approx_percentile_cont(0.9) WITHIN GROUP (ORDER BY latency DESC) / 10) FROM events",
 ];
 
-const BELOW_JOINS: [&str; 16] = [
+const BELOW_JOINS: [&str; 20] = [
     "SELECT region, count(*), count(price), sum(price), avg(price), avg(items), min(kind), max(at) FROM events JOIN shops s ON shop = s.id GROUP BY 1",
     "SELECT date_trunc('hour', at), region, avg(latency) FROM shops s JOIN events ON shop = s.id WHERE tier = 1 AND ok GROUP BY 1, 2",
     "SELECT coalesce(region, '?'), count(*), sum(e.id) FILTER (WHERE ok) FROM events e LEFT JOIN shops s ON shop = s.id GROUP BY 1",
@@ -194,6 +194,10 @@ const BELOW_JOINS: [&str; 16] = [
      FROM events LEFT JOIN shops s ON shop = s.id",
     "SELECT region, count(CASE WHEN tier = 0 THEN e.id END), count(*) FILTER (WHERE status IS NULL) \
      FROM shops s LEFT JOIN events e ON shop = s.id GROUP BY 1",
+    "SELECT date_bin(INTERVAL '30 minutes', at), region, count(*) FROM events JOIN shops s ON shop = s.id GROUP BY 1, 2",
+    "SELECT extract(hour FROM at AT TIME ZONE 'Europe/Berlin'), tier, count(*) FROM events JOIN shops s ON shop = s.id GROUP BY 1, 2",
+    "SELECT to_timestamp(floor(extract(epoch FROM at) / 900) * 900), count(*) FROM events JOIN shops s ON shop = s.id GROUP BY 1",
+    "SELECT to_unixtime(at) / 900 * 900, max(price) FROM events JOIN shops s ON shop = s.id GROUP BY 1",
     // Shop 11, which the join removes, has no items: the key is computed above it.
     "SELECT region, 6 / items, count(*) FROM events JOIN shops s ON shop = s.id GROUP BY 1, 2",
 ];
@@ -248,6 +252,28 @@ async fn only_selective_filters_reach_a_scan_of_states() {
         .plan_of_checked("SELECT region, count(*) FROM events JOIN shops s ON visitor = s.id WHERE s.id < 2 GROUP BY 1")
         .await;
     assert!(plan.lines().any(|line| line.contains(", aggregate=[") && line.contains("join_keys=")), "{plan}");
+    assert!(server.shutdown().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn times_beyond_nanoseconds_are_not_binned_below_the_join_that_removes_them() {
+    let store = Arc::new(TestStore::new());
+    let server = start(&tables(settings()), &store).await;
+    let sides = Sides::new(&server, &store).await;
+    // Shop 99 does not exist, and its time is in the year 9999.
+    let at = (0..4_000).map(|row| if row % 2 == 0 { FIRST_SECOND * 1_000_000 } else { 253_402_214_400_000_000 });
+    let columns: [(&str, ArrayRef); 2] = [
+        ("at", Arc::new(TimestampMicrosecondArray::from_iter_values(at))),
+        ("shop", Arc::new((0..4_000).map(|row| row % 2 * 99).collect::<Int64Array>())),
+    ];
+    let rows = RecordBatch::try_from_iter(columns).unwrap();
+    store.put("far.parquet", parquet(&rows, false)).await;
+    let statement =
+        "SELECT date_bin(INTERVAL '1 hour', at), count(*) FROM 's3://lake/far.parquet' JOIN shops ON shop = id GROUP BY 1";
+    let answer = sides.ours.sql(statement).await.unwrap().collect().await.unwrap();
+    let answer = pretty_format_batches(&answer).unwrap().to_string();
+    assert!(answer.contains("| 2026-03-29T00:00:00 ") && answer.contains("| 2000 "), "{answer}");
+    drop(sides);
     assert!(server.shutdown().await);
 }
 

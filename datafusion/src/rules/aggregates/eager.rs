@@ -26,7 +26,7 @@ use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan as _, Repl
 
 use super::cases::by_cases;
 use super::estimate::Estimator;
-use super::expressions::{cannot_fail, column, columns, inlined, is_exact_key, is_null_of_nulls};
+use super::expressions::{cannot_fail, column, columns, inlined, is_exact_key, is_null_of_nulls, refined_times};
 use super::grouping::{FinerKeys, Grouping, Measure, replace_parts};
 use super::scan_rows::ScanRows;
 use super::{Expr, Plan};
@@ -87,8 +87,9 @@ impl Eager {
     fn states(&self, grouping: &Grouping, rows: &Plan) -> Option<Plan> {
         if let Some(scan) = ScanRows::of(rows) {
             let estimator = Estimator::new(&scan, self.partitions)?;
-            let pays =
-                estimator.rows >= MIN_ROWS && estimator.least_reduction(&grouping.inlined(&scan.columns)?) >= MIN_REDUCTION;
+            let over_table = grouping.inlined(&scan.columns)?;
+            let pays = estimator.rows >= MIN_ROWS && estimator.least_reduction(&over_table) >= MIN_REDUCTION;
+            estimator.has_times_in_range(&over_table).then_some(())?;
             // Without keys there are states of no rows too.
             return (pays && !grouping.keys.is_empty()).then(|| Some(Arc::new(grouping.partial(Arc::clone(rows))?) as Plan))?;
         }
@@ -173,12 +174,15 @@ impl Eager {
         let key_columns = finer.len();
         let input_at = if is_left || !has_other { 0 } else { other.schema().fields().len() };
         let other_at = if is_left { key_columns + state_columns.iter().sum::<usize>() } else { 0 };
-        let keys = grouping.keys.iter().map(|(key, _)| key_over(&mut finer, key, input_at, other_at)).collect::<Option<_>>()?;
+        let keys: Vec<Expr> =
+            grouping.keys.iter().map(|(key, _)| key_over(&mut finer, key, input_at, other_at)).collect::<Option<_>>()?;
 
         let states = self.states(&measures.by(&finer), input)?;
         let children = if is_left { vec![states, Arc::clone(other)] } else { vec![Arc::clone(other), states] };
         let builder = join.builder().reset_state().with_on(on).with_filter(filter).with_projection(None);
         let joined = builder.with_new_children(children).ok()?.build_exec().ok()?;
+        // Only a scan's statistics show that such casts cannot fail for the rows that a later join removes.
+        keys.iter().all(|key| refined_times(key, &joined.schema()).is_empty()).then_some(())?;
         let mut joined_states = columns(&joined.schema()).into_iter().skip(input_at + key_columns);
         let mut states = Vec::new();
         for (measure, count) in measures.measures.iter().zip(state_columns) {

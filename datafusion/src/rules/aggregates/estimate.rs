@@ -12,11 +12,13 @@ use datafusion::physical_expr::ScalarFunctionExpr;
 use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Column, Literal, TryCastExpr};
 
 use super::Expr;
-use super::expressions::number;
+use super::expressions::{number, refined_times};
 use super::grouping::Grouping;
 use super::scan_rows::ScanRows;
 
 const DAY_SECONDS: f64 = 86_400.0;
+/// Seconds before and after 1970 that nanoseconds can count.
+const MAX_NANOSECOND_SECONDS: f64 = 9.2e9;
 /// Files of about so few rows are not split among partitions.
 const UNSPLIT_ROWS: usize = 100_000;
 /// The state of a sketch costs as much as so many of sums.
@@ -88,6 +90,17 @@ impl<'a> Estimator<'a> {
     /// Groups of the whole table, at most.
     pub(super) fn most_groups(&self, grouping: &Grouping) -> f64 {
         Columns { schema: self.schema, statistics: vec![&self.table] }.of_keys(grouping).map(|distinct| distinct.most).product()
+    }
+
+    /// Whether the table's bounds show that no time overflows which `grouping` casts to a finer unit.
+    pub(super) fn has_times_in_range(&self, grouping: &Grouping) -> bool {
+        let fits =
+            |bound: Option<&ScalarValue>| bound.and_then(magnitude).is_some_and(|seconds| seconds.abs() < MAX_NANOSECOND_SECONDS);
+        let all = grouping.keys.iter().map(|(key, _)| key).chain(grouping.operands());
+        all.flat_map(|expr| refined_times(expr, self.schema)).all(|time| {
+            let known = time.downcast_ref::<Column>().and_then(|column| self.table.column_statistics.get(column.index()));
+            known.is_some_and(|known| fits(known.min_value.get_value()) && fits(known.max_value.get_value()))
+        })
     }
 
     fn of_request(&self) -> Columns<'_> {

@@ -69,11 +69,23 @@ pub(super) fn is_exact_key(expr: &Expr, schema: &Schema) -> bool {
     let is_exact = |data_type: &DataType| !data_type.is_floating() && !data_type.is_nested();
     expr.data_type(schema).is_ok_and(|data_type| match &data_type {
         DataType::Dictionary(_, values) => is_exact(values),
-        plain => is_exact(plain),
+        plain => is_exact(plain) || is_bucket_number(expr),
+    })
+}
+
+/// Whether an expression is like `floor(extract(epoch FROM at) / 60)`: a float that is never NaN or a negative zero.
+fn is_bucket_number(expr: &Expr) -> bool {
+    let call = |expr: &Expr, name: &str| expr.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| call.name() == name);
+    let quotient = expr.children().into_iter().next().and_then(|child| child.downcast_ref::<BinaryExpr>());
+    quotient.is_some_and(|quotient| {
+        let is_by_constant =
+            *quotient.op() == Operator::Divide && number(quotient.right()).is_some_and(|by| (1.0..1e18).contains(&by));
+        call(expr, "floor") && is_by_constant && call(quotient.left(), "date_part")
     })
 }
 
 /// Whether an expression has a value for every row, so that it may be evaluated for rows that a join, a filter or a `CASE` would spare it.
+/// Its [`refined_times`] are taken to be in range: the caller checks that.
 pub(super) fn cannot_fail(expr: &Expr, schema: &Schema) -> bool {
     let is_total = if let Some(binary) = expr.downcast_ref::<BinaryExpr>() {
         expr.data_type(schema).is_ok_and(|result| is_total_operation(binary, &result))
@@ -81,7 +93,9 @@ pub(super) fn cannot_fail(expr: &Expr, schema: &Schema) -> bool {
         cast.expr().data_type(schema).is_ok_and(|from| is_total_cast(&from, cast.cast_type()))
     } else if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
         let rounds_float = matches!(call.name(), "ceil" | "floor" | "round" | "trunc") && call.return_type().is_floating();
-        is_built_in(call.fun()) && (TOTAL_FUNCTIONS.contains(&call.name()) || rounds_float)
+        let is_time = |argument: &Expr| matches!(argument.data_type(schema), Ok(DataType::Timestamp(..)));
+        let counts_seconds = call.name() == "to_unixtime" && call.args().iter().all(is_time);
+        is_built_in(call.fun()) && (TOTAL_FUNCTIONS.contains(&call.name()) || rounds_float || counts_seconds)
     } else if let Some(like) = expr.downcast_ref::<LikeExpr>() {
         like.pattern().is::<Literal>()
     } else {
@@ -95,6 +109,18 @@ pub(super) fn cannot_fail(expr: &Expr, schema: &Schema) -> bool {
             || expr.is::<TryCastExpr>()
     };
     is_total && expr.children().into_iter().all(|child| cannot_fail(child, schema))
+}
+
+/// The times that an expression casts to a finer unit, as `DataFusion` does for `date_bin`. Nanoseconds end in the year 2262.
+pub(super) fn refined_times<'a>(expr: &'a Expr, schema: &Schema) -> Vec<&'a Expr> {
+    let mut times: Vec<&Expr> = expr.children().into_iter().flat_map(|child| refined_times(child, schema)).collect();
+    if let Some(cast) = expr.downcast_ref::<CastExpr>()
+        && let (Ok(DataType::Timestamp(from, _)), DataType::Timestamp(to, _)) = (cast.expr().data_type(schema), cast.cast_type())
+        && from < *to
+    {
+        times.push(cast.expr());
+    }
+    times
 }
 
 /// A function of the same name may be a user's own.
@@ -134,7 +160,7 @@ fn is_total_cast(from: &DataType, to: &DataType) -> bool {
             *scale >= 0 && i16::from(*precision) - i16::from(*scale) >= digits
         }
         // A local time may not exist in a zone.
-        (Timestamp(from_unit, from_zone), Timestamp(unit, zone)) => from_unit == unit && (from_zone.is_some() || zone.is_none()),
+        (Timestamp(_, from_zone), Timestamp(_, zone)) => from_zone.is_some() || zone.is_none(),
         (Timestamp(..), Date32) => true,
         _ if from.is_integer() && to.is_signed_integer() => from.primitive_width() < to.primitive_width(),
         _ => (from.is_numeric() && to.is_floating()) || (from.is_string() && to.is_string()),
