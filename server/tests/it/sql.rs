@@ -257,11 +257,13 @@ async fn explain_shows_what_was_pushed_down_and_what_it_took() {
     let cold = text(&mut client, analyze).await;
     // Of the object that may have such rows; the other one is left out of the plan.
     assert!(
-        cold.contains("chunks_missed=2") && cold.contains("row_groups_pruned=4") && cold.contains("rows_pruned=17.00 K"),
+        cold.contains("chunks_missed=2") && cold.contains("row_groups_pruned=4") && cold.contains("aggregate=[sum("),
         "{cold}"
     );
-    let warm = text(&mut client, analyze).await;
-    assert!(warm.contains("chunks_hit=2") && warm.contains("chunks_missed=0"), "{warm}");
+    let again = text(&mut client, analyze).await;
+    assert!(again.contains("states_reused=1") && again.contains("chunks_missed=0"), "{again}");
+    let warm = text(&mut client, "EXPLAIN ANALYZE SELECT fare FROM trips WHERE id < 2000").await;
+    assert!(warm.contains("chunks_hit=2") && warm.contains("chunks_missed=0") && warm.contains("rows_pruned=18.00 K"), "{warm}");
     lake.stop().await;
 }
 

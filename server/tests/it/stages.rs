@@ -90,6 +90,11 @@ fn spreading(settings: Settings) -> Settings {
     Settings { sql_one_node: ByteSize::b(1), detection_bound: Duration::from_mins(10), ..tables(settings) }
 }
 
+/// A statement that is repeated is computed again.
+fn computing(settings: Settings) -> Settings {
+    Settings { reuse: false, ..spreading(settings) }
+}
+
 /// A cluster in which any scan is large.
 async fn spread(name: &str) -> ThreeServers {
     spread_with(name, spreading).await
@@ -204,7 +209,7 @@ async fn large_lists_keep_their_elements() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_all_nodes_read_is_told() {
-    let three = spread("told").await;
+    let three = spread_with("told", computing).await;
     let sum = "SELECT c0 % 1000 AS k, sum(c1) FROM t GROUP BY 1";
     // Whoever owns which part, and wherever it is planned.
     for server in &three.servers {
@@ -461,7 +466,7 @@ async fn tasks_are_taken_from_nodes_only() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_join_with_the_same_rows_of_a_limit() {
-    let three = spread("limited").await;
+    let three = spread_with("limited", computing).await;
     let statement =
         "SELECT count(*) FROM (SELECT DISTINCT c0 % 1000 AS k FROM t LIMIT 10) a JOIN t b ON a.k = b.c0 % 1000 GROUP BY a.k";
     for server in three.servers.iter().cycle().take(9) {
