@@ -11,6 +11,7 @@
 
 mod aggregate;
 mod bloom;
+mod candidates;
 mod describe;
 mod file_types;
 mod footer;

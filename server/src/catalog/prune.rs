@@ -1,10 +1,9 @@
 //! Pruning: statistics and Bloom filters rule out row groups before any of their data is read.
 
-use std::cell::RefCell;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, BooleanArray, UInt64Array};
+use arrow::array::{Array as _, ArrayRef, BooleanArray};
 use arrow::datatypes::SchemaRef;
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::{Column, ScalarValue};
@@ -16,12 +15,11 @@ use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicate
 use flightcache_piece::Integers;
 use flightcache_proto::{ErrorKind, Result};
 use futures::{StreamExt as _, TryStreamExt as _};
-use parquet::file::metadata::RowGroupMetaData;
 
 use super::bloom::BloomFilterCache;
+use super::candidates::{Candidates, FileCandidates};
 use super::footer::Footer;
 use super::predicate::{Predicate, Shape};
-use super::statistics::{self, ColumnBounds};
 use crate::table::ColumnSource;
 use crate::telemetry::meter::ScanMeter;
 
@@ -46,36 +44,47 @@ impl Pruning {
     }
 }
 
-/// The row groups of `candidates` that may hold a row for which `predicate` is true, each with the bits of [`Predicate::proven`].
+/// For each file, its row groups that may hold a row for which `predicate` is true, each with the bits of [`Predicate::proven`].
 ///
-/// `sources` says where the table's columns are in the file. What cannot be decided is kept.
-pub(super) async fn prune_row_groups(
+/// What statistics cannot decide is kept.
+pub(super) fn prune_by_statistics(files: &[FileCandidates<'_>], predicate: &Predicate) -> Vec<Vec<(u32, u64)>> {
+    let candidates = Candidates::new(files);
+    let proven = predicate.proven(&candidates);
+    let mut keep = vec![true; candidates.count];
+    if proven.iter().any(|&proven| predicate.unproven(proven).next().is_some()) {
+        keep_those_with_keys(&candidates, predicate, &mut keep);
+        if let Some(Pruning { predicate, bounded, .. }) = predicate.pruning() {
+            let statistics = RowGroupStatistics { candidates: &candidates, schema: predicate.schema(), bounded };
+            for (keep, may_match) in keep.iter_mut().zip(predicate.prune(&statistics).unwrap_or_default()) {
+                *keep &= may_match;
+            }
+        }
+    }
+    let mut decisions = keep.into_iter().zip(proven);
+    let kept = |file: &FileCandidates<'_>| {
+        let decided = file.row_groups.iter().zip(&mut decisions);
+        decided.filter_map(|(&number, (keep, proven))| keep.then_some((number, proven))).collect()
+    };
+    files.iter().map(kept).collect()
+}
+
+/// Those of a file's row groups that its Bloom filters do not rule out. `sources` says where the table's columns are in the file.
+pub(super) async fn prune_by_bloom_filters(
     footer: &Arc<Footer>,
-    candidates: Vec<u32>,
+    mut kept: Vec<(u32, u64)>,
     predicate: &Predicate,
     sources: &[ColumnSource],
     filters: &BloomFilterCache,
     meter: &Arc<ScanMeter>,
 ) -> Result<Vec<(u32, u64)>> {
-    let groups: Vec<_> = candidates.iter().map(|&index| footer.metadata.row_group(index as usize)).collect();
-    let proven = predicate.proven(footer, &groups, sources);
-    let all_match = proven.iter().all(|&proven| predicate.unproven(proven).next().is_none());
-    let mut kept: Vec<(u32, u64)> = candidates.into_iter().zip(proven).collect();
-    if all_match {
+    let may_be_ruled_out = |&(number, proven): &(u32, u64)| {
+        predicate.unproven(proven).next().is_some()
+            && footer.metadata.row_group(number as usize).columns().iter().any(|chunk| chunk.bloom_filter_offset().is_some())
+    };
+    if !kept.iter().any(may_be_ruled_out) {
         return Ok(kept);
     }
-    let mut keep = may_have_keys(footer, &groups, predicate, sources);
-    let pruning = predicate.pruning();
-    if let Some(Pruning { predicate, bounded, .. }) = pruning {
-        let statistics =
-            RowGroupStatistics { footer, schema: predicate.schema(), groups, sources, bounded, known: RefCell::default() };
-        for (keep, may_match) in keep.iter_mut().zip(predicate.prune(&statistics).unwrap_or_default()) {
-            *keep &= may_match;
-        }
-    }
-    let mut keep = keep.into_iter();
-    kept.retain(|_| keep.next().unwrap_or(true));
-    let Some(Pruning { predicate: pruning, literal_columns, .. }) = pruning else { return Ok(kept) };
+    let Some(Pruning { predicate: pruning, literal_columns, .. }) = predicate.pruning() else { return Ok(kept) };
     let schema = pruning.schema();
     // Only columns of one leaf have a Bloom filter of their own.
     let columns: Vec<(String, usize)> = literal_columns
@@ -102,12 +111,11 @@ pub(super) async fn prune_row_groups(
     Ok(kept)
 }
 
-/// For each row group, whether every key set of a filter has a key within the bounds of its column.
-fn may_have_keys(footer: &Footer, groups: &[&RowGroupMetaData], predicate: &Predicate, sources: &[ColumnSource]) -> Vec<bool> {
-    let mut keep = vec![true; groups.len()];
+/// Keeps only the row groups in which every key set of a filter has a key within the bounds of its column.
+fn keep_those_with_keys(candidates: &Candidates<'_>, predicate: &Predicate, keep: &mut [bool]) {
     for conjunct in predicate.conjuncts() {
         if let (Shape::InSet(keys), &[column]) = (conjunct.shape(), conjunct.columns())
-            && let Some(ColumnBounds { least, greatest, .. }) = statistics::bounds(footer, &sources[column], groups)
+            && let Some((least, greatest)) = candidates.facts(column).bounds.clone()
             && let (Some(low), Some(high)) = (Integers::of_array(&least), Integers::of_array(&greatest))
         {
             for (at, keep) in keep.iter_mut().enumerate() {
@@ -115,57 +123,47 @@ fn may_have_keys(footer: &Footer, groups: &[&RowGroupMetaData], predicate: &Pred
             }
         }
     }
-    keep
 }
 
 struct RowGroupStatistics<'a> {
-    footer: &'a Footer,
+    candidates: &'a Candidates<'a>,
     schema: &'a SchemaRef,
-    groups: Vec<&'a RowGroupMetaData>,
-    sources: &'a [ColumnSource],
     bounded: &'a HashSet<String>,
-    /// The bounds of the column that was asked for last: the least and the greatest are asked for one after the other.
-    known: RefCell<Option<(usize, Option<ColumnBounds>)>>,
 }
 
 impl RowGroupStatistics<'_> {
-    fn bound(&self, column: &Column, which: fn(&ColumnBounds) -> &ArrayRef) -> Option<ArrayRef> {
+    fn bounds(&self, column: &Column) -> Option<(ArrayRef, ArrayRef)> {
         let at = self.schema.index_of(&column.name).ok()?;
-        let source = &self.sources[at];
         // Writers leave NaN out of statistics; comparisons do not.
-        if source.file_column().is_some()
-            && self.schema.field(at).data_type().is_floating()
+        if self.schema.field(at).data_type().is_floating()
+            && self.candidates.is_stored(at)
             && !self.bounded.contains(&column.name)
         {
             return None;
         }
-        let mut known = self.known.borrow_mut();
-        known.take_if(|(known, _)| *known != at);
-        let (_, bounds) = known.get_or_insert_with(|| (at, statistics::bounds(self.footer, source, &self.groups)));
-        bounds.as_ref().map(which).cloned()
+        self.candidates.facts(at).bounds.clone()
     }
 }
 
 impl PruningStatistics for RowGroupStatistics<'_> {
     fn min_values(&self, column: &Column) -> Option<ArrayRef> {
-        self.bound(column, |bounds| &bounds.least)
+        self.bounds(column).map(|(least, _)| least)
     }
 
     fn max_values(&self, column: &Column) -> Option<ArrayRef> {
-        self.bound(column, |bounds| &bounds.greatest)
+        self.bounds(column).map(|(_, greatest)| greatest)
     }
 
     fn num_containers(&self) -> usize {
-        self.groups.len()
+        self.candidates.count
     }
 
     fn null_counts(&self, column: &Column) -> Option<ArrayRef> {
-        let source = &self.sources[self.schema.index_of(&column.name).ok()?];
-        Some(Arc::new(statistics::null_counts(self.footer, source, &self.groups)?))
+        Some(Arc::new(self.candidates.facts(self.schema.index_of(&column.name).ok()?).null_counts.clone()?))
     }
 
     fn row_counts(&self) -> Option<ArrayRef> {
-        Some(Arc::new(UInt64Array::from_iter_values(self.groups.iter().map(|group| group.num_rows().unsigned_abs()))))
+        Some(Arc::new(self.candidates.row_counts()))
     }
 
     fn contained(&self, _: &Column, _: &HashSet<ScalarValue>) -> Option<BooleanArray> {

@@ -88,15 +88,17 @@ async fn what_does_not_fit_is_planned_so_that_it_spills() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_join_that_will_not_fit_spills_and_the_statement_runs_once() {
-    let lake = Lake::with(Settings { sql_memory: bytesize::ByteSize::mib(16), ..settings() }).await;
+    let lake = Lake::with(Settings { sql_memory: bytesize::ByteSize::mib(12), ..settings() }).await;
     lake.cache.store.put("wide.parquet", file(0, 200_000, 20_000, 8)).await;
-    let statement = "SELECT count(*), max(greatest(a.c2, a.c3, a.c4, a.c5, a.c6, a.c7) - greatest(b.c2, b.c3, b.c4, b.c5, b.c6, b.c7)) \
-        FROM 's3://lake/wide.parquet' a JOIN 's3://lake/wide.parquet' b ON a.c1 = b.c1 JOIN 's3://lake/zones.parquet' z ON z.zone = (a.c0 + b.c0) % 50";
+    // The planner expects nearly all rows to pass. Few do, so the sorts are never short of memory.
+    let statement = "WITH few AS (SELECT * FROM 's3://lake/wide.parquet' WHERE greatest(c0, 2000) <> c0) \
+        SELECT count(*), max(greatest(a.c2, a.c3, a.c4, a.c5, a.c6, a.c7) - greatest(b.c2, b.c3, b.c4, b.c5, b.c6, b.c7)) \
+        FROM few a JOIN few b ON a.c1 = b.c1 JOIN 's3://lake/zones.parquet' z ON z.zone = (a.c0 + b.c0) % 50";
     let plan = text(&mut lake.client(), &format!("EXPLAIN {statement}")).await;
     assert_eq!((plan.matches("SortMergeJoinExec").count(), plan.matches("HashJoinExec").count()), (1, 1), "{plan}");
     let answer = ask(&mut lake.client(), statement).await.unwrap();
     let values: Vec<i64> = answer[0].columns().iter().map(|column| column.as_primitive::<Int64Type>().value(0)).collect();
-    assert_eq!(values, [200_000, 0]);
+    assert_eq!(values, [2_000, 0]);
     assert_eq!(lake.cache.server.engine().metrics().statement_retries.get(), 0);
 
     let not_in = "EXPLAIN SELECT * FROM (SELECT nullif(c1, c0) AS k, * FROM 's3://lake/wide.parquet') \

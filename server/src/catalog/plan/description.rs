@@ -17,14 +17,17 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::super::Catalog;
+use super::super::candidates::{FileCandidates, FileFacts};
 use super::super::footer::Footer;
 use super::super::plan_cache::plan_bytes;
 use super::{ObjectPlan, Purpose, ScanPlan};
-use crate::table::{ColumnSource, FEW_FILES, FOOTERS_AT_A_TIME};
+use crate::table::{ColumnSource, FOOTERS_AT_A_TIME};
 use crate::telemetry::meter::ScanMeter;
 
 /// Estimated bytes of a described object, apart from its URL, row groups and columns.
 const OBJECT_BYTES: usize = 512;
+/// And of the statistics that filters read of a few of its columns, apart from those of each row group.
+const FACTS_BYTES: usize = 4 << 10;
 
 /// Some or all objects of one snapshot.
 pub(crate) struct TableDescription {
@@ -44,6 +47,8 @@ pub(super) struct DescribedObject {
     statistics: Arc<Statistics>,
     /// Held so that it need not be parsed again. `None` in tables with too many.
     footer: Option<Arc<Footer>>,
+    /// What filters have read of a footer that is held.
+    facts: Option<FileFacts>,
     pub(super) weight_bytes: u64,
 }
 
@@ -61,11 +66,13 @@ impl DescribedObject {
         let bytes = OBJECT_BYTES
             + object.url.len()
             + 24 * object.row_groups.len()
+            + footer.as_ref().map_or(0, |_| FACTS_BYTES + 64 * object.row_groups.len())
             + statistics.column_statistics.iter().map(column_bytes).sum::<usize>()
             + footer.as_ref().map_or_else(|| plan.footer.held_bytes(), |footer| footer.metadata.memory_size())
             + plan.deleted.as_ref().map_or(0, |deleted| deleted.weight_bytes());
         let plan = ObjectPlan { row_groups: Vec::new(), ..plan.clone() };
-        Self { plan, object, statistics, footer, weight_bytes: bytes as u64 }
+        let facts = footer.is_some().then(|| FileFacts::new(plan.columns.len()));
+        Self { plan, object, statistics, footer, facts, weight_bytes: bytes as u64 }
     }
 
     /// Whether it describes this object of a table with the same schema.
@@ -163,7 +170,8 @@ impl Catalog {
         self.bind(&Ticket::Scan(request), Purpose::Read, Arc::clone(schema), Arc::clone(snapshot), asked_at_us)
     }
 
-    /// Plans a share that the table [covers](TableDescription::covers). `bound` is from [`Catalog::bind_to`].
+    /// Plans a share that the table [covers](TableDescription::covers). `bound` is from [`Catalog::bind_to`]. The plan holds the
+    /// footers, so the share should be of few objects.
     pub(crate) async fn plan_described(
         self: &Arc<Self>,
         table: &TableDescription,
@@ -172,30 +180,43 @@ impl Catalog {
         meter: &Arc<ScanMeter>,
     ) -> Result<Arc<ScanPlan>> {
         let started = std::time::Instant::now();
-        let holds_footers = share.objects.len() <= FEW_FILES;
-        let plan_object = |share: ObjectShare| async move {
+        let mut files = Vec::with_capacity(share.objects.len());
+        for share in share.objects {
             let at = table.position_of(&share).ok_or_else(|| Error::internal(format!("{}: it was not described", share.url)))?;
-            let ObjectPlan { footer, columns, deleted, .. } = &table.plan.objects[at];
-            let mut object = ObjectPlan {
-                footer: footer.clone(),
-                columns: Arc::clone(columns),
-                deleted: deleted.clone(),
-                row_groups: Vec::new(),
-                pruned: 0,
-                whole: false,
-            };
+            let planned = &table.plan.objects[at];
             let opened = match &table.objects[at].footer {
                 Some(held) => Arc::clone(held),
-                None => self.open(footer, meter).await.map_err(|error| self.invalidate_after(error, footer))?,
+                None => self.open(&planned.footer, meter).await.map_err(|error| self.invalidate_after(error, &planned.footer))?,
             };
-            if holds_footers {
-                object.footer.hold(&opened);
-            }
-            let kept = self.prune(bound, &mut object, &opened, share.row_groups.unwrap_or_default(), meter).await?;
-            object.set_row_groups(bound, &opened, kept);
-            Ok::<_, Error>(object)
-        };
-        let objects = futures::stream::iter(share.objects).map(plan_object).buffered(FOOTERS_AT_A_TIME).try_collect().await?;
+            let mut row_groups = share.row_groups.unwrap_or_default();
+            row_groups.retain(|&group| opened.row_group_rows(group) > 0);
+            files.push((planned, &*table.objects[at], opened, row_groups));
+        }
+        let candidates = files.iter().map(|(planned, described, opened, row_groups)| FileCandidates {
+            footer: opened,
+            row_groups,
+            sources: &planned.columns,
+            cached: described.facts.as_ref(),
+        });
+        let kept = bound.prune(&candidates.collect::<Vec<_>>());
+        // Files that have Bloom filters may have to read them, so they go side by side.
+        let mut objects = Vec::with_capacity(files.len());
+        for ((planned, _, opened, row_groups), kept) in files.into_iter().zip(kept) {
+            objects.push(async move {
+                let mut object = ObjectPlan {
+                    footer: planned.footer.holding(&opened),
+                    columns: Arc::clone(&planned.columns),
+                    deleted: planned.deleted.clone(),
+                    row_groups: Vec::new(),
+                    pruned: 0,
+                    whole: false,
+                };
+                let kept = self.finish_pruning(bound, &mut object, &opened, row_groups.len(), kept, meter).await?;
+                object.set_row_groups(bound, &opened, kept);
+                Ok::<_, Error>(object)
+            });
+        }
+        let objects = futures::stream::iter(objects).buffered(FOOTERS_AT_A_TIME).try_collect().await?;
         let mut plan = ScanPlan { request: share.scan, versions: table.plan.versions, ..bound.of_objects(objects) };
         plan.stop_at_limit();
         plan.check_columns()?;

@@ -48,9 +48,13 @@ impl FooterRef {
         }
     }
 
-    /// Holds the opened footer, whether or not one was held before.
-    pub(super) fn hold(&mut self, opened: &Arc<Footer>) {
-        self.held = Some(HeldFooter::Opened(Arc::clone(opened)));
+    /// A reference that holds the opened footer, whether or not this one does.
+    pub(super) fn holding(&self, opened: &Arc<Footer>) -> Self {
+        Self {
+            summary: Arc::clone(&self.summary),
+            packed: self.packed.clone(),
+            held: Some(HeldFooter::Opened(Arc::clone(opened))),
+        }
     }
 
     /// False once the footer was evicted, invalidated or replaced by that of another version, and nothing else holds it.

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use flightcache_proto::{Error, ErrorKind, ObjectShare, Result};
 
 use super::super::Catalog;
+use super::super::candidates::FileCandidates;
 use super::super::footer::Footer;
-use super::super::prune::prune_row_groups;
+use super::super::predicate::Predicate;
+use super::super::prune::{prune_by_bloom_filters, prune_by_statistics};
 use super::objects::{Purpose, ScannedObject};
 use super::{ObjectPlan, RowGroupPlan, ScanPlan};
 use crate::table::ColumnMapper;
@@ -28,10 +30,14 @@ impl Catalog {
         footer.keep_opened(&opened);
         let requested = requested_row_groups(&opened, share.as_ref())?;
         let whole = requested.is_none();
-        let row_groups = requested.unwrap_or_else(|| (0..opened.metadata.num_row_groups() as u32).collect());
+        let mut row_groups = requested.unwrap_or_else(|| (0..opened.metadata.num_row_groups() as u32).collect());
+        row_groups.retain(|&group| opened.row_group_rows(group) > 0);
         let columns = mapper.map(&file, &footer.head);
         let mut object = ObjectPlan { footer, columns, deleted: None, row_groups: Vec::new(), pruned: 0, whole };
-        let kept = self.prune(plan, &mut object, &opened, row_groups, meter).await?;
+        let kept = plan
+            .prune(&[FileCandidates { footer: &opened, row_groups: &row_groups, sources: &object.columns, cached: None }])
+            .concat();
+        let kept = self.finish_pruning(plan, &mut object, &opened, row_groups.len(), kept, meter).await?;
         // A description counts the rows of all row groups, pruned or not.
         if let Some(deleted) = file.deleted.as_ref().filter(|_| !kept.is_empty() || purpose != Purpose::Read) {
             let rows = object.footer.rows;
@@ -41,24 +47,37 @@ impl Catalog {
         Ok(object)
     }
 
-    /// The row groups that may have matching rows, each with the conjuncts that its statistics prove. The object counts the others.
-    pub(super) async fn prune(
+    /// Lets Bloom filters rule out some of the row groups that statistics `kept` of so many `candidates`. The object counts all that are out.
+    pub(super) async fn finish_pruning(
         &self,
         plan: &ScanPlan,
         object: &mut ObjectPlan,
         opened: &Arc<Footer>,
-        mut row_groups: Vec<u32>,
+        candidates: usize,
+        mut kept: Vec<(u32, u64)>,
         meter: &Arc<ScanMeter>,
     ) -> Result<Vec<(u32, u64)>> {
-        row_groups.retain(|&group| opened.row_group_rows(group) > 0);
-        let (Some(predicate), None) = (&plan.predicate, &plan.request.rows) else {
-            return Ok(row_groups.into_iter().map(|group| (group, 0)).collect());
-        };
-        let before = row_groups.len();
-        let kept = prune_row_groups(opened, row_groups, predicate, &object.columns, &self.blooms, meter).await;
-        let kept = kept.map_err(|error| self.invalidate_after(error, &object.footer))?;
-        object.pruned = (before - kept.len()) as u64;
+        if let Some(predicate) = plan.pruning_predicate() {
+            let left = prune_by_bloom_filters(opened, kept, predicate, &object.columns, &self.blooms, meter).await;
+            kept = left.map_err(|error| self.invalidate_after(error, &object.footer))?;
+        }
+        object.pruned = (candidates - kept.len()) as u64;
         Ok(kept)
+    }
+}
+
+impl ScanPlan {
+    /// Row numbers name their rows, whatever the filter.
+    fn pruning_predicate(&self) -> Option<&Predicate> {
+        self.predicate.as_deref().filter(|_| self.request.rows.is_none())
+    }
+
+    /// For each file, the row groups that its statistics leave, each with the conjuncts that they prove.
+    pub(super) fn prune(&self, files: &[FileCandidates<'_>]) -> Vec<Vec<(u32, u64)>> {
+        match self.pruning_predicate() {
+            Some(predicate) => prune_by_statistics(files, predicate),
+            None => files.iter().map(|file| file.row_groups.iter().map(|&number| (number, 0)).collect()).collect(),
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //!
 //! Example: for `ts >= '08:00' AND ts < '17:00'`, a row group from 07:55 to 08:10 proves the second conjunct, and one from 09:00 to 09:15 both.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, BooleanArray, Scalar};
@@ -11,41 +12,42 @@ use arrow::buffer::BooleanBuffer;
 use arrow::compute::kernels::cmp;
 use arrow::error::ArrowError;
 use flightcache_piece::{Comparison, Integers};
-use parquet::file::metadata::RowGroupMetaData;
 
 use super::{Conjunct, Predicate, Shape};
-use crate::catalog::footer::Footer;
-use crate::catalog::statistics::{self, ColumnBounds};
+use crate::catalog::candidates::Candidates;
 use crate::table::ColumnSource;
 
-/// The statistics of one column in some row groups.
-struct ColumnFacts {
-    column: usize,
+/// What the statistics of one column allow to prove.
+struct ColumnProof {
     /// The row groups that are known to have no NULL.
     no_nulls: BooleanBuffer,
-    bounds: Option<ColumnBounds>,
+    bounds: Option<(ArrayRef, ArrayRef)>,
 }
 
 impl Predicate {
-    /// For each row group, a bit for each conjunct that is true for all of its rows. `sources` says where the table's columns are in the file.
-    pub(in crate::catalog) fn proven(&self, footer: &Footer, groups: &[&RowGroupMetaData], sources: &[ColumnSource]) -> Vec<u64> {
-        let mut proven = vec![0; groups.len()];
-        // Conjuncts of one column mostly follow each other.
-        let mut facts: Option<ColumnFacts> = None;
+    /// For each row group, a bit for each conjunct that is true for all of its rows.
+    pub(in crate::catalog) fn proven(&self, candidates: &Candidates<'_>) -> Vec<u64> {
+        let mut proven = vec![0; candidates.count];
         for (at, conjunct) in self.conjuncts.iter().enumerate() {
-            let is_true = match (constants(conjunct, sources), conjunct.columns()) {
-                (Some(values), _) => {
-                    let is_true = conjunct.evaluate(values, 1).is_ok_and(|found| found.value(0));
-                    is_true.then(|| BooleanBuffer::new_set(groups.len()))
+            let by_statistics = LazyCell::new(|| match conjunct.columns() {
+                &[column] => ColumnProof::new(candidates, column).prove(conjunct),
+                _ => None,
+            });
+            // The files of one partition follow each other, and share their sources.
+            let mut last: Option<(&[ColumnSource], Option<bool>)> = None;
+            let mut start = 0;
+            for file in candidates.files {
+                last.take_if(|(sources, _)| !std::ptr::eq(*sources, file.sources));
+                let (_, by_constants) = *last.get_or_insert_with(|| {
+                    let is_true = |values| conjunct.evaluate(values, 1).is_ok_and(|found| found.value(0));
+                    (file.sources, constants(conjunct, file.sources).map(is_true))
+                });
+                for (group, proven) in proven.iter_mut().enumerate().skip(start).take(file.row_groups.len()) {
+                    let is_true =
+                        by_constants.unwrap_or_else(|| (*by_statistics).as_ref().is_some_and(|is_true| is_true.value(group)));
+                    *proven |= u64::from(is_true) << at;
                 }
-                (None, &[column]) => {
-                    facts.take_if(|facts| facts.column != column);
-                    facts.get_or_insert_with(|| ColumnFacts::read(footer, groups, column, &sources[column])).prove(conjunct)
-                }
-                (None, _) => None,
-            };
-            for group in is_true.iter().flat_map(BooleanBuffer::set_indices) {
-                proven[group] |= 1 << at;
+                start += file.row_groups.len();
             }
         }
         proven
@@ -61,15 +63,15 @@ fn constants(conjunct: &Conjunct, sources: &[ColumnSource]) -> Option<Vec<ArrayR
     conjunct.columns().iter().map(constant).collect()
 }
 
-impl ColumnFacts {
-    fn read(footer: &Footer, groups: &[&RowGroupMetaData], column: usize, source: &ColumnSource) -> Self {
-        let no_nulls = match statistics::null_counts(footer, source, groups) {
+impl ColumnProof {
+    fn new(candidates: &Candidates<'_>, column: usize) -> Self {
+        let facts = candidates.facts(column);
+        let no_nulls = match &facts.null_counts {
             Some(counts) => counts.iter().map(|count| count == Some(0)).collect(),
-            None => BooleanBuffer::new_unset(groups.len()),
+            None => BooleanBuffer::new_unset(candidates.count),
         };
-        let is_float = source.file_column().is_some_and(|file| footer.schema.field(file).data_type().is_floating());
-        let bounds = if is_float || no_nulls.count_set_bits() == 0 { None } else { statistics::bounds(footer, source, groups) };
-        Self { column, no_nulls, bounds }
+        let is_useful = !candidates.is_stored_as_floats(column) && no_nulls.count_set_bits() > 0;
+        Self { no_nulls, bounds: facts.bounds.clone().filter(|_| is_useful) }
     }
 
     /// The row groups in which a conjunct of this column alone is true for all rows.
@@ -77,7 +79,7 @@ impl ColumnFacts {
         if matches!(conjunct.shape(), Shape::NotNull) {
             return Some(self.no_nulls.clone());
         }
-        let ColumnBounds { least, greatest, .. } = self.bounds.as_ref()?;
+        let (least, greatest) = self.bounds.as_ref()?;
         let is_true_of = |bounds: &ArrayRef| conjunct.evaluate(vec![Arc::clone(bounds)], bounds.len()).ok();
         let by_bounds = match conjunct.shape() {
             Shape::Compare(Comparison::Lt, value) => holds(cmp::lt(greatest, &Scalar::new(value)))?,

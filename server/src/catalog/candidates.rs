@@ -1,0 +1,127 @@
+//! The row groups that a filter is tested against, of one file or of many, with their statistics as one array for each column.
+//!
+//! Testing an array costs about the same for one row group as for a hundred. So the small files of one request are tested together.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::{Arc, OnceLock};
+
+use arrow::array::{Array, ArrayRef, UInt64Array, new_null_array};
+use arrow::compute::concat;
+use parquet::file::metadata::RowGroupMetaData;
+
+use super::footer::Footer;
+use super::statistics::{self, ColumnBounds};
+use crate::table::ColumnSource;
+
+/// One column's statistics, with a value for each row group. NULL where one is unknown.
+#[derive(Clone)]
+pub(super) struct ColumnFacts {
+    /// The least and the greatest values.
+    pub(super) bounds: Option<(ArrayRef, ArrayRef)>,
+    pub(super) null_counts: Option<UInt64Array>,
+}
+
+/// The statistics of all row groups of one file, by table column. Each is read from the footer when it is first needed.
+pub(super) struct FileFacts(Box<[OnceLock<Box<ColumnFacts>>]>);
+
+impl FileFacts {
+    pub(super) fn new(columns: usize) -> Self {
+        Self((0..columns).map(|_| OnceLock::new()).collect())
+    }
+}
+
+/// Some row groups of one file.
+pub(super) struct FileCandidates<'a> {
+    pub(super) footer: &'a Footer,
+    pub(super) row_groups: &'a [u32],
+    /// Where the table's columns are in the file.
+    pub(super) sources: &'a [ColumnSource],
+    /// Of this footer and these sources, if they are kept.
+    pub(super) cached: Option<&'a FileFacts>,
+}
+
+impl FileCandidates<'_> {
+    fn metadata(&self) -> impl Iterator<Item = &RowGroupMetaData> {
+        self.row_groups.iter().map(|&number| self.footer.metadata.row_group(number as usize))
+    }
+
+    fn facts(&self, column: usize) -> ColumnFacts {
+        let read = || {
+            let groups: Vec<_> = self.metadata().collect();
+            let source = &self.sources[column];
+            let bounds =
+                statistics::bounds(self.footer, source, &groups).map(|ColumnBounds { least, greatest, .. }| (least, greatest));
+            ColumnFacts { bounds, null_counts: statistics::null_counts(self.footer, source, &groups) }
+        };
+        match self.cached {
+            Some(cached) if self.row_groups.iter().copied().eq(0..self.footer.metadata.num_row_groups() as u32) => {
+                ColumnFacts::clone(cached.0[column].get_or_init(|| Box::new(read())))
+            }
+            _ => read(),
+        }
+    }
+}
+
+/// The row groups of all files, one file after the other.
+pub(super) struct Candidates<'a> {
+    pub(super) files: &'a [FileCandidates<'a>],
+    /// The number of row groups.
+    pub(super) count: usize,
+    read: RefCell<Vec<(usize, Rc<ColumnFacts>)>>,
+}
+
+impl<'a> Candidates<'a> {
+    pub(super) fn new(files: &'a [FileCandidates<'a>]) -> Self {
+        Self { files, count: files.iter().map(|file| file.row_groups.len()).sum(), read: RefCell::default() }
+    }
+
+    pub(super) fn row_counts(&self) -> UInt64Array {
+        UInt64Array::from_iter_values(
+            self.files.iter().flat_map(FileCandidates::metadata).map(|group| group.num_rows().unsigned_abs()),
+        )
+    }
+
+    /// Whether any file has a column of the table as a column of its own, not as a constant.
+    pub(super) fn is_stored(&self, column: usize) -> bool {
+        self.files.iter().any(|file| file.sources[column].file_column().is_some())
+    }
+
+    /// Whether any file has a column of the table as floats.
+    pub(super) fn is_stored_as_floats(&self, column: usize) -> bool {
+        self.files.iter().any(|file| {
+            file.sources[column].file_column().is_some_and(|own| file.footer.schema.field(own).data_type().is_floating())
+        })
+    }
+
+    pub(super) fn facts(&self, column: usize) -> Rc<ColumnFacts> {
+        let mut read = self.read.borrow_mut();
+        if let Some((_, facts)) = read.iter().find(|(other, _)| *other == column) {
+            return Rc::clone(facts);
+        }
+        let facts = Rc::new(if let [file] = self.files { file.facts(column) } else { self.joined(column) });
+        read.push((column, Rc::clone(&facts)));
+        facts
+    }
+
+    fn joined(&self, column: usize) -> ColumnFacts {
+        let parts: Vec<_> = self.files.iter().map(|file| (file.facts(column), file.row_groups.len())).collect();
+        let mut null_counts = UInt64Array::builder(self.count);
+        for (part, row_groups) in &parts {
+            match &part.null_counts {
+                Some(counts) => null_counts.append_array(counts),
+                None => null_counts.append_nulls(*row_groups),
+            }
+        }
+        let join = |which: fn(&(ArrayRef, ArrayRef)) -> &ArrayRef| {
+            let data_type = parts.iter().find_map(|(part, _)| part.bounds.as_ref())?.0.data_type();
+            let arrays = parts.iter().map(|(part, row_groups)| match part.bounds.as_ref().map(which) {
+                Some(bounds) if bounds.data_type() == data_type => Arc::clone(bounds),
+                _ => new_null_array(data_type, *row_groups),
+            });
+            let arrays: Vec<ArrayRef> = arrays.collect();
+            concat(&arrays.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>()).ok()
+        };
+        ColumnFacts { bounds: join(|bounds| &bounds.0).zip(join(|bounds| &bounds.1)), null_counts: Some(null_counts.finish()) }
+    }
+}
