@@ -102,7 +102,7 @@ impl Estimate {
         let work = both.work + left.rows + right.rows;
         let is_known = both.is_known;
         let part = |side: &Self, fraction: f64| {
-            let mut side = Self { work, is_known, ..side.clone() };
+            let mut side = Self { is_known, work, ..side.clone() };
             side.sample(fraction);
             side
         };
