@@ -8,16 +8,18 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use flightcache_datafusion::join_filters::JoinFilters;
 
-/// Applies [`JoinFilters`] in sessions that have `DataFusion`'s own join filters turned off.
-///
-/// A cluster's sessions keep those, because other nodes can be sent no other. There, `Stages::ready` applies the rule to the plans that stay
-/// on this node.
+/// Whether a session's plans are never sent to other nodes. Only a cluster's sessions keep `DataFusion`'s own join filters, which can be sent.
+pub(super) fn stays_on_this_node(config: &ConfigOptions) -> bool {
+    !config.optimizer.enable_join_dynamic_filter_pushdown
+}
+
+/// Applies [`JoinFilters`] on a single node. In a cluster, `Stages::ready` applies it to the plans that are not cut into stages.
 #[derive(Debug)]
 pub(super) struct LocalJoinFilters;
 
 impl PhysicalOptimizerRule for LocalJoinFilters {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        if config.optimizer.enable_join_dynamic_filter_pushdown { Ok(plan) } else { JoinFilters.optimize(plan, config) }
+        if stays_on_this_node(config) { JoinFilters.optimize(plan, config) } else { Ok(plan) }
     }
 
     fn name(&self) -> &'static str {

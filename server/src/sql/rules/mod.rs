@@ -6,6 +6,7 @@
 //! ```
 
 mod build_sides;
+mod dense_merge;
 mod estimate;
 mod join_filters;
 mod join_order;
@@ -29,6 +30,7 @@ use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use flightcache_datafusion::rules::{AggregatePushdown, EagerAggregation, UnorderPercentiles};
 
 use self::build_sides::JoinPlanner;
+use self::dense_merge::MergeDenseKeys;
 pub(super) use self::estimate::estimate;
 use self::join_filters::LocalJoinFilters;
 use self::join_order::ReorderJoins;
@@ -52,6 +54,9 @@ pub(super) fn physical_rules(spills: bool) -> Vec<Arc<dyn PhysicalOptimizerRule 
         rules.push(Arc::new(FullSorts));
     }
     rules.push(Arc::new(LocalJoinFilters));
+    if !spills {
+        rules.push(Arc::new(MergeDenseKeys));
+    }
     rules.push(Arc::new(InsertCompactBatches));
     rules.push(Arc::new(CoalesceNestedLoopInput));
     rules.push(Arc::new(YieldInJoins));
