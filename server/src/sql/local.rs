@@ -83,7 +83,7 @@ impl LocalCache {
 
     /// The metadata of the files of a table that was described.
     pub(super) fn file_metadata(&self, url: &str) -> Option<HashMap<String, String>> {
-        Some(self.looked_up().whole(url)?.schema().metadata().clone())
+        Some(self.looked_up().whole(url)?.table_schema().metadata().clone())
     }
 
     /// Whether a table was described with all its objects.
@@ -129,7 +129,7 @@ impl LocalCache {
         let catalog = self.engine.catalog();
         let mut table = catalog.description(&open, what, &self.meter).await?;
         // The statement was planned with the columns of all files, which the first files may lack or have in narrower types.
-        if is_whole && self.limit.is_some() && self.looked_up().has_other_columns(url, table.schema()) {
+        if is_whole && self.limit.is_some() && self.looked_up().has_other_columns(url, table.table_schema()) {
             table = catalog.description(&open, Described::Objects(None), &self.meter).await?;
         }
         let added = self.looked_up().add_description(url, table, is_whole);

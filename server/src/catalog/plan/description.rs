@@ -108,7 +108,7 @@ impl TableDescription {
     }
 
     /// With the metadata that its files have in common.
-    pub(crate) fn schema(&self) -> &SchemaRef {
+    pub(crate) fn table_schema(&self) -> &SchemaRef {
         &self.plan.table
     }
 
