@@ -18,8 +18,11 @@ mod cache;
 pub mod codec;
 mod conflicts;
 pub mod identifiers;
+pub mod join_filters;
 mod literals;
 mod names;
+#[doc(hidden)]
+pub mod object_runs;
 mod opener;
 mod order;
 mod placeholders;
@@ -41,5 +44,7 @@ pub use literals::{exact_literals, keep_digits, with_exact_literals};
 pub use names::answer_schema;
 pub use placeholders::number_placeholders;
 pub use single_pass::single_pass;
+#[doc(hidden)]
+pub use snapshot::TableSnapshot;
 pub use source::CachedSource;
 pub use table::CachedTable;

@@ -30,6 +30,7 @@ mod plan_version;
 pub mod program;
 mod readiness;
 mod reload;
+mod reuse;
 pub mod scan;
 pub mod server;
 pub mod settings;

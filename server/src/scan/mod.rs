@@ -4,18 +4,24 @@
 //!  ScanPlan --execution.rs: starts over after an overwrite--+--stream.rs--> units, opened ahead of the reader and answered in order
 //!                                                           +--rows.rs--> single rows, if the request names row numbers
 //!                                                           +--aggregate.rs--> states of a partial aggregate over stream.rs
-//!  each unit --owners.rs--> read at its owner, or here: row_group.rs finds the rows (filter.rs), then reads the answer's columns
+//!  each unit --owners.rs--> read at its owner, or here: selection.rs finds the rows (filter.rs), then row_group.rs reads the answer's columns
+//!  masks (selection.rs) and states (reused_states.rs) are kept in `reuse/`, under the keys of reuse_keys.rs
 //! ```
 //!
-//! Reading order: `execution`, `stream`, `owners`, `row_group`, `filter`, then `rows` and `aggregate`.
+//! Reading order: `execution`, `stream`, `unit_reader`, `owners`, `row_group`, `selection`, `filter`, then `rows`, `aggregate` and `reused_states`.
 
 mod aggregate;
 mod execution;
 mod filter;
 mod owners;
+mod piece_slices;
+mod reuse_keys;
+mod reused_states;
 mod row_group;
 mod rows;
+mod selection;
 mod stream;
+mod unit_reader;
 
 use std::any::Any;
 use std::sync::Arc;
@@ -26,8 +32,10 @@ use arrow::datatypes::SchemaRef;
 use flightcache_proto::{Error, Result};
 use futures::{Stream, StreamExt as _};
 
+pub(crate) use self::reuse_keys::PlannedUnit;
 pub use self::rows::{PickedRows, RowReader};
 use crate::catalog::{Catalog, ScanPlan};
+use crate::reuse::ResultCache;
 use crate::store::{ChunkSet, Store};
 use crate::telemetry::meter::ScanMeter;
 use crate::telemetry::metrics::Metrics;
@@ -49,6 +57,15 @@ pub enum AnswerPart {
     Chunks(ChunkSet),
 }
 
+/// What the reader of a scan takes, beside batches in memory of their own.
+#[derive(Clone, Copy, Debug, Default)]
+struct Delivery {
+    /// Bytes of the largest set of column chunks; 0 if it takes none.
+    max_set_bytes: u64,
+    /// Slices of cached arrays. They suit a reader that sends each batch and drops it, and not one that keeps batches.
+    takes_slices: bool,
+}
+
 /// Where row groups are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadAt {
@@ -62,6 +79,7 @@ pub enum ReadAt {
 pub struct Scanner {
     catalog: Arc<Catalog>,
     store: Arc<Store>,
+    results: Arc<ResultCache>,
     metrics: Arc<Metrics>,
     /// Bytes that the groups of all partial aggregates take now.
     aggregates: Arc<AtomicUsize>,
@@ -75,12 +93,21 @@ impl Scanner {
     pub(crate) fn new(
         catalog: &Arc<Catalog>,
         store: &Arc<Store>,
+        results: &Arc<ResultCache>,
         metrics: Arc<Metrics>,
         read_ahead_bytes: u64,
         recorder: Option<Arc<Recorder>>,
     ) -> Arc<Self> {
-        let (catalog, store, aggregates) = (Arc::clone(catalog), Arc::clone(store), Arc::default());
-        Arc::new(Self { catalog, store, metrics, aggregates, read_ahead_bytes, recorder, requests: AtomicU64::new(0) })
+        Arc::new(Self {
+            catalog: Arc::clone(catalog),
+            store: Arc::clone(store),
+            results: Arc::clone(results),
+            metrics,
+            aggregates: Arc::default(),
+            read_ahead_bytes,
+            recorder,
+            requests: AtomicU64::new(0),
+        })
     }
 
     /// What writes the access trace, if anything does.
@@ -101,7 +128,7 @@ impl Scanner {
         meter: Arc<ScanMeter>,
         read_at: ReadAt,
     ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
-        self.answer(plan, meter, 0, read_at).map(|part| part?.into_batch())
+        self.deliver(plan, meter, Delivery::default(), read_at).map(|part| part?.into_batch())
     }
 }
 

@@ -89,12 +89,10 @@ async fn a_trace_says_what_clients_read() {
         expected(&[0, 1, 2, 3].map(|group| (group, columns_of_none, 10_000, &[][..]))),
     ];
     assert_eq!(of(T), [&[scan(false), scan(true)][..], &rest].concat(), "what was pruned as a whole is no request");
-    let point = |hit: bool| {
-        let alone: (&[&str], &[bool]) = (&["c0"], if hit { &[true] } else { &[false] });
-        let matching: (&[&str], &[bool]) = (&["c0", "c1"], if hit { &[true; 2] } else { &[false; 2] });
-        expected(&[(0, alone.0, 0, alone.1), (1, matching.0, 1, matching.1), (2, alone.0, 0, alone.1), (3, alone.0, 0, alone.1)])
-    };
-    assert_eq!(of(U), [point(false), point(true)]);
+    let no_match = |group| (group, &["c0"][..], 0, &[false][..]);
+    let point = expected(&[no_match(0), (1, &["c0", "c1"], 1, &[false; 2]), no_match(2), no_match(3)]);
+    let with_masks = expected(&[(1, &["c1"], 1, &[true])]);
+    assert_eq!(of(U), [point, with_masks], "a reused mask reads no chunk of its filter");
 
     // Bytes are those of the values, whatever they rest as.
     let mut chunks = HashMap::new();
@@ -125,7 +123,8 @@ async fn row_reads_warming_and_reads_that_leave_nothing_are_requests() {
     cache.client.warm(&warm).await.unwrap().try_collect::<Vec<_>>().await.unwrap();
     let trace = recorded(cache, directory.path()).await;
     let both: &[&str] = &["c0", "c1"];
-    let never = expected(&[(0, both, 10_000, &[false; 2]), (1, both, 5_000, &[false; 2])]);
+    // Statistics prove the filter for the first row group.
+    let never = expected(&[(0, &["c1"], 10_000, &[false]), (1, both, 5_000, &[false; 2])]);
     let [first, second, rows, warm] = &requests(&trace)[..] else { panic!("four requests") };
     assert_eq!([first, second], [&never, &never]);
     // Row groups of these are looked up side by side.

@@ -89,7 +89,7 @@ function showTiles({ tiers, stats, prices }) {
     ["resident", `${bytes(stats.resident_bytes)} of ${bytes(stats.capacity_bytes)}`, "memory used"],
   ];
   if (stats.result_capacity_bytes) {
-    tiles.push(["result-bytes", `${bytes(stats.result_bytes)} of ${bytes(stats.result_capacity_bytes)}`, "of it holds results"]);
+    tiles.push(["result-bytes", `${bytes(stats.result_bytes)} of ${bytes(stats.result_capacity_bytes)}`, "memory for results"]);
     tiles.push(["row-groups-reused", count(stats.masks_reused + stats.states_reused), "row groups reused a result"]);
     tiles.push(["answers-reused", count(stats.answers_reused), "whole answers reused"]);
   }

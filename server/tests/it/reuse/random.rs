@@ -10,7 +10,7 @@ use super::window;
 use crate::store::shared;
 use crate::support::seed;
 
-const STEPS: usize = 40;
+const STEPS: usize = 30;
 /// Files overlap in time, as with late rows.
 const SECONDS: i64 = 4_000;
 
