@@ -19,7 +19,7 @@ ROWS = 200_000
 
 @pytest.fixture(scope="module")
 def cache(files):
-    server = Server("--source", f"file://{files}/", env={})
+    server = Server("--source", f"file://{files}/", "--reuse", "off", env={})
     yield server
     server.stop()
 

@@ -17,8 +17,9 @@ four_writers lists_of_polars structs_that_change numbers_beside_text nested_int9
 
 
 @contextlib.contextmanager
-def site(store, size, s3, files):
-    with cluster(conftest, size, "--source", "s3://lake/", "--source", f"file://{files}/", env=s3.env) as nodes:
+def site(store, size, s3, files, reuse="off"):
+    """Reuse is off by default: a reused result reads no chunk, neither cold nor encoded."""
+    with cluster(conftest, size, "--source", "s3://lake/", "--source", f"file://{files}/", "--reuse", reuse, env=s3.env) as nodes:
         doors = Doors(nodes[0], conftest.BIN / "flightcache")
         doors.nodes = nodes
         doors.place = lambda name: upload(s3, f"lakes/{name}", files_of(name)) if store == "s3" else write(files / "lakes" / name, files_of(name))
@@ -40,7 +41,7 @@ def doors(request, s3, files):
 
 @pytest.fixture(scope="module")
 def three(s3, files):
-    with site("s3", 3, s3, files) as doors:
+    with site("s3", 3, s3, files, reuse="on") as doors:
         yield doors
 
 
