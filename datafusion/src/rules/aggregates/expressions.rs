@@ -90,7 +90,9 @@ pub(super) fn cannot_fail(expr: &Expr, schema: &Schema) -> bool {
     let is_total = if let Some(binary) = expr.downcast_ref::<BinaryExpr>() {
         expr.data_type(schema).is_ok_and(|result| is_total_operation(binary, &result))
     } else if let Some(cast) = expr.downcast_ref::<CastExpr>() {
-        cast.expr().data_type(schema).is_ok_and(|from| is_total_cast(&from, cast.cast_type()))
+        // Only columns have bounds to check.
+        let is_checkable = refined_times(expr, schema).into_iter().all(|time| time.is::<Column>());
+        is_checkable && cast.expr().data_type(schema).is_ok_and(|from| is_total_cast(&from, cast.cast_type()))
     } else if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
         let rounds_float = matches!(call.name(), "ceil" | "floor" | "round" | "trunc") && call.return_type().is_floating();
         let is_time = |argument: &Expr| matches!(argument.data_type(schema), Ok(DataType::Timestamp(..)));
