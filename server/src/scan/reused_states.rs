@@ -60,6 +60,11 @@ impl StatesPublisher {
         self.max_rows
     }
 
+    /// Whether [`Scanner::rows_to_aggregate`] selects rows without the scan's hints.
+    pub(super) fn ignores_hints(&self) -> bool {
+        matches!(self.step, Step::Publish(_))
+    }
+
     /// Publishes all states of the rows that [`Scanner::rows_to_aggregate`] selected, unless they are too large.
     pub(super) fn publish(self, states: &[RecordBatch]) {
         let rows = count_rows(states);
@@ -132,7 +137,7 @@ impl Scanner {
         publisher: &mut StatesPublisher,
     ) -> Result<Selection> {
         let unit = PlannedUnit::find(plan, object, group)?;
-        let applies_hints = !matches!(publisher.step, Step::Publish(_));
+        let applies_hints = !publisher.ignores_hints();
         let conjuncts = unit.conjuncts().filter(|conjunct| applies_hints || !conjunct.is_hint()).cloned().collect();
         let selection = self.rows_matching(unit, conjuncts, group).await?;
         if let Step::Trial { selected_rows, .. } = &mut publisher.step {

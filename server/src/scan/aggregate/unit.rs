@@ -11,7 +11,7 @@ use arrow::array::{ArrayRef, RecordBatch};
 use datafusion::common::DataFusionError;
 use flightcache_aggregate::{Aggregator, ChunkColumn, Column, Conversion, Cursor};
 use flightcache_piece::{Chunk, Selection, held_bytes};
-use flightcache_proto::{Error, Result};
+use flightcache_proto::{Error, ErrorKind, Result};
 use tokio::sync::Semaphore;
 
 use super::failed;
@@ -117,17 +117,33 @@ impl Run {
         let UnitReader { scanner, plan, .. } = &self.reader;
         let group = self.reader.open_recorded(unit, record).await?;
         let may_keep = self.reader.reuses_states() && self.excess_bypasses.load(Ordering::Relaxed) < MAX_EXCESS_BYPASSES;
-        let (selection, publisher) = if may_keep {
-            match scanner.reused_states(plan, unit.object, &group).await {
+        if may_keep {
+            let publisher = match scanner.reused_states(plan, unit.object, &group).await {
                 Reuse::Hit(states) => return Ok(Progress::Mergeable(states)),
-                Reuse::Compute(mut publisher) => {
-                    let selection = scanner.rows_to_aggregate(plan, unit.object, &group, &mut publisher).await?;
-                    (selection, Some(publisher).filter(StatesPublisher::is_wanted))
-                }
+                Reuse::Compute(publisher) => publisher,
+            };
+            let ignores_hints = publisher.ignores_hints() && plan.predicate.as_ref().is_some_and(|filter| filter.has_hints());
+            match self.select_and_compute(unit, group.clone(), Some(publisher)).await {
+                // An expression may fail only on rows that the hints remove. The statement succeeds without reuse, so it must with it.
+                Err(error) if ignores_hints && error.kind == ErrorKind::InvalidRequest => {}
+                progress => return progress,
             }
-        } else {
-            (scanner.selected_rows(plan, unit.object, &group).await?, None)
+        }
+        self.select_and_compute(unit, group, None).await
+    }
+
+    async fn select_and_compute(
+        self: &Arc<Self>,
+        unit: Unit,
+        group: RowGroupRef,
+        mut publisher: Option<StatesPublisher>,
+    ) -> Result<Progress> {
+        let UnitReader { scanner, plan, .. } = &self.reader;
+        let selection = match &mut publisher {
+            Some(publisher) => scanner.rows_to_aggregate(plan, unit.object, &group, publisher).await?,
+            None => scanner.selected_rows(plan, unit.object, &group).await?,
         };
+        let publisher = publisher.filter(StatesPublisher::is_wanted);
         if selection.is_empty() {
             if let Some(publisher) = publisher {
                 publisher.publish(&[]);

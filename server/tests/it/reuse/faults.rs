@@ -191,3 +191,19 @@ async fn cancelled_and_failed_statements_leave_nothing_and_block_nobody() {
     assert_eq!(pair.ask(sql).await.states(), (0, 1));
     pair.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_error_in_rows_that_a_join_removes_fails_no_later_run() {
+    let pair = Pair::start(2).await;
+    pair.store.put("open.parquet", parquet([("shop", Arc::new(Int64Array::from(vec![3, 4])))])).await;
+    // Shop 0 is not open.
+    for per_shop in [
+        "SELECT shop, sum(100 / shop) AS total FROM events GROUP BY shop",
+        "SELECT shop, count(*) AS total FROM events WHERE 100 % shop = 1 GROUP BY shop",
+    ] {
+        for _ in 0..3 {
+            pair.ask(&format!("SELECT total FROM 's3://lake/open.parquet' o JOIN ({per_shop}) a ON a.shop = o.shop")).await;
+        }
+    }
+    pair.stop().await;
+}
