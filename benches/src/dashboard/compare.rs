@@ -1,6 +1,6 @@
 //! Compares two results of a panel, row by row. Engines choose different types, so values are compared as numbers, times or text.
 
-use arrow::array::{ArrayRef, AsArray as _};
+use arrow::array::{ArrayRef, AsArray as _, RecordBatch};
 use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::{DataType, Float64Type, TimeUnit};
 use arrow::error::ArrowError;
@@ -9,8 +9,8 @@ use crate::query_result::QueryResult;
 
 /// The first difference, if there is any. Numbers may differ by the fraction `tolerance` of the larger one.
 pub(super) fn difference(found: &QueryResult, expected: &QueryResult, tolerance: f64) -> Result<Option<String>, ArrowError> {
-    let found = concat_batches(&found.schema, &found.batches)?;
-    let expected = concat_batches(&expected.schema, &expected.batches)?;
+    let found = rows(found)?;
+    let expected = rows(expected)?;
     let shapes = [&found, &expected].map(|rows| format!("{} rows of {} columns", rows.num_rows(), rows.num_columns()));
     if shapes[0] != shapes[1] {
         return Ok(Some(format!("{} instead of {}", shapes[0], shapes[1])));
@@ -29,6 +29,11 @@ pub(super) fn difference(found: &QueryResult, expected: &QueryResult, tolerance:
         }
     }
     Ok(None)
+}
+
+/// The batches' own types count: beside `count(DISTINCT)`, `DataFusion` returns a sum of decimals with more digits than it announces.
+fn rows(result: &QueryResult) -> Result<RecordBatch, ArrowError> {
+    concat_batches(result.batches.first().map_or(&result.schema, RecordBatch::schema_ref), &result.batches)
 }
 
 fn text(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
