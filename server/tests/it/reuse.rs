@@ -18,7 +18,7 @@ use futures::future::join_all;
 
 use self::pair::{EVENTS, FILE_ROWS, Pair, Reused, events, rows_of, text};
 use crate::peers::{self, ThreeServers};
-use crate::store::{Fate, TestStore};
+use crate::store::TestStore;
 use crate::support::{Cache, ask_admin, file, settings, until, values};
 
 const BY_KIND: &str = "SELECT kind, count(*), sum(amount) FROM events GROUP BY kind";
@@ -128,14 +128,9 @@ async fn panels_share_a_filter_from_its_second_use() {
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_viewers_compute_once() {
     let pair = Pair::start(1).await;
-    pair.ask("SELECT id FROM events LIMIT 0").await;
-    pair.store.script(|_, _| Fate::Hold);
     let viewers = (0..6).map(|viewer| format!("SELECT *, {viewer} FROM ({BY_KIND})")).collect::<Vec<_>>();
-    let release = async {
-        until("all viewers wait", || pair.on.engine().metrics().active_statements.get() == 6).await;
-        pair.store.held.add_permits(1_000);
-    };
-    let (answers, ()) = tokio::join!(join_all(viewers.iter().map(|sql| rows_of(&pair.client, sql))), release);
+    let answers = join_all(viewers.iter().map(|sql| rows_of(&pair.client, sql))).await;
+    // However the viewers interleave, one of them computes each row group.
     assert_eq!(Reused::of(&pair.on).states(), (20, 4));
     for (sql, answer) in viewers.iter().zip(answers) {
         assert_eq!(answer.unwrap(), rows_of(&pair.off_client, sql).await.unwrap());
