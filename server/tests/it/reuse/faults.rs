@@ -196,10 +196,13 @@ async fn cancelled_and_failed_statements_leave_nothing_and_block_nobody() {
 async fn an_error_in_rows_that_a_join_removes_fails_no_later_run() {
     let pair = Pair::start(2).await;
     pair.store.put("open.parquet", parquet([("shop", Arc::new(Int64Array::from(vec![3, 4])))])).await;
-    // Shop 0 is not open.
+    pair.store
+        .put("sales.parquet", parquet([("shop", Arc::new((0..2_000).map(|row| row * 7 % 100).collect::<Int64Array>()))]))
+        .await;
+    // Shop 0 is not open. The open ones are few enough for their keys to reach the scan.
     for per_shop in [
-        "SELECT shop, sum(100 / shop) AS total FROM events GROUP BY shop",
-        "SELECT shop, count(*) AS total FROM events WHERE 100 % shop = 1 GROUP BY shop",
+        "SELECT shop, sum(100 / shop) AS total FROM 's3://lake/sales.parquet' GROUP BY shop",
+        "SELECT shop, count(*) AS total FROM 's3://lake/sales.parquet' WHERE 100 % shop = 1 GROUP BY shop",
     ] {
         for _ in 0..3 {
             pair.ask(&format!("SELECT total FROM 's3://lake/open.parquet' o JOIN ({per_shop}) a ON a.shop = o.shop")).await;
