@@ -36,6 +36,8 @@ const COMPLETE_GROUPS: usize = 4 << 10;
 const MAX_COMPLETE_GROUPS: usize = 128 << 10;
 /// Once so many more row groups had too many states to keep than had few enough, the others are not tried.
 const MAX_EXCESS_BYPASSES: isize = 3;
+/// A row group with so many times the states that may be kept counts as all of those: each further try would fill a large table for nothing.
+const HOPELESS_STATES: usize = 2;
 
 static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
 
@@ -116,8 +118,7 @@ impl Run {
     pub(super) async fn aggregate(self: Arc<Self>, unit: Unit, record: Option<Arc<RowGroupRecord>>) -> Result<Progress> {
         let UnitReader { scanner, plan, .. } = &self.reader;
         let group = self.reader.open_recorded(unit, record).await?;
-        let may_keep = self.reader.reuses_states() && self.excess_bypasses.load(Ordering::Relaxed) < MAX_EXCESS_BYPASSES;
-        if may_keep {
+        if self.reader.reuses_states() && self.states_may_fit() {
             let publisher = match scanner.reused_states(plan, unit.object, &group).await {
                 Reuse::Hit(states) => return Ok(Progress::Mergeable(states)),
                 Reuse::Compute(publisher) => publisher,
@@ -130,6 +131,10 @@ impl Run {
             }
         }
         self.select_and_compute(unit, group, None).await
+    }
+
+    fn states_may_fit(&self) -> bool {
+        self.excess_bypasses.load(Ordering::Relaxed) < MAX_EXCESS_BYPASSES
     }
 
     async fn select_and_compute(
@@ -205,6 +210,8 @@ impl Run {
         publisher: Option<StatesPublisher>,
     ) -> Result<Progress> {
         let _computing = self.computing.acquire().await.map_err(|_| Error::internal("the aggregate is shut down"))?;
+        // Tasks start ahead, before the first row groups have shown how many states there are.
+        let publisher = publisher.filter(|_| self.states_may_fit());
         let is_wanted = publisher.is_some();
         let new = || Table {
             aggregator: Aggregator::new(Arc::clone(&self.aggregate.plan)),
@@ -223,7 +230,8 @@ impl Run {
                 publisher.publish(&states);
                 return Ok(Progress::Mergeable(states));
             }
-            self.excess_bypasses.fetch_add(1, Ordering::Relaxed);
+            let is_hopeless = table.aggregator.groups() > publisher.max_rows() * HOPELESS_STATES;
+            self.excess_bypasses.fetch_add(if is_hopeless { MAX_EXCESS_BYPASSES } else { 1 }, Ordering::Relaxed);
             publisher.bypass();
         }
         if rows_left == 0 && !table.has_to_emit(COMPLETE_GROUPS) {
