@@ -1,0 +1,181 @@
+//! `mode` and `quantile_disc`, which count each distinct value. A state is the list of the values and the list of their counts.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _, Int64Array};
+use arrow::compute::{SortOptions, sort_to_indices};
+use arrow::datatypes::{DataType, Field, FieldRef, Int64Type};
+use datafusion::common::utils::SingleRowListArrayBuilder;
+use datafusion::common::{Result, ScalarValue, internal_err, plan_datafusion_err, plan_err};
+use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion::logical_expr::utils::format_state_name;
+use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl};
+use datafusion::physical_expr::expressions::Literal;
+
+use super::{Description, described};
+
+/// `0.07 * 100` is a little more than 7 in floating point, and means the 7th row.
+const RANK_TOLERANCE: f64 = 1e-15;
+
+pub(super) fn all() -> Vec<AggregateUDF> {
+    let mode = Description::new(&["mode"], "value", "The most frequent value; of several, the least.");
+    let quantile = Description::new(
+        &["quantile_disc", "percentile_disc", "quantile"],
+        "value, fraction",
+        "The least value that so many of the values do not exceed.",
+    );
+    vec![
+        ByFrequency { description: mode, is_quantile: false }.into(),
+        ByFrequency { description: quantile, is_quantile: true }.into(),
+    ]
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct ByFrequency {
+    description: Description,
+    is_quantile: bool,
+}
+
+impl AggregateUDFImpl for ByFrequency {
+    described!();
+
+    fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
+        let mut types = self.description.plain_types(types, 1 + usize::from(self.is_quantile))?;
+        match types.get_mut(1) {
+            Some(fraction) if fraction.is_numeric() || fraction.is_null() => *fraction = DataType::Float64,
+            Some(_) => return plan_err!("it takes one fraction, such as 0.5"),
+            None => {}
+        }
+        Ok(types)
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        Ok(types[0].clone())
+    }
+
+    fn supports_within_group_clause(&self) -> bool {
+        true
+    }
+
+    fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
+        let list = |name, items| Arc::new(Field::new(format_state_name(args.name, name), DataType::new_list(items, true), true));
+        Ok(vec![list("values", args.return_type().clone()), list("counts", DataType::Int64)])
+    }
+
+    fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        let fraction = args.exprs.get(1).map(|fraction| match fraction.downcast_ref::<Literal>().map(Literal::value) {
+            Some(ScalarValue::Float64(Some(fraction @ 0.0..=1.0))) => Ok(*fraction),
+            _ => Err(plan_datafusion_err!("the fraction of {} must be a constant from 0 to 1", self.name())),
+        });
+        Ok(Box::new(Frequencies {
+            counts: HashMap::new(),
+            heap_bytes: 0,
+            null: args.return_type().try_into()?,
+            fraction: fraction.transpose()?,
+            is_descending: args.order_bys.first().is_some_and(|order| order.options.descending),
+            is_distinct: args.is_distinct,
+        }))
+    }
+}
+
+#[derive(Debug)]
+struct Frequencies {
+    counts: HashMap<ScalarValue, i64>,
+    /// What the keys of `counts` hold outside the table.
+    heap_bytes: usize,
+    null: ScalarValue,
+    /// `None` for the mode.
+    fraction: Option<f64>,
+    is_descending: bool,
+    is_distinct: bool,
+}
+
+impl Frequencies {
+    /// Adds each value that is not NULL as often as `times` says for its row. A negative number removes it.
+    fn add(&mut self, values: &ArrayRef, times: impl Fn(usize) -> i64) -> Result<()> {
+        for row in 0..values.len() {
+            let value = ScalarValue::try_from_array(values, row)?;
+            if value.is_null() {
+                continue;
+            }
+            // A nested value would keep its whole batch alive.
+            match self.counts.entry(value.compacted()) {
+                Entry::Vacant(entry) => {
+                    self.heap_bytes += entry.key().size() - size_of::<ScalarValue>();
+                    entry.insert(times(row));
+                }
+                Entry::Occupied(mut entry) => {
+                    *entry.get_mut() += times(row);
+                    if *entry.get() == 0 {
+                        self.heap_bytes -= entry.remove_entry().0.size() - size_of::<ScalarValue>();
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn arrays(&self) -> Result<(ArrayRef, Int64Array)> {
+        let values = if self.counts.is_empty() {
+            self.null.to_array_of_size(0)?
+        } else {
+            ScalarValue::iter_to_array(self.counts.keys().cloned())?
+        };
+        Ok((values, self.counts.values().map(|count| if self.is_distinct { 1 } else { *count }).collect()))
+    }
+}
+
+impl Accumulator for Frequencies {
+    fn update_batch(&mut self, columns: &[ArrayRef]) -> Result<()> {
+        self.add(&columns[0], |_| 1)
+    }
+
+    fn retract_batch(&mut self, columns: &[ArrayRef]) -> Result<()> {
+        self.add(&columns[0], |_| -1)
+    }
+
+    fn supports_retract_batch(&self) -> bool {
+        true
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        let [values, counts] = states else { return internal_err!("a state of frequencies has two lists") };
+        for state in values.as_list::<i32>().iter().zip(counts.as_list::<i32>().iter()) {
+            if let (Some(values), Some(counts)) = state {
+                let counts = counts.as_primitive::<Int64Type>();
+                self.add(&values, |row| counts.value(row))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        let (values, counts) = self.arrays()?;
+        Ok([values, Arc::new(counts)].map(|items| SingleRowListArrayBuilder::new(items).build_list_scalar()).into())
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        let (values, counts) = self.arrays()?;
+        let order = sort_to_indices(&values, Some(SortOptions { descending: self.is_descending, nulls_first: false }), None)?;
+        let mut rows = order.values().iter().map(|row| *row as usize);
+        let chosen = if let Some(fraction) = self.fraction {
+            let mut rank = (counts.values().iter().sum::<i64>() as f64 * fraction * (1.0 - RANK_TOLERANCE)).ceil() as i64;
+            rows.find(|row| {
+                rank -= counts.value(*row);
+                rank <= 0
+            })
+        } else {
+            rows.min_by_key(|row| Reverse(counts.value(*row)))
+        };
+        chosen.map_or_else(|| Ok(self.null.clone()), |row| ScalarValue::try_from_array(&values, row))
+    }
+
+    fn size(&self) -> usize {
+        // The table has a control byte for each slot, and an eighth of its slots stay empty.
+        let slots = self.counts.capacity().div_ceil(7) * 8;
+        size_of::<Self>() + slots * (size_of::<(ScalarValue, i64)>() + 1) + self.heap_bytes
+    }
+}

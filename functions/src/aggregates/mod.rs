@@ -1,0 +1,74 @@
+//! Aggregates that `DataFusion` lacks, and other names for those that it has.
+
+mod arg_extreme;
+mod frequencies;
+mod shorthands;
+
+use std::sync::Arc;
+
+use arrow::datatypes::DataType;
+use datafusion::common::{Result, plan_err};
+use datafusion::execution::{FunctionRegistry as _, SessionState};
+use datafusion::logical_expr::aggregate_doc_sections::DOC_SECTION_GENERAL;
+use datafusion::logical_expr::{AggregateUDF, Documentation, Signature, Volatility};
+
+use crate::forms::plain;
+use crate::function::documentation;
+
+pub(crate) fn register(state: &mut SessionState) -> Result<()> {
+    let all: [Vec<AggregateUDF>; 3] = [arg_extreme::all(), frequencies::all(), shorthands::all()];
+    for aggregate in all.into_iter().flatten() {
+        state.register_udaf(Arc::new(aggregate))?;
+    }
+    state.register_expr_planner(Arc::new(shorthands::Expansion))
+}
+
+/// What each aggregate says of itself.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Description {
+    name: &'static str,
+    aliases: Vec<String>,
+    signature: Signature,
+    documentation: Documentation,
+}
+
+impl Description {
+    fn new(names: &[&'static str], parameters: &str, description: &str) -> Self {
+        Self {
+            name: names[0],
+            aliases: names[1..].iter().map(ToString::to_string).collect(),
+            signature: Signature::user_defined(Volatility::Immutable),
+            documentation: documentation(DOC_SECTION_GENERAL, names[0], parameters, description),
+        }
+    }
+
+    /// The types of so many arguments, without dictionaries.
+    fn plain_types(&self, types: &[DataType], count: usize) -> Result<Vec<DataType>> {
+        if types.len() != count {
+            return plan_err!("it is called as {}", self.documentation.syntax_example);
+        }
+        Ok(types.iter().map(plain).cloned().collect())
+    }
+}
+
+/// The methods of `AggregateUDFImpl` that a field `description` answers.
+macro_rules! described {
+    () => {
+        fn name(&self) -> &str {
+            self.description.name
+        }
+
+        fn aliases(&self) -> &[String] {
+            &self.description.aliases
+        }
+
+        fn signature(&self) -> &datafusion::logical_expr::Signature {
+            &self.description.signature
+        }
+
+        fn documentation(&self) -> Option<&datafusion::logical_expr::Documentation> {
+            Some(&self.description.documentation)
+        }
+    };
+}
+use described;

@@ -1,0 +1,127 @@
+//! Aggregates that stand for others, such as `count_if` and `list`. They are replaced while a statement is planned, so that scans compute
+//! them as they do the others.
+
+use std::sync::Arc;
+
+use arrow::datatypes::DataType;
+use datafusion::common::{Result, internal_err, plan_err};
+use datafusion::functions_aggregate as built_in;
+use datafusion::logical_expr::expr::{AggregateFunction, WindowFunction, WindowFunctionParams};
+use datafusion::logical_expr::function::AccumulatorArgs;
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawAggregateExpr, RawWindowExpr};
+use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Expr, WindowFunctionDefinition, lit, when};
+
+use super::{Description, described};
+
+type Target = fn() -> Arc<AggregateUDF>;
+
+/// Names, parameters, and the aggregate that is called with the same arguments.
+const SYNONYMS: [(&[&str], &str, Target); 8] = [
+    (&["list"], "value", built_in::array_agg::array_agg_udaf),
+    (&["first", "arbitrary"], "value", built_in::first_last::first_value_udaf),
+    (&["last"], "value", built_in::first_last::last_value_udaf),
+    (&["group_concat", "listagg"], "text[, separator]", built_in::string_agg::string_agg_udaf),
+    (&["variance"], "number", built_in::variance::var_samp_udaf),
+    (&["every"], "condition", built_in::bool_and_or::bool_and_udaf),
+    (&["approx_count_distinct"], "value", built_in::approx_distinct::approx_distinct_udaf),
+    (
+        &["approx_quantile", "approx_percentile"],
+        "number, fraction",
+        built_in::approx_percentile_cont::approx_percentile_cont_udaf,
+    ),
+];
+
+pub(super) fn all() -> Vec<AggregateUDF> {
+    let synonyms = SYNONYMS.iter().map(|(names, parameters, target)| Shorthand {
+        description: Description::new(names, parameters, &format!("Another name for {}.", target().name())),
+        target: Some(target()),
+    });
+    let count_if = Description::new(
+        &["count_if", "countif"],
+        "condition",
+        "The rows in which a condition is true; NULL if it has no value.",
+    );
+    synonyms.chain([Shorthand { description: count_if, target: None }]).map(AggregateUDF::from).collect()
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Shorthand {
+    description: Description,
+    /// `None` for `count_if`.
+    target: Option<Arc<AggregateUDF>>,
+}
+
+impl AggregateUDFImpl for Shorthand {
+    described!();
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        internal_err!("{} was not replaced", self.name())
+    }
+
+    fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        internal_err!("{} was not replaced", self.name())
+    }
+
+    fn supports_null_handling_clause(&self) -> bool {
+        self.target.as_ref().is_some_and(|target| target.supports_null_handling_clause())
+    }
+}
+
+/// Replaces calls of shorthands, and gives `string_agg` its default separator.
+#[derive(Debug)]
+pub(super) struct Expansion;
+
+/// The expression for a call, where `call` makes a call of another aggregate with the same clauses. `None` if the call stays.
+fn expanded(
+    function: &Arc<AggregateUDF>,
+    args: &[Expr],
+    call: impl Fn(Arc<AggregateUDF>, Vec<Expr>) -> Expr,
+) -> Result<Option<Expr>> {
+    let shorthand = function.inner().downcast_ref::<Shorthand>();
+    let target = shorthand.map_or(Some(function), |shorthand| shorthand.target.as_ref());
+    let expr = match (target, args) {
+        (Some(target), [text]) if target.name() == "string_agg" => call(Arc::clone(target), vec![text.clone(), lit(",")]),
+        (Some(_), _) if shorthand.is_none() => return Ok(None),
+        (Some(target), _) => call(Arc::clone(target), args.to_vec()),
+        (None, [condition]) => {
+            let count = |value| call(built_in::count::count_udaf(), vec![value]);
+            when(count(condition.clone()).gt(lit(0_i64)), count(when(condition.clone(), lit(1_i64)).end()?)).end()?
+        }
+        (None, _) => return plan_err!("count_if takes one condition"),
+    };
+    Ok(Some(expr.alias(call(Arc::clone(function), args.to_vec()).schema_name().to_string())))
+}
+
+impl ExprPlanner for Expansion {
+    fn plan_aggregate(&self, raw: RawAggregateExpr) -> Result<PlannerResult<RawAggregateExpr>> {
+        let call = |function, args| {
+            let call = AggregateFunction::new_udf(
+                function,
+                args,
+                raw.distinct,
+                raw.filter.clone(),
+                raw.order_by.clone(),
+                raw.null_treatment,
+            );
+            Expr::AggregateFunction(call)
+        };
+        Ok(expanded(&raw.func, &raw.args, call)?.map_or(PlannerResult::Original(raw), PlannerResult::Planned))
+    }
+
+    fn plan_window(&self, raw: RawWindowExpr) -> Result<PlannerResult<RawWindowExpr>> {
+        let WindowFunctionDefinition::AggregateUDF(function) = &raw.func_def else { return Ok(PlannerResult::Original(raw)) };
+        let call = |function, args| {
+            let params = WindowFunctionParams {
+                args,
+                partition_by: raw.partition_by.clone(),
+                order_by: raw.order_by.clone(),
+                window_frame: raw.window_frame.clone(),
+                filter: raw.filter.clone(),
+                null_treatment: raw.null_treatment,
+                distinct: raw.distinct,
+            };
+            Expr::from(WindowFunction { fun: WindowFunctionDefinition::AggregateUDF(function), params })
+        };
+        Ok(expanded(function, &raw.args, call)?.map_or(PlannerResult::Original(raw), PlannerResult::Planned))
+    }
+}

@@ -1,0 +1,143 @@
+//! The arguments of a kernel, read row by row. A constant is held once, however many rows there are.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray as _, Int64Array, StringBuilder, StringViewArray};
+use arrow::compute::{CastOptions, cast_with_options};
+use arrow::datatypes::{DataType, Field, Int64Type};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::{Result, ScalarValue, exec_err};
+use datafusion::logical_expr::{ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF};
+
+pub(crate) struct Arguments {
+    pub(crate) name: &'static str,
+    pub(crate) rows: usize,
+    /// Each has `rows` values, or one.
+    arrays: Vec<ArrayRef>,
+    options: Arc<ConfigOptions>,
+}
+
+impl Arguments {
+    pub(crate) fn new(name: &'static str, call: ScalarFunctionArgs, rows: usize) -> Result<Self> {
+        let array = |arg: ColumnarValue| match arg {
+            ColumnarValue::Array(array) => Ok(array),
+            ColumnarValue::Scalar(constant) => constant.to_array(),
+        };
+        Ok(Self { name, rows, arrays: call.args.into_iter().map(array).collect::<Result<_>>()?, options: call.config_options })
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.arrays.len()
+    }
+
+    pub(crate) fn array(&self, at: usize) -> &ArrayRef {
+        &self.arrays[at]
+    }
+
+    pub(crate) fn texts(&self, at: usize) -> Result<Texts> {
+        Texts::new(&self.arrays[at])
+    }
+
+    pub(crate) fn integers(&self, at: usize) -> Result<Integers> {
+        Integers::new(&self.arrays[at])
+    }
+
+    /// An array of one value for each row.
+    pub(crate) fn map<T, A>(&self, of_row: impl FnMut(usize) -> Result<Option<T>>) -> Result<ArrayRef>
+    where
+        A: Array + FromIterator<Option<T>> + 'static,
+    {
+        Ok(Arc::new((0..self.rows).map(of_row).collect::<Result<A>>()?))
+    }
+
+    /// An array of the text that `write` appends to an empty string for each row. It returns `false` for NULL.
+    pub(crate) fn write(&self, mut write: impl FnMut(usize, &mut String) -> Result<bool>) -> Result<ArrayRef> {
+        let mut texts = StringBuilder::with_capacity(self.rows, 0);
+        let mut text = String::new();
+        for row in 0..self.rows {
+            text.clear();
+            if write(row, &mut text)? {
+                self.append(&mut texts, &text)?;
+            } else {
+                texts.append_null();
+            }
+        }
+        Ok(Arc::new(texts.finish()))
+    }
+
+    /// Appends a value. The builder itself would panic when its offsets overflow.
+    pub(crate) fn append(&self, texts: &mut StringBuilder, text: &str) -> Result<()> {
+        if i32::try_from(texts.values_slice().len() + text.len()).is_err() {
+            return exec_err!("{} would return more than 2 GiB for one batch", self.name);
+        }
+        texts.append_value(text);
+        Ok(())
+    }
+
+    /// The values of a library's function for an array and constants.
+    pub(crate) fn invoke(&self, function: &ScalarUDF, array: ArrayRef, constants: Vec<ScalarValue>) -> Result<ArrayRef> {
+        let number_rows = array.len();
+        let scalar_arguments: Vec<_> = std::iter::once(None).chain(constants.iter().map(Some)).collect();
+        let types = std::iter::once(array.data_type().clone()).chain(constants.iter().map(ScalarValue::data_type));
+        let arg_fields: Vec<_> = types.map(|data_type| Arc::new(Field::new("", data_type, true))).collect();
+        let return_field =
+            function.return_field_from_args(ReturnFieldArgs { arg_fields: &arg_fields, scalar_arguments: &scalar_arguments })?;
+        let args = std::iter::once(ColumnarValue::Array(array)).chain(constants.into_iter().map(ColumnarValue::Scalar)).collect();
+        let config_options = Arc::clone(&self.options);
+        function
+            .invoke_with_args(ScalarFunctionArgs { args, arg_fields, number_rows, return_field, config_options })?
+            .into_array(number_rows)
+    }
+}
+
+/// A cast that fails for a value that does not fit.
+pub(crate) fn cast(array: &dyn Array, to: &DataType) -> Result<ArrayRef> {
+    Ok(cast_with_options(array, to, &CastOptions { safe: false, ..CastOptions::default() })?)
+}
+
+/// Where an argument holds a row's value. `None` for NULL.
+pub(crate) fn position(array: &impl Array, row: usize) -> Option<usize> {
+    let at = if array.len() == 1 { 0 } else { row };
+    array.is_valid(at).then_some(at)
+}
+
+pub(crate) struct Texts(StringViewArray);
+
+impl Texts {
+    pub(crate) fn new(array: &dyn Array) -> Result<Self> {
+        Ok(Self(cast(array, &DataType::Utf8View)?.as_string_view().clone()))
+    }
+
+    pub(crate) fn get(&self, row: usize) -> Option<&str> {
+        position(&self.0, row).map(|at| self.0.value(at))
+    }
+}
+
+pub(crate) struct Integers(Int64Array);
+
+impl Integers {
+    pub(crate) fn new(array: &dyn Array) -> Result<Self> {
+        Ok(Self(cast(array, &DataType::Int64)?.as_primitive::<Int64Type>().clone()))
+    }
+
+    pub(crate) fn get(&self, row: usize) -> Option<i64> {
+        position(&self.0, row).map(|at| self.0.value(at))
+    }
+}
+
+/// What was compiled from the last pattern or format. Most are constants, so they are compiled once for a batch.
+pub(crate) struct LastCompiled<K, T>(Option<(K, T)>);
+
+impl<K: PartialEq + Copy, T> LastCompiled<K, T> {
+    pub(crate) fn new() -> Self {
+        Self(None)
+    }
+
+    pub(crate) fn get(&mut self, source: K, compile: impl FnOnce(K) -> Result<T>) -> Result<&T> {
+        let entry = match self.0.take() {
+            Some(entry) if entry.0 == source => entry,
+            _ => (source, compile(source)?),
+        };
+        Ok(&self.0.insert(entry).1)
+    }
+}

@@ -1,0 +1,146 @@
+//! Operators that `DataFusion` lacks, and calls for which it silently returns what neither `DuckDB` nor `PostgreSQL` does.
+//!
+//! Its functions stay registered, as scans know them by identity. Only the calls that would go wrong are rewritten.
+
+use arrow::datatypes::DataType;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
+use datafusion::functions::expr_fn::date_part;
+use datafusion::functions_nested::expr_fn::array_length;
+use datafusion::logical_expr::expr::{Like, ScalarFunction};
+use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, binary_expr, cast, lit};
+use datafusion::sql::sqlparser::ast::BinaryOperator;
+
+use crate::format::functions::PARSE_TIME;
+use crate::forms::TIMESTAMP;
+use crate::json;
+use crate::time::{arithmetic, parts};
+
+/// The functions that take patterns after their text.
+const READS_TIMES: [&str; 8] = [
+    "to_date",
+    "to_time",
+    "to_timestamp",
+    "to_timestamp_micros",
+    "to_timestamp_millis",
+    "to_timestamp_nanos",
+    "to_timestamp_seconds",
+    "to_unixtime",
+];
+
+/// Plans JSON's arrows, and keeps the hours of an interval that is added to a date.
+#[derive(Debug)]
+pub(crate) struct Operators;
+
+impl ExprPlanner for Operators {
+    fn plan_binary_op(&self, mut expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+        let has_time = |operand: &Expr| matches!(operand, Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _) if interval.nanoseconds != 0);
+        let as_timestamp = |operand: &mut Expr| {
+            if matches!(operand.get_type(schema), Ok(DataType::Date32)) {
+                *operand = cast(std::mem::take(operand), TIMESTAMP);
+            }
+        };
+        match expr.op {
+            BinaryOperator::Arrow => return Ok(PlannerResult::Planned(json::EXTRACT.call(vec![expr.left, expr.right]))),
+            BinaryOperator::LongArrow => {
+                return Ok(PlannerResult::Planned(json::EXTRACT_STRING.call(vec![expr.left, expr.right])));
+            }
+            BinaryOperator::Plus | BinaryOperator::Minus if has_time(&expr.right) => as_timestamp(&mut expr.left),
+            BinaryOperator::Plus if has_time(&expr.left) => as_timestamp(&mut expr.right),
+            _ => {}
+        }
+        Ok(PlannerResult::Original(expr))
+    }
+}
+
+/// Runs before types are coerced, with parameters bound.
+#[derive(Debug)]
+pub(crate) struct Corrections;
+
+impl FunctionRewrite for Corrections {
+    fn name(&self) -> &'static str {
+        "flightcache_corrections"
+    }
+
+    fn rewrite(&self, expr: Expr, schema: &DFSchema, _: &ConfigOptions) -> Result<Transformed<Expr>> {
+        let corrected = match &expr {
+            Expr::SimilarTo(like) => Some(full_match(like)),
+            Expr::ScalarFunction(call) if call.name() == "reverse" && call.args.iter().any(|arg| is_list(arg, schema)) => {
+                return plan_err!("reverse takes text: use list_reverse for a list");
+            }
+            Expr::ScalarFunction(call) => corrected(call, schema),
+            _ => None,
+        };
+        Ok(corrected.map_or(Transformed::no(expr), Transformed::yes))
+    }
+}
+
+/// `SIMILAR TO` is about the whole text.
+fn full_match(like: &Like) -> Expr {
+    let concat = |left, right| binary_expr(left, Operator::StringConcat, right);
+    let pattern = concat(concat(lit("^(?:"), (*like.pattern).clone()), lit(")$"));
+    binary_expr((*like.expr).clone(), if like.negated { Operator::RegexNotMatch } else { Operator::RegexMatch }, pattern)
+}
+
+fn constant_text(expr: &Expr) -> Option<&str> {
+    expr.as_literal()?.try_as_str()?
+}
+
+fn is_list(expr: &Expr, schema: &DFSchema) -> bool {
+    matches!(expr.get_type(schema), Ok(DataType::List(_) | DataType::LargeList(_) | DataType::FixedSizeList(..)))
+}
+
+fn corrected(call: &ScalarFunction, schema: &DFSchema) -> Option<Expr> {
+    match (call.name(), &call.args[..]) {
+        // It would count the characters of the list's printed form.
+        ("character_length", [list]) if is_list(list, schema) => Some(cast(array_length(list.clone()), DataType::Int32)),
+        // NULLs come last, as in ORDER BY.
+        ("array_sort", [list]) => Some(call.func.call(vec![list.clone(), lit("ASC"), lit("NULLS LAST")])),
+        ("array_sort", [list, order]) => Some(call.func.call(vec![list.clone(), order.clone(), lit("NULLS LAST")])),
+        ("date_part", [name, time]) => part(constant_text(name)?, time, schema),
+        (name, [text, pattern]) if READS_TIMES.contains(&name) => {
+            Some(call.func.call(reading_arguments(text, constant_text(pattern)?)?))
+        }
+        _ => None,
+    }
+}
+
+fn part(name: &str, time: &Expr, schema: &DFSchema) -> Option<Expr> {
+    const BUILT_IN: [&str; 12] = [
+        "year",
+        "isoyear",
+        "quarter",
+        "month",
+        "week",
+        "day",
+        "isodow",
+        "hour",
+        "minute",
+        "second",
+        "millisecond",
+        "microsecond",
+    ];
+    let folded = name.to_lowercase();
+    let function = parts::NUMBERS.iter().find(|function| function.names.contains(&folded.as_str()));
+    if let Some(function) = function.filter(|_| !BUILT_IN.contains(&folded.as_str())) {
+        return Some(cast(function.call(vec![time.clone()]), DataType::Int32));
+    }
+    // Of a duration it would return the total in each unit, which is right for these.
+    let is_total = matches!(folded.as_str(), "epoch" | "week" | "weeks" | "day" | "days");
+    (!is_total && matches!(time.get_type(schema), Ok(DataType::Duration(_))))
+        .then(|| date_part(lit(name), arithmetic::justified(time.clone())))
+}
+
+/// Other arguments for a function that reads a time, if `DataFusion` would refuse or misread the pattern.
+fn reading_arguments(text: &Expr, pattern: &str) -> Option<Vec<Expr>> {
+    let has = |codes: &[&str]| codes.iter().any(|code| pattern.contains(code));
+    // It drops an hour that has no minute.
+    if !has(&["%"]) || (has(&["%H", "%I"]) && !has(&["%M", "%-M", "%_M"])) {
+        return Some(vec![PARSE_TIME.call(vec![text.clone(), lit(pattern)])]);
+    }
+    // Its `%f` counts nanoseconds, so `.5` would be five of them.
+    has(&[".%f"]).then(|| vec![text.clone(), lit(pattern.replace(".%f", "%.f"))])
+}

@@ -1,0 +1,189 @@
+//! Reads a time as a pattern says.
+
+use arrow::array::timezone::Tz;
+use chrono::{NaiveDate, NaiveDateTime, TimeDelta, TimeZone as _, Weekday};
+use datafusion::common::{Result, not_impl_err};
+
+use super::{Item, Length, Name, Number, Pattern, Style};
+
+/// What a text has said so far.
+#[derive(Default)]
+struct Fields {
+    year: Option<u32>,
+    month: Option<u32>,
+    day: Option<u32>,
+    day_of_year: Option<u32>,
+    iso_year: Option<u32>,
+    iso_week: Option<u32>,
+    iso_weekday: Option<u32>,
+    hour: u32,
+    is_of_12_hours: bool,
+    is_afternoon: Option<bool>,
+    minute: u32,
+    second: u32,
+    nanosecond: u32,
+    is_west: bool,
+    offset_minutes: u32,
+    zone: Option<Tz>,
+}
+
+impl Pattern {
+    /// Refuses a pattern with a field that cannot be read.
+    pub(super) fn for_reading(self) -> Result<Self> {
+        let is_unknown = |number: &Number| Fields::default().set(*number, 1, self.style).is_none();
+        match self.items.iter().find(|item| matches!(item, Item::Number(number, _) if is_unknown(number))) {
+            Some(_) => {
+                not_impl_err!("reading centuries, quarters, Julian days, short ISO years, or weeks other than ISO's from text")
+            }
+            None => Ok(self),
+        }
+    }
+
+    /// The time that a text says, in UTC if it has a zone. `None` if it does not fit the pattern, or the calendar.
+    pub(super) fn read(&self, text: &str) -> Option<NaiveDateTime> {
+        let is_lenient = self.style == Style::PostgreSql;
+        let mut fields = Fields::default();
+        let mut rest = text.trim();
+        for (at, item) in self.items.iter().enumerate() {
+            // PostgreSQL leaves the fields that a text lacks at its end.
+            if is_lenient && rest.is_empty() {
+                break;
+            }
+            if is_lenient && !matches!(item, Item::Literal(_)) {
+                rest = rest.trim_start();
+            }
+            rest = match *item {
+                Item::Literal(letter) if is_lenient && !letter.is_alphanumeric() => {
+                    let is_before_sign = matches!(self.items.get(at + 1), Some(Item::Offset | Item::OffsetHours));
+                    let is_separator = |found: char| !(found.is_alphanumeric() || is_before_sign && matches!(found, '+' | '-'));
+                    rest.trim_start().strip_prefix(is_separator).unwrap_or(rest)
+                }
+                Item::Literal(letter) if letter.is_whitespace() => rest.strip_prefix(char::is_whitespace)?.trim_start(),
+                Item::Literal(letter) => rest.strip_prefix(letter)?,
+                Item::Number(number, _) => {
+                    let (digits, rest) = digits(rest, most_digits(number))?;
+                    fields.set(number, digits.parse().ok()?, self.style)?;
+                    rest
+                }
+                Item::Fraction(most) => {
+                    let (digits, rest) = digits(rest, most as usize)?;
+                    fields.nanosecond = digits.parse::<u32>().ok()? * 10_u32.pow(9 - digits.len() as u32);
+                    rest
+                }
+                Item::Ordinal(_) => rest.get(2..)?,
+                Item::Name { of, length, .. } => fields.read_name(of, length, rest)?,
+                Item::Offset | Item::OffsetHours => fields.read_offset(rest, *item == Item::Offset)?,
+                Item::Zone(_) => {
+                    let (zone, rest) = rest.split_at(rest.find(char::is_whitespace).unwrap_or(rest.len()));
+                    fields.zone = Some(zone.parse().ok()?);
+                    rest
+                }
+            };
+        }
+        rest.is_empty().then(|| fields.time(self.style))?
+    }
+}
+
+fn most_digits(number: Number) -> usize {
+    match number {
+        Number::Year | Number::IsoYear => 4,
+        Number::DayOfYear => 3,
+        Number::Weekday(_) | Number::IsoWeekday => 1,
+        _ => 2,
+    }
+}
+
+/// The digits that a text begins with, and the rest.
+fn digits(text: &str, most: usize) -> Option<(&str, &str)> {
+    let count = text.bytes().take(most).take_while(u8::is_ascii_digit).count();
+    (count > 0).then(|| text.split_at(count))
+}
+
+impl Fields {
+    /// `None` for a field that cannot be read.
+    fn set(&mut self, number: Number, value: u32, style: Style) -> Option<()> {
+        match number {
+            Number::Year => self.year = Some(value),
+            Number::YearEnd(2) => {
+                let first_of_1900s = if style == Style::DuckDb { 69 } else { 70 };
+                self.year = Some(value + if value < first_of_1900s { 2_000 } else { 1_900 });
+            }
+            Number::Month => self.month = Some(value),
+            Number::Day => self.day = Some(value),
+            Number::DayOfYear => self.day_of_year = Some(value),
+            Number::IsoYear => self.iso_year = Some(value),
+            Number::IsoWeek => self.iso_week = Some(value),
+            Number::IsoWeekday => self.iso_weekday = Some(value),
+            Number::Weekday(sunday) => self.iso_weekday = Some((value + 13 - sunday) % 7 + 1),
+            Number::Hour | Number::Hour12 => {
+                self.hour = value;
+                self.is_of_12_hours = number == Number::Hour12;
+            }
+            Number::Minute => self.minute = value,
+            Number::Second => self.second = value,
+            Number::OffsetMinutes => self.offset_minutes += value,
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn read_name<'a>(&mut self, of: Name, length: Length, text: &'a str) -> Option<&'a str> {
+        let (index, rest) = (0_u32..).zip(of.all()).find_map(|(index, name)| {
+            let name = if length == Length::Short { &name[..3] } else { name };
+            let (start, rest) = text.split_at_checked(name.len())?;
+            start.eq_ignore_ascii_case(name).then_some((index, rest))
+        })?;
+        match of {
+            Name::Month => self.month = Some(index + 1),
+            Name::Day => self.iso_weekday = Some((index + 6) % 7 + 1),
+            Name::Meridiem | Name::DottedMeridiem => self.is_afternoon = Some(index == 1),
+        }
+        Some(rest)
+    }
+
+    fn read_offset<'a>(&mut self, text: &'a str, may_have_minutes: bool) -> Option<&'a str> {
+        if let Some(rest) = text.strip_prefix('Z') {
+            return Some(rest);
+        }
+        self.is_west = text.starts_with('-');
+        let (hours, mut rest) = digits(text.strip_prefix(['+', '-'])?, 2)?;
+        self.offset_minutes = hours.parse::<u32>().ok()? * 60;
+        if let Some((minutes, after)) = digits(rest.strip_prefix(':').unwrap_or(rest), 2).filter(|_| may_have_minutes) {
+            self.offset_minutes += minutes.parse::<u32>().ok()?;
+            rest = after;
+        }
+        Some(rest)
+    }
+
+    fn date(&self, style: Style) -> Option<NaiveDate> {
+        let default_year = match style {
+            Style::DuckDb => 1_900,
+            Style::Athena => 1_970,
+            Style::PostgreSql => 0,
+        };
+        let year = self.year.or(self.iso_year).unwrap_or(default_year) as i32;
+        if self.day.is_none() && (self.iso_year.is_some() || self.iso_week.is_some()) {
+            let weekday = Weekday::try_from(self.iso_weekday.unwrap_or(1).checked_sub(1)? as u8).ok()?;
+            return NaiveDate::from_isoywd_opt(year, self.iso_week.unwrap_or(1), weekday);
+        }
+        match self.day_of_year.filter(|_| self.day.is_none()) {
+            Some(day) => NaiveDate::from_yo_opt(year, day),
+            None => NaiveDate::from_ymd_opt(year, self.month.unwrap_or(1), self.day.unwrap_or(1)),
+        }
+    }
+
+    fn time(&self, style: Style) -> Option<NaiveDateTime> {
+        if (self.is_of_12_hours || self.is_afternoon.is_some()) && !(1..=12).contains(&self.hour) {
+            return None;
+        }
+        // Without AM or PM, only DuckDB takes 12 for noon.
+        let is_afternoon = self.is_afternoon.or((self.is_of_12_hours && style != Style::DuckDb).then_some(false));
+        let hour = is_afternoon.map_or(self.hour, |is_afternoon| self.hour % 12 + 12 * u32::from(is_afternoon));
+        let local = self.date(style)?.and_hms_nano_opt(hour, self.minute, self.second, self.nanosecond)?;
+        if let Some(zone) = self.zone {
+            return zone.from_local_datetime(&local).latest().map(|time| time.naive_utc());
+        }
+        let offset = TimeDelta::minutes(self.offset_minutes.into());
+        local.checked_add_signed(if self.is_west { offset } else { -offset })
+    }
+}

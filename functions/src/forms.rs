@@ -1,0 +1,108 @@
+//! The types that a function takes, and the type that it returns for them.
+
+use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
+
+/// `DuckDB`'s `TIMESTAMP`.
+pub(crate) const TIMESTAMP: DataType = DataType::Timestamp(TimeUnit::Microsecond, None);
+pub(crate) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
+
+/// A kind of argument. Each takes NULL, which is also the type of an open parameter.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Takes {
+    Any,
+    /// As a `BIGINT`.
+    Integer,
+    Number,
+    Text,
+    Blob,
+    /// A date or a timestamp. Text is read as a timestamp.
+    Moment,
+    /// A date or a timestamp, which is cast to a timestamp.
+    Timestamp,
+    Date,
+    Time,
+    /// An interval, or the difference of two timestamps.
+    Interval,
+    List,
+}
+
+impl Takes {
+    /// The type that an argument is cast to.
+    fn coerce(self, given: &DataType) -> Option<DataType> {
+        use DataType as T;
+        let given = plain(given);
+        let keep_or =
+            |is_taken: bool, of_null: T| if is_taken { Some(given.clone()) } else { given.is_null().then_some(of_null) };
+        match self {
+            Self::Any => Some(given.clone()),
+            Self::Integer => (given.is_integer() || given.is_null()).then_some(T::Int64),
+            Self::Number => keep_or(given.is_numeric(), T::Float64),
+            Self::Text => keep_or(given.is_string(), T::Utf8),
+            Self::Blob => keep_or(matches!(given, T::Binary | T::LargeBinary | T::BinaryView | T::FixedSizeBinary(_)), T::Binary),
+            Self::Moment | Self::Date if matches!(given, T::Date32 | T::Date64) => Some(T::Date32),
+            Self::Date => None,
+            Self::Moment | Self::Timestamp if given.is_string() || matches!(given, T::Date32 | T::Date64) => Some(TIMESTAMP),
+            Self::Moment | Self::Timestamp => keep_or(matches!(given, T::Timestamp(..)), TIMESTAMP),
+            Self::Time => keep_or(matches!(given, T::Time32(_) | T::Time64(_)), T::Time64(TimeUnit::Microsecond)),
+            Self::Interval => keep_or(matches!(given, T::Interval(_) | T::Duration(_)), INTERVAL),
+            Self::List => {
+                keep_or(matches!(given, T::List(_) | T::LargeList(_) | T::FixedSizeList(..)), T::new_list(T::Int64, true))
+            }
+        }
+    }
+}
+
+/// The type of a column's values, whether or not it is a dictionary.
+pub(crate) fn plain(data_type: &DataType) -> &DataType {
+    match data_type {
+        DataType::Dictionary(_, values) => plain(values),
+        other => other,
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Gives {
+    Boolean,
+    BigInt,
+    Double,
+    Text,
+    Texts,
+    Date,
+    Timestamp,
+    Interval,
+    /// The type of this argument.
+    Like(usize),
+}
+
+/// The types that arguments are cast to, and that of the result.
+pub(crate) type Resolved = Option<(Vec<DataType>, DataType)>;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Form {
+    Of(&'static [Takes], Gives),
+    Computed(fn(&[DataType]) -> Resolved),
+}
+
+impl Form {
+    /// `None` if this form does not take the types.
+    pub(crate) fn resolve(self, given: &[DataType]) -> Resolved {
+        let (takes, gives) = match self {
+            Self::Of(takes, gives) if takes.len() == given.len() => (takes, gives),
+            Self::Of(..) => return None,
+            Self::Computed(resolve) => return resolve(given),
+        };
+        let coerced = takes.iter().zip(given).map(|(takes, given)| takes.coerce(given)).collect::<Option<Vec<_>>>()?;
+        let result = match gives {
+            Gives::Boolean => DataType::Boolean,
+            Gives::BigInt => DataType::Int64,
+            Gives::Double => DataType::Float64,
+            Gives::Text => DataType::Utf8,
+            Gives::Texts => DataType::new_list(DataType::Utf8, true),
+            Gives::Date => DataType::Date32,
+            Gives::Timestamp => TIMESTAMP,
+            Gives::Interval => INTERVAL,
+            Gives::Like(at) => coerced[at].clone(),
+        };
+        Some((coerced, result))
+    }
+}

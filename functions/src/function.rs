@@ -1,0 +1,223 @@
+//! A scalar function as data: its names, the types that it takes, and either a rewrite to other functions or a kernel.
+//!
+//! A rewrite is preferred. Scans know `DataFusion`'s functions, so `year(at) = 2024` is pushed down and prunes as `date_part` does.
+
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use arrow::array::ArrayRef;
+use arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::common::{Result, ScalarValue, internal_err, plan_datafusion_err};
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
+use datafusion::logical_expr::{
+    ColumnarValue, DocSection, Documentation, Expr, ExprSchemable as _, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
+    ScalarUDFImpl, Signature, Volatility,
+};
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
+
+use crate::arguments::{Arguments, cast};
+use crate::forms::Form;
+use crate::type_names::type_name;
+
+/// Makes the expression that stands for a call, from its coerced arguments. The result is cast to the call's type.
+pub(crate) type Rewrite = fn(Call<'_>) -> Result<ExprSimplifyResult>;
+/// Computes a call for a batch. The result is cast to the call's type.
+pub(crate) type Kernel = fn(&Arguments) -> Result<ArrayRef>;
+
+pub(crate) type TypeByConstants = fn(&[Option<&ScalarValue>]) -> Option<DataType>;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Function {
+    /// The name, and its aliases.
+    pub(crate) names: &'static [&'static str],
+    /// The arguments as the help shows them.
+    pub(crate) parameters: &'static str,
+    pub(crate) description: &'static str,
+    /// The first form that takes a call's types is used.
+    pub(crate) forms: &'static [Form],
+    pub(crate) rewrite: Option<Rewrite>,
+    /// Computes the calls that `rewrite` leaves.
+    pub(crate) kernel: Option<Kernel>,
+    /// Some arguments are evaluated only for the rows that need them.
+    pub(crate) is_lazy: bool,
+    /// Another type of the result than the form's, if constant arguments ask for one.
+    pub(crate) type_by_constants: Option<TypeByConstants>,
+}
+
+impl Function {
+    pub(crate) const fn new(
+        names: &'static [&'static str],
+        parameters: &'static str,
+        description: &'static str,
+        forms: &'static [Form],
+    ) -> Self {
+        Self { names, parameters, description, forms, rewrite: None, kernel: None, is_lazy: false, type_by_constants: None }
+    }
+
+    pub(crate) const fn rewrite(self, rewrite: Rewrite) -> Self {
+        Self { rewrite: Some(rewrite), ..self }
+    }
+
+    pub(crate) const fn kernel(self, kernel: Kernel) -> Self {
+        Self { kernel: Some(kernel), ..self }
+    }
+
+    pub(crate) const fn type_by_constants(self, choose: TypeByConstants) -> Self {
+        Self { type_by_constants: Some(choose), ..self }
+    }
+
+    pub(crate) const fn lazy(self) -> Self {
+        Self { is_lazy: true, ..self }
+    }
+
+    /// A call of it, for a rewrite to make.
+    pub(crate) fn call(self, args: Vec<Expr>) -> Expr {
+        Expr::ScalarFunction(ScalarFunction::new_udf(self.udf(DocSection::default()), args))
+    }
+
+    pub(crate) fn udf(self, section: DocSection) -> Arc<ScalarUDF> {
+        Arc::new(ScalarUDF::new_from_impl(Registered {
+            function: self,
+            aliases: self.names[1..].iter().map(ToString::to_string).collect(),
+            signature: Signature::user_defined(Volatility::Immutable),
+            documentation: documentation(section, self.names[0], self.parameters, self.description),
+        }))
+    }
+}
+
+/// What `SHOW FUNCTIONS` says of a function.
+pub(crate) fn documentation(section: DocSection, name: &str, parameters: &str, description: &str) -> Documentation {
+    Documentation::builder(section, description, format!("{name}({parameters})")).build()
+}
+
+/// A call that is being rewritten.
+pub(crate) struct Call<'a> {
+    pub(crate) name: &'static str,
+    pub(crate) args: Vec<Expr>,
+    pub(crate) types: &'a [DataType],
+}
+
+impl Call<'_> {
+    /// Takes an argument out of the call.
+    pub(crate) fn take(&mut self, at: usize) -> Expr {
+        std::mem::take(&mut self.args[at])
+    }
+
+    /// An argument that is constant text, and not NULL.
+    pub(crate) fn text(&self, at: usize) -> Option<&str> {
+        self.args.get(at)?.as_literal()?.try_as_str()?
+    }
+
+    /// Leaves the call to its kernel.
+    #[allow(clippy::unnecessary_wraps)] // It ends a `Rewrite`.
+    pub(crate) fn keep(self) -> Result<ExprSimplifyResult> {
+        Ok(ExprSimplifyResult::Original(self.args))
+    }
+}
+
+/// Replaces the call.
+#[allow(clippy::unnecessary_wraps)] // It ends a `Rewrite`.
+pub(crate) fn becomes(expr: Expr) -> Result<ExprSimplifyResult> {
+    Ok(ExprSimplifyResult::Simplified(expr))
+}
+
+#[derive(Debug)]
+struct Registered {
+    function: Function,
+    aliases: Vec<String>,
+    signature: Signature,
+    documentation: Documentation,
+}
+
+impl PartialEq for Registered {
+    fn eq(&self, other: &Self) -> bool {
+        self.name() == other.name()
+    }
+}
+
+impl Eq for Registered {}
+
+impl Hash for Registered {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.name().hash(state);
+    }
+}
+
+impl Registered {
+    /// The types that the arguments are cast to, and the type of the result.
+    fn resolve(&self, types: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
+        self.function.forms.iter().find_map(|form| form.resolve(types)).ok_or_else(|| {
+            let given: Vec<String> = types.iter().map(type_name).collect();
+            let usage = &self.documentation.syntax_example;
+            plan_datafusion_err!("{} does not take ({}). It is called as {usage}", self.name(), given.join(", "))
+        })
+    }
+}
+
+impl ScalarUDFImpl for Registered {
+    fn name(&self) -> &str {
+        self.function.names[0]
+    }
+
+    fn aliases(&self) -> &[String] {
+        &self.aliases
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    /// Wrong types pass, and `return_type` refuses them: `DataFusion` would bury an error from here in its own words.
+    fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
+        Ok(self.resolve(types).map_or_else(|_| types.to_vec(), |(coerced, _)| coerced))
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        Ok(self.resolve(types)?.1)
+    }
+
+    fn return_field_from_args(&self, call: ReturnFieldArgs) -> Result<FieldRef> {
+        let types: Vec<DataType> = call.arg_fields.iter().map(|field| field.data_type().clone()).collect();
+        let of_form = self.return_type(&types)?;
+        let chosen = self.function.type_by_constants.and_then(|choose| choose(call.scalar_arguments));
+        Ok(Arc::new(Field::new(self.name(), chosen.unwrap_or(of_form), true)))
+    }
+
+    fn short_circuits(&self) -> bool {
+        self.function.is_lazy
+    }
+
+    fn simplify(&self, args: Vec<Expr>, context: &SimplifyContext) -> Result<ExprSimplifyResult> {
+        let Some(rewrite) = self.function.rewrite else { return Ok(ExprSimplifyResult::Original(args)) };
+        let types = args.iter().map(|arg| context.get_data_type(arg)).collect::<Result<Vec<_>>>()?;
+        let (_, result) = self.resolve(&types)?;
+        match rewrite(Call { name: self.function.names[0], args, types: &types })? {
+            ExprSimplifyResult::Simplified(expr) => {
+                let coerced = ExprSimplifier::new(context.clone()).coerce(expr, context.schema())?;
+                becomes(coerced.cast_to(&result, context.schema())?)
+            }
+            kept @ ExprSimplifyResult::Original(_) => Ok(kept),
+        }
+    }
+
+    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        // Constant folding tries this first, and leaves the call to `simplify` if it fails.
+        let Some(kernel) = self.function.kernel else { return internal_err!("{} was not rewritten", self.name()) };
+        let types: Vec<DataType> = call.args.iter().map(ColumnarValue::data_type).collect();
+        self.resolve(&types)?;
+        let is_constant = call.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
+        let rows = if is_constant { 1 } else { call.number_rows };
+        let promised = call.return_type().clone();
+        let result = cast(&kernel(&Arguments::new(self.function.names[0], call, rows)?)?, &promised)?;
+        Ok(if is_constant {
+            ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?)
+        } else {
+            ColumnarValue::Array(result)
+        })
+    }
+
+    fn documentation(&self) -> Option<&Documentation> {
+        Some(&self.documentation)
+    }
+}

@@ -1,0 +1,195 @@
+//! JSON in text columns, with `DuckDB`'s names, paths and results.
+//!
+//! `datafusion-functions-json` finds the text of a value, without building a tree. Its own `->` returns a union, which clients cannot read.
+//! So all functions here start from that text, and return plain types.
+
+mod path;
+
+use std::borrow::Cow;
+
+use arrow::array::{ArrayRef, AsArray as _, BooleanArray, Int64Array};
+use arrow::datatypes::DataType;
+use datafusion::common::{Result, ScalarValue, exec_datafusion_err};
+use datafusion_functions_json::udfs::{json_get_json_udf, json_length_udf, json_object_keys_udf};
+
+use crate::arguments::{Arguments, Integers, Texts, cast};
+use crate::forms::Form::{self, Of};
+use crate::forms::Gives::{self, BigInt, Boolean};
+use crate::forms::Takes::{Integer, Text};
+use crate::function::Function;
+use crate::text::lists;
+
+const fn with_path(gives: Gives) -> [Form; 2] {
+    [Of(&[Text, Text], gives), Of(&[Text, Integer], gives)]
+}
+
+const fn with_optional_path(gives: Gives) -> [Form; 3] {
+    [Of(&[Text], gives), Of(&[Text, Text], gives), Of(&[Text, Integer], gives)]
+}
+
+/// The operator `->`.
+pub(crate) const EXTRACT: Function =
+    Function::new(&["json_extract", "json_extract_path"], "json, path", "The value at a path, as JSON.", &with_path(Gives::Text))
+        .kernel(|arguments| write_values(arguments, |value, text| minify(value, text).map(|()| true)));
+
+/// The operator `->>`.
+pub(crate) const EXTRACT_STRING: Function = Function::new(
+    &["json_extract_string", "json_extract_path_text"],
+    "json, path",
+    "The value at a path, as text: a string loses its quotes.",
+    &with_path(Gives::Text),
+)
+.kernel(|arguments| write_values(arguments, as_text));
+
+pub(crate) const FUNCTIONS: &[Function] = &[
+    EXTRACT,
+    EXTRACT_STRING,
+    Function::new(
+        &["json_extract_scalar"],
+        "json, path",
+        "Like json_extract_string, with NULL for arrays and objects.",
+        &with_path(Gives::Text),
+    )
+    .kernel(|arguments| write_values(arguments, |value, text| Ok(!value.starts_with(['[', '{']) && as_text(value, text)?))),
+    Function::new(&["json_type"], "json[, path]", "The type of a value.", &with_optional_path(Gives::Text)).kernel(|arguments| {
+        write_values(arguments, |value, text| {
+            text.push_str(type_of(value));
+            Ok(true)
+        })
+    }),
+    Function::new(&["json_exists"], "json, path", "Whether there is a value at a path.", &with_path(Boolean)).kernel(exists),
+    Function::new(&["json_valid"], "text", "Whether a text is JSON.", &[Of(&[Text], Boolean)]).kernel(is_valid),
+    Function::new(
+        &["json_array_length"],
+        "json[, path]",
+        "The length of an array; 0 for other values.",
+        &with_optional_path(BigInt),
+    )
+    .kernel(array_length),
+    Function::new(&["json_keys"], "json[, path]", "The list of an object's keys.", &with_optional_path(Gives::Texts))
+        .kernel(keys),
+];
+
+/// The text of the value at each row's path. NULL where there is none.
+fn values(arguments: &Arguments) -> Result<ArrayRef> {
+    let documents = arguments.array(0);
+    let find = |documents: ArrayRef, steps| arguments.invoke(&json_get_json_udf(), documents, steps);
+    if arguments.count() == 1 {
+        return find(documents.clone(), Vec::new());
+    }
+    let paths = arguments.array(1);
+    let steps = |row: usize| path::steps(&ScalarValue::try_from_array(paths, row)?);
+    if paths.len() == 1 {
+        return find(documents.clone(), steps(0)?);
+    }
+    arguments.write(|row, text| {
+        let found = Texts::new(&find(documents.slice(row.min(documents.len() - 1), 1), steps(row)?)?)?;
+        Ok(found.get(0).map(|value| text.push_str(value)).is_some())
+    })
+}
+
+fn write_values(arguments: &Arguments, write: fn(&str, &mut String) -> Result<bool>) -> Result<ArrayRef> {
+    let values = Texts::new(&values(arguments)?)?;
+    arguments.write(|row, text| values.get(row).map_or(Ok(false), |value| write(value, text)))
+}
+
+fn as_text(value: &str, text: &mut String) -> Result<bool> {
+    if value.starts_with('"') {
+        text.push_str(&unquoted(value)?);
+    } else {
+        minify(value, text)?;
+    }
+    Ok(value != "null")
+}
+
+fn unquoted(string: &str) -> Result<Cow<'_, str>> {
+    if string.contains('\\') {
+        return serde_json::from_str(string).map(Cow::Owned).map_err(|e| exec_datafusion_err!("a string in JSON: {e}"));
+    }
+    Ok(Cow::Borrowed(string.get(1..string.len() - 1).unwrap_or_default()))
+}
+
+/// Writes valid JSON without spaces, and each string and number in one spelling, so that equal values have equal texts. Keys keep their order.
+fn minify(json: &str, text: &mut String) -> Result<()> {
+    let mut rest = json;
+    while let Some(first) = rest.chars().next() {
+        let length = match first {
+            '"' => string_length(rest),
+            '-' | '0'..='9' => rest.find(|c: char| !matches!(c, '0'..='9' | '-' | '+' | '.' | 'e' | 'E')).unwrap_or(rest.len()),
+            other => other.len_utf8(),
+        };
+        let (token, after) = rest.split_at(length);
+        let respelled = match first {
+            '"' if token.contains('\\') => Some(serde_json::Value::from(unquoted(token)?)),
+            '-' | '0'..='9' if token.contains(['.', 'e', 'E']) => {
+                token.parse().ok().and_then(serde_json::Number::from_f64).map(Into::into)
+            }
+            _ => None,
+        };
+        match respelled {
+            Some(value) => text.push_str(&value.to_string()),
+            None => text.push_str(token.trim_ascii()),
+        }
+        rest = after;
+    }
+    Ok(())
+}
+
+/// The bytes of the string that a text begins with, with its quotes.
+fn string_length(json: &str) -> usize {
+    let mut is_escaped = true;
+    let end = json.bytes().position(|byte| {
+        let is_end = byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        is_end
+    });
+    end.map_or(json.len(), |end| end + 1)
+}
+
+fn type_of(value: &str) -> &'static str {
+    match value.bytes().next() {
+        Some(b'{') => "OBJECT",
+        Some(b'[') => "ARRAY",
+        Some(b'"') => "VARCHAR",
+        Some(b't' | b'f') => "BOOLEAN",
+        Some(b'n') => "NULL",
+        _ if value.parse::<u64>().is_ok() => "UBIGINT",
+        _ if value.parse::<i64>().is_ok() => "BIGINT",
+        _ => "DOUBLE",
+    }
+}
+
+fn exists(arguments: &Arguments) -> Result<ArrayRef> {
+    let documents = arguments.texts(0)?;
+    let paths = arguments.texts(1)?;
+    let values = Texts::new(&values(arguments)?)?;
+    arguments.map::<_, BooleanArray>(|row| Ok(documents.get(row).and(paths.get(row)).map(|_| values.get(row).is_some())))
+}
+
+/// A text is valid if its first value is all of it.
+fn is_valid(arguments: &Arguments) -> Result<ArrayRef> {
+    let documents = arguments.texts(0)?;
+    let values = Texts::new(&values(arguments)?)?;
+    let is_all = |row, document: &str| values.get(row).is_some_and(|value| value.len() == document.trim_ascii().len());
+    arguments.map::<_, BooleanArray>(|row| Ok(documents.get(row).map(|document| is_all(row, document))))
+}
+
+fn array_length(arguments: &Arguments) -> Result<ArrayRef> {
+    let values = values(arguments)?;
+    let lengths = Integers::new(&arguments.invoke(&json_length_udf(), values.clone(), Vec::new())?)?;
+    let values = Texts::new(&values)?;
+    arguments.map::<_, Int64Array>(|row| {
+        Ok(values.get(row).and_then(|value| if value.starts_with('[') { lengths.get(row) } else { Some(0) }))
+    })
+}
+
+fn keys(arguments: &Arguments) -> Result<ArrayRef> {
+    let values = values(arguments)?;
+    let keys =
+        cast(&arguments.invoke(&json_object_keys_udf(), values.clone(), Vec::new())?, &DataType::new_list(DataType::Utf8, true))?;
+    let values = Texts::new(&values)?;
+    lists(arguments, |row, push| {
+        keys.as_list::<i32>().value(row).as_string::<i32>().iter().try_for_each(push)?;
+        Ok(values.get(row).is_some())
+    })
+}

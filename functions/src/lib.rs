@@ -1,0 +1,87 @@
+//! The everyday SQL functions that `DataFusion` lacks, with `DuckDB`'s names and results.
+//!
+//! ```text
+//!  syntax tree --arrows.rs--> --planner: corrections.rs, aggregates/shorthands.rs--> --analyzer: corrections.rs-->
+//!              --optimizer: each Function's rewrite--> DataFusion's functions, which scans evaluate; or the Function's kernel
+//! ```
+//!
+//! Reading order: `function`, `forms`, `arguments`; then the tables in `time`, `format`, `text`, `regexp`, `values` and `json`; then
+//! `aggregates` and `corrections`.
+
+mod aggregates;
+mod arguments;
+mod arrows;
+mod corrections;
+mod format;
+mod forms;
+mod function;
+mod hint;
+mod json;
+mod regexp;
+#[cfg(test)]
+mod tests;
+mod text;
+mod time;
+mod type_names;
+mod values;
+
+use std::sync::Arc;
+
+pub use arrows::{bind_arrows, bind_arrows_of_statement};
+use datafusion::common::Result;
+use datafusion::execution::{FunctionRegistry as _, SessionState};
+use datafusion::functions_nested::min_max::array_min_udf;
+use datafusion::logical_expr::scalar_doc_sections::{
+    DOC_SECTION_CONDITIONAL, DOC_SECTION_DATETIME, DOC_SECTION_MATH, DOC_SECTION_OTHER, DOC_SECTION_REGEX, DOC_SECTION_STRING,
+};
+use datafusion::logical_expr::{DocSection, ScalarUDF};
+pub use hint::without_far_hint;
+pub use type_names::type_name;
+
+use self::function::Function;
+
+const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 9] = [
+    (DOC_SECTION_DATETIME, time::parts::NUMBERS),
+    (DOC_SECTION_DATETIME, time::parts::FUNCTIONS),
+    (DOC_SECTION_DATETIME, time::arithmetic::FUNCTIONS),
+    (DOC_SECTION_DATETIME, format::functions::FUNCTIONS),
+    (DOC_SECTION_STRING, text::FUNCTIONS),
+    (DOC_SECTION_REGEX, regexp::FUNCTIONS),
+    (DOC_SECTION_CONDITIONAL, values::CHOICES),
+    (DOC_SECTION_MATH, values::NUMBERS),
+    (DOC_SECTION_OTHER, json::FUNCTIONS),
+];
+
+/// The query that answers `SHOW FUNCTIONS`; a `WHERE` may follow it. `DataFusion`'s own omits each function that states no example of
+/// its types, as `coalesce` and all of this crate's do. The `checked_` functions are the planner's own.
+pub const SHOW_FUNCTIONS: &str = "SELECT * FROM (
+    SELECT DISTINCT r.routine_name AS function_name, coalesce(p.return_type, r.data_type) AS return_type, p.parameters, p.parameter_types,
+        r.function_type, r.description, r.syntax_example
+    FROM information_schema.routines AS r
+    LEFT JOIN (
+        SELECT specific_name, max(data_type) FILTER (WHERE parameter_mode = 'OUT') AS return_type,
+            array_agg(parameter_name ORDER BY ordinal_position) FILTER (WHERE parameter_mode = 'IN') AS parameters,
+            array_agg(data_type ORDER BY ordinal_position) FILTER (WHERE parameter_mode = 'IN') AS parameter_types
+        FROM information_schema.parameters
+        GROUP BY specific_name, rid
+    ) AS p ON p.specific_name = r.routine_name AND r.function_type <> 'TABLE'
+    WHERE NOT starts_with(r.routine_name, 'checked_')
+) AS functions";
+
+/// Adds the functions to a session that has `DataFusion`'s defaults. Its statements must also pass through [`bind_arrows`].
+pub fn register(state: &mut SessionState) -> Result<()> {
+    for (section, functions) in SCALAR_FUNCTIONS {
+        for function in functions {
+            state.register_udf(function.udf(section.clone()))?;
+        }
+    }
+    state.register_udf(Arc::new(ScalarUDF::clone(&array_min_udf()).with_aliases(["list_min"])))?;
+    aggregates::register(state)?;
+    state.register_expr_planner(Arc::new(corrections::Operators))?;
+    state.register_function_rewrite(Arc::new(corrections::Corrections))
+}
+
+/// Whether a name is that of one of this crate's scalar functions. All of them are immutable.
+pub fn is_known(name: &str) -> bool {
+    SCALAR_FUNCTIONS.iter().flat_map(|(_, functions)| *functions).any(|function| function.names[0] == name)
+}

@@ -1,0 +1,201 @@
+//! `DuckDB`'s functions of regular expressions. The syntax is RE2's, in which `\d`, `\s`, `\w` and `\b` know only ASCII.
+
+use arrow::array::{ArrayRef, BooleanArray};
+use datafusion::common::{Result, exec_datafusion_err, exec_err};
+use datafusion::functions::expr_fn::regexp_like;
+use datafusion::logical_expr::lit;
+use datafusion::logical_expr::simplify::ExprSimplifyResult;
+use regex::Regex;
+
+use crate::arguments::{Arguments, Integers, LastCompiled, Texts};
+use crate::forms::Form::{self, Of};
+use crate::forms::Gives::{self, Boolean};
+use crate::forms::Takes::{Integer, Text};
+use crate::function::{Call, Function, becomes};
+use crate::text::lists;
+
+const TEST: &[Form] = &[Of(&[Text, Text], Boolean), Of(&[Text, Text, Text], Boolean)];
+
+const fn with_group(gives: Gives) -> [Form; 4] {
+    [
+        Of(&[Text, Text], gives),
+        Of(&[Text, Text, Integer], gives),
+        Of(&[Text, Text, Text], gives),
+        Of(&[Text, Text, Integer, Text], gives),
+    ]
+}
+
+pub(crate) const FUNCTIONS: &[Function] = &[
+    Function::new(&["regexp_matches"], "text, pattern[, options]", "Whether a part of the text matches.", TEST)
+        .rewrite(as_regexp_like)
+        .kernel(is_match),
+    Function::new(&["regexp_full_match"], "text, pattern[, options]", "Whether the whole text matches.", TEST)
+        .rewrite(as_regexp_like)
+        .kernel(is_match),
+    Function::new(
+        &["regexp_extract"],
+        "text, pattern[, group][, options]",
+        "The first match or a group of it; empty if there is none.",
+        &with_group(Gives::Text),
+    )
+    .kernel(extract),
+    Function::new(
+        &["regexp_extract_all"],
+        "text, pattern[, group][, options]",
+        "The list of all matches, or of a group of each.",
+        &with_group(Gives::Texts),
+    )
+    .kernel(extract_all),
+    Function::new(
+        &["regexp_split_to_array", "string_split_regex", "regexp_split"],
+        "text, pattern[, options]",
+        "The list of the parts between matches.",
+        &[Of(&[Text, Text], Gives::Texts), Of(&[Text, Text, Text], Gives::Texts)],
+    )
+    .kernel(split),
+];
+
+/// A pattern with its options, in the syntax of the `regex` crate.
+fn translated(function: &str, pattern: &str, options: &str) -> Result<String> {
+    let mut ignores_case = false;
+    let mut is_literal = false;
+    let mut dot_matches_newline = false;
+    for option in options.chars() {
+        match option {
+            'c' | 'i' => ignores_case = option == 'i',
+            'l' => is_literal = true,
+            'm' | 'n' | 'p' | 's' => dot_matches_newline = option == 's',
+            ' ' => {}
+            other => return exec_err!("{function} has no option '{other}'. It has c, i, l, m, n, p and s"),
+        }
+    }
+    let mut pattern = if is_literal { regex::escape(pattern) } else { with_ascii_classes(pattern) };
+    if function == "regexp_full_match" {
+        pattern = format!("^(?:{pattern})$");
+    }
+    Ok(format!("{}{}{pattern}", if ignores_case { "(?i)" } else { "" }, if dot_matches_newline { "(?s)" } else { "" }))
+}
+
+fn with_ascii_classes(pattern: &str) -> String {
+    let mut ascii = String::with_capacity(pattern.len());
+    let mut letters = pattern.chars();
+    while let Some(letter) = letters.next() {
+        match (letter == '\\').then(|| letters.next()).flatten() {
+            None => ascii.push(letter),
+            Some('d') => ascii.push_str("[0-9]"),
+            Some('D') => ascii.push_str("[^0-9]"),
+            Some('s') => ascii.push_str(r"[\t\n\f\r ]"),
+            Some('S') => ascii.push_str(r"[^\t\n\f\r ]"),
+            Some('w') => ascii.push_str("[0-9A-Za-z_]"),
+            Some('W') => ascii.push_str("[^0-9A-Za-z_]"),
+            Some('b') => ascii.push_str(r"(?-u:\b)"),
+            // They are signs in RE2, and bounds of words in the crate.
+            Some(sign @ ('<' | '>')) => ascii.push(sign),
+            Some(other) => ascii.extend(['\\', other]),
+        }
+    }
+    ascii
+}
+
+/// `DataFusion` turns simple constant patterns into `LIKE` or `=`, which scans evaluate.
+fn as_regexp_like(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
+    let options = if call.args.len() == 2 { Some("") } else { call.text(2) };
+    let Some((pattern, options)) = call.text(1).zip(options) else { return call.keep() };
+    let pattern = translated(call.name, pattern, options)?;
+    becomes(regexp_like(call.take(0), lit(pattern), None))
+}
+
+/// The arguments that all of these functions have.
+struct Search {
+    name: &'static str,
+    texts: Texts,
+    patterns: Texts,
+    groups: Option<Integers>,
+    options: Option<Texts>,
+}
+
+/// The last pattern and its options.
+type Compiled<'a> = LastCompiled<(&'a str, &'a str), Regex>;
+
+impl Search {
+    fn new(arguments: &Arguments) -> Result<Self> {
+        let optional =
+            |is_group: bool| (2..arguments.count()).find(|at| arguments.array(*at).data_type().is_integer() == is_group);
+        Ok(Self {
+            name: arguments.name,
+            texts: arguments.texts(0)?,
+            patterns: arguments.texts(1)?,
+            groups: optional(true).map(|at| arguments.integers(at)).transpose()?,
+            options: optional(false).map(|at| arguments.texts(at)).transpose()?,
+        })
+    }
+
+    /// A row's text, expression and group. `None` if an argument is NULL.
+    fn get<'a, 'c>(&'a self, row: usize, compiled: &'c mut Compiled<'a>) -> Result<Option<(&'a str, &'c Regex, usize)>> {
+        let options = self.options.as_ref().map_or(Some(""), |options| options.get(row));
+        let group = self.groups.as_ref().map_or(Some(0), |groups| groups.get(row));
+        let (Some(text), Some(source), Some(group)) = (self.texts.get(row), self.patterns.get(row).zip(options), group) else {
+            return Ok(None);
+        };
+        let regex = compiled.get(source, |(pattern, options)| {
+            Regex::new(&translated(self.name, pattern, options)?)
+                .map_err(|e| exec_datafusion_err!("{}: {:.500}", self.name, e.to_string()))
+        })?;
+        let group = usize::try_from(group).map_err(|_| exec_datafusion_err!("{} has no group {group}", self.name))?;
+        Ok(Some((text, regex, group)))
+    }
+}
+
+fn is_match(arguments: &Arguments) -> Result<ArrayRef> {
+    let search = Search::new(arguments)?;
+    let mut compiled = Compiled::new();
+    arguments.map::<_, BooleanArray>(|row| Ok(search.get(row, &mut compiled)?.map(|(text, regex, _)| regex.is_match(text))))
+}
+
+fn extract(arguments: &Arguments) -> Result<ArrayRef> {
+    let search = Search::new(arguments)?;
+    let mut compiled = Compiled::new();
+    arguments.write(|row, extracted| {
+        let Some((text, regex, group)) = search.get(row, &mut compiled)? else { return Ok(false) };
+        extracted.extend(regex.captures(text).and_then(|groups| groups.get(group)).map(|found| found.as_str()));
+        Ok(true)
+    })
+}
+
+fn extract_all(arguments: &Arguments) -> Result<ArrayRef> {
+    let search = Search::new(arguments)?;
+    let mut compiled = Compiled::new();
+    lists(arguments, |row, push| {
+        let Some((text, regex, group)) = search.get(row, &mut compiled)? else { return Ok(false) };
+        if group >= regex.captures_len() {
+            return exec_err!("regexp_extract_all: the pattern has no group {group}");
+        }
+        // Unlike the crate's iterator, RE2 finds an empty match right after another match.
+        let mut start = 0;
+        while let Some(groups) = (start <= text.len()).then(|| regex.captures_at(text, start)).flatten() {
+            push(groups.get(group).map(|found| found.as_str()))?;
+            let whole = groups.get_match();
+            start = whole.end() + if whole.is_empty() { text[whole.end()..].chars().next().map_or(1, char::len_utf8) } else { 0 };
+        }
+        Ok(true)
+    })
+}
+
+fn split(arguments: &Arguments) -> Result<ArrayRef> {
+    let search = Search::new(arguments)?;
+    let mut compiled = Compiled::new();
+    lists(arguments, |row, push| {
+        let Some((text, regex, _)) = search.get(row, &mut compiled)? else { return Ok(false) };
+        let mut start = 0;
+        for groups in regex.captures_iter(text) {
+            let found = groups.get_match();
+            // An empty match splits only between two characters.
+            if !found.is_empty() || (found.start() > start && found.end() < text.len()) {
+                push(Some(&text[start..found.start()]))?;
+                start = found.end();
+            }
+        }
+        push(Some(&text[start..]))?;
+        Ok(true)
+    })
+}

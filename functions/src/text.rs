@@ -1,0 +1,109 @@
+//! Functions of text and of lists: lengths, splitting, hashes, and `DuckDB`'s names for what `DataFusion` has.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray as _, ListBuilder, StringBuilder};
+use arrow::datatypes::DataType;
+use datafusion::common::{Result, exec_err};
+use datafusion::functions::expr_fn::{character_length, encode, ends_with, lower, octet_length, starts_with, to_hex, upper};
+use datafusion::functions_nested::expr_fn::{array_length, array_sort};
+use datafusion::logical_expr::lit;
+use md5::Md5;
+use sha2::{Digest, Sha256};
+
+use crate::arguments::{Arguments, cast, position};
+use crate::forms::Form::{self, Of};
+use crate::forms::Gives::{self, BigInt, Boolean, Like};
+use crate::forms::Takes::{Blob, Integer, List, Text};
+use crate::function::{Function, becomes};
+
+const HASH: &[Form] = &[Of(&[Text], Gives::Text), Of(&[Blob], Gives::Text)];
+const SAME: &[Form] = &[Of(&[Text], Like(0))];
+const TEST: &[Form] = &[Of(&[Text, Text], Boolean)];
+
+pub(crate) const FUNCTIONS: &[Function] = &[
+    Function::new(
+        &["len"],
+        "text or list",
+        "The number of characters, or of items.",
+        &[Of(&[Text], BigInt), Of(&[List], BigInt)],
+    )
+    .rewrite(|mut call| {
+        becomes(if call.types[0].is_nested() { array_length(call.take(0)) } else { character_length(call.take(0)) })
+    }),
+    Function::new(&["strlen"], "text", "The number of bytes.", &[Of(&[Text], BigInt)])
+        .rewrite(|mut call| becomes(octet_length(call.take(0)))),
+    Function::new(&["lcase"], "text", "The text in lower case.", SAME).rewrite(|mut call| becomes(lower(call.take(0)))),
+    Function::new(&["ucase"], "text", "The text in upper case.", SAME).rewrite(|mut call| becomes(upper(call.take(0)))),
+    Function::new(&["prefix"], "text, start", "Whether a text begins with another.", TEST)
+        .rewrite(|mut call| becomes(starts_with(call.take(0), call.take(1)))),
+    Function::new(&["suffix"], "text, end", "Whether a text ends with another.", TEST)
+        .rewrite(|mut call| becomes(ends_with(call.take(0), call.take(1)))),
+    Function::new(
+        &["string_split", "str_split", "split"],
+        "text, separator",
+        "The list of a text's parts.",
+        &[Of(&[Text, Text], Gives::Texts)],
+    )
+    .kernel(split),
+    Function::new(
+        &["hex"],
+        "text, blob or integer",
+        "Hexadecimal digits, in upper case.",
+        &[Of(&[Text], Gives::Text), Of(&[Blob], Gives::Text), Of(&[Integer], Gives::Text)],
+    )
+    .rewrite(|mut call| {
+        becomes(upper(if call.types[0].is_integer() { to_hex(call.take(0)) } else { encode(call.take(0), lit("hex")) }))
+    }),
+    Function::new(&["md5"], "text or blob", "The MD5 hash, in hexadecimal digits.", HASH).kernel(hash::<Md5>),
+    Function::new(&["sha256"], "text or blob", "The SHA-256 hash, in hexadecimal digits.", HASH).kernel(hash::<Sha256>),
+    Function::new(&["list_reverse_sort", "array_reverse_sort"], "list", "The list in descending order.", &[Of(&[List], Like(0))])
+        .rewrite(|mut call| becomes(array_sort(call.take(0), lit("DESC"), lit("NULLS LAST")))),
+];
+
+/// An array of a list of texts for each row. `fill` passes the items on, and returns `false` for NULL.
+pub(crate) fn lists(
+    arguments: &Arguments,
+    mut fill: impl FnMut(usize, &mut dyn FnMut(Option<&str>) -> Result<()>) -> Result<bool>,
+) -> Result<ArrayRef> {
+    let mut lists = ListBuilder::new(StringBuilder::new());
+    let mut items = 0_i32;
+    for row in 0..arguments.rows {
+        let is_valid = fill(row, &mut |item| {
+            let Some(more) = items.checked_add(1) else { return exec_err!("{} returns too many items", arguments.name) };
+            items = more;
+            let Some(text) = item else {
+                lists.values().append_null();
+                return Ok(());
+            };
+            arguments.append(lists.values(), text)
+        })?;
+        lists.append(is_valid);
+    }
+    Ok(Arc::new(lists.finish()))
+}
+
+fn split(arguments: &Arguments) -> Result<ArrayRef> {
+    let texts = arguments.texts(0)?;
+    let separators = arguments.texts(1)?;
+    lists(arguments, |row, push| {
+        let Some(text) = texts.get(row) else { return Ok(false) };
+        match separators.get(row).filter(|_| !text.is_empty()) {
+            None => push(Some(text))?,
+            Some("") => text.split_inclusive(|_| true).try_for_each(|letter| push(Some(letter)))?,
+            Some(separator) => text.split(separator).try_for_each(|part| push(Some(part)))?,
+        }
+        Ok(true)
+    })
+}
+
+fn hash<D: Digest>(arguments: &Arguments) -> Result<ArrayRef> {
+    let values = cast(arguments.array(0), &DataType::BinaryView)?;
+    let values = values.as_binary_view();
+    arguments.write(|row, text| {
+        let Some(at) = position(values, row) else { return Ok(false) };
+        D::digest(values.value(at)).iter().try_for_each(|byte| write!(text, "{byte:02x}"))?;
+        Ok(true)
+    })
+}

@@ -1,0 +1,82 @@
+//! Dates, times and timestamps of any unit and zone, read row by row.
+
+use std::sync::Arc;
+
+use arrow::array::Array;
+use arrow::array::timezone::Tz;
+use arrow::datatypes::{DataType, TimeUnit};
+use chrono::{DateTime, NaiveDateTime, Offset as _, TimeDelta, TimeZone as _};
+use datafusion::common::{Result, exec_datafusion_err, exec_err};
+
+use super::unit::{DAY_NS, SECOND_NS};
+use crate::arguments::{Integers, cast};
+
+#[derive(Clone, Copy)]
+pub(crate) struct Moment<'a> {
+    /// What a clock in its zone shows. A time of day is on 1970-01-01.
+    pub(crate) local: NaiveDateTime,
+    pub(crate) offset_seconds: i32,
+    pub(crate) zone: Option<&'a str>,
+}
+
+pub(crate) struct Moments {
+    ticks: Integers,
+    tick_ns: i64,
+    zone: Option<(Arc<str>, Tz)>,
+}
+
+/// The nanoseconds that 1 stands for in a date, a time or a timestamp.
+pub(super) fn tick_ns(data_type: &DataType) -> Result<i64> {
+    match data_type {
+        DataType::Date32 => Ok(DAY_NS),
+        DataType::Timestamp(unit, _) | DataType::Time32(unit) | DataType::Time64(unit) | DataType::Duration(unit) => {
+            Ok(match unit {
+                TimeUnit::Second => SECOND_NS,
+                TimeUnit::Millisecond => 1_000_000,
+                TimeUnit::Microsecond => 1_000,
+                TimeUnit::Nanosecond => 1,
+            })
+        }
+        other => exec_err!("{other} is no date or time"),
+    }
+}
+
+impl Moments {
+    pub(crate) fn new(array: &dyn Array) -> Result<Self> {
+        let zone = match array.data_type() {
+            DataType::Timestamp(_, Some(zone)) => Some((Arc::clone(zone), zone.parse()?)),
+            _ => None,
+        };
+        let ticks = match array.data_type() {
+            DataType::Time32(_) => Integers::new(&cast(array, &DataType::Int32)?)?,
+            _ => Integers::new(array)?,
+        };
+        Ok(Self { ticks, tick_ns: tick_ns(array.data_type())?, zone })
+    }
+
+    /// Nanoseconds since 1970 in UTC.
+    pub(crate) fn instant_ns(&self, row: usize) -> Option<i128> {
+        self.ticks.get(row).map(|ticks| i128::from(ticks) * i128::from(self.tick_ns))
+    }
+
+    pub(crate) fn get(&self, row: usize) -> Result<Option<Moment<'_>>> {
+        let Some(ticks) = self.ticks.get(row) else { return Ok(None) };
+        self.moment(ticks)
+            .map(Some)
+            .ok_or_else(|| exec_datafusion_err!("a date lies beyond the calendar: it is stored as {ticks}"))
+    }
+
+    fn moment(&self, ticks: i64) -> Option<Moment<'_>> {
+        let utc = if self.tick_ns >= SECOND_NS {
+            DateTime::from_timestamp(ticks.checked_mul(self.tick_ns / SECOND_NS)?, 0)
+        } else {
+            let per_second = SECOND_NS / self.tick_ns;
+            DateTime::from_timestamp(ticks.div_euclid(per_second), (ticks.rem_euclid(per_second) * self.tick_ns) as u32)
+        };
+        let utc = utc?.naive_utc();
+        let offset_seconds =
+            self.zone.as_ref().map_or(0, |(_, zone)| zone.offset_from_utc_datetime(&utc).fix().local_minus_utc());
+        let local = utc.checked_add_signed(TimeDelta::seconds(offset_seconds.into()))?;
+        Some(Moment { local, offset_seconds, zone: self.zone.as_ref().map(|(name, _)| &**name) })
+    }
+}

@@ -1,0 +1,153 @@
+//! `year`, `dayname`, `epoch_ms` and their kin. Nearly all are rewritten to `date_part`, which scans evaluate and prune by.
+
+use arrow::array::{ArrayRef, Date32Array};
+use arrow::datatypes::{DataType, Date32Type, TimeUnit};
+use chrono::Datelike as _;
+use datafusion::common::{Result, exec_datafusion_err};
+use datafusion::functions::expr_fn::{date_part, round};
+use datafusion::logical_expr::expr::Case;
+use datafusion::logical_expr::simplify::ExprSimplifyResult;
+use datafusion::logical_expr::{Expr, cast, lit};
+
+use super::moments::{Moments, tick_ns};
+use super::unit::SECOND_NS;
+use crate::arguments::Arguments;
+use crate::format::{DAY_NAMES, MONTH_NAMES};
+use crate::forms::Form::{self, Of};
+use crate::forms::Gives::{BigInt, Date, Double, Text, Timestamp};
+use crate::forms::Takes::{Integer, Interval, Moment, Time};
+use crate::function::{Call, Function, becomes};
+
+const OF_DATE: &[Form] = &[Of(&[Moment], BigInt)];
+const OF_DATE_OR_INTERVAL: &[Form] = &[Of(&[Moment], BigInt), Of(&[Interval], BigInt)];
+const OF_TIME: &[Form] = &[Of(&[Moment], BigInt), Of(&[Time], BigInt), Of(&[Interval], BigInt)];
+const COUNT: &[Form] = &[Of(&[Moment], BigInt), Of(&[Time], BigInt)];
+const NAME: &[Form] = &[Of(&[Moment], Text)];
+
+/// The functions whose names `date_part` and `EXTRACT` take too.
+pub(crate) const NUMBERS: &[Function] = &[
+    Function::new(&["year"], "date", "The year.", OF_DATE_OR_INTERVAL).rewrite(same_part),
+    Function::new(&["quarter"], "date", "The quarter, from 1 to 4.", OF_DATE).rewrite(same_part),
+    Function::new(&["month"], "date", "The month, from 1 to 12.", OF_DATE_OR_INTERVAL).rewrite(same_part),
+    Function::new(&["week", "weekofyear", "week_of_year"], "date", "The ISO week, from 1 to 53.", OF_DATE).rewrite(same_part),
+    Function::new(&["day", "dayofmonth", "day_of_month"], "date", "The day of the month.", OF_DATE_OR_INTERVAL)
+        .rewrite(same_part),
+    Function::new(&["dayofweek", "weekday"], "date", "The day of the week: Sunday is 0.", OF_DATE)
+        .rewrite(|call| becomes(part("dow", call))),
+    Function::new(&["isodow", "day_of_week"], "date", "The day of the week: Monday is 1, Sunday 7.", OF_DATE).rewrite(same_part),
+    Function::new(&["dayofyear", "day_of_year"], "date", "The day of the year, from 1.", OF_DATE)
+        .rewrite(|call| becomes(part("doy", call))),
+    Function::new(&["isoyear", "year_of_week"], "date", "The year of the ISO week.", OF_DATE).rewrite(same_part),
+    Function::new(&["yearweek"], "date", "The ISO year and week, as in 202453.", OF_DATE).rewrite(|mut call| {
+        let date = call.take(0);
+        becomes(date_part(lit("isoyear"), date.clone()) * lit(100) + date_part(lit("week"), date))
+    }),
+    Function::new(&["decade"], "date", "The year divided by 10.", OF_DATE).rewrite(|call| becomes(part("year", call) / lit(10))),
+    Function::new(&["century"], "date", "The century: 2000 ends the 20th.", OF_DATE).rewrite(|call| becomes(era(100, call))),
+    Function::new(&["millennium"], "date", "The millennium: 2000 ends the 2nd.", OF_DATE)
+        .rewrite(|call| becomes(era(1_000, call))),
+    Function::new(&["hour"], "time", "The hour, from 0 to 23.", OF_TIME).rewrite(same_part),
+    Function::new(&["minute"], "time", "The minute.", OF_TIME).rewrite(same_part),
+    Function::new(&["second"], "time", "The whole second.", OF_TIME).rewrite(same_part),
+    Function::new(&["millisecond"], "time", "The milliseconds since the minute began.", OF_TIME).rewrite(same_part),
+    Function::new(&["microsecond"], "time", "The microseconds since the minute began.", OF_TIME).rewrite(same_part),
+];
+
+pub(crate) const FUNCTIONS: &[Function] = &[
+    Function::new(&["dayname"], "date", "The English name of the day.", NAME)
+        .rewrite(|call| becomes(named(part("dow", call), 0, &DAY_NAMES))),
+    Function::new(&["monthname"], "date", "The English name of the month.", NAME)
+        .rewrite(|call| becomes(named(part("month", call), 1, &MONTH_NAMES))),
+    Function::new(&["last_day", "last_day_of_month"], "date", "The last day of the month.", &[Of(&[Moment], Date)])
+        .rewrite(by_day)
+        .kernel(last_day),
+    Function::new(
+        &["epoch"],
+        "time",
+        "Seconds since 1970, or the seconds of an interval.",
+        &[Of(&[Moment], Double), Of(&[Time], Double), Of(&[Interval], Double)],
+    )
+    .rewrite(|mut call| {
+        if !matches!(call.types[0], DataType::Duration(_)) {
+            return same_part(call);
+        }
+        let per_second = SECOND_NS / tick_ns(&call.types[0])?;
+        becomes(cast(ticks(call.take(0), &call.types[0]), DataType::Float64) / lit(per_second as f64))
+    }),
+    Function::new(
+        &["epoch_ms"],
+        "time or milliseconds",
+        "Milliseconds since 1970, or the timestamp of so many.",
+        &[Of(&[Moment], BigInt), Of(&[Time], BigInt), Of(&[Integer], Timestamp)],
+    )
+    .rewrite(|mut call| {
+        if call.types[0].is_integer() {
+            return becomes(cast(call.take(0), DataType::Timestamp(TimeUnit::Millisecond, None)));
+        }
+        count(1_000_000, call)
+    }),
+    Function::new(&["epoch_us"], "time", "Microseconds since 1970.", COUNT).rewrite(|call| count(1_000, call)),
+    Function::new(&["epoch_ns"], "time", "Nanoseconds since 1970.", COUNT).rewrite(|call| count(1, call)),
+];
+
+/// Passes only the day of a call's first argument. A scan can then group by days, and the kernel sees each day once.
+pub(crate) fn by_day(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
+    if matches!(call.types[0], DataType::Timestamp(..)) {
+        call.args[0] = cast(call.take(0), DataType::Date32);
+    }
+    call.keep()
+}
+
+fn same_part(call: Call<'_>) -> Result<ExprSimplifyResult> {
+    becomes(part(call.name, call))
+}
+
+fn part(name: &str, mut call: Call<'_>) -> Expr {
+    let time = call.take(0);
+    date_part(lit(name), if matches!(call.types[0], DataType::Duration(_)) { super::arithmetic::justified(time) } else { time })
+}
+
+/// The number of a century or a millennium, of which the first begins in the year 1.
+fn era(years: i32, call: Call<'_>) -> Expr {
+    (part("year", call) + lit(years - 1)) / lit(years)
+}
+
+fn named(number: Expr, first: i32, names: &[&str]) -> Expr {
+    let branches = (first..).zip(names).map(|(number, name)| (Box::new(lit(number)), Box::new(lit(*name))));
+    Expr::Case(Case::new(Some(Box::new(number)), branches.collect(), None))
+}
+
+/// What a date or a time is stored as.
+pub(super) fn ticks(time: Expr, data_type: &DataType) -> Expr {
+    let is_narrow = matches!(data_type, DataType::Date32 | DataType::Time32(_));
+    cast(if is_narrow { cast(time, DataType::Int32) } else { time }, DataType::Int64)
+}
+
+/// The time since 1970 in a unit, rounded to the nearest.
+fn count(unit_ns: i64, mut call: Call<'_>) -> Result<ExprSimplifyResult> {
+    let tick_ns = tick_ns(&call.types[0])?;
+    let ticks = ticks(call.take(0), &call.types[0]);
+    if tick_ns < unit_ns {
+        let per_unit = unit_ns / tick_ns;
+        return becomes(round(vec![ticks, lit(-per_unit.ilog10().cast_signed())]) / lit(per_unit));
+    }
+    becomes(scaled(ticks, tick_ns / unit_ns))
+}
+
+/// A product that fails where it leaves 64 bits: it is computed as a decimal.
+pub(super) fn scaled(count: Expr, factor: i64) -> Expr {
+    const WIDE: DataType = DataType::Decimal128(19, 0);
+    if factor == 1 {
+        return count;
+    }
+    cast(cast(count, WIDE) * cast(lit(factor), DataType::Decimal128(15, 0)), DataType::Int64)
+}
+
+fn last_day(arguments: &Arguments) -> Result<ArrayRef> {
+    let dates = Moments::new(arguments.array(0))?;
+    arguments.map::<_, Date32Array>(|row| {
+        let Some(date) = dates.get(row)?.map(|moment| moment.local.date()) else { return Ok(None) };
+        let last = date.with_day(date.num_days_in_month().into()).ok_or_else(|| exec_datafusion_err!("{date} has no month"))?;
+        Ok(Some(Date32Type::from_naive_date(last)))
+    })
+}

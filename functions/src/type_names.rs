@@ -1,0 +1,60 @@
+//! The names that `DuckDB` has for Arrow's types.
+
+use arrow::datatypes::{DataType, TimeUnit};
+
+/// A type's name in SQL, as `typeof` returns it: `BIGINT`, `DECIMAL(9,2)`, `VARCHAR[]`.
+pub fn type_name(data_type: &DataType) -> String {
+    use DataType as T;
+    let name = match data_type {
+        T::Null => "\"NULL\"",
+        T::Boolean => "BOOLEAN",
+        T::Int8 => "TINYINT",
+        T::Int16 => "SMALLINT",
+        T::Int32 => "INTEGER",
+        T::Int64 => "BIGINT",
+        T::UInt8 => "UTINYINT",
+        T::UInt16 => "USMALLINT",
+        T::UInt32 => "UINTEGER",
+        T::UInt64 => "UBIGINT",
+        T::Float16 | T::Float32 => "FLOAT",
+        T::Float64 => "DOUBLE",
+        T::Utf8 | T::LargeUtf8 | T::Utf8View => "VARCHAR",
+        T::Binary | T::LargeBinary | T::BinaryView | T::FixedSizeBinary(_) => "BLOB",
+        T::Date32 | T::Date64 => "DATE",
+        T::Time32(_) | T::Time64(_) => "TIME",
+        T::Timestamp(_, Some(_)) => "TIMESTAMP WITH TIME ZONE",
+        // DuckDB reads all of these from Parquet as microseconds.
+        T::Timestamp(TimeUnit::Second | TimeUnit::Millisecond | TimeUnit::Microsecond, None) => "TIMESTAMP",
+        T::Timestamp(TimeUnit::Nanosecond, None) => "TIMESTAMP_NS",
+        T::Duration(_) | T::Interval(_) => "INTERVAL",
+        T::Decimal32(precision, scale)
+        | T::Decimal64(precision, scale)
+        | T::Decimal128(precision, scale)
+        | T::Decimal256(precision, scale) => return format!("DECIMAL({precision},{scale})"),
+        T::List(item) | T::LargeList(item) | T::ListView(item) | T::LargeListView(item) | T::FixedSizeList(item, _) => {
+            return format!("{}[]", type_name(item.data_type()));
+        }
+        T::Dictionary(_, values) => return type_name(values),
+        T::RunEndEncoded(_, values) => return type_name(values.data_type()),
+        T::Struct(fields) => return with_members("STRUCT", fields.iter().map(|field| member(field.name(), field.data_type()))),
+        T::Union(fields, _) => {
+            return with_members("UNION", fields.iter().map(|(_, field)| member(field.name(), field.data_type())));
+        }
+        T::Map(entries, _) => match entries.data_type() {
+            T::Struct(pair) => return with_members("MAP", pair.iter().map(|field| type_name(field.data_type()))),
+            _ => "MAP",
+        },
+    };
+    name.to_owned()
+}
+
+fn with_members(kind: &str, members: impl Iterator<Item = String>) -> String {
+    format!("{kind}({})", members.collect::<Vec<_>>().join(", "))
+}
+
+fn member(name: &str, data_type: &DataType) -> String {
+    let is_word =
+        name.starts_with(|first: char| !first.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    let name = if is_word { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) };
+    format!("{name} {}", type_name(data_type))
+}
