@@ -1,0 +1,68 @@
+//! Plans `SELECT *`, and select lists of many columns, in time that is linear in their number.
+//!
+//! `DataFusion`'s planner compares each item of a select list with all before it, and its optimizer searches a schema for each column of a
+//! projection. So the planner never sees such a list, and no projection is made that only passes its input on:
+//!
+//! 1. `narrow.rs` replaces each run of wildcards and plain columns by one constant, its *marker*: `SELECT *, a + 1 FROM t ORDER BY b` becomes
+//!    `SELECT 'marker 0' AS "marker 0", a + 1 FROM t ORDER BY b`.
+//! 2. `DataFusion` plans that.
+//! 3. `widen.rs` puts the columns in the markers' places: in a subquery's plan before the query around it is planned, and last in the
+//!    statement's.
+//!
+//! If a step fails, the statement is planned as it was written. So errors, and the rules for doubtful names, are `DataFusion`'s.
+
+mod narrow;
+#[cfg(test)]
+mod tests;
+mod widen;
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::sql::parser::Statement;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+
+use self::widen::Widener;
+
+/// Fewer columns are left to `DataFusion`.
+const MIN_COLUMNS: usize = 64;
+/// The beginnings of a marker, and of what stands for a position in `ORDER BY`. A number follows each.
+const MARKER: &str = "flightcache:columns:";
+const POSITION: &str = "flightcache:columns:position:";
+
+/// As [`SessionState::statement_to_plan`].
+pub(crate) fn statement_to_plan(state: &SessionState, mut statement: Statement) -> BoxFuture<'_, Result<LogicalPlan>> {
+    async move {
+        let lists = narrow::survey(&mut statement);
+        if lists.most_columns >= MIN_COLUMNS || (lists.has_wildcard && reads_wide_table(state, &statement).await?) {
+            let mut narrowed = statement.clone();
+            let widener = Arc::new(Widener::new(narrow::narrow(&mut narrowed)));
+            let mut state = state.clone();
+            state.register_relation_planner(Arc::clone(&widener) as _)?;
+            match state.statement_to_plan(narrowed).await.and_then(|plan| widener.statement(plan)) {
+                Ok(plan) => return Ok(plan),
+                // A table cannot be opened, which a second attempt would wait for again.
+                Err(error) if matches!(error.find_root(), datafusion::common::DataFusionError::External(_)) => return Err(error),
+                Err(_) => {}
+            }
+        }
+        state.statement_to_plan(statement).await
+    }
+    .boxed()
+}
+
+/// Opens the tables that planning would open.
+async fn reads_wide_table(state: &SessionState, statement: &Statement) -> Result<bool> {
+    for name in state.resolve_table_references(statement)? {
+        if let Ok(schema) = state.schema_for_ref(name.clone())
+            && let Some(table) = schema.table(name.table()).await?
+            && table.schema().fields().len() >= MIN_COLUMNS
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

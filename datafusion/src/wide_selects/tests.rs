@@ -1,0 +1,92 @@
+use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use datafusion::common::tree_node::TreeNode as _;
+use datafusion::prelude::SessionContext;
+
+use super::*;
+
+/// `w` has columns `c0`, `c1`, … whose rows are in different orders. `n` has `c0` and `x`.
+fn session() -> SessionContext {
+    let session = SessionContext::new();
+    let column = |at: i64| Arc::new((0..7).map(|row| (row * (at % 6 + 1) + at) % 7).collect::<Int64Array>()) as ArrayRef;
+    let wide = (0..MIN_COLUMNS as i64).map(|at| (format!("c{at}"), column(at)));
+    session.register_batch("w", RecordBatch::try_from_iter(wide).unwrap()).unwrap();
+    session.register_batch("n", RecordBatch::try_from_iter([("c0", column(0)), ("x", column(3))]).unwrap()).unwrap();
+    session
+}
+
+/// All columns of `w`, with each number in the places of `#`.
+fn list(item: &str) -> String {
+    (0..MIN_COLUMNS).map(|at| item.replace('#', &at.to_string())).collect::<Vec<_>>().join(", ")
+}
+
+fn parsed(state: &SessionState, sql: &str) -> Statement {
+    state.sql_to_statement(sql, &state.config_options().sql_parser.dialect).expect(sql)
+}
+
+async fn answer(session: &SessionContext, plan: Result<LogicalPlan>) -> Result<String, String> {
+    let plan = plan.map_err(|error| error.strip_backtrace())?;
+    let fields = format!("{:?}", plan.schema().fields());
+    let batches = session.execute_logical_plan(plan).await.unwrap().collect().await.unwrap();
+    Ok(format!("{fields}\n{}", arrow::util::pretty::pretty_format_batches(&batches).unwrap()))
+}
+
+#[tokio::test]
+async fn answers_and_errors_are_those_of_the_planner() {
+    let session = session();
+    let state = session.state();
+    for sql in [
+        "SELECT * FROM w WHERE c1 > 2 ORDER BY c2 DESC LIMIT 3 OFFSET 1",
+        "SELECT * FROM w ORDER BY 3 DESC, 1",
+        "SELECT * FROM w ORDER BY 3, c1",
+        "SELECT * FROM w ORDER BY 65",
+        "SELECT * FROM w ORDER BY 0",
+        "SELECT * EXCLUDE (c2), c1 + 1, c3 AS y FROM w ORDER BY c2",
+        "SELECT * EXCEPT (nothing) FROM w",
+        "SELECT * REPLACE (c1 + 1 AS c2), c3 AS y FROM w ORDER BY 3",
+        "SELECT c2 AS c1, c1 AS c2, * EXCLUDE (c1, c2) FROM w ORDER BY c1",
+        "SELECT c2 AS c1, * EXCLUDE (c1, c2) FROM w ORDER BY -c1",
+        "SELECT c2 AS c1, * EXCLUDE (c1, c2) FROM w ORDER BY w.c1",
+        "SELECT *, c1 FROM w",
+        "SELECT *, 1 AS c1 FROM w",
+        "SELECT *, count(*) FROM w",
+        "SELECT *, unnest([c1, c2]) AS u FROM w ORDER BY c0, u",
+        "SELECT *, c2 AS y, rank() OVER (ORDER BY c1) AS r FROM w QUALIFY r > 2 AND y > 0 ORDER BY r",
+        "SELECT * FROM (SELECT *, rank() OVER (ORDER BY c1) FROM w) ORDER BY c0",
+        "SELECT * FROM w JOIN n USING (c0) ORDER BY x",
+        "SELECT n.*, w.* FROM w JOIN n ON w.c1 = n.x ORDER BY w.c0",
+        "SELECT w.* FROM w JOIN n ON w.c1 = n.x ORDER BY c0",
+        "SELECT * FROM (SELECT * FROM w ORDER BY c1 LIMIT 3) a WHERE c2 > 0 ORDER BY c3",
+        "SELECT * FROM (SELECT * FROM w) a(x)",
+        "SELECT * FROM (SELECT c1, c2 FROM w) a(x, y) ORDER BY y",
+        "WITH a AS (SELECT * FROM w WHERE c1 > 1), b(k) AS (SELECT c2 FROM a) SELECT * FROM a, b ORDER BY c0, k",
+        "SELECT x FROM n WHERE EXISTS (SELECT * FROM (SELECT * FROM w) a WHERE a.c1 = n.x AND c2 > 3) ORDER BY x",
+        "SELECT * FROM w UNION ALL SELECT * FROM w ORDER BY c0",
+        "SELECT *, 'flightcache:columns:9' AS m FROM w ORDER BY c0",
+        &format!("SELECT {} FROM w t ORDER BY c4", list("\"t\".\"c#\" AS \"c#\"")),
+        &format!("SELECT {} FROM public.w ORDER BY d4", list("public.w.C# AS d#")),
+        &format!("SELECT {} FROM w, n", list("c#")),
+        &format!("SELECT {}, nothing FROM w", list("c#")),
+    ] {
+        let expected = answer(&session, state.statement_to_plan(parsed(&state, sql)).await).await;
+        assert_eq!(answer(&session, statement_to_plan(&state, parsed(&state, sql)).await).await, expected, "{sql}");
+    }
+}
+
+/// The planner makes a projection of every select list. So a plan without one shows that it saw none of these, and no rule will.
+#[tokio::test]
+async fn columns_that_are_passed_on_need_no_projection() {
+    let state = session().state();
+    for sql in [
+        "SELECT * FROM w",
+        "SELECT * FROM w WHERE c1 > 2 ORDER BY c2 DESC LIMIT 3",
+        "SELECT w.* FROM w ORDER BY 2",
+        "SELECT * FROM w JOIN n ON w.c1 = n.x",
+        "WITH a AS (SELECT * FROM w) SELECT * FROM (SELECT * FROM a) b LIMIT 0",
+        "EXPLAIN SELECT * FROM w",
+        &format!("SELECT {} FROM (SELECT * FROM w) a WHERE c1 > 2", list("c#")),
+        &format!("SELECT {} FROM w t ORDER BY \"t\".\"c1\", c2 LIMIT 5", list("\"t\".\"c#\" AS \"c#\"")),
+    ] {
+        let plan = statement_to_plan(&state, parsed(&state, sql)).await.expect(sql);
+        assert!(!plan.exists(|node| Ok(matches!(node, LogicalPlan::Projection(_)))).unwrap(), "{sql}\n{plan}");
+    }
+}
