@@ -1,82 +1,180 @@
-//! How large a plan is, and may become: text of a few hundred words can say one of 2⁴⁰ nodes.
+//! How large and how deep a plan is, and may become once it is optimised. A text of a few hundred words can say a plan of 2⁴⁰ nodes.
+//!
+//! The optimizer merges filters into one chain of `AND`, turns subqueries into joins, and replaces columns by what computes them. Each makes a
+//! tree that is deeper than any in the text, and trees are cloned and dropped by recursion.
 
+use std::collections::HashMap;
+
+use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{Result, resources_err};
+use datafusion::common::{Column, Result, resources_err};
+use datafusion::logical_expr::utils::iter_conjunction;
 use datafusion::logical_expr::{Expr, LogicalPlan};
+use flightcache_piece::children;
 
-/// Nodes and expressions of a plan, at most. A list of values counts one each.
-const MAX_NODES: usize = 100_000;
-/// Expressions that a condition may become once columns are replaced by what computes them, as when it moves below.
+const MAX_NODES: usize = 20_000;
+/// More than the longest text can say without naming a common table expression twice.
+const MAX_EXPRESSIONS: usize = 2_000_000;
+/// Nodes, conditions and subqueries between a plan's root and one of its tables. Also the levels of an expression once it is inlined.
+const MAX_DEPTH: usize = 4_000;
+/// Columns that an expression may refer to once it is inlined, as when a condition moves below a projection.
 const MAX_INLINED: u64 = 100_000;
+/// Levels of a column's type. Arrow's readers take no deeper schema, and threads with small stacks encode it.
+const MAX_TYPE_DEPTH: usize = 60;
+/// Fields within the columns of all nodes. `struct(x, x)` doubles them.
+const MAX_NESTED_FIELDS: usize = 2_000_000;
 
-/// Refuses a plan that is too large. Whoever walks it before this walks all of it: a common table expression that is named twice
+/// Refuses a plan that is too large. Whatever walks it before this walks all of it: a common table expression that is named twice
 /// is there twice.
 pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
-    let mut nodes = 0;
-    plan.apply_with_subqueries(|node| {
-        nodes += 1;
-        node.apply_expressions(|expr| {
-            expr.apply(|_| {
-                nodes += 1;
-                Ok(if nodes > MAX_NODES { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-            })
-        })?;
-        Ok(if nodes > MAX_NODES { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    })?;
-    if nodes > MAX_NODES {
-        return resources_err!("the statement's plan has more than {MAX_NODES} nodes and expressions");
-    }
-    inlined(plan).map(drop)
+    Census::default().plan(plan, 0).map(drop)
 }
 
-/// For each column of a plan: expressions it is, in terms of tables' columns.
-fn inlined(plan: &LogicalPlan) -> Result<Vec<u64>> {
-    let inputs = plan.inputs();
-    let mut columns = Vec::new();
-    for input in &inputs {
-        columns.push(inlined(input)?);
+/// An expression in which each column is replaced by what computes it.
+#[derive(Clone, Copy)]
+struct Inlined {
+    /// References to columns that no projection computes.
+    references: u64,
+    depth: usize,
+}
+
+impl Inlined {
+    const COLUMN: Self = Self { references: 1, depth: 1 };
+
+    fn max(self, other: Self) -> Self {
+        Self { references: self.references.max(other.references), depth: self.depth.max(other.depth) }
     }
-    // A column by its name, in whichever input has it.
-    let size = |expr: &Expr| {
-        let mut size = 0_u64;
-        expr.apply(|expr| {
-            let of = match expr {
-                Expr::Column(column) => inputs.iter().zip(&columns).find_map(|(input, sizes)| {
-                    input.schema().maybe_index_of_column(column).and_then(|at| sizes.get(at).copied())
-                }),
-                _ => None,
-            };
-            size = size.saturating_add(of.unwrap_or(1));
+}
+
+/// The computed columns of a node's inputs, by name alone. Of several with one name, the largest counts.
+type Computed<'a> = HashMap<&'a str, Inlined>;
+
+#[derive(Default)]
+struct Census {
+    nodes: usize,
+    expressions: usize,
+    nested_fields: usize,
+}
+
+impl Census {
+    /// Counts a plan that lies `above` levels below the root. Returns what each of its columns is.
+    fn plan(&mut self, plan: &LogicalPlan, above: usize) -> Result<Vec<Inlined>> {
+        self.nodes += 1;
+        if self.nodes > MAX_NODES {
+            return resources_err!("the statement's plan has more than {MAX_NODES} nodes");
+        }
+        plan.schema().fields().iter().try_for_each(|field| self.data_type(field.data_type(), 1))?;
+        let mut depth = above + 1 + conditions(plan);
+        let mut subqueries = Vec::new();
+        plan.apply_subqueries(|subquery| {
+            subqueries.push(subquery.clone());
             Ok(TreeNodeRecursion::Continue)
         })?;
-        Ok::<_, datafusion::common::DataFusionError>(size)
-    };
-    let expressions = plan.expressions().iter().map(size).collect::<Result<Vec<_>>>()?;
-    if let Some(largest) = expressions.iter().max().filter(|&&size| size > MAX_INLINED) {
-        return resources_err!(
-            "an expression of the statement would become {largest} expressions; at most {MAX_INLINED} are taken"
-        );
+        depth += subqueries.len();
+        if depth > MAX_DEPTH {
+            return resources_err!(
+                "the statement's plan has more than {MAX_DEPTH} levels, where each condition and subquery is one"
+            );
+        }
+        for subquery in &subqueries {
+            self.plan(subquery, depth)?;
+        }
+        let mut inputs = Vec::new();
+        let mut computed = Computed::new();
+        for input in plan.inputs() {
+            let columns = self.plan(input, depth)?;
+            for (field, column) in input.schema().fields().iter().zip(&columns).filter(|(_, column)| column.depth > 1) {
+                computed.entry(field.name()).and_modify(|known| *known = known.max(*column)).or_insert(*column);
+            }
+            inputs.push(columns);
+        }
+        let mut expressions = Vec::new();
+        plan.apply_expressions(|expr| {
+            expressions.push(self.expression(expr, &computed)?);
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        Ok(output(plan, &inputs, expressions))
     }
+
+    fn data_type(&mut self, data_type: &DataType, depth: usize) -> Result<()> {
+        if depth > MAX_TYPE_DEPTH {
+            return resources_err!("a type of the statement has more than {MAX_TYPE_DEPTH} levels");
+        }
+        if self.nested_fields > MAX_NESTED_FIELDS {
+            return resources_err!("the types of the statement's plan have more than {MAX_NESTED_FIELDS} fields");
+        }
+        let mut within = |inner: &DataType| {
+            self.nested_fields += 1;
+            self.data_type(inner, depth + 1)
+        };
+        match data_type {
+            DataType::Dictionary(_, values) => within(values),
+            DataType::RunEndEncoded(_, values) => within(values.data_type()),
+            DataType::Union(fields, _) => fields.iter().try_for_each(|(_, field)| within(field.data_type())),
+            other => children(other).iter().try_for_each(|field| within(field.data_type())),
+        }
+    }
+
+    fn expression(&mut self, expr: &Expr, computed: &Computed) -> Result<Inlined> {
+        let mut inlined = Inlined { references: 0, depth: 0 };
+        let mut pending = vec![(expr, 0)];
+        while let Some((expr, above)) = pending.pop() {
+            self.expressions += 1;
+            let own = match expr {
+                Expr::Column(Column { name, .. }) => computed.get(name.as_str()).copied().unwrap_or(Inlined::COLUMN),
+                // The optimizer removes it.
+                Expr::Alias(_) => Inlined { references: 0, depth: 0 },
+                _ => Inlined { references: 0, depth: 1 },
+            };
+            inlined.references = inlined.references.saturating_add(own.references);
+            inlined.depth = inlined.depth.max(above + own.depth);
+            expr.apply_children(|child| {
+                pending.push((child, above + own.depth));
+                Ok(TreeNodeRecursion::Continue)
+            })?;
+        }
+        if self.expressions > MAX_EXPRESSIONS {
+            return resources_err!("the statement's plan has more than {MAX_EXPRESSIONS} expressions");
+        }
+        if inlined.depth > MAX_DEPTH {
+            return resources_err!("an expression of the statement would have more than {MAX_DEPTH} levels");
+        }
+        if inlined.references > MAX_INLINED {
+            return resources_err!("an expression of the statement would refer to columns more than {MAX_INLINED} times");
+        }
+        // A computed constant is copied wherever it is named, as a column is.
+        Ok(inlined.max(Inlined::COLUMN))
+    }
+}
+
+/// The operands of `AND` that a node filters by.
+fn conditions(plan: &LogicalPlan) -> usize {
+    match plan {
+        LogicalPlan::Filter(filter) => iter_conjunction(&filter.predicate).count(),
+        LogicalPlan::Join(join) => join.on.len() + join.filter.iter().flat_map(iter_conjunction).count(),
+        _ => 0,
+    }
+}
+
+/// What each column of a node is, from the columns of its inputs and from its own expressions.
+fn output(plan: &LogicalPlan, inputs: &[Vec<Inlined>], mut expressions: Vec<Inlined>) -> Vec<Inlined> {
     let width = plan.schema().fields().len();
-    let passed = || columns.concat();
-    Ok(match plan {
+    let mut columns = match plan {
         LogicalPlan::Projection(_) => expressions,
         // What it groups by comes first, then what it computes, which nothing moves through.
         LogicalPlan::Aggregate(aggregate) => {
-            let groups = aggregate.group_expr.len();
-            (0..width).map(|at| if at < groups { expressions.get(at).copied().unwrap_or(1) } else { 1 }).collect()
+            expressions.truncate(aggregate.group_expr.len());
+            expressions
         }
         LogicalPlan::Union(_) => {
-            (0..width).map(|at| columns.iter().filter_map(|sizes| sizes.get(at)).max().copied().unwrap_or(1)).collect()
+            let largest = |at| inputs.iter().filter_map(|input| input.get(at).copied()).fold(Inlined::COLUMN, Inlined::max);
+            (0..width).map(largest).collect()
         }
-        // Of the same columns as what it reads, or of its inputs' side by side; anything else computes its own.
-        _ if passed().len() == width => passed(),
-        _ => match columns.first() {
-            Some(first) if first.len() >= width => first[..width].to_vec(),
-            Some(first) => first.iter().copied().chain(std::iter::repeat(1)).take(width).collect(),
-            None => vec![1; width],
-        },
-    })
+        // The columns of its inputs, side by side. It computes any further ones itself.
+        _ => inputs.concat(),
+    };
+    columns.resize(width, Inlined::COLUMN);
+    columns
 }
 
 #[cfg(test)]
