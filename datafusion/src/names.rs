@@ -1,26 +1,38 @@
 //! Names of an answer's columns as people write them: `avg(fare)`, where `DataFusion` says `avg(s3://lake/trips/.fare)`.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
+use flightcache_dialect::repeated_name;
 
 /// The schema of a plan's answer, whose names leave out tables where that is clear: names that were given stay, and those that would no
-/// longer differ.
+/// longer differ. Columns that were asked for under one name have it again.
 pub fn answer_schema(plan: &LogicalPlan) -> SchemaRef {
     let schema = plan.schema().as_arrow();
     let tables = tables(plan);
     // `DataFusion` gives names as well, to `mean(fare)` for one. Nobody else puts a URL into them.
     let urls: Vec<String> = tables.iter().filter(|table| table.contains("://")).cloned().collect();
-    let short =
-        |(at, field): (usize, &Arc<Field>)| without_tables(field.name(), if is_given(plan, at) { &urls } else { &tables });
-    let names: Vec<String> = schema.fields().iter().enumerate().map(short).collect();
+    let positions: HashMap<&str, usize> = schema.fields().iter().map(|field| field.name().as_str()).zip(0..).collect();
+    let short = |(at, field): (usize, &Arc<Field>)| {
+        if !field.name().contains('.') {
+            return field.name().clone();
+        }
+        // A repeated name always has an alias. Whether it was given shows at the column that kept the name.
+        let original = repeated_name(field.name()).map_or(Some(at), |name| positions.get(name).copied());
+        without_tables(field.name(), if original.is_some_and(|at| is_given(plan, at)) { &urls } else { &tables })
+    };
+    let mut names: Vec<String> = schema.fields().iter().enumerate().map(short).collect();
     if names.iter().collect::<HashSet<_>>().len() < names.len() {
-        return Arc::new(schema.clone());
+        names = schema.fields().iter().map(|field| field.name().clone()).collect();
     }
-    let fields = schema.fields().iter().zip(names).map(|(field, name)| field.as_ref().clone().with_name(name));
+    let fields = schema
+        .fields()
+        .iter()
+        .zip(&names)
+        .map(|(field, name)| field.as_ref().clone().with_name(repeated_name(name).unwrap_or(name)));
     Arc::new(Schema::new_with_metadata(fields.collect::<Vec<_>>(), schema.metadata().clone()))
 }
 

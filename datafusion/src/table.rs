@@ -1,5 +1,7 @@
 //! Tables: an object, a prefix or a glob, as `DataFusion` knows tables.
 
+mod file_names;
+
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -21,6 +23,7 @@ use datafusion::physical_plan::empty::EmptyExec;
 use flightcache_proto::action::{SortedBy, TableObject};
 use flightcache_proto::{Error, ErrorKind};
 
+pub(crate) use self::file_names::with_file_names;
 use crate::cache::{Cache, to_datafusion};
 use crate::snapshot::{TableSnapshot, merged};
 use crate::source::CachedSource;

@@ -3,6 +3,7 @@
 //! `DataFusion` folds unquoted names to lower case, and within one scope that comes first. A subquery's own columns come before those of an
 //! outer query.
 
+mod attempt;
 mod scopes;
 
 use std::collections::BTreeSet;
@@ -20,6 +21,7 @@ use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Word};
 use flightcache_piece::children;
 
+pub use self::attempt::SyntaxRewrites;
 use crate::literals::{keep_digits_of_statement, may_have_long_number};
 use crate::{conflicts, number_placeholders, schema, time_travel, to_datafusion};
 
@@ -71,7 +73,7 @@ pub fn table_spelling<'a>(
     Err(flightcache_proto::Error::invalid(message))
 }
 
-/// Plans a statement that was parsed from `sql`.
+/// Plans a statement that was parsed from `sql` by [`time_travel::parse_statements`], in the [dialect](flightcache_dialect).
 ///
 /// Where the planner finds no column for an unquoted name, that word is spelled as the one column that matches, and the statement is planned
 /// again. The planner's own errors say which name and which columns, so scopes are those of SQL. Each round quotes at least one word.
@@ -81,7 +83,8 @@ pub async fn plan_statement(state: &SessionState, mut statement: Statement, sql:
     if may_have_long_number(sql) {
         keep_digits_of_statement(&mut statement);
     }
-    let (mut plan, mut tokens) = match state.statement_to_plan(statement).await {
+    let parse_again = || parse_exactly(state, tokenize(state, sql)?);
+    let (mut plan, mut tokens) = match attempt::plan(state, statement, parse_again).await {
         Ok(plan) => (plan, None),
         Err(error) => Box::pin(plan_respelled(state, sql, error)).await.map(|(plan, tokens)| (plan, Some(tokens)))?,
     };
@@ -101,7 +104,7 @@ pub async fn plan_statement(state: &SessionState, mut statement: Statement, sql:
 /// Plans a statement that failed with `first` as it was written. Returns the tokens of the spelling that works, too.
 async fn plan_respelled(state: &SessionState, sql: &str, first: DataFusionError) -> Result<(LogicalPlan, Vec<TokenWithSpan>)> {
     let mut tokens = tokenize(state, sql)?;
-    let Ok(tables) = parse(state, tokens.clone()).and_then(|statement| state.resolve_table_references(&statement)) else {
+    let Ok(tables) = parse(state, tokens.clone()).and_then(|statement| attempt::tables(state, statement)) else {
         return Err(first);
     };
     let mut fields = Vec::new();
@@ -178,10 +181,15 @@ fn parse(state: &SessionState, tokens: Vec<TokenWithSpan>) -> Result<Statement> 
     statements.pop_front().ok_or_else(|| plan_datafusion_err!("the statement is empty"))
 }
 
-async fn plan_tokens(state: &SessionState, tokens: Vec<TokenWithSpan>) -> Result<LogicalPlan> {
+fn parse_exactly(state: &SessionState, tokens: Vec<TokenWithSpan>) -> Result<Statement> {
     let mut statement = parse(state, tokens)?;
     keep_digits_of_statement(&mut statement);
-    state.statement_to_plan(statement).await
+    Ok(statement)
+}
+
+async fn plan_tokens(state: &SessionState, tokens: Vec<TokenWithSpan>) -> Result<LogicalPlan> {
+    let statement = parse_exactly(state, tokens.clone())?;
+    attempt::plan(state, statement, || parse_exactly(state, tokens)).await
 }
 
 fn is_about_a_name(error: &DataFusionError) -> bool {

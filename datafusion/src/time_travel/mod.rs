@@ -71,9 +71,10 @@ pub fn without_clauses(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     tokens
 }
 
-/// Parses statements whose tables may have time travel clauses. The tokens must have their locations.
+/// Parses statements of the [dialect](flightcache_dialect), whose tables may have time travel clauses. The tokens must have their locations.
 pub fn parse_statements(mut tokens: Vec<TokenWithSpan>, dialect: &dyn Dialect) -> Result<VecDeque<Statement>> {
     let clauses = clause::take(&mut tokens);
+    let tokens = flightcache_dialect::standard_tokens(tokens)?;
     let parsed = DFParserBuilder::new(tokens).with_dialect(dialect).build().and_then(|mut parser| parser.parse_statements());
     let mut statements = parsed.map_err(|error| if clauses.has_expression { invalid(NOT_A_LITERAL) } else { error })?;
     let mut renamer = TableRenamer { clauses: clauses.taken, scopes: Vec::new() };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
+use arrow::datatypes::{Fields, SchemaRef};
 use datafusion::catalog::TableProvider;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{DataFusionError, ResolvedTableReference, TableReference, internal_err};
@@ -14,6 +14,8 @@ use datafusion::logical_expr::builder::LogicalTableSource;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, TableSource};
 use datafusion::sql::parser::Statement as Parsed;
 use flightcache_datafusion::{CachedTable, answer_schema, identifiers};
+use flightcache_dialect::Headings;
+use flightcache_dialect::parameters::{self, Bound};
 use flightcache_proto::{Error, Result};
 
 use super::super::answers::StatementKey;
@@ -45,26 +47,20 @@ pub(in crate::sql) struct AnalysedStatement {
 impl AnalysedStatement {
     pub(super) async fn new(state: &SessionState, parsed: Parsed, handle: &Handle) -> Result<Self> {
         let failed = |error: DataFusionError| from_datafusion(&error);
-        let plan = identifiers::plan_statement(state, parsed, &handle.sql).await.map_err(failed)?;
-        size::check(&plan).map_err(failed)?;
-        let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
-        read_only.verify_plan(&plan).map_err(|error| refused_plan(&error.strip_backtrace()))?;
-        let parameters = parameters(&plan).map_err(failed)?;
+        let headings = Headings::new(&parsed, &handle.sql);
+        let plan = logical_plan(state, parsed, &handle.sql).await?;
         let values = handle.values()?;
+        let Bound { plan, parameters } = parameters::bind(plan, values.as_ref()).map_err(failed)?;
         let is_bound = values.is_some() || parameters.fields().is_empty();
-        let plan = match values {
-            Some(values) if !parameters.fields().is_empty() => plan.with_param_values(values).map_err(failed)?,
-            _ => plan,
-        };
         let analyse = |plan| state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {});
         let plan = match plan {
             // The optimizer analyses it, so that it can show each step.
             explain @ LogicalPlan::Explain(_) => explain,
             plan if is_bound => analyse(plan).map_err(failed)?,
-            // Of open parameters not all types are known.
+            // A function may refuse the NULL that stands for an open parameter.
             plan => analyse(plan.clone()).unwrap_or(plan),
         };
-        let fields = sql_schema(&answer_schema(&plan)).fields;
+        let fields = headings.apply(sql_schema(&answer_schema(&plan)).fields());
         Ok(Self { plan, tables: None, fields, parameters, is_bound, key: None })
     }
 
@@ -134,6 +130,16 @@ impl AnalysedStatement {
     }
 }
 
+/// Plans a statement or a view's query, which was parsed from `sql`. The plan is bounded and changes nothing. It is not analysed.
+pub(in crate::sql) async fn logical_plan(state: &SessionState, parsed: Parsed, sql: &str) -> Result<LogicalPlan> {
+    let failed = |error: DataFusionError| from_datafusion(&error);
+    let plan = identifiers::plan_statement(state, parsed, sql).await.map_err(failed)?;
+    size::check(&plan).map_err(failed)?;
+    let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
+    read_only.verify_plan(&plan).map_err(|error| refused_plan(&error.strip_backtrace()))?;
+    Ok(plan)
+}
+
 fn provider(scan: &TableScan) -> Option<Arc<dyn TableProvider>> {
     source_as_provider(&scan.source).ok()
 }
@@ -170,13 +176,4 @@ fn with_sources(
         Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
     })
     .data()
-}
-
-/// A field a parameter, by position; named ones after those, by name.
-fn parameters(plan: &LogicalPlan) -> Result<SchemaRef, DataFusionError> {
-    let mut parameters: Vec<(String, Option<DataType>)> = plan.get_parameter_types()?.into_iter().collect();
-    let position = |name: &str| name.trim_start_matches('$').parse::<usize>().unwrap_or(usize::MAX);
-    parameters.sort_by(|(a, _), (b, _)| (position(a), a).cmp(&(position(b), b)));
-    let fields = parameters.into_iter().map(|(name, data_type)| Field::new(name, data_type.unwrap_or(DataType::Null), true));
-    Ok(Arc::new(Schema::new(fields.collect::<Vec<_>>())))
 }

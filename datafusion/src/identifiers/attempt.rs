@@ -1,0 +1,44 @@
+//! One attempt at planning a statement: its syntax tree is rewritten, and then planned.
+
+use datafusion::common::{Result, TableReference};
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::sql::parser::Statement;
+use flightcache_dialect::{ColumnNames, is_about_repeated_name, keep_inner_order};
+
+use crate::table::with_file_names;
+use crate::wide_selects;
+
+/// An extension of a session's configuration: rewrites of the syntax tree that [`plan_statement`](super::plan_statement) applies, in order.
+/// A change to the statement that it is given would be lost when it parses the text again.
+#[derive(Debug)]
+pub struct SyntaxRewrites(pub Vec<fn(&mut Statement) -> Result<()>>);
+
+/// Plans a statement. If two columns have one name, it plans what `parse_again` returns, with other names for them.
+pub(super) async fn plan(
+    state: &SessionState,
+    statement: Statement,
+    parse_again: impl FnOnce() -> Result<Statement>,
+) -> Result<LogicalPlan> {
+    match plan_with(state, statement, ColumnNames::AsWritten).await {
+        Err(error) if is_about_repeated_name(&error) => {
+            let statement = parse_again().map_err(|_| error)?;
+            plan_with(state, statement, ColumnNames::Unique).await
+        }
+        planned => planned,
+    }
+}
+
+/// The tables that planning opens, those of `read_parquet` included.
+pub(super) fn tables(state: &SessionState, mut statement: Statement) -> Result<Vec<TableReference>> {
+    flightcache_dialect::rewrite(state, &mut statement, ColumnNames::AsWritten, with_file_names)?;
+    state.resolve_table_references(&statement)
+}
+
+async fn plan_with(state: &SessionState, mut statement: Statement, names: ColumnNames) -> Result<LogicalPlan> {
+    if let Some(rewrites) = state.config().get_extension::<SyntaxRewrites>() {
+        rewrites.0.iter().try_for_each(|rewrite| rewrite(&mut statement))?;
+    }
+    let own_state = flightcache_dialect::rewrite(state, &mut statement, names, with_file_names)?;
+    keep_inner_order(wide_selects::statement_to_plan(own_state.as_deref().unwrap_or(state), statement).await?)
+}

@@ -1,0 +1,85 @@
+//! The SQL that analysts bring from `DuckDB`, Athena and `PostgreSQL`, on `DataFusion`'s parser and planner. No clause is dropped: each one
+//! works, or is refused by name.
+//!
+//! ```text
+//!  tokens --tokens/--> standard tokens --parser--> syntax tree --syntax/--> tree with deferred operations
+//!         --DataFusion's planner, which calls relations/--> plan --inner_order.rs--> plan
+//! ```
+//!
+//! Reading order: [`standard_tokens`] (`FROM t`, `SUMMARIZE`, `USING SAMPLE`), [`rewrite`], `syntax/` (every clause of the parser), `relations/`
+//! (what needs the columns of its inputs), [`Headings`], [`parameters`].
+
+mod headings;
+mod inner_order;
+mod nodes;
+pub mod parameters;
+mod relations;
+mod syntax;
+#[cfg(test)]
+mod tests;
+mod tokens;
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use datafusion::common::{DataFusionError, Result, SchemaError, not_impl_err};
+use datafusion::execution::SessionState;
+use datafusion::sql::parser::Statement;
+
+pub use self::headings::{HEADING, Headings};
+pub use self::inner_order::keep_inner_order;
+use self::relations::DeferredPlanner;
+pub use self::relations::{WithFileNames, repeated_name};
+use self::syntax::Rewritten;
+pub use self::syntax::{is_own_table_function, is_read_parquet};
+pub use self::tokens::standard_tokens;
+
+/// How the columns of a `SELECT` are named in its plan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ColumnNames {
+    /// As `DataFusion` names them. Planning may fail [with a repeated name](is_about_repeated_name).
+    AsWritten,
+    /// A column that repeats a name gets a suffix, which [`repeated_name`] removes. This takes longer, so use it after that failure.
+    Unique,
+}
+
+/// Rewrites a statement that was parsed from [`standard_tokens`]. Returns the session that plans it, if `state` itself cannot.
+///
+/// Give the statement to that session's planner, and its plan to [`keep_inner_order`].
+pub fn rewrite(
+    state: &SessionState,
+    statement: &mut Statement,
+    names: ColumnNames,
+    with_file_names: WithFileNames,
+) -> Result<Option<Box<SessionState>>> {
+    let Rewritten { operations, has_inner_order } = syntax::rewrite(statement, state, names)?;
+    let would_lose_order = has_inner_order && state.config_options().sql_parser.enable_subquery_sort_elimination;
+    if operations.is_empty() && !would_lose_order {
+        return Ok(None);
+    }
+    let mut state = Box::new(state.clone());
+    state.config_mut().options_mut().sql_parser.enable_subquery_sort_elimination = false;
+    state.register_relation_planner(Arc::new(DeferredPlanner::new(operations, with_file_names)))?;
+    Ok(Some(state))
+}
+
+/// Whether planning may have failed because two columns have one name.
+pub fn is_about_repeated_name(error: &DataFusionError) -> bool {
+    error.iter().any(|error| match error.find_root() {
+        // The planner has no other way to say so.
+        DataFusionError::Plan(message) => {
+            message.contains("require unique expression names") || message.contains("duplicate column name")
+        }
+        DataFusionError::SchemaError(error, _) => !matches!(**error, SchemaError::FieldNotFound { .. }),
+        _ => false,
+    })
+}
+
+fn refuse<T>(clause: impl Display) -> Result<T> {
+    not_impl_err!("{clause} is not supported")
+}
+
+/// Refuses the first of the clauses that is there.
+fn refuse_any<const N: usize>(clauses: [(bool, &str); N]) -> Result<()> {
+    clauses.into_iter().find(|(is_there, _)| *is_there).map_or(Ok(()), |(_, clause)| refuse(clause))
+}

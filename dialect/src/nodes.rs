@@ -1,0 +1,153 @@
+//! Building and searching nodes of the syntax tree.
+
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
+use datafusion::sql::sqlparser::ast::{
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, GroupByExpr, Ident, ObjectName,
+    OrderByExpr, OrderByOptions, Query, Select, SelectFlavor, SelectItem, SetExpr, TableFactor, TableWithJoins, Value, Values,
+    VisitMut, VisitorMut, WildcardAdditionalOptions,
+};
+
+/// `SELECT * FROM table`
+pub(crate) fn select_all(table: TableFactor) -> Select {
+    Select {
+        select_token: AttachedToken::empty(),
+        optimizer_hints: Vec::new(),
+        distinct: None,
+        select_modifiers: None,
+        top: None,
+        top_before_distinct: false,
+        projection: vec![SelectItem::Wildcard(WildcardAdditionalOptions::default())],
+        exclude: None,
+        into: None,
+        from: vec![TableWithJoins { relation: table, joins: Vec::new() }],
+        lateral_views: Vec::new(),
+        prewhere: None,
+        selection: None,
+        connect_by: Vec::new(),
+        group_by: GroupByExpr::Expressions(Vec::new(), Vec::new()),
+        cluster_by: Vec::new(),
+        distribute_by: Vec::new(),
+        sort_by: Vec::new(),
+        having: None,
+        named_window: Vec::new(),
+        qualify: None,
+        window_before_qualify: false,
+        value_table_mode: None,
+        flavor: SelectFlavor::Standard,
+    }
+}
+
+/// A query without clauses of its own.
+pub(crate) fn query(body: SetExpr) -> Query {
+    Query {
+        with: None,
+        body: Box::new(body),
+        order_by: None,
+        limit_clause: None,
+        fetch: None,
+        locks: Vec::new(),
+        for_clause: None,
+        settings: None,
+        format_clause: None,
+        pipe_operators: Vec::new(),
+    }
+}
+
+/// Takes a query's body, and leaves one that must be replaced.
+pub(crate) fn take_body(body: &mut SetExpr) -> SetExpr {
+    let empty = Values { explicit_row: false, value_keyword: false, rows: Vec::new() };
+    std::mem::replace(body, SetExpr::Values(empty))
+}
+
+/// Takes an expression, and leaves `NULL`.
+pub(crate) fn take_expr(expr: &mut Expr) -> Expr {
+    std::mem::replace(expr, Expr::value(Value::Null))
+}
+
+/// `(query)` in place of a table.
+pub(crate) fn derived(query: Query) -> TableFactor {
+    TableFactor::Derived { lateral: false, subquery: Box::new(query), alias: None, sample: None }
+}
+
+pub(crate) fn number(value: usize) -> Expr {
+    Expr::value(Value::Number(value.to_string(), false))
+}
+
+/// The value of a whole number that is written out, such as the position in `ORDER BY 2`.
+pub(crate) fn as_number(expr: &Expr) -> Option<usize> {
+    match expr {
+        Expr::Value(value) => {
+            if let Value::Number(digits, _) = &value.value {
+                digits.parse().ok()
+            } else {
+                None
+            }
+        }
+        _ => None,
+    }
+}
+
+/// `1, 2, …, columns`, each with these options.
+pub(crate) fn by_positions(columns: usize, options: OrderByOptions) -> Vec<OrderByExpr> {
+    (1..=columns).map(|position| OrderByExpr { expr: number(position), options, with_fill: None }).collect()
+}
+
+pub(crate) fn coalesce<const N: usize>(arguments: [Expr; N]) -> Expr {
+    let args = arguments.map(|argument| FunctionArg::Unnamed(FunctionArgExpr::Expr(argument))).into();
+    Expr::Function(Function {
+        name: ObjectName::from(vec![Ident::new("coalesce")]),
+        uses_odbc_syntax: false,
+        parameters: FunctionArguments::None,
+        args: FunctionArguments::List(FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() }),
+        filter: None,
+        null_treatment: None,
+        over: None,
+        within_group: Vec::new(),
+    })
+}
+
+pub(crate) fn quoted(name: &str) -> Ident {
+    Ident::with_quote('"', name)
+}
+
+/// A name as the planner reads it.
+pub(crate) fn normalized(name: &Ident) -> String {
+    if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
+}
+
+pub(crate) fn is_wildcard(item: &SelectItem) -> bool {
+    matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..))
+}
+
+/// Calls `visit` for each expression within a node, inner ones first. It leaves out subqueries, which have their own columns.
+pub(crate) fn for_own_expressions(node: &mut impl VisitMut, visit: impl FnMut(&mut Expr)) {
+    struct OwnExpressions<F> {
+        depth: usize,
+        visit: F,
+    }
+
+    impl<F: FnMut(&mut Expr)> VisitorMut for OwnExpressions<F> {
+        type Break = ();
+
+        fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
+            self.depth += 1;
+            ControlFlow::Continue(())
+        }
+
+        fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
+            self.depth -= 1;
+            ControlFlow::Continue(())
+        }
+
+        fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+            if self.depth == 0 {
+                (self.visit)(expr);
+            }
+            ControlFlow::Continue(())
+        }
+    }
+
+    let _ = node.visit(&mut OwnExpressions { depth: 0, visit });
+}

@@ -1,0 +1,278 @@
+//! `FROM`, planned join by join, for `UNNEST` and for `USING`.
+//!
+//! `USING (k)` merges two columns into one: the left one, the right one in a right join, and the first that is not NULL in a full join.
+//! `DataFusion` takes the left one for `k`, and for `*` that of the table whose name comes first in the alphabet. So here `USING` becomes `ON`,
+//! and each mention of the merged column is replaced.
+
+use datafusion::common::{Result, plan_err};
+use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, Expr, Ident, Join, JoinConstraint, JoinOperator, ObjectNamePart, SetExpr, TableAlias, TableFactor,
+    TableWithJoins, Value,
+};
+
+use super::sample::{SampleSize, sample_of_from};
+use super::unnest::is_unnest_of_columns;
+use super::wildcards::{VisibleColumn, VisibleColumns};
+use super::{Planning, is_deferred};
+use crate::nodes::{self, coalesce, derived, select_all};
+use crate::refuse;
+
+/// Joined tables.
+pub(super) struct Joined {
+    pub(super) plan: LogicalPlan,
+    /// What `*` stands for.
+    pub(super) visible: Vec<VisibleColumn>,
+}
+
+impl Joined {
+    fn new(plan: LogicalPlan) -> Self {
+        Self { visible: plan.schema().columns().into_iter().map(VisibleColumn::new).collect(), plan }
+    }
+
+    /// Adds the columns of `plan` after its first `known` to the visible ones.
+    fn extended(plan: LogicalPlan, mut visible: Vec<VisibleColumn>, known: usize) -> Self {
+        visible.extend(plan.schema().columns().into_iter().skip(known).map(VisibleColumn::new));
+        Self { plan, visible }
+    }
+}
+
+fn constraint(operator: &mut JoinOperator) -> Option<&mut JoinConstraint> {
+    use JoinOperator as J;
+    match operator {
+        J::Join(on)
+        | J::Inner(on)
+        | J::Left(on)
+        | J::LeftOuter(on)
+        | J::Right(on)
+        | J::RightOuter(on)
+        | J::FullOuter(on)
+        | J::CrossJoin(on)
+        | J::LeftSemi(on)
+        | J::RightSemi(on)
+        | J::LeftAnti(on)
+        | J::RightAnti(on) => Some(on),
+        _ => None,
+    }
+}
+
+pub(crate) fn has_using(join: &mut Join) -> bool {
+    matches!(constraint(&mut join.join_operator), Some(JoinConstraint::Using(_) | JoinConstraint::Natural))
+}
+
+/// Whether `FROM` merges columns in a way that the planner gets wrong. It also matches those of `NATURAL` only in one letter case.
+pub(crate) fn joins_with_using(from: &mut [TableWithJoins], has_wildcard: bool) -> bool {
+    fn joins<'a>(item: &'a mut TableWithJoins, found: &mut Vec<(&'a mut JoinOperator, bool)>, is_nested: bool) {
+        let mut tables = vec![&mut item.relation];
+        for Join { relation, join_operator, .. } in &mut item.joins {
+            found.push((join_operator, is_nested));
+            tables.push(relation);
+        }
+        for table in tables.into_iter().filter(|table| !is_deferred(table)) {
+            if let TableFactor::NestedJoin { table_with_joins, .. } = table {
+                joins(table_with_joins, found, true);
+            }
+        }
+    }
+
+    let mut found = Vec::new();
+    for item in from {
+        joins(item, &mut found, false);
+    }
+    let keeps_right = found.iter().any(|(operator, _)| {
+        matches!(operator, JoinOperator::Right(_) | JoinOperator::RightOuter(_) | JoinOperator::FullOuter(_))
+    });
+    found.into_iter().any(|(operator, is_nested)| match constraint(operator) {
+        Some(JoinConstraint::Using(_)) => has_wildcard || keeps_right || is_nested,
+        other => matches!(other, Some(JoinConstraint::Natural)),
+    })
+}
+
+fn is_lateral(table: &TableFactor) -> bool {
+    matches!(
+        table,
+        TableFactor::UNNEST { .. } | TableFactor::Derived { lateral: true, .. } | TableFactor::Function { lateral: true, .. }
+    )
+}
+
+fn cross_join(relation: TableFactor) -> Join {
+    Join { relation, global: false, join_operator: JoinOperator::CrossJoin(JoinConstraint::None) }
+}
+
+impl Planning<'_> {
+    pub(super) fn joined(&mut self, mut from: Vec<TableWithJoins>) -> Result<Joined> {
+        let sample = sample_of_from(&from).map(SampleSize::new).transpose()?;
+        if sample.is_some() && from.pop().is_none_or(|last| !last.joins.is_empty() || sample_of_from(&from).is_some()) {
+            return plan_err!("a query takes one USING SAMPLE, after all its tables and joins");
+        }
+        let mut items = from.into_iter();
+        let Some(first) = items.next() else { return Ok(Joined::new(LogicalPlanBuilder::empty(true).build()?)) };
+        let mut left = self.item(first)?;
+        for item in items {
+            // A lateral table sees the items before the comma, so it has to be joined to them.
+            if is_lateral(&item.relation) || item.joins.iter().any(|join| is_lateral(&join.relation)) {
+                use JoinOperator::{FullOuter, Right, RightAnti, RightOuter, RightSemi};
+                if item.joins.iter().any(|join| {
+                    matches!(join.join_operator, Right(_) | RightOuter(_) | FullOuter(_) | RightSemi(_) | RightAnti(_))
+                }) {
+                    return refuse("a right or full join beside UNNEST or LATERAL after a comma");
+                }
+                for join in std::iter::once(cross_join(item.relation)).chain(item.joins) {
+                    left = self.join(left, join)?;
+                }
+            } else {
+                left = self.join(left, cross_join(TableFactor::NestedJoin { table_with_joins: Box::new(item), alias: None }))?;
+            }
+        }
+        if let Some(size) = sample {
+            left.plan = self.sample(left.plan, size)?;
+        }
+        Ok(left)
+    }
+
+    fn item(&mut self, item: TableWithJoins) -> Result<Joined> {
+        let TableWithJoins { mut relation, joins } = item;
+        let first = if is_unnest_of_columns(&mut relation, true) {
+            self.join(Joined::new(LogicalPlanBuilder::empty(true).build()?), cross_join(relation))?
+        } else {
+            self.table(relation)?
+        };
+        joins.into_iter().try_fold(first, |left, join| self.join(left, join))
+    }
+
+    fn table(&mut self, table: TableFactor) -> Result<Joined> {
+        let is_operation = is_deferred(&table);
+        match table {
+            TableFactor::NestedJoin { table_with_joins, alias } if !is_operation => {
+                let joined = self.item(*table_with_joins)?;
+                if let Some(alias) = alias { self.aliased(joined, alias) } else { Ok(joined) }
+            }
+            other => self.context.plan(other).map(Joined::new),
+        }
+    }
+
+    /// `(a JOIN b …) AS alias`, which has only the visible columns.
+    fn aliased(&mut self, joined: Joined, alias: TableAlias) -> Result<Joined> {
+        let mut select = select_all(self.as_table(joined.plan, None));
+        select.projection = joined.visible.into_iter().map(VisibleColumn::into_item).collect();
+        let plan = self.context.plan(derived(nodes::query(SetExpr::Select(Box::new(select)))))?;
+        self.context.plan(self.as_table(plan, Some(alias))).map(Joined::new)
+    }
+
+    fn join(&mut self, left: Joined, mut join: Join) -> Result<Joined> {
+        let Joined { plan, mut visible } = left;
+        let known = plan.schema().fields().len();
+        if is_lateral(&join.relation) {
+            if has_using(&mut join) {
+                return refuse("USING or NATURAL with UNNEST or LATERAL");
+            }
+            VisibleColumns::new(&visible).write_out_merged(&mut join);
+            let plan = if is_unnest_of_columns(&mut join.relation, false) {
+                self.join_unnest(plan, join)?
+            } else {
+                self.plan_join(plan, join)?
+            };
+            return Ok(Joined::extended(plan, visible, known));
+        }
+        let Join { relation, global, mut join_operator } = join;
+        let mut right = self.table(relation)?;
+        let is_right = matches!(join_operator, JoinOperator::Right(_) | JoinOperator::RightOuter(_));
+        let is_full = matches!(join_operator, JoinOperator::FullOuter(_));
+        let shows_left = !matches!(join_operator, JoinOperator::RightSemi(_) | JoinOperator::RightAnti(_));
+        let shows_right = !matches!(join_operator, JoinOperator::LeftSemi(_) | JoinOperator::LeftAnti(_));
+        if let Some(constraint) = constraint(&mut join_operator) {
+            let pairs = merged_pairs(constraint, &visible, &right.visible)?;
+            let equal = |&(left, other): &(usize, usize)| {
+                binary(visible[left].expr.clone(), BinaryOperator::Eq, right.visible[other].expr.clone())
+            };
+            match (pairs.iter().map(equal).reduce(|all, next| binary(all, BinaryOperator::And, next)), &mut *constraint) {
+                (Some(condition), _) => *constraint = JoinConstraint::On(condition),
+                (None, JoinConstraint::On(condition)) => {
+                    VisibleColumns::new(&[&visible[..], &right.visible[..]].concat()).write_out_merged(condition);
+                }
+                (None, JoinConstraint::Natural) => *constraint = JoinConstraint::On(Expr::value(Value::Boolean(true))),
+                (None, _) => {}
+            }
+            if shows_left && shows_right {
+                merge(&mut visible, &mut right.visible, &pairs, is_right, is_full);
+            }
+        }
+        let plan = self.plan_join(plan, Join { relation: self.as_table(right.plan, None), global, join_operator })?;
+        visible.retain(|_| shows_left);
+        visible.extend(right.visible.into_iter().filter(|_| shows_right));
+        Ok(Joined { plan, visible })
+    }
+
+    fn plan_join(&mut self, left: LogicalPlan, join: Join) -> Result<LogicalPlan> {
+        let table_with_joins = Box::new(TableWithJoins { relation: self.as_table(left, None), joins: vec![join] });
+        self.context.plan(TableFactor::NestedJoin { table_with_joins, alias: None })
+    }
+
+    fn join_unnest(&mut self, left: LogicalPlan, join: Join) -> Result<LogicalPlan> {
+        use JoinOperator::{CrossJoin, Inner, Left, LeftOuter};
+        let TableFactor::UNNEST { alias: Some(alias), array_exprs, with_ordinality, .. } = join.relation else {
+            return refuse("UNNEST without an alias in this place");
+        };
+        let is_true = |condition: &Expr| matches!(condition, Expr::Value(value) if value.value == Value::Boolean(true));
+        let (keeps_rows, condition) = match join.join_operator {
+            CrossJoin(JoinConstraint::None) | JoinOperator::Join(JoinConstraint::None) | Inner(JoinConstraint::None) => {
+                (false, None)
+            }
+            JoinOperator::Join(JoinConstraint::On(condition)) | Inner(JoinConstraint::On(condition)) => (false, Some(condition)),
+            Left(JoinConstraint::None) | LeftOuter(JoinConstraint::None) => (true, None),
+            Left(JoinConstraint::On(condition)) | LeftOuter(JoinConstraint::On(condition)) if is_true(&condition) => (true, None),
+            _ => return refuse("a join with UNNEST other than CROSS JOIN, JOIN … ON or LEFT JOIN … ON true"),
+        };
+        let plan = self.unnest(left, array_exprs, with_ordinality, &alias, keeps_rows)?;
+        let Some(condition) = condition else { return Ok(plan) };
+        let condition = self.context.sql_to_expr(condition, plan.schema())?;
+        LogicalPlanBuilder::from(plan).filter(condition)?.build()
+    }
+}
+
+fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
+    Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
+}
+
+/// The positions of the columns that `USING` or `NATURAL` merges, on the left and on the right.
+fn merged_pairs(constraint: &JoinConstraint, left: &[VisibleColumn], right: &[VisibleColumn]) -> Result<Vec<(usize, usize)>> {
+    let sides = [(VisibleColumns::new(left), "left"), (VisibleColumns::new(right), "right")];
+    let names: Vec<Ident> = match constraint {
+        JoinConstraint::Using(names) => names
+            .iter()
+            .map(|name| {
+                let [ObjectNamePart::Identifier(only)] = &name.0[..] else {
+                    return plan_err!("USING takes the names of columns without their tables, not {name}");
+                };
+                Ok(only.clone())
+            })
+            .collect::<Result<_>>()?,
+        JoinConstraint::Natural => {
+            left.iter().map(|column| Ident::new(&column.name)).filter(|name| !sides[1].0.find(name).is_empty()).collect()
+        }
+        JoinConstraint::On(_) | JoinConstraint::None => Vec::new(),
+    };
+    let position = |name: &Ident, (columns, side): &(VisibleColumns, &str)| match columns.find(name)[..] {
+        [only] => Ok(only),
+        [] => Err(columns.not_found(name)),
+        _ => plan_err!("the {side} side of the join has several columns named {name}"),
+    };
+    names.iter().map(|name| Ok((position(name, &sides[0])?, position(name, &sides[1])?))).collect()
+}
+
+/// Puts each merged column in the place of its left one, and removes its right one.
+fn merge(left: &mut [VisibleColumn], right: &mut Vec<VisibleColumn>, pairs: &[(usize, usize)], is_right: bool, is_full: bool) {
+    let mut is_merged = vec![false; right.len()];
+    for &(at, other) in pairs {
+        let column = &mut left[at];
+        if is_full {
+            column.expr = coalesce([column.expr.clone(), right[other].expr.clone()]);
+        } else if is_right {
+            column.expr = right[other].expr.clone();
+        }
+        column.is_merged = true;
+        is_merged[other] = true;
+    }
+    let mut is_merged = is_merged.into_iter();
+    right.retain(|_| is_merged.next() == Some(false));
+}

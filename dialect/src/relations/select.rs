@@ -1,0 +1,206 @@
+//! A `SELECT` that depends on the columns of its `FROM`. That is planned first, then the other clauses are written out in terms of its columns,
+//! and `DataFusion` plans them.
+
+use std::collections::{HashMap, HashSet};
+
+use datafusion::common::{DFSchema, Result, internal_err, plan_err};
+use datafusion::logical_expr::{Expr as PlanExpr, LogicalPlan};
+use datafusion::sql::sqlparser::ast::{
+    Expr, OrderBy, OrderByKind, OrderByOptions, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr,
+    TableWithJoins,
+};
+
+use super::Planning;
+use super::from::Joined;
+use super::wildcards::{VisibleColumn, VisibleColumns};
+use crate::nodes::{by_positions, derived, for_own_expressions, normalized, number, quoted, take_expr};
+
+/// A plan cannot have two columns of one name. In that of an answer, the second `a` is `a:again:1`.
+const AGAIN: &str = ":again:";
+
+/// The name that was asked for, if a plan's column repeats the name of another.
+pub fn repeated_name(name: &str) -> Option<&str> {
+    name.rsplit_once(AGAIN).filter(|(_, count)| count.parse::<usize>().is_ok()).map(|(name, _)| name)
+}
+
+/// An item of the select list, after wildcards are expanded.
+struct Item {
+    item: SelectItem,
+    /// The statement gave it an alias.
+    is_aliased: bool,
+}
+
+impl Item {
+    /// Its name, if it is a column or has an alias.
+    fn name(&self) -> Option<String> {
+        match &self.item {
+            SelectItem::ExprWithAlias { alias: name, .. } | SelectItem::UnnamedExpr(Expr::Identifier(name)) => {
+                Some(normalized(name))
+            }
+            SelectItem::UnnamedExpr(Expr::CompoundIdentifier(parts)) => parts.last().map(normalized),
+            _ => None,
+        }
+    }
+
+    fn expr(&mut self) -> Option<&mut Expr> {
+        if let SelectItem::ExprWithAlias { expr, .. } | SelectItem::UnnamedExpr(expr) = &mut self.item {
+            Some(expr)
+        } else {
+            None
+        }
+    }
+}
+
+impl Planning<'_> {
+    pub(super) fn select(
+        &mut self,
+        mut query: Query,
+        order_all: Option<OrderByOptions>,
+        renames: bool,
+        is_answer: bool,
+    ) -> Result<LogicalPlan> {
+        let SetExpr::Select(select) = &mut *query.body else { return internal_err!("a deferred query is no SELECT") };
+        let has_from = !select.from.is_empty();
+        let Joined { plan, visible } = self.joined(std::mem::take(&mut select.from))?;
+        let columns = VisibleColumns::new(&visible);
+        let mut items = self.expanded(select, &columns, plan.schema())?;
+        columns.write_out_merged(select);
+        for expr in items.iter_mut().filter_map(Item::expr) {
+            columns.write_out_merged(expr);
+        }
+        if let Some(options) = order_all {
+            query.order_by =
+                Some(OrderBy { kind: OrderByKind::Expressions(by_positions(items.len(), options)), interpolate: None });
+        } else if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = &mut query.order_by {
+            let mut by_name: HashMap<String, Vec<usize>> = HashMap::new();
+            for (at, name) in items.iter().enumerate().filter_map(|(at, item)| Some((at, item.name()?))) {
+                by_name.entry(name).or_default().push(at);
+            }
+            for key in keys {
+                resolve_order(&mut key.expr, &mut items, &by_name, &columns)?;
+            }
+        }
+        if renames {
+            self.rename_repeated(&mut items, plan.schema(), if is_answer { AGAIN } else { ":" })?;
+        }
+        select.projection = items.into_iter().map(|item| item.item).collect();
+        if has_from {
+            select.from = vec![TableWithJoins { relation: self.as_table(plan, None), joins: Vec::new() }];
+        }
+        self.context.plan(derived(query))
+    }
+
+    /// Takes the select list, with a column in place of each wildcard.
+    fn expanded(&self, select: &mut Select, columns: &VisibleColumns, schema: &DFSchema) -> Result<Vec<Item>> {
+        let mut items = Vec::new();
+        for item in std::mem::take(&mut select.projection) {
+            let is_aliased = matches!(item, SelectItem::ExprWithAlias { .. });
+            let expanded = match item {
+                SelectItem::Wildcard(options) => columns.expand(options)?,
+                SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), options) => {
+                    let table = self.context.object_name_to_table_reference(name)?;
+                    let own = schema
+                        .columns()
+                        .into_iter()
+                        .filter(|column| column.relation.as_ref().is_some_and(|of| of.resolved_eq(&table)));
+                    let own: Vec<_> = own.map(VisibleColumn::new).collect();
+                    if own.is_empty() {
+                        return plan_err!("there is no table {table} for {table}.*");
+                    }
+                    VisibleColumns::new(&own).expand(options)?
+                }
+                SelectItem::UnnamedExpr(expr) => {
+                    vec![columns.merged(&expr).cloned().map_or(SelectItem::UnnamedExpr(expr), VisibleColumn::into_item)]
+                }
+                other => vec![other],
+            };
+            if expanded.is_empty() {
+                return plan_err!("* stands for no column");
+            }
+            items.extend(expanded.into_iter().map(|item| Item { item, is_aliased }));
+        }
+        Ok(items)
+    }
+
+    /// Gives each item that repeats a name the name, the separator and a number. Columns and aliases keep their names before expressions do,
+    /// since outer queries may use them.
+    fn rename_repeated(&mut self, items: &mut [Item], schema: &DFSchema, separator: &str) -> Result<()> {
+        let mut named = Vec::new();
+        for item in items {
+            // A cast has the name of its operand with the table, which collides with that column.
+            let (name, with_table, is_expression) = match &item.item {
+                SelectItem::ExprWithAlias { expr: Expr::CompoundIdentifier(parts), alias }
+                    if parts.last().is_some_and(|last| normalized(last) == normalized(alias)) =>
+                {
+                    (normalized(alias), parts.iter().map(normalized).collect::<Vec<_>>().join("."), false)
+                }
+                SelectItem::ExprWithAlias { alias, .. } => (normalized(alias), normalized(alias), false),
+                SelectItem::UnnamedExpr(expr) => {
+                    let planned = self.context.sql_to_expr(expr.clone(), schema)?;
+                    (planned.qualified_name().1, planned.schema_name().to_string(), !matches!(planned, PlanExpr::Column(_)))
+                }
+                _ => continue,
+            };
+            named.push((is_expression, name, with_table, item));
+        }
+        named.sort_by_key(|(is_expression, ..)| *is_expression);
+        let written: HashSet<String> = named.iter().map(|(_, name, ..)| name.clone()).collect();
+        let mut taken = HashSet::new();
+        let mut counts: HashMap<String, usize> = HashMap::new();
+        for (_, name, with_table, item) in named {
+            if !taken.contains(&name) && !taken.contains(&with_table) {
+                taken.extend([name, with_table]);
+                continue;
+            }
+            let count = counts.entry(name.clone()).or_default();
+            let alias = loop {
+                *count += 1;
+                let alias = format!("{name}{separator}{count}");
+                if !written.contains(&alias) {
+                    break quoted(&alias);
+                }
+            };
+            if let Some(expr) = item.expr().map(take_expr) {
+                item.item = SelectItem::ExprWithAlias { expr, alias };
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Makes a key of `ORDER BY` independent of names that are about to change. A name in the select list comes before one in `FROM`, and an alias
+/// before a column.
+fn resolve_order(
+    key: &mut Expr,
+    items: &mut [Item],
+    by_name: &HashMap<String, Vec<usize>>,
+    columns: &VisibleColumns,
+) -> Result<()> {
+    let output = |expr: &Expr| if let Expr::Identifier(name) = expr { by_name.get(&normalized(name)) } else { None };
+    let Some(positions) = output(key) else {
+        for_own_expressions(key, |expr| {
+            // The planner finds an alias by itself, also the one that a full join's merged column has in the select list.
+            let has_alias = |column: &VisibleColumn| {
+                output(expr)
+                    .is_some_and(|all| matches!(column.expr, Expr::Function(_)) || all.iter().any(|&at| items[at].is_aliased))
+            };
+            if let Some(column) = columns.merged(expr).filter(|column| !has_alias(column)) {
+                *expr = column.expr.clone();
+            }
+        });
+        return Ok(());
+    };
+    let has_alias = positions.iter().any(|&at| items[at].is_aliased);
+    let positions: Vec<usize> = positions.iter().copied().filter(|&at| items[at].is_aliased == has_alias).collect();
+    // `a` and `t.a` are the same column: if two tables had one of that name, `a` would be refused.
+    let exprs: HashSet<Expr> = positions.iter().filter_map(|&at| items[at].expr().cloned()).filter(|expr| expr != key).collect();
+    match positions.first() {
+        Some(first) if exprs.len() <= 1 => *key = number(first + 1),
+        _ => {
+            return plan_err!(
+                "ORDER BY {key} is ambiguous: several columns have that name. Write a position, or the table's name"
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,156 @@
+//! `SUMMARIZE`: a row of statistics for each column, with the columns that `DuckDB` gives.
+//!
+//! One aggregate computes all statistics in one pass. Its single row becomes a list for each statistic, and those lists are unnested.
+
+use arrow::compute::can_cast_types;
+use arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::{Column, Result, ScalarValue, UnnestOptions, plan_err};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast, lit, try_cast, when};
+
+use super::{Planning, column};
+
+const STATISTICS: [&str; 12] =
+    ["column_name", "column_type", "min", "max", "approx_unique", "avg", "std", "q25", "q50", "q75", "count", "null_percentage"];
+const MICROSECONDS_A_DAY: f64 = 86_400e6;
+
+/// Collects the calls of the one aggregate.
+struct Summary<'a, 'b> {
+    planning: &'a Planning<'b>,
+    calls: Vec<Expr>,
+}
+
+impl Planning<'_> {
+    pub(super) fn summarize(&self, input: LogicalPlan) -> Result<LogicalPlan> {
+        if input.schema().fields().is_empty() {
+            return plan_err!("SUMMARIZE needs at least one column");
+        }
+        let mut summary = Summary { planning: self, calls: Vec::new() };
+        let rows = summary.call("count", vec![lit(1_i64)])?;
+        let mut lists = STATISTICS.map(|_| Vec::new());
+        for (of, field) in input.schema().columns().into_iter().zip(input.schema().fields()) {
+            for (list, statistic) in lists.iter_mut().zip(summary.statistics(of, field.data_type(), &rows)?) {
+                list.push(statistic);
+            }
+        }
+        let lists = lists.into_iter().zip(STATISTICS).map(|(list, name)| Ok(self.scalar("make_array", list)?.alias(name)));
+        LogicalPlanBuilder::from(input)
+            .aggregate(Vec::<Expr>::new(), summary.calls)?
+            .project(lists.collect::<Result<Vec<_>>>()?)?
+            .unnest_columns_with_options(STATISTICS.map(Column::new_unqualified).into(), UnnestOptions::new())?
+            .build()
+    }
+}
+
+impl Summary<'_, '_> {
+    /// The column that holds an aggregate's result.
+    fn call(&mut self, function: &str, args: Vec<Expr>) -> Result<Expr> {
+        let name = format!("statistic{}", self.calls.len());
+        self.calls.push(self.planning.aggregate(function, args)?.alias(&name));
+        Ok(column(&name))
+    }
+
+    /// In the order of [`STATISTICS`]. Those that a type does not have are NULL.
+    fn statistics(&mut self, of: Column, data_type: &DataType, rows: &Expr) -> Result<[Expr; 12]> {
+        let name = lit(of.name());
+        // A session without `typeof` has Arrow's names.
+        let type_name = self.planning.scalar("typeof", vec![lit(ScalarValue::try_new_null(data_type)?)]);
+        let type_name = cast(type_name.unwrap_or_else(|_| lit(data_type.to_string())), DataType::Utf8);
+        let (value, data_type) = match data_type {
+            DataType::Dictionary(_, values) => (cast(Expr::Column(of), (**values).clone()), &**values),
+            other => (Expr::Column(of), other),
+        };
+        let [min, max] = self.extremes(&value, data_type)?;
+        let distinct = self.distinct(&value, data_type)?;
+        let [avg, std, q25, q50, q75] = self.distribution(&value, data_type)?;
+        let double = |count: &Expr| cast(count.clone(), DataType::Float64);
+        let nulls = double(rows) - double(&self.call("count", vec![value])?);
+        let percentage = when(rows.clone().gt(lit(0_i64)), nulls * lit(100.0) / double(rows)).end()?;
+        Ok([
+            name,
+            type_name,
+            min,
+            max,
+            distinct,
+            avg,
+            std,
+            q25,
+            q50,
+            q75,
+            rows.clone(),
+            cast(percentage, DataType::Decimal128(9, 2)),
+        ])
+    }
+
+    fn extremes(&mut self, value: &Expr, data_type: &DataType) -> Result<[Expr; 2]> {
+        if data_type.is_null() || data_type.is_nested() || !can_cast_types(data_type, &DataType::Utf8) {
+            return Ok([no_text(), no_text()]);
+        }
+        let min = self.call("min", vec![value.clone()])?;
+        let max = self.call("max", vec![value.clone()])?;
+        Ok([self.text(min, data_type)?, self.text(max, data_type)?])
+    }
+
+    fn distinct(&mut self, value: &Expr, data_type: &DataType) -> Result<Expr> {
+        let counted = match data_type {
+            DataType::Null => return Ok(lit(0_i64)),
+            DataType::FixedSizeBinary(_) => cast(value.clone(), DataType::Binary),
+            _ if !data_type.is_floating() && !data_type.is_nested() => value.clone(),
+            _ if can_cast_types(data_type, &DataType::Utf8) => try_cast(value.clone(), DataType::Utf8),
+            _ => return Ok(lit(ScalarValue::Int64(None))),
+        };
+        Ok(cast(self.call("approx_distinct", vec![counted])?, DataType::Int64))
+    }
+
+    /// The mean, the standard deviation and the quartiles.
+    fn distribution(&mut self, value: &Expr, data_type: &DataType) -> Result<[Expr; 5]> {
+        // The integers that a date or a time is stored as.
+        let ticks = match data_type {
+            DataType::Date32 | DataType::Time32(_) => Some(DataType::Int32),
+            DataType::Date64 | DataType::Time64(_) | DataType::Timestamp(..) => Some(DataType::Int64),
+            _ if data_type.is_numeric() => None,
+            _ => return Ok(std::array::from_fn(|_| no_text())),
+        };
+        let number = cast(ticks.iter().fold(value.clone(), |value, ticks| cast(value, ticks.clone())), DataType::Float64);
+        let mean = self.call("avg", vec![number.clone()])?;
+        let (mean, deviation) = match (data_type, &ticks) {
+            (DataType::Date32, _) => {
+                let timestamp = DataType::Timestamp(TimeUnit::Microsecond, None);
+                (self.in_type(mean * lit(MICROSECONDS_A_DAY), Some(&DataType::Int64), &timestamp)?, no_text())
+            }
+            (_, Some(ticks)) => (self.in_type(mean, Some(ticks), data_type)?, no_text()),
+            (_, None) => (cast(mean, DataType::Utf8), cast(self.call("stddev", vec![number.clone()])?, DataType::Utf8)),
+        };
+        // The sketch of quantiles cannot hold NaN or infinity.
+        let finite = if data_type.is_floating() {
+            when(self.planning.scalar("abs", vec![number.clone()])?.lt(lit(f64::INFINITY)), number).end()?
+        } else {
+            number
+        };
+        let mut quantile = |fraction: f64| {
+            let quantile = self.call("approx_percentile_cont", vec![finite.clone(), lit(fraction)])?;
+            self.in_type(quantile, ticks.as_ref(), data_type)
+        };
+        Ok([mean, deviation, quantile(0.25)?, quantile(0.5)?, quantile(0.75)?])
+    }
+
+    /// The text of the value of a type that is nearest to a double.
+    fn in_type(&self, mut number: Expr, ticks: Option<&DataType>, data_type: &DataType) -> Result<Expr> {
+        if ticks.is_some() || data_type.is_integer() {
+            number = self.planning.scalar("round", vec![number])?;
+        }
+        self.text(ticks.into_iter().chain([data_type]).cloned().fold(number, try_cast), data_type)
+    }
+
+    fn text(&self, value: Expr, data_type: &DataType) -> Result<Expr> {
+        let text = try_cast(value, DataType::Utf8);
+        if matches!(data_type, DataType::Timestamp(..)) {
+            self.planning.scalar("replace", vec![text, lit("T"), lit(" ")])
+        } else {
+            Ok(text)
+        }
+    }
+}
+
+fn no_text() -> Expr {
+    lit(ScalarValue::Utf8(None))
+}

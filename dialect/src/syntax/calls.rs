@@ -1,0 +1,93 @@
+//! The clauses of function calls. The planner reads only those that fit the kind of function, and drops the others.
+
+use datafusion::common::{Result, plan_err};
+use datafusion::execution::SessionState;
+use datafusion::sql::sqlparser::ast::{
+    DuplicateTreatment, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArgumentList, FunctionArguments,
+};
+
+use super::SelectScope;
+use crate::nodes::{as_number, normalized};
+use crate::{refuse, refuse_any};
+
+/// The aggregates whose names begin so accept `DISTINCT`, and count duplicates all the same.
+const WITHOUT_DISTINCT: [&str; 6] = ["corr", "covar", "regr_", "approx_median", "approx_percentile", "nth_value"];
+
+pub(super) fn rewrite(call: &mut Function, state: &SessionState, scope: Option<&SelectScope>) -> Result<()> {
+    let Function { name, uses_odbc_syntax: _, parameters, args, filter, null_treatment, over, within_group } = call;
+    if *parameters != FunctionArguments::None {
+        return refuse(format_args!("a second list of arguments, as in {name}(…)(…),"));
+    }
+    if let Some((window, scope)) = over.as_mut().zip(scope) {
+        scope.windows.write_out(window)?;
+    }
+    let (is_distinct, args, clauses) = match args {
+        FunctionArguments::None => (false, &[][..], &[][..]),
+        FunctionArguments::Subquery(_) => return refuse(format_args!("{name}(SELECT …)")),
+        FunctionArguments::List(FunctionArgumentList { duplicate_treatment, args, clauses }) => {
+            (*duplicate_treatment == Some(DuplicateTreatment::Distinct), &args[..], &clauses[..])
+        }
+    };
+    let mut has_null_treatment = null_treatment.is_some();
+    let mut order = &within_group[..];
+    for clause in clauses {
+        match clause {
+            FunctionArgumentClause::IgnoreOrRespectNulls(_) => has_null_treatment = true,
+            FunctionArgumentClause::OrderBy(keys) => order = keys,
+            // The planner refuses these by name.
+            FunctionArgumentClause::Limit(_)
+            | FunctionArgumentClause::OnOverflow(_)
+            | FunctionArgumentClause::Having(_)
+            | FunctionArgumentClause::Separator(_)
+            | FunctionArgumentClause::JsonNullClause(_)
+            | FunctionArgumentClause::JsonReturningClause(_) => {}
+        }
+    }
+    // The planner would sort by the table's column at that position.
+    if within_group.is_empty() && order.iter().any(|key| as_number(&key.expr).is_some()) {
+        return refuse(format_args!("a position in the ORDER BY of {name}(…)"));
+    }
+    for argument in args {
+        let (FunctionArg::Named { name: _, arg, operator: _ }
+        | FunctionArg::ExprNamed { name: _, arg, operator: _ }
+        | FunctionArg::Unnamed(arg)) = argument;
+        match arg {
+            FunctionArgExpr::Wildcard | FunctionArgExpr::QualifiedWildcard(_) if is_distinct => {
+                return refuse("DISTINCT * in a call");
+            }
+            FunctionArgExpr::Expr(_) | FunctionArgExpr::Wildcard => {}
+            // The planner would count the rows without a match, too.
+            FunctionArgExpr::QualifiedWildcard(_) => {
+                refuse_any([(scope.is_some_and(|scope| scope.has_outer_join), "table.* in a call over an outer join")])?;
+            }
+            FunctionArgExpr::WildcardWithOptions(_) => return refuse("* with options in a call"),
+        }
+    }
+
+    let [part] = &name.0[..] else { return Ok(()) };
+    let Some(name) = part.as_ident().map(normalized) else { return Ok(()) };
+    let is_scalar = state.scalar_functions().contains_key(&name)
+        || state.higher_order_functions().contains_key(&name)
+        || matches!(name.as_str(), "unnest" | "unnest_outer" | "make_map");
+    // With `OVER`, a window function comes before the aggregate of its name.
+    let is_window = over.is_some() && state.window_functions().contains_key(&name);
+    let aggregate = state.aggregate_functions().get(&name).filter(|_| !is_window);
+    let misplaced = match aggregate {
+        _ if is_scalar => vec![
+            (over.is_some(), "OVER"),
+            (filter.is_some(), "FILTER"),
+            (is_distinct, "DISTINCT"),
+            (!order.is_empty(), "ORDER BY"),
+            (has_null_treatment, "IGNORE NULLS or RESPECT NULLS"),
+        ],
+        Some(aggregate) => vec![
+            (is_distinct && WITHOUT_DISTINCT.iter().any(|prefix| aggregate.name().starts_with(prefix)), "DISTINCT"),
+            (has_null_treatment && !aggregate.supports_null_handling_clause(), "IGNORE NULLS or RESPECT NULLS"),
+        ],
+        None => vec![(is_window && is_distinct, "DISTINCT")],
+    };
+    match misplaced.into_iter().find(|(is_there, _)| *is_there) {
+        Some((_, clause)) => plan_err!("the function {name} does not take {clause}"),
+        None => Ok(()),
+    }
+}

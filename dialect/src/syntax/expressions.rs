@@ -1,0 +1,140 @@
+//! Operators and special forms of expressions.
+
+use datafusion::common::Result;
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Interval, TypedString, UnaryOperator, Value};
+
+use crate::nodes::take_expr;
+use crate::{refuse, refuse_any};
+
+pub(super) fn check(expr: &Expr) -> Result<()> {
+    match expr {
+        Expr::SimilarTo { negated: _, expr: _, pattern, escape_char } => {
+            // PostgreSQL reads it as a wildcard, and DuckDB as itself.
+            let has_percent = matches!(&**pattern, Expr::Value(value) if matches!(&value.value, Value::SingleQuotedString(text) if text.contains('%')));
+            refuse_any([(escape_char.is_some(), "SIMILAR TO with ESCAPE"), (has_percent, "% in SIMILAR TO (write .* or LIKE)")])
+        }
+        Expr::Trim { trim_where: _, trim_what: _, expr: _, trim_characters } => {
+            refuse_any([(trim_characters.as_ref().is_some_and(|all| all.len() > 1), "TRIM with more than two arguments")])
+        }
+        Expr::Collate { expr: _, collation: _ } => refuse("COLLATE"),
+        Expr::IsNormalized { .. } => refuse("IS NORMALIZED"),
+        Expr::InUnnest { .. } => refuse("IN UNNEST"),
+        Expr::RLike { .. } => refuse("RLIKE or REGEXP"),
+        Expr::Convert { .. } => refuse("CONVERT"),
+        Expr::Prefixed { .. } => refuse("a character set before a string"),
+        Expr::MatchAgainst { .. } => refuse("MATCH … AGAINST"),
+        Expr::OuterJoin(_) => refuse("the outer join operator (+)"),
+        Expr::Prior(_) => refuse("PRIOR"),
+        Expr::MemberOf(_) => refuse("MEMBER OF"),
+        // The planner reads each field of these that has a meaning, or refuses it by name.
+        Expr::Cast { kind: _, expr: _, data_type: _, array: _, format: _ }
+        | Expr::Like { negated: _, any: _, expr: _, pattern: _, escape_char: _ }
+        | Expr::ILike { negated: _, any: _, expr: _, pattern: _, escape_char: _ }
+        | Expr::Interval(Interval {
+            value: _,
+            leading_field: _,
+            leading_precision: _,
+            last_field: _,
+            fractional_seconds_precision: _,
+        })
+        | Expr::TypedString(TypedString { data_type: _, value: _, uses_odbc_syntax: _ })
+        | Expr::CompoundFieldAccess { root: _, access_chain: _ }
+        | Expr::JsonAccess { value: _, path: _ }
+        | Expr::InList { expr: _, list: _, negated: _ }
+        | Expr::InSubquery { expr: _, subquery: _, negated: _ }
+        | Expr::Between { expr: _, negated: _, low: _, high: _ }
+        | Expr::BinaryOp { left: _, op: _, right: _ }
+        | Expr::AnyOp { left: _, compare_op: _, right: _, is_some: _ }
+        | Expr::AllOp { left: _, compare_op: _, right: _ }
+        | Expr::UnaryOp { op: _, expr: _ }
+        | Expr::AtTimeZone { timestamp: _, time_zone: _ }
+        | Expr::Extract { field: _, syntax: _, expr: _ }
+        | Expr::Ceil { expr: _, field: _ }
+        | Expr::Floor { expr: _, field: _ }
+        | Expr::Position { expr: _, r#in: _ }
+        | Expr::Substring { expr: _, substring_from: _, substring_for: _, special: _, shorthand: _ }
+        | Expr::Overlay { expr: _, overlay_what: _, overlay_from: _, overlay_for: _ }
+        | Expr::Case { case_token: _, end_token: _, operand: _, conditions: _, else_result: _ }
+        | Expr::Exists { subquery: _, negated: _ }
+        | Expr::Struct { values: _, fields: _ }
+        | Expr::Named { expr: _, name: _ }
+        | Expr::Identifier(_)
+        | Expr::CompoundIdentifier(_)
+        | Expr::IsFalse(_)
+        | Expr::IsNotFalse(_)
+        | Expr::IsTrue(_)
+        | Expr::IsNotTrue(_)
+        | Expr::IsNull(_)
+        | Expr::IsNotNull(_)
+        | Expr::IsUnknown(_)
+        | Expr::IsNotUnknown(_)
+        | Expr::IsDistinctFrom(_, _)
+        | Expr::IsNotDistinctFrom(_, _)
+        | Expr::Nested(_)
+        | Expr::Value(_)
+        | Expr::Function(_)
+        | Expr::Subquery(_)
+        | Expr::GroupingSets(_)
+        | Expr::Cube(_)
+        | Expr::Rollup(_)
+        | Expr::Tuple(_)
+        | Expr::Dictionary(_)
+        | Expr::Map(_)
+        | Expr::Array(_)
+        | Expr::Wildcard(_)
+        | Expr::QualifiedWildcard(_, _)
+        | Expr::Lambda(_) => Ok(()),
+    }
+}
+
+/// The planner makes a struct of a tuple in `IN`, but only of one that begins with a name or a literal: not of `(-1, 2)`.
+pub(super) fn tuples_as_structs(expr: &mut Expr) {
+    let Expr::InList { expr, list, .. } = expr else { return };
+    for item in list.iter_mut().chain([&mut **expr]) {
+        if let Expr::Tuple(values) = item {
+            *item = Expr::Struct { values: std::mem::take(values), fields: Vec::new() };
+        }
+    }
+}
+
+/// Corrects the precedence of `IS [NOT] DISTINCT FROM`, whose right operand the parser extends to the end of the expression.
+///
+/// Call it for inner expressions first, with what it returned for the one before. For `NOT a IS DISTINCT FROM b AND c`:
+///
+/// 1. `a IS DISTINCT FROM (b AND c)` becomes `(a IS DISTINCT FROM b) AND c`, and the result is `true`.
+/// 2. `NOT` binds tighter than the `AND` that has just come up, so it moves down in the same way.
+pub(super) fn reassociate(expr: &mut Expr, is_operand_reassociated: bool) -> bool {
+    use BinaryOperator::{And, Or};
+    let is_one_of =
+        |expr: &Expr, operators: &[BinaryOperator]| matches!(expr, Expr::BinaryOp { op, .. } if operators.contains(op));
+    let looser: &[BinaryOperator] = match expr {
+        Expr::IsDistinctFrom(..) | Expr::IsNotDistinctFrom(..) => &[And, Or],
+        Expr::UnaryOp { op: UnaryOperator::Not, .. } if is_operand_reassociated => &[And, Or],
+        Expr::BinaryOp { op: And, .. } if is_operand_reassociated => &[Or],
+        _ => return false,
+    };
+    let Some(operand) = last_operand(expr) else { return false };
+    if !is_one_of(operand, looser) {
+        return false;
+    }
+    let mut chain = take_expr(operand);
+    let mut first = &mut chain;
+    while is_one_of(first, looser) {
+        let Expr::BinaryOp { left, .. } = first else { return false };
+        first = left;
+    }
+    *operand = take_expr(first);
+    *first = take_expr(expr);
+    *expr = chain;
+    true
+}
+
+fn last_operand(expr: &mut Expr) -> Option<&mut Expr> {
+    match expr {
+        Expr::IsDistinctFrom(_, last)
+        | Expr::IsNotDistinctFrom(_, last)
+        | Expr::UnaryOp { expr: last, .. }
+        | Expr::BinaryOp { right: last, .. } => Some(last),
+        _ => None,
+    }
+}

@@ -1,0 +1,153 @@
+//! One walk over a statement's syntax tree. Each clause that the planner would drop is rewritten, deferred to `relations/`, or refused.
+//!
+//! Every node is destructured without `..`, so a field that a new parser adds is a compile error here. Nodes are rewritten after their children,
+//! so the walk never meets its own output.
+
+mod calls;
+mod expressions;
+mod queries;
+mod repeated_names;
+mod selects;
+mod tables;
+mod windows;
+
+use std::ops::ControlFlow;
+
+use datafusion::common::{DataFusionError, Result};
+use datafusion::execution::SessionState;
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{Expr, Query, Select, SetExpr, Statement as Sql, TableFactor, VisitMut as _, VisitorMut};
+
+pub use self::tables::{is_own_table_function, is_read_parquet};
+use self::windows::NamedWindows;
+use crate::relations::Operations;
+use crate::{ColumnNames, refuse, refuse_any};
+
+/// What the planner has to know about a rewritten statement.
+#[derive(Default)]
+pub(crate) struct Rewritten {
+    pub(crate) operations: Operations,
+    /// A subquery has `ORDER BY`, which the planner would remove by default.
+    pub(crate) has_inner_order: bool,
+}
+
+/// The `SELECT` around a node.
+#[derive(Default)]
+struct SelectScope {
+    windows: NamedWindows,
+    has_outer_join: bool,
+}
+
+struct Rewriter<'a> {
+    state: &'a SessionState,
+    names: ColumnNames,
+    /// The address of the `SELECT` that names the answer's columns. It is only compared.
+    answer: Option<*const Select>,
+    scopes: Vec<SelectScope>,
+    /// How many queries are around the node.
+    depth: usize,
+    /// See [`expressions::reassociate`].
+    is_reassociated: bool,
+    rewritten: Rewritten,
+}
+
+pub(crate) fn rewrite(statement: &mut Statement, state: &SessionState, names: ColumnNames) -> Result<Rewritten> {
+    let sql = match statement {
+        Statement::Explain(explain) => return rewrite(&mut explain.statement, state, names),
+        Statement::Statement(sql) => &mut **sql,
+        Statement::CreateExternalTable(_) | Statement::CopyTo(_) | Statement::Reset(_) => return Ok(Rewritten::default()),
+    };
+    check_description(sql)?;
+    let answer = if let Sql::Query(query) = sql { first_select(&query.body) } else { None };
+    if answer.is_some_and(|select| select.projection.is_empty()) {
+        return refuse("SELECT without columns");
+    }
+    let answer = answer.map(std::ptr::from_ref);
+    let mut rewriter =
+        Rewriter { state, names, answer, scopes: Vec::new(), depth: 0, is_reassociated: false, rewritten: Rewritten::default() };
+    sql.visit(&mut rewriter).break_value().map_or(Ok(rewriter.rewritten), Err)
+}
+
+/// The `SELECT` that names the columns of a query's body.
+fn first_select(mut body: &SetExpr) -> Option<&Select> {
+    loop {
+        body = match body {
+            SetExpr::Select(select) => return Some(select),
+            SetExpr::Query(query) => &query.body,
+            SetExpr::SetOperation { left, .. } => left,
+            _ => return None,
+        };
+    }
+}
+
+/// `DESCRIBE` takes no options. Those of `EXPLAIN` are parsed and checked by `DataFusion`.
+fn check_description(sql: &Sql) -> Result<()> {
+    match sql {
+        Sql::ExplainTable { describe_alias: _, hive_format, has_table_keyword: _, table_name: _ } => {
+            refuse_any([(hive_format.is_some(), "DESCRIBE EXTENDED or FORMATTED")])
+        }
+        Sql::Explain { describe_alias: _, analyze, verbose, query_plan, estimate, statement: _, format, options } => {
+            let has_option = *analyze || *verbose || *query_plan || *estimate || format.is_some() || options.is_some();
+            refuse_any([(has_option, "DESCRIBE with the options of EXPLAIN")])
+        }
+        _ => Ok(()),
+    }
+}
+
+fn flow(result: Result<()>) -> ControlFlow<DataFusionError> {
+    result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
+}
+
+impl Rewriter<'_> {
+    fn enter(&mut self, select: Option<&Select>) -> Result<()> {
+        let scope = match select {
+            Some(select) => SelectScope {
+                windows: NamedWindows::new(&select.named_window)?,
+                has_outer_join: select.from.iter().any(tables::has_outer_join),
+            },
+            None => SelectScope::default(),
+        };
+        self.scopes.push(scope);
+        Ok(())
+    }
+}
+
+impl VisitorMut for Rewriter<'_> {
+    type Break = DataFusionError;
+
+    /// A query's `ORDER BY` sees the windows of its `SELECT`.
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<DataFusionError> {
+        self.rewritten.has_inner_order |= self.depth > 0 && (query.order_by.is_some() || !query.pipe_operators.is_empty());
+        self.depth += 1;
+        let select = if let SetExpr::Select(select) = &*query.body { Some(&**select) } else { None };
+        flow(queries::separate_recursion(query.with.as_mut()).and_then(|()| self.enter(select)))
+    }
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<DataFusionError> {
+        self.scopes.pop();
+        self.depth -= 1;
+        flow(self.rewrite_query(query))
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<DataFusionError> {
+        flow(self.enter(Some(select)))
+    }
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<DataFusionError> {
+        self.scopes.pop();
+        flow(selects::rewrite(select))
+    }
+
+    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<DataFusionError> {
+        flow(tables::rewrite(table, &mut self.rewritten.operations))
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<DataFusionError> {
+        self.is_reassociated = expressions::reassociate(expr, self.is_reassociated);
+        expressions::tuples_as_structs(expr);
+        flow(match expr {
+            Expr::Function(call) => calls::rewrite(call, self.state, self.scopes.last()),
+            other => expressions::check(other),
+        })
+    }
+}

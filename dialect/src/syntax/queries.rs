@@ -1,0 +1,224 @@
+//! The clauses of a query, and set operations.
+
+use std::ops::ControlFlow;
+
+use datafusion::common::{Result, plan_err};
+use datafusion::sql::sqlparser::ast::{
+    Cte, Expr, ExprWithAliasAndOrderBy, Fetch, LimitClause, Offset, OrderBy, OrderByExpr, OrderByKind, OrderByOptions,
+    PipeOperator, Query, Select, SetExpr, SetOperator, SetQuantifier, Values, With, visit_relations,
+};
+
+use super::{Rewriter, repeated_names, selects, tables};
+use crate::nodes::{self, by_positions, derived, is_wildcard, normalized, number, select_all, take_body};
+use crate::relations::{Operation, has_using};
+use crate::{ColumnNames, refuse, refuse_any};
+
+/// A chain of set operations nests as deep as it is long. The stack grows by the second size when less than the first is left.
+const RED_ZONE_BYTES: usize = 256 << 10;
+const STACK_BYTES: usize = 4 << 20;
+
+impl Rewriter<'_> {
+    pub(super) fn rewrite_query(&mut self, query: &mut Query) -> Result<()> {
+        let Query { with, body, order_by, limit_clause, fetch, locks, for_clause, settings, format_clause, pipe_operators } =
+            query;
+        refuse_any([
+            (!locks.is_empty(), "FOR UPDATE or FOR SHARE"),
+            (for_clause.is_some(), "FOR XML, FOR JSON or FOR BROWSE"),
+            (settings.is_some(), "SETTINGS"),
+            (format_clause.is_some(), "FORMAT"),
+        ])?;
+        if let Some(With { with_token: _, recursive: _, cte_tables }) = with {
+            for Cte { alias, query: _, from, materialized, closing_paren_token: _ } in cte_tables {
+                refuse_any([(from.is_some(), "FROM after a common table expression"), (materialized.is_some(), "MATERIALIZED")])?;
+                tables::check_alias(alias)?;
+            }
+        }
+        rewrite_limit(limit_clause, fetch.take())?;
+        pipe_operators.iter_mut().try_for_each(check_pipe)?;
+
+        let mut order_all = take_order_by_all(order_by)?;
+        let operation = if let SetExpr::Select(select) = &mut **body {
+            if let Some(options) = order_all.take_if(|_| !select.projection.iter().any(is_wildcard)) {
+                let kind = OrderByKind::Expressions(by_positions(select.projection.len(), options));
+                *order_by = Some(OrderBy { kind, interpolate: None });
+            }
+            self.select_operation(select, order_by, order_all)
+        } else {
+            self.rewrite_operand(body)?;
+            order_all.map(Operation::OrderByAll)
+        };
+        if let Some(operation) = operation {
+            let mut inner = take_body(body);
+            let into = if let SetExpr::Select(select) = &mut inner { select.into.take() } else { None };
+            let inner = Query { order_by: order_by.take(), limit_clause: limit_clause.take(), ..nodes::query(inner) };
+            **body = SetExpr::Select(Box::new(Select { into, ..self.select_from(operation, [inner]) }));
+        }
+        Ok(())
+    }
+
+    /// Rewrites a query's body other than a `SELECT`, or an operand of a set operation.
+    fn rewrite_operand(&mut self, body: &mut SetExpr) -> Result<()> {
+        let deferred = match body {
+            SetExpr::Select(select) => {
+                refuse_any([(select.into.is_some(), "INTO within a set operation")])?;
+                self.select_operation(select, &mut None, None)
+                    .map(|operation| self.select_from(operation, [nodes::query(take_body(body))]))
+            }
+            SetExpr::SetOperation { left, op, set_quantifier, right } => {
+                stacker::maybe_grow(RED_ZONE_BYTES, STACK_BYTES, || self.rewrite_operand(left))?;
+                stacker::maybe_grow(RED_ZONE_BYTES, STACK_BYTES, || self.rewrite_operand(right))?;
+                let operation = match (*op, *set_quantifier) {
+                    (SetOperator::Intersect, SetQuantifier::All) => Some(Operation::IntersectAll),
+                    (SetOperator::Except, SetQuantifier::All) => Some(Operation::ExceptAll),
+                    (SetOperator::Minus, _) => return refuse("MINUS (write EXCEPT)"),
+                    (SetOperator::Union | SetOperator::Intersect | SetOperator::Except, _) => None,
+                };
+                operation.map(|operation| self.select_from(operation, [left, right].map(|side| nodes::query(take_body(side)))))
+            }
+            // The planner refuses those that write, and `TABLE` in the places where `tokens/` leaves it.
+            SetExpr::Query(_)
+            | SetExpr::Values(Values { explicit_row: _, value_keyword: _, rows: _ })
+            | SetExpr::Insert(_)
+            | SetExpr::Update(_)
+            | SetExpr::Delete(_)
+            | SetExpr::Merge(_)
+            | SetExpr::Table(_) => None,
+        };
+        if let Some(select) = deferred {
+            *body = SetExpr::Select(Box::new(select));
+        }
+        Ok(())
+    }
+
+    /// `None` if the planner handles the `SELECT` as it is.
+    fn select_operation(
+        &self,
+        select: &mut Select,
+        order_by: &mut Option<OrderBy>,
+        order_all: Option<OrderByOptions>,
+    ) -> Option<Operation> {
+        if self.names == ColumnNames::Unique {
+            repeated_names::name_subqueries(select);
+            repeated_names::separate_calls(select, order_by, self.state);
+        }
+        let may_repeat_name = select.projection.len() > 1 || select.projection.iter().any(is_wildcard);
+        let renames = self.names == ColumnNames::Unique && may_repeat_name;
+        let is_answer = self.answer == Some(std::ptr::from_ref(select));
+        (renames || order_all.is_some() || selects::needs_columns(select)).then_some(Operation::Select {
+            order_all,
+            renames,
+            is_answer,
+        })
+    }
+
+    fn select_from<const N: usize>(&mut self, operation: Operation, operands: [Query; N]) -> Select {
+        select_all(self.rewritten.operations.defer(operation, operands.map(derived), None))
+    }
+}
+
+/// Turns `FETCH FIRST` into `LIMIT`.
+fn rewrite_limit(clause: &mut Option<LimitClause>, fetch: Option<Fetch>) -> Result<()> {
+    match clause {
+        Some(LimitClause::LimitOffset { limit: _, offset: None | Some(Offset { value: _, rows: _ }), limit_by }) => {
+            refuse_any([(!limit_by.is_empty(), "LIMIT BY (write QUALIFY)")])?;
+        }
+        Some(LimitClause::OffsetCommaLimit { offset: _, limit: _ }) | None => {}
+    }
+    let Some(Fetch { with_ties, percent, quantity }) = fetch else { return Ok(()) };
+    refuse_any([(with_ties, "FETCH … WITH TIES (write QUALIFY rank() OVER (…) <= n)"), (percent, "FETCH … PERCENT")])?;
+    match clause.get_or_insert(LimitClause::LimitOffset { limit: None, offset: None, limit_by: Vec::new() }) {
+        LimitClause::LimitOffset { limit: limit @ None, .. } => *limit = Some(quantity.unwrap_or_else(|| number(1))),
+        _ => return plan_err!("a query takes LIMIT or FETCH, not both"),
+    }
+    Ok(())
+}
+
+/// Removes `ORDER BY ALL`, which the parser reads as a column's name, and returns its options.
+fn take_order_by_all(clause: &mut Option<OrderBy>) -> Result<Option<OrderByOptions>> {
+    let Some(OrderBy { kind, interpolate }) = clause else { return Ok(None) };
+    refuse_any([(interpolate.is_some(), "INTERPOLATE")])?;
+    let options = match kind {
+        OrderByKind::All(options) => *options,
+        OrderByKind::Expressions(keys) => {
+            for OrderByExpr { expr: _, options: OrderByOptions { asc: _, nulls_first: _ }, with_fill } in &*keys {
+                refuse_any([(with_fill.is_some(), "WITH FILL")])?;
+            }
+            match &keys[..] {
+                [OrderByExpr { expr: Expr::Identifier(name), options, .. }]
+                    if name.quote_style.is_none() && normalized(name) == "all" =>
+                {
+                    *options
+                }
+                _ => return Ok(None),
+            }
+        }
+    };
+    *clause = None;
+    Ok(Some(options))
+}
+
+/// The planner takes pipe operators one by one, so nothing in them can be deferred.
+fn check_pipe(operator: &mut PipeOperator) -> Result<()> {
+    match operator {
+        PipeOperator::Select { exprs } | PipeOperator::Extend { exprs } => {
+            refuse_any([(exprs.iter().any(selects::has_dropped_options), "* with ILIKE, REPLACE or RENAME after |>")])
+        }
+        PipeOperator::Aggregate { full_table_exprs, group_by_expr } => {
+            let is_ordered =
+                |ExprWithAliasAndOrderBy { expr: _, order_by }: &ExprWithAliasAndOrderBy| *order_by != OrderByOptions::default();
+            refuse_any([(full_table_exprs.iter().chain(&*group_by_expr).any(is_ordered), "ASC or DESC in |> AGGREGATE")])
+        }
+        PipeOperator::Intersect { set_quantifier, queries: _ } | PipeOperator::Except { set_quantifier, queries: _ } => {
+            refuse_any([(*set_quantifier == SetQuantifier::All, "INTERSECT ALL or EXCEPT ALL after |>")])
+        }
+        PipeOperator::Join(join) => {
+            tables::rewrite_join(join)?;
+            refuse_any([(tables::is_outer(join) && has_using(join), "an outer join with USING after |>")])
+        }
+        // The planner reads all of the first five, and refuses the others by name.
+        PipeOperator::Limit { expr: _, offset: _ }
+        | PipeOperator::Where { expr: _ }
+        | PipeOperator::OrderBy { exprs: _ }
+        | PipeOperator::As { alias: _ }
+        | PipeOperator::Union { set_quantifier: _, queries: _ }
+        | PipeOperator::Set { .. }
+        | PipeOperator::Drop { .. }
+        | PipeOperator::TableSample { .. }
+        | PipeOperator::Rename { .. }
+        | PipeOperator::Call { .. }
+        | PipeOperator::Pivot { .. }
+        | PipeOperator::Unpivot { .. } => Ok(()),
+    }
+}
+
+/// Under `WITH RECURSIVE`, the planner reads only the operands of a `UNION`, and drops the clauses around it.
+///
+/// A union that does not name itself is put into parentheses, which makes it an ordinary query. One that does cannot have such clauses.
+pub(super) fn separate_recursion(with: Option<&mut With>) -> Result<()> {
+    for Cte { alias, query, .. } in with.into_iter().filter(|with| with.recursive).flat_map(|with| &mut with.cte_tables) {
+        let SetExpr::SetOperation { op: SetOperator::Union, set_quantifier, .. } = *query.body else { continue };
+        let clauses = [
+            (query.with.is_some(), "WITH within a recursive query"),
+            (query.order_by.is_some(), "ORDER BY in a recursive query"),
+            (query.limit_clause.is_some() || query.fetch.is_some(), "LIMIT, OFFSET or FETCH in a recursive query"),
+            (!query.pipe_operators.is_empty(), "|> in a recursive query"),
+            (
+                !matches!(set_quantifier, SetQuantifier::None | SetQuantifier::All | SetQuantifier::Distinct),
+                "BY NAME in a recursive query",
+            ),
+        ];
+        if !clauses.iter().any(|(is_there, _)| *is_there) {
+            continue;
+        }
+        let own_name = Some(normalized(&alias.name));
+        let named = visit_relations(&query.body, |name| match &name.0[..] {
+            [only] if only.as_ident().map(normalized) == own_name => ControlFlow::Break(()),
+            _ => ControlFlow::Continue(()),
+        });
+        if named.is_break() {
+            return refuse_any(clauses);
+        }
+        *query.body = SetExpr::Query(Box::new(nodes::query(take_body(&mut query.body))));
+    }
+    Ok(())
+}

@@ -1,0 +1,79 @@
+//! Names that collide below a select list, in a statement that has failed for [a repeated name](crate::ColumnNames::Unique).
+
+use std::collections::HashMap;
+
+use datafusion::execution::SessionState;
+use datafusion::sql::sqlparser::ast::{Expr, Function, Ident, OrderBy, Select, TableAlias, TableFactor};
+
+use super::tables;
+use crate::nodes::{coalesce, for_own_expressions, normalized, take_expr};
+
+/// Gives the joined subqueries that have no alias one, so that their columns differ by table.
+pub(super) fn name_subqueries(select: &mut Select) {
+    let tables = tables::factors(&mut select.from);
+    if tables.len() < 2 {
+        return;
+    }
+    for (table, position) in tables.into_iter().zip(1..) {
+        if let TableFactor::Derived { alias: alias @ None, .. } = table {
+            *alias = Some(TableAlias {
+                explicit: true,
+                name: Ident::new(format!("subquery{position}")),
+                columns: Vec::new(),
+                at: None,
+            });
+        }
+    }
+}
+
+/// Tells apart aggregates and window functions that differ only in casts, such as `count(DISTINCT ts)` and `count(DISTINCT ts::DATE)`.
+///
+/// The planner names both `count(DISTINCT ts)`. So the casts of the n-th such call are put into n calls of `coalesce`, which the optimizer
+/// removes again.
+pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>, state: &SessionState) {
+    let is_named_by_planner = |call: &Function| {
+        let name = call.name.0.last().and_then(|name| name.as_ident());
+        call.over.is_some() || name.is_some_and(|name| state.aggregate_functions().contains_key(&normalized(name)))
+    };
+    let mut for_calls = |visit: &mut dyn FnMut(&mut Function)| {
+        let mut visit = |expr: &mut Expr| match expr {
+            Expr::Function(call) if is_named_by_planner(call) => visit(call),
+            _ => {}
+        };
+        for_own_expressions(select, &mut visit);
+        for_own_expressions(order_by, &mut visit);
+    };
+    // By name, the different calls that have it. One without casts comes first, and stays as it is.
+    let mut variants: HashMap<String, Vec<String>> = HashMap::new();
+    for_calls(&mut |call| {
+        let name = text(call, false);
+        let exact = text(call, true);
+        let has_cast = name != exact;
+        let known = variants.entry(name).or_default();
+        if !known.contains(&exact) {
+            known.insert(if has_cast { known.len() } else { 0 }, exact);
+        }
+    });
+    for_calls(&mut |call| {
+        let exact = text(call, true);
+        let position = variants.get(&text(call, false)).and_then(|known| known.iter().position(|known| *known == exact));
+        for_own_expressions(call, |expr| {
+            if matches!(expr, Expr::Cast { .. }) {
+                *expr = (0..position.unwrap_or(0)).fold(take_expr(expr), |inner, _| coalesce([inner]));
+            }
+        });
+    });
+}
+
+/// A call's text without what the planner does not tell apart: letter case, parentheses, and perhaps the names of tables.
+fn text(call: &Function, with_casts: bool) -> String {
+    let mut call = call.clone();
+    for_own_expressions(&mut call, |expr| match expr {
+        Expr::Cast { expr: inner, .. } if !with_casts => *expr = take_expr(inner),
+        Expr::Nested(inner) => *expr = take_expr(inner),
+        Expr::Identifier(name) => name.quote_style = None,
+        Expr::CompoundIdentifier(parts) => *expr = Expr::Identifier(Ident::new(parts.last().map_or("", |last| &last.value))),
+        _ => {}
+    });
+    call.to_string().to_lowercase()
+}

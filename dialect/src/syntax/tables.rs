@@ -1,0 +1,239 @@
+//! The items of `FROM`, and their joins.
+
+use datafusion::common::Result;
+use datafusion::sql::sqlparser::ast::{
+    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Join, JoinConstraint, JoinOperator, ObjectName, Query,
+    SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, TableFunctionArgs, TableWithJoins,
+};
+
+use crate::nodes::{self, normalized, select_all};
+use crate::relations::{Operation, Operations, ParquetFiles, SampleSize, is_deferred, table_named};
+use crate::tokens::{SAMPLE_ALIAS, SUMMARIZE_ALIAS};
+use crate::{refuse, refuse_any};
+
+/// Whether the dialect itself plans a table function: `read_parquet` or `unnest`. Their arguments are never computed while planning.
+pub fn is_own_table_function(name: &ObjectName) -> bool {
+    is_read_parquet(name) || is_named(name, "unnest")
+}
+
+pub fn is_read_parquet(name: &ObjectName) -> bool {
+    is_named(name, "read_parquet") || is_named(name, "parquet_scan")
+}
+
+fn is_named(name: &ObjectName, word: &str) -> bool {
+    matches!(&name.0[..], [only] if only.as_ident().is_some_and(|only| normalized(only) == word))
+}
+
+pub(super) fn rewrite(table: &mut TableFactor, operations: &mut Operations) -> Result<()> {
+    if let Some(unnest) = as_unnest(table) {
+        *table = unnest;
+    }
+    let mut sampled = None;
+    match table {
+        TableFactor::Table {
+            name,
+            alias,
+            args,
+            with_hints,
+            version,
+            with_ordinality,
+            partitions,
+            json_path,
+            sample,
+            index_hints,
+        } => {
+            refuse_any([
+                (!with_hints.is_empty() || !index_hints.is_empty(), "a table hint"),
+                (version.is_some(), "this form of time travel (write VERSION AS OF or TIMESTAMP AS OF)"),
+                (*with_ordinality, "WITH ORDINALITY after anything but UNNEST"),
+                (!partitions.is_empty(), "PARTITION after a table (write WHERE)"),
+                (json_path.is_some(), "a JSON path after a table"),
+            ])?;
+            alias.iter().try_for_each(check_alias)?;
+            sampled = sample.take();
+            if let Some(TableFunctionArgs { args, settings }) = args {
+                refuse_any([(settings.is_some(), "SETTINGS"), (name.0.len() > 1, "a table function in a schema")])?;
+                if is_read_parquet(name) {
+                    *table = read_parquet(args, alias.take(), operations)?;
+                }
+            }
+        }
+        TableFactor::Function { lateral: _, name, args, with_ordinality, alias } => {
+            refuse_any([
+                (*with_ordinality, "WITH ORDINALITY after anything but UNNEST"),
+                (name.0.len() > 1, "a table function in a schema"),
+            ])?;
+            alias.iter().try_for_each(check_alias)?;
+            if is_read_parquet(name) {
+                *table = read_parquet(args, alias.take(), operations)?;
+            } else if args.iter().any(|argument| !matches!(argument, FunctionArg::Unnamed(_))) {
+                return refuse(format_args!("a named argument of {name}"));
+            }
+        }
+        TableFactor::Derived { lateral, subquery: _, alias, sample } => {
+            refuse_any([(*lateral && sample.is_some(), "a sample of a LATERAL subquery")])?;
+            alias.iter().try_for_each(check_alias)?;
+            if alias.take_if(|alias| alias.name.value == SUMMARIZE_ALIAS).is_some() {
+                *table = operations.defer(Operation::Summarize, [take(table)], None);
+            } else if alias.as_ref().is_none_or(|alias| alias.name.value != SAMPLE_ALIAS) {
+                sampled = sample.take();
+            }
+        }
+        TableFactor::UNNEST { alias, array_exprs: _, with_offset, with_offset_alias: _, with_ordinality: _ } => {
+            refuse_any([(*with_offset, "WITH OFFSET (write WITH ORDINALITY, which counts from 1)")])?;
+            alias.iter().try_for_each(check_alias)?;
+        }
+        TableFactor::NestedJoin { table_with_joins, alias } => {
+            alias.iter().try_for_each(check_alias)?;
+            rewrite_joins(table_with_joins)?;
+        }
+        // Deferred operations are written so, and a statement must not forge one.
+        TableFactor::TableFunction { .. } => return refuse("TABLE(…)"),
+        TableFactor::JsonTable { .. } => return refuse("JSON_TABLE"),
+        TableFactor::OpenJsonTable { .. } => return refuse("OPENJSON"),
+        TableFactor::Pivot { .. } => return refuse("PIVOT (write aggregates with FILTER)"),
+        TableFactor::Unpivot { .. } => return refuse("UNPIVOT"),
+        TableFactor::MatchRecognize { .. } => return refuse("MATCH_RECOGNIZE"),
+        TableFactor::XmlTable { .. } => return refuse("XMLTABLE"),
+        TableFactor::SemanticView { .. } => return refuse("SEMANTIC_VIEW"),
+    }
+    if let Some(sample) = sampled {
+        *table = operations.defer(Operation::Sample(SampleSize::new(&sample)?), [take(table)], None);
+    }
+    Ok(())
+}
+
+/// Takes a table, and leaves one that must be replaced.
+fn take(table: &mut TableFactor) -> TableFactor {
+    std::mem::replace(table, table_named("", None))
+}
+
+/// URLs become names of tables, as in `FROM 'url'`. So they are opened in the same way, with the same rights.
+fn read_parquet(args: &[FunctionArg], alias: Option<TableAlias>, operations: &mut Operations) -> Result<TableFactor> {
+    let ParquetFiles { urls, name_column } = ParquetFiles::new(args)?;
+    if let ([url], None) = (&urls[..], &name_column) {
+        return Ok(table_named(url, alias));
+    }
+    let alias = alias.unwrap_or(TableAlias { explicit: true, name: Ident::new("read_parquet"), columns: Vec::new(), at: None });
+    Ok(operations.defer(Operation::ReadParquet { name_column }, urls.iter().map(|url| table_named(url, None)), Some(alias)))
+}
+
+/// `UNNEST(…)` for its other spellings: `LATERAL UNNEST(list)` and `LATERAL (SELECT unnest(list) AS x)`.
+fn as_unnest(table: &TableFactor) -> Option<TableFactor> {
+    let (args, alias, with_ordinality) = match table {
+        TableFactor::Function { name, args, with_ordinality, alias, .. } if is_named(name, "unnest") => {
+            (args, alias.clone(), *with_ordinality)
+        }
+        TableFactor::Derived { lateral: true, subquery, alias, sample: None } => {
+            let (call, name) = match only_item(subquery)? {
+                SelectItem::ExprWithAlias { expr: Expr::Function(call), alias } => (call, alias.clone()),
+                SelectItem::UnnamedExpr(Expr::Function(call)) => (call, Ident::new("unnest")),
+                _ => return None,
+            };
+            let FunctionArguments::List(list) = &call.args else { return None };
+            let mut alias =
+                alias.clone().unwrap_or(TableAlias { explicit: true, name: name.clone(), columns: Vec::new(), at: None });
+            if alias.columns.is_empty() {
+                alias.columns.push(TableAliasColumnDef { name, data_type: None });
+            }
+            (Some(&list.args).filter(|args| is_named(&call.name, "unnest") && args.len() == 1)?, Some(alias), false)
+        }
+        _ => return None,
+    };
+    let list = |argument: &FunctionArg| {
+        if let FunctionArg::Unnamed(FunctionArgExpr::Expr(list)) = argument { Some(list.clone()) } else { None }
+    };
+    let array_exprs = args.iter().map(list).collect::<Option<_>>()?;
+    Some(TableFactor::UNNEST { alias, array_exprs, with_offset: false, with_offset_alias: None, with_ordinality })
+}
+
+/// The item of a query that is `SELECT item` and nothing else.
+fn only_item(query: &Query) -> Option<&SelectItem> {
+    let SetExpr::Select(select) = &*query.body else { return None };
+    let ([item], []) = (&select.projection[..], &select.from[..]) else { return None };
+    let mut bare = select_all(table_named("", None));
+    bare.from.clear();
+    bare.projection = vec![item.clone()];
+    (*query == nodes::query(SetExpr::Select(Box::new(bare)))).then_some(item)
+}
+
+pub(super) fn check_alias(alias: &TableAlias) -> Result<()> {
+    let TableAlias { explicit: _, name: _, columns, at } = alias;
+    let has_type = columns.iter().any(|TableAliasColumnDef { name: _, data_type }| data_type.is_some());
+    refuse_any([(has_type, "a type in an alias (write CAST)"), (at.is_some(), "AT after an alias")])
+}
+
+pub(super) fn rewrite_joins(item: &mut TableWithJoins) -> Result<()> {
+    let TableWithJoins { relation, joins } = item;
+    let mut left = &*relation;
+    for join in joins {
+        // The parser takes the first word of `POSITIONAL JOIN` for an alias, which leaves a cross join.
+        if let (
+            TableFactor::Table { alias: Some(alias), .. } | TableFactor::Derived { alias: Some(alias), .. },
+            JoinOperator::Join(JoinConstraint::None),
+        ) = (left, &join.join_operator)
+        {
+            refuse_any([(!alias.explicit && normalized(&alias.name) == "positional", "POSITIONAL JOIN")])?;
+        }
+        rewrite_join(join)?;
+        left = &join.relation;
+    }
+    Ok(())
+}
+
+pub(super) fn rewrite_join(join: &mut Join) -> Result<()> {
+    let Join { relation: _, global, join_operator } = join;
+    refuse_any([(*global, "GLOBAL JOIN")])?;
+    let take = |constraint: &mut JoinConstraint| std::mem::replace(constraint, JoinConstraint::None);
+    match join_operator {
+        JoinOperator::Semi(constraint) => *join_operator = JoinOperator::LeftSemi(take(constraint)),
+        JoinOperator::Anti(constraint) => *join_operator = JoinOperator::LeftAnti(take(constraint)),
+        JoinOperator::CrossApply | JoinOperator::OuterApply => return refuse("APPLY (write LATERAL)"),
+        JoinOperator::AsOf { match_condition: _, constraint: _ } => return refuse("ASOF JOIN"),
+        JoinOperator::StraightJoin(_) => return refuse("STRAIGHT_JOIN"),
+        JoinOperator::ArrayJoin | JoinOperator::LeftArrayJoin | JoinOperator::InnerArrayJoin => {
+            return refuse("ARRAY JOIN (write CROSS JOIN UNNEST)");
+        }
+        JoinOperator::Join(_)
+        | JoinOperator::Inner(_)
+        | JoinOperator::Left(_)
+        | JoinOperator::LeftOuter(_)
+        | JoinOperator::Right(_)
+        | JoinOperator::RightOuter(_)
+        | JoinOperator::FullOuter(_)
+        | JoinOperator::CrossJoin(_)
+        | JoinOperator::LeftSemi(_)
+        | JoinOperator::RightSemi(_)
+        | JoinOperator::LeftAnti(_)
+        | JoinOperator::RightAnti(_) => {}
+    }
+    Ok(())
+}
+
+pub(super) fn is_outer(join: &Join) -> bool {
+    use JoinOperator::{FullOuter, Left, LeftOuter, Right, RightOuter};
+    matches!(join.join_operator, Left(_) | LeftOuter(_) | Right(_) | RightOuter(_) | FullOuter(_))
+}
+
+pub(super) fn has_outer_join(item: &TableWithJoins) -> bool {
+    let is_within = |table: &TableFactor| matches!(table, TableFactor::NestedJoin { table_with_joins, .. } if has_outer_join(table_with_joins));
+    is_within(&item.relation) || item.joins.iter().any(|join| is_outer(join) || is_within(&join.relation))
+}
+
+/// The tables of `FROM` from left to right, with those within parentheses.
+pub(super) fn factors(from: &mut [TableWithJoins]) -> Vec<&mut TableFactor> {
+    let mut all = Vec::new();
+    for TableWithJoins { relation, joins } in from {
+        for table in std::iter::once(relation).chain(joins.iter_mut().map(|join| &mut join.relation)) {
+            if is_deferred(table) {
+                all.push(table);
+                continue;
+            }
+            match table {
+                TableFactor::NestedJoin { table_with_joins, .. } => all.extend(factors(std::slice::from_mut(table_with_joins))),
+                table => all.push(table),
+            }
+        }
+    }
+    all
+}

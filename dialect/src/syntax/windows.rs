@@ -1,0 +1,61 @@
+//! Named windows. The planner finds them only as `OVER w` in the select list: it drops the `w` of `OVER (w ORDER BY a)`, and takes
+//! `sum(a) OVER w` in `QUALIFY` or `ORDER BY` for an aggregate. So each window is written out where it is used.
+
+use std::collections::HashMap;
+
+use datafusion::common::{Result, plan_datafusion_err, plan_err};
+use datafusion::sql::sqlparser::ast::{Ident, NamedWindowDefinition, NamedWindowExpr, WindowFrame, WindowSpec, WindowType};
+
+use crate::nodes::normalized;
+
+/// The windows of one `SELECT`. None of them names another.
+#[derive(Default)]
+pub(super) struct NamedWindows(HashMap<String, WindowSpec>);
+
+impl NamedWindows {
+    /// A definition may name those before it.
+    pub(super) fn new(definitions: &[NamedWindowDefinition]) -> Result<Self> {
+        let mut windows = Self::default();
+        for NamedWindowDefinition(name, definition) in definitions {
+            let mut window = match definition {
+                NamedWindowExpr::NamedWindow(other) => WindowType::NamedWindow(other.clone()),
+                NamedWindowExpr::WindowSpec(spec) => WindowType::WindowSpec(spec.clone()),
+            };
+            windows.write_out(&mut window)?;
+            if let WindowType::WindowSpec(spec) = window
+                && windows.0.insert(normalized(name), spec).is_some()
+            {
+                return plan_err!("the window {name} is defined twice");
+            }
+        }
+        Ok(windows)
+    }
+
+    pub(super) fn write_out(&self, window: &mut WindowType) -> Result<()> {
+        match window {
+            WindowType::NamedWindow(name) => *window = WindowType::WindowSpec(self.get(name)?.clone()),
+            WindowType::WindowSpec(WindowSpec { window_name, partition_by, order_by, window_frame }) => {
+                let (None | Some(WindowFrame { units: _, start_bound: _, end_bound: _ })) = window_frame;
+                let Some(name) = window_name.take() else { return Ok(()) };
+                let base = self.get(&name)?;
+                let adds = !order_by.is_empty() || window_frame.is_some();
+                if !partition_by.is_empty()
+                    || (!order_by.is_empty() && !base.order_by.is_empty())
+                    || (adds && base.window_frame.is_some())
+                {
+                    return plan_err!("a window that is based on {name} cannot override its PARTITION BY, ORDER BY or frame");
+                }
+                partition_by.clone_from(&base.partition_by);
+                order_by.extend_from_slice(&base.order_by);
+                if window_frame.is_none() {
+                    window_frame.clone_from(&base.window_frame);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn get(&self, name: &Ident) -> Result<&WindowSpec> {
+        self.0.get(&normalized(name)).ok_or_else(|| plan_datafusion_err!("the window {name} is not defined"))
+    }
+}

@@ -1,0 +1,139 @@
+//! Forms that the parser lacks or misreads, spelled as tokens that it knows.
+//!
+//! | written | parsed |
+//! |---|---|
+//! | `FROM t WHERE a`, `TABLE t` | `SELECT * FROM t …` |
+//! | `FROM t SELECT a` | `SELECT a FROM t` |
+//! | `SUMMARIZE q` | `SELECT * FROM (q) AS "flightcache.summarize"` |
+//! | `FROM t WHERE a USING SAMPLE 5%` | `FROM t, (SELECT 1) AS "flightcache.sample" TABLESAMPLE (5 PERCENT) WHERE a` |
+//! | `a ISNULL`, `1_000` | `a IS NULL`, `1000`. The parser would take `ISNULL` and `_000` for aliases |
+//!
+//! Tokens keep their locations, so errors still point into the user's text.
+
+mod queries;
+mod sample;
+
+use datafusion::common::Result;
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan};
+
+/// The alias of the subquery that `SUMMARIZE` describes.
+pub(crate) const SUMMARIZE_ALIAS: &str = "flightcache.summarize";
+/// The alias of the last item of `FROM`, if its sample is meant for all items before it.
+pub(crate) const SAMPLE_ALIAS: &str = "flightcache.sample";
+
+/// The tokens of statements, with the dialect's own forms spelled as standard SQL. Call it before parsing.
+pub fn standard_tokens(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
+    join_digit_groups(&mut tokens);
+    queries::standard_queries(tokens)
+}
+
+/// Turns `1` and `_000` into `1000`.
+fn join_digit_groups(tokens: &mut Vec<TokenWithSpan>) {
+    tokens.dedup_by(|next, first| {
+        let Token::Number(digits, _) = &mut first.token else { return false };
+        match &next.token {
+            Token::Word(word) if word.quote_style.is_none() && word.value.starts_with('_') => {
+                let mut groups = word.value[1..].split('_');
+                if !groups.all(|group| !group.is_empty() && group.bytes().all(|byte| byte.is_ascii_digit())) {
+                    return false;
+                }
+                digits.push_str(&word.value.replace('_', ""));
+            }
+            // The fraction of `1_000.5`.
+            Token::Number(fraction, _) if fraction.starts_with('.') && !digits.contains('.') => digits.push_str(fraction),
+            _ => return false,
+        }
+        first.span.end = next.span.end;
+        true
+    });
+}
+
+pub(crate) fn keyword(token: &Token) -> Keyword {
+    match token {
+        Token::Word(word) if word.quote_style.is_none() => word.keyword,
+        _ => Keyword::NoKeyword,
+    }
+}
+
+/// Whether a token is this unquoted word, which need not be a keyword of the parser.
+fn is_word(token: &Token, text: &str) -> bool {
+    matches!(token, Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(text))
+}
+
+/// Whether an expression or a table may end with this token. If not, a word after it is a name and no keyword.
+fn ends_operand(token: &Token) -> bool {
+    use Keyword as K;
+    match token {
+        Token::Word(_) => !matches!(
+            keyword(token),
+            K::SELECT
+                | K::ALL
+                | K::DISTINCT
+                | K::AS
+                | K::FROM
+                | K::JOIN
+                | K::ON
+                | K::WHERE
+                | K::BY
+                | K::HAVING
+                | K::QUALIFY
+                | K::WITH
+                | K::AND
+                | K::OR
+                | K::NOT
+                | K::BETWEEN
+                | K::LIKE
+                | K::ILIKE
+                | K::CASE
+                | K::WHEN
+                | K::THEN
+                | K::ELSE
+        ),
+        Token::Number(..) | Token::SingleQuotedString(_) | Token::Placeholder(_) => true,
+        other => matches!(other, Token::RParen | Token::RBracket | Token::RBrace),
+    }
+}
+
+/// Whether a token begins a clause that follows the select list and `FROM`, or another operand of a set operation.
+pub(crate) fn begins_clause(previous: &Token, token: &Token) -> bool {
+    use Keyword as K;
+    // `ALL` ends `GROUP BY ALL`. After `*`, `EXCEPT` belongs to the wildcard.
+    let may_end = ends_operand(previous) || keyword(previous) == K::ALL;
+    match keyword(token) {
+        K::WHERE
+        | K::GROUP
+        | K::HAVING
+        | K::QUALIFY
+        | K::WINDOW
+        | K::ORDER
+        | K::LIMIT
+        | K::OFFSET
+        | K::FETCH
+        | K::UNION
+        | K::INTERSECT => (may_end || *previous == Token::Mul) && keyword(previous) != K::WITHIN,
+        K::EXCEPT => may_end,
+        _ => *token == Token::VerticalBarRightAngleBracket,
+    }
+}
+
+/// The tokens of a short text: keywords, digits, punctuation and quoted names, apart from each other.
+fn spelled(text: &str, span: Span) -> impl Iterator<Item = TokenWithSpan> {
+    text.split(' ').map(move |word| {
+        let token = match word {
+            "(" => Token::LParen,
+            ")" => Token::RParen,
+            "," => Token::Comma,
+            "*" => Token::Mul,
+            "1" => Token::Number(word.to_owned(), false),
+            _ if word.starts_with('"') => Token::make_word(word.trim_matches('"'), Some('"')),
+            _ => Token::make_keyword(word),
+        };
+        TokenWithSpan::new(token, span)
+    })
+}
+
+/// The tokens that are still to be read, without whitespace and comments.
+fn ahead(rest: &[TokenWithSpan]) -> impl Iterator<Item = &Token> {
+    rest.iter().map(|token| &token.token).filter(|token| !matches!(token, Token::Whitespace(_)))
+}

@@ -1,0 +1,237 @@
+//! Queries that do not begin with `SELECT`, and clauses in other places than the parser expects.
+//!
+//! Tokens are copied one by one. Each open parenthesis has a [`Level`], which notes where the clauses of its query begin in the copy. When a
+//! clause ends, its tokens are moved into place.
+
+use std::vec::IntoIter;
+
+use datafusion::common::{Result, plan_err};
+use datafusion::sql::sqlparser::keywords::Keyword as K;
+use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan};
+
+use super::sample::standard_sample;
+use super::{SAMPLE_ALIAS, SUMMARIZE_ALIAS, ahead, begins_clause, ends_operand, is_word, keyword, spelled};
+
+/// The parser refuses far less. The bound keeps the moving of tokens linear.
+const MAX_LEVELS: usize = 256;
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Position {
+    /// A query may begin with the next token.
+    #[default]
+    Start,
+    /// In `WITH …`, `EXPLAIN …` or `CREATE …`, after which a query may begin.
+    Prefix,
+    Query,
+    /// In an expression, or in a statement without a query.
+    Other,
+}
+
+/// A statement, or what is within a pair of parentheses. Numbers are positions in the copy.
+#[derive(Default)]
+struct Level {
+    position: Position,
+    /// Only a table or a query can be here, and no expression.
+    holds_table: bool,
+    /// Of a query that begins with `FROM`: that word, and its `SELECT`.
+    leading_from: Option<usize>,
+    late_select: Option<usize>,
+    /// Where `FROM` ends.
+    from_end: Option<usize>,
+    /// The word `SUMMARIZE`, if the level began with it.
+    summarize: Option<Span>,
+}
+
+struct Copier {
+    rest: IntoIter<TokenWithSpan>,
+    copy: Vec<TokenWithSpan>,
+    /// The last token that was read, other than whitespace.
+    previous: Token,
+    level: Level,
+    outer: Vec<Level>,
+}
+
+pub(super) fn standard_queries(tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
+    let mut copier = Copier {
+        copy: Vec::with_capacity(tokens.len()),
+        rest: tokens.into_iter(),
+        previous: Token::EOF,
+        level: Level { holds_table: true, ..Level::default() },
+        outer: Vec::new(),
+    };
+    while let Some(token) = copier.rest.next() {
+        if matches!(token.token, Token::Whitespace(_)) {
+            copier.copy.push(token);
+        } else {
+            let previous = token.token.clone();
+            copier.read(token)?;
+            copier.previous = previous;
+        }
+        if copier.outer.len() > MAX_LEVELS {
+            copier.copy.extend(copier.rest);
+            return Ok(copier.copy);
+        }
+    }
+    copier.end_level();
+    Ok(copier.copy)
+}
+
+impl Copier {
+    fn read(&mut self, token: TokenWithSpan) -> Result<()> {
+        match &token.token {
+            Token::LParen => {
+                let opener = keyword(&self.previous);
+                // `trim(FROM s)` is no query.
+                let position = if opener == K::TRIM { Position::Other } else { Position::Start };
+                let holds_table = matches!(opener, K::FROM | K::JOIN | K::AS);
+                if self.level.position == Position::Start {
+                    self.level.position = Position::Query;
+                }
+                self.outer.push(std::mem::replace(&mut self.level, Level { position, holds_table, ..Level::default() }));
+            }
+            Token::RParen => {
+                self.end_level();
+                self.level = self.outer.pop().unwrap_or_default();
+            }
+            Token::SemiColon => {
+                self.end_level();
+                self.level = Level { holds_table: true, ..Level::default() };
+            }
+            _ if self.previous == Token::Period => {}
+            _ if matches!(self.level.position, Position::Start | Position::Prefix) => {
+                self.read_before_query(token);
+                return Ok(());
+            }
+            _ => return self.read_within(token),
+        }
+        self.copy.push(token);
+        Ok(())
+    }
+
+    fn read_before_query(&mut self, token: TokenWithSpan) {
+        let is_start = self.level.position == Position::Start;
+        let is_statement = is_start && self.outer.is_empty();
+        let next = ahead(self.rest.as_slice()).next().unwrap_or(&Token::EOF);
+        let is_name_next = matches!(next, Token::Word(_) | Token::SingleQuotedString(_));
+        let follows_prefix = matches!(keyword(&self.previous), K::EXPLAIN | K::ANALYZE | K::VERBOSE | K::AS);
+        let is_table_here = self.level.holds_table && (is_start || follows_prefix || self.previous == Token::RParen);
+        if is_table_here
+            && is_word(&token.token, "summarize")
+            && (is_name_next || *next == Token::LParen)
+            && keyword(next) != K::AS
+        {
+            let is_query =
+                *next == Token::LParen || matches!(keyword(next), K::SELECT | K::FROM | K::WITH | K::VALUES | K::TABLE);
+            if self.level.summarize.replace(token.span).is_none() {
+                self.copy.extend(spelled("SELECT * FROM (", token.span));
+                self.level.position = Position::Start;
+                if !is_query {
+                    self.begin_with_from(token.span);
+                }
+                return;
+            }
+        }
+        self.level.position = match keyword(&token.token) {
+            K::FROM => return self.begin_with_from(token.span),
+            K::TABLE if is_table_here && is_name_next => return self.begin_with_from(token.span),
+            K::SELECT | K::VALUES => Position::Query,
+            K::WITH => Position::Prefix,
+            K::EXPLAIN | K::DESCRIBE | K::DESC | K::CREATE if is_statement => Position::Prefix,
+            K::SHOW | K::DELETE | K::INSERT | K::UPDATE | K::COPY if follows_prefix || self.previous == Token::RParen => {
+                Position::Other
+            }
+            _ if is_start => Position::Other,
+            _ => Position::Prefix,
+        };
+        self.copy.push(token);
+    }
+
+    fn begin_with_from(&mut self, span: Span) {
+        self.level.position = Position::Query;
+        self.level.leading_from = Some(self.copy.len());
+        self.copy.extend(spelled("FROM", span));
+    }
+
+    fn read_within(&mut self, token: TokenWithSpan) -> Result<()> {
+        let word = keyword(&token.token);
+        let next = ahead(self.rest.as_slice()).next().unwrap_or(&Token::EOF);
+        let test =
+            [("isnull", "IS NULL"), ("notnull", "IS NOT NULL")].into_iter().find(|(short, _)| is_word(&token.token, short));
+        if let Some((_, test)) = test.filter(|_| ends_operand(&self.previous) && *next != Token::LParen) {
+            self.copy.extend(spelled(test, token.span));
+            return Ok(());
+        }
+        if word == K::USING && keyword(next) == K::SAMPLE {
+            return self.read_using_sample(token.span);
+        }
+        if word == K::TABLESAMPLE
+            && let Some((sample, length)) = standard_sample(self.rest.as_slice(), token.span)?
+        {
+            self.skip(length);
+            self.copy.extend(sample);
+            return Ok(());
+        }
+        if word == K::SELECT && self.level.leading_from.is_some() {
+            self.level.late_select.get_or_insert(self.copy.len());
+        }
+        if self.level.position == Position::Query && begins_clause(&self.previous, &token.token) {
+            if !matches!(word, K::UNION | K::INTERSECT | K::EXCEPT) {
+                self.end_from();
+            } else if let Some(length) = quantifier_length(self.rest.as_slice()) {
+                self.end_from();
+                self.copy.push(token);
+                let quantifier = self.skip(length);
+                self.copy.extend(quantifier);
+                self.level = Level { holds_table: true, summarize: self.level.summarize, ..Level::default() };
+                return Ok(());
+            }
+        }
+        self.copy.push(token);
+        Ok(())
+    }
+
+    fn read_using_sample(&mut self, span: Span) -> Result<()> {
+        self.skip(1);
+        let Some((sample, length)) = standard_sample(self.rest.as_slice(), span)? else {
+            return plan_err!("USING SAMPLE takes a number, as in USING SAMPLE 100 ROWS or USING SAMPLE 10 PERCENT");
+        };
+        self.skip(length);
+        let end = self.end_from();
+        let item = format!(", ( SELECT 1 ) AS \"{SAMPLE_ALIAS}\"");
+        self.copy.splice(end..end, spelled(&item, span).chain(sample));
+        Ok(())
+    }
+
+    /// Takes so many tokens other than whitespace from those to be read.
+    fn skip(&mut self, length: usize) -> Vec<TokenWithSpan> {
+        self.rest.by_ref().filter(|token| !matches!(token.token, Token::Whitespace(_))).take(length).collect()
+    }
+
+    /// Notes that the select list and `FROM` have ended, and puts them in that order. Returns where `FROM` ends.
+    fn end_from(&mut self) -> usize {
+        match (self.level.leading_from.take(), self.level.late_select.take()) {
+            (Some(from), Some(select)) => self.copy[from..].rotate_left(select - from),
+            (Some(from), None) => {
+                let span = self.copy[from].span;
+                self.copy.splice(from..from, spelled("SELECT *", span));
+            }
+            (None, _) => {}
+        }
+        *self.level.from_end.get_or_insert(self.copy.len())
+    }
+
+    fn end_level(&mut self) {
+        self.end_from();
+        if let Some(span) = self.level.summarize.take() {
+            self.copy.extend(spelled(&format!(") AS \"{SUMMARIZE_ALIAS}\""), span));
+        }
+    }
+}
+
+/// How many words such as `ALL` and `BY NAME` follow a set operator. `None` if no query follows them: the word is no set operator.
+fn quantifier_length(rest: &[TokenWithSpan]) -> Option<usize> {
+    let is_quantifier = |token: &&Token| matches!(keyword(token), K::ALL | K::DISTINCT | K::BY | K::NAME);
+    let length = ahead(rest).take(3).take_while(is_quantifier).count();
+    let first = ahead(rest).skip(length).take(MAX_LEVELS).find(|token| **token != Token::LParen)?;
+    matches!(keyword(first), K::SELECT | K::FROM | K::WITH | K::VALUES | K::TABLE).then_some(length)
+}
