@@ -9,13 +9,15 @@ use arrow::datatypes::{DataType, Schema};
 use arrow::ipc::reader::read_record_batch;
 use arrow::ipc::root_as_message;
 use bytes::Bytes;
+use datafusion::common::metadata::{FieldMetadata, ScalarAndMetadata};
 use datafusion::common::{ParamValues, ScalarValue};
 use flightcache_datafusion::schema;
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use crate::catalog::{announced_schema, check_widths};
 
-const MAX_PARAMETER_BYTES: usize = 4 << 20;
+/// Enough for 100,000 parameters, each of which is a column.
+const MAX_PARAMETER_BYTES: usize = 116 << 20;
 
 /// One row, a column each.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -42,12 +44,14 @@ impl Parameters {
         let read = std::panic::catch_unwind(AssertUnwindSafe(|| self.try_read()));
         let read = read.unwrap_or_else(|_| Err("their lengths and types contradict each other".to_owned()));
         let (schema, values) = read.map_err(|e| Error::invalid(format!("the parameters cannot be read: {e}")))?;
+        // It tells whether a driver has converted the value to the announced type.
+        let metadata = schema.fields().iter().map(|field| Some(FieldMetadata::from(field.metadata())));
+        let values = values.into_iter().zip(metadata).map(|(value, metadata)| ScalarAndMetadata::new(value, metadata));
         let names: Vec<Option<&str>> = schema.fields().iter().map(|field| name(field.name())).collect();
         if !names.is_empty() && names.iter().all(Option::is_some) {
-            let named: Vec<(String, ScalarValue)> = names.into_iter().flatten().map(str::to_owned).zip(values).collect();
-            return Ok(named.into());
+            return Ok(ParamValues::Map(names.into_iter().flatten().map(str::to_owned).zip(values).collect()));
         }
-        Ok(values.into())
+        Ok(ParamValues::List(values.collect()))
     }
 
     fn try_read(&self) -> Result<(Schema, Vec<ScalarValue>), String> {
@@ -164,7 +168,7 @@ pub(super) mod tests {
         assert_eq!(kind(Parameters::default()), ErrorKind::InvalidRequest);
         assert_eq!(kind(Parameters { body: Bytes::new(), ..good.clone() }), ErrorKind::InvalidRequest);
         assert_eq!(kind(of(vec![("0", Arc::new(Int64Array::from(vec![1, 2])))])), ErrorKind::InvalidRequest);
-        let long: ArrayRef = Arc::new(StringArray::from(vec!["x".repeat(5 << 20)]));
+        let long: ArrayRef = Arc::new(StringArray::from(vec!["x".repeat(16 << 20)]));
         assert_eq!(kind(of(vec![("0", long)])), ErrorKind::ResourceExhausted);
         let small: ArrayRef = Arc::new(StringArray::from(vec!["x".repeat(1 << 20)]));
         let options = IpcWriteOptions::default().try_with_compression(Some(CompressionType::LZ4_FRAME)).unwrap();

@@ -1,0 +1,63 @@
+//! The parameters of prepared statements: their types, and their values.
+//!
+//! 1. `inference.rs` finds each parameter's type from its place in the plan, with `operands.rs` for operators and `arguments.rs` for functions.
+//! 2. `parameter.rs` announces a type that drivers can bind without loss.
+//! 3. [`bind`] replaces each parameter by its value. A value keeps the type that it was sent in, and acts like a constant of that type: a
+//!    timestamp of nanoseconds is compared in nanoseconds, although milliseconds were announced.
+
+mod arguments;
+mod inference;
+mod operands;
+mod parameter;
+#[cfg(test)]
+mod tests;
+mod values;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::datatypes::{Fields, Schema, SchemaRef};
+use datafusion::common::{ParamValues, Result};
+use datafusion::logical_expr::LogicalPlan;
+
+pub use self::operands::OperandPlanner;
+pub use self::parameter::CONVERTED;
+
+/// A plan without parameters, and the parameters that it had.
+#[derive(Debug)]
+pub struct Bound {
+    pub plan: LogicalPlan,
+    /// As announced to clients: by position, then the named ones by name. No type is Null.
+    pub parameters: SchemaRef,
+}
+
+/// Puts values in the places of a plan's parameters. Without `values` it puts typed NULLs there: that plan only tells the schema of the answer.
+pub fn bind(plan: LogicalPlan, values: Option<&ParamValues>) -> Result<Bound> {
+    let mut names: Vec<String> = plan.get_parameter_names()?.into_iter().collect();
+    if names.is_empty() {
+        return Ok(Bound { plan, parameters: Arc::new(Schema::empty()) });
+    }
+    names.sort_by_cached_key(|name| (position(name).unwrap_or(usize::MAX), name.clone()));
+    let mut inferred = inference::infer(&plan)?;
+    let mut fields = Vec::with_capacity(names.len());
+    let mut constants = HashMap::with_capacity(names.len());
+    for name in &names {
+        let parameter = inferred.remove(name).unwrap_or_default();
+        let constant = match values {
+            Some(values) => parameter.constant(name, values.get_placeholders_with_values(name)?)?,
+            None => parameter.null()?,
+        };
+        constants.insert(name.get(1..).unwrap_or_default().to_owned(), constant.into());
+        fields.push(parameter.announced(name));
+    }
+    values::check(&plan, &constants)?;
+    let bound = plan.clone().replace_params_with_values(&ParamValues::Map(constants));
+    // A function may refuse NULL where it takes a value.
+    let plan = if values.is_some() { bound? } else { bound.unwrap_or(plan) };
+    Ok(Bound { plan, parameters: Arc::new(Schema::new(Fields::from(fields))) })
+}
+
+/// The number in `$1`.
+fn position(name: &str) -> Option<usize> {
+    name.get(1..)?.parse().ok()
+}

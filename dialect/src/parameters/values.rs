@@ -1,0 +1,45 @@
+//! Parameters in `VALUES`. The planner casts them to the type of the other rows before their values are known, and so would cut 2.5 to 2 in
+//! `VALUES (?), (1)`.
+
+use std::collections::HashMap;
+
+use arrow::datatypes::DataType;
+use datafusion::common::metadata::ScalarAndMetadata;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Result, plan_err};
+use datafusion::logical_expr::{Expr, LogicalPlan};
+
+/// Refuses a value that such a cast would change. `constants` are by name, without the `$`.
+pub(super) fn check(plan: &LogicalPlan, constants: &HashMap<String, ScalarAndMetadata>) -> Result<()> {
+    plan.apply_with_subqueries(|node| {
+        let LogicalPlan::Values(values) = node else { return Ok(TreeNodeRecursion::Continue) };
+        for at in 0..values.schema.fields().len() {
+            let casts: Vec<_> = values.values.iter().filter_map(|row| cast_parameter(row.get(at)?)).collect();
+            // No other row has set the type, so the statement has these casts itself.
+            if casts.len() == values.values.len() {
+                continue;
+            }
+            for (name, data_type) in casts {
+                let Some(value) = name.get(1..).and_then(|key| constants.get(key)).map(ScalarAndMetadata::value) else {
+                    continue;
+                };
+                let sent = value.data_type();
+                let back = value.cast_to(data_type).and_then(|cast| cast.cast_to(&sent));
+                if !sent.is_string() && back.is_ok_and(|back| back != *value) {
+                    return plan_err!(
+                        "parameter {name} does not fit {data_type}, the type of the other rows of VALUES: cast those"
+                    );
+                }
+            }
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(())
+}
+
+/// The name and the type in `CAST(? AS type)`.
+fn cast_parameter(expr: &Expr) -> Option<(&str, &DataType)> {
+    let Expr::Cast(cast) = expr else { return None };
+    let Expr::Placeholder(placeholder) = &*cast.expr else { return None };
+    Some((&placeholder.id, cast.field.data_type()))
+}
