@@ -65,11 +65,12 @@ impl FlightcacheService {
         descriptor: FlightDescriptor,
         caller: &Caller,
         is_local: bool,
+        types: sql::Types,
         bytes: Option<&RequestBytes>,
         meter: &Arc<ScanMeter>,
     ) -> Result<FlightInfo> {
         if sql::is_flight_sql(&descriptor.cmd) {
-            return sql::info(&self.sql, descriptor, caller, meter).await;
+            return sql::info(&self.sql, descriptor, types, caller, meter).await;
         }
         let started = Instant::now();
         let request = scan_of(&descriptor, bytes)?;
@@ -125,11 +126,12 @@ impl FlightcacheService {
         &self,
         descriptor: &FlightDescriptor,
         caller: &Caller,
+        types: sql::Types,
         bytes: Option<&RequestBytes>,
         meter: &Arc<ScanMeter>,
     ) -> Result<SchemaResult> {
         if sql::is_flight_sql(&descriptor.cmd) {
-            return sql::schema(&self.sql, descriptor, caller, meter).await;
+            return sql::schema(&self.sql, descriptor, types, caller, meter).await;
         }
         let request = scan_of(descriptor, bytes)?;
         describe(&request, meter);
@@ -212,13 +214,16 @@ impl FlightService for FlightcacheService {
     async fn get_flight_info(&self, request: Request<FlightDescriptor>) -> TonicResult<FlightInfo> {
         let is_local = request.extensions().get::<LocalClient>().is_some();
         let (caller, bytes, meter) = (caller(&request), counted(&request), meter(&request));
-        let info = async { self.flight_info(request.into_inner(), &caller?, is_local, bytes.as_deref(), &meter).await }.await;
+        let types = sql::Types::asked_by(request.metadata());
+        let info =
+            async { self.flight_info(request.into_inner(), &caller?, is_local, types, bytes.as_deref(), &meter).await }.await;
         self.count("get_flight_info", info).map(Response::new)
     }
 
     async fn get_schema(&self, request: Request<FlightDescriptor>) -> TonicResult<SchemaResult> {
         let (bytes, meter) = (counted(&request), meter(&request));
-        let schema = async { self.schema(request.get_ref(), &caller(&request)?, bytes.as_deref(), &meter).await }.await;
+        let types = sql::Types::asked_by(request.metadata());
+        let schema = async { self.schema(request.get_ref(), &caller(&request)?, types, bytes.as_deref(), &meter).await }.await;
         self.count("get_schema", schema).map(Response::new)
     }
 

@@ -1,11 +1,11 @@
-//! The actions of Flight SQL, and those of Flight that its clients send: all answered, nothing kept.
+//! The actions of Flight SQL, and those of Flight that its clients send: all answered, and no statement is kept.
 
 use std::sync::Arc;
 
 use arrow_flight::sql::{
     ActionBeginTransactionRequest, ActionBeginTransactionResult, ActionCancelQueryRequest, ActionCancelQueryResult,
     ActionClosePreparedStatementRequest, ActionCreatePreparedStatementRequest, ActionCreatePreparedStatementResult,
-    ActionEndTransactionRequest, Any, Command, ProstMessageExt,
+    ActionEndTransactionRequest, Any, Command, EndTransaction, ProstMessageExt,
 };
 use arrow_flight::{CancelFlightInfoRequest, CancelFlightInfoResult, CancelStatus, FlightInfo, Result as ActionResult};
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use prost::Message as _;
 
 use super::super::encode::encapsulated_schema;
-use super::{command, is_flight_sql};
+use super::{Types, command, is_flight_sql, session_options};
 use crate::access::Caller;
 use crate::sql::{Handle, Sql};
 use crate::telemetry::meter::ScanMeter;
@@ -22,12 +22,12 @@ use crate::telemetry::meter::ScanMeter;
 pub(in super::super) const ACTIONS: [(&str, &str); 9] = [
     ("CreatePreparedStatement", "Flight SQL: plans a statement; the handle holds it"),
     ("ClosePreparedStatement", "Flight SQL: nothing to do, for nothing is kept"),
-    ("BeginTransaction", "Flight SQL: nothing to do, for nothing is written"),
-    ("EndTransaction", "Flight SQL: the same"),
+    ("BeginTransaction", "Flight SQL: taken for the sake of drivers; there are no transactions"),
+    ("EndTransaction", "Flight SQL: a rollback fails if names were created or dropped, for that stays"),
     ("CancelQuery", "Flight SQL: the older name of CancelFlightInfo"),
     ("CancelFlightInfo", "Flight: stops the answers of a SQL statement that are being read of this server"),
-    ("SetSessionOptions", "Flight: taken and ignored, for there are no sessions"),
-    ("GetSessionOptions", "Flight: none"),
+    ("SetSessionOptions", "Flight: takes only values that hold anyway, for there are no sessions"),
+    ("GetSessionOptions", "Flight: the catalog, the schema and the time zone"),
     ("CloseSession", "Flight: nothing to do, for there are no sessions"),
 ];
 
@@ -47,14 +47,15 @@ pub(in super::super) async fn run(
         "CreatePreparedStatement" => create(sql, body, caller, meter).await.map(|body| vec![body]),
         "ClosePreparedStatement" => unpack::<ActionClosePreparedStatementRequest>(name, body).map(|_| Vec::new()),
         "BeginTransaction" => unpack::<ActionBeginTransactionRequest>(name, body).map(|_| {
+            caller.transaction().commit();
             let begun = ActionBeginTransactionResult { transaction_id: Bytes::from_static(TRANSACTION_ID) };
             vec![begun.as_any().encode_to_vec()]
         }),
-        "EndTransaction" => unpack::<ActionEndTransactionRequest>(name, body).map(|_| Vec::new()),
+        "EndTransaction" => end_transaction(body, caller).map(|()| Vec::new()),
         "CancelQuery" => cancel_query(sql, body, caller).map(|result| vec![result]),
         "CancelFlightInfo" => cancel_flight_info(sql, body, caller).map(|result| vec![result]),
-        // Results without errors, and without options.
-        "SetSessionOptions" | "GetSessionOptions" => Ok(vec![Vec::new()]),
+        "SetSessionOptions" => session_options::set(body).map(|result| vec![result]),
+        "GetSessionOptions" => Ok(vec![session_options::get()]),
         // `CloseSessionResult`, status `CLOSED`.
         "CloseSession" => Ok(vec![vec![0x08, 0x01]]),
         refused if REFUSED.contains(&refused) => {
@@ -70,13 +71,22 @@ async fn create(sql: &Arc<Sql>, body: &[u8], caller: &Caller, meter: &Arc<ScanMe
     let prepared = sql.prepare(Handle::of(request.query), false, caller, meter).await?;
     // Empty for statements that answer nothing.
     let is_empty = prepared.schema.fields().is_empty();
-    let dataset_schema = if is_empty { Bytes::new() } else { encapsulated_schema(&prepared.schema)? };
+    let dataset_schema = if is_empty { Bytes::new() } else { encapsulated_schema(&Types::OfDrivers.schema(&prepared.schema))? };
     let result = ActionCreatePreparedStatementResult {
         prepared_statement_handle: prepared.handle.encode_to_vec().into(),
         dataset_schema,
         parameter_schema: encapsulated_schema(&prepared.parameters)?,
     };
     Ok(result.as_any().encode_to_vec())
+}
+
+fn end_transaction(body: &[u8], caller: &Caller) -> Result<()> {
+    let request: ActionEndTransactionRequest = unpack("EndTransaction", body)?;
+    if request.action == EndTransaction::Rollback as i32 {
+        return caller.transaction().roll_back();
+    }
+    caller.transaction().commit();
+    Ok(())
 }
 
 fn cancel_query(sql: &Sql, body: &[u8], caller: &Caller) -> Result<Vec<u8>> {

@@ -11,6 +11,7 @@ use futures::{FutureExt as _, StreamExt as _};
 
 use super::super::encode::Encoder;
 use super::super::message::Message;
+use super::driver_types::{Types, converted};
 use super::{command, metadata, unsupported};
 use crate::access::Caller;
 use crate::sql::{Handle, Sql, StatementStream};
@@ -27,10 +28,16 @@ pub(in super::super) async fn open(
     let started_at = Instant::now();
     let command = command(ticket)?;
     let (text, answer) = match &command {
-        Command::TicketStatementQuery(statement) => run(sql, Handle::parse(&statement.statement_handle)?, caller, meter).await?,
-        Command::CommandStatementQuery(statement) => run(sql, Handle::of(&statement.query), caller, meter).await?,
+        Command::TicketStatementQuery(statement) => {
+            let handle = Handle::parse(&statement.statement_handle)?;
+            let types = if handle.has_driver_types { Types::OfDrivers } else { Types::Exact };
+            run(sql, handle, types, caller, meter).await?
+        }
+        Command::CommandStatementQuery(statement) => {
+            run(sql, Handle::of(&statement.query), Types::OfDrivers, caller, meter).await?
+        }
         Command::CommandPreparedStatementQuery(prepared) => {
-            run(sql, Handle::parse(&prepared.prepared_statement_handle)?, caller, meter).await?
+            run(sql, Handle::parse(&prepared.prepared_statement_handle)?, Types::OfDrivers, caller, meter).await?
         }
         other => {
             let batch = metadata::batch(sql, other, caller).await?.ok_or_else(|| unsupported(other))?;
@@ -90,7 +97,18 @@ pub(in super::super) async fn open(
     Ok(messages.boxed())
 }
 
-async fn run(sql: &Arc<Sql>, handle: Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<(String, StatementStream)> {
+async fn run(
+    sql: &Arc<Sql>,
+    handle: Handle,
+    types: Types,
+    caller: &Caller,
+    meter: &Arc<ScanMeter>,
+) -> Result<(String, StatementStream)> {
     let text = handle.sql.clone();
-    Ok((text, sql.run(handle, caller, meter).await?))
+    let mut answer = sql.run(handle, caller, meter).await?;
+    if types == Types::OfDrivers {
+        answer.schema = types.schema(&answer.schema);
+        answer.batches = converted(answer.batches, Arc::clone(&answer.schema));
+    }
+    Ok((text, answer))
 }

@@ -1,12 +1,15 @@
 //! Flight SQL: commands and tickets that are `Any` messages of `arrow.flight.protocol.sql`.
 //!
 //! Statements are run by [`crate::sql`]; their handles hold all there is to them, so that nothing is kept between requests and
-//! any server answers any of them.
+//! any server answers any of them. Answers have the types that drivers know (`driver_types.rs`), and say what their columns are (`column_metadata.rs`).
 
 mod actions;
 mod answer;
+mod column_metadata;
+mod driver_types;
 mod metadata;
 mod put;
+mod session_options;
 
 use std::sync::Arc;
 
@@ -19,6 +22,7 @@ use prost::Message as _;
 
 pub(super) use actions::{ACTIONS, run};
 pub(super) use answer::open;
+pub(super) use driver_types::Types;
 pub(super) use put::put;
 
 use super::encode::encapsulated_schema;
@@ -30,6 +34,8 @@ use crate::telemetry::meter::ScanMeter;
 const TYPE_URL: &[u8] = b"type.googleapis.com/arrow.flight.protocol.sql.";
 /// The key of an `Any` message's type URL.
 const TYPE_URL_KEY: u8 = 0x0a;
+/// A flight repeats no longer command: its ticket holds the statement too, and clients limit the size of messages.
+const MAX_REPEATED_BYTES: usize = 1 << 20;
 
 /// Whether a ticket or command is a Flight SQL message: by its first bytes, which no ticket or scan of ours has.
 pub(super) fn is_flight_sql(bytes: &[u8]) -> bool {
@@ -50,15 +56,18 @@ fn unsupported(command: &Command) -> Error {
 pub(super) async fn info(
     sql: &Arc<Sql>,
     descriptor: FlightDescriptor,
+    types: Types,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<FlightInfo> {
-    let (schema, ticket) = plan(sql, &descriptor.cmd, caller, meter).await?;
+    let (schema, ticket) = plan(sql, &descriptor.cmd, types, caller, meter).await?;
     // Without a location: to be had where it was asked, or of any other server.
     let endpoint = FlightEndpoint { ticket: Some(FlightTicket { ticket }), ..FlightEndpoint::default() };
+    // With a schema, ADBC returns before its `DoGet` has run, and its next statement cancels that. Without one, it waits.
+    let is_awaited = schema.fields().is_empty() && matches!(command(&descriptor.cmd)?, Command::CommandPreparedStatementQuery(_));
     Ok(FlightInfo {
-        schema: encapsulated_schema(&schema)?,
-        flight_descriptor: Some(descriptor),
+        schema: if is_awaited { Bytes::new() } else { encapsulated_schema(&schema)? },
+        flight_descriptor: (descriptor.cmd.len() <= MAX_REPEATED_BYTES).then_some(descriptor),
         endpoint: vec![endpoint],
         total_records: -1,
         total_bytes: -1,
@@ -71,15 +80,22 @@ pub(super) async fn info(
 pub(super) async fn schema(
     sql: &Arc<Sql>,
     descriptor: &FlightDescriptor,
+    types: Types,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<SchemaResult> {
-    let (schema, _) = plan(sql, &descriptor.cmd, caller, meter).await?;
+    let (schema, _) = plan(sql, &descriptor.cmd, types, caller, meter).await?;
     Ok(SchemaResult { schema: encapsulated_schema(&schema)? })
 }
 
 /// The schema of a command's answer, and the ticket for it.
-async fn plan(sql: &Arc<Sql>, bytes: &Bytes, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<(Arc<Schema>, Bytes)> {
+async fn plan(
+    sql: &Arc<Sql>,
+    bytes: &Bytes,
+    types: Types,
+    caller: &Caller,
+    meter: &Arc<ScanMeter>,
+) -> Result<(Arc<Schema>, Bytes)> {
     let command = command(bytes)?;
     if let Some(schema) = metadata::schema(&command) {
         return Ok((schema, bytes.clone()));
@@ -90,8 +106,9 @@ async fn plan(sql: &Arc<Sql>, bytes: &Bytes, caller: &Caller, meter: &Arc<ScanMe
         other => return Err(unsupported(other)),
     };
     let PreparedStatement { handle, schema, .. } = sql.prepare(handle, true, caller, meter).await?;
+    let handle = Handle { has_driver_types: types == Types::OfDrivers, ..handle };
     let ticket = TicketStatementQuery { statement_handle: handle.encode_to_vec().into() };
-    Ok((schema, ticket.as_any().encode_to_vec().into()))
+    Ok((types.schema(&schema), ticket.as_any().encode_to_vec().into()))
 }
 
 #[cfg(test)]

@@ -1,0 +1,106 @@
+//! The types in which answers of SQL travel. Drivers know only Arrow's older types, and one other column may make them fail for a whole catalog.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, make_array};
+use arrow::compute::{CastOptions, cast_with_options};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::error::ArrowError;
+use flightcache_piece::{check_row_limit, copied_bytes, copy, map_children};
+use flightcache_proto::accept::{ACCEPT_HEADER, EXACT_TYPES};
+use flightcache_proto::scan::MAX_ROW_BYTES;
+use flightcache_proto::{Error, Result};
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use tonic::metadata::MetadataMap;
+
+use super::column_metadata::{Detail, TableName, describe};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in super::super) enum Types {
+    OfDrivers,
+    /// As the statement computes them.
+    Exact,
+}
+
+impl Types {
+    pub(in super::super) fn asked_by(headers: &MetadataMap) -> Self {
+        let mut values = headers.get_all(ACCEPT_HEADER).iter().filter_map(|value| value.to_str().ok());
+        if values.any(|value| value.split(',').any(|form| form.trim() == EXACT_TYPES)) { Self::Exact } else { Self::OfDrivers }
+    }
+
+    pub(super) fn schema(self, exact: &SchemaRef) -> SchemaRef {
+        match self {
+            Self::OfDrivers => Arc::new(driver_schema(exact, None)),
+            Self::Exact => Arc::clone(exact),
+        }
+    }
+}
+
+/// The schema of an answer or of a table, as drivers get it.
+pub(super) fn driver_schema(exact: &Schema, table: Option<TableName<'_>>) -> Schema {
+    let detail = Detail::fitting(exact.fields());
+    let fields: Vec<Field> = exact.fields().iter().map(|field| describe(driver_field(field), table, detail)).collect();
+    Schema::new_with_metadata(fields, exact.metadata().clone())
+}
+
+fn driver_field(exact: &Field) -> Field {
+    let data_type = match map_children(exact.data_type(), |child| Arc::new(driver_field(child))) {
+        DataType::LargeUtf8 | DataType::Utf8View => DataType::Utf8,
+        DataType::LargeBinary | DataType::BinaryView => DataType::Binary,
+        DataType::Decimal32(precision, scale) | DataType::Decimal64(precision, scale) => DataType::Decimal128(precision, scale),
+        DataType::Float16 => DataType::Float32,
+        DataType::ListView(item) => DataType::List(item),
+        DataType::LargeListView(item) => DataType::LargeList(item),
+        known => known,
+    };
+    exact.clone().with_data_type(data_type)
+}
+
+/// The batches in the types of their [`driver_schema`]. Each value stays what it was.
+pub(super) fn converted(
+    mut batches: BoxStream<'static, Result<RecordBatch>>,
+    schema: SchemaRef,
+) -> BoxStream<'static, Result<RecordBatch>> {
+    let batches = async_stream::try_stream! {
+        while let Some(batch) = batches.next().await {
+            let batch = batch?;
+            // The last one comes first.
+            let mut parts = vec![batch];
+            while let Some(part) = parts.pop() {
+                let rows = part.num_rows();
+                if bytes_to_convert(&part, &schema) > MAX_ROW_BYTES {
+                    if rows > 1 {
+                        parts.extend([part.slice(rows / 2, rows - rows / 2), part.slice(0, rows / 2)]);
+                        continue;
+                    }
+                    check_row_limit(&part)?;
+                }
+                yield convert(&part, &schema).map_err(|e| Error::internal(format!("converting the answer for drivers: {e}")))?;
+            }
+        }
+    };
+    batches.boxed()
+}
+
+/// Rows are converted in parts no larger than the largest row, which is far below the 2 GiB that offsets of 32 bits reach.
+fn bytes_to_convert(batch: &RecordBatch, schema: &Schema) -> usize {
+    let changed = batch.columns().iter().zip(schema.fields()).filter(|(column, field)| column.data_type() != field.data_type());
+    changed.map(|(column, _)| copied_bytes(column)).sum()
+}
+
+fn convert(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
+    let columns = batch.columns().iter().zip(schema.fields()).map(|(column, field)| convert_column(column, field.data_type()));
+    let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+    RecordBatch::try_new_with_options(Arc::clone(schema), columns.collect::<Result<_, _>>()?, &options)
+}
+
+fn convert_column(column: &ArrayRef, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
+    if column.data_type() == data_type {
+        return Ok(Arc::clone(column));
+    }
+    // A slice keeps the offsets of its whole array, and the cast of a list converts the items outside the slice too.
+    let is_slice_of_more = column.get_buffer_memory_size() > MAX_ROW_BYTES;
+    let column = if is_slice_of_more { make_array(copy(&column.to_data())?) } else { Arc::clone(column) };
+    cast_with_options(&column, data_type, &CastOptions { safe: false, ..CastOptions::default() })
+}

@@ -1,0 +1,76 @@
+//! What there is to know of the server and its tables, as Flight SQL asks for it.
+
+mod keys;
+mod sql_info;
+mod tables;
+mod type_info;
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+use arrow_flight::sql::Command;
+use arrow_flight::sql::metadata::SqlInfoDataBuilder;
+use flightcache_proto::{Error, Result};
+
+use self::keys::{foreign_keys, primary_keys};
+use self::sql_info::sql_info;
+use self::tables::{TABLE, VIEW, table_names, tables};
+use self::type_info::types;
+use crate::access::Caller;
+use crate::sql::Sql;
+
+const INFORMATION_SCHEMA: &str = "information_schema";
+
+/// The schema of a command's answer, if it asks for such things. Without I/O.
+pub(super) fn schema(command: &Command) -> Option<SchemaRef> {
+    Some(match command.clone() {
+        Command::CommandGetSqlInfo(_) => Arc::new(SqlInfoDataBuilder::schema().clone()),
+        Command::CommandGetXdbcTypeInfo(_) => types().ok()?.schema(),
+        Command::CommandGetCatalogs(command) => command.into_builder().schema(),
+        Command::CommandGetDbSchemas(command) => command.into_builder().schema(),
+        Command::CommandGetTables(command) => command.into_builder().schema(),
+        Command::CommandGetTableTypes(command) => command.into_builder().schema(),
+        Command::CommandGetPrimaryKeys(_) => primary_keys(),
+        Command::CommandGetExportedKeys(_) | Command::CommandGetImportedKeys(_) | Command::CommandGetCrossReference(_) => {
+            foreign_keys()
+        }
+        _ => return None,
+    })
+}
+
+/// A command's answer, if it asks for such things.
+pub(super) async fn batch(sql: &Arc<Sql>, command: &Command, caller: &Caller) -> Result<Option<RecordBatch>> {
+    let batch = match command.clone() {
+        Command::CommandGetSqlInfo(command) => command.into_builder(&sql_info(sql)?).build(),
+        Command::CommandGetXdbcTypeInfo(command) => command.into_builder(types()?).build(),
+        Command::CommandGetCatalogs(command) => {
+            let mut builder = command.into_builder();
+            for catalog in table_names(sql, None, caller).await.into_keys() {
+                builder.append(catalog);
+            }
+            builder.build()
+        }
+        Command::CommandGetDbSchemas(command) => {
+            let names = table_names(sql, command.catalog.as_deref(), caller).await;
+            let mut builder = command.into_builder();
+            for (catalog, mut schemas) in names {
+                schemas.entry(INFORMATION_SCHEMA.to_owned()).or_default();
+                for schema in schemas.keys() {
+                    builder.append(&catalog, schema);
+                }
+            }
+            builder.build()
+        }
+        Command::CommandGetTables(command) => return tables(sql, command, caller).await.map(Some),
+        Command::CommandGetTableTypes(command) => {
+            let mut builder = command.into_builder();
+            builder.append(TABLE);
+            builder.append(VIEW);
+            builder.build()
+        }
+        // There are no keys.
+        other => return Ok(schema(&other).map(RecordBatch::new_empty)),
+    };
+    batch.map(Some).map_err(|e| Error::internal(e.to_string()))
+}

@@ -1,0 +1,103 @@
+//! `GetTables`: the tables and views that a caller may read, with their columns on request.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use arrow::array::{AsArray as _, RecordBatch};
+use arrow::datatypes::Schema;
+use arrow_flight::error::FlightError;
+use arrow_flight::sql::CommandGetTables;
+use flightcache_datafusion::identifiers::table_spelling;
+use flightcache_proto::{Error, Result};
+use futures::StreamExt as _;
+
+use super::super::driver_types::driver_schema;
+use crate::access::Caller;
+use crate::sql::{CATALOG, SCHEMA, Sql, TableNames};
+use crate::telemetry::log::excerpt;
+
+pub(super) const TABLE: &str = "TABLE";
+pub(super) const VIEW: &str = "VIEW";
+/// What `information_schema` calls a table. Tools that know it from there ask for it by this name.
+const BASE_TABLE: &str = "BASE TABLE";
+const TABLES_AT_A_TIME: usize = 8;
+
+/// The names that the caller may read. External catalogs are listed unless the command asks for a `catalog` that is none of them.
+pub(super) async fn table_names(sql: &Sql, catalog: Option<&str>, caller: &Caller) -> TableNames {
+    let catalogs = sql.external_catalogs(caller);
+    let is_external = catalog.is_none_or(|catalog| catalogs.names().iter().any(|name| name == catalog));
+    let mut names = if is_external { catalogs.table_names().await } else { TableNames::new() };
+    names.insert(CATALOG.to_owned(), [(SCHEMA.to_owned(), sql.table_names(caller).into_iter().collect())].into());
+    names
+}
+
+/// The tables that a command asks for. Those whose schemas it wants are looked at, and no others.
+pub(super) async fn tables(sql: &Arc<Sql>, mut command: CommandGetTables, caller: &Caller) -> Result<RecordBatch> {
+    let failed = |e: FlightError| Error::internal(e.to_string());
+    let include_schema = command.include_schema;
+    let all = table_names(sql, command.catalog.as_deref(), caller).await;
+    let views = sql.view_names(caller);
+    command.table_types = listed_types(&command.table_types);
+    let mut wanted = matching(&all, &views, &command).map_err(failed)?;
+    if wanted.num_rows() == 0
+        && let Some(pattern) = &command.table_name_filter_pattern
+    {
+        // Drivers fold an unquoted name to lower case before they ask for it.
+        command.table_name_filter_pattern = Some(in_other_case(pattern, &all).unwrap_or_else(|| pattern.clone()));
+        wanted = matching(&all, &views, &command).map_err(failed)?;
+    }
+    if !include_schema {
+        return Ok(wanted);
+    }
+    let mut builder = command.into_builder();
+    // The first columns are catalog, schema, name and type.
+    let name_at = |row: usize| [0, 1, 2, 3].map(|column| wanted.column(column).as_string::<i32>().value(row).to_owned());
+    let names: Vec<[String; 4]> = (0..wanted.num_rows()).map(name_at).collect();
+    let mut schemas = futures::stream::iter(names)
+        .map(|[catalog, schema, name, table_type]| async move {
+            // One that cannot be read is listed all the same.
+            let columns = sql.table_schema_in(&catalog, &schema, &name, caller).await.unwrap_or_else(|error| {
+                tracing::warn!(catalog, schema, name, cause = excerpt(&error.message), "a table cannot be read");
+                Arc::new(Schema::empty())
+            });
+            let columns = driver_schema(&columns, Some([&catalog, &schema, &name]));
+            (catalog, schema, name, table_type, columns)
+        })
+        .buffered(TABLES_AT_A_TIME);
+    while let Some((catalog, schema, name, table_type, columns)) = schemas.next().await {
+        builder.append(catalog, schema, name, table_type, &columns).map_err(failed)?;
+    }
+    builder.build().map_err(failed)
+}
+
+/// The types that a client asks for, as they are listed. An unknown one matches nothing.
+fn listed_types(asked: &[String]) -> Vec<String> {
+    let listed = |name: &String| match name.trim().to_ascii_uppercase().as_str() {
+        TABLE | BASE_TABLE => TABLE,
+        VIEW => VIEW,
+        _ => "",
+    };
+    asked.iter().map(listed).collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect()
+}
+
+/// The tables that pass a command's filters, without their schemas.
+fn matching(all: &TableNames, views: &BTreeSet<String>, command: &CommandGetTables) -> Result<RecordBatch, FlightError> {
+    let mut builder = CommandGetTables { include_schema: false, ..command.clone() }.into_builder();
+    for (catalog, schemas) in all {
+        for (schema, names) in schemas {
+            for name in names {
+                let is_view = catalog == CATALOG && views.contains(name);
+                builder.append(catalog, schema, name, if is_view { VIEW } else { TABLE }, &Schema::empty())?;
+            }
+        }
+    }
+    builder.build()
+}
+
+/// If a `LIKE` pattern is a table's name in another letter case, the pattern for exactly that name.
+fn in_other_case(pattern: &str, all: &TableNames) -> Option<String> {
+    let name = pattern.replace("\\_", "_").replace("\\%", "%");
+    let names = all.values().flat_map(BTreeMap::values).flatten();
+    let spelling = table_spelling(names, &name).ok()??;
+    Some(spelling.replace('\\', "\\\\").replace('_', "\\_").replace('%', "\\%"))
+}

@@ -1,0 +1,36 @@
+//! The names of the scalar functions, in the groups in which drivers list them.
+
+use datafusion::logical_expr::scalar_doc_sections::{
+    DOC_SECTION_DATETIME, DOC_SECTION_MATH, DOC_SECTION_REGEX, DOC_SECTION_STRING,
+};
+
+use super::session::Sql;
+
+/// Each group is ascending, and includes aliases.
+#[derive(Debug, Default)]
+pub(crate) struct FunctionNames {
+    pub(crate) numeric: Vec<String>,
+    pub(crate) string: Vec<String>,
+    pub(crate) datetime: Vec<String>,
+    pub(crate) other: Vec<String>,
+}
+
+impl Sql {
+    pub(crate) fn function_names(&self) -> FunctionNames {
+        let mut functions: Vec<_> = self.states.base().scalar_functions().iter().collect();
+        functions.sort_by_key(|(name, _)| *name);
+        let mut names = FunctionNames::default();
+        for (name, function) in functions {
+            let group = match function.documentation().map(|documentation| documentation.doc_section.label) {
+                // The planner's own.
+                _ if name.starts_with('_') || flightcache_datafusion::checked::is_function(name) => continue,
+                Some(label) if label == DOC_SECTION_MATH.label => &mut names.numeric,
+                Some(label) if label == DOC_SECTION_STRING.label || label == DOC_SECTION_REGEX.label => &mut names.string,
+                Some(label) if label == DOC_SECTION_DATETIME.label => &mut names.datetime,
+                _ => &mut names.other,
+            };
+            group.push(name.clone());
+        }
+        names
+    }
+}
