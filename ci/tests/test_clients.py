@@ -6,7 +6,6 @@ import json
 import os
 import pathlib
 import re
-import shutil
 import subprocess
 import warnings
 
@@ -18,9 +17,9 @@ import pyarrow.parquet as pq
 import pytest
 from access import Authority, new_token, section
 from adbc_driver_flightsql import DatabaseOptions
-from conftest import BIN, ROOT, Server
+from conftest import BIN, Server
+from jdbc_driver import JAVA, SOURCES, jar
 
-JDBC = ROOT / "ci/tests/jdbc"
 COUNT = "SELECT count(*) AS n FROM lineitem"
 
 
@@ -154,28 +153,12 @@ def test_rust(cache, lake, tmp_path):
         assert run(variables).returncode != 0, variables.keys()
 
 
-@pytest.fixture(scope="module")
-def jdbc_driver():
-    """The driver's file, from Maven Central."""
-    missing = [program for program in ("java", "mvn") if shutil.which(program) is None]
-    if missing:
-        pytest.skip(f"the JDBC driver is not tested: there is no {' and no '.join(missing)} here")
-    directory = pathlib.Path(os.environ["CARGO_TARGET_DIR"]) / "jdbc"
-    if not list(directory.glob("*.jar")):
-        fetch = ["mvn", "--quiet", "--batch-mode", "--file", JDBC / "pom.xml", "dependency:copy-dependencies", f"-DoutputDirectory={directory}"]
-        fetched = subprocess.run(fetch, capture_output=True, text=True, timeout=600)
-        if fetched.returncode:
-            pytest.skip(f"the JDBC driver is not tested: it cannot be had: {fetched.stdout[:500]}")
-    [driver] = directory.glob("*.jar")
-    return driver
-
-
-def test_jdbc(cache, lake, jdbc_driver):
+def test_jdbc(cache, lake):
     place = re.sub(r"^grpc\+\w+", "jdbc:arrow-flight-sql", cache.uri)
     private = f"useEncryption=true&tlsRootCerts={cache.ca}" if cache.ca else "useEncryption=false"
     credentials = [f"{sent}={cache.secrets[good]}" for good in (True, False) for sent in ("user=anybody&password", "token")]
     urls = [f"{place}/?{private}&{credential}" for credential in credentials]
-    command = ["java", "--add-opens=java.base/java.nio=ALL-UNNAMED", "-cp", jdbc_driver, JDBC / "Queries.java", *urls]
+    command = [*JAVA, "-cp", jar("18.3.0"), SOURCES / "Queries.java", *urls]
     done = subprocess.run(command, capture_output=True, text=True, timeout=300)
     assert done.returncode == 0, done.stderr
     answers = [answer.splitlines() for answer in done.stdout.split("connection\n")[1:]]
@@ -186,7 +169,7 @@ def test_jdbc(cache, lake, jdbc_driver):
     assert (shown["table"], shown["refused"]) == ([["lineitem"]], [])
     types = {pa.int64(): "BIGINT", pa.int32(): "INTEGER", pa.decimal128(15, 2): "DECIMAL", pa.string_view(): "VARCHAR", pa.date32(): "DATE"}
     assert shown["column"] == [[field.name, types[field.type]] for field in pq.read_schema(lake / "lineitem.parquet")]
-    query = re.search(r'"""\n(.*?)"""', (JDBC / "Queries.java").read_text(), re.S)[1].replace("lineitem", f"'{lake}/lineitem.parquet'")
+    query = re.search(r'"""\n(.*?)"""', (SOURCES / "Queries.java").read_text(), re.S)[1].replace("lineitem", f"'{lake}/lineitem.parquet'")
     expected = []
     for shipped in ("1998-09-02", "1995-06-17"):
         rows = duckdb.execute(query, [datetime.date.fromisoformat(shipped)]).fetchall()

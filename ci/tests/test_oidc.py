@@ -15,7 +15,7 @@ import pytest
 from access import section
 from conftest import BIN, Server, free_ports
 from issuer import Issuer
-from test_clients import JDBC, jdbc_driver  # noqa: F401
+from jdbc_driver import JAVA, SOURCES, jar
 
 GROUPS = [str(uuid.UUID(int=number)) for number in range(310)]
 
@@ -97,10 +97,10 @@ def test_a_long_token_with_adbc(server, long_token):
 
 
 @pytest.mark.slow
-def test_a_long_token_with_jdbc(server, long_token, jdbc_driver):  # noqa: F811
+def test_a_long_token_with_jdbc(server, long_token):
     place = server.uri.replace("grpc+tcp", "jdbc:arrow-flight-sql")
     urls = [f"{place}/?useEncryption=false&{sent}={long_token}" for sent in ("user=ann&password", "token")]
-    command = ["java", "--add-opens=java.base/java.nio=ALL-UNNAMED", "-cp", jdbc_driver, JDBC / "Queries.java", *urls]
+    command = [*JAVA, "-cp", jar("18.3.0"), SOURCES / "Queries.java", *urls]
     done = subprocess.run(command, capture_output=True, text=True, timeout=300)
     assert done.stdout.splitlines().count("table trips") == 2, done.stdout
 

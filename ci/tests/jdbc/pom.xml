@@ -1,16 +1,19 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Fetches the driver: mvn dependency:copy-dependencies -DoutputDirectory=DIR. Queries.java is run as it is. -->
+<!-- Fetches the driver: mvn dependency:copy-dependencies -Ddriver=VERSION -DoutputDirectory=DIR. The Java files are run as they are. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>flightcache</groupId>
   <artifactId>jdbc-test</artifactId>
   <version>0</version>
   <packaging>pom</packaging>
+  <properties>
+    <driver>18.3.0</driver>
+  </properties>
   <dependencies>
     <dependency>
       <groupId>org.apache.arrow</groupId>
       <artifactId>flight-sql-jdbc-driver</artifactId>
-      <version>18.3.0</version>
+      <version>${driver}</version>
     </dependency>
   </dependencies>
   <build>
