@@ -17,6 +17,7 @@ use datafusion::sql::sqlparser::ast::BinaryOperator;
 use crate::format::functions::PARSE_TIME;
 use crate::forms::TIMESTAMP;
 use crate::json;
+use crate::stand_in::stand_in;
 use crate::time::{arithmetic, parts};
 
 /// The functions that take patterns after their text.
@@ -74,7 +75,7 @@ impl FunctionRewrite for Corrections {
             Expr::ScalarFunction(call) => corrected(call, schema),
             _ => None,
         };
-        Ok(corrected.map_or(Transformed::no(expr), Transformed::yes))
+        Ok(corrected.map(|corrected| stand_in(&expr, corrected)).map_or(Transformed::no(expr), Transformed::yes))
     }
 }
 

@@ -18,6 +18,7 @@ mod function;
 mod hint;
 mod json;
 mod regexp;
+mod stand_in;
 #[cfg(test)]
 mod tests;
 mod text;

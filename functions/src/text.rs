@@ -7,14 +7,16 @@ use arrow::array::{ArrayRef, AsArray as _, ListBuilder, StringBuilder};
 use arrow::datatypes::DataType;
 use datafusion::common::{Result, exec_err};
 use datafusion::functions::expr_fn::{character_length, encode, ends_with, lower, octet_length, starts_with, to_hex, upper};
-use datafusion::functions_nested::expr_fn::{array_length, array_sort};
+use datafusion::functions_nested::expr_fn::{array_length, array_sort, make_array};
+use datafusion::functions_nested::make_array::make_array_udf;
 use datafusion::logical_expr::lit;
 use md5::Md5;
 use sha2::{Digest, Sha256};
 
 use crate::arguments::{Arguments, cast, position};
-use crate::forms::Form::{self, Of};
+use crate::forms::Form::{self, Computed, Of};
 use crate::forms::Gives::{self, BigInt, Boolean, Like};
+use crate::forms::Resolved;
 use crate::forms::Takes::{Blob, Integer, List, Text};
 use crate::function::{Function, becomes};
 
@@ -58,9 +60,17 @@ pub(crate) const FUNCTIONS: &[Function] = &[
     }),
     Function::new(&["md5"], "text or blob", "The MD5 hash, in hexadecimal digits.", HASH).kernel(hash::<Md5>),
     Function::new(&["sha256"], "text or blob", "The SHA-256 hash, in hexadecimal digits.", HASH).kernel(hash::<Sha256>),
+    Function::new(&["list_value"], "value, …", "A list of the values.", &[Computed(of_items)])
+        .rewrite(|call| becomes(make_array(call.args))),
     Function::new(&["list_reverse_sort", "array_reverse_sort"], "list", "The list in descending order.", &[Of(&[List], Like(0))])
         .rewrite(|mut call| becomes(array_sort(call.take(0), lit("DESC"), lit("NULLS LAST")))),
 ];
+
+fn of_items(types: &[DataType]) -> Resolved {
+    let coerced = make_array_udf().coerce_types(types).ok()?;
+    let list = make_array_udf().return_type(&coerced).ok()?;
+    Some((coerced, list))
+}
 
 /// An array of a list of texts for each row. `fill` passes the items on, and returns `false` for NULL.
 pub(crate) fn lists(

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, AsArray as _, Int64Array};
-use arrow::compute::{SortOptions, sort_to_indices};
+use arrow::array::{Array as _, ArrayRef, AsArray as _, Int64Array, make_comparator};
+use arrow::compute::SortOptions;
 use arrow::datatypes::{DataType, Field, FieldRef, Int64Type};
 use datafusion::common::utils::SingleRowListArrayBuilder;
 use datafusion::common::{Result, ScalarValue, internal_err, plan_datafusion_err, plan_err};
@@ -159,8 +159,11 @@ impl Accumulator for Frequencies {
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let (values, counts) = self.arrays()?;
-        let order = sort_to_indices(&values, Some(SortOptions { descending: self.is_descending, nulls_first: false }), None)?;
-        let mut rows = order.values().iter().map(|row| *row as usize);
+        // Unlike Arrow's sort, its comparator takes structs.
+        let compare = make_comparator(&values, &values, SortOptions { descending: self.is_descending, nulls_first: false })?;
+        let mut order: Vec<usize> = (0..values.len()).collect();
+        order.sort_unstable_by(|a, b| compare(*a, *b));
+        let mut rows = order.into_iter();
         let chosen = if let Some(fraction) = self.fraction {
             let mut rank = (counts.values().iter().sum::<i64>() as f64 * fraction * (1.0 - RANK_TOLERANCE)).ceil() as i64;
             rows.find(|row| {

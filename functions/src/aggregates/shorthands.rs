@@ -6,6 +6,7 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use datafusion::common::{Result, internal_err, plan_err};
 use datafusion::functions_aggregate as built_in;
+use datafusion::functions_window::nth_value::{first_value_udwf, last_value_udwf};
 use datafusion::logical_expr::expr::{AggregateFunction, WindowFunction, WindowFunctionParams};
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawAggregateExpr, RawWindowExpr};
@@ -110,7 +111,13 @@ impl ExprPlanner for Expansion {
 
     fn plan_window(&self, raw: RawWindowExpr) -> Result<PlannerResult<RawWindowExpr>> {
         let WindowFunctionDefinition::AggregateUDF(function) = &raw.func_def else { return Ok(PlannerResult::Original(raw)) };
-        let call = |function, args| {
+        let call = |function: Arc<AggregateUDF>, args| {
+            // As aggregates, these two cannot follow a frame whose start moves.
+            let fun = match function.name() {
+                "first_value" if raw.filter.is_none() => first_value_udwf().into(),
+                "last_value" if raw.filter.is_none() => last_value_udwf().into(),
+                _ => function.into(),
+            };
             let params = WindowFunctionParams {
                 args,
                 partition_by: raw.partition_by.clone(),
@@ -120,7 +127,7 @@ impl ExprPlanner for Expansion {
                 null_treatment: raw.null_treatment,
                 distinct: raw.distinct,
             };
-            Expr::from(WindowFunction { fun: WindowFunctionDefinition::AggregateUDF(function), params })
+            Expr::from(WindowFunction { fun, params })
         };
         Ok(expanded(function, &raw.args, call)?.map_or(PlannerResult::Original(raw), PlannerResult::Planned))
     }

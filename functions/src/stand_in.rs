@@ -1,0 +1,54 @@
+//! A corrected expression under the name of the one that was written.
+//!
+//! The analyzer would keep the name with an alias. But an answer's columns lose the prefix of their table only where there is no alias.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, FieldRef};
+use datafusion::common::Result;
+use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+};
+
+/// `corrected`, named like `written`. The optimizer unwraps it.
+pub(crate) fn stand_in(written: &Expr, corrected: Expr) -> Expr {
+    let function = StandIn { name: written.schema_name().to_string(), signature: Signature::any(1, Volatility::Immutable) };
+    ScalarUDF::new_from_impl(function).call(vec![corrected])
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct StandIn {
+    name: String,
+    signature: Signature,
+}
+
+impl ScalarUDFImpl for StandIn {
+    fn name(&self) -> &'static str {
+        "corrected"
+    }
+
+    fn schema_name(&self, _: &[Expr]) -> Result<String> {
+        Ok(self.name.clone())
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        Ok(types[0].clone())
+    }
+
+    fn return_field_from_args(&self, call: ReturnFieldArgs) -> Result<FieldRef> {
+        Ok(Arc::clone(&call.arg_fields[0]))
+    }
+
+    fn simplify(&self, mut args: Vec<Expr>, _: &SimplifyContext) -> Result<ExprSimplifyResult> {
+        Ok(ExprSimplifyResult::Simplified(args.swap_remove(0)))
+    }
+
+    fn invoke_with_args(&self, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        Ok(call.args.swap_remove(0))
+    }
+}
