@@ -7,16 +7,18 @@ use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::AUDIT_TARGET;
 use super::jwt::User;
+use super::listener::ConnectionInfo;
 use super::prefix::{covers, literal_part};
 use super::settings::Role;
 use super::tls::ClientCertificate;
+use super::transaction::{Transaction, Transactions};
 
 /// Characters of a statement or of URLs that the audit log shows: far more than anybody writes by hand.
 const MAX_AUDITED_CHARS: usize = 64 << 10;
 
 /// Who asks, and what they may. Whatever leads to rows or names takes one. Cheap to clone.
 #[derive(Clone)]
-pub struct Caller(Arc<CallerRights>);
+pub struct Caller(Arc<CallerRights>, Option<Arc<Transactions>>);
 
 struct CallerRights {
     identity: Identity,
@@ -78,7 +80,17 @@ impl Identity {
 
 impl Caller {
     pub(super) fn new(identity: Identity, address: &str, roles: Vec<Arc<Role>>) -> Self {
-        Self(Arc::new(CallerRights { name: identity.name(), identity, address: address.to_owned(), roles }))
+        Self(Arc::new(CallerRights { name: identity.name(), identity, address: address.to_owned(), roles }), None)
+    }
+
+    /// The caller of a request that came over this connection.
+    pub(super) fn on(self, connection: &ConnectionInfo) -> Self {
+        Self(self.0, Some(Arc::clone(&connection.transactions)))
+    }
+
+    /// The caller's state on the request's connection.
+    pub(crate) fn transaction(&self) -> Transaction<'_> {
+        Transaction { connection: self.1.as_deref(), user: self.name() }
     }
 
     /// Whoever asks a server that asks nobody who they are. May everything.
@@ -147,7 +159,7 @@ impl Caller {
         if roots.all(|root| self.may_read(root)) {
             return Ok(());
         }
-        Err(self.denied("", "only who may read all sources makes and drops names of tables"))
+        Err(self.denied("", "only who may read all sources makes and drops names of tables and views"))
     }
 
     /// Whether this is a server of the cluster. Never so where nobody is asked who they are.

@@ -20,6 +20,7 @@ use tokio_util::either::Either;
 
 use super::Access;
 use super::tls::{ClientCertificate, Port};
+use super::transaction::Transactions;
 
 const MAX_HANDSHAKES: usize = 1_024;
 
@@ -33,16 +34,17 @@ pub struct ConnectionInfo {
     pub is_private: bool,
     /// The client's, which was valid when it connected.
     pub certificate: Option<Arc<ClientCertificate>>,
+    pub transactions: Arc<Transactions>,
 }
 
 impl ConnectionInfo {
     pub fn unix() -> Self {
-        Self { address: "unix".to_owned(), is_private: true, certificate: None }
+        Self { address: "unix".to_owned(), is_private: true, ..Self::default() }
     }
 
     fn plain(address: SocketAddr) -> Self {
         let is_private = address.ip().to_canonical().is_loopback();
-        Self { address: address.to_string(), is_private, certificate: None }
+        Self { address: address.to_string(), is_private, ..Self::default() }
     }
 }
 
@@ -78,7 +80,12 @@ impl SecureListener {
                 Ok(Ok(stream)) => {
                     let certificates = stream.get_ref().1.peer_certificates();
                     let certificate = certificates.and_then(ClientCertificate::read).map(Arc::new);
-                    let info = ConnectionInfo { address: address.to_string(), is_private: true, certificate };
+                    let info = ConnectionInfo {
+                        address: address.to_string(),
+                        is_private: true,
+                        certificate,
+                        transactions: Arc::default(),
+                    };
                     return Some((Either::Right(Box::new(stream)), info));
                 }
                 Ok(Err(error)) => error.to_string(),

@@ -25,6 +25,7 @@ mod short_bearer;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod transaction;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -101,7 +102,7 @@ impl Access {
 
     pub async fn authenticate(&self, headers: &HeaderMap, connection: &ConnectionInfo) -> Result<Caller> {
         let caller = self.caller_of(headers, connection).await;
-        caller.inspect_err(|error| {
+        caller.map(|caller| caller.on(connection)).inspect_err(|error| {
             if self.refusals.fetch_add(1, Ordering::Relaxed) < MAX_AUDITED_REFUSALS {
                 let unknown = Caller::new(Identity::Nobody, &connection.address, Vec::new());
                 unknown.audit("refused", "", 0, 0, &error.message);

@@ -1,5 +1,5 @@
 //! What the names in one statement stand for: URLs as they are, the names that the server or the statement's handle knows, and the tables
-//! of external catalogs. Each may have a version ([`time_travel`]).
+//! of external catalogs. A table may have a version ([`time_travel`]). Views are found here, and planned in `views.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{Hash as _, Hasher};
@@ -11,12 +11,18 @@ use datafusion::catalog::information_schema::INFORMATION_SCHEMA;
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, TableProvider};
 use datafusion::common::{ResolvedTableReference, Result as PlanResult, TableReference};
 use flightcache_datafusion::{CachedTable, time_travel, to_datafusion};
+use flightcache_proto::Result;
 
-use super::external_catalogs::{ExternalCatalogs, TableNames};
+use super::external_catalogs::ExternalCatalogs;
 use super::information_schema::{InformationSchema, ListingScope};
 use super::local::LocalCache;
+use super::state::SessionStates;
+use super::views::NameResolver;
 use super::{CATALOG, SCHEMA};
-use crate::table::{NamedDefinition, TableDefinition, TableRegistry};
+use crate::table::{NameKind, NamedDefinition, TableDefinition, TableRegistry, ViewDefinition};
+
+/// The views that a statement reads, at any depth, by their names as the queries spell them.
+pub(super) type UsedViews = BTreeMap<String, NamedDefinition>;
 
 /// The names of one statement.
 ///
@@ -25,6 +31,7 @@ pub(super) struct StatementSchema {
     cache: LocalCache,
     tables: Arc<TableRegistry>,
     catalogs: ExternalCatalogs,
+    states: Arc<SessionStates>,
     /// Names that came with the statement; they win.
     given: BTreeMap<String, String>,
     opened: Mutex<OpenTables>,
@@ -34,7 +41,8 @@ pub(super) struct StatementSchema {
 struct OpenTables {
     by_text: HashMap<String, Arc<dyn TableProvider>>,
     by_name: BTreeMap<ResolvedTableReference, ResolvedTable>,
-    /// The names that were made at run time, with their URLs.
+    views: UsedViews,
+    /// The names that were made at run time, with their definitions.
     created: BTreeMap<String, String>,
 }
 
@@ -51,12 +59,13 @@ impl StatementSchema {
         cache: LocalCache,
         tables: Arc<TableRegistry>,
         catalogs: ExternalCatalogs,
+        states: Arc<SessionStates>,
         given: BTreeMap<String, String>,
     ) -> Self {
-        Self { cache, tables, catalogs, given, opened: Mutex::default() }
+        Self { cache, tables, catalogs, states, given, opened: Mutex::default() }
     }
 
-    /// The tables that were named and made at run time, with their URLs.
+    /// The tables and views that were named and made at run time, with their definitions.
     pub(super) fn created(&self) -> BTreeMap<String, String> {
         self.lock().created.clone()
     }
@@ -93,7 +102,8 @@ impl StatementSchema {
     /// object has no version.
     pub(super) fn identify(&self, key: &mut impl Hasher) -> Option<Vec<Arc<str>>> {
         let names: Vec<_> = self.lock().by_name.iter().map(|(name, table)| (name.clone(), table.text.clone())).collect();
-        names.hash(key);
+        let views: Vec<_> = self.views().into_iter().map(|(name, view)| (name, view.text)).collect();
+        (names, views).hash(key);
         let mut urls = self.cache.identify(key)?;
         urls.extend(self.urls().into_iter().map(Arc::from));
         Some(urls)
@@ -118,6 +128,47 @@ impl StatementSchema {
         &self.catalogs
     }
 
+    pub(super) fn states(&self) -> &SessionStates {
+        &self.states
+    }
+
+    /// The view of a name in the server's own schema. A statement sees one definition of it.
+    pub(super) fn view(&self, name: &str) -> PlanResult<Option<NamedDefinition>> {
+        // A view may filter or aggregate, so the first rows of its tables do not answer it. The statement is planned again without a limit.
+        if self.cache.has_limit() {
+            return Ok(None);
+        }
+        if let Some(known) = self.lock().views.get(name) {
+            return Ok(Some(known.clone()));
+        }
+        let Some(view) = self.named(name)?.filter(|named| ViewDefinition::is_view(&named.text)) else { return Ok(None) };
+        let mut opened = self.lock();
+        opened.created.insert(name.to_owned(), view.text.clone());
+        opened.views.insert(name.to_owned(), view.clone());
+        Ok(Some(view))
+    }
+
+    pub(super) fn views(&self) -> UsedViews {
+        self.lock().views.clone()
+    }
+
+    /// Whether the caller may see all views of an earlier request, and they are unchanged.
+    pub(super) fn has_views(&self, views: &UsedViews) -> bool {
+        views.iter().all(|(name, used)| self.view(name).is_ok_and(|view| view.is_some_and(|view| view.text == used.text)))
+    }
+
+    /// Records in a new view that its query has resolved a name.
+    pub(super) fn add_source(&self, reference: &ResolvedTableReference, view: &mut ViewDefinition) -> Result<()> {
+        let name = time_travel::split_name(&reference.table).0;
+        let is_named = &*reference.catalog == CATALOG && !is_url(name);
+        if is_named && let Some(named) = self.tables.find(name, self.cache.caller())? {
+            view.names.insert(named.name, self.tables.urls_of(&named.text)?);
+        } else {
+            view.urls.extend(self.lock().by_name.get(reference).map(|table| table.url.clone()));
+        }
+        Ok(())
+    }
+
     /// Opens a table by its text: a URL, a definition, or the name of a catalog's table.
     pub(super) async fn open(&self, text: &str) -> PlanResult<Arc<dyn TableProvider>> {
         if let Some(table) = self.lock().by_text.get(text) {
@@ -127,7 +178,7 @@ impl StatementSchema {
         Ok(Arc::clone(self.lock().by_text.entry(text.to_owned()).or_insert(table)))
     }
 
-    /// Opens a table by its name in SQL. `None` if there is no such table.
+    /// Opens a table by its name in SQL. `None` if there is no such table, or it is a view.
     pub(super) async fn table(&self, catalog: &str, schema: &str, name: &str) -> PlanResult<Option<Arc<dyn TableProvider>>> {
         let reference = ResolvedTableReference { catalog: catalog.into(), schema: schema.into(), table: name.into() };
         let known = self.lock().by_name.get(&reference).cloned();
@@ -149,23 +200,8 @@ impl StatementSchema {
         let caller = self.cache.caller();
         // A handle has a name as the statement spells it.
         let is_unknown = |name: &str| self.tables.spellings(name, caller).is_empty();
-        let given = self.given.iter().filter(|(name, text)| TableDefinition::may_read(text, caller) && is_unknown(name));
+        let given = self.given.iter().filter(|(name, text)| self.may_use_given(text) && is_unknown(name));
         given.map(|(name, _)| name.clone()).chain(self.tables.names(caller)).collect()
-    }
-
-    /// The tables of the server's own schema that the statement has opened, as it spells them.
-    pub(super) fn opened_own_names(&self) -> BTreeSet<String> {
-        self.lock().by_name.keys().filter(|name| &*name.catalog == CATALOG).map(|name| name.table.to_string()).collect()
-    }
-
-    /// The tables of external catalogs that the statement has opened.
-    pub(super) fn opened_external_names(&self) -> TableNames {
-        let mut names = TableNames::new();
-        for name in self.lock().by_name.keys().filter(|name| &*name.catalog != CATALOG) {
-            let schemas = names.entry(name.catalog.to_string()).or_default();
-            schemas.entry(name.schema.to_string()).or_default().insert(name.table.to_string());
-        }
-        names
     }
 
     async fn resolve(&self, catalog: &str, schema: &str, name: &str) -> PlanResult<Option<ResolvedTable>> {
@@ -176,7 +212,8 @@ impl StatementSchema {
         if schema != SCHEMA {
             return Ok(None);
         }
-        let Some(NamedDefinition { text, is_created }) = self.named(name)? else { return Ok(None) };
+        let table = self.named(name)?.filter(|named| NameKind::of(&named.text) == NameKind::Table);
+        let Some(NamedDefinition { text, is_created, .. }) = table else { return Ok(None) };
         if is_created {
             self.lock().created.insert(name.to_owned(), text.clone());
         }
@@ -184,18 +221,23 @@ impl StatementSchema {
         Ok(Some(ResolvedTable { text, url }))
     }
 
-    fn named(&self, name: &str) -> PlanResult<Option<NamedDefinition>> {
-        let caller = self.cache.caller();
+    /// What a URL, or a name in the server's own schema, stands for.
+    pub(super) fn named(&self, name: &str) -> PlanResult<Option<NamedDefinition>> {
+        let named = |text: &str, is_created| NamedDefinition { name: name.to_owned(), text: text.to_owned(), is_created };
         if is_url(name) {
-            return Ok(Some(NamedDefinition { text: name.to_owned(), is_created: false }));
+            // Only a name can stand for a view.
+            return Ok((!ViewDefinition::is_view(name)).then(|| named(name, false)));
         }
         match self.given.get(name) {
-            // Of others' tables not even the names are there.
-            Some(text) => {
-                Ok(TableDefinition::may_read(text, caller).then(|| NamedDefinition { text: text.clone(), is_created: true }))
-            }
-            None => self.tables.find(name, caller).map_err(to_datafusion),
+            Some(text) => Ok(self.may_use_given(text).then(|| named(text, true))),
+            None => self.tables.find(name, self.cache.caller()).map_err(to_datafusion),
         }
+    }
+
+    /// Of others' tables not even the names are there. A view that came with the statement is the caller's own text, and its tables are
+    /// checked when it is planned.
+    fn may_use_given(&self, text: &str) -> bool {
+        ViewDefinition::is_view(text) || TableDefinition::may_read(text, self.cache.caller())
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, OpenTables> {
@@ -216,13 +258,13 @@ impl std::fmt::Debug for StatementSchema {
 /// The catalogs in which the planner looks names up. They list nothing: `information_schema.rs` does.
 #[derive(Debug)]
 pub(super) struct StatementCatalogs {
-    names: Arc<StatementSchema>,
+    resolver: NameResolver,
     information_schema: Arc<InformationSchema>,
 }
 
 impl StatementCatalogs {
-    pub(super) fn new(names: Arc<StatementSchema>, scope: ListingScope) -> Self {
-        Self { information_schema: Arc::new(InformationSchema::new(Arc::clone(&names), scope)), names }
+    pub(super) fn new(resolver: NameResolver, scope: ListingScope) -> Self {
+        Self { information_schema: Arc::new(InformationSchema::new(&resolver, scope)), resolver }
     }
 }
 
@@ -232,15 +274,15 @@ impl CatalogProviderList for StatementCatalogs {
     }
 
     fn catalog_names(&self) -> Vec<String> {
-        std::iter::once(CATALOG.to_owned()).chain(self.names.catalogs.names()).collect()
+        std::iter::once(CATALOG.to_owned()).chain(self.resolver.names().catalogs.names()).collect()
     }
 
     fn catalog(&self, name: &str) -> Option<Arc<dyn CatalogProvider>> {
-        if name != CATALOG && !self.names.catalogs.names().iter().any(|known| known.eq_ignore_ascii_case(name)) {
+        if name != CATALOG && !self.resolver.names().catalogs.names().iter().any(|known| known.eq_ignore_ascii_case(name)) {
             return None;
         }
         Some(Arc::new(LazyCatalog {
-            names: Arc::clone(&self.names),
+            resolver: self.resolver.clone(),
             information_schema: Arc::clone(&self.information_schema),
             catalog: name.to_owned(),
         }))
@@ -250,7 +292,7 @@ impl CatalogProviderList for StatementCatalogs {
 /// A catalog that has every schema. Whether a table exists shows when it is opened.
 #[derive(Debug)]
 struct LazyCatalog {
-    names: Arc<StatementSchema>,
+    resolver: NameResolver,
     information_schema: Arc<InformationSchema>,
     catalog: String,
 }
@@ -264,13 +306,13 @@ impl CatalogProvider for LazyCatalog {
         if name == INFORMATION_SCHEMA {
             return Some(Arc::clone(&self.information_schema) as Arc<dyn SchemaProvider>);
         }
-        Some(Arc::new(LazySchema { names: Arc::clone(&self.names), catalog: self.catalog.clone(), schema: name.to_owned() }))
+        Some(Arc::new(LazySchema { resolver: self.resolver.clone(), catalog: self.catalog.clone(), schema: name.to_owned() }))
     }
 }
 
 #[derive(Debug)]
 struct LazySchema {
-    names: Arc<StatementSchema>,
+    resolver: NameResolver,
     catalog: String,
     schema: String,
 }
@@ -282,7 +324,7 @@ impl SchemaProvider for LazySchema {
     }
 
     async fn table(&self, name: &str) -> PlanResult<Option<Arc<dyn TableProvider>>> {
-        self.names.table(&self.catalog, &self.schema, name).await
+        self.resolver.table(&self.catalog, &self.schema, name).await
     }
 
     /// Only `DataFusion`'s DDL asks, which does not run here.

@@ -18,12 +18,15 @@ pub struct Handle {
     /// Its parameters, if any were bound.
     #[prost(message, optional, tag = "2")]
     pub parameters: Option<Parameters>,
-    /// The tables it names that were created at run time, and their URLs: another server may not know them.
+    /// The tables and views it reads that were created at run time, and their definitions: another server may not know them.
     #[prost(btree_map = "string, string", tag = "3")]
     pub tables: BTreeMap<String, String>,
     /// Tells the answers of one flight from all others, so that they can be cancelled: 16 random bytes, or none.
     #[prost(bytes = "vec", tag = "4")]
     pub id: Vec<u8>,
+    /// In a ticket: its flight has announced the types that drivers know, not the exact ones.
+    #[prost(bool, tag = "15")]
+    pub has_driver_types: bool,
 }
 
 impl Handle {

@@ -4,7 +4,7 @@
 //!
 //! 1. It lists the external catalogs, unless its filters exclude them all.
 //! 2. It keeps the tables that its filters on catalog, schema and name select.
-//! 3. For `columns` and `views` it opens those, several at a time. A table that cannot be read has no columns, and is no error.
+//! 3. For `columns` it opens those, several at a time. A table or view that cannot be read has no columns, and is no error.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,8 @@ use async_trait::async_trait;
 use datafusion::catalog::information_schema::{INFORMATION_SCHEMA_TABLES, InformationSchemaProvider};
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, Session, TableProvider};
 use datafusion::common::{DFSchema, Result, internal_datafusion_err};
-use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
+use datafusion::datasource::ViewTable;
+use datafusion::logical_expr::{Expr, LogicalPlan, TableProviderFilterPushDown, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
@@ -23,7 +24,9 @@ use futures::StreamExt as _;
 
 use super::catalog::StatementSchema;
 use super::external_catalogs::TableNames;
-use super::{CATALOG, SCHEMA};
+use super::views::{NameResolver, ResolvedNames};
+use super::{CATALOG, SCHEMA, show};
+use crate::table::ViewDefinition;
 use crate::telemetry::log::excerpt;
 
 /// Tells `DataFusion`'s settings, which are the operator's business: directories, for instance.
@@ -52,12 +55,14 @@ impl ListingScope {
 #[derive(Clone, Debug)]
 pub(super) struct InformationSchema {
     names: Arc<StatementSchema>,
+    /// Not their resolver: that holds the plans of views, which may hold this.
+    resolved: Arc<ResolvedNames>,
     scope: ListingScope,
 }
 
 impl InformationSchema {
-    pub(super) fn new(names: Arc<StatementSchema>, scope: ListingScope) -> Self {
-        Self { names, scope }
+    pub(super) fn new(resolver: &NameResolver, scope: ListingScope) -> Self {
+        Self { names: Arc::clone(resolver.names()), resolved: Arc::clone(resolver.resolved()), scope }
     }
 
     /// The listing for a scan of one of its tables.
@@ -66,13 +71,22 @@ impl InformationSchema {
         // External catalogs have no views.
         let is_wanted =
             self.scope == ListingScope::All && table != "views" && selected(state, filters, [catalogs.names()])?.contains(&true);
-        let mut names = if is_wanted { catalogs.table_names().await } else { self.names.opened_external_names() };
-        let own = if self.scope == ListingScope::All { self.names.own_names() } else { self.names.opened_own_names() };
-        names.insert(CATALOG.to_owned(), BTreeMap::from([(SCHEMA.to_owned(), own)]));
+        let mut names = if is_wanted { catalogs.table_names().await } else { TableNames::new() };
+        match self.scope {
+            ListingScope::All => {
+                names.insert(CATALOG.to_owned(), BTreeMap::from([(SCHEMA.to_owned(), self.names.own_names())]));
+            }
+            ListingScope::Named => {
+                for name in self.resolved.names() {
+                    let schemas = names.entry(name.catalog.to_string()).or_default();
+                    schemas.entry(name.schema.to_string()).or_default().insert(name.table.to_string());
+                }
+            }
+        }
 
-        let needs_columns = matches!(table, "columns" | "views");
+        let needs_columns = table == "columns";
         let opening = futures::stream::iter(selected_tables(&names, state, filters)?).map(|name| async move {
-            let table = if needs_columns { self.readable(&name).await } else { None };
+            let table = if needs_columns { self.readable(&name).await } else { self.unplanned_view(&name) };
             (name, table)
         });
         let tables: Vec<_> = opening.buffered(TABLES_AT_A_TIME).collect().await;
@@ -88,8 +102,15 @@ impl InformationSchema {
         Ok(listing)
     }
 
+    /// A view with its definition and without its columns.
+    fn unplanned_view(&self, [catalog, _, name]: &[String; 3]) -> Option<Arc<dyn TableProvider>> {
+        let named = if catalog == CATALOG { self.names.named(name).ok()?? } else { return None };
+        let definition = show::create_view(&named.name, &ViewDefinition::parse(&named.text).ok()?);
+        Some(Arc::new(ViewTable::new(LogicalPlan::default(), Some(definition))))
+    }
+
     async fn readable(&self, [catalog, schema, name]: &[String; 3]) -> Option<Arc<dyn TableProvider>> {
-        self.names.table(catalog, schema, name).await.unwrap_or_else(|error| {
+        NameResolver::new(Arc::clone(&self.names)).table(catalog, schema, name).await.unwrap_or_else(|error| {
             tracing::warn!(catalog, schema, name, cause = excerpt(&error.strip_backtrace()), "a table cannot be read");
             None
         })
@@ -195,7 +216,7 @@ fn selected<const N: usize>(state: &dyn Session, filters: &[Expr], columns: [Vec
 struct Listing<T>(BTreeMap<String, T>);
 
 type ListedCatalog = Listing<Arc<ListedSchema>>;
-/// A table is `None` if it was not opened, or cannot be read.
+/// A table is `None` if it was not opened, or cannot be read. A view is `None` only if its columns are wanted and cannot be read.
 type ListedSchema = Listing<Option<Arc<dyn TableProvider>>>;
 
 impl<T> Default for Listing<T> {
@@ -239,7 +260,7 @@ impl SchemaProvider for ListedSchema {
     }
 
     async fn table_type(&self, name: &str) -> Result<Option<TableType>> {
-        Ok(self.table_exist(name).then_some(TableType::Base))
+        Ok(self.0.get(name).map(|table| table.as_ref().map_or(TableType::Base, |table| table.table_type())))
     }
 
     fn table_exist(&self, name: &str) -> bool {

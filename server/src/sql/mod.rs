@@ -1,17 +1,18 @@
 //! SQL over cached chunks: `DataFusion` plans and executes, tables are read from the engine, in this process.
 //!
 //! ```text
-//!  Handle --statement.rs--> Statement --plan/, rules/--> operators --run.rs, execution.rs--> batches <--> answers/
+//!  Handle --statement/----> Statement --plan/, rules/--> operators --run.rs, execution.rs--> batches <--> answers/
 //!                                          |                 |
 //!                        catalog.rs: names, URLs      local.rs: the engine as the tables' cache
 //!                                                     (CachedTable and all below it: flightcache-datafusion)
 //! ```
 //!
-//! Names may also be those of Iceberg REST and Glue catalogs (`external_catalogs.rs`). `information_schema.rs` lists all names.
+//! Names may also be those of Iceberg REST and Glue catalogs (`external_catalogs.rs`). `information_schema.rs` lists all names. Views are
+//! inlined (`views.rs`), and `SHOW` becomes a query (`show.rs`).
 //!
 //! In a cluster, statements that read much run on all nodes (`stages/`).
 //!
-//! What a statement may take is bounded: its text (`statement.rs`), what one call makes (`catalog/growth.rs`), what operators keep, in memory and
+//! What a statement may take is bounded: its text (`statement_limits.rs`), its time and all that it allocates (`supervisor.rs`), what operators keep, in memory and
 //! on disk (`memory/`, `compact_batches.rs`).
 //!
 //! It is read only: beside queries, only names may be made and dropped (`table/names.rs`), which all servers are told of (`replicate_tables.rs`, `learn_tables.rs`). A statement is all there is to a request:
@@ -26,11 +27,13 @@ mod execution;
 mod external_catalogs;
 mod file_metadata;
 mod full_sorts;
+mod function_names;
 mod handle;
 mod information_schema;
 mod joins;
 mod learn_tables;
 mod local;
+mod long_values;
 mod memory;
 mod not_in;
 mod parameters;
@@ -38,18 +41,24 @@ mod plan;
 mod replicate_tables;
 mod rules;
 mod run;
-mod runtime;
 mod session;
+mod setting_functions;
+mod settings;
+mod show;
 mod size;
 mod stages;
 mod state;
 mod statement;
+mod statement_limits;
 mod statement_list;
 mod statement_registry;
 mod subqueries;
+mod supervisor;
 mod table_changes;
 mod table_lookups;
+mod token_stream;
 mod turns;
+mod views;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -60,8 +69,9 @@ pub use handle::Handle;
 pub use parameters::Parameters;
 pub use run::StatementStream;
 pub use session::{PreparedStatement, Sql};
+pub(crate) use settings::check_setting;
 pub(crate) use stages::PATH as TASKS_PATH;
-pub use statement::MAX_SQL_BYTES;
+pub use statement_limits::MAX_SQL_BYTES;
 
 pub use crate::table::MAX_NAME_BYTES;
 

@@ -1,6 +1,6 @@
-//! The door of this module: [`Sql`], which prepares statements and admits them.
+//! The door of this module: [`Sql`], which prepares statements.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,6 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use http::{Request, Response};
 use tokio::runtime::Handle as IoHandle;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use uuid::Uuid;
 
 use super::catalog::StatementSchema;
@@ -20,34 +19,30 @@ use super::external_catalogs::ExternalCatalogs;
 use super::handle::Handle;
 use super::local::LocalCache;
 use super::plan::{PlanCache, StatementRequest};
-use super::runtime::SqlRuntime;
 use super::stages::Stages;
 use super::state::SessionStates;
-use super::statement_registry::StatementRegistry;
-use super::turns::{Turn, Turns};
-use super::{CATALOG, SCHEMA, SqlConfig, memory};
+use super::statement_registry::{StatementRegistry, listed_text};
+use super::supervisor::Supervisor;
+use super::views::NameResolver;
+use super::{CATALOG, SCHEMA, SqlConfig, long_values, memory};
 use crate::access::Caller;
 use crate::catalog::{restart_on_change, sql_schema};
 use crate::engine::Engine;
-use crate::table::TableRegistry;
+use crate::table::{TableRegistry, ViewDefinition};
 use crate::telemetry::meter::ScanMeter;
 
 /// Answers SQL from an [`Engine`].
 pub struct Sql {
     pub(super) engine: Arc<Engine>,
     pub(super) tables: Arc<TableRegistry>,
-    pub(super) states: SessionStates,
+    pub(super) states: Arc<SessionStates>,
     pub(super) plans: PlanCache,
     runtime_env: Arc<RuntimeEnv>,
     /// None where there is one node.
     pub(super) stages: Option<Stages>,
-    io: IoHandle,
-    pub(super) runtime: SqlRuntime,
+    pub(super) io: IoHandle,
+    pub(super) supervisor: Supervisor,
     pub(super) running: Arc<StatementRegistry>,
-    /// A turn for each statement that may run; the others wait.
-    statements: Arc<Turns>,
-    /// And a permit for each that may be planned only.
-    planning: Semaphore,
     config: SqlConfig,
 }
 
@@ -72,7 +67,7 @@ impl Sql {
     /// SQL over an engine. Reading goes on at `io`. Makes no request.
     pub fn new(config: SqlConfig, engine: Arc<Engine>, io: IoHandle) -> Result<Arc<Self>> {
         let runtime_env = memory::runtime_env(&config)?;
-        let states = SessionStates::new(&config, &runtime_env)?;
+        let states = Arc::new(SessionStates::new(&config, &runtime_env)?);
         let stages = config.one_node_bytes.map(|min_bytes| {
             let share = config.memory_bytes as usize / config.statements;
             Stages::new(Arc::clone(&engine), states.base(), Arc::clone(&runtime_env), io.clone(), min_bytes, share)
@@ -80,6 +75,7 @@ impl Sql {
         let tables = Arc::clone(engine.catalog().tables().names());
         tables.configure(config.tables.clone());
         Ok(Arc::new(Self {
+            supervisor: Supervisor::new(&config, &engine),
             engine,
             tables,
             states,
@@ -87,10 +83,7 @@ impl Sql {
             runtime_env,
             stages,
             io,
-            runtime: SqlRuntime::new()?,
             running: Arc::default(),
-            statements: Turns::new(config.statements),
-            planning: Semaphore::new(config.statements),
             config,
         }))
     }
@@ -124,27 +117,37 @@ impl Sql {
         self.runtime_env.memory_pool.reserved()
     }
 
-    /// Names of the tables that the caller may read, ascending.
+    /// Names of the tables and views that the caller may read, ascending.
     pub fn table_names(&self, caller: &Caller) -> Vec<String> {
         self.tables.names(caller)
     }
 
-    /// The same, and what they stand for: a URL, or the text of a definition with declared columns.
+    /// Names of the views whose tables the caller may all read.
+    pub fn view_names(&self, caller: &Caller) -> BTreeSet<String> {
+        self.tables.view_names(caller).into_iter().collect()
+    }
+
+    /// The tables without the views, and what they stand for: a URL, or the text of a definition with declared columns.
     pub fn table_urls(&self, caller: &Caller) -> BTreeMap<String, String> {
         let url = |name: String| self.tables.get(&name, caller).map(|table| (name, table.text));
-        self.table_names(caller).into_iter().filter_map(url).collect()
+        self.table_names(caller).into_iter().filter_map(url).filter(|(_, text)| !ViewDefinition::is_view(text)).collect()
     }
 
     pub async fn table_schema(&self, name: &str, caller: &Caller) -> Result<SchemaRef> {
         self.table_schema_in(CATALOG, SCHEMA, name, caller).await
     }
 
-    /// The columns of a table of any catalog.
+    /// The columns of a view, or of a table of any catalog.
     pub(crate) async fn table_schema_in(&self, catalog: &str, schema: &str, name: &str, caller: &Caller) -> Result<SchemaRef> {
-        let table = self.names(&Handle::default(), None, caller, &Arc::default()).table(catalog, schema, name).await;
-        let table = table.map_err(|e| from_datafusion(&e))?;
-        let table = table.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no table {name:?}")))?;
-        Ok(Arc::new(sql_schema(&datafusion::catalog::TableProvider::schema(&*table))))
+        let resolver = NameResolver::new(Arc::new(self.names(&Handle::default(), None, caller, &Arc::default())));
+        let [catalog, schema, owned] = [catalog, schema, name].map(str::to_owned);
+        // A view is planned, like any statement.
+        let columns = async move {
+            let table = resolver.table(&catalog, &schema, &owned).await.map_err(|e| from_datafusion(&e))?;
+            let table = table.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no table {owned:?}")))?;
+            Ok(Arc::new(sql_schema(&datafusion::catalog::TableProvider::schema(&*table))))
+        };
+        self.supervise_planning(&Handle::of(format!("DESCRIBE {name}")), caller, columns.boxed()).await
     }
 
     /// The server's Iceberg REST and Glue catalogs, as the caller sees them.
@@ -168,8 +171,7 @@ impl Sql {
         let none = || Error::new(ErrorKind::Unsupported, "this server is of no cluster");
         let stages = self.stages.as_ref().ok_or_else(none)?;
         stages.check(&request, caller)?;
-        // Operators begin in it, and go on where it runs.
-        self.runtime.spawn(stages.answer(request)).await.map_err(|_| panicked())
+        stages.answer(request).await
     }
 
     /// Plans a statement. Parameters need not be bound, unless it is `to_run`: then its handle is that of a flight, with an id. What planning
@@ -183,9 +185,17 @@ impl Sql {
     ) -> Result<PreparedStatement> {
         // A name that was configured since the statement was prepared hides the created table that its handle carries.
         handle.tables.retain(|name, _| !self.tables.is_configured(name));
+        // Each execution reads the views as they are now. The handle supplies only the names that this server has never heard of.
+        if handle.tables.values().any(|text| ViewDefinition::is_view(text)) {
+            let recorded = self.tables.recorded_names();
+            handle.tables.retain(|name, _| !recorded.contains(&name.to_lowercase()));
+        }
+        let id = if to_run { Uuid::new_v4().into_bytes().to_vec() } else { Vec::new() };
+        let listed = Handle { id: id.clone(), ..Handle::of(listed_text(&handle.sql)) };
+        let asker = caller;
         let (sql, caller, meter) = (Arc::clone(self), caller.clone(), Arc::clone(meter));
-        let prepared = self.runtime.spawn(async move {
-            let id = if to_run { Uuid::new_v4().into_bytes().to_vec() } else { Vec::new() };
+        let prepared = async move {
+            handle.sql = long_values::fold(handle.sql);
             let query = match sql.read(&handle, &meter)? {
                 StatementRequest::Query(query) => query,
                 StatementRequest::Change(change) => {
@@ -198,7 +208,6 @@ impl Sql {
                     });
                 }
             };
-            let _permit = sql.soon(sql.planning.acquire(), "are planned").await?;
             let mut planning = (&sql, &handle, &query, &caller, &meter);
             let planned = restart_on_change(
                 &mut planning,
@@ -211,27 +220,8 @@ impl Sql {
             }
             let handle = Handle { tables: planned.names.created(), id, ..handle };
             Ok(PreparedStatement { handle, schema: planned.schema(), parameters: Arc::clone(&planned.analysed.parameters) })
-        });
-        prepared.await.unwrap_or_else(|_| Err(panicked()))
-    }
-
-    /// A permit to plan a statement that has no turn, if one is free.
-    pub(super) fn try_to_plan(&self) -> Option<SemaphorePermit<'_>> {
-        self.planning.try_acquire().ok()
-    }
-
-    /// Waits until a caller's statement may run: whoever has fewer running comes first.
-    pub(super) async fn turn(&self, caller: &Caller) -> Result<Turn> {
-        // Where nobody is asked who they are, a host stands for its users.
-        let host = caller.address().rsplit_once(':').map_or("", |(host, _)| host);
-        let user = format!("{}@{host}", caller.name());
-        self.soon(self.statements.next(if self.config.is_open { &user } else { caller.name() }), "run").await
-    }
-
-    async fn soon<T>(&self, turn: impl Future<Output = T>, what: &str) -> Result<T> {
-        let SqlConfig { statements, wait, .. } = self.config;
-        let message = || format!("{statements} statements {what} already, and none ended within {wait:?}: try again later");
-        tokio::time::timeout(wait, turn).await.map_err(|_| Error::new(ErrorKind::ResourceExhausted, message()))
+        };
+        self.supervise_planning(&listed, asker, prepared.boxed()).await
     }
 
     pub(super) fn names(&self, handle: &Handle, limit: Option<u64>, caller: &Caller, meter: &Arc<ScanMeter>) -> StatementSchema {
@@ -240,11 +230,8 @@ impl Sql {
             cache.with_limit(limit),
             Arc::clone(&self.tables),
             self.external_catalogs(caller),
+            Arc::clone(&self.states),
             handle.tables.clone(),
         )
     }
-}
-
-pub(super) fn panicked() -> Error {
-    Error::internal("the statement panicked; the server's log says why")
 }

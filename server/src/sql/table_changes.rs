@@ -1,4 +1,4 @@
-//! `CREATE EXTERNAL TABLE` and `DROP TABLE`, the only statements that change anything.
+//! Runs the statements that answer nothing: those that create and drop names, and those about the connection.
 
 use std::sync::Arc;
 
@@ -7,44 +7,91 @@ use flightcache_proto::{Error, Result};
 use super::error::from_datafusion;
 use super::handle::Handle;
 use super::session::Sql;
-use super::statement::Statement;
+use super::statement::{Definition, NameChange, SessionStatement, Statement};
+use super::views::NameResolver;
 use crate::access::Caller;
+use crate::table::NameKind;
 use crate::telemetry::log::excerpt;
 
 impl Sql {
     /// Whether a change could be made; without I/O. Names are the same for all, so that whoever makes and drops them learns which there are.
     pub(super) fn check(&self, statement: &Statement, caller: &Caller) -> Result<()> {
-        let sources = || self.engine.catalog().sources().iter().map(|source| source.root());
-        match statement {
-            Statement::Query(_) => Ok(()),
-            Statement::DropTable { .. } => caller.check_manage_all(sources()),
-            Statement::CreateTable { url, .. } => {
-                caller.check_manage_all(sources())?;
+        let Statement::Name(change) = statement else { return Ok(()) };
+        caller.check_manage_all(self.engine.catalog().sources().iter().map(|source| source.root()))?;
+        match change {
+            NameChange::Create { definition: Definition::Table(url), .. } => {
                 self.engine.catalog().tables().resolve(url, caller).map(drop)
             }
+            _ => Ok(()),
         }
     }
 
     pub(super) async fn change(&self, statement: Statement, caller: &Caller) -> Result<()> {
         self.check(&statement, caller)?;
+        let transaction = caller.transaction();
         match statement {
-            Statement::Query(_) => return Err(Error::internal("a query changes nothing")),
-            Statement::CreateTable { name, url, if_not_exists, or_replace } => {
-                // It has to be there.
-                let opened = self.names(&Handle::default(), None, caller, &Arc::default()).open(&url).await;
-                opened.map_err(|e| from_datafusion(&e))?;
-                self.tables.create(&name, &url, if_not_exists, or_replace).await?;
+            Statement::Query(_) | Statement::Show(_) => return Err(Error::internal("a query changes nothing")),
+            Statement::Session(SessionStatement::AlreadyHolds) => {}
+            Statement::Session(SessionStatement::SetReadOnly(is_read_only)) => transaction.set_read_only(is_read_only),
+            Statement::Session(SessionStatement::Begin) => transaction.begin(),
+            Statement::Session(SessionStatement::Commit) => transaction.commit(),
+            Statement::Session(SessionStatement::Rollback) => transaction.roll_back()?,
+            Statement::Name(change) => {
+                let summary = change.summary();
+                transaction.check_change(&summary)?;
+                let Some(change) = self.resolved(change, caller).await? else { return Ok(()) };
+                flightcache_guard::exempt_future(self.apply(change, summary, caller)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens a new table, or plans a new view: what it reads has to be there. `None` if there is nothing to do.
+    async fn resolved(&self, mut change: NameChange, caller: &Caller) -> Result<Option<NameChange>> {
+        if let NameChange::Create { name, definition, if_not_exists, .. } = &mut change {
+            let names = self.names(&Handle::default(), None, caller, &Arc::default());
+            match definition {
+                Definition::Table(text) => drop(names.open(text).await.map_err(|e| from_datafusion(&e))?),
+                Definition::View(_) if *if_not_exists && self.tables.get(name, caller).is_some() => return Ok(None),
+                Definition::View(view) => NameResolver::new(Arc::new(names)).define(name, view).await?,
+            }
+        }
+        Ok(Some(change))
+    }
+
+    /// Changes the registry, which all statements share, and waits for the other nodes.
+    async fn apply(&self, change: NameChange, summary: String, caller: &Caller) -> Result<()> {
+        let version = self.tables.version();
+        let before = *version.borrow();
+        match change {
+            NameChange::Create { name, definition, if_not_exists, or_replace } => {
+                let text = match definition {
+                    Definition::Table(text) => text,
+                    Definition::View(view) => view.to_text()?,
+                };
+                self.tables.create(&name, &text, if_not_exists, or_replace).await?;
                 if let Some(other) = self.tables.spellings(&name, caller).into_iter().find(|other| *other != name) {
                     tracing::warn!(name, other, "the names of two tables differ only in letter case");
                 }
-                tracing::info!(name, url = excerpt(&url), "create external table");
-                caller.audit(&format!("create table {name}"), &url, 0, 0, "ok");
+                let kind = NameKind::of(&text);
+                match kind {
+                    NameKind::Table => tracing::info!(name, url = excerpt(&text), "create external table"),
+                    NameKind::View => tracing::info!(name, "create view"),
+                }
+                caller.audit(&format!("create {kind} {name}"), &text, 0, 0, "ok");
             }
-            Statement::DropTable { name, if_exists } => {
-                self.tables.remove(&name, if_exists, caller).await?;
-                tracing::info!(name, "drop table");
-                caller.audit(&format!("drop table {name}"), "", 0, 0, "ok");
+            NameChange::Drop { kind, name, if_exists, must_be_unused } => {
+                if must_be_unused && let Some(view) = self.tables.view_of(&name) {
+                    let message = format!("view {view:?} reads {name:?}: drop that first, or leave out CASCADE and RESTRICT");
+                    return Err(Error::invalid(message));
+                }
+                self.tables.remove(&name, kind, if_exists, caller).await?;
+                tracing::info!(name, "drop {kind}");
+                caller.audit(&format!("drop {kind} {name}"), "", 0, 0, "ok");
             }
+        }
+        if *version.borrow() != before {
+            caller.transaction().record_change(summary);
         }
         self.wait_until_replicated().await;
         Ok(())

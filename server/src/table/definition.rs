@@ -108,8 +108,34 @@ impl TableDefinition {
         Self::parse(text).is_ok_and(|Self { url, .. }| caller.may_read(&url) || caller.may_read(&format!("{url}/")))
     }
 
+    /// The declared columns, and the names of the partition columns, as `CREATE EXTERNAL TABLE` takes them. It takes no list in which only
+    /// some partition columns have types, so their types go among the columns.
+    pub(crate) fn declared_in_sql(&self) -> Result<(Vec<String>, Vec<String>)> {
+        let mut columns = self.columns.clone();
+        let declared = self.columns.iter().map(|text| column(text)).collect::<Result<Vec<_>>>()?;
+        let mut partitions = Vec::new();
+        for text in &self.partitioned_by {
+            let field = column(text)?;
+            if field.data_type().is_null() {
+                partitions.push(text.clone());
+                continue;
+            }
+            if !declared.iter().any(|known| known.name().eq_ignore_ascii_case(field.name())) {
+                columns.push(text.clone());
+            }
+            partitions.push(format!("\"{}\"", field.name().replace('"', "\"\"")));
+        }
+        Ok((columns, partitions))
+    }
+
+    /// The keyword and the value of its time travel clause, if it names an earlier state.
+    pub(crate) fn as_of(&self) -> Option<(&'static str, &str)> {
+        let version = self.version.as_deref().map(|version| ("VERSION", version));
+        version.or_else(|| self.timestamp.as_deref().map(|timestamp| ("TIMESTAMP", timestamp)))
+    }
+
     /// The same columns at another URL.
-    pub(super) fn at(self, url: &str) -> Self {
+    pub(crate) fn at(self, url: &str) -> Self {
         Self { url: url.to_owned(), ..self }
     }
 

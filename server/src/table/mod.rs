@@ -28,6 +28,7 @@ mod rules;
 mod snapshot;
 mod sql_types;
 mod versioned;
+mod view;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -53,10 +54,11 @@ pub(crate) use self::field_names::position as column_position;
 pub(crate) use self::file_metadata::of_part as metadata_of_part;
 pub use self::mapping::{ColumnMapper, ColumnSource};
 pub use self::names::MAX_NAME_BYTES;
-pub(crate) use self::names::{History, NamedDefinition, TableRegistry};
+pub(crate) use self::names::{History, NameKind, NamedDefinition, TableRegistry};
 pub use self::rules::{FieldNames, MappingRules};
 pub use self::snapshot::{DataFile, FileHead, FileOrigin, LeftOut, PartitionValues, Snapshot, TimestampNeed};
-use self::versioned::{MetadataCache, VersionedTable};
+use self::versioned::{MetadataCache, PinnedAt, VersionedTable};
+pub(crate) use self::view::ViewDefinition;
 use crate::access::Caller;
 use crate::memory::Memory;
 use crate::object::{FetchLimits, ObjectRef, SourceRegistry, UrlTarget, fixed_beginning};
@@ -199,6 +201,9 @@ impl Tables {
             None => self.names.find(asked.url(), caller)?,
         };
         match named {
+            Some(named) if ViewDefinition::is_view(&named.text) => {
+                Err(Error::invalid(format!("{:?} is a view: query it with SQL", named.name)))
+            }
             Some(named) => Ok(TableDefinition::parse(&named.text)?.with_time_travel_of(&asked)),
             None => Ok(asked),
         }
@@ -330,6 +335,13 @@ impl Table {
     /// Whether it is an Iceberg or Delta table. Its metadata states the schema, and its files are never overwritten.
     pub fn is_versioned(&self) -> bool {
         matches!(self.files, TableFiles::Versioned(_))
+    }
+
+    /// Its format as `STORED AS` names it, and the URL of its directory or object.
+    pub(crate) fn format_and_location(&self) -> (&'static str, &str) {
+        let TableFiles::Versioned(table) = &self.files else { return ("PARQUET", self.definition.url()) };
+        let pinned = &table.state.header().pinned;
+        (if matches!(pinned.at, PinnedAt::Delta { .. }) { "DELTA" } else { "ICEBERG" }, &pinned.location)
     }
 
     /// Identifies the listing of a directory, if that states the version of every file. No file needs revalidation while it is fresh.

@@ -1,4 +1,5 @@
-//! Names for tables: configured in the settings, or created at run time. Each stands for a [`TableDefinition`], as text.
+//! Names for tables and views: configured in the settings, or created at run time. Each stands for a [`TableDefinition`] or a
+//! [`ViewDefinition`], as text.
 //!
 //! Created names are a last-writer-wins map (`records.rs`), which replicates to all nodes of a cluster and is stored in the data directory
 //! (`file.rs`).
@@ -8,7 +9,8 @@ mod records;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -22,6 +24,7 @@ pub(crate) use self::records::History;
 pub use self::records::MAX_NAME_BYTES;
 use self::records::{MAX_CREATED, Records, check_lengths};
 use super::definition::TableDefinition;
+use super::view::ViewDefinition;
 use crate::access::Caller;
 
 /// The names that a server knows. A configured name hides a created one.
@@ -43,10 +46,39 @@ pub(crate) struct TableRegistry {
 /// What a name stands for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NamedDefinition {
+    /// The name, as it was configured or created.
+    pub(crate) name: String,
     /// The definition's text.
     pub(crate) text: String,
     /// Made at run time: other servers may not know it.
     pub(crate) is_created: bool,
+}
+
+/// Tables and views share their names. No statement about one kind changes the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NameKind {
+    Table,
+    View,
+}
+
+impl NameKind {
+    /// The kind of a definition's text.
+    pub(crate) fn of(text: &str) -> Self {
+        if ViewDefinition::is_view(text) { Self::View } else { Self::Table }
+    }
+
+    pub(crate) fn keyword(self) -> &'static str {
+        match self {
+            Self::Table => "TABLE",
+            Self::View => "VIEW",
+        }
+    }
+}
+
+impl fmt::Display for NameKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.keyword().to_ascii_lowercase())
+    }
 }
 
 /// Where a change comes from. That decides what happens if it cannot be stored.
@@ -82,10 +114,55 @@ impl TableRegistry {
     /// What exactly this name stands for, if the caller may read that.
     pub(crate) fn get(&self, name: &str, caller: &Caller) -> Option<NamedDefinition> {
         let named = match self.configured().get(name) {
-            Some(text) => NamedDefinition { text: text.clone(), is_created: false },
-            None => NamedDefinition { text: self.created().text(name)?.to_owned(), is_created: true },
+            Some(text) => NamedDefinition { name: name.to_owned(), text: text.clone(), is_created: false },
+            None => NamedDefinition { name: name.to_owned(), text: self.created().text(name)?.to_owned(), is_created: true },
         };
-        TableDefinition::may_read(&named.text, caller).then_some(named)
+        self.may_read(&named.text, caller).then_some(named)
+    }
+
+    /// Whether a caller may read a table, or everything that a view reads.
+    fn may_read(&self, text: &str, caller: &Caller) -> bool {
+        match NameKind::of(text) {
+            NameKind::Table => TableDefinition::may_read(text, caller),
+            NameKind::View => self.urls_of(text).is_ok_and(|urls| urls.iter().all(|url| TableDefinition::may_read(url, caller))),
+        }
+    }
+
+    /// The URLs that a definition reads, through views at any depth. A name that is gone counts with the URLs that it had, so a broken view
+    /// keeps its readers and gains none. No I/O.
+    pub(crate) fn urls_of(&self, text: &str) -> Result<BTreeSet<String>> {
+        let configured = self.configured();
+        let created = self.created();
+        let mut urls = BTreeSet::new();
+        let mut visited = HashSet::new();
+        let mut pending = vec![text];
+        while let Some(text) = pending.pop() {
+            if NameKind::of(text) == NameKind::Table {
+                urls.insert(TableDefinition::parse(text)?.url().to_owned());
+                continue;
+            }
+            let view = ViewDefinition::parse(text)?;
+            urls.extend(view.urls);
+            for (name, former_urls) in view.names {
+                match configured.get(&name).map(String::as_str).or_else(|| created.text(&name)) {
+                    Some(text) => pending.extend(visited.insert(name).then_some(text)),
+                    None => urls.extend(former_urls),
+                }
+            }
+        }
+        Ok(urls)
+    }
+
+    /// A view that names this table or view in its query.
+    pub(crate) fn view_of(&self, name: &str) -> Option<String> {
+        let created = self.created();
+        let reads = |text: &str| ViewDefinition::parse(text).is_ok_and(|view| view.names.contains_key(name));
+        created.tables().find(|(_, text)| reads(text)).map(|(view, _)| view.clone())
+    }
+
+    /// The names that were created or dropped, as far as this node knows, in lower case.
+    pub(crate) fn recorded_names(&self) -> HashSet<String> {
+        self.created().names().map(|name| name.to_lowercase()).collect()
     }
 
     /// What a name stands for in this spelling, or else in another letter case. Only tables that the caller may read count. Fails if several
@@ -101,20 +178,25 @@ impl TableRegistry {
     /// The names that equal this one in any letter case, of tables that the caller may read.
     pub(crate) fn spellings(&self, name: &str, caller: &Caller) -> Vec<String> {
         let folded = name.to_lowercase();
-        self.names_where(caller, |name| name.to_lowercase() == folded)
+        self.names_where(caller, |name, _| name.to_lowercase() == folded)
     }
 
-    /// Names of the tables that the caller may read, ascending.
+    /// Names of the tables and views that the caller may read, ascending.
     pub(crate) fn names(&self, caller: &Caller) -> Vec<String> {
-        self.names_where(caller, |_| true)
+        self.names_where(caller, |_, _| true)
     }
 
-    fn names_where(&self, caller: &Caller, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+    /// Names of the views that the caller may read, ascending.
+    pub(crate) fn view_names(&self, caller: &Caller) -> Vec<String> {
+        self.names_where(caller, |_, text| ViewDefinition::is_view(text))
+    }
+
+    fn names_where(&self, caller: &Caller, is_wanted: impl Fn(&str, &str) -> bool) -> Vec<String> {
         let configured = self.configured();
         let created = self.created();
         let visible = created.tables().filter(|(name, _)| !configured.contains_key(*name));
         let all = configured.iter().chain(visible);
-        let wanted = all.filter(|(name, text)| is_wanted(name) && TableDefinition::may_read(text, caller));
+        let wanted = all.filter(|(name, text)| is_wanted(name, text) && self.may_read(text, caller));
         let mut names: Vec<String> = wanted.map(|(name, _)| name.clone()).collect();
         names.sort_unstable();
         names
@@ -123,16 +205,24 @@ impl TableRegistry {
     /// Names a definition. The same name for the same definition is no error: a request may come twice.
     pub(crate) async fn create(self: &Arc<Self>, name: &str, text: &str, if_not_exists: bool, or_replace: bool) -> Result<()> {
         check_lengths(name, Some(text))?;
-        let exists = |known: &str| Err(Error::invalid(format!("table {name:?} exists already: it is {known}")));
+        let exists = |known: &str| {
+            Err(Error::invalid(match (NameKind::of(known), NameKind::of(text)) {
+                (NameKind::Table, NameKind::Table) => format!("table {name:?} exists already: it is {known}"),
+                (NameKind::View, NameKind::View) => format!("view {name:?} exists already: write CREATE OR REPLACE VIEW"),
+                (known, new) => format!("{known} {name:?} exists already, and a {new} cannot replace it"),
+            }))
+        };
         if let Some(known) = self.configured().get(name) {
             return if known == text || if_not_exists { Ok(()) } else { exists(known) };
         }
         let create = |records: &mut Records| {
             match records.text(name) {
                 Some(known) if known == text => return Ok(()),
-                Some(known) if !or_replace => return if if_not_exists { Ok(()) } else { exists(known) },
+                Some(known) if !or_replace || NameKind::of(known) != NameKind::of(text) => {
+                    return if if_not_exists { Ok(()) } else { exists(known) };
+                }
                 None if records.count() >= MAX_CREATED => {
-                    let message = format!("{MAX_CREATED} tables were created already; drop some");
+                    let message = format!("{MAX_CREATED} tables and views were created already; drop some");
                     return Err(Error::new(ErrorKind::ResourceExhausted, message));
                 }
                 _ => {}
@@ -144,7 +234,7 @@ impl TableRegistry {
     }
 
     /// Drops a created name. It never drops another spelling: a request that came twice would drop two tables.
-    pub(crate) async fn remove(self: &Arc<Self>, name: &str, if_exists: bool, caller: &Caller) -> Result<()> {
+    pub(crate) async fn remove(self: &Arc<Self>, name: &str, kind: NameKind, if_exists: bool, caller: &Caller) -> Result<()> {
         let refused = |name: &str| {
             Error::new(ErrorKind::Denied, format!("table {name:?} comes from the server's settings and cannot be dropped"))
         };
@@ -154,16 +244,19 @@ impl TableRegistry {
         let unknown = || match self.spellings(name, caller).first() {
             Some(other) if self.is_configured(other) => refused(other),
             Some(other) => {
-                let message = format!("no table {name:?}; to drop {other:?}, write its name in double quotes");
+                let message = format!("no {kind} {name:?}; to drop {other:?}, write its name in double quotes");
                 Error::new(ErrorKind::NotFound, message)
             }
-            None => Error::new(ErrorKind::NotFound, format!("no table {name:?}")),
+            None => Error::new(ErrorKind::NotFound, format!("no {kind} {name:?}")),
         };
         let remove = |records: &mut Records| {
-            if records.text(name).is_some() {
-                records.write(name, None);
-            } else if !if_exists {
-                return Err(unknown());
+            match records.text(name).map(NameKind::of) {
+                Some(known) if known == kind => records.write(name, None),
+                Some(known) => {
+                    return Err(Error::invalid(format!("{name:?} is a {known}, not a {kind}: write DROP {}", known.keyword())));
+                }
+                None if if_exists => {}
+                None => return Err(unknown()),
             }
             Ok(())
         };

@@ -94,6 +94,22 @@ async fn listed(client: &Client) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_catalogs_table_is_shown_and_read_through_a_view() {
+    let catalog = Mock::start(one_table).await;
+    let cache = start(with_catalog("iceberg-rest", &catalog, "")).await;
+    let client = &cache.client;
+    assert_eq!(texts(client, "SHOW CATALOGS").await, ["flightcache", "prod"]);
+    assert_eq!(texts(client, "SHOW SCHEMAS FROM prod").await, ["information_schema", "sales"]);
+    texts(client, "CREATE VIEW orders AS SELECT count(*) AS n FROM prod.sales.orders").await;
+    assert_eq!(texts(client, "SELECT n FROM orders").await, [ICEBERG_ROWS.to_string()]);
+    assert_eq!(texts(client, "SHOW COLUMNS FROM orders").await, ["flightcache"], "only the view's own column");
+    let shown = client.sql("SHOW CREATE TABLE prod.sales.orders").await.unwrap().collect().await.unwrap();
+    let expected = format!("CREATE EXTERNAL TABLE orders STORED AS ICEBERG LOCATION 's3://lake/{ICEBERG}/'");
+    assert_eq!(array_value_to_string(shown[0].column(3), 0).unwrap(), expected);
+    cache.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rest_catalog_is_configured_paged_and_nested() {
     let catalog = Mock::start(|asked| {
         if asked.path() == "/v1/config" {

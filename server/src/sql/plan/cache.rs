@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use lru::LruCache;
 use prost::Message as _;
 
+use super::super::catalog::UsedViews;
 use super::super::handle::Handle;
 use super::AnalysedStatement;
 use crate::opaque::Opaque;
@@ -18,11 +19,18 @@ const MAX_HANDLE_BYTES: usize = 64 << 10;
 /// The text, and the encoded parameters.
 type Key = (String, Option<Vec<u8>>);
 
+/// A statement, and the views that are inlined in it.
+#[derive(Clone)]
+pub(in crate::sql) struct CachedStatement {
+    pub(super) analysed: Arc<AnalysedStatement>,
+    pub(super) views: Arc<UsedViews>,
+}
+
 /// The lock guards map operations only.
 pub(in crate::sql) struct PlanCache(Opaque<Mutex<Entries>>);
 
 struct Entries {
-    statements: LruCache<Key, (Arc<AnalysedStatement>, usize)>,
+    statements: LruCache<Key, (CachedStatement, usize)>,
     bytes: usize,
 }
 
@@ -33,22 +41,23 @@ impl Default for PlanCache {
 }
 
 impl PlanCache {
-    pub(super) fn get(&self, handle: &Handle) -> Option<Arc<AnalysedStatement>> {
+    pub(super) fn get(&self, handle: &Handle) -> Option<CachedStatement> {
         let key = key(handle)?;
-        self.lock().statements.get(&key).map(|(statement, _)| Arc::clone(statement))
+        self.lock().statements.get(&key).map(|(statement, _)| statement.clone())
     }
 
     /// Keeps a statement if other requests can use it, and it is small.
-    pub(super) fn keep(&self, handle: &Handle, statement: &Arc<AnalysedStatement>) {
+    pub(super) fn keep(&self, handle: &Handle, statement: CachedStatement) {
         let Some(key) = key(handle) else { return };
         // The key of its answer has the text and the parameters too, less densely.
-        let bytes = statement.shared_bytes().map(|bytes| bytes + 8 * handle.encoded_len());
+        let view_bytes: usize = statement.views.values().map(|view| view.text.len()).sum();
+        let bytes = statement.analysed.shared_bytes().map(|bytes| bytes + 8 * handle.encoded_len() + view_bytes);
         let Some(bytes) = bytes.filter(|&bytes| bytes <= MAX_STATEMENT_BYTES) else { return };
         // Plans are dropped after the lock.
         let mut removed = Vec::new();
         let mut entries = self.lock();
         entries.bytes += bytes;
-        let mut next = entries.statements.put(key, (Arc::clone(statement), bytes));
+        let mut next = entries.statements.put(key, (statement, bytes));
         loop {
             if let Some((statement, bytes)) = next {
                 entries.bytes -= bytes;

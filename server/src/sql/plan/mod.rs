@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A client's statement arrives two or three times: to be prepared, for its flight, and to be run. Its names are resolved each time, with
-//! their rights and freshness. It is analysed again only if one of them has another schema.
+//! their rights and freshness. It is analysed again only if a table has another schema, or a view another definition.
 
 mod analysed;
 mod cache;
@@ -19,9 +19,10 @@ use std::time::Instant;
 use arrow::datatypes::{Schema, SchemaRef};
 use chrono::{DateTime, Utc};
 use datafusion::sql::parser::Statement as Parsed;
-use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_proto::{ErrorKind, Result};
 
-pub(super) use self::analysed::AnalysedStatement;
+pub(super) use self::analysed::{AnalysedStatement, logical_plan};
+use self::cache::CachedStatement;
 pub(super) use self::cache::PlanCache;
 pub(super) use self::physical::PhysicalPlan;
 use super::bare_limit::bare_limit;
@@ -30,8 +31,10 @@ use super::error::from_datafusion;
 use super::handle::Handle;
 use super::information_schema::ListingScope;
 use super::session::Sql;
+use super::show;
 use super::state::Spilling;
-use super::statement::Statement;
+use super::statement::{Show, Statement};
+use super::views::NameResolver;
 use crate::access::Caller;
 use crate::table::metadata_of_part;
 use crate::telemetry::meter::ScanMeter;
@@ -45,7 +48,8 @@ pub(super) enum StatementRequest {
 pub(super) enum Query {
     Parsed(Box<Parsed>),
     /// An earlier request had the same text and parameters.
-    Analysed(Arc<AnalysedStatement>),
+    Analysed(CachedStatement),
+    Show(Show),
 }
 
 /// An analysed statement with the tables that one request has opened.
@@ -59,10 +63,11 @@ pub(super) struct PlannedStatement {
 
 impl Sql {
     pub(super) fn read(&self, handle: &Handle, meter: &ScanMeter) -> Result<StatementRequest> {
-        let query = match self.plans.get(handle) {
+        let query = match flightcache_guard::exempt(|| self.plans.get(handle)) {
             Some(analysed) => Query::Analysed(analysed),
             None => match Statement::parse(&handle.sql)? {
                 Statement::Query(parsed) => Query::Parsed(parsed),
+                Statement::Show(show) => Query::Show(show),
                 change => return Ok(StatementRequest::Change(change)),
             },
         };
@@ -89,18 +94,22 @@ impl Sql {
         let names = open(None);
         let parsed = match query {
             Query::Parsed(parsed) => Parsed::clone(parsed),
-            Query::Analysed(analysed) if analysed.holds_for(&names).await.map_err(|error| from_datafusion(&error))? => {
+            Query::Analysed(CachedStatement { analysed, views })
+                if names.has_views(views) && analysed.holds_for(&names).await.map_err(|error| from_datafusion(&error))? =>
+            {
                 return Ok(planned(Arc::clone(analysed), names));
             }
-            Query::Analysed(_) => match Statement::parse(&handle.sql)? {
-                Statement::Query(parsed) => *parsed,
-                _ => return Err(Error::internal("a cached statement is no query")),
-            },
+            Query::Analysed(_) => Statement::parse_query(&handle.sql)?,
+            Query::Show(show) => {
+                let handle = Handle::of(show::query(show, &names).await?);
+                let analysed = self.analyse(&handle, Statement::parse_query(&handle.sql)?, &names, now).await?;
+                return Ok(planned(Arc::new(analysed), names));
+            }
         };
         if let Some(limit) = bare_limit(&handle.sql) {
             let names = open(Some(limit));
             match self.analyse(handle, parsed.clone(), &names, now).await {
-                // Later objects may have a column that the first ones lack.
+                // Later objects may have a column that the first ones lack, and no view is found with a limit.
                 Err(error) if error.kind == ErrorKind::NotFound => {}
                 analysed => return Ok(planned(Arc::new(analysed?), names)),
             }
@@ -108,7 +117,9 @@ impl Sql {
         let analysed = self.analyse(handle, parsed, &names, now).await?;
         let analysed =
             Arc::new(analysed.shareable(handle, &names, self.engine.results().is_on()).map_err(|error| from_datafusion(&error))?);
-        self.plans.keep(handle, &analysed);
+        flightcache_guard::exempt(|| {
+            self.plans.keep(handle, CachedStatement { analysed: Arc::clone(&analysed), views: Arc::new(names.views()) })
+        });
         Ok(planned(analysed, names))
     }
 
@@ -120,7 +131,10 @@ impl Sql {
         now: DateTime<Utc>,
     ) -> Result<AnalysedStatement> {
         let mut state = self.states.of_statement(Spilling::AsEstimated, now, 1);
-        state.register_catalog_list(Arc::new(StatementCatalogs::new(Arc::clone(names), ListingScope::of(&parsed))));
+        state.register_catalog_list(Arc::new(StatementCatalogs::new(
+            NameResolver::new(Arc::clone(names)),
+            ListingScope::of(&parsed),
+        )));
         AnalysedStatement::new(&state, parsed, handle).await
     }
 }

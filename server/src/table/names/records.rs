@@ -73,6 +73,11 @@ impl Records {
         self.by_name.get(name)?.text.as_deref()
     }
 
+    /// All names, also those of tombstones.
+    pub(super) fn names(&self) -> impl Iterator<Item = &String> {
+        self.by_name.keys()
+    }
+
     /// Names and definitions, without tombstones.
     pub(super) fn tables(&self) -> impl Iterator<Item = (&String, &String)> {
         self.by_name.iter().filter_map(|(name, record)| Some((name, record.text.as_ref()?)))

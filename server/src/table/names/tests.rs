@@ -45,14 +45,14 @@ async fn names_are_made_and_dropped() {
     tables.create("t", A, false, false).await.unwrap();
     assert!(tables.create("t", B, false, false).await.unwrap_err().message.contains(A));
     tables.create("t", B, true, false).await.unwrap();
-    assert_eq!(tables.get("t", &caller), Some(NamedDefinition { text: A.into(), is_created: true }));
+    assert_eq!(tables.get("t", &caller), Some(NamedDefinition { name: "t".into(), text: A.into(), is_created: true }));
     tables.create("t", B, false, true).await.unwrap();
     assert_eq!(tables.get("t", &caller).unwrap().text, B);
     assert_eq!(names(&tables), ["fixed", "t"]);
-    tables.remove("t", false, &caller).await.unwrap();
-    assert_eq!(tables.remove("t", false, &caller).await.unwrap_err().kind, ErrorKind::NotFound);
-    tables.remove("t", true, &caller).await.unwrap();
-    assert_eq!(tables.remove("fixed", true, &caller).await.unwrap_err().kind, ErrorKind::Denied);
+    tables.remove("t", NameKind::Table, false, &caller).await.unwrap();
+    assert_eq!(tables.remove("t", NameKind::Table, false, &caller).await.unwrap_err().kind, ErrorKind::NotFound);
+    tables.remove("t", NameKind::Table, true, &caller).await.unwrap();
+    assert_eq!(tables.remove("fixed", NameKind::Table, true, &caller).await.unwrap_err().kind, ErrorKind::Denied);
     assert!(tables.create("fixed", "s3://lake/x/", false, true).await.is_err());
 }
 
@@ -201,7 +201,7 @@ async fn tables_tombstones_and_the_horizon_are_restored() {
     for name in ["dropped", "line\nbreak \"é\""] {
         tables.create(name, A, false, false).await.unwrap();
     }
-    tables.remove("dropped", false, &Caller::everybody()).await.unwrap();
+    tables.remove("dropped", NameKind::Table, false, &Caller::everybody()).await.unwrap();
     // A crash left this behind.
     std::fs::write(directory.path().join(NEXT_FILE), "{\"form").unwrap();
     let restored = kept_in(directory.path()).await;
@@ -230,7 +230,7 @@ async fn a_failed_write_refuses_statements_but_not_other_nodes_changes() {
     let of_peer = [named("of_peer", Some(B), 1)];
     let results = [
         tables.create("refused", A, false, false).await,
-        tables.remove("before", false, &Caller::everybody()).await,
+        tables.remove("before", NameKind::Table, false, &Caller::everybody()).await,
         tables.take(&of_peer).await,
         tables.create("of_peer", B, false, false).await,
     ];

@@ -1,0 +1,141 @@
+//! Answers `SHOW` by a query over `information_schema`, or of constants.
+
+use std::fmt::Write as _;
+
+use datafusion::common::ResolvedTableReference;
+use datafusion::sql::sqlparser::keywords::ALL_KEYWORDS;
+use flightcache_proto::{Error, ErrorKind, Result};
+
+use super::catalog::StatementSchema;
+use super::error::from_datafusion;
+use super::settings::READ_ONLY;
+use super::statement::{Listed, Show};
+use super::{CATALOG, SCHEMA};
+use crate::table::{NameKind, TableDefinition, ViewDefinition};
+
+/// The text of the query that answers a `SHOW`.
+pub(super) async fn query(show: &Show, names: &StatementSchema) -> Result<String> {
+    match show {
+        Show::Setting(setting) => {
+            let is_turned_on = setting.name == READ_ONLY && names.cache().caller().transaction().is_read_only();
+            Ok(format!("SELECT {} AS {}", literal(if is_turned_on { "on" } else { setting.value }), identifier(setting.name)))
+        }
+        Show::List { listed, catalog, schema, pattern } => {
+            let catalog =
+                catalog.as_deref().or(schema.as_ref().map(|_| CATALOG)).map(|name| catalog_name(name, names)).transpose()?;
+            Ok(listing(*listed, catalog.as_deref(), schema.as_deref(), pattern.as_deref()))
+        }
+        Show::Create(kind, name) => {
+            let name = name.clone().resolve(CATALOG, SCHEMA);
+            let (table, definition) = create_statement(*kind, &name, names).await?;
+            let [catalog, schema, table, definition] =
+                [&*name.catalog, &*name.schema, table.as_str(), definition.as_str()].map(literal);
+            Ok(format!(
+                "SELECT {catalog} AS table_catalog, {schema} AS table_schema, {table} AS table_name, {definition} AS definition"
+            ))
+        }
+    }
+}
+
+/// A catalog's name as it is listed.
+fn catalog_name(name: &str, names: &StatementSchema) -> Result<String> {
+    let mut known = std::iter::once(CATALOG.to_owned()).chain(names.catalogs().names());
+    known
+        .find(|known| known.eq_ignore_ascii_case(name))
+        .ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no catalog {name:?}")))
+}
+
+fn listing(listed: Listed, catalog: Option<&str>, schema: Option<&str>, pattern: Option<&str>) -> String {
+    let filter = |conditions: &[(&str, Option<&str>)]| {
+        let given = conditions.iter().filter_map(|&(condition, value)| Some(format!("{condition} {}", literal(value?))));
+        let given: Vec<String> = given.collect();
+        if given.is_empty() { String::new() } else { format!(" WHERE {}", given.join(" AND ")) }
+    };
+    let of_tables = filter(&[("table_catalog =", catalog), ("table_schema =", schema), ("table_name LIKE", pattern)]);
+    // `schemata` omits `information_schema`, and with it a catalog that has no other schema.
+    let schemas = "(SELECT DISTINCT table_schema AS schema_name, table_catalog AS catalog_name FROM information_schema.tables \
+                   UNION SELECT schema_name, catalog_name FROM information_schema.schemata) AS listed";
+    match listed {
+        Listed::Catalogs => {
+            format!("SELECT DISTINCT catalog_name FROM {schemas}{} ORDER BY 1", filter(&[("catalog_name LIKE", pattern)]))
+        }
+        Listed::Schemas => {
+            let filter = filter(&[("catalog_name =", catalog), ("schema_name LIKE", pattern)]);
+            format!("SELECT schema_name, catalog_name FROM {schemas}{filter} ORDER BY 2, 1")
+        }
+        Listed::Tables => format!("SELECT * FROM information_schema.tables{of_tables}"),
+        Listed::Views => format!("SELECT table_catalog, table_schema, table_name FROM information_schema.views{of_tables}"),
+        Listed::Functions => format!("{}{}", flightcache_functions::SHOW_FUNCTIONS, filter(&[("function_name LIKE", pattern)])),
+    }
+}
+
+/// A table's or a view's own name, and the statement that creates it.
+async fn create_statement(kind: NameKind, name: &ResolvedTableReference, names: &StatementSchema) -> Result<(String, String)> {
+    let unknown = || Error::new(ErrorKind::NotFound, format!("no {kind} {:?}", name.table));
+    let no_view = || Error::invalid(format!("{:?} is a table, not a view: write SHOW CREATE TABLE", name.table));
+    if &*name.catalog != CATALOG {
+        let (found, _) = names.catalogs().find(&name.catalog, &name.schema, &name.table).await?.ok_or_else(unknown)?;
+        if kind == NameKind::View {
+            return Err(no_view());
+        }
+        let open = names.cache().open(&found.to_string()).await?;
+        let (format, location) = open.table().format_and_location();
+        let statement = create_table(&found.table, &open.table().definition().clone().at(location), format)?;
+        return Ok((found.table, statement));
+    }
+    let named = if &*name.schema == SCHEMA { names.named(&name.table).map_err(|e| from_datafusion(&e))? } else { None };
+    let named = named.ok_or_else(unknown)?;
+    let statement = match (NameKind::of(&named.text), kind) {
+        (NameKind::View, _) => create_view(&named.name, &ViewDefinition::parse(&named.text)?),
+        (NameKind::Table, NameKind::View) => return Err(no_view()),
+        (NameKind::Table, NameKind::Table) if named.name.contains("://") => {
+            return Err(Error::invalid("SHOW CREATE TABLE takes a table's name; DESCRIBE takes a URL too"));
+        }
+        (NameKind::Table, NameKind::Table) => {
+            let format = match names.cache().open(&named.text).await {
+                Ok(open) => open.table().format_and_location().0,
+                // A name whose files are gone still has its definition.
+                Err(error) if error.kind == ErrorKind::NotFound => "PARQUET",
+                Err(error) => return Err(error),
+            };
+            create_table(&named.name, &TableDefinition::parse(&named.text)?, format)?
+        }
+    };
+    Ok((named.name, statement))
+}
+
+fn create_table(name: &str, table: &TableDefinition, format: &str) -> Result<String> {
+    let name = identifier(name);
+    let location = literal(table.url());
+    // Only the settings can name a table's earlier state. In SQL a view does that.
+    if let Some((keyword, value)) = table.as_of() {
+        return Ok(format!("CREATE VIEW {name} AS SELECT * FROM {location} {keyword} AS OF {}", literal(value)));
+    }
+    let (columns, partitions) = table.declared_in_sql()?;
+    let mut statement = format!("CREATE EXTERNAL TABLE {name}{} STORED AS {format}", in_parentheses(&columns));
+    if !partitions.is_empty() {
+        let _ = write!(statement, " PARTITIONED BY{}", in_parentheses(&partitions));
+    }
+    Ok(format!("{statement} LOCATION {location}"))
+}
+
+pub(super) fn create_view(name: &str, view: &ViewDefinition) -> String {
+    let columns: Vec<String> = view.columns.iter().map(String::as_str).map(identifier).collect();
+    format!("CREATE VIEW {}{} AS {}", identifier(name), in_parentheses(&columns), view.query)
+}
+
+fn in_parentheses(items: &[String]) -> String {
+    if items.is_empty() { String::new() } else { format!(" ({})", items.join(", ")) }
+}
+
+fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+/// In double quotes, unless the name reads the same without them.
+fn identifier(name: &str) -> String {
+    let is_plain = name.starts_with(|first: char| first.is_ascii_lowercase())
+        && name.chars().all(|letter| matches!(letter, 'a'..='z' | '0'..='9' | '_'))
+        && ALL_KEYWORDS.binary_search(&name.to_ascii_uppercase().as_str()).is_err();
+    if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
+}

@@ -1,0 +1,110 @@
+//! Reads one statement's text, and refuses what the server does not do before anything is looked up.
+
+mod names;
+mod session;
+mod show;
+mod table_functions;
+#[cfg(test)]
+mod tests;
+mod words;
+
+use datafusion::sql::parser::Statement as Parsed;
+use datafusion::sql::sqlparser::ast::Statement as Sql;
+use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::tokenizer::Tokenizer;
+use flightcache_datafusion::time_travel;
+use flightcache_proto::{Error, ErrorKind, Result};
+
+pub(super) use self::names::{Definition, NameChange};
+pub(super) use self::session::SessionStatement;
+pub(super) use self::show::{Listed, Show};
+use self::words::Words;
+use super::error::from_datafusion;
+use super::statement_limits;
+
+#[derive(Debug)]
+pub(super) enum Statement {
+    /// What `DataFusion` plans: a query, or what describes one or a table.
+    Query(Box<Parsed>),
+    Show(Show),
+    Name(NameChange),
+    Session(SessionStatement),
+}
+
+impl Statement {
+    /// Reads exactly one statement. Placeholders may be written `$1` or `?`.
+    pub(super) fn parse(sql: &str) -> Result<Self> {
+        statement_limits::check_text(sql)?;
+        let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location();
+        let mut tokens = tokens.map_err(|e| Error::invalid(format!("SQL: {e}")))?;
+        let mut words = Words::of_one_statement(&tokens)?;
+        if let Some(statement) = session::parse(words) {
+            return statement.map(Self::Session);
+        }
+        if let Some(show) = show::parse(words) {
+            return show.map(Self::Show);
+        }
+        if let Some(change) = names::parse(words, sql) {
+            return change.map(Self::Name);
+        }
+        // Each nests the statement, and one within another says nothing.
+        if words.take("EXPLAIN EXPLAIN") {
+            return Err(refused("EXPLAIN of EXPLAIN"));
+        }
+        flightcache_datafusion::number_placeholders(&mut tokens);
+        let mut statements = time_travel::parse_statements(tokens, &GenericDialect {}).map_err(|e| from_datafusion(&e))?;
+        let parsed = statements.pop_front().ok_or_else(|| Error::invalid("the statement is empty"))?;
+        statement_limits::check_statement(&parsed)?;
+        if is_question(&parsed) {
+            table_functions::check(&parsed)?;
+            return Ok(Self::Query(Box::new(parsed)));
+        }
+        match parsed {
+            Parsed::CreateExternalTable(create) => names::create_table(create).map(Self::Name),
+            other => Err(refused(&first_words(&other.to_string()))),
+        }
+    }
+
+    /// Reads a statement that `DataFusion` has to plan.
+    pub(super) fn parse_query(sql: &str) -> Result<Parsed> {
+        match Self::parse(sql)? {
+            Self::Query(parsed) => Ok(*parsed),
+            _ => Err(Error::invalid(format!("{} is no query", first_words(sql)))),
+        }
+    }
+}
+
+/// Whether a statement asks and changes nothing. What hides within a query is found in its plan.
+fn is_question(statement: &Parsed) -> bool {
+    match statement {
+        Parsed::Explain(explain) => !matches!(*explain.statement, Parsed::Explain(_)) && is_question(&explain.statement),
+        Parsed::Statement(sql) => match sql.as_ref() {
+            Sql::Explain { statement, .. } => matches!(**statement, Sql::Query(_)),
+            Sql::Query(_)
+            | Sql::ExplainTable { .. }
+            | Sql::ShowTables { .. }
+            | Sql::ShowColumns { .. }
+            | Sql::ShowFunctions { .. } => true,
+            _ => false,
+        },
+        _ => false,
+    }
+}
+
+fn refused(what: &str) -> Error {
+    let message = format!(
+        "{what} is refused: this server is read only. It takes SELECT, EXPLAIN, SHOW, DESCRIBE, CREATE EXTERNAL TABLE, CREATE VIEW, \
+         DROP TABLE and DROP VIEW"
+    );
+    Error::new(ErrorKind::Unsupported, message)
+}
+
+/// What kind of statement it is, for people.
+fn first_words(sql: &str) -> String {
+    sql.split_whitespace().take(2).collect::<Vec<_>>().join(" ")
+}
+
+/// The error of a query whose plan would change something.
+pub(super) fn refused_plan(message: &str) -> Error {
+    refused(message.split(':').next_back().map_or(message, str::trim))
+}

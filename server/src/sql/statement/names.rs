@@ -1,0 +1,142 @@
+//! The statements that create and drop the names of tables and views.
+
+use datafusion::common::TableReference;
+use datafusion::sql::parser::CreateExternalTable;
+use datafusion::sql::planner::object_name_to_table_reference;
+use datafusion::sql::sqlparser::ast::{ColumnDef, ColumnOption};
+use datafusion::sql::sqlparser::tokenizer::Token;
+use flightcache_datafusion::time_travel;
+use flightcache_proto::{Error, ErrorKind, Result};
+
+use super::super::error::from_datafusion;
+use super::super::{CATALOG, SCHEMA};
+use super::words::{Words, expected};
+use crate::table::{NameKind, TableDefinition, ViewDefinition};
+
+/// What `STORED AS` may say. The files at the location decide the format.
+const FORMATS: [&str; 4] = ["parquet", "iceberg", "delta", "deltatable"];
+
+#[derive(Debug)]
+pub(in crate::sql) enum NameChange {
+    Create {
+        name: String,
+        definition: Definition,
+        if_not_exists: bool,
+        or_replace: bool,
+    },
+    Drop {
+        kind: NameKind,
+        name: String,
+        if_exists: bool,
+        /// `CASCADE` or `RESTRICT`. Either holds only if no view reads the name.
+        must_be_unused: bool,
+    },
+}
+
+#[derive(Debug)]
+pub(in crate::sql) enum Definition {
+    /// The text of a [`TableDefinition`].
+    Table(String),
+    /// It is not planned yet.
+    View(ViewDefinition),
+}
+
+impl NameChange {
+    /// The statement in short, for messages.
+    pub(in crate::sql) fn summary(&self) -> String {
+        match self {
+            Self::Create { name, definition: Definition::Table(_), .. } => format!("CREATE EXTERNAL TABLE {name:?}"),
+            Self::Create { name, definition: Definition::View(_), .. } => format!("CREATE VIEW {name:?}"),
+            Self::Drop { kind, name, .. } => format!("DROP {} {name:?}", kind.keyword()),
+        }
+    }
+}
+
+/// Reads `CREATE VIEW` and `DROP`. `None` if the statement is of another kind.
+pub(super) fn parse(mut words: Words<'_>, sql: &str) -> Option<Result<NameChange>> {
+    let or_replace = words.take("CREATE OR REPLACE VIEW");
+    if or_replace || words.take("CREATE VIEW") {
+        return Some(create_view(words, or_replace, sql));
+    }
+    let kind = [NameKind::Table, NameKind::View].into_iter().find(|kind| words.take(&format!("DROP {}", kind.keyword())))?;
+    let if_exists = words.take("IF EXISTS");
+    let name = words.table_reference();
+    let must_be_unused = words.take_any(&["CASCADE", "RESTRICT"]);
+    let name = name.filter(|_| words.is_empty()).ok_or_else(|| expected(&format!("DROP {} [IF EXISTS] name", kind.keyword())));
+    Some(name.and_then(|name| own_name(&name)).map(|name| NameChange::Drop { kind, name, if_exists, must_be_unused }))
+}
+
+fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str) -> Result<NameChange> {
+    let other_form = || expected("CREATE [OR REPLACE] VIEW [IF NOT EXISTS] name [(column, …)] AS query");
+    let if_not_exists = words.take("IF NOT EXISTS");
+    if or_replace && if_not_exists {
+        return Err(Error::invalid("CREATE VIEW takes OR REPLACE or IF NOT EXISTS, not both"));
+    }
+    let name = new_name(&words.table_reference().ok_or_else(other_form)?)?;
+    let mut columns = Vec::new();
+    if words.take_token(&Token::LParen) {
+        columns = words.names(&Token::Comma).filter(|_| words.take_token(&Token::RParen)).ok_or_else(other_form)?;
+    }
+    let query = if words.take("AS") { words.text(sql) } else { None };
+    let view = ViewDefinition::new(query.ok_or_else(other_form)?.to_owned(), columns)?;
+    if words.has_parameter() {
+        return Err(Error::invalid("a view's query takes no parameters"));
+    }
+    Ok(NameChange::Create { name, definition: Definition::View(view), if_not_exists, or_replace })
+}
+
+pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
+    let extras = [
+        (!create.order_exprs.is_empty(), "WITH ORDER"),
+        (!create.options.is_empty(), "OPTIONS: sources are declared in the server's settings"),
+        (!create.constraints.is_empty(), "constraints"),
+        (create.unbounded, "UNBOUNDED"),
+        (!FORMATS.contains(&create.file_type.to_ascii_lowercase().as_str()), "another format than PARQUET, ICEBERG or DELTA"),
+    ];
+    if let Some((_, extra)) = extras.iter().find(|(is_there, _)| *is_there) {
+        return Err(Error::new(ErrorKind::Unsupported, format!("CREATE EXTERNAL TABLE does not take {extra}")));
+    }
+    let [url] = <[String; 1]>::try_from(create.locations)
+        .map_err(|urls| Error::invalid(format!("CREATE EXTERNAL TABLE takes one LOCATION, not {}", urls.len())))?;
+    let name = new_name(&object_name_to_table_reference(create.name, true).map_err(|e| from_datafusion(&e))?)?;
+    let plain = |column: &&ColumnDef| {
+        column
+            .options
+            .iter()
+            .all(|option| matches!(option.option, ColumnOption::Null | ColumnOption::NotNull | ColumnOption::Comment(_)))
+    };
+    if let Some(column) = create.columns.iter().find(|column| !plain(column)) {
+        return Err(Error::new(
+            ErrorKind::Unsupported,
+            format!("CREATE EXTERNAL TABLE does not take defaults or constraints: {column}"),
+        ));
+    }
+    let columns = create.columns.iter().map(|column| format!("{} {}", column.name, column.data_type)).collect();
+    let url = TableDefinition::new(&url, columns, create.table_partition_cols)?.to_string();
+    Ok(NameChange::Create {
+        name,
+        definition: Definition::Table(url),
+        if_not_exists: create.if_not_exists,
+        or_replace: create.or_replace,
+    })
+}
+
+/// A name that queries can use.
+fn new_name(reference: &TableReference) -> Result<String> {
+    let name = own_name(reference)?;
+    if name.contains("://") {
+        return Err(Error::invalid(format!("{name:?} is a URL; it needs no other name")));
+    }
+    if time_travel::split_name(&name).1.is_some() {
+        return Err(Error::invalid(format!("{name:?} would be read as a table's earlier state; choose another name")));
+    }
+    Ok(name)
+}
+
+/// A name within the one schema that the server has.
+fn own_name(reference: &TableReference) -> Result<String> {
+    if reference.catalog().is_none_or(|catalog| catalog == CATALOG) && reference.schema().is_none_or(|schema| schema == SCHEMA) {
+        return Ok(reference.table().to_owned());
+    }
+    Err(Error::invalid(format!("{reference} lies outside {CATALOG}.{SCHEMA}")))
+}

@@ -1,0 +1,53 @@
+//! The arguments of functions in place of tables are computed while planning, so only constants are taken.
+
+use std::ops::ControlFlow;
+
+use datafusion::sql::parser::Statement as Parsed;
+use datafusion::sql::sqlparser::ast::{
+    DataType as SqlType, Expr as SqlExpr, FunctionArg, FunctionArgExpr, TableFactor, UnaryOperator, Visit as _, Visitor,
+};
+use flightcache_proto::{Error, ErrorKind, Result};
+
+pub(super) fn check(statement: &Parsed) -> Result<()> {
+    match statement {
+        Parsed::Explain(explain) => check(&explain.statement),
+        Parsed::Statement(sql) => sql.visit(&mut ConstantArguments).break_value().map_or(Ok(()), Err),
+        _ => Ok(()),
+    }
+}
+
+struct ConstantArguments;
+
+impl Visitor for ConstantArguments {
+    type Break = Error;
+
+    fn pre_visit_table_factor(&mut self, table: &TableFactor) -> ControlFlow<Error> {
+        let (name, arguments) = match table {
+            TableFactor::Table { name, args: Some(arguments), .. } => (name, &arguments.args),
+            TableFactor::Function { name, args, .. } => (name, args),
+            _ => return ControlFlow::Continue(()),
+        };
+        // The dialect checks the arguments of `read_parquet`, which may be lists.
+        if flightcache_dialect::is_read_parquet(name) || arguments.iter().all(is_constant) {
+            return ControlFlow::Continue(());
+        }
+        let message = format!("{name} in place of a table takes constants; in place of a value it takes what is computed");
+        ControlFlow::Break(Error::new(ErrorKind::Unsupported, message))
+    }
+}
+
+fn is_constant(argument: &FunctionArg) -> bool {
+    fn is(expr: &SqlExpr) -> bool {
+        match expr {
+            SqlExpr::Value(_) | SqlExpr::Interval(_) | SqlExpr::TypedString { .. } => true,
+            SqlExpr::UnaryOp { op: UnaryOperator::Minus | UnaryOperator::Plus, expr } | SqlExpr::Nested(expr) => is(expr),
+            SqlExpr::Cast { expr, data_type, .. } => is(expr) && !matches!(data_type, SqlType::Array(_)),
+            _ => false,
+        }
+    }
+    match argument {
+        FunctionArg::Named { arg, .. } | FunctionArg::ExprNamed { arg, .. } | FunctionArg::Unnamed(arg) => {
+            matches!(arg, FunctionArgExpr::Expr(expr) if is(expr))
+        }
+    }
+}

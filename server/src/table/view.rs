@@ -1,0 +1,85 @@
+//! What a view's name stands for: the text of a query, and what that reads.
+//!
+//! It is stored and replicated like a table's definition, as JSON that begins with its version:
+//! `{"view":1,"query":"SELECT id FROM trips","names":{"trips":["s3://lake/trips/"]}}`. A release without views cannot parse that as a table's
+//! definition. It stores the text and passes it on, and shows it to nobody.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flightcache_proto::{Error, ErrorKind, Result};
+use serde::{Deserialize, Serialize};
+
+use super::definition::MAX_DEFINITION_BYTES;
+
+const VERSION: u64 = 1;
+/// Every version begins so.
+const PREFIX: &str = r#"{"view":"#;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ViewDefinition {
+    #[serde(rename = "view")]
+    version: u64,
+    /// As it was written.
+    pub(crate) query: String,
+    /// A name for each of the query's columns, or none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) columns: Vec<String>,
+    /// The URLs in the query, and the locations of the external catalogs' tables in it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) urls: BTreeSet<String>,
+    /// The tables and views that the query names, each with the URLs that it read when this view was created.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) names: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl ViewDefinition {
+    /// A definition that does not say yet what it reads.
+    pub(crate) fn new(query: String, columns: Vec<String>) -> Result<Self> {
+        check_length(&query)?;
+        Ok(Self { version: VERSION, query, columns, urls: BTreeSet::new(), names: BTreeMap::new() })
+    }
+
+    /// Whether a definition's text is that of a view, of any version.
+    pub(crate) fn is_view(text: &str) -> bool {
+        text.starts_with(PREFIX)
+    }
+
+    pub(crate) fn parse(text: &str) -> Result<Self> {
+        check_length(text)?;
+        let view: Self = serde_json::from_str(text).map_err(|e| Error::invalid(format!("a view's definition: {e}")))?;
+        if view.version != VERSION {
+            let message = format!("a view's definition has version {}, and this server reads version {VERSION}", view.version);
+            return Err(Error::new(ErrorKind::Unsupported, message));
+        }
+        Ok(view)
+    }
+
+    pub(crate) fn to_text(&self) -> Result<String> {
+        let text = serde_json::to_string(self).map_err(|e| Error::internal(format!("a view's definition: {e}")))?;
+        check_length(&text)?;
+        Ok(text)
+    }
+}
+
+fn check_length(text: &str) -> Result<()> {
+    if text.len() <= MAX_DEFINITION_BYTES {
+        return Ok(());
+    }
+    Err(Error::invalid(format!("a view's definition of {} bytes; at most {MAX_DEFINITION_BYTES}", text.len())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::TableDefinition;
+    use super::*;
+
+    #[test]
+    fn a_view_is_never_read_as_a_table_or_as_another_version() {
+        let view = ViewDefinition::new("SELECT 1".to_owned(), vec!["one".to_owned()]).unwrap();
+        let text = view.to_text().unwrap();
+        assert!(ViewDefinition::is_view(&text) && TableDefinition::parse(&text).is_err());
+        assert_eq!(ViewDefinition::parse(&text).unwrap(), view);
+        assert_eq!(ViewDefinition::parse(&text.replace(":1,", ":2,")).unwrap_err().kind, ErrorKind::Unsupported);
+    }
+}
