@@ -1,0 +1,122 @@
+"""No statement takes the server down, outlives its end, or keeps another user waiting."""
+
+import concurrent.futures
+import time
+
+import pytest
+from conftest import seed
+from guarded import CANCELLED, EXHAUSTED, ROWS, GuardedServer, Refused, until
+from hostile import CPU_HOGS, MEMORY_HOGS, Generator
+
+
+@pytest.fixture(scope="module")
+def patient(tmp_path_factory):
+    """Its statements have an hour."""
+    with GuardedServer(tmp_path_factory.mktemp("patient")) as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def impatient(tmp_path_factory):
+    with GuardedServer(tmp_path_factory.mktemp("impatient"), "--sql-timeout", "2s") as server:
+        yield server
+
+
+def outcome_beside_others(server, sql):
+    """The outcome of a statement, and the longest that `select 1` of another user took meanwhile. Each of those must be answered."""
+    running, longest = server.start(sql), 0
+    while True:
+        began = time.monotonic()
+        try:
+            assert server.other.rows("select 1 as one") == [{"one": 1}]
+        except Refused as refused:
+            server.check_health(sql)
+            pytest.fail(f"another user got '{refused}' beside: {sql[:2_000]}")
+        longest = max(longest, time.monotonic() - began)
+        if concurrent.futures.wait([running], timeout=0.1).done:
+            return running.result(), longest
+
+
+@pytest.mark.parametrize("name", MEMORY_HOGS)
+def test_what_needs_too_much_memory_is_refused(patient, name):
+    error, _ = outcome_beside_others(patient, MEMORY_HOGS[name])
+    patient.check_health(name)
+    assert error and error.status == EXHAUSTED, error
+
+
+@pytest.mark.parametrize("name", CPU_HOGS)
+def test_busy_statements_are_listed_block_nobody_and_can_be_cancelled(patient, name):
+    running = [patient.start(CPU_HOGS[name]) for _ in range(2)]
+    until(lambda: len(patient.analyst.statements()) == 2, "both are listed")
+    assert patient.other.rows("select count(distinct b) as n from t") == [{"n": 7}]
+    assert patient.other.scan("t") == ROWS
+    listed = patient.analyst.statements()
+    assert [statement["sql"][:30] for statement in listed] == [CPU_HOGS[name][:30]] * 2
+    assert not any(statement.done() for statement in running)
+    for statement in listed:
+        patient.analyst.statements(cancel=statement["id"])
+    assert [statement.result().status for statement in running] == [CANCELLED] * 2
+    patient.check_health(name)
+
+
+@pytest.mark.parametrize("name", CPU_HOGS)
+def test_a_busy_statement_ends_with_its_client(patient, name):
+    assert patient.start(CPU_HOGS[name], timeout=1).result().status in ("deadline", CANCELLED)
+    patient.check_health(name)
+
+
+@pytest.mark.parametrize("name", CPU_HOGS)
+def test_a_busy_statement_times_out(impatient, name):
+    error = impatient.start(CPU_HOGS[name]).result()
+    assert error and error.status == EXHAUSTED and "took longer than" in str(error), error
+    impatient.check_health(name)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [*MEMORY_HOGS, *CPU_HOGS])
+def test_another_user_is_answered_within_a_second(impatient, name):
+    _, longest = outcome_beside_others(impatient, (MEMORY_HOGS | CPU_HOGS)[name])
+    impatient.check_health(name)
+    assert longest < 1
+
+
+def functions(server):
+    """The names and kinds of all functions that the server lists."""
+    listed = server.other.rows("select distinct routine_name, function_type from information_schema.routines order by 1, 2")
+    listed = [(function["routine_name"], function["function_type"]) for function in listed]
+    # It does not say which of them may stand in place of a table, and lacks those that stand nowhere else.
+    names = sorted({name for name, _ in listed} | {"unnest", "read_parquet", "flightcache_values"})
+    return listed + [(name, "TABLE") for name in names if "table function" not in str(server.other.outcome(f"explain select * from {name}(1)"))]
+
+
+def check_functions(server, chosen, count):
+    def plans(sql):
+        try:
+            return bool(server.analyst.plan(sql))
+        except Refused:
+            return False
+
+    generator = Generator(seed(32), plans)
+    for name, kind in chosen:
+        for sql in generator.statements(name, kind, count):
+            # Any answer will do, and any error that the server itself sends.
+            error, _ = outcome_beside_others(server, sql)
+            server.check_health(sql)
+            assert not error or error.status not in ("deadline", "unavailable"), f"{error}: {sql[:2_000]}"
+
+
+def test_hostile_calls_of_some_functions(impatient):
+    listed = functions(impatient)
+    assert len(listed) > 300 and {kind for _, kind in listed} == {"SCALAR", "AGGREGATE", "WINDOW", "TABLE"}
+    step = len(listed) // 6
+    check_functions(impatient, listed[seed(32) % step :: step], 1)
+
+
+PARTS = 24
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("part", range(PARTS))
+def test_hostile_calls_of_all_functions(tmp_path, part):
+    with GuardedServer(tmp_path, "--sql-timeout", "2s") as server:
+        check_functions(server, functions(server)[part::PARTS], 4)
