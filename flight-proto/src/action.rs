@@ -21,6 +21,8 @@ pub const WARM: &str = "flightcache.warm";
 pub const TABLE: &str = "flightcache.table";
 /// Nothing, or a [`SourcesRequest`] → [`SourcesInfo`]: the sources, and what programs may ask of them.
 pub const SOURCES: &str = "flightcache.sources";
+/// Nothing, or a [`crate::listing::ListRequest`] → [`crate::listing::ListPage`]s, for as long as there are entries.
+pub const LIST: &str = "flightcache.list";
 /// [`BoundsRequest`] → [`Bounds`].
 pub const BOUNDS: &str = "flightcache.bounds";
 /// [`UrlRequest`] → [`Evicted`].
@@ -42,7 +44,7 @@ pub const TABLES: &str = "flightcache.tables";
 pub const CACHED: &str = "flightcache.cached";
 
 /// Every action with one line for `ListActions`.
-pub const ALL: [(&str, &str); 15] = [
+pub const ALL: [(&str, &str); 16] = [
     (STATS, "Server-wide figures. In: nothing. Out: JSON."),
     (
         SLOT_MAP,
@@ -59,6 +61,10 @@ pub const ALL: [(&str, &str); 15] = [
     (
         SOURCES,
         "What may be read, and which versions of predicates and aggregations are. In: nothing, or {\"catalog_wait_ms\"}. Out: JSON.",
+    ),
+    (
+        LIST,
+        "Sources and tables, or the prefixes and objects at a URL, as far as you may read them. In: nothing, or {\"url\"}. Out: a stream of JSON pages.",
     ),
     (BOUNDS, "Least and greatest values of a column, by row group. In: {\"url\", \"column\"} of one object. Out: JSON."),
     (WARM, "Load columns into the cache. In: a scan as JSON. Out: a stream of JSON progress."),

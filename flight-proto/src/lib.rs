@@ -9,8 +9,8 @@
 //! Reading order: [`scan`] (what a user asks), [`predicate`] and [`aggregation`] (what
 //! a program asks), [`object`] and [`slot`] (what it means),
 //! [`slot_map`] (who owns it), [`route`] (who is asked), [`ticket`] (what travels), [`accept`] and [`chunks`] (how rows may travel), [`exchange`] (many over
-//! one stream), [`action`] (the rest of the protocol), [`error`] (how things fail), [`span`] (traces). [`thrift`] checks Parquet's metadata before it is
-//! read.
+//! one stream), [`action`] and [`listing`] (the rest of the protocol), [`error`] (how things fail), [`span`] (traces). [`thrift`] checks Parquet's metadata before it is
+//! read, and [`text`] makes text safe for terminals.
 
 pub mod accept;
 pub mod action;
@@ -19,6 +19,7 @@ mod base64_bytes;
 pub mod chunks;
 pub mod error;
 pub mod exchange;
+pub mod listing;
 pub mod node;
 pub mod object;
 pub mod predicate;
@@ -29,6 +30,7 @@ pub mod slot;
 pub mod slot_map;
 pub mod span;
 pub mod table;
+pub mod text;
 pub mod thrift;
 pub mod ticket;
 mod versioned;

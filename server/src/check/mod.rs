@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use flightcache::ConnectOptions;
 use flightcache::peer::Peer;
+use flightcache_proto::text::printable;
 use flightcache_proto::{Error, ErrorKind, Result};
 use tracing_subscriber::EnvFilter;
 
@@ -71,7 +72,7 @@ fn print_lines<'a>(lines: impl Iterator<Item = &'a str>) {
     let mut output = std::io::stdout().lock();
     for line in lines {
         // A cause may quote a store or a file name. If the reader has left, the exit code still tells.
-        let _ = writeln!(output, "{}", line.trim_end().replace(char::is_control, " "));
+        let _ = writeln!(output, "{}", printable(line.trim_end()));
     }
 }
 

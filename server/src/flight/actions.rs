@@ -8,6 +8,7 @@ use flightcache_proto::action::{
     self, BoundsRequest, DrainRequest, SetCapacityRequest, SlotMapAnswer, SlotMapRequest, SourcesInfo, SourcesRequest,
     StatementsRequest, TableRequest, UrlRequest,
 };
+use flightcache_proto::listing::ListRequest;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -15,6 +16,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::do_get::describe;
+use super::list;
 use crate::access::Caller;
 use crate::sql::Sql;
 use crate::store::peers::FooterAnswer;
@@ -68,6 +70,13 @@ pub(super) async fn run(
                 to_result(&sources)
             };
             return Ok(futures::stream::once(result).boxed());
+        }
+        action::LIST => {
+            let request: Option<ListRequest> = if body.is_empty() { None } else { parse(name, body)? };
+            let url = request.unwrap_or_default().url;
+            let pages = list::pages(sql, url.as_deref(), caller).await;
+            let pages = audited(caller, name, url.as_deref().unwrap_or_default(), pages)?;
+            return Ok(pages.map(|page| to_result(&page?)).boxed());
         }
         action::EVICT => {
             let request: UrlRequest = parse(name, body)?;

@@ -17,6 +17,7 @@ mod deadline;
 mod do_get;
 mod encode;
 mod exchange;
+mod list;
 mod message;
 mod port;
 mod reader_timeouts;

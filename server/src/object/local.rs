@@ -7,8 +7,10 @@ use std::fmt;
 use std::io::ErrorKind as IoErrorKind;
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use async_trait::async_trait;
+use flightcache_proto::listing::{EntryKind, ListEntry};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
@@ -21,6 +23,8 @@ use tokio::task::spawn_blocking;
 
 /// Files of a listing that are looked at together.
 const FILES_AT_A_TIME: usize = 16;
+/// The entries of one directory that [`LocalFiles::level`] takes. A file system has no pages, so all are in memory at once.
+const MAX_LEVEL_ENTRIES: usize = 200_000;
 
 /// A file system of which only what lies within a directory is there.
 #[derive(Clone, Debug)]
@@ -54,9 +58,9 @@ impl LocalFiles {
             let root = Arc::clone(&root);
             async move {
                 let Some((directory, name)) = directories.pop() else { return Ok::<_, Error>(None) };
-                let (files, below) = spawn_blocking(move || root.entries(&directory, &name)).await??;
+                let (files, below) = spawn_blocking(move || root.entries(&directory, &name, usize::MAX)).await??;
                 directories.extend(below.into_iter().map(|directory| (directory, String::new())));
-                Ok(Some((futures::stream::iter(files.into_iter().map(Ok)), directories)))
+                Ok(Some((futures::stream::iter(files.into_iter().map(location_of)), directories)))
             }
         });
         let metas = locations.try_flatten().map_ok(move |location| {
@@ -72,6 +76,13 @@ impl LocalFiles {
         });
         metas.try_buffer_unordered(FILES_AT_A_TIME).try_filter_map(|meta| std::future::ready(Ok(meta))).boxed()
     }
+
+    /// A directory itself, if it is there, and what lies directly in it.
+    pub(super) async fn level(&self, directory: &Path) -> Result<Vec<ListEntry>> {
+        let root = Arc::clone(&self.root);
+        let directory = file_path(directory);
+        spawn_blocking(move || root.level(directory)).await?
+    }
 }
 
 impl SourceDirectory {
@@ -86,8 +97,28 @@ impl SourceDirectory {
         is_here.then_some(resolved)
     }
 
-    /// The files and the directories that lie directly in a directory, and whose names begin with `name`.
-    fn entries(&self, directory: &FilePath, name: &str) -> Result<(Vec<Path>, Vec<PathBuf>)> {
+    fn level(&self, directory: PathBuf) -> Result<Vec<ListEntry>> {
+        let (files, mut directories) = self.entries(&directory, "", MAX_LEVEL_ENTRIES)?;
+        if self.resolve(&directory).is_some_and(|resolved| resolved.is_dir()) {
+            directories.push(directory);
+        }
+        let url = |path: &FilePath| format!("file://{}", path.to_string_lossy().trim_end_matches('/'));
+        let prefixes = directories.iter().map(|path| ListEntry::new(EntryKind::Prefix, format!("{}/", url(path))));
+        let objects = files.iter().filter_map(|path| {
+            // The file may be gone by now.
+            let metadata = std::fs::metadata(path).ok()?;
+            let modified = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+            Some(ListEntry {
+                size_bytes: Some(metadata.len()),
+                modified_ms: modified.map(|since| since.as_millis() as i64),
+                ..ListEntry::new(EntryKind::Object, url(path))
+            })
+        });
+        Ok(prefixes.chain(objects).collect())
+    }
+
+    /// The files and the directories that lie directly in a directory, and whose names begin with `name`. More than `max` are an error.
+    fn entries(&self, directory: &FilePath, name: &str, max: usize) -> Result<(Vec<PathBuf>, Vec<PathBuf>)> {
         let (mut files, mut directories) = (Vec::new(), Vec::new());
         let failed = |e| Error::Generic { store: "file", source: format!("{}: {e}", directory.display()).into() };
         if self.resolve(directory).is_none() {
@@ -112,7 +143,11 @@ impl SourceDirectory {
             if path.is_dir() {
                 directories.push(path);
             } else if path.is_file() {
-                files.push(Path::from_absolute_path(path)?);
+                files.push(path);
+            }
+            if files.len() + directories.len() > max {
+                let source = format!("more than {max} entries in one directory; list some of them with a glob").into();
+                return Err(Error::NotSupported { source });
             }
         }
         Ok((files, directories))
@@ -124,6 +159,10 @@ impl SourceDirectory {
             |target: &PathBuf| directory.ancestors().any(|above| std::fs::canonicalize(above).ok().as_ref() == Some(target));
         self.resolve(link).is_some_and(|target| !leads_back(&target))
     }
+}
+
+fn location_of(file: PathBuf) -> Result<Path> {
+    Ok(Path::from_absolute_path(file)?)
 }
 
 fn file_path(location: &Path) -> PathBuf {

@@ -5,11 +5,12 @@
 //! ```
 //!
 //! `backend.rs` opens a source's store: `aws/`, `gcs.rs`, `azure.rs`, or `local.rs` for `file://`. Remote stores are reached through
-//! `transport/`. `revalidation.rs` decides what is served while a store is down.
+//! `transport/`. `revalidation.rs` decides what is served while a store is down. `browse.rs` lists one directory for `flightcache ls`.
 
 pub(crate) mod aws;
 mod azure;
 mod backend;
+mod browse;
 mod fetch;
 mod freshness;
 mod gcs;
@@ -27,6 +28,7 @@ mod transport;
 mod url;
 mod whole;
 
+pub(crate) use browse::EntryPages;
 pub use fetch::{FetchLimits, Suffix, read_bytes};
 pub use flightcache_piece::ByteSegments;
 pub use freshness::Freshness;

@@ -37,7 +37,12 @@ pub(super) async fn listing(cloud: Cloud, uri: &Uri, response: HttpResponse) -> 
         let message = format!("the response is no listing of {cloud}; check the source's endpoint and the proxy");
         return Err(Failure::new(ErrorKind::InvalidRequest, message));
     }
-    Ok(HttpResponse::from_parts(head, mark_keys(&page, key).into()))
+    let mut marked = mark_keys(&page, key);
+    // The directories of a listing with a delimiter. Azure has them in the element of its keys.
+    if marked.contains("<CommonPrefixes>") {
+        marked = mark_keys(&marked, "Prefix");
+    }
+    Ok(HttpResponse::from_parts(head, marked.into()))
 }
 
 /// HTTP lets a server answer a range request with 200 and the whole object. The library insists on 206.

@@ -1,0 +1,78 @@
+//! The input and output of [`crate::action::LIST`].
+
+use serde::{Deserialize, Serialize};
+
+/// The entries that one [`ListPage`] has at most. A key has up to 1,024 bytes, so a page fits a frame.
+pub const MAX_PAGE_ENTRIES: usize = 500;
+
+/// What to list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ListRequest {
+    /// A directory, an object, a glob, or a table's name. Without it, the sources and the tables are listed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+}
+
+/// Some entries of a listing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListPage {
+    /// Sorted by name.
+    pub entries: Vec<ListEntry>,
+}
+
+/// A source, a prefix, an object or a table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListEntry {
+    /// What it is.
+    pub kind: EntryKind,
+    /// Its canonical URL, or a table's name. The URLs of sources and prefixes end in `/`.
+    pub name: String,
+    /// The size of an object.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size_bytes: Option<u64>,
+    /// When an object was written, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub modified_ms: Option<i64>,
+    /// The URL of a table's files. A view has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
+}
+
+/// What a [`ListEntry`] is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum EntryKind {
+    /// A root that the operator declared.
+    Source,
+    /// A directory.
+    Prefix,
+    /// A file, of any format.
+    Object,
+    /// A name of the server's, or of one of its catalogs.
+    Table,
+    /// A kind that a newer server knows.
+    #[serde(other)]
+    Other,
+}
+
+impl ListEntry {
+    /// An entry of which only the name is known.
+    pub fn new(kind: EntryKind, name: impl Into<String>) -> Self {
+        Self { kind, name: name.into(), size_bytes: None, modified_ms: None, location: None }
+    }
+}
+
+impl EntryKind {
+    /// Its name in JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Source => "source",
+            Self::Prefix => "prefix",
+            Self::Object => "object",
+            Self::Table => "table",
+            Self::Other => "other",
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The action `flightcache.list`: sources and tables, or what lies at a URL.
+
+use std::time::Duration;
+
+use flightcache_proto::Result;
+use flightcache_proto::listing::{EntryKind, ListEntry, ListPage, MAX_PAGE_ENTRIES};
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+
+use crate::access::Caller;
+use crate::object::EntryPages;
+use crate::sql::Sql;
+use crate::table::TableDefinition;
+
+/// As long as `SHOW TABLES` waits for the catalogs.
+const CATALOG_WAIT: Duration = Duration::from_secs(30);
+
+/// The pages of a listing, none of them empty. The store is asked for each of its pages only when the one before has been sent.
+pub(super) async fn pages(sql: &Sql, url: Option<&str>, caller: &Caller) -> Result<BoxStream<'static, Result<ListPage>>> {
+    let tables = sql.engine().catalog().tables();
+    let pages = match url {
+        None => sources_and_tables(sql, caller),
+        Some(url) if url.contains("://") => tables.sources().browse(url, caller)?,
+        Some(name) => {
+            let (location, _) = tables.locate(name, caller).await?;
+            tables.sources().browse(&location, caller)?
+        }
+    };
+    Ok(pages.map_ok(bounded).try_flatten().boxed())
+}
+
+fn sources_and_tables(sql: &Sql, caller: &Caller) -> EntryPages {
+    let sources = sql.engine().catalog().tables().sources().entries(caller);
+    let texts = sql.table_urls(caller);
+    let named = |name: String| {
+        let definition = texts.get(&name).and_then(|text| TableDefinition::parse(text).ok());
+        let location = definition.map(|definition| definition.url().to_owned()).filter(|url| url.contains("://"));
+        table_entry(name, location)
+    };
+    let own: Vec<ListEntry> = sql.table_names(caller).into_iter().map(named).collect();
+    let catalogs = sql.external_catalogs(caller);
+    let of_catalogs = async move {
+        let tables = catalogs.list(CATALOG_WAIT).await.into_iter().flat_map(|listing| listing.tables);
+        Ok(tables.map(|(name, location)| table_entry(name.to_string(), Some(location))).collect::<Vec<_>>())
+    };
+    futures::stream::iter([Ok(sources), Ok(own)]).chain(futures::stream::once(of_catalogs)).boxed()
+}
+
+fn table_entry(name: String, location: Option<String>) -> ListEntry {
+    ListEntry { location, ..ListEntry::new(EntryKind::Table, name) }
+}
+
+/// Sorts entries, and cuts them into pages that fit a message.
+fn bounded(mut entries: Vec<ListEntry>) -> BoxStream<'static, Result<ListPage>> {
+    entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    futures::stream::iter(entries).chunks(MAX_PAGE_ENTRIES).map(|entries| Ok(ListPage { entries })).boxed()
+}

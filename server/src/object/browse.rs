@@ -1,0 +1,217 @@
+//! Listings for people: what lies directly in a directory, within the caller's rights. They come from the store, and are not cached.
+//!
+//! The directories above a caller's rights are not looked up. Their entries follow from the roles: with the right to `s3://lake/a/b/`,
+//! `s3://lake/` has the one prefix `s3://lake/a/`, whatever the store has.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use flightcache_proto::listing::{EntryKind, ListEntry, MAX_PAGE_ENTRIES};
+use flightcache_proto::{Error, ErrorKind, Result};
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+use object_store::list::PaginatedListOptions;
+use object_store::path::Path;
+use object_store::{ListResult, ObjectMeta, ObjectStore as _, ObjectStoreExt as _};
+
+use super::backend::Backend;
+use super::fetch::store_error;
+use super::listing::metas_beginning;
+use super::odd_keys::unreadable_key;
+use super::pattern::Pattern;
+use super::registry::{SourceRegistry, UrlTarget};
+use super::source::{ObjectRef, Source};
+use super::url::{GLOB_CHARS, canonical};
+use crate::access::Caller;
+
+/// Entries in pages, which have the store's sizes. A page may be empty.
+pub(crate) type EntryPages = BoxStream<'static, Result<Vec<ListEntry>>>;
+
+impl SourceRegistry {
+    /// The sources of which the caller may read something. No I/O.
+    pub(crate) fn entries(&self, caller: &Caller) -> Vec<ListEntry> {
+        let roots = self.iter().map(|source| source.root()).filter(|root| !caller.readable_within(root).is_empty());
+        roots.collect::<BTreeSet<_>>().into_iter().map(|root| ListEntry::new(EntryKind::Source, root)).collect()
+    }
+
+    /// The entries of a directory, an object's own entry, or the objects that a glob matches. Denied, without any I/O, unless the caller may
+    /// read the URL or something below it.
+    pub(crate) fn browse(&self, url: &str, caller: &Caller) -> Result<EntryPages> {
+        let url = &*canonical(url);
+        let directory = if url.ends_with('/') { url.to_owned() } else { format!("{url}/") };
+        let readable: BTreeSet<String> = self.iter().flat_map(|source| caller.readable_within(source.root())).collect();
+        let is_readable = caller.may_read(&directory) && self.iter().any(|source| directory.starts_with(source.root()));
+        if !is_readable && readable.iter().any(|right| right.starts_with(&directory)) {
+            return self.toward(&readable, &directory, caller);
+        }
+        let pages = match self.resolve(url, caller)? {
+            UrlTarget::Object(object) => object_or_directory(object),
+            UrlTarget::Many(pattern) if pattern.url.contains(GLOB_CHARS) => matches(pattern),
+            UrlTarget::Many(pattern) => level(pattern.source, pattern.url),
+        };
+        let is_source = self.iter().any(|source| source.root() == directory);
+        let url = url.to_owned();
+        let checked = async_stream::try_stream! {
+            let mut pages = pages;
+            let mut exists = is_source;
+            while let Some(mut page) = pages.try_next().await? {
+                exists |= !page.is_empty();
+                page.retain(|entry| entry.name != directory);
+                yield page;
+            }
+            if !exists {
+                Err(Error::new(ErrorKind::NotFound, format!("{url}: no such object or directory")))?;
+            }
+        };
+        Ok(checked.boxed())
+    }
+
+    /// The next step from a directory to each of the readable URLs below it.
+    fn toward(&self, readable: &BTreeSet<String>, directory: &str, caller: &Caller) -> Result<EntryPages> {
+        let mut prefixes = BTreeSet::new();
+        let mut objects = Vec::new();
+        for right in readable {
+            let Some(below) = right.strip_prefix(directory).filter(|below| !below.is_empty()) else { continue };
+            match below.find('/') {
+                Some(slash) => {
+                    prefixes.insert(right[..=directory.len() + slash].to_owned());
+                }
+                // Only the store knows whether this is an object or a directory.
+                None => objects.push(self.object(right, caller)?),
+            }
+        }
+        let page = async move {
+            let mut entries = Vec::new();
+            for object in objects {
+                entries.extend(head(&object).await?);
+                let prefix = format!("{}/", object.url);
+                if exists(level(Arc::clone(&object.source), prefix.clone())).await? {
+                    prefixes.insert(prefix);
+                }
+            }
+            entries.extend(prefixes.into_iter().map(|prefix| ListEntry::new(EntryKind::Prefix, prefix)));
+            Ok(entries)
+        };
+        Ok(futures::stream::once(page).boxed())
+    }
+}
+
+async fn exists(mut pages: EntryPages) -> Result<bool> {
+    while let Some(page) = pages.try_next().await? {
+        if !page.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn head(object: &ObjectRef) -> Result<Option<ListEntry>> {
+    match object.source.store.head(&object.path).await {
+        Ok(meta) => Ok(Some(object_entry(object.url.to_string(), &meta))),
+        Err(error) => {
+            let error = store_error(&object.url, "metadata", &error);
+            if error.kind == ErrorKind::NotFound { Ok(None) } else { Err(error) }
+        }
+    }
+}
+
+/// As in a scan, a URL without a closing slash is a directory if there is no such object.
+fn object_or_directory(object: ObjectRef) -> EntryPages {
+    let pages = async move {
+        Ok::<EntryPages, Error>(match head(&object).await? {
+            Some(entry) => futures::stream::iter([Ok(vec![entry])]).boxed(),
+            None => level(Arc::clone(&object.source), format!("{}/", object.url)),
+        })
+    };
+    futures::stream::once(pages).try_flatten().boxed()
+}
+
+/// The objects that a glob matches, and those in the directories that it matches.
+fn matches(pattern: Pattern) -> EntryPages {
+    let pages = async_stream::try_stream! {
+        let source = Arc::clone(&pattern.source);
+        let beginning = pattern.fixed_beginning()[source.base.len()..].to_owned();
+        let mut metas = metas_beginning(&source, &beginning, None);
+        let mut page = Vec::new();
+        let mut has_matched = false;
+        while let Some(meta) = metas.try_next().await.map_err(|error| store_error(&pattern.url, "listing", &error))? {
+            let url = url_of(&source, &meta.location);
+            if pattern.matches(&url) {
+                has_matched = true;
+                page.push(object_entry(url, &meta));
+            }
+            if page.len() == MAX_PAGE_ENTRIES {
+                yield std::mem::take(&mut page);
+            }
+        }
+        let invalid = pattern.glob_error().filter(|_| !has_matched).cloned();
+        if let Some(error) = invalid {
+            Err(error)?;
+        }
+        yield page;
+    };
+    pages.boxed()
+}
+
+/// What lies directly in a directory, whose URL ends in `/`. Where the store has the directory itself, as a marker or on a disk, that is
+/// among the entries too.
+fn level(source: Arc<Source>, directory: String) -> EntryPages {
+    let pages = async_stream::try_stream! {
+        let mut page_token = None;
+        loop {
+            let page = level_page(&source, &directory, page_token).await;
+            let (entries, next) = page.map_err(|error| store_error(&directory, "listing", &error))?;
+            yield entries;
+            page_token = next.filter(|token| !token.is_empty());
+            if page_token.is_none() {
+                break;
+            }
+        }
+    };
+    pages.boxed()
+}
+
+/// One page of [`level`], and the token of the next.
+async fn level_page(
+    source: &Source,
+    directory: &str,
+    page_token: Option<String>,
+) -> object_store::Result<(Vec<ListEntry>, Option<String>)> {
+    let key = &directory[source.base.len()..];
+    match &source.backend {
+        Backend::Remote(remote) => {
+            let options = PaginatedListOptions { delimiter: Some("/".into()), page_token, ..PaginatedListOptions::default() };
+            let page = remote.pages.list_paginated((!key.is_empty()).then_some(key), options).await?;
+            Ok((entries_of(source, directory, &page.result), page.page_token))
+        }
+        Backend::Files(files) => Ok((files.level(&Path::parse(key)?).await?, None)),
+        Backend::Other => {
+            let path = Path::parse(key)?;
+            let listed = source.store.list_with_delimiter(Some(&path)).await?;
+            Ok((entries_of(source, directory, &listed), None))
+        }
+    }
+}
+
+fn entries_of(source: &Source, directory: &str, listed: &ListResult) -> Vec<ListEntry> {
+    let prefix = |path: &Path| ListEntry::new(EntryKind::Prefix, format!("{}/", url_of(source, path)));
+    let object = |meta: &ObjectMeta| {
+        let url = url_of(source, &meta.location);
+        // The library drops the closing slash of a directory's marker.
+        if directory.strip_suffix('/') == Some(url.as_str()) { prefix(&meta.location) } else { object_entry(url, meta) }
+    };
+    listed.common_prefixes.iter().map(prefix).chain(listed.objects.iter().map(object)).collect()
+}
+
+fn url_of(source: &Source, path: &Path) -> String {
+    let url = format!("{}{path}", source.base);
+    unreadable_key(&url).unwrap_or(url)
+}
+
+fn object_entry(url: String, meta: &ObjectMeta) -> ListEntry {
+    ListEntry {
+        size_bytes: Some(meta.size),
+        modified_ms: Some(meta.last_modified.timestamp_millis()),
+        ..ListEntry::new(EntryKind::Object, url)
+    }
+}
