@@ -12,7 +12,9 @@ use flightcache_proto::action::{
     self, DrainRequest, Evicted, ObjectInfo, SetCapacityRequest, SourcesInfo, SourcesRequest, StatementInfo, StatementsRequest,
     Stats, UrlRequest, WarmProgress,
 };
-use flightcache_proto::{Error, Node, Result, ScanRequest, SlotMap, SpanContext};
+use flightcache_proto::listing::{ListEntry, ListPage, ListRequest};
+use flightcache_proto::{Error, ErrorKind, Node, Result, ScanRequest, SlotMap, SpanContext};
+use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -117,6 +119,39 @@ impl Client {
     pub async fn tables(&self, catalog_wait: Duration) -> Result<BTreeMap<String, String>> {
         let request = SourcesRequest { catalog_wait_ms: catalog_wait.as_millis().try_into().unwrap_or(u64::MAX) };
         Ok(self.act_once::<SourcesInfo>(action::SOURCES, &request).await?.tables)
+    }
+
+    /// Lists what the caller may read, in pages. Without a URL that is the sources and the tables. With one it is the prefixes and objects
+    /// directly in a directory, one object, or the objects that a glob matches. A table's name stands for its location.
+    ///
+    /// Dropping the stream stops the listing.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: flightcache::Client) -> flightcache::Result<()> {
+    /// use futures::TryStreamExt as _;
+    ///
+    /// for entry in cache.ls(Some("s3://lake/")).await?.try_concat().await? {
+    ///     println!("{}", entry.name);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn ls(&self, url: Option<&str>) -> Result<BoxStream<'static, Result<Vec<ListEntry>>>> {
+        let body = json(&ListRequest { url: url.map(str::to_owned) })?;
+        let first_page = || async {
+            let mut bodies = self.bodies(action::LIST, body.clone()).await?.boxed();
+            let first = bodies.try_next().await?;
+            Ok((first, bodies))
+        };
+        let (first, more) = retrying(first_page).await.map_err(|error| {
+            if error.kind == ErrorKind::InvalidRequest && error.message.starts_with("unknown action") {
+                let message = format!("the server is too old to list: it lacks the action {}. Upgrade it", action::LIST);
+                return Error::new(ErrorKind::Unsupported, message);
+            }
+            error
+        })?;
+        let bodies = futures::stream::iter(first.map(Ok)).chain(more);
+        Ok(bodies.map(|body| Ok(parse::<ListPage>(action::LIST, &body?)?.entries)).boxed())
     }
 
     /// Server-wide figures.

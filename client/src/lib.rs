@@ -35,6 +35,7 @@ mod connection;
 #[cfg(feature = "datafusion")]
 pub mod datafusion;
 mod direct;
+mod distributed;
 pub mod exchange;
 mod hedge;
 mod memory;
@@ -51,5 +52,7 @@ pub use client::Client;
 pub use connect::{ConnectOptions, Credentials};
 pub use exchange::{Exchange, RowTemplate};
 pub use flightcache_proto::table::TableSummary;
-pub use flightcache_proto::{Error, ErrorKind, Populate, Result, ScanRequest, ScanStats, SlotMap, SpanContext, action, table};
+pub use flightcache_proto::{
+    Error, ErrorKind, Populate, Result, ScanRequest, ScanStats, SlotMap, SpanContext, action, listing, table, text,
+};
 pub use scan::{ScanBuilder, ScanStream, Transfer};

@@ -73,8 +73,7 @@ pub(crate) fn schema_of(info: &FlightInfo) -> Result<Schema> {
     schema.map_err(|e| Error::internal(format!("the server's schema cannot be read: {e}")))
 }
 
-fn shares(client: &Client, request: &ScanRequest, info: &FlightInfo) -> Result<Vec<ShareRequest>> {
-    let is_of_rows = request.aggregation.is_none();
+pub(crate) fn shares(client: &Client, info: &FlightInfo, is_of_rows: bool) -> Result<Vec<ShareRequest>> {
     let share = |(index, endpoint): (usize, &FlightEndpoint)| {
         let ticket = endpoint.ticket.clone().ok_or_else(|| Error::internal(format!("endpoint {index} has no ticket")))?;
         let route: Option<EndpointRoute> = match &*endpoint.app_metadata {
@@ -106,7 +105,7 @@ pub(crate) fn read(
         let mut attempt = 1;
         let mut has_delivered = false;
         'plan: loop {
-            let shares = shares(&client, &request, &info)?;
+            let shares = shares(&client, &info, request.aggregation.is_none())?;
             let mut payloads = pin!(share::in_order(client.clone(), shares, transfer, Arc::clone(&stats), false));
             while let Some(payload) = payloads.next().await {
                 let error = match payload {

@@ -22,8 +22,8 @@ use crate::{direct, planned};
 #[derive(Clone, Debug)]
 #[must_use = "a scan does nothing until it is sent"]
 pub struct ScanBuilder {
-    client: Client,
-    request: ScanRequest,
+    pub(crate) client: Client,
+    pub(crate) request: ScanRequest,
     transfer: Transfer,
     is_direct: bool,
 }
@@ -82,6 +82,13 @@ impl ScanBuilder {
     /// Returns only rows for which this SQL boolean expression is true.
     pub fn filter(mut self, sql: impl Into<String>) -> Self {
         self.request.filter = Some(sql.into());
+        self
+    }
+
+    /// Returns only rows for which this encoded [`flightcache_proto::predicate::Predicate`] is true, and the filter too if there is one.
+    /// Programs build it from values, where a filter would need them quoted.
+    pub fn predicate(mut self, encoded: Vec<u8>) -> Self {
+        self.request.predicate = Some(encoded);
         self
     }
 

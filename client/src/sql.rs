@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arrow::array::RecordBatch;
 use arrow_flight::sql::{CommandStatementQuery, ProstMessageExt as _};
 use arrow_flight::{FlightDescriptor, FlightInfo, Ticket};
+use flightcache_proto::accept::{ACCEPT_HEADER, EXACT_TYPES};
 use flightcache_proto::{Error, ErrorKind, Result, ScanStats};
 use futures::{Stream, StreamExt as _, TryFutureExt as _};
 use prost::Message as _;
@@ -30,10 +31,12 @@ impl Client {
 }
 
 async fn plan(client: &Client, command: &[u8]) -> Result<FlightInfo> {
-    let descriptor = FlightDescriptor::new_cmd(command.to_vec());
+    let mut request = tonic::Request::new(FlightDescriptor::new_cmd(command.to_vec()));
+    // Without it, the server sends only the types that all drivers know.
+    request.metadata_mut().insert(ACCEPT_HEADER, tonic::metadata::MetadataValue::from_static(EXACT_TYPES));
     let server = client.routes.contact();
     let mut flight = flight(client.channel(&server));
-    let asked = flight.get_flight_info(descriptor).map_err(|e| from_status(&e));
+    let asked = flight.get_flight_info(request).map_err(|e| from_status(&e));
     let info = client.routes.unless_lost(&server, asked).await;
     info.map(tonic::Response::into_inner).inspect_err(|error| {
         // Another one may have the source that this one lacks, or reach the store.
