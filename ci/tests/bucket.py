@@ -18,7 +18,7 @@ class Handler(sample_store.Handler):
         url = urllib.parse.urlsplit(self.path)
         query = dict(urllib.parse.parse_qsl(url.query))
         if "list-type" in query:
-            return self.list(query.get("prefix", ""), query.get("continuation-token", query.get("start-after", "")))
+            return self.list(query.get("prefix", ""), query.get("continuation-token", query.get("start-after", "")), "delimiter" in query)
         self.path = urllib.parse.unquote(url.path)
         key = self.path.removeprefix("/lake/")
         self.server.opened.add(key)
@@ -30,11 +30,13 @@ class Handler(sample_store.Handler):
 
     do_HEAD = do_GET
 
-    def list(self, prefix, after):
+    def list(self, prefix, after, has_delimiter):
         self.server.listed.add(prefix)
         objects = dict(self.server.objects)
-        keys = sorted(key for key in objects if key.startswith(prefix) and key > after)
+        directories = {key: key[: key.index("/", len(prefix)) + 1] for key in objects if has_delimiter and "/" in key[len(prefix) :]}
+        keys = sorted({name for key in objects if key.startswith(prefix) and (name := directories.get(key, key)) > after})
         entries = [
+            f"<CommonPrefixes><Prefix>{escape(key)}</Prefix></CommonPrefixes>" if has_delimiter and key.endswith("/") and key != prefix else
             f"<Contents><Key>{escape(key)}</Key><Size>{len(objects[key])}</Size><LastModified>2026-01-01T00:00:00.000Z</LastModified>"
             f'<ETag>"{hashlib.md5(objects[key]).hexdigest()}"</ETag></Contents>'
             for key in keys[:PAGE]

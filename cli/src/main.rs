@@ -1,12 +1,19 @@
 //! `flightcache`: look at a cache and read through it from a terminal, or start one.
 
+mod commands;
+mod formats;
+mod formulas;
+mod list;
 mod output;
 mod parquet_types;
+mod rows;
+mod rows_table;
 mod shell;
 mod show;
 mod statements;
 mod table;
 mod table_info;
+mod terminal;
 mod token;
 
 use std::path::PathBuf;
@@ -19,13 +26,16 @@ use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 use flightcache::action::{SlotMapAnswer, SlotMapRequest};
 use flightcache::table::{at_timestamp, at_version};
+use flightcache::text::is_unprintable;
 use flightcache::{Client, ConnectOptions, Error, ErrorKind, Populate, Result, ScanRequest, Transfer};
+#[cfg(not(doc))]
 use flightcache_allocator as _;
 use flightcache_server::settings::Flags;
 use futures::StreamExt as _;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::output::{Format, Target};
+use crate::terminal::{print_error, print_exact, print_json, print_line, print_note};
 
 /// As shells say it of a program that Ctrl-C ended.
 const INTERRUPTED: i32 = 130;
@@ -112,6 +122,16 @@ enum Command {
         #[command(flatten)]
         output: OutputArgs,
     },
+    /// List the sources and tables that you may read, or the prefixes and objects at a URL.
+    Ls {
+        /// A directory, an object, a glob, or a table's name.
+        url: Option<String>,
+        /// Print one JSON array. `--format json` prints one object a line.
+        #[arg(long, conflicts_with_all = ["format", "output"])]
+        json: bool,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
     /// Show schema, row groups, sizes and what is resident; of an Iceberg or Delta table, its snapshot.
     Info {
         #[command(flatten)]
@@ -191,11 +211,14 @@ struct OutputArgs {
     /// Write to a file instead of standard output: .parquet, .csv, .json, .arrow.
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
+    /// Write text to a CSV file as it is. Otherwise text that a spreadsheet would run as a formula, such as =1+1, gets a ' before it.
+    #[arg(long)]
+    exact_csv: bool,
 }
 
 impl OutputArgs {
     fn target(self) -> Result<Target> {
-        Target::new(self.format, self.output)
+        Target::new(self.format, self.output, self.exact_csv)
     }
 }
 
@@ -251,6 +274,11 @@ fn main() -> ExitCode {
         Ok(matches) => matches,
         Err(error) => match problem_of_check(&error) {
             Some(problem) => return flightcache_server::check::fail(&[problem]),
+            // The message quotes an argument, which may have come from a listing.
+            None if error.use_stderr() && std::env::args_os().any(|given| given.to_string_lossy().contains(is_unprintable)) => {
+                print_note(error.to_string().trim_end());
+                return ExitCode::from(2);
+            }
             None => error.exit(),
         },
     };
@@ -274,7 +302,7 @@ fn main() -> ExitCode {
             // It panics where it cannot write.
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut Cli::command(), "flightcache", &mut script);
-            output::print_line(String::from_utf8_lossy(&script).trim_end())
+            print_exact(String::from_utf8_lossy(&script).trim_end())
         }
         Command::Man { directory } => std::fs::create_dir_all(directory)
             .and_then(|()| clap_mangen::generate_to(Cli::command(), directory))
@@ -286,7 +314,7 @@ fn main() -> ExitCode {
         },
     };
     let Err(error) = done else { return ExitCode::SUCCESS };
-    output::print_error(&error);
+    print_error(&error);
     ExitCode::FAILURE
 }
 
@@ -360,8 +388,10 @@ async fn command(client: &Client, command: Command) -> Result<()> {
             let populate = if no_populate { Populate::Never } else { Populate::Auto };
             output::get(client, ScanRequest { rows, populate, ..scan.request() }, transfer, &output.target()?).await
         }
-        Command::Sql { statement: Some(text), output, .. } => output::script(client, &text, &output.target()?).await,
-        Command::Sql { statement: None, file, output } => shell::run(client, file.as_deref(), &output.target()?).await,
+        Command::Sql { statement: Some(text), output, .. } => shell::script(client, &text, output.target()?).await,
+        Command::Sql { statement: None, file, output } => shell::run(client, file.as_deref(), output.target()?).await,
+        Command::Ls { url, json: true, .. } => list::as_json(client, url.as_deref()).await,
+        Command::Ls { url, json: false, output } => list::run(client, url.as_deref(), &output.target()?).await,
         Command::Info { table, json } => {
             let objects = client.info(&table.text()).await?;
             if json { print_json(&objects) } else { show::info(&objects) }
@@ -379,12 +409,12 @@ async fn command(client: &Client, command: Command) -> Result<()> {
             let url = table.url.clone();
             let evicted = client.evict(&table.text()).await?;
             if let Some(warning) = evicted.warning(&url) {
-                eprintln!("warning: {warning}");
+                print_note(&format!("warning: {warning}"));
             }
             if json {
                 return print_json(&evicted);
             }
-            output::print_line(&format!(
+            print_line(&format!(
                 "{} chunks ({}) and {} footers forgotten",
                 evicted.chunks,
                 bytesize::ByteSize(evicted.bytes),
@@ -408,7 +438,7 @@ async fn command(client: &Client, command: Command) -> Result<()> {
         }
         Command::Drain { node, json } => {
             let node = client.drain(&node).await?;
-            if json { print_json(&node) } else { output::print_line(&format!("{} is {}", node.id, node.state.as_str())) }
+            if json { print_json(&node) } else { print_line(&format!("{} is {}", node.id, node.state.as_str())) }
         }
     }
 }
@@ -429,17 +459,13 @@ async fn warm(client: &Client, request: ScanRequest) -> Result<()> {
     }
     bar.finish_and_clear();
     let done = last.ok_or_else(|| Error::internal("the server said nothing"))?;
-    output::print_line(&format!(
+    print_line(&format!(
         "{} row groups: {} chunks were resident, {} loaded ({} read)",
         done.row_groups_done,
         done.chunks_hit,
         done.chunks_missed,
         bytesize::ByteSize(done.store_bytes)
     ))
-}
-
-fn print_json(value: &impl serde::Serialize) -> Result<()> {
-    output::print_line(&serde_json::to_string_pretty(value).map_err(|e| Error::internal(e.to_string()))?)
 }
 
 #[cfg(test)]

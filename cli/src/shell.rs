@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
 use std::io::{IsTerminal as _, Read as _};
+use std::ops::ControlFlow;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,27 +12,21 @@ use std::time::Instant;
 use arrow::array::{AsArray as _, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
+use flightcache::text::is_unprintable;
 use flightcache::{Client, Error, ErrorKind, Result};
 use reedline::{
-    ColumnarMenu, Completer, DefaultPrompt, DefaultPromptSegment, Emacs, FileBackedHistory, HISTORY_SIZE, KeyCode, KeyModifiers,
-    Menu as _, Reedline, ReedlineEvent, ReedlineMenu, Signal, Span, Suggestion, ValidationResult, Validator,
+    ColumnarMenu, Completer, DefaultPrompt, DefaultPromptSegment, EditCommand, Emacs, FileBackedHistory, HISTORY_SIZE, KeyCode,
+    KeyModifiers, Menu as _, Reedline, ReedlineEvent, ReedlineMenu, Signal, Span, Suggestion, ValidationResult, Validator,
     default_emacs_keybindings,
 };
 
+use crate::commands::ShellCommand;
 use crate::output::{self, Target};
-use crate::statements::{has_words, split};
+use crate::statements::{Step, has_words, split};
+use crate::terminal::print_error;
 
-const HELP: &str = "\
-Statements end with a semicolon and may take several lines.
-Tab completes names, the arrow keys recall what was typed, Ctrl-R searches it.
-  SHOW TABLES;                                   what there is
-  DESCRIBE trips;                                its columns
-  SELECT count(*) FROM 's3://lake/trips/';       any URL that the server may read
-  EXPLAIN ANALYZE SELECT …;                      what a statement takes
-Ctrl-C cancels the statement that runs, or clears what is typed. Ctrl-D or \\q ends the shell.";
-/// Commands of the shell itself, which need no semicolon.
-const HELP_COMMANDS: [&str; 2] = ["\\?", "help"];
-const END_COMMANDS: [&str; 3] = ["\\q", "exit", "quit"];
+/// Words that stand for commands at a terminal, if nothing else is typed.
+const COMMAND_WORDS: [(&str, &str); 3] = [("help", "\\?"), ("exit", "\\q"), ("quit", "\\q")];
 /// Words that complete, beside names.
 const WORDS: &str = "ANALYZE|AND|AS|ASC|BETWEEN|BY|CASE|COUNT|CREATE EXTERNAL TABLE|DESC|DESCRIBE|DISTINCT|DROP TABLE|EXPLAIN|\
                      FROM|GROUP BY|HAVING|IN|INNER JOIN|IS NULL|JOIN|LEFT JOIN|LIKE|LIMIT|LOCATION|NOT|OR|ORDER BY|SELECT|\
@@ -50,7 +45,7 @@ pub(crate) fn is_interactive() -> bool {
 }
 
 /// Runs the statements of a file, of standard input, or of whoever sits at the terminal.
-pub(crate) async fn run(client: &Client, file: Option<&Path>, target: &Target) -> Result<()> {
+pub(crate) async fn run(client: &Client, file: Option<&Path>, target: Target) -> Result<()> {
     let text = match file {
         Some(path) => {
             std::fs::read_to_string(path).map_err(|e| Error::invalid(format!("cannot read {}: {e}", path.display())))?
@@ -63,10 +58,47 @@ pub(crate) async fn run(client: &Client, file: Option<&Path>, target: &Target) -
             text
         }
     };
-    output::script(client, &text, target).await
+    script(client, &text, target).await
 }
 
-async fn converse(client: &Client, target: &Target) -> Result<()> {
+/// Runs the statements and commands of a text one by one, up to the first error. The last statement needs no semicolon.
+pub(crate) async fn script(client: &Client, text: &str, mut target: Target) -> Result<()> {
+    let (mut steps, rest) = split(text);
+    steps.extend(has_words(&rest).then_some(Step::Statement(rest)));
+    let has_answer = |step: &&Step| match step {
+        Step::Statement(_) => true,
+        Step::Command(text) => matches!(ShellCommand::parse(text), Ok(ShellCommand::Ask(_))),
+    };
+    if target.is_file() && steps.iter().filter(has_answer).count() > 1 {
+        return Err(Error::invalid("--output takes the answer of one statement, and here are several"));
+    }
+    for step in &steps {
+        if take(client, step, &mut target).await?.is_break() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Runs one step. Breaks at `\q`.
+async fn take(client: &Client, step: &Step, target: &mut Target) -> Result<ControlFlow<()>> {
+    match step {
+        Step::Statement(statement) => output::sql(client, statement, target).await?,
+        Step::Command(text) => match ShellCommand::parse(text)? {
+            ShellCommand::Quit => return Ok(ControlFlow::Break(())),
+            command => command.run(client, target).await?,
+        },
+    }
+    Ok(ControlFlow::Continue(()))
+}
+
+/// The steps of what was typed, and the statement that has no semicolon yet.
+fn typed_steps(text: &str) -> (Vec<Step>, String) {
+    let word = text.trim().trim_end_matches(';');
+    split(COMMAND_WORDS.iter().find(|(known, _)| *known == word).map_or(text, |(_, command)| command))
+}
+
+async fn converse(client: &Client, mut target: Target) -> Result<()> {
     let names = Names::default();
     // It may take the server a while.
     tokio::spawn(learn_names(client.clone(), names.clone()));
@@ -83,31 +115,31 @@ async fn converse(client: &Client, target: &Target) -> Result<()> {
         };
         // At once, as a terminal may be closed at any time. A history that cannot be kept ends no shell.
         drop(editor.sync_history());
-        let command = text.trim().trim_end_matches(';');
-        if END_COMMANDS.contains(&command) {
-            return Ok(());
-        }
-        if HELP_COMMANDS.contains(&command) {
-            eprintln!("{HELP}");
-            continue;
-        }
-        for statement in split(&text).0 {
+        let (steps, rest) = typed_steps(&text);
+        for step in &steps {
             let started = Instant::now();
             // Dropping an answer cancels its statement.
             let ended = tokio::select! {
-                ended = output::sql(client, statement, target) => ended,
+                ended = take(client, step, &mut target) => ended,
                 Ok(()) = tokio::signal::ctrl_c() => Err(Error::new(ErrorKind::Cancelled, "cancelled")),
             };
             match ended {
-                Ok(()) => eprintln!("{:.1?}", started.elapsed()),
+                Ok(ControlFlow::Continue(())) => {}
+                Ok(ControlFlow::Break(())) => return Ok(()),
                 Err(error) => {
-                    output::print_error(&error);
+                    print_error(&error);
                     break;
                 }
             }
+            let Step::Statement(statement) = step else { continue };
+            eprintln!("{:.1?}", started.elapsed());
             if ["create", "drop"].iter().any(|word| statement.to_ascii_lowercase().starts_with(word)) {
                 tokio::spawn(learn_names(client.clone(), names.clone()));
             }
+        }
+        if has_words(&rest) {
+            // A command interrupted this statement, which can be finished at the next prompt.
+            editor.run_edit_commands(&[EditCommand::InsertString(rest.trim_start().to_owned())]);
         }
     }
 }
@@ -135,13 +167,14 @@ fn open_history() -> Option<FileBackedHistory> {
     FileBackedHistory::with_file(HISTORY_SIZE, path).ok()
 }
 
-/// Has Enter begin another line until the last statement has its semicolon.
+/// Has Enter begin another line until the last statement has its semicolon, or a command is typed.
 struct UntilSemicolon;
 
 impl Validator for UntilSemicolon {
     fn validate(&self, text: &str) -> ValidationResult {
-        let is_command = HELP_COMMANDS.contains(&text.trim()) || END_COMMANDS.contains(&text.trim());
-        if is_command || !has_words(split(text).1) { ValidationResult::Complete } else { ValidationResult::Incomplete }
+        let (steps, rest) = typed_steps(text);
+        let ends_in_command = matches!(steps.last(), Some(Step::Command(command)) if text.trim_end().trim_end_matches(';').ends_with(command.as_str()));
+        if ends_in_command || !has_words(&rest) { ValidationResult::Complete } else { ValidationResult::Incomplete }
     }
 }
 
@@ -154,7 +187,7 @@ async fn learn_names(client: Client, names: Names) {
         let columns = batches.iter().flat_map(RecordBatch::columns);
         for text in columns.filter_map(|column| cast(column, &DataType::Utf8).ok()) {
             // A completed name is written to the terminal.
-            let printable = text.as_string::<i32>().iter().flatten().filter(|name| !name.contains(char::is_control));
+            let printable = text.as_string::<i32>().iter().flatten().filter(|name| !name.contains(is_unprintable));
             learned.extend(printable.map(ToOwned::to_owned));
         }
         *names.0.lock().unwrap_or_else(PoisonError::into_inner) = learned.iter().cloned().collect();

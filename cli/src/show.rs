@@ -2,13 +2,14 @@
 
 use bytesize::ByteSize;
 use flightcache::action::{ObjectInfo, StatementInfo, Stats};
+use flightcache::text::printable;
 use flightcache::{Result, SlotMap};
 use flightcache_proto::{Node, SLOT_COUNT};
 use serde::Serialize;
 
-use crate::output::{print_line, printable};
 use crate::table::table;
 use crate::table_info;
+use crate::terminal::print_line;
 
 /// Of a node's id, what tables show where many are side by side.
 const SHORT_ID_CHARS: usize = 8;
@@ -25,7 +26,7 @@ pub(crate) fn info(objects: &[ObjectInfo]) -> Result<()> {
             object.rows,
             object.row_groups.len(),
             ByteSize(object.resident_bytes),
-            object.version.as_deref().unwrap_or("none (never cached)")
+            printable(object.version.as_deref().unwrap_or("none (never cached)"))
         ))?;
         let mut columns = table(&["column", "type", "compressed", "resident", "chunks"], 2);
         for column in &object.columns {
@@ -53,7 +54,7 @@ pub(crate) fn info(objects: &[ObjectInfo]) -> Result<()> {
         print_line(&format!("{groups}\n"))?;
     }
     for (reason, files) in objects.iter().flat_map(|object| &object.left_out) {
-        print_line(&format!("left out: {files} ({reason})"))?;
+        print_line(&format!("left out: {files} ({})", printable(reason)))?;
     }
     Ok(())
 }
@@ -93,7 +94,7 @@ pub(crate) fn cluster_stats(nodes: &[(Node, Result<Stats>)]) -> Result<()> {
     }
     print_line(&rows.to_string())?;
     for (node, error) in nodes.iter().filter_map(|(node, stats)| Some((node, stats.as_ref().err()?))) {
-        print_line(&format!("{} at {}: {error}", node.id, location(node)))?;
+        print_line(&printable(&format!("{} at {}: {error}", node.id, location(node))))?;
     }
     Ok(())
 }

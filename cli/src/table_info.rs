@@ -3,8 +3,8 @@
 use arrow::temporal_conversions::timestamp_ms_to_datetime;
 use bytesize::ByteSize;
 use flightcache::TableSummary;
+use flightcache::text::printable;
 
-use crate::output::printable;
 use crate::table::table;
 
 /// The snapshot, and a row for each column.
@@ -68,7 +68,7 @@ mod tests {
         for line in [
             "format        Iceberg",
             "snapshot      -9007199254740993, committed 1970-01-02 00:00:00.250 UTC",
-            "partitioning  day(ts),  region",
+            "partitioning  day(ts), \\u009bregion",
             "files         3 (0 B)",
             "rows          90",
             "deleted rows  10",

@@ -6,7 +6,7 @@ use flightcache::{Error, Result};
 use flightcache_server::access::digest_of;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use crate::output::print_line;
+use crate::terminal::print_line;
 
 /// Prints a new secret, and its entry for `tokens` of an `[[access.role]]`.
 pub(crate) fn make(name: &str) -> Result<()> {

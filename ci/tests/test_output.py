@@ -1,0 +1,165 @@
+"""What the command line prints and writes: text stays text, and no column is lost."""
+
+import contextlib
+import csv
+import io
+import json
+import os
+import pty
+import subprocess
+import termios
+import unicodedata
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from conftest import BIN, Server
+from test_sql import Shell
+
+ODD = "x\x1b[2J\x9b\x07\x7f\r\u202e\u2066y"
+FORMULAS = ["=1+1", "+1", "-1", "@SUM(A1)", "\t=1", "\r=1"]
+
+
+@pytest.fixture(scope="module")
+def directory(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("output")
+    pq.write_table(pa.table({ODD: [ODD], "nested": [{ODD: ODD}]}, metadata={ODD: ODD}), directory / "odd\u202e.parquet")
+    texts = pa.array([*FORMULAS, "a=b", None])
+    pq.write_table(pa.table({"=text": texts, "coded": texts.dictionary_encode(), "number": [-1] * 8, "float": [-0.5] * 8}), directory / "sheet.parquet")
+    return directory
+
+
+@pytest.fixture(scope="module")
+def server(directory):
+    (directory / "server.toml").write_text(f'[tables]\nsheet = "file://{directory}/sheet.parquet"\nodd = "file://{directory}/odd\\u202e.parquet"\n')
+    server = Server("--source", f"file://{directory}/", "--config", directory / "server.toml", env={})
+    yield server
+    server.stop()
+
+
+def run(server, *arguments, typed=""):
+    """The exit code, standard output and standard error, from pipes."""
+    done = subprocess.run([BIN / "flightcache", "--server", server.uri, *arguments], input=typed.encode(), capture_output=True)
+    return done.returncode, done.stdout.decode(), done.stderr.decode()
+
+
+def at_a_terminal(server, *arguments):
+    """All that a terminal gets."""
+    terminal, theirs = pty.openpty()
+    termios.tcsetwinsize(theirs, (24, 200))
+    process = subprocess.Popen([BIN / "flightcache", "--server", server.uri, *arguments], stdout=theirs, stderr=theirs, start_new_session=True)
+    os.close(theirs)
+    shown = b""
+    # Reading fails once the program has ended.
+    with contextlib.suppress(OSError):
+        while part := os.read(terminal, 65536):
+            shown += part
+    os.close(terminal)
+    process.wait(timeout=60)
+    return shown.decode().replace("\r\n", "\n")
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["info", "odd"],
+        ["info", "odd", "--json"],
+        ["ls"],
+        ["ls", "--json"],
+        ["ls", "odd", "--format", "csv"],
+        ["get", "odd"],
+        ["get", "odd", "--format", "json"],
+        ["get", "odd", "--format", "csv", "--columns", ODD],
+        ["get", "odd", "--format", "csv"],
+        ["get", "odd", "--filter", "none = 1"],
+        ["get", "odd", "--format", ODD],
+        ["sql", "SELECT none FROM odd"],
+        ["sql", "DESCRIBE odd"],
+        ["sql", "EXPLAIN SELECT * FROM odd"],
+        ["sql", f"SELECT '{ODD}'"],
+        ["sql", f"SELECT CAST(\"{ODD}\" AS INT) FROM odd"],
+        ["sql", f"\\{ODD[:-4]}\u202e"],
+    ],
+    ids=ascii,
+)
+def test_nothing_acts_on_a_terminal(server, arguments):
+    shown = at_a_terminal(server, *arguments)
+    assert "202e" in shown, shown
+    assert not [character for character in shown if unicodedata.category(character) in ("Cc", "Cf") and character != "\n"], shown
+
+
+def test_binary_formats_are_not_for_terminals(server):
+    for form in ["arrow", "parquet"]:
+        assert "not for terminals" in at_a_terminal(server, "get", "odd", "--format", form)
+
+
+def test_pipes_are_exact_and_json_means_the_same_on_a_terminal(server):
+    assert run(server, "get", "odd", "--format", "csv", "--columns", ODD)[1] == f'"{ODD}"\n"{ODD}"\n'
+    arguments = ["get", "odd", "--format", "json"]
+    assert json.loads(run(server, *arguments)[1]) == json.loads(at_a_terminal(server, *arguments)) == {ODD: ODD, "nested": {ODD: ODD}}
+
+
+@pytest.mark.parametrize("arguments", [["get", "sheet"], ["sql", "SELECT * FROM sheet"]], ids=["get", "sql"])
+def test_a_csv_file_has_no_formulas(server, tmp_path, arguments):
+    def rows(quote):
+        texts = [quote + text for text in FORMULAS] + ["a=b", ""]
+        return [[f"{quote}=text", "coded", "number", "float"], *([text, text, "-1", "-0.5"] for text in texts)]
+
+    path = tmp_path / "x.csv"
+    assert "--exact-csv" in run(server, *arguments, "-o", path)[2]
+    assert list(csv.reader(io.StringIO(path.read_bytes().decode(), newline=""))) == rows("'")
+    assert run(server, *arguments, "-o", path, "--exact-csv") == (0, "", "")
+    assert list(csv.reader(io.StringIO(path.read_bytes().decode(), newline=""))) == rows("")
+    assert run(server, *arguments, "--format", "csv")[1] == path.read_bytes().decode()
+
+
+def test_every_format_keeps_columns_of_the_same_name(server, tmp_path):
+    query = "SELECT 1 AS a, 2 AS a, 3 AS a_1"
+    assert run(server, "sql", query, "--format", "csv")[1] == "a,a,a_1\n1,2,3\n"
+    assert run(server, "sql", query)[1].splitlines()[1].split() == ["a", "a", "a_1"]
+    _, printed, warning = run(server, "sql", query, "--format", "json")
+    assert json.loads(printed) == {"a": 1, "a_2": 2, "a_1": 3} and "a_2" in warning
+    for name in ["x.parquet", "x.arrow"]:
+        assert run(server, "sql", query, "-o", tmp_path / name)[0] == 0
+    assert pq.read_table(tmp_path / "x.parquet").to_pylist() == [{"a": 1, "a_2": 2, "a_1": 3}]
+    table = pa.ipc.open_file(tmp_path / "x.arrow").read_all()
+    assert table.column_names == ["a", "a", "a_1"] and [column[0].as_py() for column in table.columns] == [1, 2, 3]
+
+
+def test_people_get_headings_and_programs_get_names(server, tmp_path):
+    query = "SELECT 1+2"
+    assert run(server, "sql", query)[1].splitlines()[1].replace(" ", "") == "1+2"
+    assert run(server, "sql", query, "--format", "csv")[1] == "Int64(1) + Int64(2)\n3\n"
+    assert run(server, "sql", query, "-o", tmp_path / "x.parquet")[0] == 0
+    [field] = pq.read_schema(tmp_path / "x.parquet")
+    assert field.name == "Int64(1) + Int64(2)" and not field.metadata
+
+
+def test_commands_in_a_script(server, directory):
+    script = f"\\format csv\n\\dt\nSELECT 1 AS one;\\dt SH*;\n\\d sheet\n\\d file://{directory}/sheet.parquet\nSELECT\n\\format\n'\\dt' AS two;\n\\q\nSELECT 3;"
+    code, printed, errors = run(server, "sql", typed=script)
+    tables = "table_catalog,table_schema,table_name,table_type\n{}flightcache,public,sheet,BASE TABLE\n"
+    columns = run(server, "sql", "DESCRIBE sheet", "--format", "csv")[1]
+    expected = tables.format("flightcache,public,odd,BASE TABLE\n") + "one\n1\n" + tables.format("") + 2 * columns + "csv\ntwo\n\\dt\n"
+    assert (code, printed, errors) == (0, expected, "")
+    assert "\\format" in run(server, "sql", "\\?")[1]
+    assert run(server, "sql", typed="\\l\nSELECT 1;") == (1, "", "error: unknown command \\l; there are \\d, \\dt, \\format, \\? and \\q\n")
+
+
+def test_commands_in_the_shell(server, tmp_path):
+    shell = Shell(server, tmp_path)
+    try:
+        shell.ask("\\dt\r", "BASE TABLE")
+        shell.ask("SELECT 4000 + 711;\r", "4711")
+        shell.ask("\\nonsense it's\r", "unknown command")
+        shell.ask("\\d sheet\r", "coded")
+        shell.ask("\\format json\r", "\n")
+        # The statement that a command interrupts goes on at the next prompt.
+        shell.ask("SELECT 4000 + 712\r\\?\r", "Commands end with their line")
+        shell.ask("AS n;\r", '{"n":4712}')
+        shell.ask("SELECT\r\\q\r", "\\q")
+        assert shell.process.wait(timeout=30) == 0
+    finally:
+        shell.process.kill()
+        shell.process.wait()
+        os.close(shell.terminal)
