@@ -195,6 +195,16 @@ def test_a_phone_shows_all_of_it(browser, page):
     browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
 
 
+def test_columns_are_headed_with_what_was_typed(browser, page):
+    browser.get(f"{page[0].admin}/")
+    statement = browser.find_element("id", "statement")
+    statement.clear()
+    statement.send_keys("SELECT 1 + 2, '<b>', 4 AS a, 5 AS a")
+    browser.find_element("css selector", "#sql button[type=submit]").click()
+    cells = [cell.text for cell in browser.find_elements("css selector", "#answer th, #answer td")]
+    assert cells == ["1 + 2", "'<b>'", "a", "a", "3", "<b>", "4", "5"]
+
+
 def test_sql_is_asked_and_cancelled_by_keyboard(browser, page):
     from selenium.webdriver.common.keys import Keys
 

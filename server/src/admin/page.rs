@@ -19,6 +19,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use flightcache_proto::action::{StatementInfo, StatementsRequest, Stats};
+use flightcache_proto::text::HEADING_METADATA;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::StreamExt as _;
 use serde::de::DeserializeOwned;
@@ -29,7 +30,7 @@ use super::sources::{self, SourceState};
 use super::{Deadline, Prices};
 use crate::access::{Access, Caller, ConnectionInfo};
 use crate::engine::{Hottest, TierCounts};
-use crate::sql::{Handle, MAX_SQL_BYTES, Sql};
+use crate::sql::{Handle, Sql};
 use crate::telemetry::answer_report::{AnswerReport, Question};
 use crate::telemetry::meter::ScanMeter;
 use crate::telemetry::slow_requests::SlowRequest;
@@ -53,6 +54,8 @@ const HEADERS: [(HeaderName, &str); 6] = [
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
     (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
 ];
+/// The size of a request. These bodies count against no budget, so a statement here is shorter than one over Flight may be.
+const MAX_BODY_BYTES: usize = 2 << 20;
 /// Objects that the page names, and as many columns.
 const HOTTEST: usize = 25;
 /// Of an answer, what the page shows.
@@ -75,7 +78,7 @@ pub(super) fn router(page: Arc<Page>) -> Router {
         .route("/api/figures", get(figures))
         .route("/api/cancel", post(cancel))
         .route("/api/sql", post(sql))
-        .layer(DefaultBodyLimit::max(2 * MAX_SQL_BYTES))
+        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(middleware::from_fn_with_state(Arc::clone(&page), admit));
     asked
         .route("/page.css", get(|| async { ([(header::CONTENT_TYPE, "text/css")], CSS) }))
@@ -241,6 +244,9 @@ struct SqlAnswer {
 #[derive(Serialize)]
 struct AnswerColumn {
     name: String,
+    /// What the statement says, of a column without a name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    heading: Option<String>,
     is_number: bool,
 }
 
@@ -265,6 +271,7 @@ async fn answer(sql: &Arc<Sql>, text: String, caller: &Caller) -> Result<SqlAnsw
     let mut report = AnswerReport::new(question, sql.engine().metrics(), sql.engine().slow_requests(), caller, &meter, started);
     let column = |field: &Arc<arrow::datatypes::Field>| AnswerColumn {
         name: field.name().clone(),
+        heading: field.metadata().get(HEADING_METADATA).cloned(),
         is_number: field.data_type().is_numeric(),
     };
     let mut answer = SqlAnswer { columns: stream.schema.fields().iter().map(column).collect(), ..SqlAnswer::default() };

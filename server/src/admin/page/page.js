@@ -243,7 +243,7 @@ async function run() {
     const answer = await call("api/sql", { statement: byId("statement").value }, signal);
     const cell = (value, column) => value === null ? null : column.is_number ? { number: value } : { long: value };
     const rows = answer.rows.map((row) => row.map((value, at) => cell(value, answer.columns[at])));
-    table(byId("answer"), answer.columns.map((column) => column.name), rows);
+    table(byId("answer"), answer.columns.map((column) => column.heading ?? column.name), rows);
     const more = answer.is_cut ? "the first " : "";
     status.textContent = answer.columns.length ? `${more}${count(answer.rows.length)} ${answer.rows.length === 1 ? "row" : "rows"}, ${duration(answer.elapsed_ms)}` : `done, ${duration(answer.elapsed_ms)}`;
   } catch (error) {
