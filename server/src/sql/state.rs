@@ -7,13 +7,15 @@ use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::prelude::SessionConfig;
+use flightcache_datafusion::identifiers::SyntaxRewrites;
 use flightcache_datafusion::rules::without_aggregate_dynamic_filters;
 use flightcache_datafusion::with_exact_literals;
+use flightcache_dialect::parameters::OperandPlanner;
 use flightcache_proto::{Error, Result};
 
 use super::memory::OperatorMemory;
 use super::{CATALOG, SCHEMA, SqlConfig, rules};
-use crate::catalog::GrowthBound;
+use crate::catalog::StepBound;
 use crate::opaque::Opaque;
 
 /// Memory that a sort keeps for merging what it spilled, at most: as by default.
@@ -55,7 +57,12 @@ impl SessionStates {
             .with_runtime_env(Arc::clone(runtime_env))
             .with_default_features();
         let mut base = rules::install(builder, config.one_node_bytes.is_some()).build();
-        base.register_function_rewrite(Arc::new(GrowthBound)).map_err(|e| Error::internal(e.strip_backtrace()))?;
+        flightcache_functions::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
+        base.register_function_rewrite(Arc::new(StepBound)).map_err(|e| Error::internal(e.strip_backtrace()))?;
+        base.register_expr_planner(Arc::new(OperandPlanner)).map_err(|e| Error::internal(e.strip_backtrace()))?;
+        flightcache_datafusion::checked::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
+        super::long_values::register(&mut base);
+        super::setting_functions::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
         let joining_on_disk = base.config().clone().set_bool("datafusion.optimizer.prefer_hash_join", false);
         let spilling = SessionStateBuilder::new_from_existing(base.clone())
             .with_config(joining_on_disk)
@@ -104,6 +111,9 @@ fn options(config: &SqlConfig) -> SessionConfig {
         .with_sort_spill_reservation_bytes(
             ((config.memory_bytes / SPILL_RESERVATION_SHARE) as usize).min(MAX_SPILL_RESERVATION_BYTES),
         )
+        // A view's or a subquery's `ORDER BY` holds for a plain query of it.
+        .set_bool("datafusion.sql_parser.enable_subquery_sort_elimination", false)
+        .with_extension(Arc::new(SyntaxRewrites(vec![flightcache_functions::bind_arrows_of_statement])))
         // Clients know text without views.
         .set_bool("datafusion.sql_parser.map_string_types_to_utf8view", false);
     without_aggregate_dynamic_filters(options)

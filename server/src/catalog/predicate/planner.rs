@@ -1,5 +1,6 @@
 //! Reads the text or the bytes of a filter into `DataFusion`'s expressions, within limits.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use chrono::{DateTime, Utc};
@@ -12,29 +13,36 @@ use datafusion::logical_expr::expr_rewriter::FunctionRewrite as _;
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::sql::sqlparser::ast::{Expr as SqlExpr, ExprWithAlias};
+use datafusion::sql::sqlparser::ast::{Expr as SqlExpr, ExprWithAlias, visit_expressions};
 use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
-use flightcache_datafusion::{exact_literals, keep_digits};
+use flightcache_datafusion::{check_type_argument, exact_literals, keep_digits, to_datafusion};
 use flightcache_proto::{Error, Result};
 
-use crate::catalog::growth::GrowthBound;
+use crate::catalog::StepBound;
 use crate::opaque::Opaque;
 
 const MAX_FILTER_BYTES: usize = 1 << 20;
 /// Filters of more operators are refused. `a OR b OR c …` nests as deep as it is long, and recursion clones and drops it.
 pub(super) const MAX_FILTER_OPERATORS: usize = 1_500;
+/// An item of `IN (…)` with no more operators, such as `CAST(-1 AS DECIMAL(9, 2))`, is not counted if another follows it.
+const MAX_ITEM_OPERATORS: usize = 16;
 /// A stack for expressions of that many levels.
 const STACK_BYTES: usize = 16 << 20;
 
 /// Reads filters. Holds `DataFusion`'s functions and rules.
 pub(crate) struct Planner {
     state: Opaque<SessionState>,
+    /// Has none of the corrections that `state` makes to text: a client's predicate means what it does in the client's `DataFusion`.
+    plain: Opaque<SessionState>,
 }
 
 impl Default for Planner {
     fn default() -> Self {
-        Self { state: Opaque::new(SessionStateBuilder::new().with_default_features().build()) }
+        let mut state = SessionStateBuilder::new().with_default_features().build();
+        flightcache_functions::register(&mut state).expect("a session takes any function");
+        Self { state: Opaque::new(state), plain: Opaque::new(SessionStateBuilder::new().build()) }
     }
 }
 
@@ -45,17 +53,29 @@ impl Planner {
 
     /// Resolves the names of a SQL expression. An unquoted name finds a column of any letter case, if there is only one.
     pub(super) fn logical(&self, mut expr: SqlExpr, schema: &DFSchema) -> Result<Expr, DataFusionError> {
+        flightcache_functions::bind_arrows(&mut expr);
+        let checked =
+            visit_expressions(&expr, |expr| check_type_argument(expr).map_or_else(ControlFlow::Break, ControlFlow::Continue));
+        if let ControlFlow::Break(error) = checked {
+            return Err(to_datafusion(error));
+        }
         flightcache_datafusion::identifiers::spell_as_in(&mut expr, schema.fields());
         keep_digits(&mut expr);
-        self.state.create_logical_expr_from_sql_expr(ExprWithAlias { expr, alias: None }, schema)
+        let mut expr = self.state.create_logical_expr_from_sql_expr(ExprWithAlias { expr, alias: None }, schema)?;
+        for rewrite in self.state.analyzer().function_rewrites() {
+            expr = expr.transform_up(|expr| rewrite.rewrite(expr, schema, self.state.config_options()))?.data;
+        }
+        // A call by another name of its function is wrapped in an alias, which would hide it from pruning.
+        Ok(expr.unalias_nested().data)
     }
 
-    /// Coerces types, folds constants and `now()`, and bounds growing functions.
+    /// Coerces types, folds constants and `now()`, and bounds `levenshtein`.
     pub(super) fn simplified(
         &self,
         expr: Expr,
         schema: &Arc<DFSchema>,
         asked_at: DateTime<Utc>,
+        checks_overflow: bool,
     ) -> Result<Expr, DataFusionError> {
         let options = self.state.config_options();
         let context = SimplifyContext::builder()
@@ -64,14 +84,15 @@ impl Planner {
             .with_query_execution_start_time(Some(asked_at))
             .build();
         // First of all, as folding constants evaluates functions.
-        let expr = expr.transform_up(|expr| GrowthBound.rewrite(expr, schema, options))?.data;
+        let expr = expr.transform_up(|expr| StepBound.rewrite(expr, schema, options))?.data;
         let expr = exact_literals(expr, schema, options)?;
         let simplifier = ExprSimplifier::new(context);
-        simplifier.simplify(simplifier.coerce(expr, schema)?)
+        let expr = simplifier.coerce(expr, schema)?;
+        simplifier.simplify(if checks_overflow { flightcache_datafusion::checked::rewrite(expr, schema)? } else { expr })
     }
 
     pub(super) fn physical(&self, expr: Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>, DataFusionError> {
-        self.state.create_physical_expr(expr, schema)
+        self.plain.create_physical_expr(expr, schema)
     }
 }
 
@@ -82,7 +103,7 @@ pub(super) fn check_size(sql: &str) -> Result<usize> {
     }
     let tokens =
         Tokenizer::new(&GenericDialect {}, sql).tokenize().map_err(|e| Error::invalid(format!("filter {sql:?}: {e}")))?;
-    let operators = tokens.iter().filter(|token| is_operator(token)).count();
+    let operators = count_operators(&tokens);
     if operators > MAX_FILTER_OPERATORS {
         return Err(Error::invalid(format!(
             "filter of {operators} names, operators and brackets; at most {MAX_FILTER_OPERATORS} are read. Long lists of values go into IN (…)"
@@ -94,6 +115,39 @@ pub(super) fn check_size(sql: &str) -> Result<usize> {
 /// Runs work that recurses into a deeply nested expression, on a stack that is large enough.
 pub(crate) fn on_deep_stack<T>(work: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(STACK_BYTES / 2, STACK_BYTES, work)
+}
+
+/// The operators of a filter, without those of the short items of its lists: items stand side by side, and add no depth.
+fn count_operators(tokens: &[Token]) -> usize {
+    let is = |token: &Token, keywords: &[Keyword]| matches!(token, Token::Word(word) if keywords.contains(&word.keyword));
+    let mut count = 0;
+    let mut depth = 0_usize;
+    // The outermost list that is open: the depth of its items, and the count before the current one.
+    let mut list: Option<(usize, usize)> = None;
+    let mut is_after_in = false;
+    for token in tokens.iter().filter(|token| !matches!(token, Token::Whitespace(_))) {
+        count += usize::from(is_operator(token));
+        match (token, &mut list) {
+            (Token::LParen | Token::LBracket | Token::LBrace, _) => {
+                depth += 1;
+                list = list.or(is_after_in.then_some((depth, count)));
+            }
+            (Token::RParen | Token::RBracket | Token::RBrace, _) => {
+                depth = depth.saturating_sub(1);
+                list = list.filter(|(of_items, _)| *of_items <= depth);
+            }
+            (Token::Comma, Some((of_items, before))) if *of_items == depth => {
+                count = if count - *before <= MAX_ITEM_OPERATORS { *before } else { count };
+                *before = count;
+            }
+            // Further commas may be those of a type or of a subquery, which nest.
+            (Token::Lt | Token::VerticalBarRightAngleBracket, _) => list = None,
+            _ if is(token, &[Keyword::UNION, Keyword::INTERSECT, Keyword::EXCEPT, Keyword::MINUS]) => list = None,
+            _ => {}
+        }
+        is_after_in = is(token, &[Keyword::IN]);
+    }
+    count
 }
 
 /// Whether a token can add a level to the expression: all but literals, commas and space.
