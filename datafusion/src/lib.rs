@@ -10,10 +10,11 @@
 //!
 //! Reading order: [`CachedTable`] (what is registered), [`CachedSource`] (what a plan holds), `opener.rs` (what is asked, and when),
 //! [`predicate`] (filters on the wire), [`aggregate`] (states instead of rows), [`rules`] (what has plans read so), [`statistics`],
-//! [`spread`] and `codec` (scans in several places), [`time_travel`] (`VERSION AS OF`).
+//! [`spread`] and `codec` (scans in several places), [`time_travel`] (`VERSION AS OF`), [`checked`] (overflow is an error).
 
 pub mod aggregate;
 mod cache;
+pub mod checked;
 #[cfg(feature = "codec")]
 pub mod codec;
 mod conflicts;
@@ -38,6 +39,8 @@ mod statement_snapshots;
 pub mod statistics;
 mod table;
 pub mod time_travel;
+mod type_arguments;
+mod wide_selects;
 
 pub use cache::{Cache, SharedScanStats, to_datafusion};
 pub use literals::{exact_literals, keep_digits, with_exact_literals};
@@ -48,3 +51,4 @@ pub use single_pass::single_pass;
 pub use snapshot::TableSnapshot;
 pub use source::CachedSource;
 pub use table::CachedTable;
+pub use type_arguments::check_type_argument;

@@ -8,13 +8,22 @@ pub use crate::pb::{Aggregate, Aggregation};
 use crate::predicate::MAX_BYTES;
 
 /// The newest version there is.
-pub const VERSION: u32 = 3;
+pub const VERSION: u32 = 4;
 
 /// The version that adds `DISTINCT`, percentiles, covariances and the functions of predicates of version 2.
 pub const DISTINCT_VERSION: u32 = 2;
 
 /// The version that adds `approx_distinct`, whose states depend on a hash function.
 pub const SKETCH_VERSION: u32 = 3;
+
+/// The version that adds [`CHECKED_SUM`], [`CHECKED_AVG`] and the functions of predicates of version 3.
+pub const CHECKED_VERSION: u32 = 4;
+
+/// A sum that never wraps around. The state of integers, durations and decimals of up to 64 bits is a `Decimal128` of 38 digits.
+pub const CHECKED_SUM: &str = "checked_sum";
+
+/// An average of durations, whose total is that of [`CHECKED_SUM`].
+pub const CHECKED_AVG: &str = "checked_avg";
 
 const HASH_SEED: u64 = 0x6167_6772;
 
@@ -41,10 +50,12 @@ pub const AGGREGATES: [&str; 14] = [
 ];
 
 /// The aggregates that later versions add, each with its version. Approximate percentiles depend a little on how their rows are cut.
-pub const LATER_AGGREGATES: [(&str, u32); 6] = [
+pub const LATER_AGGREGATES: [(&str, u32); 8] = [
     ("approx_distinct", SKETCH_VERSION),
     ("approx_median", DISTINCT_VERSION),
     ("approx_percentile_cont", DISTINCT_VERSION),
+    (CHECKED_AVG, CHECKED_VERSION),
+    (CHECKED_SUM, CHECKED_VERSION),
     ("corr", DISTINCT_VERSION),
     ("covar_pop", DISTINCT_VERSION),
     ("covar_samp", DISTINCT_VERSION),

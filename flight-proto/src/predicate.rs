@@ -10,8 +10,14 @@ pub use crate::pb::{
     Binary, Bloom, Call, Case, Cast, Expression, Expressions, Hint, InList, KeySet, Like, Operator, Predicate, Values, When,
 };
 
-/// The newest version there is. Version 2 adds hints and [`LATER_FUNCTIONS`].
-pub const VERSION: u32 = 2;
+/// The newest version there is.
+pub const VERSION: u32 = 3;
+
+/// The version that adds hints and [`LATER_FUNCTIONS`].
+pub const HINTS_VERSION: u32 = 2;
+
+/// The version that adds [`CHECKED_FUNCTIONS`].
+pub const CHECKED_VERSION: u32 = 3;
 
 /// The version that every server with predicates reads.
 pub const FIRST_VERSION: u32 = 1;
@@ -94,6 +100,18 @@ pub const LATER_FUNCTIONS: [&str; 20] = [
     "to_timestamp_nanos",
     "to_timestamp_seconds",
     "to_unixtime",
+];
+
+/// The functions that version 3 adds: arithmetic that fails on overflow. The operators wrap around on integers, as `DataFusion`'s do.
+pub const CHECKED_FUNCTIONS: [&str; 8] = [
+    "checked_add",
+    "checked_divide",
+    "checked_modulo",
+    "checked_multiply",
+    "checked_negate",
+    "checked_shift_left",
+    "checked_shift_right",
+    "checked_subtract",
 ];
 
 impl Predicate {

@@ -22,6 +22,7 @@ use datafusion::logical_expr::AggregateUDF;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::expressions::CastExpr;
+use flightcache_datafusion::checked;
 use flightcache_piece::is_integer_like;
 
 pub(crate) use self::foreign::Foreign;
@@ -62,6 +63,8 @@ pub(crate) struct Output {
     data_type: DataType,
     /// For `avg`: a count precedes the sum.
     has_count: bool,
+    /// A sum that has wrapped around is an error.
+    is_checked: bool,
     is_grouped: bool,
 }
 
@@ -73,7 +76,8 @@ impl AccumulatorPlan {
         graph: &mut Graph,
         scope: &Scope,
     ) -> Result<(Self, Output)> {
-        let is = |function: fn() -> Arc<AggregateUDF>| *function() == *aggregate.fun();
+        let replaced = checked::built_in(aggregate.fun());
+        let is = |function: fn() -> Arc<AggregateUDF>| *function() == *replaced.unwrap_or(aggregate.fun());
         let state = aggregate.state_fields()?.last().map_or(DataType::Null, |field| field.data_type().clone());
         let mut expressions = aggregate.expressions();
         let is_sum = is(sum_udaf) || is(avg_udaf);
@@ -115,7 +119,7 @@ impl AccumulatorPlan {
         }
         let filter = filter.map(|filter| graph.add(filter, scope)).transpose()?;
         let plan = Self { kind, arguments, filter, aggregate: Arc::clone(aggregate), is_grouped };
-        Ok((plan, Output { data_type: state, has_count: is(avg_udaf), is_grouped }))
+        Ok((plan, Output { data_type: state, has_count: is(avg_udaf), is_checked: replaced.is_some(), is_grouped }))
     }
 
     pub(crate) fn computes_the_same(&self, other: &Self) -> bool {
@@ -235,6 +239,9 @@ impl Accumulator {
             States::Count(counts) => {
                 counts.resize(groups, 0);
                 (None, Arc::new(Int64Array::from(counts.clone())) as ArrayRef)
+            }
+            States::IntegerSum(sums) if output.is_checked && sums.has_wrapped => {
+                return Err(checked::overflow("sum", "the total", &output.data_type));
             }
             States::IntegerSum(sums) => {
                 sums.grow(groups);

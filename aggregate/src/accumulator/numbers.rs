@@ -1,7 +1,9 @@
 //! Sums, minima and maxima of integers and decimals, and sums of floats.
 //!
 //! Integer sums are kept in 128 bits and cut to the state's width at the end. That is the same as `DataFusion`'s wrapping additions.
+//! A checked sum has a state of 128 bits, and fails if even those have wrapped around.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, Decimal128Array, Float64Array, UInt64Array};
@@ -44,6 +46,8 @@ impl Numbers {
 pub(super) struct Sums<T> {
     sums: Vec<T>,
     counts: Vec<u64>,
+    /// Whether an addition of integers has left 128 bits.
+    pub(super) has_wrapped: bool,
 }
 
 impl<T: Copy + Default> Sums<T> {
@@ -72,7 +76,14 @@ impl Sums<i128> {
         self.grow(targets.groups);
         let sums = &mut self.sums[..];
         let counts = &mut self.counts[..];
-        let mut add = |group: usize, sum: i128| sums[group] = sums[group].wrapping_add(sum);
+        let has_wrapped = Cell::new(false);
+        let plus = |a: i128, b: i128| {
+            a.checked_add(b).unwrap_or_else(|| {
+                has_wrapped.set(true);
+                a.wrapping_add(b)
+            })
+        };
+        let mut add = |group: usize, sum: i128| sums[group] = plus(sums[group], sum);
         match numbers {
             Numbers::Narrow(integers) => {
                 if integers.span() > 0 {
@@ -88,10 +99,11 @@ impl Sums<i128> {
                 });
             }
             Numbers::Wide(values) => {
-                targets.reduce(values, mask, 0, i128::wrapping_add, add);
+                targets.reduce(values, mask, 0, plus, add);
                 targets.count(mask, |group, count| counts[group] += u64::from(count));
             }
         }
+        self.has_wrapped |= has_wrapped.get();
     }
 
     pub(super) fn sums(&self, data_type: &DataType) -> Result<ArrayRef> {

@@ -1,7 +1,7 @@
 //! `+`, `-`, `*` and widening casts of integers and decimals, on 64 bits.
 //!
 //! The bounds of the operands give the bounds of the result. If those fit 64 bits and the result's type, no row can overflow, and the result is
-//! the one that Arrow computes on 128 bits with checks. Otherwise Arrow computes it.
+//! the one that Arrow computes on 128 bits with checks. Otherwise the expression computes it, and wraps or fails as its kind has it.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

@@ -25,6 +25,7 @@ use datafusion::physical_expr::expressions::{
 };
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_expr_common::physical_expr::is_volatile;
+use flightcache_datafusion::checked::{Operation, as_binary};
 
 use self::arithmetic::{Arithmetic, Rescale};
 use self::case::Case;
@@ -216,13 +217,13 @@ impl Graph {
             Some(column) => Ok(call.inputs[column.index()]),
             None => self.add_whole(child, scope, Shortcut::None),
         };
-        let shortcut = if let Some(binary) = call.expr.downcast_ref::<BinaryExpr>() {
-            let left = operand(binary.left())?;
-            let right = operand(binary.right())?;
+        let shortcut = if let Some((operator, [left, right])) = as_binary(&call.expr) {
+            let left = operand(left)?;
+            let right = operand(right)?;
             let are_boolean = [left, right].iter().all(|&node| *self.data_type(node) == DataType::Boolean);
             match logic_operator(expr) {
                 Some(operator) => are_boolean.then_some(Shortcut::Logic(operator, left, right)),
-                None => Arithmetic::new(self, *binary.op(), left, right, data_type).map(Shortcut::Arithmetic),
+                None => Arithmetic::new(self, operator, left, right, data_type).map(Shortcut::Arithmetic),
             }
         } else if let Some(case) = call.expr.downcast_ref::<CaseExpr>().filter(|case| case.expr().is_none()) {
             let branches = case.when_then_expr().iter().map(|(when, then)| Ok((operand(when)?, operand(then)?)));
@@ -288,7 +289,9 @@ fn is_divisible(expr: &Expr) -> bool {
     if let Some(case) = expr.downcast_ref::<CaseExpr>() {
         // A function may be dear, and a branch may be for few rows.
         let mut results = case.when_then_expr().iter().map(|(_, then)| then).chain(case.else_expr());
-        return !results.any(|result| contains(result, &|expr| expr.is::<ScalarFunctionExpr>() && has_columns(expr)));
+        let is_dear =
+            |expr: &Expr| expr.is::<ScalarFunctionExpr>() && Operation::of_physical(expr).is_none() && has_columns(expr);
+        return !results.any(|result| contains(result, &is_dear));
     }
     expr.is::<BinaryExpr>()
         || expr.is::<CastExpr>()

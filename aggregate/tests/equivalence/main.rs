@@ -173,10 +173,9 @@ fn reading(rng: &mut StdRng) -> Reading {
 }
 
 /// `FLIGHTCACHE_AGGREGATE_CASES` asks for more.
-async fn random_statements(seed: u64) {
+async fn random_statements(seed: u64, mut oracle: Oracle) {
     let cases = std::env::var("FLIGHTCACHE_AGGREGATE_CASES").map_or(25, |cases| cases.parse().unwrap());
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut oracle = Oracle::new(table(ROWS));
     let mut failed = 0;
     for _ in 0..cases {
         failed += usize::from(oracle.check(&statement(&mut rng), &reading(&mut rng)).await.has_failed);
@@ -186,17 +185,32 @@ async fn random_statements(seed: u64) {
 
 #[tokio::test]
 async fn random_statements_1() {
-    random_statements(1).await;
+    random_statements(1, Oracle::new(table(ROWS))).await;
 }
 
 #[tokio::test]
 async fn random_statements_2() {
-    random_statements(2).await;
+    random_statements(2, Oracle::new(table(ROWS))).await;
 }
 
 #[tokio::test]
 async fn random_statements_3() {
-    random_statements(3).await;
+    random_statements(3, Oracle::checked(table(ROWS))).await;
+}
+
+#[tokio::test]
+async fn checked_arithmetic_takes_the_shortcuts() {
+    let mut oracle = Oracle::checked(table(ROWS));
+    let sql = "SELECT word, sum(price * (1 - rate) * (1 + rate)), sum(id * id - id), sum(CASE WHEN flag THEN id * id END) \
+               FROM t GROUP BY word";
+    let paths = oracle.check(sql, &oracle.all_rows(ENCODED)).await.paths;
+    assert!(
+        paths.contains(Path::NarrowArithmetic) && paths.contains(Path::NarrowCase) && !paths.contains(Path::ByRow),
+        "{paths:?}"
+    );
+    for select in ["sum(id * 9000000000000000000)", "sum(id + 9000000000000000000)", "sum(CAST(id AS DECIMAL(38, 34)))"] {
+        assert!(oracle.check(&format!("SELECT {select} FROM t"), &oracle.all_rows(ENCODED)).await.has_failed, "{select}");
+    }
 }
 
 #[tokio::test]

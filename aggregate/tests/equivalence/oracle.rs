@@ -55,6 +55,14 @@ impl Oracle {
         Self { table, context, chunks: HashMap::new() }
     }
 
+    /// The oracle of a session in which overflow is an error.
+    pub(crate) fn checked(table: RecordBatch) -> Self {
+        let oracle = Self::new(table);
+        let mut state = oracle.context.state();
+        flightcache_datafusion::checked::register(&mut state).unwrap();
+        Self { context: state.into(), ..oracle }
+    }
+
     pub(crate) fn all_rows(&self, form: Form) -> Reading {
         Reading { forms: vec![form], masks: vec![BooleanBuffer::new_set(self.table.num_rows())], emits_early: false }
     }
@@ -74,9 +82,12 @@ impl Oracle {
             let states = outcome.insert(self.aggregate(partial, reading)?).states.clone();
             Ok(Transformed::yes(MemorySourceConfig::try_new_exec(&[states], node.schema(), None)? as Arc<dyn ExecutionPlan>))
         });
+        let ours = match ours {
+            Ok(ours) => collect(ours.data, self.context.task_ctx()).await,
+            Err(error) => Err(error),
+        };
         match (ours, expected) {
-            (Ok(ours), Ok(expected)) => {
-                let found = collect(ours.data, self.context.task_ctx()).await.unwrap();
+            (Ok(found), Ok(expected)) => {
                 assert!(
                     sorted(&found) == sorted(&expected),
                     "{sql}, {:?}\n{}\n{}",

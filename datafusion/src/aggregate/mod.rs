@@ -17,15 +17,18 @@ use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
 use datafusion::logical_expr::AggregateUDF;
-use flightcache_proto::aggregation::{AGGREGATES, LATER_AGGREGATES};
+use flightcache_proto::aggregation::{AGGREGATES, CHECKED_AVG, CHECKED_SUM, LATER_AGGREGATES};
+
+use crate::checked;
 
 pub use read::{ExprRewrite, read};
 pub use sketches::version;
 pub(crate) use write::{PushedAggregate, can_say, needed_version};
 
-/// The aggregates that may be asked for, as `DataFusion` has them.
+/// The aggregates that may be asked for: `DataFusion`'s, and the checked ones.
 static BUILT_IN: LazyLock<HashMap<&'static str, Arc<AggregateUDF>>> = LazyLock::new(|| {
     let known = datafusion::functions_aggregate::all_default_aggregate_functions();
     let names = AGGREGATES.into_iter().chain(LATER_AGGREGATES.map(|(name, _)| name));
-    names.filter_map(|name| Some((name, Arc::clone(known.iter().find(|known| known.name() == name)?)))).collect()
+    let of_datafusion = names.filter_map(|name| Some((name, Arc::clone(known.iter().find(|known| known.name() == name)?))));
+    of_datafusion.chain([(CHECKED_AVG, checked::avg_udaf()), (CHECKED_SUM, checked::sum_udaf())]).collect()
 });

@@ -15,6 +15,7 @@ use flightcache_proto::action::SourcesInfo;
 use flightcache_proto::aggregation::{Aggregation, VERSION};
 
 use super::{PushedAggregate, read};
+use crate::checked;
 use crate::snapshot::TableSnapshot;
 
 /// The table at a server that reads aggregations up to a version.
@@ -42,7 +43,10 @@ fn batch() -> RecordBatch {
 
 /// The aggregate that a statement is planned with, over columns of the table.
 async fn partial(select: &str) -> AggregateExec {
-    let context = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1));
+    partial_in(SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1)), select).await
+}
+
+async fn partial_in(context: SessionContext, select: &str) -> AggregateExec {
     context.register_batch("t", batch()).unwrap();
     let plan = context.sql(&format!("SELECT {select}")).await.unwrap().create_physical_plan().await.unwrap();
     let mut lowest = None;
@@ -126,6 +130,42 @@ async fn what_is_not_alike_is_not_said() {
         let exec = partial(select).await;
         assert!(PushedAggregate::new(&inputs(&exec), &exec, &table(VERSION)).is_none(), "{select}");
     }
+}
+
+#[tokio::test]
+async fn checked_aggregates_have_the_same_states_at_each_version_that_has_them() {
+    let mut state = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1)).state();
+    checked::register(&mut state).unwrap();
+    for (select, first) in [
+        ("sum(n), sum(price), avg(price), avg(n) FROM t", 1),
+        ("key, sum(n % 7 + 1) FROM t GROUP BY key", 1),
+        ("key, sum(n * n), max(-n) FROM t GROUP BY key", 4),
+        ("sum(price * price * price) FROM t", 4),
+        ("key, avg(to_timestamp(n) - to_timestamp(1)) FROM t GROUP BY key", 4),
+    ] {
+        let exec = partial_in(state.clone().into(), select).await;
+        state.catalog_list().catalog("datafusion").unwrap().schema("public").unwrap().deregister_table("t").unwrap();
+        for server in 1..=VERSION {
+            let pushed = PushedAggregate::new(&inputs(&exec), &exec, &table(server));
+            assert_eq!(pushed.is_some(), server >= first, "{select} at version {server}");
+            let Some(pushed) = pushed else { continue };
+            let aggregation = Aggregation::parse(&pushed.aggregation).unwrap();
+            assert!(aggregation.version <= server);
+            let arrived = read(&aggregation, scan(), &|expr, _| Ok(expr)).unwrap();
+            assert_eq!(states(arrived).await, states(exec.clone()).await, "{select} at version {server}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_recorded_aggregation_of_version_4_is_read() {
+    let mut state = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1)).state();
+    checked::register(&mut state).unwrap();
+    let exec = partial_in(state.into(), "key, sum(n * n), sum(price * price * price), max(-n) FROM t GROUP BY key").await;
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci/released/aggregation-4/checked.aggregation");
+    let recorded = Aggregation::parse(&std::fs::read(path).unwrap()).unwrap();
+    assert_eq!(recorded.version, 4);
+    assert_eq!(states(read(&recorded, scan(), &|expr, _| Ok(expr)).unwrap()).await, states(exec).await);
 }
 
 #[tokio::test]

@@ -9,18 +9,23 @@ use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::datasource::table_schema::TableSchema;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
-use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr::expressions::{CastExpr, Column};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_plan::ExecutionPlan as _;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::empty::EmptyExec;
-use flightcache_proto::aggregation::{Aggregate, Aggregation, DISTINCT_VERSION, MAX_EXPRESSIONS, version_of};
-use flightcache_proto::predicate::MAX_BYTES;
+use flightcache_proto::aggregation::{
+    Aggregate, Aggregation, CHECKED_SUM, CHECKED_VERSION, DISTINCT_VERSION, MAX_EXPRESSIONS, version_of,
+};
+use flightcache_proto::predicate::{self, MAX_BYTES};
 
 use super::BUILT_IN;
 use crate::predicate::Writer;
-use crate::schema;
 use crate::snapshot::TableSnapshot;
+use crate::{checked, schema};
+
+/// `DataFusion`'s sum of this type has the state of a checked sum of integers: 10 digits more.
+const WIDE_INTEGER: DataType = DataType::Decimal128(28, 0);
 
 /// What is asked for instead of rows.
 #[derive(Debug)]
@@ -123,7 +128,11 @@ pub(crate) fn can_say(expr: &Arc<dyn PhysicalExpr>, table: &TableSnapshot) -> bo
 }
 
 fn writer(table: &TableSnapshot) -> Writer<'_> {
-    Writer::for_server(&table.schema, table.aggregation_version.min(DISTINCT_VERSION))
+    let version = match table.aggregation_version {
+        CHECKED_VERSION.. => predicate::CHECKED_VERSION,
+        older => older.min(DISTINCT_VERSION),
+    };
+    Writer::for_server(&table.schema, version)
 }
 
 /// The aggregation states the oldest version that has all of it, so older servers take what they know.
@@ -140,18 +149,27 @@ fn write(inputs: &[Arc<dyn PhysicalExpr>], exec: &AggregateExec, table: &TableSn
     let mut aggregates = Vec::new();
     let mut version = 1;
     for (aggregate, filter) in exec.aggr_expr().iter().zip(exec.filter_expr()) {
-        version = version.max(needed_version(aggregate)?);
+        let mut function = checked::wire_name(aggregate);
+        let mut arguments = aggregate.expressions();
+        let mut needed = needed_version(aggregate)?;
+        // An older server gets there by a cast.
+        if function == CHECKED_SUM && table.aggregation_version < needed && aggregate.field().data_type().is_integer() {
+            function = "sum";
+            arguments = vec![Arc::new(CastExpr::new(arguments.pop()?, WIDE_INTEGER, None))];
+            needed = version_of(function, false)?;
+        }
+        version = version.max(needed);
         aggregates.push(Aggregate {
-            function: aggregate.fun().name().to_owned(),
+            function: function.to_owned(),
             distinct: aggregate.is_distinct(),
-            arguments: aggregate.expressions().iter().map(|argument| writer.exact(argument, 0)).collect::<Option<_>>()?,
+            arguments: arguments.iter().map(|argument| writer.exact(argument, 0)).collect::<Option<_>>()?,
             filter: match filter {
                 Some(filter) => Some(writer.exact(filter, 0)?),
                 None => None,
             },
         });
     }
-    let version = version.max(writer.version());
+    let version = version.max(if writer.version() >= predicate::CHECKED_VERSION { CHECKED_VERSION } else { writer.version() });
     if version > table.aggregation_version {
         return None;
     }
@@ -162,11 +180,11 @@ fn write(inputs: &[Arc<dyn PhysicalExpr>], exec: &AggregateExec, table: &TableSn
     Some(Aggregation { version, inputs, groups, aggregates, values: writer.values()?, state })
 }
 
-/// The first version of aggregations that has an aggregate. `None` unless it is `DataFusion`'s own, and takes its rows in any order.
+/// The first version of aggregations that has an aggregate. `None` unless it is `DataFusion`'s own or a checked one, and takes its rows in any order.
 pub(crate) fn needed_version(aggregate: &AggregateFunctionExpr) -> Option<u32> {
     let is_plain = !aggregate.ignore_nulls() && !aggregate.is_reversed() && aggregate.order_bys().is_empty();
-    let name = aggregate.fun().name();
+    let function = checked::built_in(aggregate.fun()).unwrap_or(aggregate.fun());
     // An aggregate of the same name may be another's.
-    BUILT_IN.get(name).filter(|known| is_plain && ***known == *aggregate.fun())?;
-    version_of(name, aggregate.is_distinct())
+    BUILT_IN.get(function.name()).filter(|known| is_plain && ***known == *function)?;
+    version_of(checked::wire_name(aggregate), aggregate.is_distinct())
 }

@@ -132,7 +132,7 @@ fn own_routes(join: &HashJoinExec) -> Vec<(Route, BuildKey)> {
 fn filtered_scan(plan: &dyn ExecutionPlan, routes: &[Route]) -> Option<Arc<dyn ExecutionPlan>> {
     let (config, source) = cached_scan(plan).filter(|_| !routes.is_empty())?;
     // Rerouted files and older servers keep the join's own filter.
-    if config.limit.is_some() || source.routed.is_some() || source.table.predicate_version < predicate::VERSION {
+    if config.limit.is_some() || source.routed.is_some() || source.table.predicate_version < predicate::HINTS_VERSION {
         return None;
     }
     let table = &source.table.schema;

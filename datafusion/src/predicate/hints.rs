@@ -9,7 +9,7 @@ use datafusion::physical_expr::expressions::{Column, DynamicFilterPhysicalExpr, 
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr, split_conjunction};
 use flightcache_piece::KeySet;
 use flightcache_proto::predicate::{
-    self as wire, Hint, HintKind, Keys, MAX_BYTES, MAX_HINTS, MAX_KEY_SET_BYTES, Predicate, VERSION,
+    self as wire, HINTS_VERSION, Hint, HintKind, Keys, MAX_BYTES, MAX_HINTS, MAX_KEY_SET_BYTES, Predicate,
 };
 
 use super::write::items;
@@ -44,7 +44,7 @@ pub(crate) fn write_with_hints(
     table: &Schema,
     options: HintOptions,
 ) -> Option<Option<Predicate>> {
-    if options.server_version < VERSION {
+    if options.server_version < HINTS_VERSION {
         return write_for(options.server_version, exact, dynamic, table);
     }
     let changes = |conjunct: &&Arc<dyn PhysicalExpr>| DynamicFilterTracking::classify(conjunct).contains_dynamic_filter();
@@ -129,7 +129,7 @@ mod tests {
     use super::super::{key_set_of, read, read_parts};
     use super::*;
 
-    const REMOTE: HintOptions = HintOptions { server_version: VERSION, is_in_process: false, rows: 0 };
+    const REMOTE: HintOptions = HintOptions { server_version: HINTS_VERSION, is_in_process: false, rows: 0 };
 
     fn table() -> Schema {
         Schema::new(vec![Field::new("a", DataType::Int64, true), Field::new("b", DataType::Int64, true)])

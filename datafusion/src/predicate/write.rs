@@ -13,19 +13,21 @@ use datafusion::physical_expr::expressions::{
 };
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use flightcache_proto::predicate::{
-    Binary, Bloom, Call, Case, Cast, Expression, Expressions, FIRST_VERSION, FUNCTIONS, Hint, InList, Kind, LATER_FUNCTIONS,
-    Like, MAX_BYTES, MAX_DEPTH, MAX_ITEMS, Predicate, VERSION, Values, When,
+    Binary, Bloom, CHECKED_FUNCTIONS, CHECKED_VERSION, Call, Case, Cast, Expression, Expressions, FIRST_VERSION, FUNCTIONS,
+    HINTS_VERSION, Hint, InList, Kind, LATER_FUNCTIONS, Like, MAX_BYTES, MAX_DEPTH, MAX_ITEMS, Predicate, Values, When,
 };
 
 use super::{InBloom, OPERATORS, bloom, values};
+use crate::checked::{self, Operation};
 
 /// Lists longer than this go as Bloom filters, where a wider filter will do: an eighth of the bytes of 64-bit integers or less.
 const LONG_LIST: usize = 1_024;
 
-/// The functions a predicate may call, as `DataFusion` has them.
+/// The functions a predicate may call: `DataFusion`'s, and checked arithmetic.
 pub(super) static BUILT_IN: LazyLock<HashMap<&'static str, Arc<ScalarUDF>>> = LazyLock::new(|| {
-    let known = datafusion::functions::all_default_functions();
-    let names = FUNCTIONS.iter().chain(&LATER_FUNCTIONS);
+    let mut known = datafusion::functions::all_default_functions();
+    known.extend(Operation::ALL.map(Operation::function));
+    let names = FUNCTIONS.iter().chain(&LATER_FUNCTIONS).chain(&CHECKED_FUNCTIONS);
     names.filter_map(|name| Some((*name, Arc::clone(known.iter().find(|known| known.name() == *name)?)))).collect()
 });
 
@@ -209,11 +211,13 @@ impl<'a> Writer<'a> {
         } else if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
             // A function of the same name may be another's.
             BUILT_IN.get(call.fun().name()).filter(|known| ***known == *call.fun())?;
-            if LATER_FUNCTIONS.contains(&call.fun().name()) {
-                if self.server_version < VERSION {
-                    return None;
+            for (functions, version) in [(&LATER_FUNCTIONS[..], HINTS_VERSION), (&CHECKED_FUNCTIONS[..], CHECKED_VERSION)] {
+                if functions.contains(&call.fun().name()) {
+                    if self.server_version < version {
+                        return None;
+                    }
+                    self.version = self.version.max(version);
                 }
-                self.version = VERSION;
             }
             let arguments = call.args().iter().map(|argument| self.exact(argument, deeper)).collect::<Option<_>>()?;
             Kind::Call(Call { function: call.fun().name().to_owned(), arguments })
@@ -288,6 +292,10 @@ impl<'a> Writer<'a> {
                 Op::Or => return Some(one_of(chain.into_iter().map(|item| self.wider(item, deeper)).collect::<Option<_>>()?)),
                 _ => {}
             }
+        }
+        // It might fail for a row that the plan removes before it gets that far.
+        if checked::may_fail(expr) && !expr.is::<CaseExpr>() {
+            return None;
         }
         if let Some(list) = expr.downcast_ref::<InListExpr>()
             && !list.negated()

@@ -12,10 +12,11 @@ use datafusion::prelude::SessionConfig;
 pub use aggregates::{AggregatePushdown, EagerAggregation, UnorderPercentiles};
 pub use reroute::Reroute;
 
+use crate::checked::GuardArithmetic;
 use crate::join_filters::JoinFilters;
 
 /// Adds the rules of this crate to a session, each in its place: [`Reroute`], if there is one, [`UnorderPercentiles`],
-/// [`EagerAggregation`], [`AggregatePushdown`] and [`JoinFilters`].
+/// [`EagerAggregation`], [`GuardArithmetic`], [`AggregatePushdown`] and [`JoinFilters`].
 ///
 /// Also applies [`without_aggregate_dynamic_filters`] to the builder's configuration, so call it after `with_config`.
 pub fn with_rules(mut builder: SessionStateBuilder, reroute: Option<Reroute>) -> SessionStateBuilder {
@@ -24,6 +25,7 @@ pub fn with_rules(mut builder: SessionStateBuilder, reroute: Option<Reroute>) ->
     let rules = builder.physical_optimizers().take();
     let mut rules = rules.map_or_else(|| PhysicalOptimizer::new().rules, |optimizer| optimizer.rules);
     let first = rules.iter().position(|rule| rule.name() == "FilterPushdown").unwrap_or(0);
+    rules.insert((first + 1).min(rules.len()), Arc::new(GuardArithmetic));
     rules.insert(first, Arc::new(EagerAggregation));
     rules.insert(first, Arc::new(UnorderPercentiles));
     if let Some(reroute) = reroute {

@@ -33,6 +33,7 @@ pub(crate) use self::routed_files::file_url;
 use self::routed_opener::RoutedOpener;
 use crate::aggregate::PushedAggregate;
 use crate::cache::Cache;
+use crate::checked;
 use crate::join_filters::ScanFilter;
 use crate::opener::Opener;
 use crate::order::ReadOrder;
@@ -238,6 +239,8 @@ impl FileSource for CachedSource {
     ) -> Result<FilterPushdownPropagation<Arc<dyn FileSource>>> {
         let mut source = self.clone();
         let mut answers = Vec::new();
+        // A filter that stays above may be there to keep rows from the arithmetic of a later one.
+        let mut is_one_left = false;
         for filter in filters {
             answers.push(if self.table.predicate_version < predicate::FIRST_VERSION || self.aggregate.is_some() {
                 // The server would not understand; or they are of states.
@@ -245,10 +248,11 @@ impl FileSource for CachedSource {
             } else if DynamicFilterTracking::classify(&filter).contains_dynamic_filter() {
                 source.dynamic.push(filter);
                 PushedDown::No
-            } else if source.can_say_too(&filter) {
+            } else if !(is_one_left && checked::may_fail(&filter)) && source.can_say_too(&filter) {
                 source.exact.push(filter);
                 PushedDown::Yes
             } else {
+                is_one_left = true;
                 PushedDown::No
             });
         }

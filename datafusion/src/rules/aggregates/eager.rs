@@ -30,6 +30,7 @@ use super::expressions::{cannot_fail, column, columns, inlined, is_exact_key, is
 use super::grouping::{FinerKeys, Grouping, Measure, replace_parts};
 use super::scan_rows::ScanRows;
 use super::{Expr, Plan};
+use crate::checked::may_fail;
 
 /// Rows for each state that have to be known. A join's filter reaches the scan either way, and removes rows and groups alike.
 const MIN_REDUCTION: f64 = 4.0;
@@ -89,7 +90,7 @@ impl Eager {
             let estimator = Estimator::new(&scan, self.partitions)?;
             let over_table = grouping.inlined(&scan.columns)?;
             let pays = estimator.rows >= MIN_ROWS && estimator.least_reduction(&over_table) >= MIN_REDUCTION;
-            estimator.has_times_in_range(&over_table).then_some(())?;
+            estimator.is_in_range(&over_table).then_some(())?;
             // Without keys there are states of no rows too.
             return (pays && !grouping.keys.is_empty()).then(|| Some(Arc::new(grouping.partial(Arc::clone(rows))?) as Plan))?;
         }
@@ -181,8 +182,8 @@ impl Eager {
         let children = if is_left { vec![states, Arc::clone(other)] } else { vec![Arc::clone(other), states] };
         let builder = join.builder().reset_state().with_on(on).with_filter(filter).with_projection(None);
         let joined = builder.with_new_children(children).ok()?.build_exec().ok()?;
-        // Only a scan's statistics show that such casts cannot fail for the rows that a later join removes.
-        keys.iter().all(|key| refined_times(key, &joined.schema()).is_empty()).then_some(())?;
+        // Only a scan's statistics show that such casts and arithmetic cannot fail for the rows that a later join removes.
+        keys.iter().all(|key| refined_times(key, &joined.schema()).is_empty() && !may_fail(key)).then_some(())?;
         let mut joined_states = columns(&joined.schema()).into_iter().skip(input_at + key_columns);
         let mut states = Vec::new();
         for (measure, count) in measures.measures.iter().zip(state_columns) {

@@ -9,12 +9,13 @@ use datafusion::common::{ScalarValue, Statistics};
 use datafusion::datasource::physical_plan::FileGroup;
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::ScalarFunctionExpr;
-use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Column, Literal, TryCastExpr};
+use datafusion::physical_expr::expressions::{CaseExpr, CastExpr, Column, Literal, TryCastExpr};
 
 use super::Expr;
 use super::expressions::{number, refined_times};
 use super::grouping::Grouping;
 use super::scan_rows::ScanRows;
+use crate::checked::{as_binary, never_fails};
 
 const DAY_SECONDS: f64 = 86_400.0;
 /// Seconds before and after 1970 that nanoseconds can count.
@@ -92,12 +93,15 @@ impl<'a> Estimator<'a> {
         Columns { schema: self.schema, statistics: vec![&self.table] }.of_keys(grouping).map(|distinct| distinct.most).product()
     }
 
-    /// Whether the table's bounds show that no time overflows which `grouping` casts to a finer unit.
-    pub(super) fn has_times_in_range(&self, grouping: &Grouping) -> bool {
+    /// Whether the table's bounds show that nothing overflows: no checked arithmetic of `grouping`, and no time that it casts to a finer unit.
+    pub(super) fn is_in_range(&self, grouping: &Grouping) -> bool {
         let fits =
             |bound: Option<&ScalarValue>| bound.and_then(magnitude).is_some_and(|seconds| seconds.abs() < MAX_NANOSECOND_SECONDS);
-        let all = grouping.keys.iter().map(|(key, _)| key).chain(grouping.operands());
-        all.flat_map(|expr| refined_times(expr, self.schema)).all(|time| {
+        let all = || grouping.keys.iter().map(|(key, _)| key).chain(grouping.operands());
+        if !all().all(|expr| never_fails(expr, self.schema, &self.table)) {
+            return false;
+        }
+        all().flat_map(|expr| refined_times(expr, self.schema)).all(|time| {
             let known = time.downcast_ref::<Column>().and_then(|column| self.table.column_statistics.get(column.index()));
             known.is_some_and(|known| fits(known.min_value.get_value()) && fits(known.max_value.get_value()))
         })
@@ -169,12 +173,12 @@ impl Columns<'_> {
             };
             return self.statistics.iter().find_map(of).filter(|span| *span >= 0.0);
         }
-        if let Some(binary) = expr.downcast_ref::<BinaryExpr>() {
-            let constant = number(binary.right())?.abs();
-            return match binary.op() {
-                Operator::Plus | Operator::Minus => self.span(binary.left()),
-                Operator::Multiply => Some(self.span(binary.left())? * constant),
-                Operator::Divide if constant > 0.0 => Some(self.span(binary.left())? / constant),
+        if let Some((operator, [left, right])) = as_binary(expr) {
+            let constant = number(right)?.abs();
+            return match operator {
+                Operator::Plus | Operator::Minus => self.span(left),
+                Operator::Multiply => Some(self.span(left)? * constant),
+                Operator::Divide if constant > 0.0 => Some(self.span(left)? / constant),
                 Operator::Modulo => Some(constant),
                 _ => None,
             };

@@ -14,6 +14,7 @@ use datafusion::physical_expr::expressions::{
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 
 use super::Expr;
+use crate::checked::Operation;
 
 /// Nodes of an expression after inlining, at most. Each projection may double them.
 const MAX_NODES: usize = 10_000;
@@ -85,10 +86,12 @@ fn is_bucket_number(expr: &Expr) -> bool {
 }
 
 /// Whether an expression has a value for every row, so that it may be evaluated for rows that a join, a filter or a `CASE` would spare it.
-/// Its [`refined_times`] are taken to be in range: the caller checks that.
+/// Its [`refined_times`] and its checked arithmetic are taken to be in range: the caller checks that.
 pub(super) fn cannot_fail(expr: &Expr, schema: &Schema) -> bool {
     let is_total = if let Some(binary) = expr.downcast_ref::<BinaryExpr>() {
         expr.data_type(schema).is_ok_and(|result| is_total_operation(binary, &result))
+    } else if Operation::of_physical(expr).is_some() {
+        true
     } else if let Some(cast) = expr.downcast_ref::<CastExpr>() {
         // Only columns have bounds to check.
         let is_checkable = refined_times(expr, schema).into_iter().all(|time| time.is::<Column>());
@@ -139,7 +142,7 @@ fn is_total_operation(binary: &BinaryExpr, result: &DataType) -> bool {
         (And | Or | Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom, _) => true,
         // At the greatest precision the result may have been cut to it.
         (Plus | Minus | Multiply, DataType::Decimal128(precision, _)) => *precision < DECIMAL128_MAX_PRECISION,
-        // Integers wrap.
+        // Integers wrap, where a session has not made a checked call of the operator.
         (Plus | Minus | Multiply, _) => result.is_integer() || result.is_floating(),
         (Divide | Modulo, _) => {
             result.is_floating() || (result.is_integer() && number(binary.right()).is_some_and(|by| by > 0.0))
@@ -175,6 +178,7 @@ pub(super) fn is_null_of_nulls(expr: &Expr) -> bool {
     let passes_nulls = expr.is::<CastExpr>()
         || expr.is::<TryCastExpr>()
         || expr.is::<NegativeExpr>()
+        || Operation::of_physical(expr).is_some()
         || expr.downcast_ref::<BinaryExpr>().is_some_and(is_arithmetic);
     expr.is::<Column>() || (passes_nulls && expr.children().into_iter().any(is_null_of_nulls))
 }

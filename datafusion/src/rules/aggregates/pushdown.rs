@@ -169,7 +169,7 @@ impl Pushdown<'_> {
         let keys = over_table.keys.iter().map(|(key, _)| finer.split(key, &is_key)).collect::<Option<Vec<_>>>()?;
         let finer_grouping = over_table.by(&finer);
         let may_fail = !filters.is_empty() && !over_table.operands().all(|operand| cannot_fail(operand, &table.schema));
-        let may_fail = may_fail || !estimator.as_ref()?.has_times_in_range(&finer_grouping);
+        let may_fail = may_fail || !estimator.as_ref()?.is_in_range(&finer_grouping);
         // Without keys there are states of no rows too.
         if may_fail || finer.len() == 0 || !is_known_to_reduce(&finer_grouping, MIN_FINER_REDUCTION) {
             return None;

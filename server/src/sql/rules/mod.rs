@@ -27,6 +27,7 @@ use datafusion::optimizer::OptimizerRule;
 use datafusion::optimizer::optimize_projections::OptimizeProjections;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
+use flightcache_datafusion::checked::GuardArithmetic;
 use flightcache_datafusion::rules::{AggregatePushdown, EagerAggregation, UnorderPercentiles};
 
 use self::build_sides::JoinPlanner;
@@ -47,6 +48,7 @@ fn logical_rules() -> Vec<Box<dyn OptimizerRule>> {
 pub(super) fn physical_rules(spills: bool) -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let mut rules = PhysicalOptimizer::default().rules;
     let before_filters = rules.iter().position(|rule| rule.name() == "FilterPushdown").unwrap_or(0);
+    rules.insert(before_filters + 1, Arc::new(GuardArithmetic));
     rules.insert(before_filters, Arc::new(EagerAggregation));
     rules.insert(before_filters, Arc::new(UnorderPercentiles));
     rules.push(Arc::new(AggregatePushdown));

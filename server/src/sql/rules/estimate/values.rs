@@ -4,6 +4,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::{ColumnStatistics, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable as _, Operator, TryCast};
+use flightcache_datafusion::checked::Operation;
 
 use super::Estimate;
 
@@ -126,17 +127,27 @@ impl Estimate {
                 Some(Values { is_counted: true, range, ..Values::of_type(&value.data_type(), 1.0) })
             }
             Expr::Cast(Cast { expr: inner, .. }) | Expr::TryCast(TryCast { expr: inner, .. }) => self.cast(inner, expr),
-            Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::Plus | Operator::Minus), right }) => {
-                right.as_literal().and_then(number).map(|shift| {
-                    let shift = if *op == Operator::Plus { shift } else { -shift };
-                    let values = self.values(left);
-                    Values { range: values.range.map(|(min, max)| (min + shift, max + shift)), ..values }
-                })
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) => self.shifted(left, *op, right),
+            Expr::ScalarFunction(call) => {
+                match (Operation::of_function(&call.func).and_then(Operation::operator), &call.args[..]) {
+                    (Some(operator), [left, right]) => self.shifted(left, operator, right),
+                    _ => self.time_buckets(call),
+                }
             }
-            Expr::ScalarFunction(call) => self.time_buckets(call),
             _ => None,
         };
         known.unwrap_or_else(|| self.computed(expr))
+    }
+
+    /// The values of `left` plus or minus a literal.
+    fn shifted(&self, left: &Expr, operator: Operator, right: &Expr) -> Option<Values> {
+        let shift = match operator {
+            Operator::Plus => number(right.as_literal()?)?,
+            Operator::Minus => -number(right.as_literal()?)?,
+            _ => return None,
+        };
+        let values = self.values(left);
+        Some(Values { range: values.range.map(|(min, max)| (min + shift, max + shift)), ..values })
     }
 
     fn cast(&self, inner: &Expr, cast: &Expr) -> Option<Values> {

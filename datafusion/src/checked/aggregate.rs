@@ -1,0 +1,216 @@
+//! `sum` and `avg` under their own names. For the types that cannot overflow they are `DataFusion`'s, with the same states.
+//!
+//! | argument | total, which is the state |
+//! |---|---|
+//! | integer, duration, `Decimal32`, `Decimal64` | `Decimal128` of 38 digits. Only the result is checked, so the order of rows does not matter |
+//! | `Decimal128` of more than 25 digits, `Decimal256`, interval | the result's type. Each addition is checked |
+//!
+//! `DataFusion`'s `avg` adds integers as floats, and decimals with 13 more digits. Only its total of durations wraps.
+
+use std::marker::PhantomData;
+use std::sync::{Arc, LazyLock};
+
+use arrow::datatypes::{
+    DECIMAL128_MAX_PRECISION, DataType, Decimal32Type, Decimal64Type, Decimal128Type, Decimal256Type, DecimalType,
+    DurationMicrosecondType, DurationMillisecondType, DurationNanosecondType, DurationSecondType, Field, FieldRef, Int64Type,
+    IntervalDayTimeType, IntervalMonthDayNanoType, IntervalUnit, IntervalYearMonthType, TimeUnit, UInt64Type,
+};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::functions_aggregate::expr_fn::count;
+use datafusion::functions_aggregate::{average, sum};
+use datafusion::logical_expr::expr::AggregateFunction;
+use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion::logical_expr::utils::AggregateOrderSensitivity;
+use datafusion::logical_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, Documentation, Expr, GroupsAccumulator, Operator, ReversedUDAF, SetMonotonicity,
+    Signature,
+};
+use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
+use flightcache_proto::aggregation::{CHECKED_AVG, CHECKED_SUM};
+
+use super::Operation;
+use super::totals::{Accumulators, Summation};
+
+/// A sum of decimals has 10 more digits than its terms. With up to so many, it takes 10^13 rows to overflow 128 bits.
+const MAX_UNCHECKED_PRECISION: u8 = 35;
+
+/// `sum`, which fails if its result does not fit its type.
+pub fn sum_udaf() -> Arc<AggregateUDF> {
+    static SUM: LazyLock<Arc<AggregateUDF>> =
+        LazyLock::new(|| Arc::new(CheckedAggregate { built_in: sum::sum_udaf(), is_average: false }.into()));
+    Arc::clone(&SUM)
+}
+
+/// `avg`, whose total does not wrap around.
+pub fn avg_udaf() -> Arc<AggregateUDF> {
+    static AVG: LazyLock<Arc<AggregateUDF>> =
+        LazyLock::new(|| Arc::new(CheckedAggregate { built_in: average::avg_udaf(), is_average: true }.into()));
+    Arc::clone(&AVG)
+}
+
+/// `DataFusion`'s aggregate that `function` replaces, if it is [`sum_udaf`] or [`avg_udaf`].
+pub fn built_in(function: &AggregateUDF) -> Option<&AggregateUDF> {
+    function.inner().downcast_ref::<CheckedAggregate>().map(|checked| &*checked.built_in)
+}
+
+/// The name under which a server is asked for the states of an aggregate.
+pub(crate) fn wire_name(aggregate: &AggregateFunctionExpr) -> &str {
+    let function = aggregate.fun();
+    match function.inner().downcast_ref::<CheckedAggregate>() {
+        // The states of `DISTINCT` are lists of values, with nothing to check.
+        Some(checked) if !aggregate.is_distinct() && checked.accumulators(aggregate.field().data_type()).is_some() => {
+            if checked.is_average { CHECKED_AVG } else { CHECKED_SUM }
+        }
+        _ => function.name(),
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct CheckedAggregate {
+    built_in: Arc<AggregateUDF>,
+    is_average: bool,
+}
+
+impl CheckedAggregate {
+    /// `None` if `DataFusion`'s accumulators will do for a result of this type.
+    fn accumulators(&self, result: &DataType) -> Option<Box<dyn Accumulators>> {
+        fn limit<T: DecimalType>(precision: u8) -> Option<T::Native> {
+            T::MAX_FOR_EACH_PRECISION.get(usize::from(precision)).copied()
+        }
+        macro_rules! summation {
+            ($term:ty, $total:ty, $total_type:expr, $limit:expr) => {
+                Box::new(Summation::<$term, $total> {
+                    result: result.clone(),
+                    total: $total_type,
+                    limit: $limit,
+                    is_average: self.is_average,
+                    total_of: PhantomData,
+                })
+            };
+        }
+        let wide = |scale: i8| DataType::Decimal128(DECIMAL128_MAX_PRECISION, scale);
+        Some(match *result {
+            DataType::Duration(TimeUnit::Second) => summation!(DurationSecondType, Decimal128Type, wide(0), None),
+            DataType::Duration(TimeUnit::Millisecond) => summation!(DurationMillisecondType, Decimal128Type, wide(0), None),
+            DataType::Duration(TimeUnit::Microsecond) => summation!(DurationMicrosecondType, Decimal128Type, wide(0), None),
+            DataType::Duration(TimeUnit::Nanosecond) => summation!(DurationNanosecondType, Decimal128Type, wide(0), None),
+            _ if self.is_average => return None,
+            DataType::Int64 => summation!(Int64Type, Decimal128Type, wide(0), None),
+            DataType::UInt64 => summation!(UInt64Type, Decimal128Type, wide(0), None),
+            DataType::Decimal32(precision, scale) => {
+                summation!(Decimal32Type, Decimal128Type, wide(scale), limit::<Decimal32Type>(precision))
+            }
+            DataType::Decimal64(precision, scale) => {
+                summation!(Decimal64Type, Decimal128Type, wide(scale), limit::<Decimal64Type>(precision))
+            }
+            DataType::Decimal128(precision, _) if precision > MAX_UNCHECKED_PRECISION => {
+                summation!(Decimal128Type, Decimal128Type, result.clone(), limit::<Decimal128Type>(precision))
+            }
+            DataType::Decimal256(precision, _) => {
+                summation!(Decimal256Type, Decimal256Type, result.clone(), limit::<Decimal256Type>(precision))
+            }
+            DataType::Interval(IntervalUnit::YearMonth) => {
+                summation!(IntervalYearMonthType, IntervalYearMonthType, result.clone(), None)
+            }
+            DataType::Interval(IntervalUnit::DayTime) => {
+                summation!(IntervalDayTimeType, IntervalDayTimeType, result.clone(), None)
+            }
+            DataType::Interval(IntervalUnit::MonthDayNano) => {
+                summation!(IntervalMonthDayNanoType, IntervalMonthDayNanoType, result.clone(), None)
+            }
+            _ => return None,
+        })
+    }
+
+    fn accumulator_of(&self, args: &AccumulatorArgs<'_>) -> Option<Box<dyn Accumulator>> {
+        let accumulators = self.accumulators(args.return_type())?;
+        Some(if args.is_distinct { accumulators.distinct() } else { accumulators.single() })
+    }
+}
+
+impl AggregateUDFImpl for CheckedAggregate {
+    fn name(&self) -> &str {
+        self.built_in.name()
+    }
+
+    fn aliases(&self) -> &[String] {
+        self.built_in.aliases()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.built_in.signature()
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        self.built_in.return_type(types)
+    }
+
+    fn state_fields(&self, args: StateFieldsArgs<'_>) -> Result<Vec<FieldRef>> {
+        let accumulators = self.accumulators(args.return_type()).filter(|_| !args.is_distinct);
+        let mut fields = self.built_in.state_fields(args)?;
+        if let Some((accumulators, total)) = accumulators.zip(fields.last_mut()) {
+            *total = Arc::new(Field::clone(total).with_data_type(accumulators.total_type().clone()));
+        }
+        Ok(fields)
+    }
+
+    fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        self.accumulator_of(&args).map_or_else(|| self.built_in.accumulator(args), Ok)
+    }
+
+    fn create_sliding_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        self.accumulator_of(&args).map_or_else(|| self.built_in.create_sliding_accumulator(args), Ok)
+    }
+
+    fn groups_accumulator_supported(&self, args: AccumulatorArgs<'_>) -> bool {
+        self.built_in.groups_accumulator_supported(args)
+    }
+
+    fn create_groups_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn GroupsAccumulator>> {
+        match self.accumulators(args.return_type()) {
+            Some(accumulators) => Ok(accumulators.grouped()),
+            None => self.built_in.create_groups_accumulator(args),
+        }
+    }
+
+    fn reverse_expr(&self) -> ReversedUDAF {
+        ReversedUDAF::Identical
+    }
+
+    fn order_sensitivity(&self) -> AggregateOrderSensitivity {
+        self.built_in.order_sensitivity()
+    }
+
+    fn set_monotonicity(&self, data_type: &DataType) -> SetMonotonicity {
+        self.built_in.inner().set_monotonicity(data_type)
+    }
+
+    fn documentation(&self) -> Option<&Documentation> {
+        self.built_in.documentation()
+    }
+
+    /// `sum(x + 1), sum(x + 2), …` share `sum(x)` and `count(x)`. An operator is left only where `x` is narrow, so those overflow no sooner.
+    fn simplify_expr_op_literal(
+        &self,
+        call: &AggregateFunction,
+        operand: &Expr,
+        operator: Operator,
+        literal: &Expr,
+        is_operand_left: bool,
+    ) -> Result<Option<Expr>> {
+        match literal.as_literal() {
+            Some(ScalarValue::Float64(_)) => {
+                self.built_in.simplify_expr_op_literal(call, operand, operator, literal, is_operand_left)
+            }
+            Some(ScalarValue::Int64(Some(term)))
+                if !self.is_average && operator == Operator::Plus && i32::try_from(*term).is_ok() =>
+            {
+                let mut sum = call.clone();
+                sum.params.args = vec![operand.clone()];
+                let terms = Operation::Multiply.call(vec![literal.clone(), count(operand.clone())]);
+                Ok(Some(Operation::Add.call(vec![Expr::AggregateFunction(sum), terms])))
+            }
+            _ => Ok(None),
+        }
+    }
+}

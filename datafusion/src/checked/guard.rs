@@ -1,0 +1,93 @@
+//! Keeps a condition's arithmetic from the rows that an earlier operand of `AND` or `OR` has decided.
+//!
+//! `DataFusion` evaluates both operands for all rows, unless the first leaves very few. So `b <> 0 AND a / b > 1` would divide by zero.
+//! `CASE WHEN b <> 0 THEN a / b > 1 ELSE false END` is true for the same rows, and does not.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{BinaryExpr, case, lit};
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
+use datafusion::physical_plan::joins::utils::JoinFilter;
+use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, NestedLoopJoinExecBuilder, SortMergeJoinExec};
+
+use super::Operation;
+
+type Expr = Arc<dyn PhysicalExpr>;
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// Whether an expression calls an [`Operation`].
+pub(crate) fn may_fail(expr: &Expr) -> bool {
+    // The walk fails only where the question does.
+    expr.exists(|expr| Ok(Operation::of_physical(expr).is_some())).unwrap_or(true)
+}
+
+/// A condition that is true for the same rows, and evaluates checked arithmetic only for those that need it. `None` if `condition` does so.
+pub fn guarded(condition: &Expr) -> Result<Option<Expr>> {
+    fn logic(expr: &Expr) -> Option<&BinaryExpr> {
+        expr.downcast_ref::<BinaryExpr>().filter(|binary| matches!(binary.op(), Operator::And | Operator::Or))
+    }
+    // Below any other operator, false and NULL would differ.
+    let descend = |expr: Expr| {
+        let next = if logic(&expr).is_some() { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Jump };
+        Ok(Transformed::new(expr, false, next))
+    };
+    let guard = |expr: Expr| {
+        let Some(binary) = logic(&expr).filter(|binary| may_fail(binary.right())) else { return Ok(Transformed::no(expr)) };
+        let right = Arc::clone(binary.right());
+        let (then, otherwise) = if *binary.op() == Operator::And { (right, lit(false)) } else { (lit(true), right) };
+        case(None, vec![(Arc::clone(binary.left()), then)], Some(otherwise)).map(Transformed::yes)
+    };
+    let condition = Arc::clone(condition).transform_down_up(descend, guard)?;
+    Ok(condition.transformed.then_some(condition.data))
+}
+
+/// Applies [`guarded`] to the conditions of filters and joins. It belongs right after `FilterPushdown`, which needs their conjuncts apart.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GuardArithmetic;
+
+impl PhysicalOptimizerRule for GuardArithmetic {
+    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
+        plan.transform_up(|plan| Ok(with_guard(&plan)?.map_or(Transformed::no(plan), Transformed::yes))).data()
+    }
+
+    fn name(&self) -> &'static str {
+        "flightcache_guard_arithmetic"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+fn with_guard(plan: &Plan) -> Result<Option<Plan>> {
+    Ok(Some(if let Some(filter) = plan.downcast_ref::<FilterExec>() {
+        let Some(predicate) = guarded(filter.predicate())? else { return Ok(None) };
+        Arc::new(FilterExecBuilder::from(filter).with_predicate(predicate).build()?)
+    } else if let Some(join) = plan.downcast_ref::<HashJoinExec>() {
+        let Some(filter) = guarded_join_filter(join.filter())? else { return Ok(None) };
+        join.builder().with_filter(Some(filter)).build_exec()?
+    } else if let Some(join) = plan.downcast_ref::<NestedLoopJoinExec>() {
+        let Some(filter) = guarded_join_filter(join.filter())? else { return Ok(None) };
+        Arc::new(NestedLoopJoinExecBuilder::from(join).with_filter(Some(filter)).build()?)
+    } else if let Some(join) = plan.downcast_ref::<SortMergeJoinExec>() {
+        let Some(filter) = guarded_join_filter(join.filter().as_ref())? else { return Ok(None) };
+        let mut join = join.clone();
+        join.filter = Some(filter);
+        Arc::new(join)
+    } else {
+        return Ok(None);
+    }))
+}
+
+fn guarded_join_filter(filter: Option<&JoinFilter>) -> Result<Option<JoinFilter>> {
+    let Some(filter) = filter else { return Ok(None) };
+    let with = |condition| JoinFilter::new(condition, filter.column_indices().to_vec(), Arc::clone(filter.schema()));
+    Ok(guarded(filter.expression())?.map(with))
+}

@@ -1,0 +1,64 @@
+//! Arithmetic, `sum` and `avg` that fail on overflow, where `DataFusion`'s wrap around.
+//!
+//! ```text
+//!  a * b   --rewrite.rs, unless the operands' types rule out a failure-->   checked_multiply(a, b)
+//!  sum(a)  --aggregate.rs, by its name-->                                   a total of 128 bits, narrowed at the end
+//! ```
+//!
+//! The check is part of the expression. So it survives constant folding, pushdown and the way to another node, and it is in the key of each
+//! reused result. A session without [`register`] keeps wrapping, at the scan too.
+//!
+//! Reading order: `operation`, `bounds`, `rewrite`, `kernels`, `guard`, `lazy`, then `aggregate` and the accumulators.
+
+mod aggregate;
+mod bounds;
+mod grouped_totals;
+mod guard;
+mod kernels;
+mod lazy;
+mod operation;
+mod rewrite;
+#[cfg(test)]
+mod tests;
+mod totals;
+
+use std::sync::Arc;
+
+use arrow::datatypes::DataType;
+use datafusion::common::{DataFusionError, Result};
+use datafusion::execution::{FunctionRegistry as _, SessionState};
+
+pub(crate) use self::aggregate::wire_name;
+pub use self::aggregate::{avg_udaf, built_in, sum_udaf};
+pub(crate) use self::bounds::never_fails;
+pub(crate) use self::guard::may_fail;
+pub use self::guard::{GuardArithmetic, guarded};
+pub use self::operation::{Operation, as_binary, is_function};
+pub use self::rewrite::rewrite;
+use self::rewrite::{CheckArithmetic, CheckConstants};
+
+/// Makes overflow an error in a session's statements. Names and types of results stay as they are.
+///
+/// It replaces `sum` and `avg` by aggregates whose states are wider, so every process that runs a part of a plan needs it.
+pub fn register(state: &mut SessionState) -> Result<()> {
+    for operation in Operation::ALL {
+        state.register_udf(operation.function())?;
+    }
+    state.register_udaf(sum_udaf())?;
+    state.register_udaf(avg_udaf())?;
+    state.register_expr_planner(Arc::new(CheckConstants))?;
+    state.add_analyzer_rule(Arc::new(CheckArithmetic));
+    Ok(())
+}
+
+/// The error of an operation whose result does not fit its type. `value` says what was computed.
+pub fn overflow(operation: &str, value: &str, data_type: &DataType) -> DataFusionError {
+    let advice = match data_type {
+        DataType::Duration(_) | DataType::Interval(_) => "cast to DOUBLE seconds first, with date_part('epoch', x)",
+        DataType::Int64 | DataType::UInt64 => "cast an operand to DECIMAL(38, 0) or DOUBLE",
+        DataType::Decimal32(..) | DataType::Decimal64(..) => "cast an operand to a DECIMAL of 38 digits, or to DOUBLE",
+        integer if integer.is_integer() => "cast an operand to BIGINT",
+        _ => "cast an operand to DOUBLE, or to a DECIMAL of a smaller scale",
+    };
+    DataFusionError::Execution(format!("overflow in {operation}: {value} is out of range for {data_type}; {advice}"))
+}
