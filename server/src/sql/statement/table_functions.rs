@@ -27,8 +27,8 @@ impl Visitor for ConstantArguments {
             TableFactor::Function { name, args, .. } => (name, args),
             _ => return ControlFlow::Continue(()),
         };
-        // The dialect checks the arguments of `read_parquet`, which may be lists.
-        if flightcache_dialect::is_read_parquet(name) || arguments.iter().all(is_constant) {
+        // The dialect checks the arguments of its own functions, such as `read_parquet`.
+        if flightcache_dialect::is_own_table_function(name) || arguments.iter().all(is_constant) {
             return ControlFlow::Continue(());
         }
         let message = format!("{name} in place of a table takes constants; in place of a value it takes what is computed");
