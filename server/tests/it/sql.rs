@@ -287,7 +287,7 @@ async fn the_catalog_is_told() {
     let info = client.get_db_schemas(CommandGetDbSchemas { catalog: None, db_schema_filter_pattern: None }).await.unwrap();
     assert_eq!(one_column(&mut client, info, 1).await, ["information_schema", "public"]);
     let info = client.get_table_types().await.unwrap();
-    assert_eq!(one_column(&mut client, info, 0).await, ["TABLE"]);
+    assert_eq!(one_column(&mut client, info, 0).await, ["TABLE", "VIEW"]);
     let tables =
         CommandGetTables { table_name_filter_pattern: Some("tr%".into()), include_schema: true, ..CommandGetTables::default() };
     let info = client.get_tables(tables).await.unwrap();
@@ -371,7 +371,7 @@ async fn tables_are_made_and_dropped_within_the_sources() {
         ("INSERT INTO trips SELECT * FROM trips", ErrorKind::Unsupported),
         ("DELETE FROM trips", ErrorKind::Unsupported),
         ("COPY trips TO 's3://lake/copy.parquet'", ErrorKind::Unsupported),
-        ("CREATE VIEW v AS SELECT 1", ErrorKind::Unsupported),
+        ("CREATE MATERIALIZED VIEW v AS SELECT 1", ErrorKind::Unsupported),
         ("SET datafusion.execution.target_partitions = 1", ErrorKind::Unsupported),
         ("EXPLAIN ANALYZE INSERT INTO trips SELECT * FROM trips", ErrorKind::Unsupported),
         ("SHOW ALL", ErrorKind::Unsupported),
@@ -513,13 +513,17 @@ async fn others_than_its_reader_cancel_a_statement() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sessions_are_taken_politely() {
+async fn session_options_are_taken_if_they_hold_anyway() {
     let lake = Lake::start().await;
     let mut flight = flight(&lake);
     // `SetSessionOptionsRequest { session_options: { "catalog": { string_value: "x" } } }`.
     let options = b"\x0a\x0e\x0a\x07catalog\x12\x03\x0a\x01x".to_vec();
-    assert_eq!(act(&mut flight, "SetSessionOptions", options).await.unwrap(), [Bytes::new()]);
-    assert_eq!(act(&mut flight, "GetSessionOptions", Vec::new()).await.unwrap(), [Bytes::new()]);
+    // `SetSessionOptionsResult { errors: { "catalog": { value: INVALID_VALUE } } }`.
+    let refusal = Bytes::from_static(b"\x0a\x0d\x0a\x07catalog\x12\x02\x08\x02");
+    assert_eq!(act(&mut flight, "SetSessionOptions", options).await.unwrap(), [refusal]);
+    let held = act(&mut flight, "GetSessionOptions", Vec::new()).await.unwrap();
+    assert_eq!(act(&mut flight, "SetSessionOptions", held[0].to_vec()).await.unwrap(), [Bytes::new()]);
+    assert!(act(&mut flight, "SetSessionOptions", vec![0x0a, 0xff]).await.is_err());
     assert_eq!(act(&mut flight, "CloseSession", Vec::new()).await.unwrap(), [Bytes::from_static(b"\x08\x01")]);
     let refused = act(&mut flight, "BeginSavepoint", Vec::new()).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::Unimplemented);
