@@ -13,6 +13,7 @@ from decimal import Decimal
 import adbc_driver_flightsql.dbapi as adbc
 import pandas as pd
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 import pytest
 from conftest import BIN, ROOT
@@ -104,6 +105,14 @@ def test_a_wide_answer_fits_its_first_message(cursor, lake):
     table = cursor.fetch_arrow_table()
     assert table.column_names == names
     assert described(table.schema.field(0))["TYPE_NAME"] == "BIGINT"
+
+
+def test_a_batch_of_more_than_the_largest_row_is_converted_in_parts(cursor):
+    cursor.execute("SELECT value, arrow_cast(repeat('x', 13500 + value % 7), 'LargeUtf8') AS s FROM generate_series(1, 8000)")
+    table = cursor.fetch_arrow_table()
+    assert table["value"].to_pylist() == list(range(1, 8001))
+    assert pc.binary_length(table["s"]).to_pylist() == [13500 + value % 7 for value in range(1, 8001)]
+    assert table["s"].type == pa.string()
 
 
 def test_adbc_binds_values_in_their_own_types(cursor):

@@ -80,6 +80,7 @@ CONDITIONS = [
     ("CASE WHEN a > ? THEN ? ELSE f END > 20", "int:50", "double:20.5"),
     ("a IN (?, ?, ?)", "int:1", "long:2", "null:"),
     ("a IN (SELECT tiny + ? FROM events WHERE f < ?)", "int:10", "double:1.1"),
+    ("(day, tiny) > (?, ?)", "date:2024-03-02", "int:30"),
     ("f > (SELECT ?)", "double:22.3"),
     ("year(ts) = year(?)", "timestamp:2024-12-31 10:00:00"),
 ]
@@ -138,6 +139,12 @@ def test_odd_columns_are_listed_and_read(jdbc):
     for name in ODD.keys() - {"blob", "record", "pairs"}:
         assert row[name] == ODD[name][2], name
     assert (row["blob"], row["record"], row["pairs"]) == ("00ff", ODD["record"][2], {"k": Decimal("2.5")})
+
+
+def test_the_ways_round_the_bugs_of_the_driver(jdbc):
+    assert jdbc("execute", "SELECT CAST(zoned AS TIMESTAMP) FROM events LIMIT 1") == jdbc("execute", "SELECT ts FROM events LIMIT 1")
+    assert jdbc("execute", f"SELECT CAST({2**64 - 1} AS DECIMAL(20, 0))") == [[2**64 - 1]]
+    assert jdbc("query", f"SELECT {2**64 - 1} = CAST(? AS DECIMAL(20, 0))", f"decimal:{2**64 - 1}") == [[True]]
 
 
 def test_results_describe_their_columns(jdbc):

@@ -74,7 +74,7 @@ def test_parameters(connection, trips):
 
 def test_catalog(connection):
     assert connection.adbc_get_info()["vendor_name"] == "Flightcache"
-    assert connection.adbc_get_table_types() == ["TABLE"]
+    assert connection.adbc_get_table_types() == ["TABLE", "VIEW"]
     objects = connection.adbc_get_objects(depth="tables", table_name_filter="trips").read_all().to_pylist()
     assert [object["catalog_name"] for object in objects] == ["flightcache"]
     assert connection.adbc_get_table_schema("trips").names == ["id", "zone", "note"]
