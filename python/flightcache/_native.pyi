@@ -4,9 +4,11 @@ from os import PathLike
 from typing import Literal, final
 
 import pandas
+import polars
 import pyarrow
 
-from .answers import Evicted, ObjectInfo, Stats, WarmProgress
+from .answers import Evicted, ListEntry, ObjectInfo, Stats, WarmProgress
+from .dataset import Dataset
 
 __all__ = ["Batches", "Cache", "Rows", "Table", "connect"]
 
@@ -113,6 +115,42 @@ class Cache:
     ) -> Table:
         """A URL as a table for the ``datafusion`` package: ``ctx.register_table("trips", cache.table(url))``."""
 
+    def dataset(
+        self,
+        url: str,
+        *,
+        version: int | str | None = None,
+        timestamp: str | date | None = None,
+    ) -> Dataset:
+        """A URL as a table for DuckDB and pyarrow: ``trips = cache.dataset(url); duckdb.sql("FROM trips WHERE fare > 100")``.
+
+        Each scan asks the server anew, for the columns and rows that it needs. The schema is that of now. Needs pyarrow.
+        """
+
+    def scan_polars(
+        self,
+        url: str,
+        *,
+        version: int | str | None = None,
+        timestamp: str | date | None = None,
+    ) -> polars.LazyFrame:
+        """A URL as a lazy frame, whose columns, filters and limits go to the server. The schema is that of now. Needs polars and pyarrow."""
+
+    def ls(self, url: str | None = None) -> list[ListEntry]:
+        """The sources and tables that you may read. With a URL, the prefixes and objects directly in that directory, or those that match a glob."""
+
+    def _schema(self, text: str) -> bytes: ...
+    def _scan(self, text: str, columns: list[str], predicate: bytes | None, limit: int | None) -> Rows: ...
+    def _shares(
+        self,
+        url: str,
+        columns: list[str],
+        *,
+        filter: str | None = None,
+        version: int | str | None = None,
+        timestamp: str | date | None = None,
+    ) -> list[bytes]: ...
+    def _read_share(self, share: bytes) -> Batches: ...
     def warm(
         self,
         url: str,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import Literal, TypedDict
 
 
 class Evicted(TypedDict):
@@ -14,6 +14,24 @@ class Evicted(TypedDict):
     """Bytes they held."""
     footers: int
     """Footers dropped."""
+
+
+class _ListEntry(TypedDict):
+    kind: Literal["source", "prefix", "object", "table", "other"]
+    """What it is. ``other`` is a kind that a newer server knows."""
+    name: str
+    """Its URL, or a table's name. The URLs of sources and prefixes end in ``/``."""
+
+
+class ListEntry(_ListEntry, total=False):
+    """A source, a prefix, an object or a table."""
+
+    size_bytes: int
+    """The size of an object."""
+    modified_ms: int
+    """When an object was written, in milliseconds since 1970."""
+    location: str
+    """The URL of a table's files."""
 
 
 class WarmProgress(TypedDict):

@@ -21,7 +21,7 @@ class Report:
                 if progress is True:
                     raise
             else:
-                self._bar = tqdm(desc=url, unit=" row groups", total=0, disable=False)
+                self._bar = tqdm(desc=url if url.isprintable() else ascii(url), unit=" row groups", total=0, disable=False)
 
     def __call__(self, step: WarmProgress) -> None:
         if self._tell:

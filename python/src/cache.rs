@@ -3,15 +3,16 @@
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
+use flightcache::action::TablePart;
 use flightcache::{Client, ConnectOptions, Error, Populate, ScanBuilder, ScanRequest, SpanContext, Transfer};
-use futures::StreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use pyo3::prelude::*;
-use pyo3::types::PyTuple;
+use pyo3::types::{PyBytes, PyTuple};
 
 use crate::engine::Engine;
 use crate::errors::{exception, of_query};
 use crate::parameters::parameters;
-use crate::rows::Rows;
+use crate::rows::{Batches, Rows};
 use crate::runtime::{ProcessRuntime, objects};
 use crate::table::Table;
 use crate::versions::table_text;
@@ -78,6 +79,7 @@ fn options(token: Option<String>, files: ConnectFiles, plaintext: bool) -> fligh
 struct ScanArguments {
     columns: Option<Vec<String>>,
     filter: Option<String>,
+    predicate: Option<Vec<u8>>,
     limit: Option<u64>,
     rows: Option<Vec<u64>>,
     populate: bool,
@@ -97,13 +99,16 @@ impl Cache {
 }
 
 fn builder(client: &Client, url: String, arguments: ScanArguments) -> ScanBuilder {
-    let ScanArguments { columns, filter, limit, rows, populate, is_arrow, is_one_request } = arguments;
+    let ScanArguments { columns, filter, predicate, limit, rows, populate, is_arrow, is_one_request } = arguments;
     let mut scan = client.scan(url);
     if let Some(columns) = columns {
         scan = scan.columns(columns);
     }
     if let Some(filter) = filter {
         scan = scan.filter(filter);
+    }
+    if let Some(predicate) = predicate {
+        scan = scan.predicate(predicate);
     }
     if let Some(limit) = limit {
         scan = scan.limit(limit);
@@ -147,7 +152,8 @@ impl Cache {
             return Err(exception(py, &Error::invalid(format!("transfer is \"chunks\" or \"arrow\", not {transfer:?}"))));
         }
         let is_arrow = transfer == "arrow";
-        let arguments = ScanArguments { columns, filter, limit, rows, populate, is_arrow, is_one_request: in_one_request };
+        let arguments =
+            ScanArguments { columns, filter, predicate: None, limit, rows, populate, is_arrow, is_one_request: in_one_request };
         let mut client = self.client(py)?;
         if let Some(span) = traceparent {
             client = client.within(span.parse::<SpanContext>().map_err(|e| exception(py, &e))?);
@@ -220,6 +226,86 @@ impl Cache {
         let opened = async { client.table(&text).await.map_err(|e| of_query(&e)) };
         let provider = self.home.wait(py, opened)?;
         Ok(Table { home: self.home, url: text, provider })
+    }
+
+    /// A URL as a dataset for `DuckDB` and `pyarrow`.
+    #[pyo3(signature = (url, *, version = None, timestamp = None))]
+    fn dataset<'py>(
+        slf: &Bound<'py, Self>,
+        url: &str,
+        version: Option<Bound<'_, PyAny>>,
+        timestamp: Option<Bound<'_, PyAny>>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let text = table_text(url, version, timestamp)?;
+        slf.py().import("flightcache.dataset")?.call_method1("open_dataset", (slf, text))
+    }
+
+    /// A URL as a lazy frame of `polars`.
+    #[pyo3(signature = (url, *, version = None, timestamp = None))]
+    fn scan_polars<'py>(
+        slf: &Bound<'py, Self>,
+        url: &str,
+        version: Option<Bound<'_, PyAny>>,
+        timestamp: Option<Bound<'_, PyAny>>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let text = table_text(url, version, timestamp)?;
+        slf.py().import("flightcache._polars")?.call_method1("scan_polars", (slf, text))
+    }
+
+    /// A table's schema, as the metadata of an Arrow IPC message. Unlike planning a scan, this reads no footers of an Iceberg or Delta table.
+    #[pyo3(name = "_schema")]
+    fn table_schema<'py>(&self, py: Python<'py>, text: &str) -> PyResult<Bound<'py, PyBytes>> {
+        let client = self.client(py)?;
+        let table = self.home.wait(py, flightcache::datafusion::Cache::table_part(&client, text, TablePart::Schema))?;
+        Ok(PyBytes::new(py, &table.schema))
+    }
+
+    /// A scan whose filter is an encoded `flightcache.v1.Predicate`.
+    #[pyo3(name = "_scan", signature = (text, columns, predicate, limit))]
+    fn scan_by_predicate(
+        &self,
+        py: Python<'_>,
+        text: String,
+        columns: Vec<String>,
+        predicate: Option<Vec<u8>>,
+        limit: Option<u64>,
+    ) -> PyResult<Rows> {
+        let arguments = ScanArguments { columns: Some(columns), predicate, limit, populate: true, ..ScanArguments::default() };
+        let scan = builder(&self.client(py)?, text, arguments);
+        self.home.wait(py, Rows::of_scan(self.home, scan))
+    }
+
+    /// The shares of a scan, which other processes may read.
+    #[pyo3(name = "_shares", signature = (url, columns, *, filter = None, version = None, timestamp = None))]
+    fn plan_shares<'py>(
+        &self,
+        py: Python<'py>,
+        url: &str,
+        columns: Vec<String>,
+        filter: Option<String>,
+        version: Option<Bound<'_, PyAny>>,
+        timestamp: Option<Bound<'_, PyAny>>,
+    ) -> PyResult<Vec<Bound<'py, PyBytes>>> {
+        let arguments = ScanArguments { columns: Some(columns), filter, populate: true, ..ScanArguments::default() };
+        let scan = builder(&self.client(py)?, table_text(url, version, timestamp)?, arguments);
+        let shares = self.home.wait(py, scan.shares())?;
+        Ok(shares.iter().map(|share| PyBytes::new(py, share)).collect())
+    }
+
+    /// The rows of one share.
+    #[pyo3(name = "_read_share")]
+    fn read_share(&self, py: Python<'_>, share: &[u8]) -> PyResult<Batches> {
+        let stream = self.client(py)?.read_share(share).map_err(|e| exception(py, &e))?;
+        let schema = stream.schema();
+        Ok(Batches::new(self.home, schema, stream.boxed()))
+    }
+
+    /// The sources and tables, or what lies at a URL.
+    #[pyo3(signature = (url = None))]
+    fn ls<'py>(&self, py: Python<'py>, url: Option<&str>) -> PyResult<Bound<'py, PyAny>> {
+        let client = self.client(py)?;
+        let entries = self.home.wait(py, async { client.ls(url).await?.try_concat().await })?;
+        objects(py, &entries)
     }
 
     /// Loads what a scan reads into the cache.

@@ -34,10 +34,14 @@ pub(crate) struct Engine {
 
 impl Engine {
     pub(crate) fn new(client: &Client) -> Result<Self> {
-        let config = SessionConfig::new().with_information_schema(true);
+        let rewrites = identifiers::SyntaxRewrites(vec![flightcache_functions::bind_arrows_of_statement]);
+        let config = SessionConfig::new().with_information_schema(true).with_extension(Arc::new(rewrites));
         let names = config.options().catalog.clone();
         let state = SessionContext::new_with_config(config).into_state_builder();
-        let session: SessionContext = with_exact_literals(flightcache::datafusion::with_rules(state, None)).build().into();
+        let mut state = with_exact_literals(flightcache::datafusion::with_rules(state, None)).build();
+        flightcache_functions::register(&mut state)?;
+        flightcache_datafusion::checked::register(&mut state)?;
+        let session: SessionContext = state.into();
         let tables = Arc::new(SessionTables {
             client: client.clone(),
             registered: MemorySchemaProvider::new(),

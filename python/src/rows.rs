@@ -10,6 +10,7 @@ use arrow::ffi::{FFI_ArrowArray, FFI_ArrowSchema};
 use arrow::ffi_stream::FFI_ArrowArrayStream;
 use datafusion::dataframe::DataFrame;
 use flightcache::datafusion::answer_schema;
+use flightcache::text::printable;
 use flightcache::{Error, Result, ScanBuilder, ScanStream};
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
@@ -82,10 +83,7 @@ impl Rows {
             })
         };
         let (schema, stream): (_, BoxStream<'static, Result<RecordBatch>>) = self.home.wait(py, opened)?;
-        // Readers of C streams call across languages, where a panic would end the process.
-        let stream = AssertUnwindSafe(stream).catch_unwind();
-        let stream = stream.map(|next| next.unwrap_or_else(|_| Err(Error::internal("reading panicked")))).boxed();
-        Ok(Batches { home: self.home, schema, stream: Mutex::new(Some(stream)) })
+        Ok(Batches::new(self.home, schema, stream))
     }
 }
 
@@ -137,11 +135,18 @@ impl Rows {
     fn __repr__(&self) -> String {
         let columns: Vec<_> =
             self.schema.fields().iter().map(|field| format!("{}: {}", field.name(), field.data_type())).collect();
-        format!("<flightcache.Rows {}>", columns.join(", "))
+        format!("<flightcache.Rows {}>", printable(&columns.join(", ")))
     }
 }
 
 impl Batches {
+    pub(crate) fn new(home: ProcessRuntime, schema: SchemaRef, stream: BoxStream<'static, Result<RecordBatch>>) -> Self {
+        // Readers of C streams call across languages, where a panic would end the process.
+        let stream = AssertUnwindSafe(stream).catch_unwind();
+        let stream = stream.map(|next| next.unwrap_or_else(|_| Err(Error::internal("reading panicked")))).boxed();
+        Self { home, schema, stream: Mutex::new(Some(stream)) }
+    }
+
     fn read(&mut self) -> Option<Result<RecordBatch, Failure>> {
         let open = self.stream.get_mut().unwrap_or_else(PoisonError::into_inner);
         let stream = open.as_mut()?;

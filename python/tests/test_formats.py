@@ -4,7 +4,9 @@ import importlib
 from dataclasses import replace
 
 import datafusion
+import duckdb
 import flightcache
+import polars
 import pytest
 from conftest import load, servers
 
@@ -56,12 +58,23 @@ def test_scans_statements_and_tables(cache, result):
         "scan in one request": lambda: cache.scan(table.url, **table.snapshot, in_one_request=True).to_arrow(),
         "sql": lambda: cache.sql(f"SELECT * FROM {table.sql}").to_arrow(),
         "datafusion": lambda: read_by_datafusion(cache, table),
+        "dataset": lambda: cache.dataset(table.url, **table.snapshot).to_table(),
     }
     for name, read in reads.items():
         cache.evict(table.url)
         compare.assert_result(read(), result, f"{name}, cold")
     for name, read in reads.items():
         compare.assert_result(read(), result, f"{name}, warm")
+
+
+@pytest.mark.parametrize("result", [result for result in spark.RESULTS if result.name in WITH_DELETES], ids=str)
+def test_every_scan_of_a_dataset_or_a_lazy_frame_has_its_version(cache, result):
+    dataset = cache.dataset(result.table.url, **result.table.snapshot)
+    frame = cache.scan_polars(result.table.url, **result.table.snapshot)
+    for least in (0, 5):
+        expected = [id for id in result.expected["id"].to_pylist() if id >= least]
+        assert duckdb.from_arrow(dataset).filter(f"id >= {least}").order("id").to_arrow_table()["id"].to_pylist() == expected
+        assert frame.filter(polars.col("id") >= least).sort("id").collect()["id"].to_list() == expected
 
 
 @pytest.mark.parametrize(

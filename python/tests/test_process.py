@@ -139,5 +139,5 @@ def test_a_forked_process_connects_anew(server, url):
 
 def test_stubs_say_what_is_there():
     config = ROOT / "python/pyproject.toml"
-    done = subprocess.run([sys.executable, "-m", "mypy.stubtest", "flightcache", "--mypy-config-file", config], capture_output=True, text=True)
+    done = subprocess.run([sys.executable, "-m", "mypy.stubtest", "flightcache._native", "--mypy-config-file", config], capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -1,0 +1,168 @@
+"""A table of the cache as a lazy frame of polars.
+
+The server gets as much of a predicate as has the same meaning there, read from the predicate's JSON. polars does not promise to keep that
+form, so a node of an unknown shape stays here. polars then applies the whole predicate to the rows that come.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import decimal
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import polars as pl
+import pyarrow as pa
+from polars.io.plugins import register_io_source
+
+from ._native import Cache
+from ._predicate import MIRRORED, Column, Condition, Operator, all_of, any_of, encode, known_of, negation
+from ._remote import RemoteTable
+
+_OPERATORS: dict[str, Operator] = {"Eq": "=", "NotEq": "!=", "Lt": "<", "LtEq": "<=", "Gt": ">", "GtEq": ">="}
+_BETWEEN: dict[str, tuple[Operator, Operator]] = {"Both": (">=", "<="), "Left": (">=", "<"), "Right": (">", "<="), "None": (">", "<")}
+_UNITS = {"Milliseconds": "ms", "Microseconds": "us", "Nanoseconds": "ns"}
+_PLAIN_TYPES = {
+    **{f"{kind}{bits}": pa.type_for_alias(f"{kind.lower()}{bits}") for kind in ("Int", "UInt") for bits in (8, 16, 32, 64)},
+    "Float32": pa.float32(),
+    "Float64": pa.float64(),
+    "Boolean": pa.bool_(),
+    "String": pa.string(),
+    "Date": pa.date32(),
+    "Time": pa.time64("ns"),
+}
+
+
+def scan_polars(cache: Cache, text: str) -> pl.LazyFrame:
+    table = RemoteTable.open(cache, text)
+    schema = pl.DataFrame(table.schema.empty_table()).schema
+
+    def frames(columns: list[str] | None, predicate: pl.Expr | None, limit: int | None, _batch_size: int | None) -> Iterator[pl.DataFrame]:
+        wanted = schema.names() if columns is None else columns
+        # A frame without columns would not tell its rows.
+        fetched = list(dict.fromkeys(wanted + ([] if predicate is None else predicate.meta.root_names()))) or schema.names()[:1]
+        # polars passes both only for `head(n).filter(...)`, whose limit comes first. It keeps a limit that follows a filter to itself.
+        pushed = None if predicate is None or limit is not None else _Translator(table.schema, schema).predicate_of(predicate)
+        with contextlib.closing(table.batches(fetched, pushed, limit)) as batches:
+            for batch in batches:
+                frame = pl.DataFrame(batch)
+                frame = frame if predicate is None else frame.filter(predicate)
+                yield frame if fetched == wanted or not wanted else frame[wanted]
+
+    return register_io_source(frames, schema=schema)
+
+
+class _Translator:
+    def __init__(self, arrow_schema: pa.Schema, schema: pl.Schema) -> None:
+        self._arrow_schema = arrow_schema
+        self._schema = schema
+
+    def predicate_of(self, predicate: pl.Expr) -> bytes | None:
+        """A predicate that is true of at least the same rows."""
+        try:
+            return encode(self._wider(json.loads(predicate.meta.serialize(format="json"))))
+        # A Python function in it may not be serialisable, and a literal may have another form in another version.
+        except (pl.exceptions.PolarsError, pa.ArrowException, ValueError, TypeError, OverflowError, RecursionError):
+            return None
+
+    def _wider(self, node: Any) -> Condition | None:
+        match node:
+            case {"BinaryExpr": {"left": left, "op": "And" | "LogicalAnd", "right": right}}:
+                return known_of([self._wider(left), self._wider(right)])
+            case {"BinaryExpr": {"left": left, "op": "Or" | "LogicalOr", "right": right}}:
+                return any_of(self._wider(left), self._wider(right))
+        return self._exact(node)
+
+    def _exact(self, node: Any) -> Condition | None:
+        match node:
+            case {"Column": _} if column := self._column(node):
+                return column.is_true()
+            case {"BinaryExpr": {"left": left, "op": "And" | "LogicalAnd", "right": right}}:
+                return all_of(self._exact(left), self._exact(right))
+            case {"BinaryExpr": {"left": left, "op": "Or" | "LogicalOr", "right": right}}:
+                return any_of(self._exact(left), self._exact(right))
+            case {"BinaryExpr": {"left": left, "op": operator, "right": right}} if operator in _OPERATORS:
+                return self._comparison(_OPERATORS[operator], left, right)
+            case {"Function": {"input": [argument], "function": {"Boolean": "Not"}}}:
+                return negation(self._exact(argument))
+            case {"Function": {"input": [argument, low, high], "function": {"Boolean": {"IsBetween": {"closed": closed}}}}} if closed in _BETWEEN:
+                above, below = _BETWEEN[closed]
+                return all_of(self._comparison(above, argument, low), self._comparison(below, argument, high))
+            case {"Function": {"input": [argument, *others], "function": function}} if column := self._column(argument):
+                return _test(function, column, others, self._values(others[0], argument["Column"]) if others else None)
+        return None
+
+    def _comparison(self, operator: Operator, left: Any, right: Any) -> Condition | None:
+        column = self._column(left)
+        other = self._column(right)
+        if column is None:
+            return None if other is None else self._comparison(MIRRORED[operator], right, left)
+        if other is not None:
+            return column.compare_column(operator, other)
+        value = _scalar(right)
+        return column.compare(operator, value) if value is not None and self._has_unit(left["Column"], value.type) else None
+
+    def _column(self, node: Any) -> Column | None:
+        match node:
+            # An enum is ordered by its categories.
+            case {"Column": str(name)} if name in self._schema and not isinstance(self._schema[name], pl.Enum):
+                return Column(self._arrow_schema.field(name), nan_is_greatest=True)
+        return None
+
+    def _values(self, node: Any, column: str) -> pa.Array | None:
+        """The items of a literal list, which is an Arrow IPC stream."""
+        match node:
+            case {"Literal": {"Scalar": {"List": list(stream)}}}:
+                values = pa.ipc.open_stream(bytes(stream)).read_all().column(0).combine_chunks()
+                return values if self._has_unit(column, values.type) else None
+        return None
+
+    def _has_unit(self, column: str, value_type: pa.DataType) -> bool:
+        """polars may compare times of two units in the coarser one."""
+        dtype = self._schema[column]
+        return not isinstance(dtype, pl.Datetime | pl.Duration) or dtype.time_unit == getattr(value_type, "unit", None)
+
+
+def _test(function: Any, column: Column, others: list[Any], values: pa.Array | None) -> Condition | None:
+    """A function of a column. ``others`` are its other arguments, and ``values`` the items of the first, if that is a list."""
+    match function, others:
+        case {"Boolean": "IsNull"}, []:
+            return column.is_null()
+        case {"Boolean": "IsNotNull"}, []:
+            return negation(column.is_null())
+        case {"Boolean": "IsNan"}, []:
+            return column.is_nan()
+        case {"Boolean": "IsNotNan"}, []:
+            return negation(column.is_nan())
+        case {"Boolean": {"IsIn": {"nulls_equal": bool(nulls_equal)}}}, [_] if values is not None:
+            return column.is_in_matching_null(values) if nulls_equal else column.is_in(values)
+        case {"StringExpr": "StartsWith"}, [{"Literal": {"Scalar": {"String": str(part)}}}]:
+            return column.has_text("starts_with", part)
+        case {"StringExpr": "EndsWith"}, [{"Literal": {"Scalar": {"String": str(part)}}}]:
+            return column.has_text("ends_with", part)
+        case {"StringExpr": {"Contains": {"literal": literal}}}, [{"Literal": {"Scalar": {"String": str(part)}}}]:
+            # A regular expression of letters, digits and spaces matches itself only.
+            return column.has_text("contains", part) if literal is True or part.replace(" ", "").isalnum() else None
+    return None
+
+
+def _scalar(node: Any) -> pa.Scalar | None:
+    """The value of a literal. JSON has null for NaN and the infinities, so those are not known."""
+    match node:
+        case {"Literal": {"Scalar": dict(scalar)}} if len(scalar) == 1:
+            [(kind, value)] = scalar.items()
+        case _:
+            return None
+    match kind, value:
+        case _, int() | float() | str() if kind in _PLAIN_TYPES:
+            return pa.scalar(value, _PLAIN_TYPES[kind])
+        case "Binary", list():
+            return pa.scalar(bytes(value))
+        case "Datetime", [int(ticks), str(unit), zone] if unit in _UNITS:
+            return pa.scalar(ticks, pa.timestamp(_UNITS[unit], None if zone is None else "UTC"))
+        case "Duration", [int(ticks), str(unit)] if unit in _UNITS:
+            return pa.scalar(ticks, pa.duration(_UNITS[unit]))
+        case "Decimal", [int(digits), int(), int(scale)]:
+            return pa.scalar(decimal.Decimal(f"{digits}e{-scale}"), pa.decimal128(38, scale))
+    return None

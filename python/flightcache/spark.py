@@ -1,0 +1,112 @@
+"""A data source for Spark 4.1, with a partition for each share of a scan.
+
+>>> spark.dataSource.register(flightcache.spark.FlightcacheDataSource)
+>>> spark.read.format("flightcache").options(server="grpc://cache:50051", columns="payer,fare", filter="fare > 100").load("s3://lake/trips/")
+
+The options ``columns`` and ``filter`` choose what travels. Spark tells a Python source nothing of a query's columns. It does offer filters
+(``pushFilters``), but keeps the filtered plan for the DataFrame's next query, which would then lack rows. So this source takes none.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import pyarrow as pa
+from pyspark.sql.datasource import DataSource, DataSourceReader, InputPartition
+from pyspark.sql.pandas.types import from_arrow_schema, to_arrow_schema
+from pyspark.sql.types import StructType
+
+from ._native import Cache, connect
+from ._types import with_leaves
+from .errors import InvalidRequest, Unsupported
+
+__all__ = ["FlightcacheDataSource"]
+
+_FILE_OPTIONS = ("token_file", "ca", "certificate", "key")
+# There is no `token`: Spark shows options in its plans and logs.
+_OPTIONS = {"path", "server", "columns", "filter", "version", "timestamp", "plaintext", *_FILE_OPTIONS}
+# Types that Spark lacks, and ones that hold all their values.
+_REPLACED = {
+    pa.uint8(): pa.int16(),
+    pa.uint16(): pa.int32(),
+    pa.uint32(): pa.int64(),
+    pa.uint64(): pa.decimal128(20, 0),
+    pa.float16(): pa.float32(),
+    pa.string_view(): pa.string(),
+    pa.binary_view(): pa.binary(),
+    pa.date64(): pa.date32(),
+    pa.time32("s"): pa.time64("ns"),
+    pa.time32("ms"): pa.time64("ns"),
+}
+
+
+class FlightcacheDataSource(DataSource):  # type: ignore[misc]
+    """``load`` takes a URL or a table's name. The driver and every executor need this package, and credentials of their own.
+
+    Options: ``server``; ``columns``, separated by commas; ``filter``, in the server's SQL; ``version`` or ``timestamp``; and ``token_file``,
+    ``ca``, ``certificate``, ``key`` and ``plaintext``, as :func:`flightcache.connect` has them.
+    """
+
+    @classmethod
+    def name(cls) -> str:
+        return "flightcache"
+
+    def schema(self) -> StructType:
+        scan = _Scan(self.options)
+        columns = scan.options["columns"].split(",") if "columns" in scan.options else None
+        with scan.connect() as cache:
+            schema = pa.schema(cache.scan(scan.options["path"], columns=columns, **scan.arguments()))
+        return from_arrow_schema(pa.schema([with_leaves(field, _for_spark) for field in schema]), prefer_timestamp_ntz=True)
+
+    def reader(self, schema: StructType) -> DataSourceReader:
+        return _Reader(_Scan(self.options), to_arrow_schema(schema))
+
+
+class _Scan:
+    def __init__(self, options: Mapping[str, str]) -> None:
+        self.options = {name.lower(): value for name, value in options.items()}
+        if unknown := self.options.keys() - _OPTIONS:
+            raise InvalidRequest(f"unknown option {min(unknown)!r}; there are {', '.join(sorted(_OPTIONS))}")
+        if not {"path", "server"} <= self.options.keys():
+            raise InvalidRequest('name a server and one URL: .option("server", "grpc://HOST:50051").load(URL)')
+
+    def connect(self) -> Cache:
+        files: dict[str, Any] = {name: self.options.get(name) for name in _FILE_OPTIONS}
+        return connect(self.options["server"], plaintext=self.options.get("plaintext", "").lower() == "true", **files)
+
+    def arguments(self) -> dict[str, Any]:
+        return {name: self.options.get(name) for name in ("filter", "version", "timestamp")}
+
+
+class _Reader(DataSourceReader):  # type: ignore[misc]
+    def __init__(self, scan: _Scan, schema: pa.Schema) -> None:
+        self._scan = scan
+        self._schema = schema
+
+    def partitions(self) -> list[InputPartition]:
+        with self._scan.connect() as cache:
+            shares = cache._shares(self._scan.options["path"], self._schema.names, **self._scan.arguments())
+        # Spark reads one partition even if there is none.
+        return [InputPartition(share) for share in shares] or [InputPartition(None)]
+
+    def read(self, partition: InputPartition) -> Iterator[pa.RecordBatch]:
+        if partition.value is None:
+            return
+        with self._scan.connect() as cache, contextlib.closing(cache._read_share(partition.value)) as batches:
+            for batch in batches:
+                yield pa.record_batch([_cast(column, field) for column, field in zip(batch.columns, self._schema, strict=True)], schema=self._schema)
+
+
+def _cast(column: pa.Array, field: pa.Field) -> pa.Array:
+    try:
+        return column.cast(field.type)
+    except pa.ArrowException as error:
+        raise Unsupported(f"column {field.name!r} does not fit Spark's type; leave it out with the option columns: {error}") from error
+
+
+def _for_spark(data_type: pa.DataType) -> pa.DataType:
+    if isinstance(data_type, pa.BaseExtensionType):
+        data_type = data_type.storage_type
+    return _REPLACED.get(data_type, data_type)
