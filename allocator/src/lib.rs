@@ -1,11 +1,23 @@
-//! The global allocator of Flightcache's programs: jemalloc, with its settings compiled in.
+//! The global allocator of Flightcache's programs: jemalloc, with its settings compiled in, and with the accounts of `flightcache-guard`.
 //!
-//! A program opts in with `use flightcache_allocator as _;`. Libraries must not name this crate, so that their users keep the choice.
+//! A program opts in with `#[cfg(not(doc))] use flightcache_allocator as _;`: Cargo does not tell rustdoc where `build.rs` has put its crate.
+//! Libraries must not name this crate, so that their users keep the choice.
 //!
 //! Every response allocates and frees buffers of a MiB. glibc returns each to the system and faults it in again; jemalloc reuses them.
 
+use flightcache_guard::{Accounted, SetHook};
+use tikv_jemallocator::Jemalloc;
+
+#[cfg(all(has_alloc_error_hook, not(doc)))]
+extern crate flightcache_alloc_error_hook;
+
+#[cfg(all(has_alloc_error_hook, not(doc)))]
+const SET_HOOK: Option<SetHook> = Some(flightcache_alloc_error_hook::set);
+#[cfg(not(all(has_alloc_error_hook, not(doc))))]
+const SET_HOOK: Option<SetHook> = None;
+
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: Accounted<Jemalloc> = Accounted::new(Jemalloc, SET_HOOK);
 
 /// Keeps the resident set close to the memory that the cache accounts for. `_RJEM_MALLOC_CONF` overrides single settings at run time.
 ///

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+#[cfg(not(doc))]
 use flightcache_allocator as _;
 use flightcache_bench::{
     ask, dashboard, disk_index, export, generate, import, load, quickstart, replay, restart, scans, simulate, sql, tables, wire,

@@ -593,6 +593,8 @@ impl Engine {
 
     /// Brings the metrics that mirror counts of memory up to date.
     pub fn publish_gauges(&self) {
+        self.metrics().statement_jobs.set(flightcache_guard::open_jobs() as i64);
+        self.metrics().statement_memory_bytes.set(flightcache_guard::allocated_bytes() as i64);
         let (stats, chunks, metrics) = (self.stats(), self.store.stats(), &self.metrics);
         let gauges = [
             (&metrics.capacity_bytes, stats.capacity_bytes),

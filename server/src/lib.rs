@@ -23,6 +23,7 @@ pub mod disk;
 mod eager_task;
 pub mod engine;
 pub mod flight;
+mod guard;
 pub mod memory;
 pub mod object;
 mod opaque;

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser as _;
+#[cfg(not(doc))]
 use flightcache_allocator as _;
 use flightcache_server::settings::Flags;
 

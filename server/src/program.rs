@@ -89,6 +89,8 @@ async fn serve(settings: &Settings, lines: &LogWriter) -> ExitCode {
         },
         () = signals.next() => return fail("stopped before it served", 1),
     };
+    let memory = std::sync::Arc::clone(server.engine().store().memory());
+    crate::guard::limit_process(move || memory.capacity_bytes().saturating_add(memory.reserve_bytes()));
     lines.count_dropped(server.engine().metrics().log_lines_dropped.clone());
     let unix = server.unix_path().map_or_else(String::new, |path| format!(" unix=grpc+unix://{}", path.display()));
     let (flight, admin) = if server.has_tls() { ("grpc+tls", "https") } else { ("grpc+tcp", "http") };

@@ -1,5 +1,6 @@
 //! Partial aggregates that a scan answers instead of its rows.
 
+use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::{Field, Schema, SchemaRef};
@@ -14,8 +15,9 @@ use flightcache_proto::aggregation::Aggregation;
 use flightcache_proto::predicate::{Expression, Kind};
 use flightcache_proto::{Error, Result};
 
-use super::growth::GrowthBound;
-use super::on_deep_stack;
+use super::open_ended::is_open_ended;
+use super::{StepBound, on_deep_stack};
+use crate::guard;
 
 /// Longer aggregations may nest too deep for a thread's own stack.
 const SHALLOW_BYTES: usize = 4 << 10;
@@ -29,19 +31,26 @@ pub(crate) struct Aggregate {
     pub(crate) schema: SchemaRef,
     /// It may nest too deep for a thread's own stack.
     pub(crate) is_deep: bool,
+    /// One of its expressions is, so it runs under a guard.
+    pub(crate) is_open_ended: bool,
 }
 
 impl Aggregate {
-    /// Reads a `flightcache.v1.Aggregation` over columns. Its expressions are bounded in what they allocate (`growth.rs`).
+    /// Reads a `flightcache.v1.Aggregation` over columns.
     pub(crate) fn read(bytes: &[u8], columns: &SchemaRef) -> Result<Self> {
         let aggregation = Aggregation::parse(bytes)?;
         let options = ConfigOptions::new();
-        let bound = |expr: Expr, over: &DFSchema| Ok(expr.transform_up(|expr| GrowthBound.rewrite(expr, over, &options))?.data);
-        let plan = on_deep_stack(|| {
+        let has_open_end = Cell::new(false);
+        let bound = |expr: Expr, over: &DFSchema| {
+            has_open_end.set(has_open_end.get() || is_open_ended(&expr));
+            Ok(expr.transform_up(|expr| StepBound.rewrite(expr, over, &options))?.data)
+        };
+        let plan = || {
             let exec =
                 flightcache_datafusion::aggregate::read(&aggregation, Arc::new(EmptyExec::new(Arc::clone(columns))), &bound)?;
             Plan::new(&exec).map_err(|error| Error::invalid(format!("aggregation: {}", error.strip_backtrace())))
-        })?;
+        };
+        let plan = guard::confine("the aggregation", bytes.len(), || on_deep_stack(plan))?;
         Ok(Self {
             aggregation,
             columns: Arc::clone(columns),
@@ -49,6 +58,7 @@ impl Aggregate {
             schema: Arc::clone(plan.schema()),
             plan: Arc::new(plan),
             is_deep: bytes.len() > SHALLOW_BYTES,
+            is_open_ended: has_open_end.get(),
         })
     }
 

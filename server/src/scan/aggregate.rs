@@ -217,6 +217,9 @@ fn failed(url: &str, error: &DataFusionError) -> Error {
         DataFusionError::ResourcesExhausted(message) => {
             Error::new(ErrorKind::ResourceExhausted, format!("{url}: aggregating: {message}"))
         }
+        root if crate::guard::is_too_large(&root.to_string()) => {
+            Error::new(ErrorKind::ResourceExhausted, format!("{url}: aggregating: {}", error.strip_backtrace()))
+        }
         _ => Error::invalid(format!("{url}: aggregating: {}", error.strip_backtrace())),
     }
 }

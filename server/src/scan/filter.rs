@@ -24,6 +24,7 @@ use flightcache_proto::{Error, Result};
 
 use super::Scanner;
 use crate::catalog::{Conjunct, panicked};
+use crate::guard;
 use crate::store::{PinnedChunk, RowGroupRef};
 use crate::table::ColumnSource;
 use crate::telemetry::meter::add_time;
@@ -58,6 +59,7 @@ impl Scanner {
         read.dedup();
         let files: Vec<usize> = read.iter().filter_map(|&column| sources[column].file_column()).collect();
         let chunks = self.store.chunks(group, &files).await?;
+        let is_open_ended = steps.iter().flatten().any(|conjunct| conjunct.is_open_ended());
         let is_quick = chunks.iter().map(|chunk| chunk.weight_bytes()).sum::<usize>() <= MAX_INLINE_BYTES
             || chunks.iter().all(|chunk| matches!(**chunk, Chunk::Pieces(_)))
                 && steps.iter().flatten().all(|conjunct| order::is_cheap(conjunct))
@@ -77,10 +79,14 @@ impl Scanner {
             let matching = matching(&steps, &columns, live, &of_group);
             add_time(&of_group.meter.filter_us, started.elapsed());
             metrics.filter_seconds.observe(started.elapsed().as_secs_f64());
-            of_group.meter.stage("filter", started, &[("flightcache.row_group", u64::from(of_group.row_group))]);
+            let figures = [("flightcache.row_group", u64::from(of_group.row_group))];
+            flightcache_guard::exempt(|| of_group.meter.stage("filter", started, &figures));
             matching
         };
-        if is_quick {
+        // Such a filter may never end, so it takes neither an async thread nor a permit that other scans wait for.
+        if is_open_ended {
+            guard::offload(&group.meter, "the filter", evaluate).await
+        } else if is_quick {
             evaluate()
         } else {
             let Ok(_permit) = self.store.cpu().acquire().await else { return Err(Error::internal("the filters are shut down")) };

@@ -5,6 +5,8 @@ use std::error::Error as StdError;
 use datafusion::common::{DataFusionError, SchemaError};
 use flightcache_proto::{Error, ErrorKind};
 
+use crate::guard;
+
 /// Begins the text of an error whose kind is in it.
 const KIND: &str = "flightcache error, ";
 
@@ -46,7 +48,8 @@ pub(super) fn from_datafusion(error: &DataFusionError) -> Error {
             return from_text(&ours.message).unwrap_or_else(|| ours.clone());
         }
         if let Some(status) = at.downcast_ref::<tonic::Status>() {
-            return Error::new(ErrorKind::Unavailable, format!("another node: {}", status.message()));
+            let unavailable = || Error::new(ErrorKind::Unavailable, format!("another node: {}", status.message()));
+            return from_text(status.message()).unwrap_or_else(unavailable);
         }
         cause = at.source();
     }
@@ -55,6 +58,9 @@ pub(super) fn from_datafusion(error: &DataFusionError) -> Error {
     }
     let kind = match error.find_root() {
         DataFusionError::ResourcesExhausted(_) => ErrorKind::ResourceExhausted,
+        root @ (DataFusionError::Execution(_) | DataFusionError::ArrowError(..)) if guard::is_too_large(&root.to_string()) => {
+            ErrorKind::ResourceExhausted
+        }
         DataFusionError::SchemaError(error, _) if matches!(**error, SchemaError::FieldNotFound { .. }) => ErrorKind::NotFound,
         // The planner has no other way to say so.
         DataFusionError::Plan(message) if message.starts_with("table '") && message.ends_with("' not found") => {
@@ -70,7 +76,7 @@ pub(super) fn from_datafusion(error: &DataFusionError) -> Error {
         | DataFusionError::ArrowError(..) => ErrorKind::InvalidRequest,
         _ => ErrorKind::Internal,
     };
-    Error::new(kind, error.strip_backtrace())
+    Error::new(kind, flightcache_functions::without_far_hint(error.strip_backtrace()))
 }
 
 #[cfg(test)]

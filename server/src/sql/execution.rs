@@ -2,18 +2,22 @@
 
 use std::collections::HashSet;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
 use datafusion::common::DataFusionError;
+use datafusion::common::tree_node::TreeNode as _;
 use datafusion::execution::SendableRecordBatchStream;
 use datafusion::physical_plan::execute_stream;
+use datafusion::physical_plan::joins::HashJoinExec;
+use flightcache_guard::{Guard, exempt, exempt_future};
+use flightcache_piece::copied_bytes;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::StreamExt as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use super::answers::AnswerCollector;
 use super::compact_batches::own;
@@ -22,51 +26,93 @@ use super::plan::PlannedStatement;
 use super::session::Sql;
 use super::stages::{ReadyPlan, analyze};
 use super::state::Spilling;
+use crate::guard;
 use crate::reuse::Reuse;
 use crate::telemetry::meter::ScanMeter;
 
-/// Rows that the reader is given at a time.
+/// Rows that the reader is given at a time, and about their bytes. What waits for a paused reader cannot be taken back.
 const SLICE_ROWS: usize = 8_192;
+const SLICE_BYTES: usize = 16 << 20;
 
-/// A running statement, and the channels to its reader.
-pub(super) struct StatementRun {
+/// The channels to a statement's reader, and what has passed them. They outlive the statement's jobs, so jobs use them exempt.
+pub(super) struct AnswerChannel {
+    sender: mpsc::Sender<RecordBatch>,
+    /// The lock guards the fields only.
+    head: Mutex<Head>,
+    has_sent: AtomicBool,
+    has_hash_join: AtomicBool,
+}
+
+struct Head {
     schema_sender: Option<oneshot::Sender<(SchemaRef, Vec<String>)>>,
     schema: Option<SchemaRef>,
-    sender: mpsc::Sender<RecordBatch>,
+    /// Of the last job. Its batches count as its memory until the reader has left.
+    guard: Option<Arc<Guard>>,
+}
+
+impl AnswerChannel {
+    /// `schema_sender` gets the answer's schema and the URLs of its tables, and `sender` its batches.
+    pub(super) fn new(schema_sender: oneshot::Sender<(SchemaRef, Vec<String>)>, sender: mpsc::Sender<RecordBatch>) -> Self {
+        let head = Mutex::new(Head { schema_sender: Some(schema_sender), schema: None, guard: None });
+        Self { sender, head, has_sent: AtomicBool::new(false), has_hash_join: AtomicBool::new(false) }
+    }
+
+    pub(super) fn begin(&self, schema: &SchemaRef, urls: Vec<String>) -> Result<()> {
+        exempt(|| {
+            let mut head = self.head();
+            if head.schema.get_or_insert_with(|| Arc::clone(schema)).fields() != schema.fields() {
+                return Err(Error::new(ErrorKind::Changed, "the answer's schema changed while the statement ran"));
+            }
+            if let Some(sender) = head.schema_sender.take() {
+                // Nobody listens any more: the job is about to be stopped.
+                let _ = sender.send((Arc::clone(schema), urls));
+            }
+            Ok(())
+        })
+    }
+
+    /// Sends a cached answer, which needs no job.
+    pub(super) async fn send_cached(&self, answer: &[RecordBatch]) -> Result<()> {
+        for batch in answer {
+            self.sender.send(batch.clone()).await.map_err(|_| reader_left())?;
+        }
+        Ok(())
+    }
+
+    /// Once a job is stopped, false means that it never will.
+    pub(super) fn has_sent(&self) -> bool {
+        self.has_sent.load(Ordering::SeqCst)
+    }
+
+    /// Whether the last plan had a join that cannot spill.
+    pub(super) fn has_hash_join(&self) -> bool {
+        self.has_hash_join.load(Ordering::SeqCst)
+    }
+
+    /// Lets go of the last job.
+    pub(super) fn release(&self) {
+        self.head().guard = None;
+    }
+
+    fn head(&self) -> MutexGuard<'_, Head> {
+        self.head.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A statement that runs in one job.
+pub(super) struct StatementRun {
+    pub(super) channel: Arc<AnswerChannel>,
     pub(super) meter: Arc<ScanMeter>,
-    /// Cancelled once nobody wants the answer any more.
-    stopped: CancellationToken,
+    guard: Arc<Guard>,
     /// The nodes that run it, if it is not this one alone.
     pub(super) nodes: Vec<String>,
-    pub(super) has_sent: bool,
     began_at: Instant,
 }
 
 impl StatementRun {
-    /// `schema_sender` gets the answer's schema and the URLs of its tables, and `sender` its batches.
-    pub(super) fn new(
-        schema_sender: oneshot::Sender<(SchemaRef, Vec<String>)>,
-        sender: mpsc::Sender<RecordBatch>,
-        meter: Arc<ScanMeter>,
-        stopped: CancellationToken,
-    ) -> Self {
-        let schema_sender = Some(schema_sender);
-        Self { schema_sender, schema: None, sender, meter, stopped, nodes: Vec::new(), has_sent: false, began_at: Instant::now() }
-    }
-
-    pub(super) fn begin(&mut self, schema: &SchemaRef, urls: Vec<String>) -> Result<()> {
-        match &self.schema {
-            Some(told) if told.fields() != schema.fields() => {
-                return Err(Error::new(ErrorKind::Changed, "the answer's schema changed while the statement ran"));
-            }
-            Some(_) => {}
-            None => self.schema = Some(Arc::clone(schema)),
-        }
-        if let Some(sender) = self.schema_sender.take() {
-            // Nobody listens any more: the task is about to be stopped.
-            let _ = sender.send((Arc::clone(schema), urls));
-        }
-        Ok(())
+    pub(super) fn new(channel: Arc<AnswerChannel>, meter: Arc<ScanMeter>, guard: Arc<Guard>) -> Self {
+        channel.head().guard = Some(Arc::clone(&guard));
+        Self { channel, meter, guard, nodes: Vec::new(), began_at: Instant::now() }
     }
 
     /// Sends the whole answer.
@@ -80,7 +126,7 @@ impl StatementRun {
         planned.analysed.check_bound()?;
         let failed = |error: DataFusionError| from_datafusion(&error);
         let (key, physical) = planned.answer_key(sql, spilling).await.map_err(failed)?;
-        let collector = match sql.look_up(key, &self.meter).await {
+        let collector = match exempt_future(sql.look_up(key, &self.meter)).await {
             Reuse::Hit(answer) => return self.send_cached(planned, &answer).await,
             Reuse::Compute(publisher) => AnswerCollector::new(publisher, sql.engine.results().max_result_bytes()),
         };
@@ -89,26 +135,28 @@ impl StatementRun {
             None => planned.physical(sql, spilling).await.map_err(failed)?,
         };
         // Cancelled when this ends as well: operators have tasks of their own.
-        let ended = self.stopped.child_token();
+        let ended = self.guard.token();
         let _running = ended.clone().drop_guard();
         let ReadyPlan { plan, context, nodes, is_analyzed, tasks: _tasks } =
             planned.ready(physical, sql, lost, &ended, self.began_at).await.map_err(failed)?;
         self.nodes = nodes;
+        let has_hash_join = plan.exists(|plan| Ok(plan.is::<HashJoinExec>())).map_err(failed)?;
+        self.channel.has_hash_join.store(has_hash_join, Ordering::SeqCst);
         let schema = planned.schema();
-        self.begin(&schema, planned.names.urls())?;
+        self.channel.begin(&schema, planned.names.urls())?;
         let batches =
             if is_analyzed { analyze(plan, context, &self.nodes, Arc::clone(&schema)) } else { execute_stream(plan, context) };
         self.stream(batches.map_err(failed)?, &schema, collector, sql).await
     }
 
-    pub(super) async fn send_cached(&mut self, planned: PlannedStatement, answer: &[RecordBatch]) -> Result<()> {
-        self.begin(&planned.schema(), planned.names.urls())?;
+    async fn send_cached(&self, planned: PlannedStatement, answer: &[RecordBatch]) -> Result<()> {
+        self.channel.begin(&planned.schema(), planned.names.urls())?;
         drop(planned);
         self.send_all(answer.iter().cloned()).await
     }
 
     async fn stream(
-        &mut self,
+        &self,
         mut batches: SendableRecordBatchStream,
         schema: &SchemaRef,
         mut collector: Option<AnswerCollector>,
@@ -121,11 +169,10 @@ impl StatementRun {
             let unsent = collector.as_ref().and_then(AnswerCollector::unsent).cloned();
             let batch = tokio::select! {
                 biased;
-                permit = self.sender.reserve(), if unsent.is_some() => {
+                permit = self.channel.sender.reserve(), if unsent.is_some() => {
                     if let (Some(batch), Some(collector)) = (unsent, &mut collector) {
-                        permit.map_err(|_| reader_left())?.send(batch);
+                        self.send(permit.map_err(|_| reader_left())?, batch)?;
                         collector.mark_sent();
-                        self.has_sent = true;
                     }
                     continue;
                 }
@@ -134,33 +181,51 @@ impl StatementRun {
                     return Err(Error::new(ErrorKind::Unavailable, format!("node {node} is no longer on the slot map")));
                 }
             };
+            self.check_running()?;
             let Some(batch) = batch else { break };
-            let batch = conform(&batch.map_err(|error| from_datafusion(&error))?, schema)?;
+            let batch = batch.map_err(|error| from_datafusion(&error))?;
             // Some operators make one batch of all they have.
-            for start in (0..batch.num_rows()).step_by(SLICE_ROWS) {
-                let slice = batch.slice(start, SLICE_ROWS.min(batch.num_rows() - start));
+            for slice in slices(conform(&batch, schema)?) {
                 if collector.as_mut().is_some_and(|collector| collector.push(&slice)) {
                     continue;
                 }
-                let earlier = collector.take().map(AnswerCollector::give_up).unwrap_or_default();
+                let earlier = exempt(|| collector.take().map(AnswerCollector::give_up)).unwrap_or_default();
                 // A reader may be slow: what waits for it must not keep chunks that the cache has evicted.
                 let rows = own(&slice).map_err(|e| Error::internal(format!("the answer cannot be copied: {e}")))?;
                 self.send_all(earlier.into_iter().chain([rows])).await?;
             }
         }
         // What was served during an outage was not confirmed by the store.
-        let unsent = collector.map(|collector| collector.finish(!self.meter.snapshot().stale));
+        let unsent = exempt(|| collector.map(|collector| collector.finish(!self.meter.snapshot().stale)));
         drop(batches);
         self.send_all(unsent.into_iter().flatten()).await
     }
 
-    async fn send_all(&mut self, batches: impl Iterator<Item = RecordBatch>) -> Result<()> {
+    async fn send_all(&self, batches: impl Iterator<Item = RecordBatch>) -> Result<()> {
         for batch in batches {
-            self.has_sent = true;
-            self.sender.send(batch).await.map_err(|_| reader_left())?;
+            self.send(self.channel.sender.reserve().await.map_err(|_| reader_left())?, batch)?;
         }
         Ok(())
     }
+
+    fn send(&self, permit: mpsc::Permit<'_, RecordBatch>, batch: RecordBatch) -> Result<()> {
+        // In this order: the supervisor stops a job, and then asks whether it has sent.
+        self.channel.has_sent.store(true, Ordering::SeqCst);
+        self.check_running()?;
+        exempt(|| permit.send(batch));
+        Ok(())
+    }
+
+    /// The tasks of a stopped job vanish. What their consumers make after that may lack rows, and must be neither sent nor cached.
+    fn check_running(&self) -> Result<()> {
+        self.guard.cause().map_or(Ok(()), |cause| Err(guard::stopped("the statement", cause)))
+    }
+}
+
+fn slices(batch: RecordBatch) -> impl Iterator<Item = RecordBatch> {
+    let bytes: usize = batch.columns().iter().map(|column| copied_bytes(column)).sum();
+    let rows = (batch.num_rows() / bytes.div_ceil(SLICE_BYTES).max(1)).clamp(1, SLICE_ROWS);
+    (0..batch.num_rows()).step_by(rows).map(move |start| batch.slice(start, rows.min(batch.num_rows() - start)))
 }
 
 fn reader_left() -> Error {
@@ -169,7 +234,10 @@ fn reader_left() -> Error {
 
 /// The batch in the announced types.
 fn conform(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
-    let failed = |e: arrow::error::ArrowError| Error::internal(format!("the answer does not fit its schema: {e}"));
+    let failed = |e: arrow::error::ArrowError| {
+        let message = format!("the answer does not fit its schema: {e}");
+        Error::new(if guard::is_too_large(&message) { ErrorKind::ResourceExhausted } else { ErrorKind::Internal }, message)
+    };
     let columns = batch.columns().iter().zip(schema.fields()).map(|(column, field)| {
         if column.data_type() == field.data_type() {
             Ok(Arc::clone(column))

@@ -1,27 +1,32 @@
-//! Running a statement: its task, its turn, and when it starts over.
+//! Running a statement: its turn, its job, and when it starts over.
 
 use std::collections::HashSet;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
+use flightcache_guard::{Purpose, Stop, exempt};
 use flightcache_proto::{Error, ErrorKind, Result};
+use futures::future::{MaybeDone, maybe_done};
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::error::{cancelled, is_between_nodes, is_out_of_memory};
-use super::execution::StatementRun;
+use super::execution::{AnswerChannel, StatementRun};
 use super::handle::Handle;
-use super::plan::{PlannedStatement, Query, StatementRequest};
-use super::session::{Sql, panicked};
+use super::long_values;
+use super::plan::{Query, StatementRequest};
+use super::session::Sql;
 use super::state::Spilling;
+use super::supervisor::run_on;
 use crate::access::Caller;
 use crate::catalog::restart_on_change;
+use crate::eager_task::{self, EagerTask};
+use crate::guard;
 use crate::reuse::{Kept, Reuse};
 use crate::telemetry::log::excerpt;
 use crate::telemetry::meter::ScanMeter;
@@ -47,52 +52,167 @@ pub struct StatementStream {
     pub urls: Vec<String>,
 }
 
+/// A request to run a statement, as its supervisor and its jobs share it.
+struct RunRequest {
+    sql: Arc<Sql>,
+    handle: Handle,
+    caller: Caller,
+    meter: Arc<ScanMeter>,
+    channel: Arc<AnswerChannel>,
+}
+
+/// What became of a statement while it waited for its turn.
+enum WithoutTurn {
+    Changed,
+    Cached(Kept<Vec<RecordBatch>>),
+    HasToRun,
+}
+
+impl RunRequest {
+    /// The supervisor's part: it waits for a turn and for jobs, and computes nothing.
+    async fn answer(self: &Arc<Self>) -> Result<()> {
+        let supervisor = &self.sql.supervisor;
+        let user = supervisor.user(&self.caller);
+        let mut turn = Box::pin(supervisor.turn(Purpose::Statement, &user));
+        let _turn = match futures::poll!(&mut turn) {
+            Poll::Ready(turn) => turn?,
+            // A change and a cached answer need no turn. While that is found out, the statement keeps its place in the queue.
+            Poll::Pending => {
+                let outcome = match supervisor.turn(Purpose::Planning, &user).now_or_never() {
+                    Some(Ok(_planning)) => {
+                        run_on(&supervisor.job(Purpose::Planning, &user)?, Arc::clone(self).without_turn().boxed()).await?
+                    }
+                    _ => WithoutTurn::HasToRun,
+                };
+                match outcome {
+                    WithoutTurn::Changed => return Ok(()),
+                    WithoutTurn::Cached(answer) => {
+                        drop(turn);
+                        return self.channel.send_cached(&answer).await;
+                    }
+                    WithoutTurn::HasToRun => turn.await?,
+                }
+            }
+        };
+        match self.run_job(&user, 0).await {
+            // A hash join copies its build side without declaring that. No other excess is cured by spilling.
+            Err(error) if guard::is_over_limit(&error) && !self.channel.has_sent() && self.channel.has_hash_join() => {
+                self.channel.release();
+                self.sql.prepare_to_spill(&error).await;
+                self.run_job(&user, 1).await
+            }
+            ended => ended,
+        }
+    }
+
+    /// The job is stopped when this returns, or is dropped.
+    async fn run_job(self: &Arc<Self>, user: &str, spilling_runs: usize) -> Result<()> {
+        let job = Arc::new(self.sql.supervisor.job(Purpose::Statement, user)?);
+        let _shared = self.sql.stages.as_ref().map(|stages| stages.jobs().share(&job));
+        let run = StatementRun::new(Arc::clone(&self.channel), Arc::clone(&self.meter), Arc::clone(job.guard()));
+        run_on(&job, Arc::clone(self).run(run, spilling_runs).boxed()).await
+    }
+
+    /// Reads the statement. A change is made at once, and leaves no query.
+    async fn query(&self) -> Result<Option<(Handle, Query)>> {
+        let mut handle = self.handle.clone();
+        handle.sql = long_values::fold(handle.sql);
+        match self.sql.read(&handle, &self.meter)? {
+            StatementRequest::Query(query) => Ok(Some((handle, query))),
+            StatementRequest::Change(change) => {
+                let mut change = self.sql.change(change, &self.caller).boxed();
+                // Connections to other nodes must not be made on the job's threads, which the next statement gets.
+                let at_io = std::future::poll_fn(|cx| {
+                    let _entered = self.sql.io.enter();
+                    change.poll_unpin(cx)
+                });
+                at_io.await?;
+                self.channel.begin(&Arc::new(Schema::empty()), Vec::new())?;
+                Ok(None)
+            }
+        }
+    }
+
+    async fn run(self: Arc<Self>, mut run: StatementRun, spilling_runs: usize) -> Result<()> {
+        let Some((handle, query)) = self.query().boxed().await? else { return Ok(()) };
+        let mut attempt = (&self.sql, &handle, &query, &self.caller, &mut run);
+        let once = restart_on_change(
+            &mut attempt,
+            |(sql, handle, query, caller, run)| sql.run_query(handle, query, caller, run, spilling_runs).boxed(),
+            |(.., run)| !run.channel.has_sent(),
+        );
+        once.await
+    }
+
+    /// A failure to find the cached answer is for the statement's own run to report.
+    async fn without_turn(self: Arc<Self>) -> Result<WithoutTurn> {
+        let Self { sql, caller, meter, channel, .. } = &*self;
+        let Some((handle, query)) = self.query().boxed().await? else { return Ok(WithoutTurn::Changed) };
+        if sql.engine.results().is_on()
+            && let Ok(planned) = sql.plan(&handle, &query, caller, meter).await
+            && let Ok((key, _)) = planned.answer_key(sql, Spilling::AsEstimated).await
+            && let Some(Reuse::Hit(answer)) = exempt(|| sql.look_up(key, meter).now_or_never())
+        {
+            channel.begin(&planned.schema(), planned.names.urls())?;
+            return Ok(WithoutTurn::Cached(answer));
+        }
+        Ok(WithoutTurn::HasToRun)
+    }
+}
+
+/// How a supervisor that has ended did.
+fn outcome(supervisor: &mut MaybeDone<EagerTask<Result<()>>>) -> Result<()> {
+    let ended = Pin::new(supervisor).take_output().and_then(Result::ok);
+    ended.unwrap_or_else(|| Err(guard::stopped("the statement", Stop::Panicked)))
+}
+
 impl Sql {
     /// Runs a statement. What it takes is counted by `meter`, but for rows and bytes, which are its sender's to count.
     pub async fn run(self: &Arc<Self>, handle: Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<StatementStream> {
-        let (schema_sender, schema) = oneshot::channel();
+        let (schema_sender, mut schema) = oneshot::channel();
         let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
-        let known = self.running.register(&handle, caller);
-        // Cancelled with the statement, and when the reader leaves: an operator that is busy does not see that its task is aborted.
-        let stopped = known.token().child_token();
-        let reader = stopped.clone().drop_guard();
-        let (sql, meter, caller) = (Arc::clone(self), Arc::clone(meter), caller.clone());
-        // The clock is watched from here: an operator may keep the statement's own thread busy.
-        let (deadline, expired) = (Instant::now() + self.timeout(), stopped.clone());
-        let timer = AbortOnDropHandle::new(tokio::spawn(async move {
-            tokio::time::sleep_until(deadline).await;
-            expired.cancel();
-        }));
-        let task = self.runtime.spawn(async move {
-            let _timer = timer;
-            let mut run = StatementRun::new(schema_sender, sender, meter, stopped.clone());
-            // Whatever it waits for: its reader may not come back.
-            let ended = stopped.run_until_cancelled(sql.run_all(&handle, &caller, &mut run)).await;
-            let ended = ended.unwrap_or_else(|| Err(cancelled()));
-            ended.map_err(|error| if Instant::now() >= deadline { timed_out(sql.timeout()) } else { error })
+        let known = self.running.register(&handle, caller, Instant::now());
+        let channel = Arc::new(AnswerChannel::new(schema_sender, sender));
+        let request = Arc::new(RunRequest {
+            sql: Arc::clone(self),
+            handle,
+            caller: caller.clone(),
+            meter: Arc::clone(meter),
+            channel: Arc::clone(&channel),
         });
+        let cancellation = known.token();
+        // It has a task of its own, since the reader may not come back. A reader that leaves aborts it.
+        let supervisor = async move { request.sql.supervisor.supervise(cancellation, request.answer().boxed()).await };
+        let mut supervisor = maybe_done(eager_task::begin(supervisor));
         let begun = tokio::select! {
-            begun = schema => begun,
-            () = known.cancelled() => return Err(cancelled()),
+            biased;
+            begun = &mut schema => begun.ok(),
+            () = &mut supervisor => schema.try_recv().ok(),
         };
-        let Ok((schema, urls)) = begun else {
-            // It ended before it had one.
-            return Err(task.await.unwrap_or_else(|_| Err(panicked())).err().unwrap_or_else(panicked));
+        let Some((schema, urls)) = begun else {
+            return Err(outcome(&mut supervisor).err().unwrap_or_else(|| Error::internal("the statement has no schema")));
         };
         let batches = async_stream::try_stream! {
-            let _reader = reader;
+            let _channel = channel;
             loop {
                 let batch = tokio::select! {
                     biased;
                     () = known.cancelled() => Err(cancelled()),
                     batch = batches.recv() => Ok(batch),
+                    () = &mut supervisor => Ok(batches.try_recv().ok()),
                 };
                 let Some(batch) = batch? else { break };
                 yield batch;
             }
-            task.await.unwrap_or_else(|_| Err(panicked()))?;
+            outcome(&mut supervisor)?;
         };
         Ok(StatementStream { schema, batches: batches.boxed(), urls })
+    }
+
+    async fn prepare_to_spill(&self, error: &Error) {
+        self.engine.metrics().statement_retries.inc();
+        exempt(|| tracing::info!(cause = excerpt(&error.message), "planning a statement again so that it spills"));
+        self.memory_freed().await;
     }
 
     /// Waits until most of what statements hold is free, for a moment: a plan that is dropped frees its memory as its tasks end.
@@ -111,57 +231,17 @@ impl Sql {
         self.stages.is_some() && error.kind == ErrorKind::Unavailable
     }
 
-    async fn run_all(self: &Arc<Self>, handle: &Handle, caller: &Caller, run: &mut StatementRun) -> Result<()> {
-        let query = match self.read(handle, &run.meter)? {
-            StatementRequest::Query(query) => query,
-            StatementRequest::Change(change) => {
-                self.change(change, caller).await?;
-                return run.begin(&Arc::new(Schema::empty()), Vec::new());
-            }
-        };
-        let mut turn = Box::pin(self.turn(caller));
-        let _turn = match futures::poll!(&mut turn) {
-            Poll::Ready(turn) => turn?,
-            // A cached answer needs no turn. While it is looked up, the statement keeps its place in the queue.
-            Poll::Pending => match self.cached_answer(handle, &query, caller, &run.meter).await {
-                Some((planned, answer)) => {
-                    drop(turn);
-                    return run.send_cached(planned, &answer).await;
-                }
-                None => turn.await?,
-            },
-        };
-        let mut attempt = (self, handle, &query, caller, run);
-        let once = restart_on_change(
-            &mut attempt,
-            |(sql, handle, query, caller, run)| sql.run_query(handle, query, caller, run).boxed(),
-            |(.., run)| !run.has_sent,
-        );
-        once.await
-    }
-
-    /// The answer of a statement that has no turn, if it is cached. Any failure is for the statement's own run to report.
-    async fn cached_answer(
-        &self,
+    /// Runs a query on the versions that it is planned with. It runs again if its memory was underestimated, or a node was lost.
+    async fn run_query(
+        self: &Arc<Self>,
         handle: &Handle,
         query: &Query,
         caller: &Caller,
-        meter: &Arc<ScanMeter>,
-    ) -> Option<(PlannedStatement, Kept<Vec<RecordBatch>>)> {
-        let _permit = self.try_to_plan().filter(|_| self.engine.results().is_on())?;
-        let planned = self.plan(handle, query, caller, meter).await.ok()?;
-        let (key, _) = planned.answer_key(self, Spilling::AsEstimated).await.ok()?;
-        match self.look_up(key, meter).now_or_never()? {
-            Reuse::Hit(answer) => Some((planned, answer)),
-            Reuse::Compute(_) => None,
-        }
-    }
-
-    /// Runs a query on the versions that it is planned with. It runs again if its memory was underestimated, or a node was lost.
-    async fn run_query(self: &Arc<Self>, handle: &Handle, query: &Query, caller: &Caller, run: &mut StatementRun) -> Result<()> {
+        run: &mut StatementRun,
+        mut spilling_runs: usize,
+    ) -> Result<()> {
         let mut restarts = 0;
         let mut lost = HashSet::new();
-        let mut spilling_runs = 0;
         loop {
             run.nodes.clear();
             let spilling = match spilling_runs {
@@ -176,17 +256,18 @@ impl Sql {
                 names.invalidate();
             }
             match ended {
-                Err(error) if spilling_runs < MAX_SPILLING_RUNS && !run.has_sent && is_out_of_memory(&error) => {
+                Err(error) if spilling_runs < MAX_SPILLING_RUNS && !run.channel.has_sent() && is_out_of_memory(&error) => {
                     spilling_runs += 1;
-                    self.engine.metrics().statement_retries.inc();
                     if spilling_runs == MAX_SPILLING_RUNS {
                         lost.extend(self.engine.slot_map().nodes().iter().map(|node| node.id.clone()));
                     }
-                    tracing::info!(cause = excerpt(&error.message), "planning a statement again so that it spills");
-                    self.memory_freed().await;
+                    self.prepare_to_spill(&error).await;
                 }
                 Err(error)
-                    if restarts < MAX_RESTARTS && !run.has_sent && run.nodes.is_empty() && self.may_be_of_owner(&error) =>
+                    if restarts < MAX_RESTARTS
+                        && !run.channel.has_sent()
+                        && run.nodes.is_empty()
+                        && self.may_be_of_owner(&error) =>
                 {
                     restarts += 1;
                     tracing::info!(cause = excerpt(&error.message), "an owner failed: starting the statement over");
@@ -196,7 +277,7 @@ impl Sql {
                         Some(stages) => stages.lost(&run.nodes).await,
                         None => Vec::new(),
                     };
-                    if run.has_sent || restarts == MAX_RESTARTS {
+                    if run.channel.has_sent() || restarts == MAX_RESTARTS {
                         let node = gone.first().map_or(String::new(), |node| format!("node {node} was lost: "));
                         return Err(Error::new(ErrorKind::Unavailable, format!("{node}{}", error.message)));
                     }
@@ -213,8 +294,4 @@ impl Sql {
             }
         }
     }
-}
-
-fn timed_out(timeout: Duration) -> Error {
-    Error::new(ErrorKind::ResourceExhausted, format!("the statement took longer than {timeout:?}, which is as long as one may"))
 }

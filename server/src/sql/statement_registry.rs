@@ -1,4 +1,4 @@
-//! Statements that are being answered, to be cancelled by others than those who read the answer.
+//! Statements that are being planned or answered, to be cancelled by others than those who read the answer.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,6 +13,10 @@ use crate::access::Caller;
 
 /// Of a statement's text, what is told to who asks what runs.
 const TOLD_CHARS: usize = 1_000;
+
+pub(super) fn listed_text(sql: &str) -> String {
+    sql.chars().take(TOLD_CHARS).collect()
+}
 
 /// The statements under way, by the id in their handles.
 #[derive(Debug, Default)]
@@ -44,13 +48,13 @@ pub(super) struct RegisteredStatement {
 
 impl StatementRegistry {
     /// Makes an answer known by its id, or by one of its own.
-    pub(super) fn register(self: &Arc<Self>, handle: &Handle, caller: &Caller) -> RegisteredStatement {
+    pub(super) fn register(self: &Arc<Self>, handle: &Handle, caller: &Caller, began: Instant) -> RegisteredStatement {
         let id = if handle.id.is_empty() { Uuid::new_v4().into_bytes().to_vec() } else { handle.id.clone() };
         let mut running = self.lock();
         let statement = running.entry(id.clone()).or_insert_with(|| RunningStatement {
             caller: caller.clone(),
-            sql: handle.sql.chars().take(TOLD_CHARS).collect(),
-            began: Instant::now(),
+            sql: listed_text(&handle.sql),
+            began,
             token: CancellationToken::new(),
             answers: 0,
         });
@@ -132,7 +136,8 @@ mod tests {
         let running = Arc::new(StatementRegistry::default());
         let everybody = Caller::everybody();
         let id = |id: &[u8]| if id.is_empty() { Vec::new() } else { id.repeat(16) };
-        let register = |name: &[u8]| running.register(&Handle { id: id(name), ..Handle::of("SELECT 1") }, &everybody);
+        let register =
+            |name: &[u8]| running.register(&Handle { id: id(name), ..Handle::of("SELECT 1") }, &everybody, Instant::now());
         let cancel = |name: &[u8]| running.cancel(&id(name), &everybody);
         let (one, two, other, nameless) = (register(b"a"), register(b"a"), register(b"b"), register(b""));
         let all = running.list("node", false, |_, _| true);

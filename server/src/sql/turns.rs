@@ -1,10 +1,14 @@
 //! Whose statement is next: so many run at a time, and of those that wait the one whose caller has the fewest running comes first. Callers
 //! with equally many take turns.
+//!
+//! An eighth more may run for callers that have none running. So one caller cannot make all others wait.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
+
+const SPARE_SHARE: usize = 8;
 
 /// Lets so many statements run at a time.
 #[derive(Debug)]
@@ -12,7 +16,7 @@ pub(super) struct Turns(Mutex<Queue>);
 
 #[derive(Debug)]
 struct Queue {
-    free: usize,
+    at_a_time: usize,
     /// Statements that run, by caller.
     running: HashMap<String, usize>,
     /// In the order in which they came, but those of a caller whose turn ends move to the end.
@@ -34,7 +38,7 @@ pub(super) struct Turn {
 
 impl Turns {
     pub(super) fn new(at_a_time: usize) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(Queue { free: at_a_time, running: HashMap::new(), waiting: VecDeque::new() })))
+        Arc::new(Self(Mutex::new(Queue { at_a_time, running: HashMap::new(), waiting: VecDeque::new() })))
     }
 
     /// Waits for a turn. Whoever drops this leaves the queue.
@@ -54,11 +58,13 @@ impl Turns {
         loop {
             let mut queue = self.lock();
             queue.waiting.retain(|waiting| !waiting.begin.is_closed());
-            let Queue { free: 1.., running, waiting } = &*queue else { return };
+            let Queue { at_a_time, running, waiting } = &*queue;
+            let taken: usize = running.values().sum();
             let running_of = |waiting: &WaitingStatement| running.get(&waiting.caller).copied().unwrap_or(0);
-            let next = waiting.iter().enumerate().min_by_key(|(at, waiting)| (running_of(waiting), *at)).map(|(at, _)| at);
+            let has_room = |waiting| taken < at_a_time + if running_of(waiting) == 0 { at_a_time / SPARE_SHARE } else { 0 };
+            let next = waiting.iter().enumerate().min_by_key(|(at, waiting)| (running_of(waiting), *at));
+            let next = next.filter(|&(_, waiting)| has_room(waiting)).map(|(at, _)| at);
             let Some(WaitingStatement { caller, begin }) = next.and_then(|next| queue.waiting.remove(next)) else { return };
-            queue.free -= 1;
             *queue.running.entry(caller.clone()).or_default() += 1;
             drop(queue);
             // Who has left meanwhile gives it back at once.
@@ -74,7 +80,6 @@ impl Turns {
 impl Drop for Turn {
     fn drop(&mut self) {
         let mut queue = self.turns.lock();
-        queue.free += 1;
         queue.waiting.make_contiguous().sort_by_key(|waiting| waiting.caller == self.caller);
         if let Some(running) = queue.running.get_mut(&self.caller) {
             *running -= 1;
@@ -111,7 +116,16 @@ mod tests {
         drop((of_bi, third));
         drop(last.now_or_never().unwrap());
         let queue = turns.lock();
-        assert!(queue.free == 2 && queue.running.is_empty() && queue.waiting.is_empty());
+        assert!(queue.running.is_empty() && queue.waiting.is_empty());
+    }
+
+    #[test]
+    fn one_caller_cannot_take_the_spare_turns() {
+        let turns = Turns::new(8);
+        let etl: Vec<_> = (0..9).filter_map(|_| turns.next("etl").now_or_never()).collect();
+        assert_eq!(etl.len(), 8);
+        let bi = turns.next("bi").now_or_never();
+        assert!(bi.is_some() && turns.next("third").now_or_never().is_none());
     }
 
     #[tokio::test]

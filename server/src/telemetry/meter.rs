@@ -1,10 +1,11 @@
 //! What one request took: rows, chunks by tier, and time by stage.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use flightcache_proto::{ScanStats, SpanContext};
+use flightcache_guard::Threads;
+use flightcache_proto::{Result, ScanStats, SpanContext};
 
 use crate::telemetry::spans::RequestTrace;
 
@@ -64,6 +65,8 @@ macro_rules! meter {
             is_counted_stale: AtomicBool,
             /// The lock guards this field only.
             waits: Mutex<Waits>,
+            /// Where the request evaluates open-ended expressions, while it does. The lock is held while they are leased.
+            threads: Mutex<Weak<Threads>>,
         }
 
         impl ScanMeter {
@@ -131,6 +134,17 @@ impl ScanMeter {
     /// Of a look-up that its request repeats with its own meter. It is no response of its own.
     pub(crate) fn preliminary() -> Self {
         Self { is_counted_stale: AtomicBool::new(true), ..Self::default() }
+    }
+
+    /// The threads that all jobs of the request's scans share, which bounds how many cores they take.
+    pub(crate) fn threads(&self, lease: fn() -> Result<Arc<Threads>>) -> Result<Arc<Threads>> {
+        if let Some(whole) = &self.whole {
+            return whole.threads(lease);
+        }
+        let mut known = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
+        let threads = known.upgrade().filter(|threads| !threads.is_demoted()).map_or_else(lease, Ok)?;
+        *known = Arc::downgrade(&threads);
+        Ok(threads)
     }
 
     /// Notes that the response is stale. Returns whether this is the first time for the request.

@@ -89,6 +89,7 @@ metrics! {
         results_reused["kind"]: "flightcache_results_reused_total", "Results that were not computed again: masks and states of row groups, and whole answers";
         results_published["kind"]: "flightcache_results_published_total", "Results that were computed and offered to the cache";
         results_bypassed["kind"]: "flightcache_results_bypassed_total", "Results that were computed and were too large to cache";
+        statements_stopped["cause"]: "flightcache_statements_stopped_total", "SQL statements that were stopped while they were planned or ran: for their memory, their timeout, or a cancellation";
         requests["method", "status"]: "flightcache_requests_total", "Requests answered, by Flight method and gRPC status";
     }
     gauges {
@@ -109,6 +110,8 @@ metrics! {
         connections: "flightcache_connections", "Connections of clients to the Flight port and the Unix socket";
         active_scans: "flightcache_active_scans", "Scans being streamed";
         active_statements: "flightcache_active_statements", "SQL statements being streamed";
+        statement_jobs: "flightcache_statement_jobs", "Statements, their parts for other nodes and filters of scans that have threads or memory, stopped ones included";
+        statement_memory_bytes: "flightcache_statement_memory_bytes", "Bytes that they have allocated and not freed, estimated from a sample";
         sources_failing: "flightcache_sources_failing", "Sources whose store is down, or that failed their check at the start and have not been read since";
         config_reload_failed: "flightcache_config_reload_failed", "1 while the configuration cannot be reloaded, so that the previous tokens and roles stay valid";
         certificate_expiry: "flightcache_certificate_expiry_timestamp_seconds", "When the server's TLS certificate expires, in seconds since 1970; 0 without TLS";

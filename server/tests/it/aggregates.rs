@@ -429,7 +429,7 @@ async fn what_a_server_does_not_know_it_refuses() {
     let large = Aggregation { inputs: vec![Expression::new(Kind::Call(text))], ..valid() };
     let request = ScanRequest { columns: Some(vec!["id".into(), "text".into()]), ..ask(large) };
     let error = cache.do_get(serde_json::to_vec(&request).unwrap()).await.unwrap_err().to_string();
-    assert!(error.contains("repeat would make more than"), "{error}");
+    assert!(error.contains("size overflow") || error.contains("needs more memory"), "{error}");
     // And the states of what it knows are an answer like others.
     let states = cache.do_get(serde_json::to_vec(&ask(valid())).unwrap()).await.unwrap();
     assert_eq!(crate::support::values(&states), [ROWS]);

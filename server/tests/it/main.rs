@@ -1,6 +1,9 @@
 //! Integration: a server in process on a port of its own, the real client over a real socket, and a store that can be told to
 //! count, stall, fail, and change under the reader's feet.
 
+// The guard on statements needs it.
+use flightcache_allocator as _;
+
 mod access;
 mod aggregates;
 mod answers;
@@ -16,6 +19,7 @@ mod disk;
 mod exchange;
 mod faults;
 mod footers;
+mod guard;
 mod hostile;
 mod join_filters;
 mod large_rows;

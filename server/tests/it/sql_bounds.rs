@@ -138,6 +138,7 @@ async fn statements_are_listed_and_ended() {
     assert_eq!(client.statements().await.unwrap(), []);
     let mut asker = lake.client();
     let ended = tokio::spawn(async move { ask(&mut asker, ENDLESS).await });
+    until("it runs", || lake.cache.server.engine().metrics().active_statements.get() == 1).await;
     let id = loop {
         if let [statement] = &client.statements().await.unwrap()[..] {
             assert_eq!((statement.sql.as_str(), statement.caller.as_str()), (ENDLESS, "everybody"));

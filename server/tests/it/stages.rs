@@ -427,6 +427,21 @@ async fn errors_keep_their_kind() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_task_that_needs_too_much_memory_fails_its_statement() {
+    let three = spread("stage-guard").await;
+    // One row, and so one node, asks for 8 GB. It is another node than the statement's own at least twice.
+    let statement = "SELECT c0 % 10, max(cardinality(range(0, CASE WHEN c0 = 7 THEN 1000000000 ELSE 1 END + n - n))) \
+        FROM (SELECT c0, count(*) AS n FROM t WHERE c0 < 20000 GROUP BY c0) GROUP BY 1";
+    for server in &three.servers {
+        let error = answer(server, statement).await.unwrap_err();
+        assert!(error.kind == ErrorKind::ResourceExhausted && error.message.contains("needs more memory"), "{error}");
+    }
+    until("all jobs have ended", || flightcache_guard::open_jobs() == 0).await;
+    assert!(three.servers.iter().all(is_idle));
+    three.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn who_leaves_stops_all_nodes() {
     let three = spread("stage-cancel").await;
     let reader = client(&three.servers[0]).await;

@@ -40,6 +40,8 @@ pub(crate) fn settings() -> Settings {
         listen: any,
         admin: any,
         capacity: ByteSize::mib(64),
+        // The default depends on the host.
+        sql_memory: ByteSize::mib(512),
         drain,
         freshness: Freshness::Immutable,
         ..Settings::default()

@@ -8,15 +8,18 @@ use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Column, DFSchema, DataFusionError};
-use datafusion::logical_expr::Expr;
+use datafusion::logical_expr::{ColumnarValue, Expr};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion_proto::logical_plan::DefaultLogicalExtensionCodec;
 use datafusion_proto::logical_plan::to_proto::serialize_expr;
+use flightcache_datafusion::checked;
 use flightcache_proto::{Error, ErrorKind, Result};
 use prost::Message as _;
 
 use super::shape::Shape;
 use super::{Binder, depends_on_time, on_stack};
+use crate::catalog::open_ended::is_open_ended;
+use crate::guard;
 use crate::opaque::Opaque;
 
 /// Characters of a filter that an error shows.
@@ -35,6 +38,7 @@ pub(crate) struct Conjunct {
     is_hint: bool,
     /// It may nest too deep for a thread's own stack.
     is_deep: bool,
+    is_open_ended: bool,
     canonical: OnceLock<Option<Vec<u8>>>,
     /// Rows that it was evaluated on, and those that matched. They decide the order of evaluation, and never a result.
     tested: AtomicU64,
@@ -54,6 +58,7 @@ impl Conjunct {
         }
         Ok(Self {
             shape: Shape::of(&expr, &schema),
+            is_open_ended: is_open_ended(&expr),
             expr: Opaque::new(expr),
             physical,
             columns,
@@ -83,6 +88,11 @@ impl Conjunct {
     /// Whether it comes from a join or a top-k. The client checks the rows again, so the scan may keep rows that do not match.
     pub(crate) fn is_hint(&self) -> bool {
         self.is_hint
+    }
+
+    /// Whether it may take any time or memory, so that it has to be evaluated under a guard.
+    pub(crate) fn is_open_ended(&self) -> bool {
+        self.is_open_ended
     }
 
     pub(super) fn is_deep(&self) -> bool {
@@ -125,16 +135,25 @@ impl Conjunct {
         on_stack(self.is_deep, || {
             let options = RecordBatchOptions::new().with_row_count(Some(rows));
             let batch = RecordBatch::try_new_with_options(Arc::clone(&self.schema), arrays, &options);
-            let value = batch.map_err(DataFusionError::from).and_then(|batch| self.physical.evaluate(&batch)?.into_array(rows));
+            let value = batch.map_err(DataFusionError::from).and_then(|batch| self.evaluate_lazily(&batch)?.into_array(rows));
             let value = value.map_err(|error| {
                 // The message travels in a header, which must be short.
                 let filter: String = self.expr.to_string().chars().take(MAX_EXCERPT_CHARS).collect();
-                Error::invalid(format!("filter {filter}: {}", error.strip_backtrace()))
+                let cause = error.strip_backtrace();
+                let is_too_large =
+                    matches!(error.find_root(), DataFusionError::ResourcesExhausted(_)) || guard::is_too_large(&cause);
+                let kind = if is_too_large { ErrorKind::ResourceExhausted } else { ErrorKind::InvalidRequest };
+                Error::new(kind, format!("filter {filter}: {cause}"))
             })?;
             let Some(value) = value.as_boolean_opt() else { return Ok(BooleanBuffer::new_unset(rows)) };
             // NULL is not true.
             Ok(value.nulls().map_or_else(|| value.values().clone(), |nulls| value.values() & nulls.inner()))
         })
+    }
+
+    /// Evaluates all operands of `AND` and `OR` for all rows, which is fastest. If that fails, each sees only the rows that need it.
+    fn evaluate_lazily(&self, batch: &RecordBatch) -> Result<ColumnarValue, DataFusionError> {
+        self.physical.evaluate(batch).or_else(|error| checked::guarded(&self.physical)?.ok_or(error)?.evaluate(batch))
     }
 
     /// Records how many rows an evaluation tested, and how many of them matched. Earlier evaluations count half.
@@ -151,14 +170,14 @@ impl Conjunct {
     }
 }
 
-/// Whether a name means one function: one of `DataFusion`'s, or the bound on an operand's size.
+/// Whether a name means one function: one of `DataFusion`'s, or one of ours.
 fn is_known_by_name(name: &str) -> bool {
     static NAMES: OnceLock<Vec<String>> = OnceLock::new();
     let names = NAMES.get_or_init(|| {
         let functions = datafusion::execution::SessionStateDefaults::default_scalar_functions();
         functions.iter().map(|function| function.name().to_owned()).collect()
     });
-    name == crate::catalog::growth::BOUNDED_OPERAND || names.iter().any(|known| known == name)
+    flightcache_functions::is_known(name) || names.iter().any(|known| known == name) || checked::is_function(name)
 }
 
 /// The table columns that an expression refers to, ascending, and their fields.

@@ -38,7 +38,9 @@ use self::conjunct::referenced_columns;
 pub(crate) use self::planner::{Planner, on_deep_stack};
 use self::planner::{check_size, read_parts};
 pub(crate) use self::shape::Shape;
+use super::open_ended::is_open_ended;
 use super::prune::Pruning;
+use crate::guard;
 
 /// Expressions of no more operators need no larger stack: the 2 MiB of a Tokio thread are enough.
 const SHALLOW_OPERATORS: usize = 64;
@@ -69,6 +71,8 @@ struct Binder<'a> {
     asked_at_us: i64,
     /// The expressions may nest too deep for a thread's own stack. The binder's caller has then switched to a larger one.
     is_deep: bool,
+    /// Overflow is an error in SQL text. A predicate says for each operation whether it is, as its sender's own plan would compute it.
+    is_text: bool,
 }
 
 impl Binder<'_> {
@@ -94,7 +98,7 @@ impl Binder<'_> {
         }
         let (_, schema) = referenced_columns(&expr, self.table)?;
         let asked_at = DateTime::from_timestamp_micros(self.asked_at_us).unwrap_or_default();
-        self.planner.simplified(expr, &Arc::new(schema), asked_at).map_err(|e| Error::invalid(e.strip_backtrace()))
+        self.planner.simplified(expr, &Arc::new(schema), asked_at, self.is_text).map_err(|e| Error::invalid(e.strip_backtrace()))
     }
 }
 
@@ -115,25 +119,29 @@ impl Predicate {
                 let kind = if root_is_missing_column(&e) { ErrorKind::NotFound } else { ErrorKind::InvalidRequest };
                 Error::new(kind, e.strip_backtrace())
             })?;
-            Binder { planner, table, asked_at_us, is_deep }.predicate(Some(expr), Vec::new())
+            Binder { planner, table, asked_at_us, is_deep, is_text: true }.predicate(Some(expr), Vec::new())
         };
-        on_stack(is_deep, parse).map_err(|e| Error::new(e.kind, format!("filter {sql:?}: {}", e.message)))
+        guarded_if(is_deep || may_be_open_ended(sql), sql.len(), || on_stack(is_deep, parse))
+            .map_err(|e| Error::new(e.kind, format!("filter {sql:?}: {}", e.message)))
     }
 
     /// Reads a `flightcache.v1.Predicate` over the columns of `table`.
     pub(crate) fn read(planner: &Planner, bytes: &[u8], table: &SchemaRef, asked_at_us: i64) -> Result<Self> {
         let (exact, hints) = read_parts(bytes)?;
         let is_deep = exact.iter().chain(&hints).any(may_be_deep);
-        let read = || Binder { planner, table, asked_at_us, is_deep }.predicate(exact, hints);
-        on_stack(is_deep, read).map_err(|e| Error::new(e.kind, format!("predicate: {}", e.message)))
+        let needs_guard = is_deep || exact.iter().chain(&hints).any(is_open_ended);
+        let read = || Binder { planner, table, asked_at_us, is_deep, is_text: false }.predicate(exact, hints);
+        guarded_if(needs_guard, bytes.len(), || on_stack(is_deep, read))
+            .map_err(|e| Error::new(e.kind, format!("predicate: {}", e.message)))
     }
 
     /// The conjuncts of a request's filter and predicate that can be bound to these columns alone.
     pub(super) fn conjuncts_over(planner: &Planner, request: &ScanRequest, columns: &SchemaRef, asked_at_us: i64) -> Vec<Self> {
-        on_deep_stack(|| {
+        let bind = || {
             let Ok(schema) = DFSchema::try_from(Arc::clone(columns)) else { return Vec::new() };
             let (exact, hints) = request.predicate.as_deref().and_then(|bytes| read_parts(bytes).ok()).unwrap_or_default();
             let mut conjuncts: Vec<Expr> = exact.into_iter().chain(hints).flat_map(split_conjunction_owned).collect();
+            let first_of_text = conjuncts.len();
             let sql = request.filter.as_deref().filter(|sql| check_size(sql).is_ok());
             let mut left: Vec<SqlExpr> = sql.and_then(|sql| planner.sql_expr(sql).ok()).into_iter().collect();
             while let Some(expr) = left.pop() {
@@ -143,9 +151,12 @@ impl Predicate {
                     other => conjuncts.extend(planner.logical(other, &schema)),
                 }
             }
-            let binder = Binder { planner, table: columns, asked_at_us, is_deep: true };
-            conjuncts.into_iter().filter_map(|expr| binder.predicate(Some(expr), Vec::new()).ok()).collect()
-        })
+            let binder = |at| Binder { planner, table: columns, asked_at_us, is_deep: true, is_text: at >= first_of_text };
+            conjuncts.into_iter().enumerate().filter_map(|(at, expr)| binder(at).predicate(Some(expr), Vec::new()).ok()).collect()
+        };
+        let bytes = request.filter.as_ref().map_or(0, String::len) + request.predicate.as_deref().map_or(0, <[u8]>::len);
+        // An error is for the scan itself to report.
+        guarded_if(true, bytes, || Ok(on_deep_stack(bind))).unwrap_or_default()
     }
 
     /// The conjunction of a request's filter, which has no hints, with its predicate.
@@ -209,7 +220,8 @@ impl Predicate {
             let own = self.columns.iter().zip(arrays).filter(|(column, _)| conjunct.columns().contains(column));
             let own = own.map(|(_, array)| filter(array, &left)).collect::<Result<_, _>>();
             let own = own.map_err(|e| Error::internal(format!("filtering rows: {e}")))?;
-            mask = expand_mask(&mask, &conjunct.evaluate(own, left.true_count())?);
+            let matching = guarded_if(conjunct.is_open_ended(), 0, || conjunct.evaluate(own, left.true_count()))?;
+            mask = expand_mask(&mask, &matching);
         }
         Ok(BooleanArray::new(mask, None))
     }
@@ -239,6 +251,15 @@ fn may_be_deep(expr: &Expr) -> bool {
         Ok(if expressions > SHALLOW_OPERATORS { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     });
     expressions > SHALLOW_OPERATORS
+}
+
+/// Without calls, lists, casts and `CASE`, a short text has nothing to compute while it is bound.
+fn may_be_open_ended(sql: &str) -> bool {
+    sql.contains(['(', '[', '{', '~']) || sql.as_bytes().windows(4).any(|word| word.eq_ignore_ascii_case(b"case"))
+}
+
+fn guarded_if<T>(needs_guard: bool, bytes: usize, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    if needs_guard { guard::confine("the filter", bytes, work) } else { work() }
 }
 
 fn on_stack<T>(is_deep: bool, work: impl FnOnce() -> T) -> T {

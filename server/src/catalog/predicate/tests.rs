@@ -56,19 +56,6 @@ fn literals_of_any_text_type_are_compared_with_the_column_as_it_is() {
 }
 
 #[test]
-fn what_would_be_too_large_is_not_made() {
-    for sql in ["length(repeat('x', 1000000000)) > a", "array_length(range(0, 100000000000)) > a", "repeat(s, 1000000000) = s"] {
-        let arrays: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(vec![1])), Arc::new(StringArray::from(vec!["x"]))];
-        let evaluated = parse(sql).and_then(|filter| {
-            let at: Vec<_> = filter.columns().iter().map(|column| Arc::clone(&arrays[column / 2])).collect();
-            filter.evaluate(&at, 1)
-        });
-        let error = evaluated.map(|_| ()).unwrap_err();
-        assert!(error.message.contains("would make more than"), "{sql}: {error}");
-    }
-}
-
-#[test]
 fn names_work_folded_quoted_and_as_written() {
     for sql in ["a = arrow_cast('1', 'Int64')", "now() > timestamp '2024-01-01'", "A = 1", "\"Name\" = 'x'", "Name = 'x'"] {
         assert!(parse(sql).is_ok(), "{sql}");

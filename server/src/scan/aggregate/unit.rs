@@ -255,7 +255,11 @@ impl Run {
     async fn advance(self: &Arc<Self>, mut work: Work, group: &RowGroupRef) -> Result<Work> {
         loop {
             let has_ended;
-            if work.chunks.has_parquet {
+            if self.aggregate.is_open_ended {
+                let run = Arc::clone(self);
+                let slice = move || run.slice(&mut work, BLOCKING_SLICE).map(|has_ended| (work, has_ended));
+                (work, has_ended) = crate::guard::offload(&self.reader.meter, "the aggregate", slice).await?;
+            } else if work.chunks.has_parquet {
                 let cpu = Arc::clone(self.reader.scanner.store.cpu());
                 let permit = cpu.acquire_owned().await.map_err(|_| Error::internal("the decoders are shut down"))?;
                 let run = Arc::clone(self);

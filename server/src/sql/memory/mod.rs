@@ -3,6 +3,8 @@
 //! 1. All statements share one pool (`pool.rs`). Sorts and aggregates spill when it refuses them.
 //! 2. Hash joins cannot spill. Those that will not fit, by estimate, are planned as sort-merge joins (`spill.rs`).
 //! 3. If an estimate was too low, the statement fails before its first row, and runs again with only operators that spill (`sql/run.rs`).
+//!
+//! The pool knows only what operators declare. The guard (`sql/supervisor.rs`) counts all that a statement allocates.
 
 mod pool;
 mod spill;

@@ -3,11 +3,13 @@
 //! A plan registers dozens of operators that could spill, and nearly all of them hold next to nothing. With equal shares from the start, the
 //! one aggregate that needs memory would spill while the pool is almost empty.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use datafusion::common::{Result, human_readable_size, resources_err};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
+use flightcache_guard::{Declared, Guard, exempt};
 
 /// The last part of the pool is given out in fair shares only, so that operators which start late can still work.
 const FAIR_PART: usize = 4;
@@ -29,11 +31,27 @@ struct Usage {
     spilling_consumers: usize,
     spillable_bytes: usize,
     unspillable_bytes: usize,
+    /// The job of each consumer, by its id. The guard stops first those jobs whose memory the pool has not granted.
+    jobs: HashMap<usize, Declared>,
 }
 
 impl Usage {
     fn total_bytes(&self) -> usize {
         self.spillable_bytes + self.unspillable_bytes
+    }
+
+    fn grow(&mut self, reservation: &MemoryReservation, bytes: usize) {
+        *self.bytes_of(reservation) += bytes;
+        if let Some(job) = self.jobs.get(&reservation.consumer().id()) {
+            job.grow(bytes);
+        }
+    }
+
+    fn shrink(&mut self, reservation: &MemoryReservation, bytes: usize) {
+        *self.bytes_of(reservation) -= bytes;
+        if let Some(job) = self.jobs.get(&reservation.consumer().id()) {
+            job.shrink(bytes);
+        }
     }
 
     fn bytes_of(&mut self, reservation: &MemoryReservation) -> &mut usize {
@@ -79,26 +97,31 @@ impl MemoryPool for StatementPool {
     }
 
     fn register(&self, consumer: &MemoryConsumer) {
-        self.usage().spilling_consumers += usize::from(consumer.can_spill());
+        let job = Guard::current().map(|guard| (consumer.id(), guard.declared()));
+        let mut usage = self.usage();
+        usage.spilling_consumers += usize::from(consumer.can_spill());
+        exempt(|| usage.jobs.extend(job));
     }
 
     fn unregister(&self, consumer: &MemoryConsumer) {
-        self.usage().spilling_consumers -= usize::from(consumer.can_spill());
+        let mut usage = self.usage();
+        usage.spilling_consumers -= usize::from(consumer.can_spill());
+        usage.jobs.remove(&consumer.id());
     }
 
     fn grow(&self, reservation: &MemoryReservation, additional: usize) {
-        *self.usage().bytes_of(reservation) += additional;
+        self.usage().grow(reservation, additional);
     }
 
     fn shrink(&self, reservation: &MemoryReservation, bytes: usize) {
-        *self.usage().bytes_of(reservation) -= bytes;
+        self.usage().shrink(reservation, bytes);
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
         let mut usage = self.usage();
         let available_bytes = self.available_bytes(&usage, reservation);
         if additional <= available_bytes {
-            *usage.bytes_of(reservation) += additional;
+            usage.grow(reservation, additional);
             return Ok(());
         }
         drop(usage);

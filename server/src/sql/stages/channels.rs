@@ -18,11 +18,12 @@ use datafusion_distributed::{
     WorkerChannel, WorkerToCoordinatorMsg,
 };
 use flightcache_datafusion::to_datafusion;
+use flightcache_guard::{Guard, exempt};
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
 use flightcache_proto::{Error, ErrorKind, NodeState, Result, SlotMap};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryFutureExt as _};
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::BodyExt as _;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -30,6 +31,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tower::util::ServiceExt as _;
 use url::Url;
 
+use super::jobs::STATEMENT_HEADER;
 use crate::cluster::Cluster;
 use crate::engine::Engine;
 use crate::telemetry::meter::ScanMeter;
@@ -60,11 +62,13 @@ impl NodeChannels {
         let gone = || Error::new(ErrorKind::Unavailable, format!("node {node} is gone"));
         let profile = self.engine.cluster().profile(node).ok_or_else(gone)?;
         let key = HeaderValue::from_str(profile.key()).map_err(|e| Error::internal(e.to_string()))?;
+        let statement = Guard::current().and_then(|guard| HeaderValue::from_str(guard.id()?).ok());
         // Connections are kept up where they are made.
         let _entered = self.io.enter();
         let channel = self.engine.peers().task_channel(node, self.meter.span())?;
         let channel = channel.map_request(move |mut request: http::Request<tonic::body::Body>| {
             request.headers_mut().insert(KEY_HEADER, key.clone());
+            request.headers_mut().extend(statement.clone().map(|id| (HeaderName::from_static(STATEMENT_HEADER), id)));
             request
         });
         let (engine, meter) = (Arc::clone(&self.engine), Arc::clone(&self.meter));
@@ -86,7 +90,7 @@ impl NodeChannels {
 #[async_trait]
 impl ChannelResolver for NodeChannels {
     async fn get_worker_client_for_url(&self, url: &Url) -> Result<Box<dyn WorkerChannel>, DataFusionError> {
-        let channel = self.channel(url.host_str().unwrap_or_default()).map_err(to_datafusion)?;
+        let channel = exempt(|| self.channel(url.host_str().unwrap_or_default())).map_err(to_datafusion)?;
         Ok(Box::new(NodeWorker { worker: create_worker_client(channel), cluster: Arc::clone(self.engine.cluster()) }))
     }
 }

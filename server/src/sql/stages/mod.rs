@@ -4,7 +4,7 @@
 //! row groups that its node owns.
 //!
 //! ```text
-//!  plan --mod.rs--> stages --placement.rs--> a task for each node --channels.rs, codec.rs--> worker.rs there --> rows, to other tasks
+//!  plan --mod.rs--> stages --placement.rs--> a task for each node --channels.rs, codec.rs--> jobs.rs, worker.rs there --> rows, to other tasks
 //! ```
 //!
 //! The node that a user speaks to has checked what they may read, and the others do not ask again. So they take tasks from nodes only: from who
@@ -16,6 +16,7 @@ mod analyze;
 mod channels;
 mod codec;
 mod free;
+mod jobs;
 mod merge;
 mod one_node;
 mod placement;
@@ -46,6 +47,7 @@ use flightcache_datafusion::join_filters::JoinFilters;
 use flightcache_datafusion::spread;
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
 use flightcache_proto::{Result, ScanStats};
+use futures::FutureExt as _;
 use futures::future::join_all;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
@@ -60,6 +62,7 @@ pub(super) use self::analyze::analyze;
 use self::analyze::nodes_of_tasks;
 use self::channels::KEY_HEADER;
 use self::free::FreeOnDrop;
+use self::jobs::{STATEMENT_HEADER, StatementJobs};
 use self::merge::{merge_on_each_node, merges_as_they_come};
 use self::one_node::{garbles_rows, needs_one_node};
 use self::placement::Placement;
@@ -92,6 +95,7 @@ pub(super) struct Stages {
     worker: Worker,
     io: Handle,
     service: Routes,
+    jobs: StatementJobs,
     /// Statements that read less run on one node.
     min_bytes: u64,
     buffer_bytes: usize,
@@ -131,7 +135,11 @@ impl Stages {
             Worker::from_session_builder(sessions.clone()).with_runtime_env(runtime_env).with_version(PLAN_VERSION.as_str());
         let service = Routes::new(worker.clone().into_worker_server()).prepare();
         let buffer_bytes = memory / BUFFER_SHARE;
-        Self { engine, sessions, worker, io, service, min_bytes, buffer_bytes }
+        Self { engine, sessions, worker, io, service, jobs: StatementJobs::default(), min_bytes, buffer_bytes }
+    }
+
+    pub(super) fn jobs(&self) -> &StatementJobs {
+        &self.jobs
     }
 
     /// A plan as it runs: on all nodes but the lost ones, if it reads enough for that. What they read is counted by `meter`.
@@ -281,15 +289,16 @@ impl Stages {
         if is_node { caller.check_server() } else { Caller::nobody().check_server() }
     }
 
-    /// Answers a call of another node, whose work the meter among its extensions counts. To be called where operators run.
-    pub(super) fn answer<B>(&self, request: Request<B>) -> impl Future<Output = Response<tonic::body::Body>> + Send + use<B>
+    /// Answers a call of another node, whose work the meter among its extensions counts.
+    pub(super) async fn answer<B>(&self, request: Request<B>) -> Result<Response<tonic::body::Body>>
     where
         B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
         B::Error: Into<tower::BoxError>,
     {
         let (mut service, tasks) = (self.service.clone(), self.tasks());
         let meter: Arc<ScanMeter> = request.extensions().get().cloned().unwrap_or_default();
-        async move {
+        let statement = request.headers().get(STATEMENT_HEADER).and_then(|id| id.to_str().ok()).map(str::to_owned);
+        let call = async move {
             let call = TaskCall { meter: Arc::clone(&meter), ended: CancellationToken::new() };
             let running = call.ended.clone().drop_guard();
             let answer = CALL.scope(call, service.call(request)).await;
@@ -302,7 +311,8 @@ impl Stages {
                     frame
                 }))
             })
-        }
+        };
+        self.jobs.answer(statement, call.boxed()).await
     }
 }
 

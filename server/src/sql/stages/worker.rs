@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use datafusion::common::DataFusionError;
 use datafusion::common::config::ExecutionOptions;
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::ScalarUDF;
+use datafusion::logical_expr::{AggregateUDF, HigherOrderUDF, ScalarUDF};
 use datafusion::prelude::SessionConfig;
 use datafusion_distributed::{
     ChannelResolver as _, DistributedExt as _, DistributedTaskContext, WorkerChannel, WorkerPlanRewriteEvent,
@@ -21,7 +21,7 @@ use super::super::local::LocalCache;
 use super::channels::NodeChannels;
 use super::codec::PlanCodec;
 use crate::access::Caller;
-use crate::catalog::GrowthBound;
+use crate::catalog::StepBound;
 use crate::engine::Engine;
 use crate::telemetry::meter::ScanMeter;
 
@@ -47,8 +47,10 @@ pub(super) struct TaskSessions {
     engine: Arc<Engine>,
     io: Handle,
     options: Arc<ExecutionOptions>,
-    /// Plans name functions: these are the ones that check what they make.
+    /// Plans name functions, and mean those of the statement's session.
     functions: Arc<[Arc<ScalarUDF>]>,
+    aggregates: Arc<[Arc<AggregateUDF>]>,
+    higher_order: Arc<[Arc<HigherOrderUDF>]>,
 }
 
 impl TaskSessions {
@@ -58,7 +60,14 @@ impl TaskSessions {
             skip_partial_aggregation_probe_rows_threshold: GROUPING_PROBE_ROWS,
             ..base.config_options().execution.clone()
         });
-        Self { engine, io, options, functions: GrowthBound::functions(base.scalar_functions().values()).into() }
+        Self {
+            engine,
+            io,
+            options,
+            functions: base.scalar_functions().values().map(StepBound::function).collect(),
+            aggregates: base.aggregate_functions().values().cloned().collect(),
+            higher_order: base.higher_order_functions().values().cloned().collect(),
+        }
     }
 
     /// What runs tasks at a node.
@@ -96,6 +105,10 @@ impl WorkerSessionBuilder for TaskSessions {
                 end_joins_with(&ended, event.plan).map(WorkerPlanRewriteEventResponse::new)
             });
         }
-        Ok(builder.with_scalar_functions(self.functions.to_vec()).build())
+        Ok(builder
+            .with_scalar_functions(self.functions.to_vec())
+            .with_aggregate_functions(self.aggregates.to_vec())
+            .with_higher_order_functions(self.higher_order.to_vec())
+            .build())
     }
 }

@@ -1,0 +1,231 @@
+//! The bytes that each job has allocated, their total, and which job is stopped when the total reaches the limit.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use crate::lock;
+
+/// The limit while no [`Allowance`] exists.
+const DEFAULT_LIMIT_BYTES: usize = 512 << 20;
+/// Jobs of at most this size may exceed the limit by [`SMALL_JOBS_BYTES`] together. So they neither wait nor fail beside a large one.
+const SMALL_JOB_BYTES: usize = 8 << 20;
+const SMALL_JOBS_BYTES: usize = 64 << 20;
+/// How long an allocation waits for stopped jobs to free their memory, and how often it looks.
+const MAX_WAIT: Duration = Duration::from_secs(5);
+const WAIT_STEP: Duration = Duration::from_millis(2);
+/// Set in an account's bytes once they no longer count in the total.
+const CLOSED: usize = 1 << (usize::BITS - 1);
+
+static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
+static ALLOWED_BYTES: AtomicUsize = AtomicUsize::new(0);
+/// By address. The allocator takes this lock, so every holder has to be exempt.
+static OPEN: Mutex<BTreeMap<usize, Arc<Account>>> = Mutex::new(BTreeMap::new());
+
+/// Why a job was stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// It was the largest when memory ran out, or asked for more than can be addressed.
+    Memory = 1,
+    /// Its time is over.
+    Timeout,
+    /// Its [`Job`](crate::Job) was dropped: nobody wants its result, or the result is complete.
+    Dropped,
+    /// One of its tasks panicked.
+    Panicked,
+}
+
+/// Bytes that all jobs of the process have allocated and not freed.
+pub fn allocated_bytes() -> usize {
+    TOTAL_BYTES.load(Relaxed)
+}
+
+/// Bytes that all jobs of the process may allocate together.
+pub fn limit_bytes() -> usize {
+    match ALLOWED_BYTES.load(Relaxed) {
+        0 => DEFAULT_LIMIT_BYTES,
+        bytes => bytes,
+    }
+}
+
+/// A part of the limit, for as long as it exists. Each server in a process has one.
+#[derive(Debug)]
+pub struct Allowance(usize);
+
+impl Allowance {
+    pub fn new(bytes: usize) -> Self {
+        // Sums of allowances and of charges must stay below `CLOSED`.
+        let bytes = bytes.min(CLOSED >> 12);
+        ALLOWED_BYTES.fetch_add(bytes, Relaxed);
+        Self(bytes)
+    }
+}
+
+impl Drop for Allowance {
+    fn drop(&mut self) {
+        ALLOWED_BYTES.fetch_sub(self.0, Relaxed);
+    }
+}
+
+/// Only atomics, since the allocator changes and drops it.
+#[derive(Debug, Default)]
+pub(crate) struct Account {
+    /// A [`Stop`], or 0.
+    stop: AtomicU8,
+    /// The grace period after its stop is over.
+    is_overdue: AtomicBool,
+    bytes: AtomicUsize,
+    bytes_at_stop: AtomicUsize,
+    declared_bytes: AtomicUsize,
+}
+
+impl Account {
+    /// The caller is exempt.
+    pub(crate) fn open() -> Arc<Self> {
+        let account = Arc::new(Self::default());
+        lock(&OPEN).insert(Arc::as_ptr(&account).addr(), Arc::clone(&account));
+        account
+    }
+
+    /// Takes it out of the total. What outlives a job belongs to a cache, which has a budget of its own. The caller is exempt.
+    pub(crate) fn close(self: &Arc<Self>) {
+        lock(&OPEN).remove(&Arc::as_ptr(self).addr());
+        TOTAL_BYTES.fetch_sub(self.bytes.fetch_or(CLOSED, Relaxed), Relaxed);
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Relaxed) & !CLOSED
+    }
+
+    /// Bytes that no other budget has granted it.
+    fn undeclared_bytes(&self) -> usize {
+        self.bytes().saturating_sub(self.declared_bytes.load(Relaxed))
+    }
+
+    #[inline]
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stop.load(Relaxed) != 0
+    }
+
+    pub(crate) fn cause(&self) -> Option<Stop> {
+        let stop = self.stop.load(SeqCst);
+        [Stop::Memory, Stop::Timeout, Stop::Dropped, Stop::Panicked].into_iter().find(|&cause| cause as u8 == stop)
+    }
+
+    /// The first cause stays.
+    pub(crate) fn stop(&self, cause: Stop) {
+        if !self.is_stopped() {
+            self.bytes_at_stop.store(self.bytes(), SeqCst);
+            let _ = self.stop.compare_exchange(0, cause as u8, SeqCst, SeqCst);
+        }
+    }
+
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.is_overdue.load(Relaxed)
+    }
+
+    pub(crate) fn set_overdue(&self) {
+        self.is_overdue.store(true, Relaxed);
+    }
+
+    /// By how much it would have grown since its stop, with so many bytes more.
+    pub(crate) fn growth_since_stop(&self, bytes: usize) -> usize {
+        self.bytes().saturating_add(bytes).saturating_sub(self.bytes_at_stop.load(SeqCst))
+    }
+
+    /// Charges bytes within the limit, of which `freed_bytes` are about to be given back. Returns `None` once this account is stopped.
+    ///
+    /// At the limit, the job with the most undeclared bytes is stopped. If that is another one, the thread waits for it to free them. The
+    /// caller is exempt.
+    pub(crate) fn try_charge(self: &Arc<Self>, bytes: usize, freed_bytes: usize) -> Option<Charge> {
+        let growth = bytes.saturating_sub(freed_bytes);
+        let mut waits_since = None;
+        while !self.is_stopped() {
+            let is_small = self.bytes().saturating_add(growth) <= SMALL_JOB_BYTES;
+            let limit = limit_bytes() + if is_small { SMALL_JOBS_BYTES } else { 0 };
+            let add = |total: usize| (growth == 0 || total.saturating_add(growth) <= limit).then(|| total + bytes);
+            if TOTAL_BYTES.fetch_update(Relaxed, Relaxed, add).is_ok() {
+                self.bytes.fetch_add(bytes, Relaxed);
+                return Some(Charge { account: Arc::clone(self), bytes });
+            }
+            let since = *waits_since.get_or_insert_with(Instant::now);
+            if self.bytes().saturating_add(growth) > limit || since.elapsed() > MAX_WAIT {
+                self.stop(Stop::Memory);
+            } else {
+                self.stop_largest_for(growth, limit);
+            }
+            if !self.is_stopped() {
+                std::thread::sleep(WAIT_STEP);
+            }
+        }
+        None
+    }
+
+    /// Stops a job, unless there is room once those that are stopped already have ended.
+    fn stop_largest_for(self: &Arc<Self>, growth: usize, limit: usize) {
+        let open = lock(&OPEN);
+        let running = || open.values().filter(|account| !account.is_stopped());
+        if running().map(|account| account.bytes()).sum::<usize>() + growth > limit {
+            let size = |account: &&Arc<Self>| account.undeclared_bytes() + if Arc::ptr_eq(account, self) { growth } else { 0 };
+            running().max_by_key(size).unwrap_or(self).stop(Stop::Memory);
+        }
+    }
+
+    /// Charges bytes whatever the limit. The account is open.
+    pub(crate) fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
+        // No allocation of more can succeed.
+        let bytes = bytes.min(CLOSED >> 12);
+        TOTAL_BYTES.fetch_add(bytes, Relaxed);
+        self.bytes.fetch_add(bytes, Relaxed);
+        Charge { account: Arc::clone(self), bytes }
+    }
+}
+
+/// Stops the job with the most undeclared bytes, if it has at least `min_bytes`. Returns whether there was one. The caller is exempt.
+pub(crate) fn stop_largest(min_bytes: usize) -> bool {
+    let open = lock(&OPEN);
+    let large = open.values().filter(|account| !account.is_stopped() && account.bytes() >= min_bytes);
+    large.max_by_key(|account| account.undeclared_bytes()).inspect(|account| account.stop(Stop::Memory)).is_some()
+}
+
+/// Bytes that count for an account until this is dropped.
+pub(crate) struct Charge {
+    account: Arc<Account>,
+    bytes: usize,
+}
+
+impl Charge {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Gives the bytes back early.
+    pub(crate) fn release(&mut self) {
+        let bytes = std::mem::take(&mut self.bytes);
+        if self.account.bytes.fetch_sub(bytes, Relaxed) & CLOSED == 0 {
+            TOTAL_BYTES.fetch_sub(bytes, Relaxed);
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+/// Tells how much of a job's memory another budget has granted. Such bytes do not make it the one that is stopped.
+#[derive(Debug)]
+pub struct Declared(pub(crate) Arc<Account>);
+
+impl Declared {
+    pub fn grow(&self, bytes: usize) {
+        self.0.declared_bytes.fetch_add(bytes, Relaxed);
+    }
+
+    pub fn shrink(&self, bytes: usize) {
+        self.0.declared_bytes.fetch_sub(bytes, Relaxed);
+    }
+}

@@ -1,0 +1,175 @@
+//! The allocator that charges armed threads, and refuses those of stopped jobs.
+//!
+//! An allocator must not unwind. It returns null, the caller reports that to `handle_alloc_error`, and the hook there unwinds.
+
+use std::alloc::{GlobalAlloc, Layout};
+use std::io::Write as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::account::{Account, Charge};
+use crate::armed::with_armed;
+use crate::blocks::{self, ALIGN, INTERVAL_BYTES};
+use crate::{Guard, exempt};
+
+/// How much a stopped job may grow, to reach the end of its poll, before large blocks are refused, then plain ones, and then all.
+const LARGE_BLOCKS_GROWTH: usize = 4 << 20;
+const PLAIN_BLOCKS_GROWTH: usize = 8 << 20;
+const ALL_BLOCKS_GROWTH: usize = 32 << 20;
+/// The inner node of a `BTreeMap` takes at least this. Its insertion cannot unwind from that allocation.
+const MIN_TREE_NODE_BYTES: usize = 120;
+
+static CAN_REFUSE: AtomicBool = AtomicBool::new(false);
+
+/// `std::alloc::set_alloc_error_hook`, which a crate for stable Rust cannot name.
+pub type SetHook = fn(fn(Layout));
+
+/// An allocator whose blocks are charged to the jobs that allocate them.
+#[derive(Debug)]
+pub struct Accounted<A> {
+    inner: A,
+    set_hook: Option<SetHook>,
+}
+
+enum Admission {
+    Untracked,
+    Tracked(Charge),
+    Refused,
+}
+
+impl<A> Accounted<A> {
+    /// Without `set_hook` it refuses nothing, so jobs stop only between polls.
+    pub const fn new(inner: A, set_hook: Option<SetHook>) -> Self {
+        Self { inner, set_hook }
+    }
+
+    /// Decides on a new block, which replaces one of `old_size` that is charged with `old_charge`.
+    #[inline]
+    fn admit(&self, layout: Layout, old_size: usize, old_charge: usize) -> Admission {
+        let admission = with_armed(|guard| match blocks::sample(layout.size()) {
+            0 if !guard.account.is_stopped() => Admission::Untracked,
+            bytes => exempt(|| self.charge(&guard.account, layout, bytes, old_size, old_charge)),
+        });
+        admission.unwrap_or(Admission::Untracked)
+    }
+
+    #[cold]
+    fn charge(&self, account: &Arc<Account>, layout: Layout, bytes: usize, old_size: usize, old_charge: usize) -> Admission {
+        if let Some(set_hook) = self.set_hook.filter(|_| !CAN_REFUSE.load(Ordering::Acquire)) {
+            set_hook(unwind_if_armed);
+            CAN_REFUSE.store(true, Ordering::Release);
+        }
+        if let Some(charge) = account.try_charge(bytes, old_charge) {
+            return Admission::Tracked(charge);
+        }
+        // A second panic would abort.
+        let may_refuse = self.set_hook.is_some() && layout.size() > old_size && !std::thread::panicking();
+        if may_refuse && is_refused(layout, account.growth_since_stop(bytes.saturating_sub(old_charge)), account.is_overdue()) {
+            Admission::Refused
+        } else if bytes == 0 {
+            Admission::Untracked
+        } else {
+            Admission::Tracked(account.charge(bytes))
+        }
+    }
+}
+
+/// Whether a stopped job is refused a block. It is refused as late as possible, and where code expects it most: large buffers may always
+/// unwind, when their capacity overflows. *Plain* blocks are text and small boxes.
+fn is_refused(layout: Layout, growth: usize, is_overdue: bool) -> bool {
+    let allowed_growth = if layout.size() >= INTERVAL_BYTES {
+        LARGE_BLOCKS_GROWTH
+    } else if layout.align() == 1 || layout.size() < MIN_TREE_NODE_BYTES {
+        PLAIN_BLOCKS_GROWTH
+    } else {
+        return growth > ALL_BLOCKS_GROWTH;
+    };
+    is_overdue || growth > allowed_growth
+}
+
+/// The payload of the unwinding. No panic hook runs for it.
+struct Refused;
+
+fn unwind_if_armed(layout: Layout) {
+    if with_armed(|guard| guard.account.stop(crate::Stop::Memory)).is_some() && !std::thread::panicking() {
+        std::panic::resume_unwind(Box::new(Refused));
+    }
+    // The process aborts when this returns.
+    let _ = writeln!(std::io::stderr(), "memory allocation of {} bytes failed", layout.size());
+}
+
+/// Whether this program's allocator counts the memory of jobs, and can stop them within a call.
+pub fn is_enforced() -> bool {
+    let guard = Guard::open(None, None, None);
+    crate::armed::arm(&guard, || drop(std::hint::black_box(Vec::<u8>::with_capacity(INTERVAL_BYTES))));
+    CAN_REFUSE.load(Ordering::Acquire)
+}
+
+/// The layout of a tracked block. `None` if it is too large to exist.
+fn tracked(layout: Layout) -> Option<Layout> {
+    layout.align_to(ALIGN).ok()
+}
+
+/// Allocates a block as it was admitted.
+#[inline]
+fn allocate(admission: Admission, layout: Layout, allocate: impl FnOnce(Layout) -> *mut u8) -> *mut u8 {
+    match admission {
+        Admission::Untracked => allocate(layout),
+        Admission::Refused => std::ptr::null_mut(),
+        Admission::Tracked(charge) => {
+            let block = tracked(layout).map_or(std::ptr::null_mut(), allocate);
+            if !block.is_null() {
+                blocks::track(block, charge);
+            }
+            block
+        }
+    }
+}
+
+// SAFETY: every block comes from `inner` and returns to it with the layout that it was allocated with: the tracked layout exactly while it is
+// in the table of `blocks`. That layout has the caller's size, and at least its alignment. Nothing here unwinds.
+#[allow(unsafe_code)]
+unsafe impl<A: GlobalAlloc> GlobalAlloc for Accounted<A> {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        allocate(self.admit(layout, 0, 0), layout, |layout| unsafe { self.inner.alloc(layout) })
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        allocate(self.admit(layout, 0, 0), layout, |layout| unsafe { self.inner.alloc_zeroed(layout) })
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        let layout = blocks::untrack(block).and_then(|_charge| tracked(layout)).unwrap_or(layout);
+        unsafe { self.inner.dealloc(block, layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        let new_layout = unsafe { Layout::from_size_align_unchecked(new_size, layout.align()) };
+        let mut old_charge = blocks::untrack(block);
+        let old_layout = old_charge.as_ref().and_then(|_| tracked(layout)).unwrap_or(layout);
+        let admission = self.admit(new_layout, layout.size(), old_charge.as_ref().map_or(0, Charge::bytes));
+        // Only the difference is charged while the block is copied: the new pages beyond the copy are not touched yet.
+        if let (Admission::Tracked(_), Some(charge)) = (&admission, &mut old_charge) {
+            charge.release();
+        }
+        let new_block = allocate(admission, new_layout, |new_layout| unsafe {
+            if new_layout.align() == old_layout.align() {
+                return self.inner.realloc(block, old_layout, new_size);
+            }
+            let new_block = self.inner.alloc(new_layout);
+            if !new_block.is_null() {
+                new_block.copy_from_nonoverlapping(block, layout.size().min(new_size));
+                self.inner.dealloc(block, old_layout);
+            }
+            new_block
+        });
+        if let Some(charge) = old_charge.filter(|_| new_block.is_null()) {
+            blocks::track(block, charge);
+        }
+        new_block
+    }
+}

@@ -1,0 +1,71 @@
+//! Which job the current thread works for. A thread is *armed* while its allocations are charged to that job, and may be refused.
+
+use std::cell::Cell;
+use std::pin::pin;
+use std::ptr;
+use std::sync::Arc;
+
+use crate::guard::Guard;
+
+type Slot = Cell<*const Arc<Guard>>;
+
+thread_local! {
+    /// Null, or a reference that a frame of [`arm`] further up this thread's stack holds.
+    static ARMED: Slot = const { Cell::new(ptr::null()) };
+    /// The same, but it stays while the thread is exempt.
+    static WORKS_FOR: Slot = const { Cell::new(ptr::null()) };
+}
+
+/// Puts a slot's earlier value back, when a scope returns or unwinds.
+struct Restore(&'static std::thread::LocalKey<Slot>, *const Arc<Guard>);
+
+impl Restore {
+    #[inline]
+    fn replacing(slot: &'static std::thread::LocalKey<Slot>, guard: *const Arc<Guard>) -> Self {
+        Self(slot, slot.replace(guard))
+    }
+}
+
+impl Drop for Restore {
+    #[inline]
+    fn drop(&mut self) {
+        self.0.set(self.1);
+    }
+}
+
+pub(crate) fn arm<T>(guard: &Arc<Guard>, work: impl FnOnce() -> T) -> T {
+    let _armed = Restore::replacing(&ARMED, guard);
+    let _works_for = Restore::replacing(&WORKS_FOR, guard);
+    work()
+}
+
+/// Runs work whose allocations are neither charged nor refused: work on state that jobs share, such as a cache or a lock's contents.
+#[inline]
+pub fn exempt<T>(work: impl FnOnce() -> T) -> T {
+    let _armed = Restore::replacing(&ARMED, ptr::null());
+    work()
+}
+
+/// Polls a future as [`exempt`] work.
+pub async fn exempt_future<T>(work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    std::future::poll_fn(|cx| exempt(|| work.as_mut().poll(cx))).await
+}
+
+/// Looks at the guard that the thread is armed for.
+#[inline]
+pub(crate) fn with_armed<T>(look: impl FnOnce(&Arc<Guard>) -> T) -> Option<T> {
+    with(ARMED.get(), look)
+}
+
+/// The guard of the job that the thread works for, armed or exempt.
+pub(crate) fn works_for() -> Option<Arc<Guard>> {
+    with(WORKS_FOR.get(), Arc::clone)
+}
+
+#[inline]
+#[allow(unsafe_code)]
+fn with<T>(guard: *const Arc<Guard>, look: impl FnOnce(&Arc<Guard>) -> T) -> Option<T> {
+    // SAFETY: `arm` borrows the guard for as long as a slot holds it. Scopes nest, so that frame outlives this call.
+    unsafe { guard.as_ref() }.map(look)
+}

@@ -1,0 +1,80 @@
+//! The blocks that are charged to an account, by address. Whichever thread frees one, its own account gets the bytes back.
+//!
+//! Only a sample of the small blocks is tracked, as heap profilers do: one for about each [`INTERVAL_BYTES`] that a thread allocates, which is
+//! charged for all of those bytes. The estimate has no bias, is within some percent at a GiB, and returns to 0 when all is freed.
+//!
+//! A tracked block starts at a multiple of [`ALIGN`]. So freeing nearly any other block needs no look-up.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use crate::account::Charge;
+use crate::lock;
+
+pub(crate) const ALIGN: usize = 4 << 10;
+/// Blocks of this size are all tracked, each for its own bytes.
+pub(crate) const INTERVAL_BYTES: usize = 512 << 10;
+const SHARD_BITS: u32 = 8;
+
+/// No other lock is taken inside these.
+static SHARDS: [Mutex<BTreeMap<usize, Charge>>; 1 << SHARD_BITS] = [const { Mutex::new(BTreeMap::new()) }; 1 << SHARD_BITS];
+
+thread_local! {
+    static BYTES_TO_SAMPLE: Cell<usize> = const { Cell::new(INTERVAL_BYTES) };
+    static RANDOM: Cell<u64> = const { Cell::new(0x2545_F491_4F6C_DD1D) };
+    /// The thread holds a shard's lock, so what it frees is a node of that map.
+    static IS_IN_SHARD: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The bytes to charge for a new block; 0 if it is not tracked.
+#[inline]
+pub(crate) fn sample(size: usize) -> usize {
+    if size >= INTERVAL_BYTES {
+        return size;
+    }
+    match BYTES_TO_SAMPLE.get().checked_sub(size) {
+        Some(left) => {
+            BYTES_TO_SAMPLE.set(left);
+            0
+        }
+        None => next_sample(size),
+    }
+}
+
+/// Intervals are random, or a loop might always be sampled at the same one of its allocations.
+#[cold]
+fn next_sample(size: usize) -> usize {
+    let mut left = BYTES_TO_SAMPLE.get();
+    let mut bytes = 0;
+    while left < size {
+        let random = RANDOM.get().wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        RANDOM.set(random);
+        left += INTERVAL_BYTES / 2 + (random >> 32) as usize % INTERVAL_BYTES;
+        bytes += INTERVAL_BYTES;
+    }
+    BYTES_TO_SAMPLE.set(left - size);
+    bytes
+}
+
+pub(crate) fn track(block: *mut u8, charge: Charge) {
+    in_shard(block, |shard| shard.insert(block.addr(), charge));
+}
+
+/// The charge of a block, if it was tracked.
+#[inline]
+pub(crate) fn untrack(block: *mut u8) -> Option<Charge> {
+    if !block.addr().is_multiple_of(ALIGN) || IS_IN_SHARD.get() {
+        return None;
+    }
+    in_shard(block, |shard| shard.remove(&block.addr()))
+}
+
+#[inline(never)]
+fn in_shard<T>(block: *mut u8, change: impl FnOnce(&mut BTreeMap<usize, Charge>) -> T) -> T {
+    let hash = (block.addr() as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    IS_IN_SHARD.set(true);
+    let changed = crate::exempt(|| change(&mut lock(&SHARDS[(hash >> (u64::BITS - SHARD_BITS)) as usize])));
+    IS_IN_SHARD.set(false);
+    changed
+}

@@ -1,0 +1,198 @@
+//! What a job's tasks, its supervisor and the watchdog share: its account, and whether it is stopped.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+use tokio_util::sync::CancellationToken;
+
+use crate::account::{Account, Declared, Stop, allocated_bytes, limit_bytes};
+use crate::threads::Threads;
+use crate::{armed, exempt, lock, watchdog};
+
+/// How long a stopped job has to reach the end of its polls by itself.
+const GRACE: Duration = Duration::from_millis(200);
+/// A stopped job is stuck if it stays in a poll for this long, and frees nothing.
+const STUCK_AFTER: Duration = Duration::from_secs(1);
+/// How the standard library and Arrow panic when a size does not fit its type.
+const TOO_LARGE: [&str; 5] =
+    ["capacity overflow", "offset overflow", "failed to round", "failed to create layout", "LayoutError"];
+
+/// By address. No guard is dropped while the lock is held.
+static GUARDS: Mutex<BTreeMap<usize, Weak<Guard>>> = Mutex::new(BTreeMap::new());
+/// The owners of stuck jobs, once for each.
+static STUCK: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// The state of one job. Its memory counts until the last reference to this is dropped.
+#[derive(Debug)]
+pub struct Guard {
+    pub(crate) account: Arc<Account>,
+    /// The job's tasks hold them.
+    pub(crate) threads: Weak<Threads>,
+    stopped: CancellationToken,
+    deadline: Option<Instant>,
+    names: Option<Names>,
+    /// Threads that are armed for it.
+    polls: AtomicUsize,
+    /// Only the watchdog takes the lock, until the guard is dropped.
+    progress: Mutex<Progress>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Names {
+    pub(crate) owner: String,
+    pub(crate) id: String,
+}
+
+/// What the watchdog has seen of a stopped job.
+#[derive(Debug, Default)]
+struct Progress {
+    stopped_at: Option<Instant>,
+    /// The fewest bytes that it has held since, and when it got there.
+    lowest: Option<(usize, Instant)>,
+    is_stuck: bool,
+}
+
+impl Guard {
+    pub(crate) fn open(threads: Option<&Arc<Threads>>, names: Option<Names>, deadline: Option<Instant>) -> Arc<Self> {
+        exempt(|| {
+            let guard = Arc::new(Self {
+                account: Account::open(),
+                threads: threads.map_or_else(Weak::new, Arc::downgrade),
+                stopped: CancellationToken::new(),
+                deadline,
+                names,
+                polls: AtomicUsize::new(0),
+                progress: Mutex::default(),
+            });
+            lock(&GUARDS).insert(Arc::as_ptr(&guard).addr(), Arc::downgrade(&guard));
+            watchdog::wake();
+            guard
+        })
+    }
+
+    /// The guard of the job that the current thread works for.
+    pub fn current() -> Option<Arc<Self>> {
+        armed::works_for()
+    }
+
+    /// The id that its job was started with.
+    pub fn id(&self) -> Option<&str> {
+        self.names.as_ref().map(|names| names.id.as_str())
+    }
+
+    /// Bytes that the job has allocated and not freed, as estimated from a sample.
+    pub fn bytes(&self) -> usize {
+        self.account.bytes()
+    }
+
+    pub fn declared(&self) -> Declared {
+        Declared(Arc::clone(&self.account))
+    }
+
+    /// Why it was stopped, if it was. From then on its tasks vanish, so a stream that one of them fed may seem complete.
+    pub fn cause(&self) -> Option<Stop> {
+        self.account.cause()
+    }
+
+    /// Stops the job, unless it is stopped already.
+    pub fn stop(&self, cause: Stop) {
+        self.account.stop(cause);
+        exempt(|| self.stopped.cancel());
+    }
+
+    /// Waits until it is stopped.
+    pub async fn stopped(&self) -> Stop {
+        self.stopped.cancelled().await;
+        self.cause().unwrap_or(Stop::Dropped)
+    }
+
+    /// Is cancelled when the job is stopped.
+    pub fn token(&self) -> CancellationToken {
+        self.stopped.child_token()
+    }
+
+    /// Runs work on an armed thread, unless the job is stopped. A panic stops the job. What the work made is dropped if the job stopped meanwhile.
+    pub(crate) fn call<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> Result<T, Stop> {
+        let mut made = None;
+        if !self.account.is_stopped() {
+            self.polls.fetch_add(1, Ordering::Relaxed);
+            let outcome = catch_unwind(AssertUnwindSafe(|| armed::arm(self, work)));
+            self.polls.fetch_sub(1, Ordering::Relaxed);
+            made = outcome.map_err(|panic| self.account.stop(cause_of(&*panic))).ok();
+        }
+        match (made, self.cause()) {
+            (Some(made), None) => Ok(made),
+            (_, cause) => {
+                let cause = cause.unwrap_or(Stop::Panicked);
+                // The allocator cannot wake anybody.
+                self.stop(cause);
+                Err(cause)
+            }
+        }
+    }
+
+    /// The watchdog's look at it.
+    pub(crate) fn watch(&self, now: Instant) {
+        if self.deadline.is_some_and(|deadline| now >= deadline) {
+            self.account.stop(Stop::Timeout);
+        }
+        let Some(cause) = self.cause() else { return };
+        self.stop(cause);
+        let mut progress = lock(&self.progress);
+        if now - *progress.stopped_at.get_or_insert(now) >= GRACE {
+            self.account.set_overdue();
+        }
+        let bytes = self.bytes();
+        let (lowest, since) = progress.lowest.filter(|&(lowest, _)| lowest <= bytes).unwrap_or((bytes, now));
+        progress.lowest = Some((lowest, since));
+        let is_in_poll = self.polls.load(Ordering::Relaxed) > 0;
+        if !progress.is_stuck && is_in_poll && now - since >= STUCK_AFTER {
+            progress.is_stuck = true;
+            let owner = self.names.as_ref().map(|names| &names.owner);
+            lock(&STUCK).extend(owner.cloned());
+            tracing::warn!(owner, ?cause, "a stopped statement or filter is still computing: it goes on at the lowest priority");
+            self.threads.upgrade().inspect(|threads| threads.demote());
+        }
+        // A low priority does not spare a container's CPU quota. But only by finishing can the job free its memory.
+        if progress.is_stuck && is_in_poll && now - since >= STUCK_AFTER && allocated_bytes() <= limit_bytes() / 2 {
+            self.threads.upgrade().inspect(|threads| threads.pause());
+        }
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        exempt(|| {
+            lock(&GUARDS).remove(&std::ptr::from_ref(self).addr());
+            self.account.close();
+            if let Some(names) = self.names.as_ref().filter(|_| lock(&self.progress).is_stuck) {
+                let mut stuck = lock(&STUCK);
+                stuck.iter().position(|owner| *owner == names.owner).map(|at| stuck.swap_remove(at));
+            }
+        });
+    }
+}
+
+fn cause_of(panic: &(dyn Any + Send)) -> Stop {
+    let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+    if text.is_some_and(|text| TOO_LARGE.iter().any(|words| text.contains(words))) { Stop::Memory } else { Stop::Panicked }
+}
+
+/// The caller is exempt.
+pub(crate) fn all() -> Vec<Arc<Guard>> {
+    lock(&GUARDS).values().filter_map(Weak::upgrade).collect()
+}
+
+/// Jobs of the process that run, or whose tasks or results still hold memory.
+pub fn open_jobs() -> usize {
+    lock(&GUARDS).len()
+}
+
+/// An owner's jobs that were stopped, and go on computing at the lowest priority.
+pub fn stuck_jobs_of(owner: &str) -> usize {
+    lock(&STUCK).iter().filter(|stuck| *stuck == owner).count()
+}

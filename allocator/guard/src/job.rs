@@ -1,0 +1,104 @@
+//! Running work under a guard: as tasks on threads of its own, or as one call on the current thread.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::armed::{with_armed, works_for};
+use crate::guard::{Guard, Names};
+use crate::{Stop, Threads};
+
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// Work that is supervised from outside its threads. Dropping it stops the work.
+#[derive(Debug)]
+pub struct Job {
+    guard: Arc<Guard>,
+    threads: Arc<Threads>,
+}
+
+impl Job {
+    pub fn new(threads: Arc<Threads>) -> Self {
+        Self { guard: Guard::open(Some(&threads), None, None), threads }
+    }
+
+    /// A job that counts for `owner` if it gets stuck. Its tasks can read `id` from [`Guard::current`].
+    pub fn named(threads: Arc<Threads>, owner: String, id: String) -> Self {
+        Self { guard: Guard::open(Some(&threads), Some(Names { owner, id }), None), threads }
+    }
+
+    pub fn guard(&self) -> &Arc<Guard> {
+        &self.guard
+    }
+
+    /// Runs a task of the job. Returns as soon as the job is stopped, whatever its threads are doing.
+    pub async fn run<T: Send + 'static>(&self, work: BoxFuture<T>) -> Result<T, Stop> {
+        let task = GuardedTask::new(work, Arc::clone(&self.guard));
+        let task = AbortOnDropHandle::new(self.threads.handle().spawn(task));
+        tokio::select! {
+            biased;
+            ended = task => ended.map_err(|_| self.guard.cause().unwrap_or(Stop::Panicked)),
+            cause = self.guard.stopped() => Err(cause),
+        }
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        self.guard.stop(Stop::Dropped);
+    }
+}
+
+/// Once its job is stopped, it drops its work and stays pending until its own owner aborts it.
+struct GuardedTask<T>(Option<Task<T>>);
+
+struct Task<T> {
+    /// The first to be dropped: its memory is free before the account closes, and before other jobs get the threads.
+    work: BoxFuture<T>,
+    guard: Arc<Guard>,
+    _threads: Option<Arc<Threads>>,
+}
+
+impl<T> GuardedTask<T> {
+    fn new(work: BoxFuture<T>, guard: Arc<Guard>) -> Self {
+        Self(Some(Task { work, _threads: guard.threads.upgrade(), guard }))
+    }
+}
+
+impl<T> Future for GuardedTask<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
+        let Some(Task { work, guard, .. }) = &mut self.0 else { return Poll::Pending };
+        guard.call(|| work.as_mut().poll(cx)).unwrap_or_else(|_| {
+            self.0 = None;
+            Poll::Pending
+        })
+    }
+}
+
+/// Makes a task that is about to be spawned a part of the job that the current thread is armed for, if there is one.
+pub fn inherit<T: 'static>(work: BoxFuture<T>) -> BoxFuture<T> {
+    match with_armed(Arc::clone) {
+        Some(guard) => Box::pin(GuardedTask::new(work, guard)),
+        None => work,
+    }
+}
+
+/// As [`inherit`], for a blocking task. It unwinds if the job is stopped.
+pub fn inherit_blocking<T: 'static>(work: Box<dyn FnOnce() -> T + Send>) -> Box<dyn FnOnce() -> T + Send> {
+    let Some(guard) = with_armed(Arc::clone) else { return work };
+    let threads = guard.threads.upgrade();
+    Box::new(move || {
+        let _threads = threads;
+        guard.call(work).unwrap_or_else(|cause| std::panic::resume_unwind(Box::new(cause)))
+    })
+}
+
+/// Runs work on the current thread: for the job that the thread works for, even if it is exempt, or else as a job that may take `time`.
+pub fn confine<T>(time: Duration, work: impl FnOnce() -> T) -> Result<T, Stop> {
+    works_for().unwrap_or_else(|| Guard::open(None, None, Instant::now().checked_add(time))).call(work)
+}

@@ -1,0 +1,43 @@
+//! Jobs whose memory is counted by the allocator, and which can be stopped within a call. It knows nothing of SQL or of functions.
+//!
+//! ```text
+//!  Job --spawns on--> Threads (its own)         watchdog: grace periods, deadlines, the resident set
+//!   |                    | each poll                 |
+//!   +-- Guard <----------+ arms the thread           v
+//!         +-- Account <-- Accounted (the allocator) charges it, and refuses once it is stopped
+//! ```
+//!
+//! A job that is stopped ends in the first of these ways that reaches it:
+//!
+//! 1. Its tasks are not polled again.
+//! 2. A thread that stays in one poll has an allocation refused, and unwinds to the start of that poll.
+//! 3. A thread that does not even allocate gets the lowest priority, is made to sleep most of the time, and is not used again.
+//!
+//! A program opts in by making [`Accounted`] its global allocator. Without that, only the first and the last way exist.
+//!
+//! Reading order: `job`, `guard`, `armed`, `allocator`, `account`, `blocks`, `threads`, `watchdog`, `kernel`.
+
+mod account;
+mod allocator;
+mod armed;
+mod blocks;
+mod guard;
+mod job;
+mod kernel;
+mod threads;
+mod watchdog;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use account::{Allowance, Declared, Stop, allocated_bytes, limit_bytes};
+pub use allocator::{Accounted, SetHook, is_enforced};
+pub use armed::{exempt, exempt_future};
+pub use guard::{Guard, open_jobs, stuck_jobs_of};
+pub use job::{Job, confine, inherit, inherit_blocking};
+pub use threads::{Purpose, Threads};
+pub use watchdog::{limit_resident_bytes, throttle_stuck_jobs};
+
+/// No lock of this crate guards more than one collection, so a panic leaves nothing half changed.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

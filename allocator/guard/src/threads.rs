@@ -1,0 +1,170 @@
+//! Tokio runtimes that jobs lease, one each. The kernel shares the cores between them, so a poll that never returns holds up no other job.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use tokio::runtime::{Builder, Handle, Runtime};
+
+use crate::{exempt, kernel, lock};
+
+/// Plans nest as deep as statements do, and are dropped by recursion. Only the pages that are used take memory.
+const STACK_BYTES: usize = 64 << 20;
+/// So many leases of one purpose have a thread for each core. Further ones have a quarter: the cores are busy anyway.
+const WIDE_LEASES: usize = 16;
+/// Further scans share one runtime, since nothing else bounds their number.
+const MAX_SCAN_LEASES: usize = 128;
+/// Runtimes that were not leased for this long end, except for a few.
+const MAX_IDLE: Duration = Duration::from_secs(10);
+const KEPT_RUNTIMES: usize = 3;
+
+/// The most recently used last.
+static IDLE: Mutex<Vec<(Workers, Instant)>> = Mutex::new(Vec::new());
+static SHARED: Mutex<Option<Arc<Threads>>> = Mutex::new(None);
+static LEASES: [AtomicUsize; 3] = [const { AtomicUsize::new(0) }; 3];
+
+/// What threads are leased for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// One thread is enough.
+    Planning,
+    Statement,
+    /// The expressions of one request's scans.
+    Scan,
+}
+
+/// The lease of a runtime, which returns to the pool when this is dropped.
+#[derive(Debug)]
+pub struct Threads {
+    handle: Handle,
+    workers: Option<Workers>,
+    /// `None` if it is the shared one.
+    purpose: Option<Purpose>,
+}
+
+#[derive(Debug)]
+struct Workers {
+    runtime: Runtime,
+    count: usize,
+    /// The kernel's ids of the threads that are alive.
+    ids: Arc<Mutex<Vec<u32>>>,
+    /// Raising a priority again needs a privilege.
+    is_demoted: AtomicBool,
+}
+
+impl Workers {
+    fn start(count: usize) -> io::Result<Self> {
+        let ids = Arc::new(Mutex::new(Vec::new()));
+        let started = Arc::clone(&ids);
+        let stopped = Arc::clone(&ids);
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(count)
+            .thread_name("sql")
+            .thread_stack_size(STACK_BYTES)
+            .on_thread_start(move || lock(&started).extend(kernel::thread_id()))
+            .on_thread_stop(move || lock(&stopped).retain(|&id| Some(id) != kernel::thread_id()))
+            .enable_all()
+            .build()?;
+        Ok(Self { runtime, count, ids, is_demoted: AtomicBool::new(false) })
+    }
+
+    fn is_demoted(&self) -> bool {
+        self.is_demoted.load(Ordering::Relaxed)
+    }
+
+    fn for_each_thread(&self, act: fn(u32)) {
+        // While the lock is held, no thread of the list ends and leaves its id to another.
+        lock(&self.ids).iter().copied().for_each(act);
+    }
+
+    fn take_idle(count: usize) -> Option<Self> {
+        let mut idle = lock(&IDLE);
+        let at = idle.iter().rposition(|(workers, _)| workers.count == count && !workers.is_demoted())?;
+        Some(idle.remove(at).0)
+    }
+}
+
+impl Threads {
+    /// Leases threads in a process that uses so many cores.
+    pub fn lease(purpose: Purpose, cores: usize) -> io::Result<Arc<Self>> {
+        exempt(|| {
+            let leases = LEASES[purpose as usize].load(Ordering::Relaxed);
+            let count = match purpose {
+                Purpose::Planning => 1,
+                Purpose::Scan if leases >= MAX_SCAN_LEASES => return Self::shared(cores),
+                _ if leases < WIDE_LEASES => cores,
+                _ => (cores / 4).max(2).min(cores),
+            };
+            let workers = Workers::take_idle(count).map_or_else(|| Workers::start(count), Ok)?;
+            LEASES[purpose as usize].fetch_add(1, Ordering::Relaxed);
+            Ok(Self::of(workers, Some(purpose)))
+        })
+    }
+
+    /// Threads that any number of jobs share. They are never demoted.
+    pub fn shared(cores: usize) -> io::Result<Arc<Self>> {
+        exempt(|| match &mut *lock(&SHARED) {
+            Some(shared) => Ok(Arc::clone(shared)),
+            none => Ok(Arc::clone(none.insert(Self::of(Workers::start(cores)?, None)))),
+        })
+    }
+
+    fn of(workers: Workers, purpose: Option<Purpose>) -> Arc<Self> {
+        Arc::new(Self { handle: workers.runtime.handle().clone(), workers: Some(workers), purpose })
+    }
+
+    /// Tasks that are spawned here directly have no guard.
+    pub fn handle(&self) -> &Handle {
+        &self.handle
+    }
+
+    /// Whether they have the lowest priority, because a stopped job keeps one of them busy.
+    pub fn is_demoted(&self) -> bool {
+        self.workers.as_ref().is_some_and(Workers::is_demoted)
+    }
+
+    pub(crate) fn demote(&self) {
+        if let Some(workers) = self.workers.as_ref().filter(|_| self.purpose.is_some()) {
+            workers.is_demoted.store(true, Ordering::Relaxed);
+            workers.for_each_thread(kernel::lower_priority);
+        }
+    }
+
+    /// Has demoted threads sleep for most of a tick of the watchdog.
+    pub(crate) fn pause(&self) {
+        if let Some(workers) = self.workers.as_ref().filter(|workers| workers.is_demoted()) {
+            workers.for_each_thread(kernel::pause);
+        }
+    }
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        if let Some(purpose) = self.purpose {
+            LEASES[purpose as usize].fetch_sub(1, Ordering::Relaxed);
+        }
+        // This may be one of the runtime's own threads, which cannot end it.
+        exempt(|| lock(&IDLE).extend(self.workers.take().map(|workers| (workers, Instant::now()))));
+    }
+}
+
+/// Ends the runtimes that are not needed. Returns whether more may have to be ended later.
+pub(crate) fn trim(now: Instant) -> bool {
+    let mut idle = lock(&IDLE);
+    let mut surplus = idle.len().saturating_sub(KEPT_RUNTIMES);
+    let is_needless = |(workers, since): &mut (Workers, Instant)| {
+        // A library may have left a task of its own there, which cleans up.
+        let ends =
+            (workers.is_demoted() || surplus > 0 && now - *since >= MAX_IDLE) && workers.runtime.metrics().num_alive_tasks() == 0;
+        surplus = surplus.saturating_sub(usize::from(ends));
+        ends
+    };
+    let ended: Vec<_> = idle.extract_if(.., is_needless).collect();
+    let has_more = idle.len() > KEPT_RUNTIMES || idle.iter().any(|(workers, _)| workers.is_demoted());
+    drop(idle);
+    for (workers, _) in ended {
+        workers.runtime.shutdown_background();
+    }
+    has_more
+}

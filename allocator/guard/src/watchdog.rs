@@ -1,0 +1,76 @@
+//! One thread that looks at all jobs: it ends grace periods, enforces deadlines, and keeps the process within its resident memory.
+
+use std::sync::{LazyLock, Mutex};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use crate::{account, guard, kernel, lock, threads};
+
+const TICK: Duration = Duration::from_millis(25);
+/// It sleeps after so many ticks without a job. Until then, a new job need not wake it.
+const IDLE_TICKS: usize = 200;
+/// Smaller jobs are not why the process is too large.
+const MIN_STOPPED_BYTES: usize = 32 << 20;
+/// After a stop for the resident set, the allocator gets this long to return the memory to the system.
+const RETURN_TIME: Duration = Duration::from_secs(2);
+
+type ResidentLimit = Box<dyn Fn() -> u64 + Send>;
+
+static RESIDENT_LIMIT: Mutex<Option<ResidentLimit>> = Mutex::new(None);
+static WATCHDOG: LazyLock<Option<Thread>> = LazyLock::new(|| {
+    let started = thread::Builder::new().name("watchdog".to_owned()).spawn(watch);
+    let started = started.inspect_err(|error| tracing::error!(%error, "no watchdog: statements stop only between their steps"));
+    Some(started.ok()?.thread().clone())
+});
+
+/// Has the largest job stopped whenever the process's anonymous resident memory exceeds a limit, which may change. This catches what the
+/// accounts do not see: stacks, C libraries, fragmentation. It is for the program to call, since a library does not own its process.
+pub fn limit_resident_bytes(limit: impl Fn() -> u64 + Send + 'static) {
+    *lock(&RESIDENT_LIMIT) = Some(Box::new(limit));
+}
+
+/// Has stuck jobs sleep nearly all the time, unless their memory is needed. This takes the signal `SIGURG`, so it is for the program to call.
+pub fn throttle_stuck_jobs() {
+    kernel::install_pause();
+}
+
+pub(crate) fn wake() {
+    WATCHDOG.iter().for_each(Thread::unpark);
+}
+
+fn watch() {
+    let mut idle_ticks = 0;
+    let mut next_stop_at = Instant::now();
+    loop {
+        thread::sleep(TICK);
+        let now = Instant::now();
+        if now >= next_stop_at && account::allocated_bytes() >= MIN_STOPPED_BYTES && stop_if_too_large() {
+            next_stop_at = now + RETURN_TIME;
+        }
+        let guards = guard::all();
+        for guard in &guards {
+            guard.watch(now);
+        }
+        idle_ticks = if threads::trim(now) || !guards.is_empty() { 0 } else { idle_ticks + 1 };
+        if idle_ticks >= IDLE_TICKS {
+            thread::park();
+            idle_ticks = 0;
+        }
+    }
+}
+
+fn stop_if_too_large() -> bool {
+    let Some(limit_bytes) = lock(&RESIDENT_LIMIT).as_ref().map(|limit| limit()) else { return false };
+    let Some(resident_bytes) = resident_bytes().filter(|&bytes| bytes > limit_bytes) else { return false };
+    let has_stopped = account::stop_largest(MIN_STOPPED_BYTES);
+    if has_stopped {
+        tracing::warn!(resident_bytes, limit_bytes, "the process takes too much memory: stopping the largest statement");
+    }
+    has_stopped
+}
+
+fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.trim().strip_suffix(" kB")?;
+    Some(kib.parse::<u64>().ok()? << 10)
+}

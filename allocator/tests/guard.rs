@@ -1,0 +1,219 @@
+//! Jobs under the programs' allocator. The limit is the process's, so the tests take turns.
+
+use std::collections::{BTreeMap, LinkedList};
+use std::hint::black_box;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::time::{Duration, Instant};
+
+use flightcache_allocator as _;
+use flightcache_guard::{
+    Allowance, Guard, Job, Purpose, Stop, Threads, allocated_bytes, confine, exempt, inherit, is_enforced, open_jobs,
+    stuck_jobs_of, throttle_stuck_jobs,
+};
+
+const MIB: usize = 1 << 20;
+const HOUR: Duration = Duration::from_hours(1);
+
+/// A test's turn, and its limit.
+struct Limit {
+    _allowance: Allowance,
+    _turn: MutexGuard<'static, ()>,
+}
+
+fn limit(bytes: usize) -> Limit {
+    static TURN: Mutex<()> = Mutex::new(());
+    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    until("earlier jobs have ended", || open_jobs() == 0);
+    assert!(is_enforced());
+    Limit { _allowance: Allowance::new(bytes), _turn: turn }
+}
+
+fn until(what: &str, is_true: impl Fn() -> bool) {
+    let started = Instant::now();
+    while !is_true() {
+        assert!(started.elapsed() < Duration::from_secs(30), "{what}");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+fn job() -> Job {
+    Job::named(Threads::lease(Purpose::Statement, 2).unwrap(), "ann".to_owned(), String::new())
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
+}
+
+fn run<T: Send + 'static>(job: &Job, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Stop> {
+    block_on(job.run(Box::pin(async move { work() })))
+}
+
+fn block(bytes: usize) -> Vec<u8> {
+    black_box(Vec::with_capacity(bytes))
+}
+
+fn endlessly<T>(mut state: T, step: impl Fn(&mut T)) {
+    loop {
+        step(black_box(&mut state));
+    }
+}
+
+#[test]
+fn blocks_count_for_their_job_whoever_frees_them() {
+    let _limit = limit(256 * MIB);
+    let job = job();
+    let small = run(&job, || (0..400_000).map(|_| block(176)).collect::<Vec<_>>()).unwrap();
+    let bytes = job.guard().bytes();
+    assert!((72_000_000..88_000_000).contains(&bytes), "{bytes} for 80 MB");
+    drop(small);
+    assert!(job.guard().bytes() < MIB, "no debt stays");
+
+    let foreign = block(100 * MIB);
+    let own = run(&job, move || {
+        drop(foreign);
+        (block(10 * MIB), exempt(|| block(300 * MIB)))
+    });
+    assert_eq!(job.guard().bytes() / MIB, 10, "what others allocated is no credit, and exempt work is no debt");
+    drop(job);
+    until("what outlives a job is not counted", || allocated_bytes() == 0);
+    drop(own);
+    assert_eq!(allocated_bytes(), 0);
+}
+
+#[test]
+fn blocks_keep_their_contents_as_they_grow_and_shrink() {
+    let _limit = limit(256 * MIB);
+    let job = job();
+    let grow = |mut values: Vec<u32>| {
+        for value in u32::try_from(values.len()).unwrap()..1_000_000 {
+            if value % 5_000 == 0 {
+                values.shrink_to_fit();
+                values.reserve_exact(5_000);
+            }
+            values.push(value);
+        }
+        values
+    };
+    let mut values = run(&job, move || grow(vec![0, 1, 2])).unwrap();
+    assert!(values.iter().copied().eq(0..1_000_000));
+    assert_eq!(job.guard().bytes() / MIB, 3);
+    values.truncate(10);
+    assert!(grow(values).into_iter().eq(0..1_000_000));
+    assert!(job.guard().bytes() < MIB);
+}
+
+#[test]
+fn one_call_cannot_exceed_the_limit() {
+    let _limit = limit(64 * MIB);
+    let calls: [fn(); 6] = [
+        || drop(block(80 * MIB)),
+        || drop(block(usize::MAX / 2)),
+        || drop(black_box(Vec::<u64>::with_capacity(black_box(usize::MAX)))),
+        || endlessly(Vec::new(), |values| values.push(0_u64)),
+        || endlessly(LinkedList::new(), |texts| texts.push_back("text".to_owned())),
+        || endlessly(LinkedList::new(), |arrays| arrays.push_back([0_u64; 100])),
+    ];
+    for call in calls {
+        assert_eq!(run(&job(), call), Err(Stop::Memory));
+        until("its memory is free", || allocated_bytes() == 0);
+    }
+    assert_eq!(run(&job(), || block(60 * MIB).capacity()), Ok(60 * MIB));
+}
+
+#[test]
+fn the_job_with_the_most_undeclared_memory_is_stopped() {
+    let _limit = limit(100 * MIB);
+    let hold = |bytes: usize| {
+        let job = job();
+        let guard = Arc::clone(job.guard());
+        let holder = std::thread::spawn(move || {
+            block_on(job.run(Box::pin(async move {
+                let _held = block(bytes);
+                std::future::pending::<()>().await;
+            })))
+        });
+        until("it holds its block", || guard.bytes() >= bytes);
+        (guard, holder)
+    };
+    let (sorting, sorter) = hold(50 * MIB);
+    sorting.declared().grow(50 * MIB);
+    let (_, hoarder) = hold(40 * MIB);
+    assert_eq!(run(&job(), || block(20 * MIB).capacity()), Ok(20 * MIB));
+    assert_eq!(hoarder.join().unwrap(), Err(Stop::Memory));
+    assert_eq!(sorting.cause(), None);
+    sorting.stop(Stop::Timeout);
+    assert_eq!(sorter.join().unwrap(), Err(Stop::Timeout));
+}
+
+#[test]
+fn a_call_that_allocates_unwinds_after_its_stop() {
+    let _limit = limit(64 * MIB);
+    let (alive, ended) = mpsc::channel::<()>();
+    let spin = move || {
+        let _alive = alive;
+        Guard::current().unwrap().stop(Stop::Timeout);
+        // Refusing a node of the map would abort the process.
+        endlessly((), |()| {
+            let mut map = BTreeMap::new();
+            map.extend((0..200).map(|key| (key, Box::new(key))));
+            black_box(map);
+        });
+    };
+    let outcome =
+        block_on(job().run(Box::pin(async move { tokio::spawn(inherit::<()>(Box::pin(async move { spin() }))).await.is_ok() })));
+    assert_eq!(outcome, Err(Stop::Timeout));
+    assert_eq!(ended.recv_timeout(Duration::from_secs(30)), Err(mpsc::RecvTimeoutError::Disconnected), "destructors run");
+}
+
+#[cfg(target_os = "linux")]
+fn demoted_thread_sleeps() -> bool {
+    std::fs::read_dir("/proc/self/task").unwrap().any(|thread| {
+        let stat = std::fs::read_to_string(thread.unwrap().path().join("stat")).unwrap_or_default();
+        let fields: Vec<_> = stat.split(' ').collect();
+        matches!(fields[..], [_, "(sql)", "S", ..]) && fields[18] == "19"
+    })
+}
+
+#[test]
+fn a_call_that_does_not_allocate_is_demoted_and_holds_up_nobody() {
+    let _limit = limit(64 * MIB);
+    throttle_stuck_jobs();
+    let threads = Threads::lease(Purpose::Planning, 2).unwrap();
+    let is_over = Arc::new(AtomicBool::new(false));
+    let over = Arc::clone(&is_over);
+    let stuck = Job::named(Arc::clone(&threads), "bob".to_owned(), String::new());
+    let outcome = run(&stuck, move || {
+        Guard::current().unwrap().stop(Stop::Timeout);
+        while !over.load(Ordering::Relaxed) {
+            std::hint::spin_loop();
+        }
+    });
+    assert_eq!(outcome, Err(Stop::Timeout));
+    until("it is demoted", || threads.is_demoted());
+    #[cfg(target_os = "linux")]
+    until("it sleeps, though it only spins", demoted_thread_sleeps);
+    assert_eq!((stuck_jobs_of("bob"), stuck_jobs_of("ann")), (1, 0));
+    drop((stuck, threads));
+    assert_eq!(run(&job(), || 1), Ok(1));
+    is_over.store(true, Ordering::Relaxed);
+    until("it has ended", || stuck_jobs_of("bob") == 0);
+    assert!(!Threads::lease(Purpose::Planning, 2).unwrap().is_demoted());
+}
+
+#[test]
+fn a_confined_call_has_a_deadline_or_belongs_to_its_threads_job() {
+    let _limit = limit(64 * MIB);
+    assert_eq!(confine(HOUR, || block(MIB).capacity()), Ok(MIB));
+    assert_eq!(confine(HOUR, || drop(block(80 * MIB))), Err(Stop::Memory));
+    assert_eq!(confine(Duration::ZERO, || endlessly((), |()| drop(block(8)))), Err(Stop::Timeout));
+    assert_eq!(run(&job(), || exempt(|| confine(HOUR, || drop(block(80 * MIB))).is_ok())), Err(Stop::Memory));
+}
+
+#[test]
+fn a_panic_of_any_task_stops_the_job() {
+    let _limit = limit(64 * MIB);
+    let outcome =
+        block_on(job().run(Box::pin(async { tokio::spawn(inherit::<()>(Box::pin(async { panic!("a bug") }))).await.is_ok() })));
+    assert_eq!(outcome, Err(Stop::Panicked));
+}

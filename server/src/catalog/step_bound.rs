@@ -1,0 +1,107 @@
+//! A bound on `levenshtein`, which the guard cannot replace.
+//!
+//! The guard stops a call where it allocates. `levenshtein` compares each character of one value with each of another, and allocates nothing
+//! meanwhile: for two values of a MB, that takes most of an hour. So it gets its rows in slices, and a single row of too many steps is refused.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray as _};
+use arrow::compute::kernels::length::length;
+use arrow::compute::{cast, concat};
+use arrow::datatypes::{DataType, Int64Type};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result, ScalarValue, resources_err};
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
+use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature};
+
+/// Pairs of bytes that one row may compare, and that a slice of several rows compares.
+const MAX_ROW_STEPS: i64 = 1 << 29;
+const SLICE_STEPS: i64 = 1 << 24;
+
+/// Rewrites calls of `levenshtein` to the sliced function, which has the same name.
+#[derive(Debug)]
+pub(crate) struct StepBound;
+
+impl StepBound {
+    /// The function that a rewritten plan means by this one's name.
+    pub(crate) fn function(function: &Arc<ScalarUDF>) -> Arc<ScalarUDF> {
+        if !is_unbounded(function) {
+            return Arc::clone(function);
+        }
+        Arc::new(ScalarUDF::new_from_impl(Sliced(Arc::clone(function))))
+    }
+}
+
+fn is_unbounded(function: &ScalarUDF) -> bool {
+    function.name() == "levenshtein" && function.inner().downcast_ref::<Sliced>().is_none()
+}
+
+impl FunctionRewrite for StepBound {
+    fn name(&self) -> &'static str {
+        "bound_steps"
+    }
+
+    fn rewrite(&self, expr: Expr, _: &DFSchema, _: &ConfigOptions) -> Result<Transformed<Expr>> {
+        Ok(match expr {
+            Expr::ScalarFunction(ScalarFunction { func, args }) if is_unbounded(&func) => {
+                Transformed::yes(Expr::ScalarFunction(ScalarFunction { func: Self::function(&func), args }))
+            }
+            other => Transformed::no(other),
+        })
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Sliced(Arc<ScalarUDF>);
+
+impl ScalarUDFImpl for Sliced {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.0.signature()
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        self.0.inner().return_type(types)
+    }
+
+    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let arrays = ColumnarValue::values_to_arrays(&call.args)?;
+        let mut steps = vec![1_i64; arrays.first().map_or(0, Array::len)];
+        for array in &arrays {
+            let lengths = cast(&length(array)?, &DataType::Int64)?;
+            for (steps, bytes) in steps.iter_mut().zip(lengths.as_primitive::<Int64Type>()) {
+                *steps = steps.saturating_mul(bytes.unwrap_or(0));
+            }
+        }
+        if let Some(steps) = steps.iter().find(|&&steps| steps > MAX_ROW_STEPS) {
+            return resources_err!("{} would take {steps} steps for one row; at most {MAX_ROW_STEPS} are taken", self.name());
+        }
+        if steps.iter().sum::<i64>() <= SLICE_STEPS {
+            return self.0.inner().invoke_with_args(call);
+        }
+        let mut slices: Vec<ArrayRef> = Vec::new();
+        let mut start = 0;
+        while start < steps.len() {
+            let mut sum = 0;
+            let fits = |row_steps: &&i64| {
+                sum += **row_steps;
+                sum <= SLICE_STEPS
+            };
+            let rows = steps[start..].iter().take_while(fits).count().max(1);
+            let args = arrays.iter().map(|array| ColumnarValue::Array(array.slice(start, rows))).collect();
+            let slice = self.0.inner().invoke_with_args(ScalarFunctionArgs { args, number_rows: rows, ..call.clone() })?;
+            slices.push(slice.into_array(rows)?);
+            start += rows;
+        }
+        let distances = concat(&slices.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
+        if call.args.iter().all(|argument| matches!(argument, ColumnarValue::Scalar(_))) {
+            return ScalarValue::try_from_array(&distances, 0).map(ColumnarValue::Scalar);
+        }
+        Ok(ColumnarValue::Array(distances))
+    }
+}

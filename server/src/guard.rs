@@ -1,0 +1,158 @@
+//! The server's side of `flightcache-guard`: `DataFusion`'s tasks belong to their statement's job, and scans have jobs for open-ended expressions.
+//!
+//! Statements are supervised in `sql/supervisor.rs`. docs/decisions/0031-statement-guard.md has the reasons.
+
+use std::any::Any;
+use std::sync::{Arc, LazyLock, Once};
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use datafusion::common::runtime::{JoinSetTracer, set_join_set_tracer};
+use flightcache_guard::{Guard, Job, Purpose, Stop, Threads};
+use flightcache_proto::{Error, ErrorKind, Result};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+use crate::telemetry::meter::ScanMeter;
+
+/// The memory beyond `sql_memory` is at least this.
+const MIN_HEADROOM_BYTES: u64 = 512 << 20;
+/// What the process may take beside the cache and the jobs.
+const OTHER_BYTES: u64 = 512 << 20;
+/// Of that, what is left when the largest job is stopped: for the program's code, and for the time that stopping takes.
+const LAST_BYTES: u64 = 128 << 20;
+/// How long a scan's expressions may take to be bound, and how many bytes of them get a second more.
+const BINDING_TIME: Duration = Duration::from_secs(5);
+const BYTES_PER_SECOND: usize = 32 << 10;
+/// Other nodes get an error's text alone, and recognise it by these words.
+const OVER_LIMIT: &str = "needs more memory than is left of";
+
+const TOO_LARGE: [&str; 8] = [
+    "size overflow",
+    "ffset overflow",
+    "maximum array size",
+    "maximum value for offset type",
+    "too large to materialize",
+    "too large, maximum allowed length",
+    "exceeds i32::MAX",
+    // Of `sql_spill`.
+    "exceeded the allowable limit",
+];
+
+/// Asking the system reads files.
+static CORES: LazyLock<usize> = LazyLock::new(crate::cores::count);
+
+/// Bytes that all jobs may allocate. Operators reserve up to `sql_memory` for what they keep. The headroom is for plans, for what expressions
+/// make of a batch, and for copies. It is half of `sql_memory`, as far as the host or container has that beside the cache.
+pub(crate) fn limit_bytes(sql_memory_bytes: u64, cache_bytes: u64, host_bytes: Option<u64>) -> u64 {
+    let spare_bytes =
+        [cache_bytes, sql_memory_bytes, OTHER_BYTES].into_iter().fold(host_bytes.unwrap_or(u64::MAX), u64::saturating_sub);
+    sql_memory_bytes.saturating_add((sql_memory_bytes / 2).min(spare_bytes).max(MIN_HEADROOM_BYTES))
+}
+
+/// What only a program may do, since it owns its process: has the largest job stopped before the process takes more than it promises, and
+/// throttles stuck jobs. `cache_bytes` returns the capacity and the reserve.
+pub(crate) fn limit_process(cache_bytes: impl Fn() -> u64 + Send + 'static) {
+    flightcache_guard::throttle_stuck_jobs();
+    flightcache_guard::limit_resident_bytes(move || {
+        cache_bytes().saturating_add(flightcache_guard::limit_bytes() as u64 + OTHER_BYTES - LAST_BYTES)
+    });
+}
+
+struct InheritJob;
+
+type Erased = Box<dyn Any + Send>;
+
+impl JoinSetTracer for InheritJob {
+    fn trace_future(&self, task: BoxFuture<'static, Erased>) -> BoxFuture<'static, Erased> {
+        flightcache_guard::inherit(task)
+    }
+
+    fn trace_block(&self, task: Box<dyn FnOnce() -> Erased + Send>) -> Box<dyn FnOnce() -> Erased + Send> {
+        flightcache_guard::inherit_blocking(task)
+    }
+}
+
+/// Prepares the process, once. Tasks that `DataFusion` spawns outside a job stay as they are.
+pub(crate) fn install() {
+    static INSTALLED: Once = Once::new();
+    INSTALLED.call_once(|| {
+        if set_join_set_tracer(&InheritJob).is_err() {
+            tracing::warn!("this program traces DataFusion's tasks itself: only the first task of a statement is guarded");
+        }
+        if !flightcache_guard::is_enforced() {
+            tracing::warn!("this build's allocator cannot refuse memory: one step of a statement may take any memory and time");
+        }
+    });
+}
+
+pub(crate) fn threads(purpose: Purpose) -> Result<Arc<Threads>> {
+    Threads::lease(purpose, *CORES).map_err(|error| no_threads(&error))
+}
+
+pub(crate) fn shared_threads() -> Result<Arc<Threads>> {
+    Threads::shared(*CORES).map_err(|error| no_threads(&error))
+}
+
+fn no_threads(error: &std::io::Error) -> Error {
+    Error::new(ErrorKind::ResourceExhausted, format!("no threads can be started: {error}"))
+}
+
+/// The error of `what`, such as "the statement", whose job was stopped.
+pub(crate) fn stopped(what: &str, cause: Stop) -> Error {
+    match cause {
+        Stop::Memory => {
+            let limit = ByteSize(flightcache_guard::limit_bytes() as u64);
+            let message =
+                format!("{what} {OVER_LIMIT} the {limit} that all statements and filters may allocate (see sql_memory)");
+            Error::new(ErrorKind::ResourceExhausted, message)
+        }
+        Stop::Timeout => Error::new(ErrorKind::ResourceExhausted, format!("{what} takes too long to compute")),
+        Stop::Dropped => Error::new(ErrorKind::Cancelled, format!("{what} was cancelled")),
+        Stop::Panicked => Error::internal(format!("{what} panicked; the server's log says why")),
+    }
+}
+
+/// Whether a job was stopped for its memory, on any node.
+pub(crate) fn is_over_limit(error: &Error) -> bool {
+    error.kind == ErrorKind::ResourceExhausted && error.message.contains(OVER_LIMIT)
+}
+
+/// Whether an error of `DataFusion` or Arrow says that a result would be too large to exist. They report that as they do a wrong argument.
+pub(crate) fn is_too_large(message: &str) -> bool {
+    TOO_LARGE.iter().any(|words| message.contains(words))
+}
+
+/// Evaluates open-ended expressions as a job on the request's own threads. Dropping the future stops the job.
+pub(crate) async fn offload<T: Send + 'static>(
+    meter: &ScanMeter,
+    what: &str,
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let job = Job::new(meter.threads(|| threads(Purpose::Scan))?);
+    job.run(async move { work() }.boxed()).await.map_err(|cause| stopped(what, cause))?
+}
+
+/// Binds or evaluates open-ended expressions of so many bytes, where the caller cannot wait asynchronously.
+///
+/// On a statement's thread that is part of the statement. Elsewhere it has a time limit, and the runtime's other tasks move to another thread.
+pub(crate) fn confine<T>(what: &str, bytes: usize, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    let time = BINDING_TIME + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64);
+    let confined = || flightcache_guard::confine(time, work).map_err(|cause| stopped(what, cause))?;
+    let has_workers = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if has_workers && Guard::current().is_none() { tokio::task::block_in_place(confined) } else { confined() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_headroom_fits_the_host() {
+        let limit_mib = |sql: u64, host: Option<u64>| limit_bytes(sql << 20, 1_024 << 20, host.map(|mib| mib << 20)) >> 20;
+        assert_eq!([limit_mib(64, None), limit_mib(512, Some(1)), limit_mib(8_192, Some(32_768))], [576, 1_024, 12_288]);
+        // A container with the cache, `sql_memory` and one GiB.
+        assert_eq!(limit_mib(8_192, Some(10_240)), 8_704);
+    }
+}

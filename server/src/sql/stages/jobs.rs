@@ -1,0 +1,101 @@
+//! The jobs that other nodes' calls run in: one for each statement on each node, however many stages it has there.
+//!
+//! A call names its statement in a header. On the statement's own node it joins the statement's job. Elsewhere the first call starts a job,
+//! which lasts until the last call ends. A call that brings a plan stays open for as long as its statement runs.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use bytes::Bytes;
+use flightcache_guard::{Job, Purpose, Stop};
+use flightcache_proto::{Error, Result};
+use futures::future::BoxFuture;
+use http::{HeaderMap, Response};
+use http_body::{Body as _, Frame};
+use http_body_util::{BodyExt as _, StreamBody};
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::super::error::with_kind_in_text;
+use crate::guard;
+
+/// The id of a statement's job, in the headers of calls for its tasks.
+pub(super) const STATEMENT_HEADER: &str = "flightcache-statement";
+
+/// By id. The lock guards the map, and is held while a job's threads start.
+#[derive(Debug, Default)]
+pub(in super::super) struct StatementJobs(Mutex<HashMap<String, Weak<Job>>>);
+
+/// Lets calls join the job of a statement of this node. Dropping it stops the job, even if calls still hold it.
+pub(in super::super) struct SharedJob(Arc<Job>);
+
+impl Drop for SharedJob {
+    fn drop(&mut self) {
+        self.0.guard().stop(Stop::Dropped);
+    }
+}
+
+impl StatementJobs {
+    pub(in super::super) fn share(&self, job: &Arc<Job>) -> SharedJob {
+        self.live().insert(job.guard().id().unwrap_or_default().to_owned(), Arc::downgrade(job));
+        SharedJob(Arc::clone(job))
+    }
+
+    fn join(&self, id: &str) -> Result<Arc<Job>> {
+        let mut jobs = self.live();
+        if let Some(job) = jobs.get(id).and_then(Weak::upgrade) {
+            return Ok(job);
+        }
+        let job = Arc::new(Job::named(guard::threads(Purpose::Statement)?, "another node".to_owned(), id.to_owned()));
+        jobs.insert(id.to_owned(), Arc::downgrade(&job));
+        Ok(job)
+    }
+
+    fn live(&self) -> MutexGuard<'_, HashMap<String, Weak<Job>>> {
+        let mut jobs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        jobs.retain(|_, job| job.strong_count() > 0);
+        jobs
+    }
+
+    /// Answers a call in the job of the statement that it names. Operators begin in the call, and go on in that job.
+    pub(super) async fn answer(
+        &self,
+        statement: Option<String>,
+        call: BoxFuture<'static, Response<Body>>,
+    ) -> Result<Response<Body>> {
+        // A ping belongs to no statement.
+        let Some(id) = statement else {
+            let answered = AbortOnDropHandle::new(guard::shared_threads()?.handle().spawn(call)).await;
+            return answered.map_err(|_| failed(Stop::Panicked));
+        };
+        let job = self.join(&id)?;
+        let response = job.run(call).await.map_err(failed)?;
+        Ok(response.map(|body| if body.is_end_stream() { body } else { until_stopped(body, job) }))
+    }
+}
+
+fn failed(cause: Stop) -> Error {
+    with_kind_in_text(guard::stopped("the statement", cause))
+}
+
+/// Ends a response with an error once its job is stopped. The stream of a task that has vanished would seem complete.
+fn until_stopped(mut body: Body, job: Arc<Job>) -> Body {
+    let frames = async_stream::stream! {
+        loop {
+            let frame = tokio::select! {
+                biased;
+                frame = body.frame() => frame,
+                _ = job.guard().stopped() => None,
+            };
+            if let Some(cause) = job.guard().cause() {
+                let mut trailers = HeaderMap::new();
+                yield Status::aborted(failed(cause).message).add_header(&mut trailers).map(|()| Frame::<Bytes>::trailers(trailers));
+                break;
+            }
+            let Some(frame) = frame else { break };
+            yield frame;
+        }
+    };
+    Body::new(StreamBody::new(frames))
+}

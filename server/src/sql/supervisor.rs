@@ -1,0 +1,129 @@
+//! Admits statements, gives each a job, and ends it on time. It runs outside the statement's threads, which may never yield.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flightcache_guard::{Allowance, Job, Purpose};
+use flightcache_proto::{Error, ErrorKind, Result};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use super::SqlConfig;
+use super::error::cancelled;
+use super::handle::Handle;
+use super::session::Sql;
+use super::turns::{Turn, Turns};
+use crate::access::Caller;
+use crate::engine::Engine;
+use crate::guard;
+use crate::settings::memory_limit_bytes;
+use crate::telemetry::metrics::Metrics;
+
+/// A user with so many stopped statements that still compute gets no further one.
+const MAX_STUCK_STATEMENTS: usize = 16;
+/// Planning is listed once it has taken this long. A client's statement is planned once or twice before it runs, and would come and go.
+const LISTED_AFTER: Duration = Duration::from_millis(200);
+
+pub(super) struct Supervisor {
+    config: SqlConfig,
+    metrics: Arc<Metrics>,
+    running: Arc<Turns>,
+    /// For statements that are only planned.
+    planning: Arc<Turns>,
+    _allowance: Allowance,
+}
+
+impl Supervisor {
+    pub(super) fn new(config: &SqlConfig, engine: &Engine) -> Self {
+        guard::install();
+        let cache = engine.store().memory();
+        let cache_bytes = cache.capacity_bytes().saturating_add(cache.reserve_bytes());
+        Self {
+            config: config.clone(),
+            metrics: Arc::clone(engine.metrics()),
+            running: Turns::new(config.statements),
+            planning: Turns::new(config.statements),
+            _allowance: Allowance::new(guard::limit_bytes(config.memory_bytes, cache_bytes, memory_limit_bytes()) as usize),
+        }
+    }
+
+    /// The name by which a caller's statements take turns. Where callers are not authenticated, a host stands for its users.
+    pub(super) fn user(&self, caller: &Caller) -> String {
+        let host = caller.address().rsplit_once(':').map_or("", |(host, _)| host);
+        if self.config.is_open { format!("{}@{host}", caller.name()) } else { caller.name().to_owned() }
+    }
+
+    /// Waits until a user's statement may run, or may be planned.
+    pub(super) async fn turn(&self, purpose: Purpose, user: &str) -> Result<Turn> {
+        let (turns, what) = if purpose == Purpose::Planning { (&self.planning, "are planned") } else { (&self.running, "run") };
+        let SqlConfig { statements, wait, .. } = self.config;
+        let message = || format!("{statements} statements {what} already, and none ended within {wait:?}: try again later");
+        tokio::time::timeout(wait, turns.next(user)).await.map_err(|_| Error::new(ErrorKind::ResourceExhausted, message()))
+    }
+
+    /// A job for a statement that has its turn. Other nodes know its tasks by its id.
+    pub(super) fn job(&self, purpose: Purpose, user: &str) -> Result<Job> {
+        if flightcache_guard::stuck_jobs_of(user) >= MAX_STUCK_STATEMENTS {
+            let message =
+                format!("{MAX_STUCK_STATEMENTS} of your statements were stopped and are still computing: try again later");
+            return Err(Error::new(ErrorKind::ResourceExhausted, message));
+        }
+        let is_shared = purpose == Purpose::Statement && self.config.one_node_bytes.is_some();
+        let id = if is_shared { Uuid::new_v4().to_string() } else { String::new() };
+        Ok(Job::named(guard::threads(purpose)?, user.to_owned(), id))
+    }
+
+    /// Ends work that waits for turns and jobs when its time is over, or when it is cancelled. That drops its job, which stops.
+    pub(super) async fn supervise<T>(&self, cancellation: CancellationToken, work: BoxFuture<'_, Result<T>>) -> Result<T> {
+        let timeout = self.config.timeout;
+        let (cause, error) = tokio::select! {
+            biased;
+            () = cancellation.cancelled() => ("cancelled", cancelled()),
+            ended = work => match ended {
+                Err(error) if guard::is_over_limit(&error) => ("memory", error),
+                ended => return ended,
+            },
+            () = tokio::time::sleep(timeout) => {
+                let message = format!("the statement took longer than {timeout:?}, which is as long as one may");
+                ("timeout", Error::new(ErrorKind::ResourceExhausted, message))
+            }
+        };
+        self.metrics.statements_stopped.with_label_values(&[cause]).inc();
+        Err(error)
+    }
+}
+
+/// Runs a statement's task.
+pub(super) async fn run_on<T: Send + 'static>(job: &Job, task: BoxFuture<'static, Result<T>>) -> Result<T> {
+    job.run(task).await.map_err(|cause| guard::stopped("the statement", cause))?
+}
+
+impl Sql {
+    /// Runs the planning of a statement as a job. It is listed as `listed`, and has the limits of a statement that runs.
+    pub(super) async fn supervise_planning<T: Send + 'static>(
+        &self,
+        listed: &Handle,
+        caller: &Caller,
+        planning: BoxFuture<'static, Result<T>>,
+    ) -> Result<T> {
+        let cancellation = CancellationToken::new();
+        let began = std::time::Instant::now();
+        let work = async {
+            let user = self.supervisor.user(caller);
+            let _turn = self.supervisor.turn(Purpose::Planning, &user).await?;
+            run_on(&self.supervisor.job(Purpose::Planning, &user)?, planning).await
+        };
+        let list = async {
+            tokio::time::sleep(LISTED_AFTER).await;
+            self.running.register(listed, caller, began).cancelled().await;
+            cancellation.cancel();
+            std::future::pending().await
+        };
+        tokio::select! {
+            ended = self.supervisor.supervise(cancellation.clone(), work.boxed()) => ended,
+            never = list => never,
+        }
+    }
+}
