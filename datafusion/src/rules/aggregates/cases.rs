@@ -13,6 +13,7 @@ use datafusion::physical_expr::expressions::{CaseExpr, CastExpr, Literal, case, 
 use super::expressions::columns;
 use super::grouping::{FinerKeys, Grouping, Measure};
 use super::{Expr, Plan};
+use crate::checked::may_fail;
 
 /// How the states of one aggregate follow from those of the finer grouping.
 struct Choice {
@@ -42,7 +43,12 @@ pub(super) fn by_cases(grouping: &Grouping, schema: &SchemaRef, states_of: &dyn 
             continue;
         }
         let argument = measure.arguments.first()?;
-        let (selector, values) = match branches(argument) {
+        let parts = branches(argument);
+        // As a key, a condition may be evaluated below a later join, where no statistics vouch for its arithmetic.
+        if parts.iter().map(|(selector, _)| selector).chain(&measure.filter).any(may_fail) {
+            return None;
+        }
+        let (selector, values) = match parts {
             Some((selector, values)) => (Some(key(&selector)), values),
             None => (None, vec![Some(Arc::clone(argument))]),
         };

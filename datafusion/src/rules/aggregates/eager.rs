@@ -26,11 +26,10 @@ use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan as _, Repl
 
 use super::cases::by_cases;
 use super::estimate::Estimator;
-use super::expressions::{cannot_fail, column, columns, inlined, is_exact_key, is_null_of_nulls, refined_times};
+use super::expressions::{cannot_fail, column, columns, inlined, is_finer_key, is_null_of_nulls, refined_times};
 use super::grouping::{FinerKeys, Grouping, Measure, replace_parts};
 use super::scan_rows::ScanRows;
 use super::{Expr, Plan};
-use crate::checked::may_fail;
 
 /// Rows for each state that have to be known. A join's filter reaches the scan either way, and removes rows and groups alike.
 const MIN_REDUCTION: f64 = 4.0;
@@ -119,7 +118,7 @@ impl Eager {
         let mut finer = FinerKeys::default();
         // The filter itself is evaluated for all rows anyway.
         let predicate = Arc::new(finer.add(&inlined(filter.predicate(), &[])?));
-        let is_key = |part: &Expr| cannot_fail(part, &schema) && is_exact_key(part, &schema);
+        let is_key = |part: &Expr| is_finer_key(part, &schema);
         let keys = grouping.keys.iter().map(|(key, _)| finer.split(key, &is_key)).collect::<Option<_>>()?;
         let states = FilterExec::try_new(predicate, self.states(&grouping.by(&finer), filter.input())?).ok()?;
         grouping.projected(keys, finer.states(&states.schema()), Arc::new(states))
@@ -144,7 +143,7 @@ impl Eager {
         measures.operands().all(|operand| cannot_fail(operand, &schema)).then_some(())?;
 
         let mut finer = FinerKeys::default();
-        let is_key = |part: &Expr| cannot_fail(part, &schema) && is_exact_key(part, &schema);
+        let is_key = |part: &Expr| is_finer_key(part, &schema);
         let mut on = join.on().to_vec();
         for (left, right) in &mut on {
             let own = if is_left { left } else { right };
@@ -182,8 +181,8 @@ impl Eager {
         let children = if is_left { vec![states, Arc::clone(other)] } else { vec![Arc::clone(other), states] };
         let builder = join.builder().reset_state().with_on(on).with_filter(filter).with_projection(None);
         let joined = builder.with_new_children(children).ok()?.build_exec().ok()?;
-        // Only a scan's statistics show that such casts and arithmetic cannot fail for the rows that a later join removes.
-        keys.iter().all(|key| refined_times(key, &joined.schema()).is_empty() && !may_fail(key)).then_some(())?;
+        // Only a scan's statistics show that such casts cannot fail for the rows that a later join removes.
+        keys.iter().all(|key| refined_times(key, &joined.schema()).is_empty()).then_some(())?;
         let mut joined_states = columns(&joined.schema()).into_iter().skip(input_at + key_columns);
         let mut states = Vec::new();
         for (measure, count) in measures.measures.iter().zip(state_columns) {

@@ -14,7 +14,7 @@ use datafusion::physical_expr::expressions::{
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 
 use super::Expr;
-use crate::checked::Operation;
+use crate::checked::{Operation, may_fail};
 
 /// Nodes of an expression after inlining, at most. Each projection may double them.
 const MAX_NODES: usize = 10_000;
@@ -65,8 +65,13 @@ pub(super) fn inlined(expr: &Expr, inputs: &[Expr]) -> Option<Expr> {
     (!is_refused.ok()? && !is_volatile(&inlined)).then_some(inlined)
 }
 
+/// Whether an expression may be a key of a finer grouping. Checked arithmetic is left above it, where it sees the rows that it would have seen.
+pub(super) fn is_finer_key(expr: &Expr, schema: &Schema) -> bool {
+    !may_fail(expr) && cannot_fail(expr, schema) && is_exact_key(expr, schema)
+}
+
 /// Whether equal keys of a type are the same value to every expression. Zeros and NaNs of floats are not.
-pub(super) fn is_exact_key(expr: &Expr, schema: &Schema) -> bool {
+fn is_exact_key(expr: &Expr, schema: &Schema) -> bool {
     let is_exact = |data_type: &DataType| !data_type.is_floating() && !data_type.is_nested();
     expr.data_type(schema).is_ok_and(|data_type| match &data_type {
         DataType::Dictionary(_, values) => is_exact(values),

@@ -19,7 +19,7 @@ use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _};
 
 use super::estimate::Estimator;
-use super::expressions::{cannot_fail, column, columns, is_exact_key};
+use super::expressions::{cannot_fail, column, columns, is_finer_key};
 use super::grouping::{FinerKeys, Grouping};
 use super::scan_rows::{ScanRows, passed_on};
 use super::{Expr, Plan};
@@ -163,7 +163,7 @@ impl Pushdown<'_> {
         }
         // The scan groups by the parts of the keys and filters that it can be told. The rest is evaluated for its states.
         let table = &scan.source.table;
-        let is_key = |part: &Expr| cannot_fail(part, &table.schema) && is_exact_key(part, &table.schema) && can_say(part, table);
+        let is_key = |part: &Expr| is_finer_key(part, &table.schema) && can_say(part, table);
         let mut finer = FinerKeys::default();
         let filters = scan.filters.iter().map(|filter| finer.split(filter, &is_key)).collect::<Option<Vec<_>>>()?;
         let keys = over_table.keys.iter().map(|(key, _)| finer.split(key, &is_key)).collect::<Option<Vec<_>>>()?;
