@@ -144,6 +144,15 @@ def test_a_real_store(s3, server):
     assert [(entry["name"], entry.get("size_bytes")) for entry in page["entries"]] == [("s3://lake/ls/a/", None), ("s3://lake/ls/c d+e.parquet", 3)]
 
 
+def test_a_view_is_a_table_without_a_location(server):
+    command = [BIN / "flightcache", "--server", server.uri]
+    subprocess.run([*command, "sql", "CREATE VIEW listed AS SELECT 1"], check=True)
+    try:
+        assert {"kind": "table", "name": "listed"} in json.loads(subprocess.check_output([*command, "ls", "--json"]))
+    finally:
+        subprocess.run([*command, "sql", "DROP VIEW listed"], check=True)
+
+
 def test_an_older_server_is_named_as_the_cause(server):
     [slot_map] = server.act("slot_map")
 

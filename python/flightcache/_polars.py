@@ -23,6 +23,7 @@ from ._remote import RemoteTable
 _OPERATORS: dict[str, Operator] = {"Eq": "=", "NotEq": "!=", "Lt": "<", "LtEq": "<=", "Gt": ">", "GtEq": ">="}
 _BETWEEN: dict[str, tuple[Operator, Operator]] = {"Both": (">=", "<="), "Left": (">=", "<"), "Right": (">", "<="), "None": (">", "<")}
 _UNITS = {"Milliseconds": "ms", "Microseconds": "us", "Nanoseconds": "ns"}
+_NARROW_INTEGERS = (pl.Int8, pl.Int16, pl.Int32, pl.UInt8, pl.UInt16, pl.UInt32)
 _PLAIN_TYPES = {
     **{f"{kind}{bits}": pa.type_for_alias(f"{kind.lower()}{bits}") for kind in ("Int", "UInt") for bits in (8, 16, 32, 64)},
     "Float32": pa.float32(),
@@ -90,7 +91,7 @@ class _Translator:
                 above, below = _BETWEEN[closed]
                 return all_of(self._comparison(above, argument, low), self._comparison(below, argument, high))
             case {"Function": {"input": [argument, *others], "function": function}} if column := self._column(argument):
-                return _test(function, column, others, self._values(others[0], argument["Column"]) if others else None)
+                return _test(function, column, others, self._values(others[0], argument) if others else None)
         return None
 
     def _comparison(self, operator: Operator, left: Any, right: Any) -> Condition | None:
@@ -101,26 +102,32 @@ class _Translator:
         if other is not None:
             return column.compare_column(operator, other)
         value = _scalar(right)
-        return column.compare(operator, value) if value is not None and self._has_unit(left["Column"], value.type) else None
+        return column.compare(operator, value) if value is not None and self._has_unit(left, value.type) else None
 
     def _column(self, node: Any) -> Column | None:
         match node:
             # An enum is ordered by its categories.
             case {"Column": str(name)} if name in self._schema and not isinstance(self._schema[name], pl.Enum):
                 return Column(self._arrow_schema.field(name), nan_is_greatest=True)
+            # This cast changes no value.
+            case {"Cast": {"expr": {"Column": str(name)} as column, "dtype": {"Literal": "Int64"}}} if self._schema.get(name) in _NARROW_INTEGERS:
+                return self._column(column)
         return None
 
-    def _values(self, node: Any, column: str) -> pa.Array | None:
-        """The items of a literal list, which is an Arrow IPC stream."""
+    def _values(self, node: Any, column: Any) -> pa.Array | None:
+        """The items of a literal list, which is an Arrow IPC stream: of the items, or of one row that has the list."""
         match node:
             case {"Literal": {"Scalar": {"List": list(stream)}}}:
-                values = pa.ipc.open_stream(bytes(stream)).read_all().column(0).combine_chunks()
-                return values if self._has_unit(column, values.type) else None
-        return None
+                values = _array(stream)
+            case {"Literal": {"Series": list(stream)}} if len(lists := _array(stream)) == 1 and pa.types.is_large_list(lists.type):
+                values = lists[0].values
+            case _:
+                return None
+        return values if values is not None and self._has_unit(column, values.type) else None
 
-    def _has_unit(self, column: str, value_type: pa.DataType) -> bool:
+    def _has_unit(self, column: Any, value_type: pa.DataType) -> bool:
         """polars may compare times of two units in the coarser one."""
-        dtype = self._schema[column]
+        dtype = self._schema.get(column.get("Column"))
         return not isinstance(dtype, pl.Datetime | pl.Duration) or dtype.time_unit == getattr(value_type, "unit", None)
 
 
@@ -145,6 +152,10 @@ def _test(function: Any, column: Column, others: list[Any], values: pa.Array | N
             # A regular expression of letters, digits and spaces matches itself only.
             return column.has_text("contains", part) if literal is True or part.replace(" ", "").isalnum() else None
     return None
+
+
+def _array(stream: list[int]) -> pa.Array:
+    return pa.ipc.open_stream(bytes(stream)).read_all().column(0).combine_chunks()
 
 
 def _scalar(node: Any) -> pa.Scalar | None:
