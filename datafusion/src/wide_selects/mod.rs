@@ -18,7 +18,7 @@ mod widen;
 
 use std::sync::Arc;
 
-use datafusion::common::Result;
+use datafusion::common::{DataFusionError, Result, SchemaError};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement;
@@ -39,19 +39,35 @@ pub(crate) fn statement_to_plan(state: &SessionState, mut statement: Statement) 
         let lists = narrow::survey(&mut statement);
         if lists.most_columns >= MIN_COLUMNS || (lists.has_wildcard && reads_wide_table(state, &statement).await?) {
             let mut narrowed = statement.clone();
-            let widener = Arc::new(Widener::new(narrow::narrow(&mut narrowed)));
+            let widener = Arc::new(Widener::new(narrow::narrow_statement(&mut narrowed)));
             let mut state = state.clone();
             state.register_relation_planner(Arc::clone(&widener) as _)?;
             match state.statement_to_plan(narrowed).await.and_then(|plan| widener.statement(plan)) {
                 Ok(plan) => return Ok(plan),
-                // A table cannot be opened, which a second attempt would wait for again.
-                Err(error) if matches!(error.find_root(), datafusion::common::DataFusionError::External(_)) => return Err(error),
+                Err(error) if error.iter().all(|error| is_certain(error, &widener)) => return Err(error),
                 Err(_) => {}
             }
         }
         state.statement_to_plan(statement).await
     }
     .boxed()
+}
+
+/// Whether the statement as it was written has this error too. Planning it to find out would take long.
+fn is_certain(error: &DataFusionError, widener: &Widener) -> bool {
+    match error.find_root() {
+        // A table cannot be opened.
+        DataFusionError::External(_) => true,
+        // The caller spells the name in its column's letter case, and tries again.
+        DataFusionError::SchemaError(error, _) => match &**error {
+            SchemaError::FieldNotFound { field, valid_fields } => {
+                !widener.hides_alias(&field.name)
+                    && valid_fields.iter().any(|valid| valid.name != field.name && valid.name.to_lowercase() == field.name)
+            }
+            _ => false,
+        },
+        _ => false,
+    }
 }
 
 /// Opens the tables that planning would open.

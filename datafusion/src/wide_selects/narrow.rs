@@ -9,8 +9,8 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::planner::object_name_to_table_reference;
 use datafusion::sql::sqlparser::ast::{
     Expr, GroupByExpr, Ident, ObjectName, OrderBy, OrderByExpr, OrderByKind, Query, Select, SelectItem,
-    SelectItemQualifiedWildcardKind, SetExpr, Statement as Sql, TableFactor, Value, VisitMut as _, VisitorMut,
-    WildcardAdditionalOptions, visit_expressions,
+    SelectItemQualifiedWildcardKind, SetExpr, Statement as Sql, Value, VisitMut as _, VisitorMut, WildcardAdditionalOptions,
+    visit_expressions,
 };
 
 use super::{MARKER, POSITION};
@@ -35,77 +35,82 @@ pub(super) struct Survey {
 /// Changes nothing.
 pub(super) fn survey(statement: &mut Statement) -> Survey {
     let mut survey = Survey::default();
-    for_each_select(statement, &mut |select, _| {
-        let is_wildcard = |item: &SelectItem| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..));
-        survey.has_wildcard |= select.projection.iter().any(is_wildcard);
-        survey.most_columns = survey.most_columns.max(select.projection.len());
-    });
+    if let Some(query) = query_of(statement) {
+        for_each_query(query, |query| {
+            let Some((select, _)) = plain_select(query) else { return };
+            let is_wildcard = |item: &SelectItem| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..));
+            survey.has_wildcard |= select.projection.iter().any(is_wildcard);
+            survey.most_columns = survey.most_columns.max(select.projection.len());
+        });
+    }
     survey
 }
 
-/// Returns the runs, by the numbers of their markers.
-pub(super) fn narrow(statement: &mut Statement) -> Vec<Run> {
+/// Narrows a statement's own select list and those of its common table expressions. Returns the runs, by the numbers of their markers.
+///
+/// Subqueries in `FROM` are narrowed when they reach the planner: the dialect reads the lists of some before that.
+pub(super) fn narrow_statement(statement: &mut Statement) -> Vec<Run> {
     let mut runs = Vec::new();
-    for_each_select(statement, &mut |select, order| narrow_select(select, order, &mut runs));
+    if let Some(query) = query_of(statement) {
+        narrow(query, &mut runs);
+        for_each_query(query, |query| {
+            let tables = query.with.iter_mut().filter(|with| !with.recursive).flat_map(|with| &mut with.cte_tables);
+            tables.filter(|table| table.alias.columns.is_empty()).for_each(|table| narrow(&mut table.query, &mut runs));
+        });
+    }
     runs
 }
 
-type VisitSelect<'a> = dyn FnMut(&mut Select, &mut [OrderByExpr]) + 'a;
+/// Narrows one query's select list, if its plan can be widened.
+pub(super) fn narrow(query: &mut Query, runs: &mut Vec<Run>) {
+    if let Some((select, order)) = plain_select(query) {
+        narrow_select(select, order, runs);
+    }
+}
 
-/// Visits the selects whose plans can be widened, each with its `ORDER BY`: the statement's, and those that are read as tables.
-fn for_each_select(statement: &mut Statement, visit: &mut VisitSelect) {
+fn query_of(statement: &mut Statement) -> Option<&mut Query> {
     match statement {
-        Statement::Explain(explain) => for_each_select(&mut explain.statement, visit),
-        Statement::Statement(sql) => {
-            if let Sql::Query(query) = &mut **sql {
-                let mut tables = TableQueries(visit);
-                tables.query(query);
-                let _ = query.visit(&mut tables);
-            }
-        }
-        _ => {}
+        Statement::Explain(explain) => query_of(&mut explain.statement),
+        Statement::Statement(sql) => match &mut **sql {
+            Sql::Query(query) => Some(query),
+            _ => None,
+        },
+        _ => None,
     }
 }
 
-struct TableQueries<'a, 'b>(&'a mut VisitSelect<'b>);
+fn for_each_query(query: &mut Query, visit: impl FnMut(&mut Query)) {
+    struct Queries<F>(F);
 
-impl TableQueries<'_, '_> {
-    fn query(&mut self, query: &mut Query) {
-        let SetExpr::Select(select) = &mut *query.body else { return };
-        let order = match &mut query.order_by {
-            None => &mut [][..],
-            Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) => keys,
-            Some(_) => return,
-        };
-        // The planner adds a column for a key that is not selected. A position beyond the list must not find that.
-        let positions = order.iter().filter(|key| position(&key.expr).is_some()).count();
-        let is_plain = (positions == 0 || positions == order.len())
-            && query.pipe_operators.is_empty()
-            && !select.from.is_empty()
-            && select.distinct.is_none()
-            && select.having.is_none()
-            && matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if keys.is_empty());
-        if is_plain {
-            (self.0)(select, order);
+    impl<F: FnMut(&mut Query)> VisitorMut for Queries<F> {
+        type Break = ();
+
+        fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+            (self.0)(query);
+            ControlFlow::Continue(())
         }
     }
+
+    let _ = query.visit(&mut Queries(visit));
 }
 
-impl VisitorMut for TableQueries<'_, '_> {
-    type Break = ();
-
-    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
-        let tables = query.with.iter_mut().filter(|with| !with.recursive).flat_map(|with| &mut with.cte_tables);
-        tables.filter(|table| table.alias.columns.is_empty()).for_each(|table| self.query(&mut table.query));
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
-        if let TableFactor::Derived { lateral: false, subquery, .. } = table {
-            self.query(subquery);
-        }
-        ControlFlow::Continue(())
-    }
+/// A query's `SELECT` and `ORDER BY`, unless it groups its rows or is more than that.
+fn plain_select(query: &mut Query) -> Option<(&mut Select, &mut [OrderByExpr])> {
+    let SetExpr::Select(select) = &mut *query.body else { return None };
+    let order = match &mut query.order_by {
+        None => &mut [][..],
+        Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) => keys,
+        Some(_) => return None,
+    };
+    // The planner adds a column for a key that is not selected. A position beyond the list must not find that.
+    let positions = order.iter().filter(|key| position(&key.expr).is_some()).count();
+    let is_plain = (positions == 0 || positions == order.len())
+        && query.pipe_operators.is_empty()
+        && !select.from.is_empty()
+        && select.distinct.is_none()
+        && select.having.is_none()
+        && matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if keys.is_empty());
+    is_plain.then_some((select, order))
 }
 
 fn narrow_select(select: &mut Select, order: &mut [OrderByExpr], runs: &mut Vec<Run>) {

@@ -1,8 +1,8 @@
 //! Puts columns in the places of markers. No error of this file reaches a user: the statement is planned again without markers.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arrow::datatypes::{Field, FieldRef};
 use datafusion::common::display::{PlanType, ToStringifiedPlan as _};
@@ -13,7 +13,7 @@ use datafusion::logical_expr::utils::{expand_qualified_wildcard, expand_wildcard
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, SubqueryAlias};
 use datafusion::sql::sqlparser::ast::TableFactor;
 
-use super::narrow::{PlainItem, Run};
+use super::narrow::{PlainItem, Run, narrow};
 use super::{MARKER, POSITION};
 
 /// An expression of a projection, and its column.
@@ -22,7 +22,8 @@ type Selected = (Expr, (Option<TableReference>, FieldRef));
 /// Widens the plans of one statement.
 #[derive(Debug)]
 pub(super) struct Widener {
-    runs: Vec<Run>,
+    /// One thread plans a statement. The lock is never held while the planner is called.
+    runs: Mutex<Vec<Run>>,
     /// The planner's next call is for the relation that this one has just passed to it.
     is_reentered: AtomicBool,
 }
@@ -34,6 +35,9 @@ impl RelationPlanner for Widener {
             TableFactor::Derived { alias, .. } | TableFactor::Table { alias, .. } if !is_reentered => alias.take(),
             _ => return Ok(RelationPlanning::Original(Box::new(relation))),
         };
+        if let TableFactor::Derived { lateral: false, subquery, .. } = &mut relation {
+            narrow(subquery, &mut self.runs());
+        }
         self.is_reentered.store(true, Ordering::Relaxed);
         let plan = self.query(context.plan(relation)?)?;
         Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))))
@@ -42,7 +46,16 @@ impl RelationPlanner for Widener {
 
 impl Widener {
     pub(super) fn new(runs: Vec<Run>) -> Self {
-        Self { runs, is_reentered: AtomicBool::new(false) }
+        Self { runs: Mutex::new(runs), is_reentered: AtomicBool::new(false) }
+    }
+
+    fn runs(&self) -> MutexGuard<'_, Vec<Run>> {
+        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a marker stands for an item that gives its column this name.
+    pub(super) fn hides_alias(&self, name: &str) -> bool {
+        self.runs().iter().flatten().any(|item| matches!(item, PlainItem::Column { alias: Some(alias), .. } if alias == name))
     }
 
     /// Widens a statement's plan. Fails if a marker is left anywhere in it.
@@ -59,7 +72,10 @@ impl Widener {
             }
             query => self.query(query)?,
         };
-        let is_marker = |expr: &Expr| Ok(text(expr).is_some_and(|text| text.starts_with(MARKER)));
+        let is_marker = |expr: &Expr| {
+            let name = expr.try_as_col().map(Column::name);
+            Ok(name.or_else(|| text(expr)).is_some_and(|text| text.starts_with(MARKER)))
+        };
         plan.apply_with_subqueries(|node| {
             node.apply_expressions(|expr| if expr.exists(is_marker)? { Err(unfit()) } else { Ok(TreeNodeRecursion::Continue) })
         })?;
@@ -80,7 +96,7 @@ impl Widener {
                 limit.input = Arc::new(self.query(Arc::unwrap_or_clone(limit.input))?);
                 Ok(LogicalPlan::Limit(limit))
             }
-            LogicalPlan::Projection(upper) if !upper.expr.iter().any(|expr| self.run(expr).is_some()) => {
+            LogicalPlan::Projection(upper) if !upper.expr.iter().any(|expr| marker_number(expr).is_some()) => {
                 let columns = upper.input.schema().columns();
                 if !upper.expr.iter().zip(&columns).all(|(expr, column)| expr.try_as_col() == Some(column)) {
                     return Err(unfit());
@@ -120,8 +136,9 @@ impl Widener {
         let fields = projection.schema.iter().map(|(table, field)| (table.cloned(), Arc::clone(field)));
         let mut planned = projection.expr.into_iter().zip(fields);
         let mut selected = Vec::new();
+        let runs = self.runs();
         for (expr, field) in planned.by_ref().take(items) {
-            match self.run(&expr) {
+            match marker_number(&expr).and_then(|number| runs.get(number)) {
                 Some(run) => run.iter().try_for_each(|item| from.select(item, &mut selected))?,
                 None => selected.push((expr, field)),
             }
@@ -135,12 +152,11 @@ impl Widener {
         }
         Ok((project(Arc::clone(&projection.input), selected)?, width))
     }
+}
 
-    /// What an expression stands for, if it is a marker.
-    fn run(&self, expr: &Expr) -> Option<&Run> {
-        let Expr::Alias(alias) = expr else { return None };
-        self.runs.get(text(&alias.expr)?.strip_prefix(MARKER)?.parse::<usize>().ok()?)
-    }
+fn marker_number(expr: &Expr) -> Option<usize> {
+    let Expr::Alias(alias) = expr else { return None };
+    text(&alias.expr)?.strip_prefix(MARKER)?.parse().ok()
 }
 
 /// The columns of a `FROM` clause.
