@@ -33,6 +33,10 @@ impl ByteSegments {
         if from.checked_add(len)? <= bytes.len() {
             return Some(bytes.slice(from..from + len));
         }
+        // Page headers are asked for with room to spare, which a small chunk lacks: nothing is allocated for those.
+        if self.parts.last().is_some_and(|(start, bytes)| start + (bytes.len() as u64) < range.end) {
+            return None;
+        }
         let mut joined = Vec::with_capacity(len);
         let mut at = range.start;
         for (start, bytes) in &self.parts[first..] {

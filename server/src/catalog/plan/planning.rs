@@ -5,6 +5,7 @@
 //! 3. Otherwise filter and aggregate are bound to the snapshot's schema.
 //! 4. In each object, statistics and Bloom filters rule out row groups (`object_plan.rs`).
 
+use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
@@ -32,6 +33,8 @@ use crate::telemetry::meter::ScanMeter;
 const MAX_ROW_NUMBERS: usize = 1_000_000;
 /// An error about an unknown column lists no more columns than this.
 const MAX_LISTED_COLUMNS: usize = 20;
+/// More columns of a scan are looked up in an index.
+const MAX_SEARCHED_COLUMNS: usize = 32;
 
 /// What a plan is made of, beside its snapshot.
 #[derive(Clone, Copy)]
@@ -314,8 +317,11 @@ impl ScanPlan {
 /// The columns that a request names, as indexes into the table's schema; all of them if it names none.
 fn output_columns(request: &ScanRequest, table: &Schema) -> Result<Vec<usize>> {
     let Some(names) = &request.columns else { return Ok((0..table.fields().len()).collect()) };
+    // A search for each of thousands of names would take longer than the scan. Of equal names, the first is inserted last.
+    let indexed = if names.len() > MAX_SEARCHED_COLUMNS { &table.fields()[..] } else { &[] };
+    let exact: HashMap<&String, usize> = indexed.iter().enumerate().rev().map(|(at, field)| (field.name(), at)).collect();
     let find = |name: &String| {
-        column_position(table.fields(), name).ok_or_else(|| {
+        exact.get(name).copied().or_else(|| column_position(table.fields(), name)).ok_or_else(|| {
             let known: Vec<_> = table.fields().iter().take(MAX_LISTED_COLUMNS).map(|field| field.name().as_str()).collect();
             let more = if table.fields().len() > MAX_LISTED_COLUMNS { ", …" } else { "" };
             Error::new(ErrorKind::NotFound, format!("{}: no column {name:?}; there are {}{more}", request.url, known.join(", ")))
