@@ -175,7 +175,7 @@ def test_callers_see_only_what_they_may_read(rest, tmp_path):
 
         def lists(user):
             statements = ["SHOW TABLES", "SELECT * FROM information_schema.tables", "SELECT * FROM information_schema.columns"]
-            return str([*map(user.sql, statements), user.act("sources"), flight_sql_tables(user)])
+            return str([*map(user.sql, statements), user.act("sources"), user.act("list"), flight_sql_tables(user)])
 
         # First cold, and then cached for another caller.
         for _ in range(2):
