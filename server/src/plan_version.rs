@@ -13,7 +13,7 @@ use datafusion::common::hash_utils::create_hashes;
 use datafusion::physical_plan::repartition::REPARTITION_RANDOM_STATE;
 
 /// A digest of the code that encodes our own plan nodes. A test below prints the new value when that code changes.
-const CODEC: &str = "dcd63a5e";
+const CODEC: &str = "b5a3d09d";
 /// `datafusion-distributed` exports no version, so `Cargo.toml` pins this one.
 const DISTRIBUTED_VERSION: &str = "4.0.0";
 
@@ -57,6 +57,9 @@ mod tests {
             include_str!("sql/stages/codec.rs"),
             include_str!("../../datafusion/src/codec.rs"),
             include_str!("../../datafusion/src/schema.rs"),
+            // Plans name these functions, and `sum` has other states than `DataFusion`'s.
+            include_str!("../../datafusion/src/checked/aggregate.rs"),
+            include_str!("../../datafusion/src/checked/operation.rs"),
             definition(actions, "TableObject"),
             definition(actions, "SortedBy"),
         ];

@@ -44,7 +44,7 @@ impl Numbers {
 /// The sum and the number of values of each group.
 #[derive(Default)]
 pub(super) struct Sums<T> {
-    sums: Vec<T>,
+    totals: Vec<T>,
     counts: Vec<u64>,
     /// Whether an addition of integers has left 128 bits.
     pub(super) has_wrapped: bool,
@@ -52,12 +52,12 @@ pub(super) struct Sums<T> {
 
 impl<T: Copy + Default> Sums<T> {
     pub(super) fn grow(&mut self, groups: usize) {
-        self.sums.resize(groups, T::default());
+        self.totals.resize(groups, T::default());
         self.counts.resize(groups, 0);
     }
 
     pub(super) fn weight_bytes(&self) -> usize {
-        self.sums.capacity() * size_of::<T>() + self.counts.capacity() * size_of::<u64>()
+        self.totals.capacity() * size_of::<T>() + self.counts.capacity() * size_of::<u64>()
     }
 
     /// The groups without values.
@@ -74,7 +74,7 @@ impl<T: Copy + Default> Sums<T> {
 impl Sums<i128> {
     pub(super) fn add(&mut self, numbers: &Numbers, mask: &Mask, targets: &mut Targets) {
         self.grow(targets.groups);
-        let sums = &mut self.sums[..];
+        let sums = &mut self.totals[..];
         let counts = &mut self.counts[..];
         let has_wrapped = Cell::new(false);
         let plus = |a: i128, b: i128| {
@@ -107,7 +107,7 @@ impl Sums<i128> {
     }
 
     pub(super) fn sums(&self, data_type: &DataType) -> Result<ArrayRef> {
-        array_of_wide(self.sums.iter().copied(), self.nulls(), data_type)
+        array_of_wide(self.totals.iter().copied(), self.nulls(), data_type)
     }
 }
 
@@ -116,7 +116,7 @@ impl Sums<f64> {
         let values = array.as_primitive_opt::<Float64Type>();
         let values = values.ok_or_else(|| internal_datafusion_err!("{} is no float", array.data_type()))?;
         self.grow(targets.groups);
-        let sums = &mut self.sums[..];
+        let sums = &mut self.totals[..];
         let counts = &mut self.counts[..];
         targets.reduce(values.values(), mask, 0.0, |sum, value| sum + value, |group, sum| sums[group] += sum);
         targets.count(mask, |group, count| counts[group] += u64::from(count));
@@ -124,7 +124,7 @@ impl Sums<f64> {
     }
 
     pub(super) fn sums(&self) -> ArrayRef {
-        Arc::new(Float64Array::new(self.sums.clone().into(), self.nulls()))
+        Arc::new(Float64Array::new(self.totals.clone().into(), self.nulls()))
     }
 }
 

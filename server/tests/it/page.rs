@@ -114,7 +114,8 @@ async fn statements_are_run_and_cancelled() {
     let (status, answer) = sql(&cache, "SELECT nonsense").await;
     assert!(status == 404 && answer["error"].as_str().unwrap().contains("nonsense"), "{answer}");
 
-    let endless = format!("SELECT count(*) FROM '{URL}' a, '{URL}' b, '{URL}' c, '{URL}' d WHERE a.c1 + b.c1 + c.c1 + d.c1 = 7");
+    let endless =
+        format!("SELECT count(*) FROM '{URL}' a, '{URL}' b, '{URL}' c, '{URL}' d WHERE (a.c1 | b.c1 | c.c1 | d.c1) = 7");
     let (ended, ()) = tokio::join!(sql(&cache, &endless), async {
         let active = || cache.server.engine().metrics().active_statements.get() == 1;
         until("the statement runs", active).await;

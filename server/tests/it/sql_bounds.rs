@@ -56,7 +56,7 @@ async fn memory_and_disk_are_bounded() {
     until("memory is free", || none.cache.server.sql().memory_used() == 0).await;
     let rows: usize = ask(&mut lake.client(), sort).await.unwrap().iter().map(RecordBatch::num_rows).sum();
     assert_eq!(rows, 400_000, "what does not fit spills");
-    let window = "SELECT c1, sum(c2) OVER (), c3, c4, c5 FROM 's3://lake/wide.parquet'";
+    let window = "SELECT c1, max(c2) OVER (), c3, c4, c5 FROM 's3://lake/wide.parquet'";
     assert_kind(&ask(&mut none.client(), window).await.unwrap_err(), ErrorKind::ResourceExhausted, window);
     until("memory is free", || lake.cache.server.sql().memory_used() == 0).await;
     lake.stop().await;
@@ -73,9 +73,9 @@ async fn what_does_not_fit_is_planned_so_that_it_spills() {
         lake.cache.store.put("wide.parquet", file(0, 400_000, 20_000, 8)).await;
     }
     for statement in [
-        "SELECT count(*), min(a.c2 + a.c3 + a.c4 + a.c5 + a.c6), min(b.c2 + b.c3 + b.c4 + b.c5 + b.c7) FROM 's3://lake/wide.parquet' a JOIN 's3://lake/wide.parquet' b ON a.c1 = b.c1",
+        "SELECT count(*), min(a.c2 / 8 + a.c3 / 8 + a.c4 / 8 + a.c5 / 8 + a.c6 / 8), min(b.c2 / 8 + b.c3 / 8 + b.c4 / 8 + b.c5 / 8 + b.c7 / 8) FROM 's3://lake/wide.parquet' a JOIN 's3://lake/wide.parquet' b ON a.c1 = b.c1",
         "SELECT sum(c0), min(c7) FROM (SELECT * FROM 's3://lake/wide.parquet' ORDER BY c3 LIMIT 390000)",
-        "SELECT count(*), min(c2 + c3 + c4 + c5 + c6 + c7) FROM (SELECT nullif(c1, c0) AS k, * FROM 's3://lake/wide.parquet') WHERE k NOT IN (SELECT c1 FROM 's3://lake/wide.parquet' WHERE c0 < 9)",
+        "SELECT count(*), min(c2 / 8 + c3 / 8 + c4 / 8 + c5 / 8 + c6 / 8 + c7 / 8) FROM (SELECT nullif(c1, c0) AS k, * FROM 's3://lake/wide.parquet') WHERE k NOT IN (SELECT c1 FROM 's3://lake/wide.parquet' WHERE c0 < 9)",
     ] {
         let answer = ask(&mut few.client(), statement).await.unwrap();
         assert_eq!(answer, ask(&mut enough.client(), statement).await.unwrap(), "{statement}");
@@ -158,7 +158,7 @@ async fn joins_without_a_match_are_ended_while_they_compare_rows() {
     let lake = Lake::start().await;
     lake.cache.store.put("wide.parquet", file(0, 400_000, 20_000, 8)).await;
     let (client, sql) = (&lake.cache.client, lake.cache.server.sql());
-    for condition in ["a.c1 + b.c2 = 7", "a.c0 % 10 = b.c0 % 10 AND a.c1 + b.c2 = 7"] {
+    for condition in ["(a.c1 | b.c2) = 7", "a.c0 % 10 = b.c0 % 10 AND (a.c1 | b.c2) = 7"] {
         let statement = format!("SELECT count(*) FROM 's3://lake/wide.parquet' a JOIN 's3://lake/wide.parquet' b ON {condition}");
         let (mut asker, asked) = (lake.client(), statement.clone());
         let ended = tokio::spawn(async move { ask(&mut asker, &asked).await });
@@ -177,7 +177,7 @@ async fn a_statement_ends_in_time() {
     lake.cache.store.put("wide.parquet", file(0, 400_000, 20_000, 8)).await;
     // This one makes no batch for hours, and runs in the statement's own task.
     let without_match =
-        "SELECT a.c0, b.c0 FROM 's3://lake/wide.parquet' a FULL JOIN 's3://lake/wide.parquet' b ON a.c1 + b.c2 = 7";
+        "SELECT a.c0, b.c0 FROM 's3://lake/wide.parquet' a FULL JOIN 's3://lake/wide.parquet' b ON (a.c1 | b.c2) = 7";
     for statement in [ENDLESS, without_match] {
         assert_kind(&ask(&mut lake.client(), statement).await.unwrap_err(), ErrorKind::ResourceExhausted, statement);
     }

@@ -29,9 +29,9 @@ use crate::support::{file, settings, until, values};
 
 /// Of all kinds that need rows of several nodes together.
 const STATEMENTS: [&str; 10] = [
-    "SELECT c0 % 1000 AS k, count(*), sum(c1), avg(c0) FROM t GROUP BY 1 ORDER BY 1",
+    "SELECT c0 % 1000 AS k, count(*), sum(c1 % 1000003), avg(c0) FROM t GROUP BY 1 ORDER BY 1",
     "SELECT count(DISTINCT c0 % 777), min(c1), max(c1) FROM t",
-    "SELECT count(*), sum(a.c0 + b.c1) FROM t a JOIN t b ON a.c0 = b.c0 + 100000",
+    "SELECT count(*), sum(a.c0 + b.c1 % 1000003) FROM t a JOIN t b ON a.c0 = b.c0 + 100000",
     "SELECT a.c0, b.c0 FROM t a LEFT JOIN u b ON a.c0 = b.c0 * 7 WHERE a.c0 < 100 ORDER BY 1, 2",
     "SELECT count(*) FROM t a FULL JOIN u b ON a.c0 = b.c0 - 500",
     "SELECT a.c0, b.c1 FROM t a JOIN u b ON a.c0 = b.c0 ORDER BY 1",
@@ -66,7 +66,7 @@ const UNSPREAD: [&str; 9] = [
 ];
 
 /// Takes a minute.
-const ENDLESS: &str = "SELECT a.c0 % 10, count(*) FROM t a JOIN t b ON a.c0 % 100 = b.c0 % 100 AND a.c1 + b.c1 <> 3 GROUP BY 1";
+const ENDLESS: &str = "SELECT a.c0 % 10, count(*) FROM t a JOIN t b ON a.c0 % 100 = b.c0 % 100 AND (a.c1 | b.c1) <> 3 GROUP BY 1";
 
 fn tables(settings: Settings) -> Settings {
     let tables = [("t", "s3://lake/t.parquet"), ("u", "s3://lake/u.parquet"), ("s", "s3://lake/s.parquet")];
@@ -210,7 +210,7 @@ async fn large_lists_keep_their_elements() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_all_nodes_read_is_told() {
     let three = spread_with("told", computing).await;
-    let sum = "SELECT c0 % 1000 AS k, sum(c1) FROM t GROUP BY 1";
+    let sum = "SELECT c0 % 1000 AS k, sum(c1 % 1000003) FROM t GROUP BY 1";
     // Whoever owns which part, and wherever it is planned.
     for server in &three.servers {
         let mut answer = client(server).await.sql(sum).await.unwrap();
@@ -281,7 +281,7 @@ async fn filters_of_joins_reach_the_scans_of_all_nodes() {
     let three = spread("dynamic").await;
     three.store.put("two/a.parquet", file(0, 100_000, 10_000, 2)).await;
     three.store.put("two/b.parquet", file(100_000, 100_000, 10_000, 2)).await;
-    let join = "EXPLAIN ANALYZE SELECT count(*), sum(a.c1) FROM 's3://lake/two/' a JOIN u b ON a.c0 = b.c0";
+    let join = "EXPLAIN ANALYZE SELECT count(*), sum(a.c1 % 1000003) FROM 's3://lake/two/' a JOIN u b ON a.c0 = b.c0";
     let plan = answer(&three.servers[0], join).await.unwrap();
     // The first 3,000 rows of the first object are wanted. Statistics rule the second one out.
     assert!(plan.contains("tasks=3") && plan.contains("rows_pruned=97.00 K"), "{plan}");
