@@ -56,7 +56,8 @@ async fn what_allocates_too_much_is_stopped_wherever_it_runs() {
     }
     assert_eq!(stopped(&lake, "memory"), 5);
     assert_eq!(lake.cache.server.engine().metrics().statement_retries.get(), 0);
-    for filter in ["length(repeat('x', 2000000000)) > id", "id = 1 AND length(repeat('x', id * 2000000000)) > 1"] {
+    let kept_constant = "CAST(id AS VARCHAR) = repeat('x', 10000000)";
+    for filter in [kept_constant, "length(repeat('x', 2000000000)) > id", "id = 1 AND length(repeat('x', id * 2000000000)) > 1"] {
         assert_kind(&lake.cache.do_get(scan(filter)).await.unwrap_err(), ErrorKind::ResourceExhausted, filter);
     }
     all_ends(lake).await;

@@ -23,7 +23,7 @@ use arrow::compute::filter;
 use arrow::datatypes::SchemaRef;
 use chrono::DateTime;
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{DFSchema, DataFusionError};
+use datafusion::common::{DFSchema, DataFusionError, ScalarValue};
 use datafusion::logical_expr::utils::split_conjunction_owned;
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator, Volatility};
 use datafusion::physical_expr::utils::reassign_expr_columns;
@@ -47,6 +47,11 @@ const SHALLOW_OPERATORS: usize = 64;
 /// A filter is split into at most so many conjuncts, of which some may then be conjunctions. A request's filter, its predicate and its hints
 /// together have at most 64, one for each bit of [`Predicate::proven`].
 const MAX_CONJUNCTS: usize = 24;
+/// Simplifying a filter of no more operators is quick, even if each doubles it.
+const UNGUARDED_OPERATORS: usize = 16;
+/// Simplifying may double a filter, and add this much. The result outlives its guard, in the scan's plan.
+const MAX_GROWTH_BYTES: usize = 4 << 20;
+const NODE_BYTES: usize = 512;
 /// Further hints are ignored.
 const MAX_HINTS: usize = 16;
 
@@ -98,7 +103,16 @@ impl Binder<'_> {
         }
         let (_, schema) = referenced_columns(&expr, self.table)?;
         let asked_at = DateTime::from_timestamp_micros(self.asked_at_us).unwrap_or_default();
-        self.planner.simplified(expr, &Arc::new(schema), asked_at, self.is_text).map_err(|e| Error::invalid(e.strip_backtrace()))
+        let max_bytes = 2 * weight_bytes(&expr) + MAX_GROWTH_BYTES;
+        let simplified = self.planner.simplified(expr, &Arc::new(schema), asked_at, self.is_text);
+        let simplified = simplified.map_err(|e| Error::invalid(e.strip_backtrace()))?;
+        match weight_bytes(&simplified) {
+            bytes if bytes > max_bytes => {
+                let message = format!("it takes {bytes} bytes once its constants are computed; at most {max_bytes} are kept");
+                Err(Error::new(ErrorKind::ResourceExhausted, message))
+            }
+            _ => Ok(simplified),
+        }
     }
 }
 
@@ -112,7 +126,8 @@ impl Predicate {
 
     /// Reads a SQL boolean expression over the columns of `table`.
     pub(crate) fn parse(planner: &Planner, sql: &str, table: &SchemaRef, asked_at_us: i64) -> Result<Self> {
-        let is_deep = check_size(sql)? > SHALLOW_OPERATORS;
+        let operators = check_size(sql)?;
+        let is_deep = operators > SHALLOW_OPERATORS;
         let parse = || {
             let schema = DFSchema::try_from(Arc::clone(table));
             let expr = schema.and_then(|schema| planner.logical(planner.sql_expr(sql)?, &schema)).map_err(|e| {
@@ -121,7 +136,7 @@ impl Predicate {
             })?;
             Binder { planner, table, asked_at_us, is_deep, is_text: true }.predicate(Some(expr), Vec::new())
         };
-        guarded_if(is_deep || may_be_open_ended(sql), sql.len(), || on_stack(is_deep, parse))
+        guarded_if(may_be_open_ended(sql, operators), sql.len(), || on_stack(is_deep, parse))
             .map_err(|e| Error::new(e.kind, format!("filter {sql:?}: {}", e.message)))
     }
 
@@ -137,13 +152,15 @@ impl Predicate {
 
     /// The conjuncts of a request's filter and predicate that can be bound to these columns alone.
     pub(super) fn conjuncts_over(planner: &Planner, request: &ScanRequest, columns: &SchemaRef, asked_at_us: i64) -> Vec<Self> {
+        let (exact, hints) = request.predicate.as_deref().and_then(|bytes| read_parts(bytes).ok()).unwrap_or_default();
+        let text = request.filter.as_deref().and_then(|sql| Some((sql, check_size(sql).ok()?)));
+        let needs_guard = text.is_some_and(|(sql, operators)| may_be_open_ended(sql, operators))
+            || exact.iter().chain(&hints).any(is_open_ended);
         let bind = || {
             let Ok(schema) = DFSchema::try_from(Arc::clone(columns)) else { return Vec::new() };
-            let (exact, hints) = request.predicate.as_deref().and_then(|bytes| read_parts(bytes).ok()).unwrap_or_default();
             let mut conjuncts: Vec<Expr> = exact.into_iter().chain(hints).flat_map(split_conjunction_owned).collect();
             let first_of_text = conjuncts.len();
-            let sql = request.filter.as_deref().filter(|sql| check_size(sql).is_ok());
-            let mut left: Vec<SqlExpr> = sql.and_then(|sql| planner.sql_expr(sql).ok()).into_iter().collect();
+            let mut left: Vec<SqlExpr> = text.and_then(|(sql, _)| planner.sql_expr(sql).ok()).into_iter().collect();
             while let Some(expr) = left.pop() {
                 match expr {
                     SqlExpr::BinaryOp { left: a, op: BinaryOperator::And, right: b } => left.extend([*a, *b]),
@@ -156,7 +173,7 @@ impl Predicate {
         };
         let bytes = request.filter.as_ref().map_or(0, String::len) + request.predicate.as_deref().map_or(0, <[u8]>::len);
         // An error is for the scan itself to report.
-        guarded_if(true, bytes, || Ok(on_deep_stack(bind))).unwrap_or_default()
+        guarded_if(needs_guard, bytes, || Ok(on_deep_stack(bind))).unwrap_or_default()
     }
 
     /// The conjunction of a request's filter, which has no hints, with its predicate.
@@ -253,9 +270,19 @@ fn may_be_deep(expr: &Expr) -> bool {
     expressions > SHALLOW_OPERATORS
 }
 
-/// Without calls, lists, casts and `CASE`, a short text has nothing to compute while it is bound.
-fn may_be_open_ended(sql: &str) -> bool {
-    sql.contains(['(', '[', '{', '~']) || sql.as_bytes().windows(4).any(|word| word.eq_ignore_ascii_case(b"case"))
+/// Without calls, lists and patterns, a short text has nothing to compute while it is bound.
+fn may_be_open_ended(sql: &str, operators: usize) -> bool {
+    operators > UNGUARDED_OPERATORS || sql.contains(['(', '[', '{', '~'])
+}
+
+/// About the bytes that an expression takes in a plan.
+fn weight_bytes(expr: &Expr) -> usize {
+    let mut bytes = 0;
+    let _ = expr.apply(|expr| {
+        bytes += expr.as_literal().map_or(NODE_BYTES, ScalarValue::size);
+        Ok(TreeNodeRecursion::Continue)
+    });
+    bytes
 }
 
 fn guarded_if<T>(needs_guard: bool, bytes: usize, work: impl FnOnce() -> Result<T>) -> Result<T> {
