@@ -53,13 +53,17 @@ def lake(tmp_path_factory):
     return lake
 
 
-@pytest.fixture(scope="module")
-def duck(lake):
+def duckdb_over(lake):
     duck = duckdb.connect()
     duck.execute("SET default_null_order = 'nulls_last_on_asc_first_on_desc'")
     for path in lake.glob("*.parquet"):
         duck.execute(f"CREATE VIEW {path.stem} AS FROM '{path}'")
     return duck
+
+
+@pytest.fixture(scope="module")
+def duck(lake):
+    return duckdb_over(lake)
 
 
 def serve(lake, nodes):
@@ -159,6 +163,17 @@ def check(execute, duck, lake, statements):
 
 def test_results_and_names_are_those_of_duckdb(clients, duck, lake):
     check(clients.doors.execute, duck, lake, SAME)
+
+
+def test_so_they_are_over_wide_tables(tmp_path):
+    """Select lists of 64 columns or more take another way through the planner."""
+    for name in ("t", "u"):
+        columns = tables()[name]
+        padding = {f"{name}{at}": columns["a"] for at in range(64)}
+        pq.write_table(pa.table(columns | padding), tmp_path / f"{name}.parquet")
+    statements = [statement for statement in SAME if not re.search("big|lists|parts", statement)]
+    with serve(tmp_path, 1) as clients:
+        check(clients.doors.execute, duckdb_over(tmp_path), tmp_path, statements)
 
 
 def test_so_they_are_in_stages(duck, lake):

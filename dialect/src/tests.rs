@@ -132,6 +132,8 @@ async fn groups_windows_and_sets() {
         ("SELECT a FROM t INTERSECT ALL SELECT a FROM t ORDER BY ALL", "1 2 2 3 "),
         ("SELECT a FROM u WHERE c > 0 AND NOT a IS DISTINCT FROM 2 AND c = 1 OR c = 3 ORDER BY a", "2 4"),
         ("SELECT c FROM u WHERE (-a, c) IN ((-2, 1), (-3, 1))", "1"),
+        ("SELECT TIMESTAMPTZ '2030-01-01 00:00:00Z' AT TIME ZONE '+01:00'", "2030-01-01T01:00:00+01:00"),
+        ("SELECT to_unixtime(now() AT TIME ZONE 'Asia/Tokyo') = to_unixtime(now())", "true"),
         ("SELECT false IS DISTINCT FROM false OR true, false AND 1 IS NOT DISTINCT FROM 1 OR true", "true,true"),
     ])
     .await;
@@ -146,6 +148,7 @@ async fn using_merges_columns() {
         ("SELECT a, t.a, u.a FROM t NATURAL FULL JOIN u WHERE a IN (1, 4) ORDER BY 1", "1,1, 4,,4"),
         ("SELECT a, v.c FROM t FULL JOIN u USING (a) JOIN u v USING (a) WHERE a = 4", "4,3"),
         ("SELECT j.* FROM (t RIGHT JOIN u USING (a)) j WHERE j.a = 4", "4,,3"),
+        ("SELECT a FROM t FULL JOIN u USING (a) FULL JOIN (SELECT 9 AS a) v USING (a) WHERE a > 3 ORDER BY a", "4 9"),
         ("FROM u ANTI JOIN t USING (a)", "4,3"),
     ])
     .await;
@@ -286,6 +289,7 @@ async fn other_clauses_are_refused_by_name() {
         ("SELECT count(u.*) FROM t LEFT JOIN u ON false", "outer join"),
         ("SELECT count(DISTINCT *) FROM t", "DISTINCT *"),
         ("SELECT sum(a) OVER (w PARTITION BY b) FROM t WINDOW w AS ()", "override"),
+        ("SELECT sum(a) OVER w FROM t WINDOW w AS (ORDER BY sum(a) OVER w)", "cannot call"),
         ("SELECT 'a' COLLATE nocase", "COLLATE"),
         ("SELECT 'a' SIMILAR TO 'a%'", "SIMILAR TO"),
         ("SELECT trim('a', 'b', 'c')", "TRIM"),

@@ -7,8 +7,8 @@
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, Ident, Join, JoinConstraint, JoinOperator, ObjectNamePart, SetExpr, TableAlias, TableFactor,
-    TableWithJoins, Value,
+    BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Join, JoinConstraint, JoinOperator,
+    ObjectNamePart, SetExpr, TableAlias, TableFactor, TableWithJoins, Value,
 };
 
 use super::sample::{SampleSize, sample_of_from};
@@ -266,7 +266,14 @@ fn merge(left: &mut [VisibleColumn], right: &mut Vec<VisibleColumn>, pairs: &[(u
     for &(at, other) in pairs {
         let column = &mut left[at];
         if is_full {
-            column.expr = coalesce([column.expr.clone(), right[other].expr.clone()]);
+            let next = right[other].expr.clone();
+            match &mut column.expr {
+                // The optimizer doubles each `coalesce` that is within another.
+                Expr::Function(Function { args: FunctionArguments::List(list), .. }) => {
+                    list.args.push(FunctionArg::Unnamed(FunctionArgExpr::Expr(next)));
+                }
+                first => *first = coalesce([first.clone(), next]),
+            }
         } else if is_right {
             column.expr = right[other].expr.clone();
         }

@@ -1,6 +1,10 @@
 //! `SUMMARIZE`: a row of statistics for each column, with the columns that `DuckDB` gives.
 //!
-//! One aggregate computes all statistics in one pass. Its single row becomes a list for each statistic, and those lists are unnested.
+//! 1. One aggregate computes all statistics in one pass. It groups by a constant: `DataFusion` tracks each result of an aggregate without groups,
+//!    which makes planning quadratic in the number of columns.
+//! 2. Its row becomes a list for each statistic.
+//! 3. An aggregate without groups passes that row on, or gives NULLs if the input was empty.
+//! 4. The lists are unnested, beside those of the columns' names and types.
 
 use arrow::compute::can_cast_types;
 use arrow::datatypes::{DataType, TimeUnit};
@@ -9,8 +13,8 @@ use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast, lit,
 
 use super::{Planning, column};
 
-const STATISTICS: [&str; 12] =
-    ["column_name", "column_type", "min", "max", "approx_unique", "avg", "std", "q25", "q50", "q75", "count", "null_percentage"];
+const DESCRIPTIONS: [&str; 2] = ["column_name", "column_type"];
+const STATISTICS: [&str; 10] = ["min", "max", "approx_unique", "avg", "std", "q25", "q50", "q75", "count", "null_percentage"];
 const MICROSECONDS_A_DAY: f64 = 86_400e6;
 
 /// Collects the calls of the one aggregate.
@@ -27,17 +31,38 @@ impl Planning<'_> {
         let mut summary = Summary { planning: self, calls: Vec::new() };
         let rows = summary.call("count", vec![lit(1_i64)])?;
         let mut lists = STATISTICS.map(|_| Vec::new());
+        let mut names = Vec::new();
+        let mut types = Vec::new();
         for (of, field) in input.schema().columns().into_iter().zip(input.schema().fields()) {
+            names.push(lit(of.name()));
+            types.push(self.type_name(field.data_type())?);
             for (list, statistic) in lists.iter_mut().zip(summary.statistics(of, field.data_type(), &rows)?) {
                 list.push(statistic);
             }
         }
-        let lists = lists.into_iter().zip(STATISTICS).map(|(list, name)| Ok(self.scalar("make_array", list)?.alias(name)));
+        let list = |(items, name): (Vec<Expr>, &str)| Ok(self.scalar("make_array", items)?.alias(name));
+        let statistics = lists.into_iter().zip(STATISTICS).map(list).collect::<Result<Vec<_>>>()?;
+        let only_row = STATISTICS.iter().map(|&name| Ok(self.aggregate("first_value", vec![column(name)])?.alias(name)));
+        let all_lists = [names, types].into_iter().zip(DESCRIPTIONS).map(list).chain(STATISTICS.map(|name| Ok(column(name))));
+        let all_names = DESCRIPTIONS.into_iter().chain(STATISTICS);
+        let outputs = all_names.clone().map(|name| match name {
+            "count" | "approx_unique" => Ok(when(column("count").is_null(), lit(0_i64)).otherwise(column(name))?.alias(name)),
+            _ => Ok(column(name)),
+        });
         LogicalPlanBuilder::from(input)
-            .aggregate(Vec::<Expr>::new(), summary.calls)?
-            .project(lists.collect::<Result<Vec<_>>>()?)?
-            .unnest_columns_with_options(STATISTICS.map(Column::new_unqualified).into(), UnnestOptions::new())?
+            .aggregate([lit(true).alias("all")], summary.calls)?
+            .project(statistics)?
+            .aggregate(Vec::<Expr>::new(), only_row.collect::<Result<Vec<_>>>()?)?
+            .project(all_lists.collect::<Result<Vec<_>>>()?)?
+            .unnest_columns_with_options(all_names.map(Column::new_unqualified).collect(), UnnestOptions::new())?
+            .project(outputs.collect::<Result<Vec<_>>>()?)?
             .build()
+    }
+
+    /// A session without `typeof` has Arrow's names.
+    fn type_name(&self, data_type: &DataType) -> Result<Expr> {
+        let name = self.scalar("typeof", vec![lit(ScalarValue::try_new_null(data_type)?)]);
+        Ok(cast(name.unwrap_or_else(|_| lit(data_type.to_string())), DataType::Utf8))
     }
 }
 
@@ -50,11 +75,7 @@ impl Summary<'_, '_> {
     }
 
     /// In the order of [`STATISTICS`]. Those that a type does not have are NULL.
-    fn statistics(&mut self, of: Column, data_type: &DataType, rows: &Expr) -> Result<[Expr; 12]> {
-        let name = lit(of.name());
-        // A session without `typeof` has Arrow's names.
-        let type_name = self.planning.scalar("typeof", vec![lit(ScalarValue::try_new_null(data_type)?)]);
-        let type_name = cast(type_name.unwrap_or_else(|_| lit(data_type.to_string())), DataType::Utf8);
+    fn statistics(&mut self, of: Column, data_type: &DataType, rows: &Expr) -> Result<[Expr; 10]> {
         let (value, data_type) = match data_type {
             DataType::Dictionary(_, values) => (cast(Expr::Column(of), (**values).clone()), &**values),
             other => (Expr::Column(of), other),
@@ -64,21 +85,8 @@ impl Summary<'_, '_> {
         let [avg, std, q25, q50, q75] = self.distribution(&value, data_type)?;
         let double = |count: &Expr| cast(count.clone(), DataType::Float64);
         let nulls = double(rows) - double(&self.call("count", vec![value])?);
-        let percentage = when(rows.clone().gt(lit(0_i64)), nulls * lit(100.0) / double(rows)).end()?;
-        Ok([
-            name,
-            type_name,
-            min,
-            max,
-            distinct,
-            avg,
-            std,
-            q25,
-            q50,
-            q75,
-            rows.clone(),
-            cast(percentage, DataType::Decimal128(9, 2)),
-        ])
+        let percentage = nulls * lit(100.0) / double(rows);
+        Ok([min, max, distinct, avg, std, q25, q50, q75, rows.clone(), cast(percentage, DataType::Decimal128(9, 2))])
     }
 
     fn extremes(&mut self, value: &Expr, data_type: &DataType) -> Result<[Expr; 2]> {

@@ -13,13 +13,10 @@ use crate::{refuse, refuse_any};
 /// The aggregates whose names begin so accept `DISTINCT`, and count duplicates all the same.
 const WITHOUT_DISTINCT: [&str; 6] = ["corr", "covar", "regr_", "approx_median", "approx_percentile", "nth_value"];
 
-pub(super) fn rewrite(call: &mut Function, state: &SessionState, scope: Option<&SelectScope>) -> Result<()> {
+pub(super) fn check(call: &Function, state: &SessionState, scope: Option<&SelectScope>) -> Result<()> {
     let Function { name, uses_odbc_syntax: _, parameters, args, filter, null_treatment, over, within_group } = call;
     if *parameters != FunctionArguments::None {
         return refuse(format_args!("a second list of arguments, as in {name}(…)(…),"));
-    }
-    if let Some((window, scope)) = over.as_mut().zip(scope) {
-        scope.windows.write_out(window)?;
     }
     let (is_distinct, args, clauses) = match args {
         FunctionArguments::None => (false, &[][..], &[][..]),

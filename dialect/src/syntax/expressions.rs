@@ -1,7 +1,10 @@
 //! Operators and special forms of expressions.
 
 use datafusion::common::Result;
-use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Interval, TypedString, UnaryOperator, Value};
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Interval, TimezoneInfo, TypedString,
+    UnaryOperator, Value,
+};
 
 use crate::nodes::take_expr;
 use crate::{refuse, refuse_any};
@@ -94,6 +97,38 @@ pub(super) fn tuples_as_structs(expr: &mut Expr) {
         if let Expr::Tuple(values) = item {
             *item = Expr::Struct { values: std::mem::take(values), fields: Vec::new() };
         }
+    }
+}
+
+/// Makes `now() AT TIME ZONE 'Asia/Tokyo'` the same instant as `now()`.
+///
+/// To the planner, `now()` and `TIMESTAMPTZ` are times in UTC without a zone. It would take them for local times in Tokyo.
+pub(super) fn keep_instant(expr: &mut Expr) {
+    if let Expr::AtTimeZone { timestamp, .. } = expr
+        && is_instant(timestamp)
+    {
+        let time_zone = Box::new(Expr::value(Value::SingleQuotedString("UTC".to_owned())));
+        **timestamp = Expr::AtTimeZone { timestamp: Box::new(take_expr(timestamp)), time_zone };
+    }
+}
+
+/// Whether an expression's text shows that its type is `TIMESTAMPTZ`.
+fn is_instant(mut expr: &Expr) -> bool {
+    loop {
+        expr = match expr {
+            Expr::Nested(inner) | Expr::BinaryOp { left: inner, op: BinaryOperator::Plus | BinaryOperator::Minus, .. } => inner,
+            Expr::Cast { data_type, .. } | Expr::TypedString(TypedString { data_type, .. }) => {
+                return matches!(data_type, DataType::Timestamp(_, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone));
+            }
+            Expr::Function(call) => match (call.name.to_string().to_lowercase().as_str(), &call.args) {
+                ("date_trunc", FunctionArguments::List(list)) => match list.args.last() {
+                    Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(time))) => time,
+                    _ => return false,
+                },
+                (name, _) => return matches!(name, "now" | "current_timestamp"),
+            },
+            _ => return false,
+        };
     }
 }
 

@@ -16,9 +16,11 @@ use std::ops::ControlFlow;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{Expr, Query, Select, SetExpr, Statement as Sql, TableFactor, VisitMut as _, VisitorMut};
+use datafusion::sql::sqlparser::ast::{
+    Expr, Function, Query, Select, SetExpr, Statement as Sql, TableFactor, VisitMut as _, VisitorMut,
+};
 
-pub use self::tables::{is_own_table_function, is_read_parquet};
+pub use self::tables::is_own_table_function;
 use self::windows::NamedWindows;
 use crate::relations::Operations;
 use crate::{ColumnNames, refuse, refuse_any};
@@ -142,11 +144,20 @@ impl VisitorMut for Rewriter<'_> {
         flow(tables::rewrite(table, &mut self.rewritten.operations))
     }
 
+    /// A named window is written out first, so that its expressions are rewritten like all others.
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<DataFusionError> {
+        match (expr, self.scopes.last()) {
+            (Expr::Function(Function { over: Some(window), .. }), Some(scope)) => flow(scope.windows.write_out(window)),
+            _ => ControlFlow::Continue(()),
+        }
+    }
+
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<DataFusionError> {
         self.is_reassociated = expressions::reassociate(expr, self.is_reassociated);
         expressions::tuples_as_structs(expr);
+        expressions::keep_instant(expr);
         flow(match expr {
-            Expr::Function(call) => calls::rewrite(call, self.state, self.scopes.last()),
+            Expr::Function(call) => calls::check(call, self.state, self.scopes.last()),
             other => expressions::check(other),
         })
     }

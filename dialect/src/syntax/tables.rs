@@ -11,12 +11,8 @@ use crate::relations::{Operation, Operations, ParquetFiles, SampleSize, is_defer
 use crate::tokens::{SAMPLE_ALIAS, SUMMARIZE_ALIAS};
 use crate::{refuse, refuse_any};
 
-/// Whether the dialect itself plans a table function: `read_parquet` or `unnest`. Their arguments are never computed while planning.
+/// Whether the dialect itself plans a table function. That is `read_parquet`, whose lists and options it checks.
 pub fn is_own_table_function(name: &ObjectName) -> bool {
-    is_read_parquet(name) || is_named(name, "unnest")
-}
-
-pub fn is_read_parquet(name: &ObjectName) -> bool {
     is_named(name, "read_parquet") || is_named(name, "parquet_scan")
 }
 
@@ -53,7 +49,7 @@ pub(super) fn rewrite(table: &mut TableFactor, operations: &mut Operations) -> R
             sampled = sample.take();
             if let Some(TableFunctionArgs { args, settings }) = args {
                 refuse_any([(settings.is_some(), "SETTINGS"), (name.0.len() > 1, "a table function in a schema")])?;
-                if is_read_parquet(name) {
+                if is_own_table_function(name) {
                     *table = read_parquet(args, alias.take(), operations)?;
                 }
             }
@@ -64,7 +60,7 @@ pub(super) fn rewrite(table: &mut TableFactor, operations: &mut Operations) -> R
                 (name.0.len() > 1, "a table function in a schema"),
             ])?;
             alias.iter().try_for_each(check_alias)?;
-            if is_read_parquet(name) {
+            if is_own_table_function(name) {
                 *table = read_parquet(args, alias.take(), operations)?;
             } else if args.iter().any(|argument| !matches!(argument, FunctionArg::Unnamed(_))) {
                 return refuse(format_args!("a named argument of {name}"));
@@ -118,33 +114,30 @@ fn read_parquet(args: &[FunctionArg], alias: Option<TableAlias>, operations: &mu
     Ok(operations.defer(Operation::ReadParquet { name_column }, urls.iter().map(|url| table_named(url, None)), Some(alias)))
 }
 
-/// `UNNEST(…)` for its other spellings: `LATERAL UNNEST(list)` and `LATERAL (SELECT unnest(list) AS x)`.
+/// `UNNEST(list) AS u(x)` for `LATERAL (SELECT unnest(list) AS x) AS u`.
 fn as_unnest(table: &TableFactor) -> Option<TableFactor> {
-    let (args, alias, with_ordinality) = match table {
-        TableFactor::Function { name, args, with_ordinality, alias, .. } if is_named(name, "unnest") => {
-            (args, alias.clone(), *with_ordinality)
-        }
-        TableFactor::Derived { lateral: true, subquery, alias, sample: None } => {
-            let (call, name) = match only_item(subquery)? {
-                SelectItem::ExprWithAlias { expr: Expr::Function(call), alias } => (call, alias.clone()),
-                SelectItem::UnnamedExpr(Expr::Function(call)) => (call, Ident::new("unnest")),
-                _ => return None,
-            };
-            let FunctionArguments::List(list) = &call.args else { return None };
-            let mut alias =
-                alias.clone().unwrap_or(TableAlias { explicit: true, name: name.clone(), columns: Vec::new(), at: None });
-            if alias.columns.is_empty() {
-                alias.columns.push(TableAliasColumnDef { name, data_type: None });
-            }
-            (Some(&list.args).filter(|args| is_named(&call.name, "unnest") && args.len() == 1)?, Some(alias), false)
-        }
+    let TableFactor::Derived { lateral: true, subquery, alias, sample: None } = table else { return None };
+    let (call, name) = match only_item(subquery)? {
+        SelectItem::ExprWithAlias { expr: Expr::Function(call), alias } => (call, alias.clone()),
+        SelectItem::UnnamedExpr(Expr::Function(call)) => (call, Ident::new("unnest")),
         _ => return None,
     };
-    let list = |argument: &FunctionArg| {
-        if let FunctionArg::Unnamed(FunctionArgExpr::Expr(list)) = argument { Some(list.clone()) } else { None }
-    };
-    let array_exprs = args.iter().map(list).collect::<Option<_>>()?;
-    Some(TableFactor::UNNEST { alias, array_exprs, with_offset: false, with_offset_alias: None, with_ordinality })
+    let FunctionArguments::List(arguments) = &call.args else { return None };
+    let [FunctionArg::Unnamed(FunctionArgExpr::Expr(list))] = &arguments.args[..] else { return None };
+    if !is_named(&call.name, "unnest") {
+        return None;
+    }
+    let mut alias = alias.clone().unwrap_or(TableAlias { explicit: true, name: name.clone(), columns: Vec::new(), at: None });
+    if alias.columns.is_empty() {
+        alias.columns.push(TableAliasColumnDef { name, data_type: None });
+    }
+    Some(TableFactor::UNNEST {
+        alias: Some(alias),
+        array_exprs: vec![list.clone()],
+        with_offset: false,
+        with_offset_alias: None,
+        with_ordinality: false,
+    })
 }
 
 /// The item of a query that is `SELECT item` and nothing else.

@@ -2,9 +2,12 @@
 //! `sum(a) OVER w` in `QUALIFY` or `ORDER BY` for an aggregate. So each window is written out where it is used.
 
 use std::collections::HashMap;
+use std::ops::ControlFlow;
 
 use datafusion::common::{Result, plan_datafusion_err, plan_err};
-use datafusion::sql::sqlparser::ast::{Ident, NamedWindowDefinition, NamedWindowExpr, WindowFrame, WindowSpec, WindowType};
+use datafusion::sql::sqlparser::ast::{
+    Expr, Ident, NamedWindowDefinition, NamedWindowExpr, WindowFrame, WindowSpec, WindowType, visit_expressions,
+};
 
 use crate::nodes::normalized;
 
@@ -17,6 +20,15 @@ impl NamedWindows {
     pub(super) fn new(definitions: &[NamedWindowDefinition]) -> Result<Self> {
         let mut windows = Self::default();
         for NamedWindowDefinition(name, definition) in definitions {
+            // A window that names itself within such a call would be written out without end.
+            let is_window_call = |expr: &Expr| matches!(expr, Expr::Function(call) if call.over.is_some());
+            if visit_expressions(definition, |expr| {
+                if is_window_call(expr) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })
+            .is_break()
+            {
+                return plan_err!("the definition of the window {name} cannot call a window function");
+            }
             let mut window = match definition {
                 NamedWindowExpr::NamedWindow(other) => WindowType::NamedWindow(other.clone()),
                 NamedWindowExpr::WindowSpec(spec) => WindowType::WindowSpec(spec.clone()),

@@ -6,6 +6,7 @@
 //! | `FROM t SELECT a` | `SELECT a FROM t` |
 //! | `SUMMARIZE q` | `SELECT * FROM (q) AS "flightcache.summarize"` |
 //! | `FROM t WHERE a USING SAMPLE 5%` | `FROM t, (SELECT 1) AS "flightcache.sample" TABLESAMPLE (5 PERCENT) WHERE a` |
+//! | `LATERAL UNNEST(l)` | `UNNEST(l)`, which is lateral anyway |
 //! | `a ISNULL`, `1_000` | `a IS NULL`, `1000`. The parser would take `ISNULL` and `_000` for aliases |
 //!
 //! Tokens keep their locations, so errors still point into the user's text.

@@ -161,6 +161,9 @@ impl Copier {
             self.copy.extend(spelled(test, token.span));
             return Ok(());
         }
+        if word == K::LATERAL && keyword(next) == K::UNNEST {
+            return Ok(());
+        }
         if word == K::USING && keyword(next) == K::SAMPLE {
             return self.read_using_sample(token.span);
         }
