@@ -42,12 +42,16 @@ def cursor(cache):
 
 
 def field(number, value):
-    """A field of a protobuf message: a short text, or a flag."""
+    """A field of a protobuf message: a text, or a flag."""
     if value is True:
         return bytes([number << 3, 1])
     value = value.encode() if isinstance(value, str) else value
-    assert len(value) < 128
-    return bytes([number << 3 | 2, len(value)]) + value
+    head = [number << 3 | 2]
+    length = len(value)
+    while length >= 128:
+        head.append(length % 128 + 128)
+        length //= 128
+    return bytes([*head, length]) + value
 
 
 def descriptor(command, *fields):
@@ -96,6 +100,13 @@ def test_headings_and_equal_names_are_kept(cache):
     assert table.column_names[:2] == ["x", "x"]
     assert [column[0].as_py() for column in table.columns] == [ODD["d32"][2], ODD["large"][2], 2]
     assert described(table.schema.field(2))["flightcache.heading"] == "1 + 1"
+
+
+def test_the_flight_of_a_long_statement_holds_it_once(cache):
+    long = descriptor("CommandStatementQuery", field(1, f"SELECT 1 /* {'x' * 1_100_000} */"))
+    info = cache.client.get_flight_info(long)
+    assert info.descriptor.command == b""
+    assert cache.client.do_get(info.endpoints[0].ticket).read_all().num_rows == 1
 
 
 def test_a_wide_answer_fits_its_first_message(cursor, lake):

@@ -65,9 +65,12 @@ pub(super) async fn info(
     let endpoint = FlightEndpoint { ticket: Some(FlightTicket { ticket }), ..FlightEndpoint::default() };
     // With a schema, ADBC returns before its `DoGet` has run, and its next statement cancels that. Without one, it waits.
     let is_awaited = schema.fields().is_empty() && matches!(command(&descriptor.cmd)?, Command::CommandPreparedStatementQuery(_));
+    // pyarrow cannot read a flight that has no descriptor at all.
+    let descriptor =
+        if descriptor.cmd.len() <= MAX_REPEATED_BYTES { descriptor } else { FlightDescriptor::new_cmd(Bytes::new()) };
     Ok(FlightInfo {
         schema: if is_awaited { Bytes::new() } else { encapsulated_schema(&schema)? },
-        flight_descriptor: (descriptor.cmd.len() <= MAX_REPEATED_BYTES).then_some(descriptor),
+        flight_descriptor: Some(descriptor),
         endpoint: vec![endpoint],
         total_records: -1,
         total_bytes: -1,
