@@ -118,7 +118,7 @@ impl Sql {
         let analysed =
             Arc::new(analysed.shareable(handle, &names, self.engine.results().is_on()).map_err(|error| from_datafusion(&error))?);
         flightcache_guard::exempt(|| {
-            self.plans.keep(handle, CachedStatement { analysed: Arc::clone(&analysed), views: Arc::new(names.views()) })
+            self.plans.keep(handle, CachedStatement { analysed: Arc::clone(&analysed), views: Arc::new(names.views()) });
         });
         Ok(planned(analysed, names))
     }
