@@ -51,6 +51,10 @@ impl LocalCache {
         Self { limit, ..self }
     }
 
+    pub(super) fn has_limit(&self) -> bool {
+        self.limit.is_some()
+    }
+
     pub(super) fn caller(&self) -> &Caller {
         &self.caller
     }
@@ -58,7 +62,7 @@ impl LocalCache {
     /// Invalidates what was looked up, some of which turned out overwritten; the next statement asks the store.
     pub(super) fn invalidate(&self) {
         let looked_up = std::mem::take(&mut *self.looked_up());
-        self.engine.catalog().invalidate_objects(looked_up.object_urls().map(|url| &**url));
+        flightcache_guard::exempt(|| self.engine.catalog().invalidate_objects(looked_up.object_urls().map(|url| &**url)));
     }
 
     /// Fails with `Changed` if a scan would find that out only after rows have left. See [`Engine::confirm`].
@@ -97,20 +101,21 @@ impl LocalCache {
     }
 
     /// Polls work in the current task, as a hop to another thread would cost more than most of it. The loads that it starts run at `io`.
+    /// It is exempt from the statement's guard, since it changes caches that all requests share.
     async fn at_io<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = Box::pin(work);
         std::future::poll_fn(|cx| {
             let _entered = self.io.enter();
-            work.as_mut().poll(cx)
+            flightcache_guard::exempt(|| work.as_mut().poll(cx))
         })
         .await
     }
 
-    async fn open(&self, url: &str) -> Result<Arc<OpenTable>> {
+    pub(super) async fn open(&self, url: &str) -> Result<Arc<OpenTable>> {
         if let Some(open) = self.looked_up().open(url) {
             return Ok(open);
         }
-        let open = self.engine.catalog().open_table(url, &self.caller, &self.meter).await?;
+        let open = self.at_io(self.engine.catalog().open_table(url, &self.caller, &self.meter)).await?;
         Ok(self.looked_up().add_open(url, open))
     }
 
@@ -250,7 +255,7 @@ impl Drop for ReadMeter {
     }
 }
 
-/// A stream whose tasks are started on a given runtime, whoever polls it.
+/// A stream whose tasks are started on a given runtime, whoever polls it. It is exempt from the statement's guard.
 struct RuntimeStream<T> {
     runtime: Handle,
     stream: BoxStream<'static, T>,
@@ -262,6 +267,6 @@ impl<T> Stream for RuntimeStream<T> {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T>> {
         let this = &mut *self;
         let _entered = this.runtime.enter();
-        this.stream.poll_next_unpin(cx)
+        flightcache_guard::exempt(|| this.stream.poll_next_unpin(cx))
     }
 }

@@ -85,7 +85,7 @@ async fn a_stream_may_be_longer_than_the_limit() {
 async fn planning_is_listed_and_cancelled_while_others_go_on() {
     let lake = Lake::start().await;
     let statement = format!("SELECT {} FROM trips", nested(22));
-    let plan = |_| {
+    let plan = |()| {
         let mut client = lake.client();
         let statement = statement.clone();
         tokio::spawn(async move { ask(&mut client, &statement).await })

@@ -1,4 +1,4 @@
-use arrow::array::{DictionaryArray, Int64Array, StringArray};
+use arrow::array::{DictionaryArray, Int64Array};
 use arrow::datatypes::{DataType, Field, Int32Type, Schema};
 use datafusion::common::ScalarValue;
 
