@@ -199,3 +199,18 @@ def test_the_servers_names_are_found_in_any_letter_case(s3, url, tmp_path):
             cache.sql("SELECT * FROM zones")
     finally:
         server.stop()
+
+
+def test_overflow_is_an_error_and_a_plain_session_wraps_as_without_pushdown(cache, url, plain, ours):
+    cache.register("t", url)
+    for query in ["SELECT count(*) FROM t WHERE id * 4611686018427387904 < 0", "SELECT sum(id + 4611686018427387904) FROM t"]:
+        assert values(ours.sql(query).to_arrow_table()) == values(plain.sql(query).to_arrow_table())
+        with pytest.raises(flightcache.InvalidRequest, match="overflow in"):
+            cache.sql(query).to_arrow()
+
+
+def test_everyday_functions_and_operators(cache, url, plain):
+    cache.register("t", url)
+    found = cache.sql("""SELECT year(day) AS y, count_if(id % 2 = 0) AS even, 2 ^ 3 AS power FROM t WHERE '{"a": "x"}' ->> 'a' = 'x' GROUP BY 1 ORDER BY 1""")
+    expected = "SELECT date_part('year', day) AS y, count(*) FILTER (WHERE id % 2 = 0) AS even, 8.0 AS power FROM t GROUP BY 1 ORDER BY 1"
+    assert found.to_arrow().to_pylist() == plain.sql(expected).to_arrow_table().to_pylist()
