@@ -84,6 +84,7 @@ SAME = [
     "WITH x AS (FROM u WHERE c > 1) FROM t WHERE a IN (FROM x SELECT a) AND b < (FROM t SELECT max(b))",
     "FROM u UNION ALL BY NAME FROM t ORDER BY ALL",
     "TABLE u",
+    "FROM lists l ORDER BY l.id DESC",
     "SELECT * EXCLUDE (b), -b AS negative FROM t ORDER BY ALL DESC",
     "SELECT i FROM big ORDER BY i OFFSET 3 ROWS FETCH FIRST 2 ROWS ONLY",
     "SELECT * REPLACE (a + 1 AS a) FROM u",

@@ -1,5 +1,6 @@
 //! One attempt at planning a statement: its syntax tree is rewritten, and then planned.
 
+use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Result, TableReference};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
@@ -40,5 +41,23 @@ async fn plan_with(state: &SessionState, mut statement: Statement, names: Column
         rewrites.0.iter().try_for_each(|rewrite| rewrite(&mut statement))?;
     }
     let own_state = flightcache_dialect::rewrite(state, &mut statement, names, with_file_names)?;
-    keep_inner_order(wide_selects::statement_to_plan(own_state.as_deref().unwrap_or(state), statement).await?)
+    let plan = wide_selects::statement_to_plan(own_state.as_deref().unwrap_or(state), statement).await?;
+    check_sort_keys(&plan)?;
+    keep_inner_order(plan)
+}
+
+/// The planner does not check a key such as `t.fare`. It would fail when the plan runs, too late for another spelling.
+fn check_sort_keys(plan: &LogicalPlan) -> Result<()> {
+    let checked = plan.apply_with_subqueries(|node| {
+        if let LogicalPlan::Sort(sort) = node {
+            for column in sort.expr.iter().flat_map(|key| key.expr.column_refs()) {
+                // Beside an unknown key, the planner does not add the known ones to the sort's input either.
+                if !sort.input.exists(|below| Ok(below.schema().has_column(column)))? {
+                    sort.input.schema().index_of_column(column)?;
+                }
+            }
+        }
+        Ok(TreeNodeRecursion::Continue)
+    });
+    checked.map(drop)
 }

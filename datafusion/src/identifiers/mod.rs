@@ -373,6 +373,7 @@ mod tests {
             ("SELECT -Fee AS fee FROM trips WHERE Fee > 0 ORDER BY fee", &["fee"]),
             ("SELECT fee FROM trips WHERE trips.fee > 0 AND vendorid IN (SELECT fee FROM vendors)", &["Fee"]),
             ("SELECT date, CAST(date AS DATE) AS d, date::date AS e FROM trips GROUP BY date", &["Date", "d", "e"]),
+            ("SELECT fee FROM trips t ORDER BY t.vendorid, t.FEE", &["Fee"]),
             ("SELECT * EXCLUDE (VendorID, place) FROM trips", &["Fee", "Date"]),
             (r#"SELECT "VendorID" AS VendorID FROM trips"#, &["vendorid"]),
         ] {
