@@ -147,6 +147,20 @@ fn the_job_with_the_most_undeclared_memory_is_stopped() {
 }
 
 #[test]
+fn one_owner_cannot_take_all_memory() {
+    let _limit = limit(1_024 * MIB);
+    let first = job();
+    let _held = run(&first, || block(300 * MIB)).unwrap();
+    assert_eq!(run(&job(), || drop(block(400 * MIB))), Err(Stop::Memory));
+    let other = Job::named(Threads::lease(Purpose::Statement, 2).unwrap(), "bob".to_owned(), String::new());
+    assert_eq!(run(&other, || drop(block(600 * MIB))), Ok(()));
+    let joining = job();
+    joining.guard().declared().grow(500 * MIB);
+    assert_eq!(run(&joining, || drop(block(700 * MIB))), Ok(()), "what is declared does not count");
+    assert_eq!(first.guard().cause(), None);
+}
+
+#[test]
 fn a_call_that_allocates_unwinds_after_its_stop() {
     let _limit = limit(64 * MIB);
     let (alive, ended) = mpsc::channel::<()>();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use datafusion::common::runtime::{JoinSetTracer, set_join_set_tracer};
-use flightcache_guard::{Guard, Job, Purpose, Stop, Threads};
+use flightcache_guard::{Guard, Job, Purpose, Stop, Threads, owner_limit_bytes, stuck_bytes};
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -103,9 +103,13 @@ fn no_threads(error: &std::io::Error) -> Error {
 pub(crate) fn stopped(what: &str, cause: Stop) -> Error {
     match cause {
         Stop::Memory => {
-            let limit = ByteSize(flightcache_guard::limit_bytes() as u64);
-            let message =
-                format!("{what} {OVER_LIMIT} the {limit} that all statements and filters may allocate (see sql_memory)");
+            let [limit, of_one, stuck] =
+                [flightcache_guard::limit_bytes(), owner_limit_bytes(), stuck_bytes()].map(|bytes| ByteSize(bytes as u64));
+            let held = if stuck.0 == 0 { String::new() } else { format!("; stopped ones that are still computing hold {stuck}") };
+            let message = format!(
+                "{what} {OVER_LIMIT} the {limit} for all statements and filters, or of the {of_one} that one user's may take beside \
+                 sorts, joins and aggregates (see sql_memory){held}"
+            );
             Error::new(ErrorKind::ResourceExhausted, message)
         }
         Stop::Timeout => Error::new(ErrorKind::ResourceExhausted, format!("{what} takes too long to compute")),

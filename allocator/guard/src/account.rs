@@ -1,6 +1,7 @@
 //! The bytes that each job has allocated, their total, and which job is stopped when the total reaches the limit.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize};
 use std::sync::{Arc, Mutex};
@@ -13,6 +14,9 @@ const DEFAULT_LIMIT_BYTES: usize = 512 << 20;
 /// Jobs of at most this size may exceed the limit by [`SMALL_JOBS_BYTES`] together. So they neither wait nor fail beside a large one.
 const SMALL_JOB_BYTES: usize = 8 << 20;
 const SMALL_JOBS_BYTES: usize = 64 << 20;
+/// One owner's jobs may have so many eighths of the limit undeclared, and at least so many bytes. If they get stuck, others have the rest.
+const OWNER_EIGHTHS: usize = 5;
+const MIN_OWNER_BYTES: usize = 512 << 20;
 /// How long an allocation waits for stopped jobs to free their memory, and how often it looks.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 const WAIT_STEP: Duration = Duration::from_millis(2);
@@ -50,6 +54,17 @@ pub fn limit_bytes() -> usize {
     }
 }
 
+/// Bytes that the jobs of one owner may allocate beyond what they have declared.
+pub fn owner_limit_bytes() -> usize {
+    let limit = limit_bytes();
+    (limit / 8 * OWNER_EIGHTHS).max(MIN_OWNER_BYTES).min(limit)
+}
+
+/// Bytes of jobs that were stopped, and go on computing.
+pub fn stuck_bytes() -> usize {
+    crate::exempt(|| lock(&OPEN).values().filter(|account| account.is_stuck.load(Relaxed)).map(|account| account.bytes()).sum())
+}
+
 /// A part of the limit, for as long as it exists. Each server in a process has one.
 #[derive(Debug)]
 pub struct Allowance(usize);
@@ -69,9 +84,12 @@ impl Drop for Allowance {
     }
 }
 
-/// Only atomics, since the allocator changes and drops it.
+/// Only numbers, since the allocator changes and drops it.
 #[derive(Debug, Default)]
 pub(crate) struct Account {
+    /// A hash of its owner's name. Jobs without a name have one owner.
+    owner: u64,
+    is_stuck: AtomicBool,
     /// A [`Stop`], or 0.
     stop: AtomicU8,
     /// The grace period after its stop is over.
@@ -83,8 +101,9 @@ pub(crate) struct Account {
 
 impl Account {
     /// The caller is exempt.
-    pub(crate) fn open() -> Arc<Self> {
-        let account = Arc::new(Self::default());
+    pub(crate) fn open(owner: Option<&str>) -> Arc<Self> {
+        let owner = BuildHasherDefault::<DefaultHasher>::default().hash_one(owner);
+        let account = Arc::new(Self { owner, ..Self::default() });
         lock(&OPEN).insert(Arc::as_ptr(&account).addr(), Arc::clone(&account));
         account
     }
@@ -130,6 +149,10 @@ impl Account {
         self.is_overdue.store(true, Relaxed);
     }
 
+    pub(crate) fn set_stuck(&self) {
+        self.is_stuck.store(true, Relaxed);
+    }
+
     /// By how much it would have grown since its stop, with so many bytes more.
     pub(crate) fn growth_since_stop(&self, bytes: usize) -> usize {
         self.bytes().saturating_add(bytes).saturating_sub(self.bytes_at_stop.load(SeqCst))
@@ -137,7 +160,7 @@ impl Account {
 
     /// Charges bytes within the limit, of which `freed_bytes` are about to be given back. Returns `None` once this account is stopped.
     ///
-    /// At the limit, the job with the most undeclared bytes is stopped. If that is another one, the thread waits for it to free them. The
+    /// At a limit, the job with the most undeclared bytes is stopped. If that is another one, the thread waits for it to free them. The
     /// caller is exempt.
     pub(crate) fn try_charge(self: &Arc<Self>, bytes: usize, freed_bytes: usize) -> Option<Charge> {
         let growth = bytes.saturating_sub(freed_bytes);
@@ -146,15 +169,17 @@ impl Account {
             let is_small = self.bytes().saturating_add(growth) <= SMALL_JOB_BYTES;
             let limit = limit_bytes() + if is_small { SMALL_JOBS_BYTES } else { 0 };
             let add = |total: usize| (growth == 0 || total.saturating_add(growth) <= limit).then(|| total + bytes);
-            if TOTAL_BYTES.fetch_update(Relaxed, Relaxed, add).is_ok() {
-                self.bytes.fetch_add(bytes, Relaxed);
-                return Some(Charge { account: Arc::clone(self), bytes });
-            }
-            let since = *waits_since.get_or_insert_with(Instant::now);
-            if self.bytes().saturating_add(growth) > limit || since.elapsed() > MAX_WAIT {
+            if self.bytes().saturating_add(growth) > limit && growth > 0 {
                 self.stop(Stop::Memory);
-            } else {
-                self.stop_largest_for(growth, limit);
+            } else if is_small || growth == 0 || self.owner_has_room(growth) {
+                if TOTAL_BYTES.fetch_update(Relaxed, Relaxed, add).is_ok() {
+                    self.bytes.fetch_add(bytes, Relaxed);
+                    return Some(Charge { account: Arc::clone(self), bytes });
+                }
+                self.make_room(growth, limit, |account| Some(account.bytes()));
+            }
+            if waits_since.get_or_insert_with(Instant::now).elapsed() > MAX_WAIT {
+                self.stop(Stop::Memory);
             }
             if !self.is_stopped() {
                 std::thread::sleep(WAIT_STEP);
@@ -163,14 +188,28 @@ impl Account {
         None
     }
 
-    /// Stops a job, unless there is room once those that are stopped already have ended.
-    fn stop_largest_for(self: &Arc<Self>, growth: usize, limit: usize) {
+    fn owner_has_room(self: &Arc<Self>, growth: usize) -> bool {
+        let limit = owner_limit_bytes();
+        // Operators often declare memory before they allocate it.
+        let growth = growth.saturating_sub(self.declared_bytes.load(Relaxed).saturating_sub(self.bytes()));
+        allocated_bytes() + growth <= limit
+            || self.make_room(growth, limit, |account| (account.owner == self.owner).then(|| account.undeclared_bytes()))
+    }
+
+    /// Returns whether there is room among the accounts for which `counted` has bytes. If not, it stops one of them, unless there will be room
+    /// once those that are stopped already have ended. Stuck ones are not expected to.
+    fn make_room(self: &Arc<Self>, growth: usize, limit: usize, counted: impl Fn(&Self) -> Option<usize>) -> bool {
         let open = lock(&OPEN);
-        let running = || open.values().filter(|account| !account.is_stopped());
-        if running().map(|account| account.bytes()).sum::<usize>() + growth > limit {
+        let members = || open.values().filter_map(|account| Some((account, counted(account)?)));
+        let fits = |stays: fn(&Self) -> bool| {
+            members().filter(|(account, _)| stays(account)).map(|(_, bytes)| bytes).sum::<usize>() + growth <= limit
+        };
+        if !fits(|account| !account.is_stopped() || account.is_stuck.load(Relaxed)) {
             let size = |account: &&Arc<Self>| account.undeclared_bytes() + if Arc::ptr_eq(account, self) { growth } else { 0 };
-            running().max_by_key(size).unwrap_or(self).stop(Stop::Memory);
+            let running = members().map(|(account, _)| account).filter(|account| !account.is_stopped());
+            running.max_by_key(size).unwrap_or(self).stop(Stop::Memory);
         }
+        fits(|_| true)
     }
 
     /// Charges bytes whatever the limit. The account is open.

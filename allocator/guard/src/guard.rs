@@ -17,6 +17,8 @@ use crate::{armed, exempt, lock, watchdog};
 const GRACE: Duration = Duration::from_millis(200);
 /// A stopped job is stuck if it stays in a poll for this long, and frees nothing.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
+/// While memory is short, a stuck job is not throttled for this long.
+const FINISHING_TIME: Duration = Duration::from_secs(10);
 /// How the standard library and Arrow panic when a size does not fit its type.
 const TOO_LARGE: [&str; 5] =
     ["capacity overflow", "offset overflow", "failed to round", "failed to create layout", "LayoutError"];
@@ -60,7 +62,7 @@ impl Guard {
     pub(crate) fn open(threads: Option<&Arc<Threads>>, names: Option<Names>, deadline: Option<Instant>) -> Arc<Self> {
         exempt(|| {
             let guard = Arc::new(Self {
-                account: Account::open(),
+                account: Account::open(names.as_ref().map(|names| names.owner.as_str())),
                 threads: threads.map_or_else(Weak::new, Arc::downgrade),
                 stopped: CancellationToken::new(),
                 deadline,
@@ -152,13 +154,15 @@ impl Guard {
         let is_in_poll = self.polls.load(Ordering::Relaxed) > 0;
         if !progress.is_stuck && is_in_poll && now - since >= STUCK_AFTER {
             progress.is_stuck = true;
+            self.account.set_stuck();
             let owner = self.names.as_ref().map(|names| &names.owner);
             lock(&STUCK).extend(owner.cloned());
             tracing::warn!(owner, ?cause, "a stopped statement or filter is still computing: it goes on at the lowest priority");
             self.threads.upgrade().inspect(|threads| threads.demote());
         }
         // A low priority does not spare a container's CPU quota. But only by finishing can the job free its memory.
-        if progress.is_stuck && is_in_poll && now - since >= STUCK_AFTER && allocated_bytes() <= limit_bytes() / 2 {
+        let may_finish = now - since < FINISHING_TIME && allocated_bytes() > limit_bytes() / 2;
+        if progress.is_stuck && is_in_poll && now - since >= STUCK_AFTER && !may_finish {
             self.threads.upgrade().inspect(|threads| threads.pause());
         }
     }

@@ -25,7 +25,7 @@ impl Job {
         Self { guard: Guard::open(Some(&threads), None, None), threads }
     }
 
-    /// A job that counts for `owner` if it gets stuck. Its tasks can read `id` from [`Guard::current`].
+    /// A job that counts towards `owner`'s share of the memory, and towards their stuck jobs. Its tasks can read `id` from [`Guard::current`].
     pub fn named(threads: Arc<Threads>, owner: String, id: String) -> Self {
         Self { guard: Guard::open(Some(&threads), Some(Names { owner, id }), None), threads }
     }

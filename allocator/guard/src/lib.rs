@@ -29,7 +29,7 @@ mod watchdog;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use account::{Allowance, Declared, Stop, allocated_bytes, limit_bytes};
+pub use account::{Allowance, Declared, Stop, allocated_bytes, limit_bytes, owner_limit_bytes, stuck_bytes};
 pub use allocator::{Accounted, SetHook, is_enforced};
 pub use armed::{exempt, exempt_future};
 pub use guard::{Guard, open_jobs, stuck_jobs_of};

@@ -29,7 +29,7 @@ pub fn limit_resident_bytes(limit: impl Fn() -> u64 + Send + 'static) {
     *lock(&RESIDENT_LIMIT) = Some(Box::new(limit));
 }
 
-/// Has stuck jobs sleep nearly all the time, unless their memory is needed. This takes the signal `SIGURG`, so it is for the program to call.
+/// Has stuck jobs sleep nearly all the time. This takes the signal `SIGURG`, so it is for the program to call.
 pub fn throttle_stuck_jobs() {
     kernel::install_pause();
 }

@@ -76,7 +76,7 @@ pub(super) fn from_datafusion(error: &DataFusionError) -> Error {
         | DataFusionError::ArrowError(..) => ErrorKind::InvalidRequest,
         _ => ErrorKind::Internal,
     };
-    Error::new(kind, flightcache_functions::without_far_hint(error.strip_backtrace()))
+    Error::new(kind, flightcache_functions::plain_message(error.strip_backtrace()))
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use crate::settings::memory_limit_bytes;
 use crate::telemetry::metrics::Metrics;
 
 /// A user with so many stopped statements that still compute gets no further one.
-const MAX_STUCK_STATEMENTS: usize = 16;
+const MAX_STUCK_STATEMENTS: usize = 64;
 /// Planning is listed once it has taken this long. A client's statement is planned once or twice before it runs, and would come and go.
 const LISTED_AFTER: Duration = Duration::from_millis(200);
 
