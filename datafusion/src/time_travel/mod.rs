@@ -9,6 +9,7 @@
 //! 4. A schema provider calls [`split_name`], and opens the text that [`AsOf::text`] makes.
 
 mod clause;
+mod depth;
 #[cfg(test)]
 mod tests;
 
@@ -71,7 +72,7 @@ pub fn without_clauses(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     tokens
 }
 
-/// Parses statements of the [dialect](flightcache_dialect), whose tables may have time travel clauses. The tokens must have their locations.
+/// Parses statements of the [dialect](flightcache_dialect), whose tables may have time travel clauses. The tokens must have their locations. Refuses trees that are too deep.
 pub fn parse_statements(mut tokens: Vec<TokenWithSpan>, dialect: &dyn Dialect) -> Result<VecDeque<Statement>> {
     let clauses = clause::take(&mut tokens);
     let tokens = flightcache_dialect::standard_tokens(tokens)?;
@@ -79,6 +80,7 @@ pub fn parse_statements(mut tokens: Vec<TokenWithSpan>, dialect: &dyn Dialect) -
     let mut statements = parsed.map_err(|error| if clauses.has_expression { invalid(NOT_A_LITERAL) } else { error })?;
     let mut renamer = TableRenamer { clauses: clauses.taken, scopes: Vec::new() };
     for statement in &mut statements {
+        depth::check(statement)?;
         renamer.rename_in(statement)?;
     }
     if renamer.clauses.is_empty() { Ok(statements) } else { Err(invalid(MISPLACED)) }

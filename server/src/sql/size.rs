@@ -15,8 +15,10 @@ use flightcache_piece::children;
 const MAX_NODES: usize = 20_000;
 /// More than the longest text can say without naming a common table expression twice.
 const MAX_EXPRESSIONS: usize = 2_000_000;
-/// Nodes, conditions and subqueries between a plan's root and one of its tables. Also the levels of an expression once it is inlined.
+/// Nodes, conditions and subqueries between a plan's root and one of its tables.
 const MAX_DEPTH: usize = 4_000;
+/// Levels of an expression once it is inlined: a little more than a text may have.
+const MAX_INLINED_DEPTH: usize = 2_500;
 /// Columns that an expression may refer to once it is inlined, as when a condition moves below a projection.
 const MAX_INLINED: u64 = 100_000;
 /// Levels of a column's type. Arrow's readers take no deeper schema, and threads with small stacks encode it.
@@ -136,8 +138,8 @@ impl Census {
         if self.expressions > MAX_EXPRESSIONS {
             return resources_err!("the statement's plan has more than {MAX_EXPRESSIONS} expressions");
         }
-        if inlined.depth > MAX_DEPTH {
-            return resources_err!("an expression of the statement would have more than {MAX_DEPTH} levels");
+        if inlined.depth > MAX_INLINED_DEPTH {
+            return resources_err!("an expression of the statement would have more than {MAX_INLINED_DEPTH} levels");
         }
         if inlined.references > MAX_INLINED {
             return resources_err!("an expression of the statement would refer to columns more than {MAX_INLINED} times");

@@ -4,8 +4,9 @@
 //! list costs only memory and time, which are bounded for each statement.
 //!
 //! 1. [`check_text`] bounds how deep a tree the parser can build. The parser limits its own recursion, but reads `a + b + c + …` in a loop.
-//! 2. [`check_statement`] bounds the tree's real depth, far lower, for the planner's sake.
-//! 3. `size.rs` bounds what the optimizer can make of the plan.
+//! 2. `time_travel::parse_statements` bounds the tree's real depth, far lower, before anything else walks it.
+//! 3. [`check_statement`] bounds what makes a deep plan of a flat tree.
+//! 4. `size.rs` bounds what the optimizer can make of the plan.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -30,8 +31,6 @@ const MAX_NESTING: usize = 200;
 const MAX_SET_OPERATORS: usize = 1_000;
 const MAX_SELECTS: usize = 3_000;
 
-/// Levels of an expression. `a OR b OR c` has three.
-const MAX_DEPTH: usize = 3_000;
 /// Tables and subqueries in all `FROM` clauses. Each may be one level of the plan.
 const MAX_TABLES: usize = 3_000;
 /// Common table expressions that name others stand for as many, at most.
@@ -49,7 +48,7 @@ pub(super) fn check_text(sql: &str) -> Result<()> {
     for_each_token(sql, |token, _| shape.add(token)).break_value().map_or(Ok(()), Err)
 }
 
-/// Refuses a statement that is not safe to clone, print or plan.
+/// Refuses a statement that is not safe to plan.
 pub(super) fn check_statement(statement: &Parsed) -> Result<()> {
     let mut shape = TreeShape::default();
     let checked = match statement {
@@ -153,8 +152,6 @@ impl TextShape {
 
 #[derive(Default)]
 struct TreeShape {
-    /// Expressions around the node that is visited.
-    depth: usize,
     tables: usize,
     /// For each common table expression, by name: mentions of others that it comes to.
     mentions: HashMap<String, u64>,
@@ -164,14 +161,7 @@ impl Visitor for TreeShape {
     type Break = Error;
 
     fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<Error> {
-        check_type_argument(expr).map_or_else(ControlFlow::Break, ControlFlow::Continue)?;
-        self.depth += 1;
-        at_most(MAX_DEPTH, self.depth, "levels in one expression, where each AND, OR and + is one. Many values go into IN (…)")
-    }
-
-    fn post_visit_expr(&mut self, _: &Expr) -> ControlFlow<Error> {
-        self.depth -= 1;
-        ControlFlow::Continue(())
+        check_type_argument(expr).map_or_else(ControlFlow::Break, ControlFlow::Continue)
     }
 
     fn pre_visit_table_factor(&mut self, _: &TableFactor) -> ControlFlow<Error> {
