@@ -5,8 +5,11 @@ import contextlib
 import json
 import os
 import pathlib
+import re
+import ssl
 import threading
 import time
+import urllib.request
 
 import pyarrow as pa
 import pyarrow.flight as flight
@@ -123,7 +126,9 @@ class GuardedServer:
         with self.log.open("w") as log:
             arguments = ("--source", lake, "--config", directory / "server.toml", "--sql-spill-directory", directory, *sizes, *args)
             server = start(*arguments, env={"AWS_METADATA_ENDPOINT": "http://127.0.0.1:9"}, log=log)
-        self.process = server.process
+        self.process, self.admin = server.process, server.admin
+        self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self.tls.load_verify_locations(authority.ca)
         self.proc = pathlib.Path(f"/proc/{self.process.pid}")
         self.analyst, self.other = (User(server.uri, authority, secret) for secret, _ in tokens.values())
         self.pool = concurrent.futures.ThreadPoolExecutor(16)
@@ -159,6 +164,11 @@ class GuardedServer:
         user, system = (self.proc / "stat").read_text().rsplit(")", 1)[1].split()[11:13]
         return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
+    def jobs(self):
+        """How many statements still have a thread."""
+        with urllib.request.urlopen(f"{self.admin}/metrics", timeout=PATIENCE, context=self.tls) as response:
+            return int(re.search(r"^flightcache_statement_jobs (\d+)$", response.read().decode(), re.MULTILINE)[1])
+
     def is_idle(self):
         """Whether no thread wants a core, several times in a row. A busy host changes nothing: a thread that waits for a core counts too."""
         for _ in range(5):
@@ -169,11 +179,12 @@ class GuardedServer:
             time.sleep(0.01)
         return True
 
-    def check_health(self, after):
-        """The server lives, has kept its promise on memory, comes to rest, and answers."""
+    def check_health(self, after, may_be_stuck=False):
+        """The server lives, has kept its promise on memory, comes to rest, and answers. A stuck call sleeps most of the time, but does not end."""
         after = after[:2_000]
         assert self.process.poll() is None, f"the server ended at {self.peak // MIB} MiB: {after}\n{self.log.read_text()[-2_000:]}"
         assert self.memory("VmHWM") <= PROMISED, f"the server took {self.memory('VmHWM') // MIB} MiB: {after}"
         until(self.is_idle, f"the server is idle after: {after}")
+        until(lambda: may_be_stuck or self.jobs() == 0, f"no thread is left of: {after}")
         assert self.analyst.statements() == [], after
         assert self.other.rows("select 1 as one") == [{"one": 1}], after

@@ -1,6 +1,8 @@
 """No statement takes the server down, outlives its end, or keeps another user waiting."""
 
+import collections
 import concurrent.futures
+import random
 import time
 
 import pytest
@@ -30,7 +32,7 @@ def outcome_beside_others(server, sql):
         try:
             assert server.other.rows("select 1 as one") == [{"one": 1}]
         except Refused as refused:
-            server.check_health(sql)
+            server.check_health(sql, may_be_stuck=True)
             pytest.fail(f"another user got '{refused}' beside: {sql[:2_000]}")
         longest = max(longest, time.monotonic() - began)
         if concurrent.futures.wait([running], timeout=0.1).done:
@@ -80,43 +82,56 @@ def test_another_user_is_answered_within_a_second(impatient, name):
     assert longest < 1
 
 
+# The server's list lacks the functions that stand only in place of a table.
+UNLISTED = [(name, "TABLE") for name in ("unnest", "read_parquet", "flightcache_values")]
+
+
 def functions(server):
-    """The names and kinds of all functions that the server lists."""
+    """The names and kinds of all functions."""
     listed = server.other.rows("select distinct routine_name, function_type from information_schema.routines order by 1, 2")
-    listed = [(function["routine_name"], function["function_type"]) for function in listed]
-    # It does not say which of them may stand in place of a table, and lacks those that stand nowhere else.
-    names = sorted({name for name, _ in listed} | {"unnest", "read_parquet", "flightcache_values"})
-    return listed + [(name, "TABLE") for name in names if "table function" not in str(server.other.outcome(f"explain select * from {name}(1)"))]
+    assert len(listed) > 300 and {function["function_type"] for function in listed} >= {"SCALAR", "AGGREGATE", "WINDOW"}
+    return [(function["routine_name"], function["function_type"]) for function in listed] + UNLISTED
 
 
-def check_functions(server, chosen, count):
-    def plans(sql):
+def hostile_calls(server, chosen, count):
+    """So many statements for each function, and as many again if it may also stand in place of a table."""
+
+    def error_of(sql):
         try:
-            return bool(server.analyst.plan(sql))
-        except Refused:
-            return False
+            server.analyst.plan(sql)
+        except Refused as refused:
+            return str(refused)
+        return None
 
-    generator = Generator(seed(32), plans)
-    for name, kind in chosen:
-        for sql in generator.statements(name, kind, count):
-            # Any answer will do, and any error that the server itself sends.
-            error, _ = outcome_beside_others(server, sql)
-            server.check_health(sql)
-            assert not error or error.status not in ("deadline", "unavailable"), f"{error}: {sql[:2_000]}"
+    as_tables = [(name, "TABLE") for name, kind in chosen if kind == "SCALAR" and "table function" not in str(error_of(f"select * from {name}(1)"))]
+    generator = Generator(seed(32), lambda sql: error_of(sql) is None)
+    return [sql for name, kind in chosen + as_tables for sql in generator.statements(name, kind, count)]
 
 
-def test_hostile_calls_of_some_functions(impatient):
-    listed = functions(impatient)
-    assert len(listed) > 300 and {kind for _, kind in listed} == {"SCALAR", "AGGREGATE", "WINDOW", "TABLE"}
-    step = len(listed) // 6
-    check_functions(impatient, listed[seed(32) % step :: step], 1)
+def check_survival(directories, statements):
+    """Any answer will do, and any error that the server itself sends."""
+    statements = collections.deque(statements)
+    while statements:
+        with GuardedServer(directories.mktemp("hostile"), "--sql-timeout", "2s") as server:
+            while statements:
+                sql = statements.popleft()
+                error, _ = outcome_beside_others(server, sql)
+                server.check_health(sql, may_be_stuck=True)
+                assert not error or error.status not in ("deadline", "unavailable"), f"{error}: {sql[:2_000]}"
+                # A user with many stuck statements is refused further ones, which would then show nothing.
+                if server.jobs() > 4:
+                    break
 
 
-PARTS = 24
+def test_hostile_calls_of_some_functions(patient, tmp_path_factory):
+    chosen = random.Random(seed(32)).sample(functions(patient), 3) + [("generate_series", "TABLE"), ("array_agg", "AGGREGATE")]
+    check_survival(tmp_path_factory, hostile_calls(patient, chosen, 1))
+
+
+PARTS = 32
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", range(PARTS))
-def test_hostile_calls_of_all_functions(tmp_path, part):
-    with GuardedServer(tmp_path, "--sql-timeout", "2s") as server:
-        check_functions(server, functions(server)[part::PARTS], 4)
+def test_hostile_calls_of_all_functions(patient, tmp_path_factory, part):
+    check_survival(tmp_path_factory, hostile_calls(patient, functions(patient)[part::PARTS], 4))
