@@ -19,8 +19,9 @@ MEMORY_HOGS = {
     "repeat": "select " + ", ".join(f"repeat(s, {1000 + column})" for column in range(5)) + " from t",
     "cube": f"select count(*) from t group by cube ({CUBE_KEYS})",
 }
-# Each takes minutes at least: the first to be planned, the second within one batch.
+# Each takes minutes at least: to be parsed, to be planned, and within one batch. The second may run out of memory before that.
 CPU_HOGS = {
+    "parser": f"select {'cast(' * 40}1",
     "coalesce": f"select {nested('coalesce({}, nullif(a, 2))', 'nullif(a, 1)', 22)} from t",
     "regexp": r"select count(*) from t where regexp_like(s, s || '\w{20}')",
 }

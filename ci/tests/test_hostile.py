@@ -10,6 +10,9 @@ from conftest import seed
 from guarded import CANCELLED, EXHAUSTED, ROWS, GuardedServer, Refused, until
 from hostile import CPU_HOGS, MEMORY_HOGS, Generator
 
+# Nothing but a timeout or a cancellation ends these.
+ENDLESS = ["parser", "regexp"]
+
 
 @pytest.fixture(scope="module")
 def patient(tmp_path_factory):
@@ -46,7 +49,7 @@ def test_what_needs_too_much_memory_is_refused(patient, name):
     assert error and error.status == EXHAUSTED, error
 
 
-@pytest.mark.parametrize("name", CPU_HOGS)
+@pytest.mark.parametrize("name", ENDLESS)
 def test_busy_statements_are_listed_block_nobody_and_can_be_cancelled(patient, name):
     running = [patient.start(CPU_HOGS[name]) for _ in range(2)]
     until(lambda: len(patient.analyst.statements()) == 2, "both are listed")
@@ -61,17 +64,24 @@ def test_busy_statements_are_listed_block_nobody_and_can_be_cancelled(patient, n
     patient.check_health(name)
 
 
-@pytest.mark.parametrize("name", CPU_HOGS)
+@pytest.mark.parametrize("name", ENDLESS)
 def test_a_busy_statement_ends_with_its_client(patient, name):
     assert patient.start(CPU_HOGS[name], timeout=1).result().status in ("deadline", CANCELLED)
     patient.check_health(name)
 
 
-@pytest.mark.parametrize("name", CPU_HOGS)
+@pytest.mark.parametrize("name", ENDLESS)
 def test_a_busy_statement_times_out(impatient, name):
     error = impatient.start(CPU_HOGS[name]).result()
     assert error and error.status == EXHAUSTED and "took longer than" in str(error), error
     impatient.check_health(name)
+
+
+def test_exponential_planning_ends_and_blocks_nobody(impatient):
+    second = impatient.start(CPU_HOGS["coalesce"])
+    error, _ = outcome_beside_others(impatient, CPU_HOGS["coalesce"])
+    assert error.status == second.result().status == EXHAUSTED, error
+    impatient.check_health("coalesce")
 
 
 @pytest.mark.slow
