@@ -96,7 +96,7 @@ impl CachedSource {
         source.projection = SplitProjection::new(source.table_schema.file_schema(), parquet.projection()?);
         if let Some(filter) = parquet.filter() {
             let is_exact = parquet.table_parquet_options().global.pushdown_filters;
-            if is_exact && (source.table.predicate_version < predicate::FIRST_VERSION || !source.can_say_too(&filter)) {
+            if is_exact && (source.table.predicate_version < predicate::FIRST_VERSION || !source.can_say_too([&filter])) {
                 return None;
             }
             // Otherwise it is evaluated above, and only spares work here.
@@ -147,10 +147,21 @@ impl CachedSource {
         (!all.is_empty()).then(|| conjunction(all))
     }
 
-    /// Whether a filter can be said beside those that are.
-    fn can_say_too(&self, filter: &Arc<dyn PhysicalExpr>) -> bool {
-        let all: Vec<_> = self.exact.iter().chain([filter]).collect();
+    /// Whether filters can be said beside those that are.
+    fn can_say_too<'a>(&'a self, filters: impl IntoIterator<Item = &'a Arc<dyn PhysicalExpr>>) -> bool {
+        let all: Vec<_> = self.exact.iter().chain(filters).collect();
         write_for(self.table.predicate_version, all, [], &self.table.schema).is_some_and(|predicate| predicate.is_some())
+    }
+
+    /// Which of many filters can be said, if all those fit together. Writing the predicate anew with each of thousands would take minutes.
+    fn sayable_of_many(&self, filters: &[Arc<dyn PhysicalExpr>]) -> Option<Vec<bool>> {
+        const MAX_FILTERS_ONE_BY_ONE: usize = 16;
+        if filters.len() <= MAX_FILTERS_ONE_BY_ONE {
+            return None;
+        }
+        let alone: Vec<bool> = filters.iter().map(|filter| self.can_say_too([filter])).collect();
+        self.can_say_too(filters.iter().zip(&alone).filter(|(_, is_sayable)| **is_sayable).map(|(filter, _)| filter))
+            .then_some(alone)
     }
 }
 
@@ -241,14 +252,17 @@ impl FileSource for CachedSource {
         let mut answers = Vec::new();
         // A filter that stays above may be there to keep rows from the arithmetic of a later one.
         let mut is_one_left = false;
-        for filter in filters {
+        let sayable = self.sayable_of_many(&filters);
+        for (at, filter) in filters.into_iter().enumerate() {
             answers.push(if self.table.predicate_version < predicate::FIRST_VERSION || self.aggregate.is_some() {
                 // The server would not understand; or they are of states.
                 PushedDown::No
             } else if DynamicFilterTracking::classify(&filter).contains_dynamic_filter() {
                 source.dynamic.push(filter);
                 PushedDown::No
-            } else if !(is_one_left && checked::may_fail(&filter)) && source.can_say_too(&filter) {
+            } else if !(is_one_left && checked::may_fail(&filter))
+                && sayable.as_ref().map_or_else(|| source.can_say_too([&filter]), |sayable| sayable[at])
+            {
                 source.exact.push(filter);
                 PushedDown::Yes
             } else {
