@@ -14,6 +14,7 @@
 
 pub mod aggregate;
 mod cache;
+pub mod calendar;
 pub mod checked;
 #[cfg(feature = "codec")]
 pub mod codec;

@@ -17,7 +17,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, binary_expr, 
 
 use super::counts::{nanos, nanos_of_unit, of_type, range};
 use super::units::{Need, need_of_value};
-use super::{Rewriter, is_constant};
+use super::{Rewriter, is_constant, is_utc};
 use crate::schema::{EXTENSION_NAME, UUID};
 
 /// A constant among the values of a column's type.
@@ -139,9 +139,7 @@ impl Rewriter<'_> {
                 other.is_string() || matches!(other, DataType::Time32(_) | DataType::Time64(_))
             }
             // A column without a zone would be shifted to the constant's.
-            (DataType::Timestamp(_, None) | DataType::Date32, DataType::Timestamp(_, Some(zone))) => {
-                matches!(&**zone, "UTC" | "+00:00")
-            }
+            (DataType::Timestamp(_, None) | DataType::Date32, DataType::Timestamp(_, Some(zone))) => is_utc(zone),
             (_, DataType::Timestamp(..)) => true,
             (DataType::Timestamp(..), other) => other.is_string() || matches!(other, DataType::Date32 | DataType::Date64),
             _ => false,

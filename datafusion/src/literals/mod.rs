@@ -4,12 +4,14 @@
 //!
 //! - `comparisons.rs`: a constant that is compared with a timestamp, date, time or UUID takes the column's type.
 //! - `decimals.rs`: a number that is compared with a decimal keeps all its digits.
+//! - `instants.rs`: `now()` is not taken for a local time.
 //! - `units.rs`: operands meet in microseconds, where nanoseconds would overflow in 2262.
 //! - `plan.rs`: the analyzer rule that applies them to a statement.
 
 mod comparisons;
 mod counts;
 mod decimals;
+mod instants;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -25,8 +27,10 @@ use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, Operator, Volatility};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 
+pub(crate) use counts::nanos_of_unit;
 pub use decimals::keep_digits;
 pub(crate) use decimals::{keep_digits_of_statement, may_have_long_number};
+pub(crate) use instants::is_utc;
 pub use plan::with_exact_literals;
 
 /// Rewrites an expression whose types are not coerced yet, as [`with_exact_literals`] does in statements.
@@ -46,9 +50,10 @@ impl Rewriter<'_> {
     /// Rewrites one expression, whose operands are rewritten already.
     fn rewrite(&self, mut expr: Expr) -> Result<Transformed<Expr>> {
         let has_decimals = self.read_as_decimals(&mut expr);
+        let has_instants = self.keep_instants(&mut expr);
         let rewritten = match &expr {
             Expr::Cast(Cast { expr: inner, field }) | Expr::TryCast(TryCast { expr: inner, field }) => {
-                units::far_timestamp(inner, field.data_type()).or_else(|| self.uuid_text(inner, field.data_type()))
+                self.far_timestamp(inner, field.data_type()).or_else(|| self.uuid_text(inner, field.data_type()))
             }
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => self.comparison(left, *op, right)?,
             Expr::Between(between) => self.between(between)?,
@@ -58,7 +63,7 @@ impl Rewriter<'_> {
         let is_rewritten = rewritten.is_some();
         let mut expr = rewritten.unwrap_or(expr);
         let is_unified = self.unify_operands(&mut expr);
-        Ok(Transformed::new_transformed(expr, has_decimals || is_rewritten || is_unified))
+        Ok(Transformed::new_transformed(expr, has_decimals || has_instants || is_rewritten || is_unified))
     }
 
     /// The value of a constant that does not depend on when it is computed.

@@ -105,7 +105,10 @@ impl Pass<'_> {
                         new.is_some(),
                     ))
                 }
-                other => rewriter.rewrite(other),
+                mut other => {
+                    let is_changed = rewriter.keep_ranges(&mut other);
+                    Transformed::new_transformed(other, is_changed).transform_data(|expr| rewriter.rewrite(expr))
+                }
             })?;
             Ok(if expr.transformed { expr.update_data(|expr| name.restore(expr)) } else { expr })
         })?;

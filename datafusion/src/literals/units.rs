@@ -3,6 +3,7 @@
 //! That happens only if no operand loses a digit, other than the clock's: beside a column of nanoseconds, the cast stays.
 
 use std::borrow::Borrow;
+use std::sync::Arc;
 
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{DFSchema, ScalarValue};
@@ -14,7 +15,10 @@ use super::counts::nanos;
 use super::{Rewriter, contains, is_comparison, is_constant};
 
 /// Functions whose arguments are cast to one type.
-const UNIFYING_FUNCTIONS: [&str; 5] = ["coalesce", "nvl", "nullif", "least", "greatest"];
+pub(super) const UNIFYING_FUNCTIONS: [&str; 5] = ["coalesce", "nvl", "nullif", "least", "greatest"];
+
+/// Functions of times whose result has the same type for any unit.
+const UNIT_FREE_FUNCTIONS: [&str; 8] = ["date_diff", "date_sub", "date_part", "strftime", "year", "quarter", "month", "day"];
 
 /// What an operand asks of the unit that it is cast to. Of several, the greatest decides.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,12 +42,8 @@ impl Need {
     }
 }
 
-/// A timestamp literal as microseconds, if nanoseconds cannot hold it.
-pub(super) fn far_timestamp(text: &Expr, to: &DataType) -> Option<Expr> {
-    let DataType::Timestamp(TimeUnit::Nanosecond, zone) = to else { return None };
-    let value = text.as_literal()?;
-    value.cast_to(to).err()?;
-    value.cast_to(&DataType::Timestamp(TimeUnit::Microsecond, zone.clone())).ok().map(lit)
+fn is_truncation(function: &str) -> bool {
+    matches!(function, "date_trunc" | "date_bin")
 }
 
 /// Whether a value's unit can show: a timestamp or a duration is cast to a number, which counts it, or an interval has nanoseconds.
@@ -73,6 +73,52 @@ pub(super) fn common_timestamp(types: &[DataType], need: impl FnOnce() -> Need) 
 }
 
 impl Rewriter<'_> {
+    /// A constant that is cast to a timestamp, as microseconds, if nanoseconds cannot hold it.
+    pub(super) fn far_timestamp(&self, constant: &Expr, to: &DataType) -> Option<Expr> {
+        let DataType::Timestamp(TimeUnit::Nanosecond, zone) = to else { return None };
+        let value = self.evaluated(constant)?;
+        value.cast_to(to).err()?;
+        value.cast_to(&DataType::Timestamp(TimeUnit::Microsecond, zone.clone())).ok().map(lit)
+    }
+
+    /// Applies [`Self::keep_range`] where no answer's type depends on it: to operands whose unit does not show in the result, and to far
+    /// constants, which would fail. Returns whether anything changed.
+    pub(super) fn keep_ranges(&self, expr: &mut Expr) -> bool {
+        let times: Vec<&mut Expr> = match expr {
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => vec![left, right],
+            Expr::Between(between) => vec![&mut between.expr, &mut between.low, &mut between.high],
+            Expr::InList(list) => vec![&mut list.expr],
+            Expr::Cast(Cast { expr, field }) if *field.data_type() == DataType::Date32 => vec![expr],
+            Expr::ScalarFunction(call) if UNIT_FREE_FUNCTIONS.contains(&call.name()) => call.args.iter_mut().collect(),
+            Expr::ScalarFunction(call) if is_truncation(call.name()) && call.args.get(1).is_some_and(is_constant) => {
+                return self.keep_range(expr);
+            }
+            _ => return false,
+        };
+        times.into_iter().fold(false, |is_changed, time| self.keep_range(time) | is_changed)
+    }
+
+    /// Keeps a date or a coarser timestamp from becoming nanoseconds by `CAST(… AS TIMESTAMP)`, `date_trunc` or `date_bin`. Returns whether it did.
+    fn keep_range(&self, expr: &mut Expr) -> bool {
+        let may_be_far = |time: &Expr| self.need(time) == Need::Range;
+        match expr {
+            Expr::Cast(Cast { expr: time, field }) | Expr::TryCast(TryCast { expr: time, field }) => match field.data_type() {
+                DataType::Timestamp(TimeUnit::Nanosecond, zone) if may_be_far(time) => {
+                    let coarser = DataType::Timestamp(TimeUnit::Microsecond, zone.clone());
+                    Arc::make_mut(field).set_data_type(coarser);
+                    true
+                }
+                _ => false,
+            },
+            Expr::ScalarFunction(call) if is_truncation(call.name()) => {
+                let has_no_unit = |time: &Expr| !matches!(time.get_type(self.schema), Ok(DataType::Timestamp(..)));
+                let time = call.args.get_mut(1).filter(|time| has_no_unit(time) && may_be_far(time));
+                time.is_some_and(|time| self.cast_all(vec![time], &DataType::Timestamp(TimeUnit::Microsecond, None)))
+            }
+            _ => false,
+        }
+    }
+
     /// Casts the operands of an expression to their common timestamp type, where `DataFusion` would not. Returns whether it did.
     pub(super) fn unify_operands(&self, expr: &mut Expr) -> bool {
         match expr {

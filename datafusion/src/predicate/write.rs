@@ -18,6 +18,7 @@ use flightcache_proto::predicate::{
 };
 
 use super::{InBloom, OPERATORS, bloom, values};
+use crate::calendar;
 use crate::checked::{self, Operation};
 
 /// Lists longer than this go as Bloom filters, where a wider filter will do: an eighth of the bytes of 64-bit integers or less.
@@ -25,7 +26,8 @@ const LONG_LIST: usize = 1_024;
 
 /// The functions a predicate may call: `DataFusion`'s, and checked arithmetic.
 pub(super) static BUILT_IN: LazyLock<HashMap<&'static str, Arc<ScalarUDF>>> = LazyLock::new(|| {
-    let mut known = datafusion::functions::all_default_functions();
+    let mut known = vec![calendar::date_bin(), calendar::date_trunc()];
+    known.extend(datafusion::functions::all_default_functions());
     known.extend(Operation::ALL.map(Operation::function));
     let names = FUNCTIONS.iter().chain(&LATER_FUNCTIONS).chain(&CHECKED_FUNCTIONS);
     names.filter_map(|name| Some((*name, Arc::clone(known.iter().find(|known| known.name() == *name)?)))).collect()
@@ -210,7 +212,7 @@ impl<'a> Writer<'a> {
             Kind::Case(Box::new(self.case(case, deeper)?))
         } else if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
             // A function of the same name may be another's.
-            BUILT_IN.get(call.fun().name()).filter(|known| ***known == *call.fun())?;
+            BUILT_IN.get(call.fun().name()).filter(|known| calendar::built_in(known) == calendar::built_in(call.fun()))?;
             for (functions, version) in [(&LATER_FUNCTIONS[..], HINTS_VERSION), (&CHECKED_FUNCTIONS[..], CHECKED_VERSION)] {
                 if functions.contains(&call.fun().name()) {
                     if self.server_version < version {

@@ -14,6 +14,7 @@ use datafusion::physical_expr::expressions::{
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 
 use super::Expr;
+use crate::calendar;
 use crate::checked::{Operation, may_fail};
 
 /// Nodes of an expression after inlining, at most. Each projection may double them.
@@ -136,7 +137,7 @@ pub(super) fn refined_times<'a>(expr: &'a Expr, schema: &Schema) -> Vec<&'a Expr
 /// A function of the same name may be a user's own.
 fn is_built_in(function: &ScalarUDF) -> bool {
     static ALL: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(datafusion::functions::all_default_functions);
-    ALL.iter().any(|known| known.name() == function.name() && **known == *function)
+    ALL.iter().any(|known| known.name() == function.name() && **known == *calendar::built_in(function))
 }
 
 fn is_total_operation(binary: &BinaryExpr, result: &DataType) -> bool {

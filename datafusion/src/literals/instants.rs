@@ -1,0 +1,79 @@
+//! `now()` and a literal with an offset stay the instants that they are beside a column with a time zone.
+//!
+//! To `DataFusion` they are times in UTC without a zone, and it takes such a time for a local time of the column's zone.
+
+use arrow::array::timezone::Tz;
+use arrow::compute::kernels::cast_utils::string_to_datetime;
+use arrow::datatypes::DataType;
+use datafusion::logical_expr::expr::{Between, BinaryExpr, Cast, TryCast};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, cast};
+
+use super::units::UNIFYING_FUNCTIONS;
+use super::{Rewriter, is_comparison};
+
+pub(crate) fn is_utc(zone: &str) -> bool {
+    matches!(zone, "UTC" | "+00:00")
+}
+
+impl Rewriter<'_> {
+    /// Gives the instants among an expression's operands the zone of the others. Returns whether there were any.
+    pub(super) fn keep_instants(&self, expr: &mut Expr) -> bool {
+        let operands: Vec<&mut Expr> = match expr {
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) || *op == Operator::Minus => vec![left, right],
+            Expr::Between(Between { expr, low, high, .. }) => vec![expr, low, high],
+            Expr::InList(list) => [&mut *list.expr].into_iter().chain(&mut list.list).collect(),
+            Expr::ScalarFunction(call) if UNIFYING_FUNCTIONS.contains(&call.name()) => call.args.iter_mut().collect(),
+            Expr::Case(case) => {
+                case.when_then_expr.iter_mut().map(|(_, then)| &mut **then).chain(case.else_expr.as_deref_mut()).collect()
+            }
+            _ => return false,
+        };
+        let (instants, others): (Vec<_>, Vec<_>) = operands.into_iter().partition(|operand| is_instant(operand));
+        if instants.is_empty() {
+            return false;
+        }
+        let zone = others.iter().find_map(|other| match other.get_type(self.schema) {
+            Ok(DataType::Timestamp(_, Some(zone))) if !is_utc(&zone) => Some(zone),
+            _ => None,
+        });
+        let Some(zone) = zone else { return false };
+        let mut is_changed = false;
+        for instant in instants {
+            if let Ok(DataType::Timestamp(unit, None)) = instant.get_type(self.schema) {
+                let in_utc = cast(std::mem::take(instant), DataType::Timestamp(unit, Some("UTC".into())));
+                *instant = cast(in_utc, DataType::Timestamp(unit, Some(zone.clone())));
+                is_changed = true;
+            }
+        }
+        is_changed
+    }
+}
+
+/// Whether an expression is the clock or a text with an offset, or is derived from one by intervals and truncation.
+fn is_instant(mut expr: &Expr) -> bool {
+    loop {
+        expr = match expr {
+            Expr::Alias(alias) => &alias.expr,
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Plus | Operator::Minus, .. }) => left,
+            Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field })
+                if matches!(field.data_type(), DataType::Timestamp(_, None)) =>
+            {
+                match expr.as_literal() {
+                    Some(value) => return value.try_as_str().flatten().is_some_and(has_offset),
+                    None => expr,
+                }
+            }
+            Expr::ScalarFunction(call) => match (call.name(), &call.args[..]) {
+                ("date_trunc" | "date_bin" | "time_bucket", [_, time, ..]) | ("date_add", [time, _] | [_, _, time]) => time,
+                (name, _) => return name == "now",
+            },
+            _ => return false,
+        };
+    }
+}
+
+/// Whether a text means the same instant in any zone.
+fn has_offset(text: &str) -> bool {
+    let read_in = |zone: &str| string_to_datetime(&zone.parse::<Tz>().ok()?, text).ok();
+    read_in("+00:00").is_some_and(|instant| Some(instant) == read_in("+01:00"))
+}
