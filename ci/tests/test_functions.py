@@ -62,6 +62,25 @@ SCALARS = {
         *(f"time_bucket(INTERVAL {width}, ts)" for width in ["5 HOUR", "7 DAY", "5 MONTH", "15 MINUTE"]),
         *["time_bucket(INTERVAL 7 DAY, d)", "time_bucket(INTERVAL 1 DAY, ts, TIMESTAMP '2020-01-01 06:00:00')", "make_timestamp(2020, 2, 29, 3, abs(n), 5.25)"],
     ],
+    "dates and intervals": [
+        *["d + to_minutes(90)", "to_hours(n) + d", "d - to_seconds(n)", "d + CASE WHEN b THEN INTERVAL 1 HOUR ELSE INTERVAL 1 DAY END"],
+        *["d + (later - ts)", "d + '90 minutes'::INTERVAL", "d - (INTERVAL 1 DAY + INTERVAL 1 HOUR)"],
+    ],
+    "open ends": [
+        *(f"date_diff('{unit}', ts, {end})" for unit in ["hour", "second", "day"] for end in ["TIMESTAMP '9999-12-31 00:00:00'", "DATE '9999-12-31'"]),
+        *(f"date_trunc('{unit}', {time})" for unit in ["year", "quarter", "month", "week", "day"] for time in ["far", "if(b, far, ts)"]),
+        *["date_trunc('month', DATE '9999-12-31')", "date_trunc('hour', TIMESTAMP '9999-12-31 23:59:59')", "date_trunc('month', d)"],
+        *["DATE '9999-12-31'::TIMESTAMP", "TRY_CAST(DATE '9999-12-31' AS TIMESTAMP)"],
+        *["date_trunc('month', far::DATE)::DATE", "date_trunc('year', far::DATE) > d", "far::DATE::TIMESTAMP > ts", "date_diff('hour', ts, far::TIMESTAMP)"],
+        *(f"time_bucket(INTERVAL {width}, if(b, far, ts))" for width in ["5 HOUR", "7 DAY", "3 MONTH"]),
+        "time_bucket(INTERVAL 7 DAY, DATE '9999-12-31')",
+    ],
+    "instants": [
+        *(f"ny {test}" for test in ["= TIMESTAMPTZ '2024-01-31 12:00:00Z'", "IN (TIMESTAMPTZ '2024-01-31 13:00:00+01', NULL)", "= tz"]),
+        *["ny BETWEEN TIMESTAMPTZ '2024-01-31 12:00:00Z' - INTERVAL 1 HOUR AND now()", "epoch(ny - TIMESTAMPTZ '2024-01-31 12:00:00Z')"],
+        "date_diff('hour', ny, TIMESTAMP '9999-12-31')",
+        "abs(epoch(coalesce(ny, now())) - epoch(now())) < 1",
+    ],
     "formats": [
         *(f"strftime({column}, '{PATTERN}')" for column in ["ts", "d", "far"]),
         *["strftime(tz, '%H:%M %z %Z')", "strftime(ts, '%Y-%m')", "strftime('%d%%', ts)"],
@@ -106,6 +125,7 @@ AGGREGATES = [
 ORDERED_AGGREGATES = [
     *["list(n ORDER BY id)", "list_sort(list(DISTINCT b))", "first(s ORDER BY id)", "last(s ORDER BY id)", "arg_max(id, n ORDER BY id)"],
     *["group_concat(s ORDER BY id)", "string_agg(s ORDER BY id)", "listagg(s, '-' ORDER BY id)", "approx_count_distinct(b)"],
+    *["any_value(id ORDER BY id DESC)", "any_value(rank ORDER BY rank DESC NULLS FIRST)", "any_value(s ORDER BY id DESC) FILTER (WHERE b)"],
     *["mode() WITHIN GROUP (ORDER BY skewed)", "percentile_disc(0.25) WITHIN GROUP (ORDER BY n DESC)"],
 ]
 WINDOWS = [
@@ -139,6 +159,7 @@ def make_table():
             "ts": ts,
             "later": [rng.choice(times) for _ in range(ROWS)],
             "tz": pa.array(ts, pa.timestamp("us", "UTC")),
+            "ny": pa.array(ts, pa.timestamp("us", "UTC")).cast(pa.timestamp("us", "America/New_York")),
             "d": [time and time.date() for time in ts],
             "clock": [time and time.time() for time in ts],
             "far": some([dt.datetime(9999, 12, 31, 23, 59, 59, 999_000), dt.datetime(1000, 1, 1)]),
@@ -237,6 +258,89 @@ def test_ordered_aggregates_and_windows_have_duckdbs_results(ask, oracle):
 def test_calls_below_an_aggregate(ask, oracle):
     inner = "SELECT epoch_us(ts) AS a, ceiling(n) AS b, epoch_ms(id) AS c, ifnull(id, 0) AS e, if(true, n, 0) AS f FROM t ORDER BY id LIMIT 50"
     assert_same(ask, oracle, ["max(a)", "sum(b)", "min(c)", "max(e)", "min(f)"], f"FROM ({inner})")
+
+
+MATCHES = "FROM t AS u WHERE u.n = t.id"
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        f"EXISTS (SELECT count(*) {MATCHES})",
+        f"id < 3 OR NOT EXISTS (SELECT max(id) {MATCHES} LIMIT 1)",
+        f"EXISTS (SELECT 1 {MATCHES} HAVING count(*) < 5)",
+        f"NOT EXISTS (SELECT 1 {MATCHES} HAVING count(*) > t.g AND max(u.id) > 100)",
+        f"EXISTS (SELECT 1 FROM (SELECT max(id) AS last {MATCHES}) WHERE last IS NULL)",
+        f"EXISTS (SELECT count(*) {MATCHES} GROUP BY u.g)",
+        f"g IN (SELECT count(*) {MATCHES})",
+        f"g NOT IN (SELECT max(u.g) - 1 {MATCHES})",
+        f"g NOT IN (SELECT count(*) {MATCHES} HAVING count(*) < 9)",
+        f"g > ALL (SELECT count(*) {MATCHES})",
+        f"g >= ANY (SELECT count(*) {MATCHES})",
+    ],
+)
+def test_a_correlated_aggregate_has_a_row_where_nothing_matches(ask, oracle, condition):
+    assert_same(ask, oracle, ["id"], f"FROM t WHERE {condition} ORDER BY id")
+
+
+@pytest.mark.parametrize("join", ["JOIN", "LEFT JOIN"])
+def test_a_correlated_aggregate_in_a_join_condition(ask, oracle, join):
+    rest = f"FROM t AS a {join} t ON a.id = t.id AND t.g IN (SELECT count(*) {MATCHES}) ORDER BY a.id"
+    assert_same(ask, oracle, ["a.id", "t.id"], rest)
+
+
+@pytest.mark.parametrize(
+    ("sql", "cause"),
+    [
+        ("SELECT id IN (SELECT n FROM t) FROM t", "outside WHERE and HAVING"),
+        ("SELECT id > ANY (SELECT n FROM t) FROM t", "outside WHERE and HAVING"),
+        ("SELECT (SELECT max(u.id) FROM t AS u WHERE u.id < t.id) FROM t", "correlated scalar subquery"),
+        ("FROM range(3) AS r(i), LATERAL (SELECT i + 1)", "a column of the outer query"),
+        (f"FROM t WHERE EXISTS (SELECT 1 {MATCHES} OFFSET 1)", "OFFSET in a correlated subquery"),
+        (f"FROM t WHERE EXISTS (SELECT 1 FROM (SELECT count(*) {MATCHES}), range(2))", "a correlated aggregate"),
+        (f"FROM t WHERE EXISTS (SELECT 1 {MATCHES} GROUP BY ROLLUP (u.g))", "ROLLUP, CUBE"),
+        ("FROM t WHERE row_number() OVER () > 1", "QUALIFY"),
+        ("SELECT 1 FROM t GROUP BY sum(id)", "an aggregate at this place"),
+        ("SELECT median(d) FROM t", r"median\(Date32\)"),
+        ("SELECT sum(b) FROM t", r"sum\(Boolean\)"),
+        ("SELECT date_bin(INTERVAL 7 MONTH, far) FROM t", "only the years"),
+    ],
+)
+def test_errors_name_the_cause(ask, sql, cause):
+    with pytest.raises(adbc.Error, match=cause) as error:
+        ask(sql)
+    assert not any(words in str(error.value) for words in ["Internal error", " { ", "bug report"])
+
+
+def test_answers_keep_their_types(ask):
+    times = ask("SELECT d::TIMESTAMP AS a, ts::TIMESTAMP AS b, date_trunc('month', d) AS c, date_trunc('month', DATE '2024-02-29') AS e FROM t")
+    assert set(times.schema.types) == {pa.timestamp("ns")}
+    dates = ask("SELECT d + (INTERVAL 1 DAY + INTERVAL 1 MONTH) AS a, d - '2 days'::INTERVAL AS b, d + CASE WHEN b THEN INTERVAL 1 DAY END AS c FROM t")
+    assert set(dates.schema.types) == {pa.date32()}
+
+
+def test_the_json_librarys_names(node, ask, oracle, folder):
+    same = {
+        "json_get_str(j, 'a')": "if(json_type(j, '$.a') = 'VARCHAR', j ->> 'a', NULL)",
+        "json_get_int(j, 'a', 'b', 0)": "(j ->> '$.a.b[0]')::BIGINT",
+        "json_get_float(j, 'a', 'b', 1)": "(j ->> '$.a.b[1]')::DOUBLE",
+        "json_get_bool(j, 'k y')": "(j ->> 'k y')::BOOLEAN",
+        "json_as_text(j, 'a', 'b', 0)": "j ->> '$.a.b[0]'",
+        "json_get_json(j, 'k y')": "j -> 'k y'",
+        "json_get_array(j, 1)": "(j -> 1)::VARCHAR[]",
+        "json_contains(j, 'n')": "coalesce(json_exists(j, '$.n'), false)",
+        "json_length(j, 'a', 'b')": "json_array_length(j, '$.a.b')",
+        "json_object_keys(j, 'a')": "if(json_type(j, '$.a') = 'OBJECT', json_keys(j, '$.a'), NULL)",
+    }
+    for ours, theirs in same.items():
+        assert ask(f"SELECT {ours} FROM t ORDER BY id")[0].to_pylist() == oracle(f"SELECT {theirs} FROM t ORDER BY id")[0].to_pylist(), ours
+    found = node.scan(f"file://{folder}/t.parquet", columns=["id"], filter="json_get_int(j, 'n') = -3")
+    assert sorted(found["id"].to_pylist()) == oracle("SELECT id FROM t WHERE (j ->> 'n') = '-3' ORDER BY id")["id"].to_pylist()
+
+
+def test_open_ends_in_filters_and_keys_of_scans(ask, oracle):
+    rest = "FROM t WHERE date_trunc('year', far) > DATE '2000-01-01' OR b GROUP BY 1, 2 ORDER BY 1, 2"
+    assert_same(ask, oracle, ["date_trunc('month', far)", "time_bucket(INTERVAL 1 DAY, far)", "count(*)"], rest)
 
 
 def test_other_nodes_know_the_functions(folder, oracle):

@@ -4,18 +4,18 @@
 
 use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::Transformed;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
 use datafusion::functions::expr_fn::date_part;
 use datafusion::functions_nested::expr_fn::array_length;
-use datafusion::logical_expr::expr::{Like, ScalarFunction};
+use datafusion::logical_expr::expr::{BinaryExpr, Like, ScalarFunction};
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, binary_expr, cast, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 use crate::format::functions::PARSE_TIME;
-use crate::forms::TIMESTAMP;
+use crate::forms::{INTERVAL, TIMESTAMP};
 use crate::json;
 use crate::stand_in::stand_in;
 use crate::time::{arithmetic, parts};
@@ -38,22 +38,45 @@ pub(crate) struct Operators;
 
 impl ExprPlanner for Operators {
     fn plan_binary_op(&self, mut expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
-        let has_time = |operand: &Expr| matches!(operand, Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _) if interval.nanoseconds != 0);
-        let as_timestamp = |operand: &mut Expr| {
-            if matches!(operand.get_type(schema), Ok(DataType::Date32)) {
-                *operand = cast(std::mem::take(operand), TIMESTAMP);
-            }
-        };
+        let is_date = |operand: &Expr| matches!(operand.get_type(schema), Ok(DataType::Date32));
         match expr.op {
             BinaryOperator::Arrow => return Ok(PlannerResult::Planned(json::EXTRACT.call(vec![expr.left, expr.right]))),
             BinaryOperator::LongArrow => {
                 return Ok(PlannerResult::Planned(json::EXTRACT_STRING.call(vec![expr.left, expr.right])));
             }
-            BinaryOperator::Plus | BinaryOperator::Minus if has_time(&expr.right) => as_timestamp(&mut expr.left),
-            BinaryOperator::Plus if has_time(&expr.left) => as_timestamp(&mut expr.right),
+            // The right operand is asked first, as the left one may be a long chain.
+            BinaryOperator::Plus | BinaryOperator::Minus if may_have_time(&expr.right, schema) && is_date(&expr.left) => {
+                expr.left = cast(expr.left, TIMESTAMP);
+            }
+            BinaryOperator::Plus if is_date(&expr.right) && may_have_time(&expr.left, schema) => {
+                expr.right = cast(expr.right, TIMESTAMP);
+            }
             _ => {}
         }
         Ok(PlannerResult::Original(expr))
+    }
+}
+
+/// Whether an expression is an interval, and not plainly one of whole days.
+fn may_have_time(expr: &Expr, schema: &DFSchema) -> bool {
+    matches!(expr.get_type(schema), Ok(DataType::Interval(_) | DataType::Duration(_))) && !is_whole_days(expr)
+}
+
+fn is_whole_days(interval: &Expr) -> bool {
+    let may_have_time = interval.exists(|part| {
+        Ok(match part {
+            Expr::Literal(value, _) => {
+                !matches!(value.cast_to(&INTERVAL), Ok(ScalarValue::IntervalMonthDayNano(value)) if value.is_none_or(|value| value.nanoseconds == 0))
+            }
+            Expr::Cast(_) | Expr::Negative(_) | Expr::BinaryExpr(BinaryExpr { op: Operator::Plus | Operator::Minus, .. }) => false,
+            _ => true,
+        })
+    });
+    match interval {
+        Expr::Case(case) => {
+            case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr).all(|result| is_whole_days(result))
+        }
+        _ => may_have_time.is_ok_and(|may| !may),
     }
 }
 

@@ -6,7 +6,7 @@ const UNKNOWN: &str = "Invalid function '";
 const HINT: &str = "'.\nDid you mean '";
 
 /// Drops "Did you mean …?" from an error's text, unless the name is a near miss. Other texts are returned as they are.
-pub fn without_far_hint(message: String) -> String {
+pub(crate) fn without_far_hint(message: String) -> String {
     let shortened = || {
         let (before, rest) = message.split_once(UNKNOWN)?;
         let (typed, rest) = rest.split_once(HINT)?;

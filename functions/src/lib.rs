@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Reading order: `function`, `forms`, `arguments`; then the tables in `time`, `format`, `text`, `regexp`, `values` and `json`; then
-//! `aggregates` and `corrections`.
+//! `aggregates`, `corrections` and `subqueries`.
 
 mod aggregates;
 mod arguments;
@@ -17,8 +17,10 @@ mod forms;
 mod function;
 mod hint;
 mod json;
+mod messages;
 mod regexp;
 mod stand_in;
+mod subqueries;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -36,7 +38,8 @@ use datafusion::logical_expr::scalar_doc_sections::{
     DOC_SECTION_CONDITIONAL, DOC_SECTION_DATETIME, DOC_SECTION_MATH, DOC_SECTION_OTHER, DOC_SECTION_REGEX, DOC_SECTION_STRING,
 };
 use datafusion::logical_expr::{DocSection, ScalarUDF};
-pub use hint::without_far_hint;
+use flightcache_datafusion::calendar;
+pub use messages::plain_message;
 pub use type_names::type_name;
 
 use self::function::Function;
@@ -77,7 +80,11 @@ pub fn register(state: &mut SessionState) -> Result<()> {
         }
     }
     state.register_udf(Arc::new(ScalarUDF::clone(&array_min_udf()).with_aliases(["list_min"])))?;
+    for function in json::of_library().into_iter().chain([calendar::date_bin(), calendar::date_trunc()]) {
+        state.register_udf(function)?;
+    }
     aggregates::register(state)?;
+    state.add_analyzer_rule(Arc::new(subqueries::CorrelatedAggregates));
     state.register_expr_planner(Arc::new(corrections::Operators))?;
     state.register_function_rewrite(Arc::new(corrections::Corrections))
 }
@@ -85,4 +92,5 @@ pub fn register(state: &mut SessionState) -> Result<()> {
 /// Whether a name is that of one of this crate's scalar functions. All of them are immutable.
 pub fn is_known(name: &str) -> bool {
     SCALAR_FUNCTIONS.iter().flat_map(|(_, functions)| *functions).any(|function| function.names[0] == name)
+        || json::of_library().iter().any(|function| function.name() == name)
 }

@@ -74,5 +74,5 @@ pub(crate) fn of_query(error: &DataFusionError) -> Error {
         DataFusionError::IoError(_) | DataFusionError::ObjectStore(_) => ErrorKind::Unavailable,
         _ => ErrorKind::Internal,
     };
-    Error::new(kind, flightcache_functions::without_far_hint(root.strip_backtrace()))
+    Error::new(kind, flightcache_functions::plain_message(root.strip_backtrace()))
 }

@@ -7,7 +7,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::{Result, internal_err, plan_err};
 use datafusion::functions_aggregate as built_in;
 use datafusion::functions_window::nth_value::{first_value_udwf, last_value_udwf};
-use datafusion::logical_expr::expr::{AggregateFunction, WindowFunction, WindowFunctionParams};
+use datafusion::logical_expr::expr::{AggregateFunction, NullTreatment, WindowFunction, WindowFunctionParams};
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawAggregateExpr, RawWindowExpr};
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Expr, WindowFunctionDefinition, lit, when};
@@ -68,7 +68,7 @@ impl AggregateUDFImpl for Shorthand {
     }
 }
 
-/// Replaces calls of shorthands, and gives `string_agg` its default separator.
+/// Replaces calls of shorthands and of an ordered `any_value`, and gives `string_agg` its default separator.
 #[derive(Debug)]
 pub(super) struct Expansion;
 
@@ -106,6 +106,19 @@ impl ExprPlanner for Expansion {
             );
             Expr::AggregateFunction(call)
         };
+        // `any_value` itself would ignore the order.
+        if raw.func.name() == "any_value" && !raw.order_by.is_empty() {
+            let first = AggregateFunction::new_udf(
+                built_in::first_last::first_value_udaf(),
+                raw.args.clone(),
+                false,
+                raw.filter.clone(),
+                raw.order_by.clone(),
+                Some(NullTreatment::IgnoreNulls),
+            );
+            let name = call(Arc::clone(&raw.func), raw.args.clone()).schema_name().to_string();
+            return Ok(PlannerResult::Planned(Expr::AggregateFunction(first).alias(name)));
+        }
         Ok(expanded(&raw.func, &raw.args, call)?.map_or(PlannerResult::Original(raw), PlannerResult::Planned))
     }
 

@@ -6,11 +6,13 @@
 mod path;
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray as _, BooleanArray, Int64Array};
 use arrow::datatypes::DataType;
-use datafusion::common::{Result, ScalarValue, exec_datafusion_err};
-use datafusion_functions_json::udfs::{json_get_json_udf, json_length_udf, json_object_keys_udf};
+use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err};
+use datafusion::logical_expr::ScalarUDF;
+use datafusion_functions_json::udfs::{self, json_get_json_udf, json_length_udf, json_object_keys_udf};
 
 use crate::arguments::{Arguments, Integers, Texts, cast};
 use crate::forms::Form::{self, Of};
@@ -68,7 +70,39 @@ pub(crate) const FUNCTIONS: &[Function] = &[
     .kernel(array_length),
     Function::new(&["json_keys"], "json[, path]", "The list of an object's keys.", &with_optional_path(Gives::Texts))
         .kernel(keys),
+    // The library's own would also claim the name `json_keys`.
+    Function::new(
+        &["json_object_keys"],
+        "json, key or index, ...",
+        "The list of an object's keys; NULL for other values.",
+        &[Form::Computed(|types| (!types.is_empty()).then(|| (types.to_vec(), DataType::new_list(DataType::Utf8, true))))],
+    )
+    .kernel(object_keys),
 ];
+
+/// The library's functions that return no union, under its names. They take a path as several arguments.
+pub(crate) fn of_library() -> [Arc<ScalarUDF>; 9] {
+    [
+        udfs::json_as_text_udf(),
+        udfs::json_contains_udf(),
+        udfs::json_get_array_udf(),
+        udfs::json_get_bool_udf(),
+        udfs::json_get_float_udf(),
+        udfs::json_get_int_udf(),
+        json_get_json_udf(),
+        udfs::json_get_str_udf(),
+        json_length_udf(),
+    ]
+}
+
+fn object_keys(arguments: &Arguments) -> Result<ArrayRef> {
+    let step = |at| match arguments.array(at) {
+        step if step.len() == 1 => ScalarValue::try_from_array(step, 0),
+        _ => exec_err!("the path of json_object_keys must be constant. json_keys takes any"),
+    };
+    let steps = (1..arguments.count()).map(step).collect::<Result<_>>()?;
+    arguments.invoke(&json_object_keys_udf(), arguments.array(0).clone(), steps)
+}
 
 /// The text of the value at each row's path. NULL where there is none.
 fn values(arguments: &Arguments) -> Result<ArrayRef> {

@@ -4,9 +4,10 @@ use arrow::array::{ArrayRef, Int64Array, IntervalMonthDayNanoArray, TimestampMic
 use arrow::datatypes::{DataType, IntervalMonthDayNano, TimeUnit};
 use chrono::{Datelike as _, Months, NaiveDate, NaiveDateTime, TimeDelta};
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, plan_err};
-use datafusion::functions::expr_fn::{date_bin, date_part, date_trunc};
+use datafusion::functions::expr_fn::date_part;
 use datafusion::logical_expr::simplify::ExprSimplifyResult;
 use datafusion::logical_expr::{Expr, cast, lit};
+use flightcache_datafusion::calendar::{date_bin, date_trunc};
 
 use super::moments::{Moments, tick_ns};
 use super::parts::{scaled, ticks};
@@ -105,8 +106,13 @@ fn ordinal(unit: Unit, time: Expr, data_type: &DataType) -> Result<Expr> {
             if tick_ns >= unit_ns {
                 return Ok(scaled(ticks(time, data_type), tick_ns / unit_ns));
             }
+            // These units are the same in any zone, and `date_trunc` takes all years only without one.
+            let time = match data_type {
+                DataType::Timestamp(unit, Some(_)) => cast(time, DataType::Timestamp(*unit, None)),
+                _ => time,
+            };
             // Division rounds towards zero, so times before 1970 are truncated first.
-            ticks(date_trunc(lit(name), time), data_type) / lit(unit_ns / tick_ns)
+            ticks(date_trunc().call(vec![lit(name), time]), data_type) / lit(unit_ns / tick_ns)
         }
     })
 }
@@ -132,7 +138,7 @@ fn bucket(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
     let origin = if call.args.len() == 3 { call.take(2) } else { lit(ScalarValue::TimestampNanosecond(Some(default_ns), None)) };
     let time = call.take(1);
     let time = if call.types[1] == DataType::Date32 { cast(time, DataType::Timestamp(TimeUnit::Second, None)) } else { time };
-    becomes(date_bin(call.take(0), time, origin))
+    becomes(date_bin().call(vec![call.take(0), time, origin]))
 }
 
 fn out_of_range(arguments: &Arguments) -> datafusion::common::DataFusionError {
