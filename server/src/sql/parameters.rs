@@ -17,7 +17,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use crate::catalog::{announced_schema, check_widths};
 
 /// Enough for 100,000 parameters, each of which is a column.
-const MAX_PARAMETER_BYTES: usize = 116 << 20;
+const MAX_PARAMETER_BYTES: usize = 16 << 20;
 
 /// One row, a column each.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
