@@ -91,7 +91,8 @@ fn filters() -> impl Strategy<Value = String> {
         literal("text", vec!["'row 7'", "'row 2999'", "'row'", "'s'"]),
         literal("price", vec!["0", "12.34", "29.99", "100"]),
         literal("day", vec!["DATE '2023-12-09'", "DATE '2024-06-01'", "DATE '2030-01-01'"]),
-        literal("at", vec!["TIMESTAMP '1970-01-01T10:00:00Z'", "TIMESTAMP '1970-01-03T00:00:00+05:00'"]),
+        // Without offsets: plain DataFusion, the oracle, takes even a literal with one for a local time of the column's zone.
+        literal("at", vec!["TIMESTAMP '1970-01-01T10:00:00'", "TIMESTAMP '1970-01-02T19:00:00'"]),
     ];
     let comparison = (side.clone(), op, any::<bool>()).prop_map(|((column, value), op, swapped)| {
         if swapped { format!("{value} {op} {column}") } else { format!("{column} {op} {value}") }

@@ -92,7 +92,10 @@ async fn all_doors_share_results_and_show_it() {
     assert_eq!(scan().await, (expected, 3));
     assert_eq!(pair.ask(&format!("SELECT kind, ratio FROM events WHERE {filter}")).await.masks(), (3, 0));
 
-    let session = SessionContext::new_with_state(with_rules(SessionStateBuilder::new().with_default_features(), None).build());
+    // A sum that wraps around has other states than the server's.
+    let mut state = with_rules(SessionStateBuilder::new().with_default_features(), None).build();
+    flightcache_datafusion::checked::register(&mut state).unwrap();
+    let session = SessionContext::new_with_state(state);
     session.register_table("events", pair.client.table(EVENTS).await.unwrap()).unwrap();
     let in_client = async |sql: &str| text(&session.sql(sql).await.unwrap().collect().await.unwrap());
     pair.ask(BY_KIND).await;
