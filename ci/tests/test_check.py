@@ -34,12 +34,12 @@ class Store(bucket.Handler):
 
     do_HEAD = do_GET
 
-    def list(self, prefix, after):
+    def list(self, prefix, after, has_delimiter):
         self.server.listings.append(prefix)
         self.server.gate.wait()
         if prefix.startswith(tuple(self.server.denied)):
             return self.respond(403, body=DENIED)
-        return super().list(prefix, after)
+        return super().list(prefix, after, has_delimiter)
 
 
 class Documents(bucket.Handler):
