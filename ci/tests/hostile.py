@@ -16,7 +16,8 @@ CUBE_KEYS = ", ".join(f"a % {number}" for number in range(2, 18))
 MEMORY_HOGS = {
     "window": "select value, array_agg(value) over () from generate_series(1, 30000)",
     "subquery": "select a, (select string_agg(s, ',') from t) from t",
-    "repeat": "select " + ", ".join(f"repeat(s, {1000 + column})" for column in range(5)) + " from t",
+    # In two steps, since an unoptimised `repeat` takes its time for each copy.
+    "repeat": "select " + ", ".join(f"repeat(repeat(s, 40), {25 + column})" for column in range(5)) + " from t",
     "cube": f"select count(*) from t group by cube ({CUBE_KEYS})",
 }
 # Each takes minutes at least: to be parsed, to be planned, and within one batch. The second may run out of memory before that.
