@@ -17,7 +17,7 @@ QUERIES = [
     "SELECT id, upper(word) FROM t WHERE upper(word) = 'DELTA' AND f IS NOT NULL ORDER BY id",
     "SELECT id FROM t WHERE price BETWEEN 10.50 AND 11.25 ORDER BY id",
     "SELECT id FROM t WHERE day = date '2024-02-29' OR point['x'] = 4 ORDER BY id",
-    "SELECT id, at FROM t WHERE at < timestamp '2023-11-14T23:00:00Z' ORDER BY id",
+    "SELECT id, at FROM t WHERE at < timestamp '2023-11-15T00:00:00' ORDER BY id",
     "SELECT id FROM t WHERE isnan(f) AND NOT flag ORDER BY id",
     "SELECT id FROM t WHERE array_length(list) = 3 AND cast(small AS bigint) % 2 = 0 ORDER BY id",
     "SELECT word, count(*), sum(id), min(price), max(at), avg(small) FROM t GROUP BY word ORDER BY word",
