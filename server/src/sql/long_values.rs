@@ -11,7 +11,7 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
-use arrow::compute::{CastOptions, cast_with_options};
+use arrow::compute::{CastOptions, cast_with_options, concat_batches};
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::catalog::{MemTable, TableFunctionArgs, TableFunctionImpl, TableProvider};
 use datafusion::common::{DFSchema, Result, ScalarValue, internal_err, plan_datafusion_err, plan_err};
@@ -172,8 +172,9 @@ impl TableFunctionImpl for FoldedValues {
             let columns = columns.map(|(column, field)| cast_with_options(column, field.data_type(), &STRICT));
             RecordBatch::try_new(Arc::clone(&schema), columns.collect::<Result<_, _>>()?)
         });
-        let batches = batches.collect::<Result<Vec<_>, _>>()?;
-        Ok(Arc::new(MemTable::try_new(schema, vec![batches])?))
+        // One batch, as of a short list. Several would be spread over partitions, and lose their order.
+        let batch = concat_batches(&schema, &batches.collect::<Result<Vec<_>, _>>()?)?;
+        Ok(Arc::new(MemTable::try_new(schema, vec![vec![batch]])?))
     }
 }
 
