@@ -20,6 +20,7 @@ use parquet::file::properties::WriterProperties;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 
+use crate::printed::first_difference;
 use crate::support::Cache;
 
 const ROWS: i64 = 1_500;
@@ -115,7 +116,12 @@ impl Sessions {
         let ruled = ruled.map(|batches| sorted(&batches)).map_err(|e| e.to_string());
         for (name, context) in [("without the rule", &self.ours), ("files", &self.plain)] {
             let answer = context.sql(sql).await.unwrap().collect().await.map(|batches| sorted(&batches));
-            assert_eq!(ruled.as_ref().ok(), answer.as_ref().ok(), "{sql}, {name}: {ruled:?} {answer:?}\n{}", shown(&plan));
+            let difference = match (&ruled, &answer) {
+                (Ok(ruled), Ok(answer)) => first_difference(&plan.schema(), ruled, answer),
+                (Err(_), Err(_)) => None,
+                _ => Some(format!("{ruled:?} {answer:?}")),
+            };
+            assert_eq!(difference, None, "{sql}, {name}\n{}", shown(&plan));
         }
         (plan, ruled.ok())
     }
@@ -313,10 +319,10 @@ fn statements() -> impl Strategy<Value = String> {
         "bit_xor(small)",
         "bool_and(flag)",
         "bool_or(small > 8)",
-        "round(stddev(id), 6)",
-        "round(stddev_pop(small), 6)",
-        "round(var(fare), 6)",
-        "round(var_pop(tiny), 6)",
+        "stddev(id)",
+        "stddev_pop(small)",
+        "var(fare)",
+        "var_pop(tiny)",
         "count(DISTINCT word)",
         "count(DISTINCT dict)",
         "count(DISTINCT tiny) FILTER (WHERE flag)",

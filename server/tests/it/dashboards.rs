@@ -19,6 +19,7 @@ use parquet::file::properties::WriterProperties;
 
 use crate::cluster::{client, node, node_of_version, start};
 use crate::peers::ThreeServers;
+use crate::printed::first_difference;
 use crate::store::TestStore;
 use crate::support::{settings, until};
 
@@ -106,7 +107,7 @@ impl Sides {
             if !statement.contains(" ORDER BY 1") {
                 rows.sort_unstable();
             }
-            rows
+            rows.join("\n")
         };
         let ours = |text: String| async { self.ours.sql(text).await?.collect().await };
         let plan = ours(format!("EXPLAIN {statement}")).await.unwrap_or_else(|error| panic!("{statement}: {error}"));
@@ -115,7 +116,7 @@ impl Sides {
         let answer = ours(statement.to_owned()).await.unwrap_or_else(|error| panic!("{statement}: {error}\n{plan}"));
         let expected = self.plain.sql(statement).await.unwrap().collect().await.unwrap();
         assert!(!lines(&expected).is_empty(), "{statement}");
-        assert_eq!(lines(&answer), lines(&expected), "{statement}\n{plan}");
+        assert_eq!(first_difference(&expected[0].schema(), &lines(&answer), &lines(&expected)), None, "{statement}\n{plan}");
         plan
     }
 
@@ -153,7 +154,7 @@ const EXPRESSIONS: [&str; 11] = [
     "SELECT device.os, device['build'], sum(price) FROM events WHERE device.os = 'mac' OR device.build = 1 GROUP BY 1, 2",
     "SELECT count(*) FILTER (WHERE ok), sum(price) FILTER (WHERE kind = 'buy'), bool_and(ok), bool_or(ok) FROM events",
     "SELECT sum(price * items), sum(price * items * status), avg(price * items) FROM events",
-    "SELECT kind, round(stddev(latency), 6), round(var_pop(id), 2), round(corr(latency, id), 6) FROM events GROUP BY 1",
+    "SELECT kind, stddev(latency), var_pop(id), corr(latency, id) FROM events GROUP BY 1",
     "WITH e AS (SELECT status + 1 AS s, id * 2 AS i FROM events) SELECT s, sum(i) FROM (SELECT * FROM e WHERE i > 9) GROUP BY s",
     "SELECT source, sum(n) FROM (SELECT 'e' AS source, id AS n FROM events UNION ALL SELECT 's', tier FROM shops) GROUP BY 1",
     "SELECT k, count(*) FROM (SELECT kind AS k FROM events UNION ALL SELECT * FROM (VALUES ('buy'), ('x'))) GROUP BY 1",
@@ -186,7 +187,7 @@ const BELOW_JOINS: [&str; 20] = [
     "SELECT status, count(*) FROM events LEFT JOIN shops s ON shop = s.id WHERE coalesce(tier, status) = 1 GROUP BY 1",
     "SELECT status, sum(id) FROM events WHERE shop IN (SELECT id FROM shops WHERE tier = 0) GROUP BY 1",
     "SELECT count(*) FROM events WHERE NOT EXISTS (SELECT 1 FROM shops WHERE shops.id = shop)",
-    "SELECT region, approx_distinct(visitor), round(stddev(latency), 6) FROM events JOIN shops s ON shop = s.id GROUP BY 1",
+    "SELECT region, approx_distinct(visitor), stddev(latency) FROM events JOIN shops s ON shop = s.id GROUP BY 1",
     "SELECT region, count(DISTINCT status), count(*) FROM events JOIN shops s ON shop = s.id GROUP BY 1",
     "SELECT status, sum(CASE WHEN tier = 1 THEN price END), sum(CASE region WHEN 'west' THEN 1 WHEN 'north' THEN items ELSE 0 END), \
      avg(CASE WHEN tier = 0 AND ok THEN items END), bool_and(ok) FROM events JOIN shops s ON shop = s.id GROUP BY 1",

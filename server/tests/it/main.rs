@@ -35,6 +35,7 @@ mod plans;
 mod port_bounds;
 mod port_exchange;
 mod previews;
+mod printed;
 mod pushdown;
 mod random_types;
 mod record;

@@ -1,0 +1,43 @@
+//! Compares answers that are printed as tables.
+
+use arrow::datatypes::Schema;
+
+/// The first rows in which two tables differ. Each line is a row, with `|` before each cell.
+///
+/// Floats may differ in their last digits, because those depend on the order in which partitions end. Rounding would not hide that: a
+/// variance of 87.8203125 rounds either way.
+pub(crate) fn first_difference(schema: &Schema, left: &str, right: &str) -> Option<String> {
+    let cells = |line: &str| line.split('|').skip(1).map(|cell| cell.trim().to_owned()).collect::<Vec<_>>();
+    let is_float = |column: usize| schema.fields().get(column).is_some_and(|field| field.data_type().is_floating());
+    let agree = |left: &str, right: &str| {
+        let (left, right) = (cells(left), cells(right));
+        let agrees = |at: usize| left[at] == right[at] || is_float(at) && are_close(&left[at], &right[at]);
+        left.len() == right.len() && (0..left.len()).all(agrees)
+    };
+    let counts = (left.lines().count(), right.lines().count());
+    match left.lines().zip(right.lines()).find(|(left, right)| !agree(left, right)) {
+        Some((left, right)) => Some(format!("{left} against {right}")),
+        None => (counts.0 != counts.1).then(|| format!("{} lines against {}", counts.0, counts.1)),
+    }
+}
+
+/// Zeros of different signs are not close: no order of a sum changes one into the other.
+fn are_close(left: &str, right: &str) -> bool {
+    let (Ok(left), Ok(right)) = (left.parse::<f64>(), right.parse::<f64>()) else { return false };
+    let distance = (left - right).abs();
+    distance > 0.0 && distance <= 1e-9 * left.abs().min(right.abs()).max(1.0)
+}
+
+#[test]
+fn only_the_last_digits_of_floats_may_differ() {
+    use arrow::datatypes::{DataType, Field};
+    let schema = Schema::new(vec![Field::new("n", DataType::Int64, true), Field::new("f", DataType::Float64, true)]);
+    let row = "| 10000000000 | 87.8203125 |";
+    assert_eq!(first_difference(&schema, row, "| 10000000000 | 87.82031249999999 |"), None);
+    let others =
+        ["| 10000000001 | 87.8203125 |", "| 10000000000 | 87.820313 |", "| 10000000000 | inf |", "| 10000000000 | |", ""];
+    for other in others {
+        assert!(first_difference(&schema, row, other).is_some(), "{other}");
+    }
+    assert!(first_difference(&schema, "| 1 | 0.0 |", "| 1 | -0.0 |").is_some());
+}
