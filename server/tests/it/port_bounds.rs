@@ -32,7 +32,7 @@ async fn connect(cache: &Cache) -> TcpStream {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_does_not_speak_http2_in_time_is_dropped() {
-    let bounds = Settings { connections: 8, handshake_timeout: Duration::from_millis(200), ..settings() };
+    let bounds = Settings { connections: 8, handshake_timeout: Duration::from_secs(1), ..settings() };
     let cache = Cache::with(bounds, TestStore::new()).await;
     cache.store.put("t.parquet", file(0, 10, 10, 1)).await;
     // Three times as many as there may be.

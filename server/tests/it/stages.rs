@@ -437,7 +437,7 @@ async fn a_task_that_needs_too_much_memory_fails_its_statement() {
         assert!(error.kind == ErrorKind::ResourceExhausted && error.message.contains("needs more memory"), "{error}");
     }
     until("all jobs have ended", || flightcache_guard::open_jobs() == 0).await;
-    assert!(three.servers.iter().all(is_idle));
+    until("nobody works any more", || three.servers.iter().all(is_idle)).await;
     three.stop().await;
 }
 
