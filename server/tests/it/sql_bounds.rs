@@ -214,7 +214,8 @@ async fn a_prefix_is_read_anew_as_well() {
 #[tokio::test(flavor = "multi_thread")]
 async fn so_many_statements_run_at_a_time() {
     let memory_wait = std::time::Duration::from_secs(2);
-    let lake = Lake::with(Settings { sql_statements: 1, memory_wait, ..settings() }).await;
+    // A reused answer would need no turn.
+    let lake = Lake::with(Settings { sql_statements: 1, memory_wait, reuse: false, ..settings() }).await;
     lake.cache.store.put("wide.parquet", file(0, 400_000, 20_000, 8)).await;
     let mut client = lake.client();
     let info = client.execute("SELECT * FROM 's3://lake/wide.parquet'".to_owned(), None).await.unwrap();

@@ -322,7 +322,7 @@ async fn nodes_of_another_version_get_no_tasks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_statement_survives_a_lost_node() {
-    let mut three = spread("lost").await;
+    let mut three = spread_with("lost", computing).await;
     let statement = STATEMENTS[2];
     let expected = answer(&three.servers[0], statement).await.unwrap();
     // As if it had crashed: the others take it for alive, for a while.
