@@ -1,5 +1,6 @@
 """The page on the admin port, in a real browser: what it shows equals the metrics, and it can be used by keyboard and on a phone."""
 
+import contextlib
 import json
 import re
 import shutil
@@ -61,7 +62,12 @@ def wait(browser, condition):
 
 
 def text(browser, selector):
-    return browser.find_element("css selector", selector).text
+    from selenium.common.exceptions import StaleElementReferenceException
+
+    while True:
+        # The page replaces its tiles and legend every five seconds, also between finding an element and reading it.
+        with contextlib.suppress(StaleElementReferenceException):
+            return browser.find_element("css selector", selector).text
 
 
 def test_it_shows_what_the_metrics_say(browser, page):
@@ -229,9 +235,13 @@ def test_sql_is_asked_and_cancelled_by_keyboard(browser, page):
             except Exception as error:
                 ended.append(str(error))
 
+    wait(browser, lambda: metrics(server)["flightcache_active_statements"] == 0)
     asking = threading.Thread(target=ask)
     asking.start()
-    button = browser.find_element("css selector", "#statements button")
+    # The page may still list the statement above, or slow planning under another id. The gauge counts only a statement that runs.
+    wait(browser, lambda: metrics(server)["flightcache_active_statements"] == 1)
+    [running] = wait(browser, lambda: server.act("statements")[0])
+    button = browser.find_element("css selector", f"#statements button#cancel-{running['id']}")
     assert slow in text(browser, "#statements")
     button.send_keys(Keys.ENTER)
     asking.join(timeout=60)

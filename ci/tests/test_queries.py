@@ -104,7 +104,8 @@ def test_server_programs_against_duckdb(small_tpch, tmp_path):
     figures = tmp_path / "figures.json"
     programs = ("--server-program", f"serve={BIN / 'flightcache'}", "--server-program", f"server={BIN / 'flightcache-server'}")
     sides = ("--reference", "duckdb-files", "--doors", "duckdb-tables", *programs)
-    told = ask("tpch", small_tpch, *sides, "--queries", "1,3", "--rounds", "1", "--json", figures)
+    # With the default of a minute, the last round of a slow run would revalidate.
+    told = ask("tpch", small_tpch, *sides, "--freshness", "ttl=1h", "--queries", "1,3", "--rounds", "1", "--json", figures)
     assert "as DuckDB did" in told and "DuckDB, own tables: DuckDB " in told and "Servers reuse no results" in told
     report = json.loads(figures.read_text())
     [suite] = report["sql"]

@@ -47,6 +47,16 @@ def missing_bucket(store):
     return store.root.replace("//lake", "//no-such-bucket")
 
 
+def requests_to(store):
+    """A store's requests, without the listing of one key that a server sends to each failing source every 30 s."""
+
+    def is_recheck(request):
+        is_of_failing_source = request.query.get("prefix") == "stores/locked/" or "no-such-bucket" in request.path
+        return is_of_failing_source and "1" in (request.query.get("max-keys"), request.query.get("maxresults"))
+
+    return [request for request in store.requests if not is_recheck(request)]
+
+
 def source(url, options, **settings):
     return "[[source]]\n" + "".join(f"{key} = {toml(value)}\n" for key, value in {"url": url, "options": options, **settings}.items())
 
@@ -114,7 +124,7 @@ def test_an_object_is_read_by_ranges_of_one_version(store, server):
     store.requests.clear()
     assert server.scan(url, columns=["a"], filter="id < 1000").equals(table.select(["a"]).slice(0, 1000))
     assert server.scan(url).equals(table)
-    reads = [request for request in store.requests if request.method == "GET"]
+    reads = [request for request in requests_to(store) if request.method == "GET"]
     assert len(reads) > 1 and all(request.headers["Range"] for request in reads)
     # Only the first read, of the footer, may find any version.
     assert all(request.headers["If-Match"] or request.headers["If-None-Match"] for request in reads[1:])
@@ -214,7 +224,7 @@ def test_within_the_freshness_bound_the_store_is_not_asked(store, server, freshn
     store.delete(f"stores/{freshness}/t/b.parquet")
     store.requests.clear()
     assert {named: ids_of(server.scan(named)) for named in expected} == expected
-    assert store.requests == []
+    assert requests_to(store) == []
     server.act("evict", {"url": f"{url}/"})
     assert ids_of(server.scan(f"{url}/")) == [3]
 
@@ -228,7 +238,7 @@ def test_a_revalidation_is_one_request_and_reads_no_data(store, server, end):
     before = server.act("stats")[0]["store_bytes"]
     store.requests.clear()
     assert ids_of(server.scan(url + end)) == [1]
-    assert len(store.requests) == 1, [request.target for request in store.requests]
+    assert len(requests_to(store)) == 1, [request.target for request in store.requests]
     assert server.act("stats")[0]["store_bytes"] == before
 
 
@@ -260,7 +270,7 @@ def test_a_sources_own_key_wins_and_a_wrong_one_is_denied_at_once(store, server)
         store.requests.clear()
         with pytest.raises(flight.FlightUnauthorizedError, match=f"{store.cloud} says") as raised:
             server.scan(named)
-        assert len(store.requests) == 1 and "<" not in str(raised.value)
+        assert len(requests_to(store)) == 1 and "<" not in str(raised.value)
 
 
 def test_the_check_at_the_start_finds_the_wrong_key_and_the_missing_bucket(store, server):
@@ -275,7 +285,7 @@ def test_every_spelling_is_one_object_in_the_cache(store, server):
     store.requests.clear()
     for root in store.spellings:
         assert [ids_of(server.scan(f"{root}/stores/declared/t{end}")) for end in ["/", "/a.parquet"]] == [[1], [1]], root
-    assert store.requests == []
+    assert requests_to(store) == []
 
 
 @pytest.mark.parametrize(
@@ -290,10 +300,10 @@ def test_every_spelling_is_one_object_in_the_cache(store, server):
     ],
 )
 def test_a_url_outside_the_sources_reaches_no_store(stores, server, url):
-    counts = [len(store.requests) for store in stores.values()]
+    counts = [len(requests_to(store)) for store in stores.values()]
     with pytest.raises((flight.FlightUnauthorizedError, pa.ArrowInvalid)):
         server.scan(url)
-    assert [len(store.requests) for store in stores.values()] == counts
+    assert [len(requests_to(store)) for store in stores.values()] == counts
 
 
 def test_sql_over_urls_and_names(request, store, doors):
