@@ -101,8 +101,8 @@ async fn a_server_is_reached_by_tls_if_its_certificate_names_it() {
 async fn credentials_do_not_go_where_others_may_read_them_whatever_a_slot_map_says() {
     let fake = Fake::start().await;
     let front = TlsFront::of(&fake, "127.0.0.1").await;
-    // Nobody is there, which would be another error.
-    fake.answer_map(&halves(1, None, Some("grpc+tcp://192.0.2.1:1".into())));
+    // The client takes this address for another host, but a call would stay on this one. Nobody is there, which would be another error.
+    fake.answer_map(&halves(1, None, Some("grpc+tcp://0.0.0.0:1".into())));
     fake.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
     for (options, location) in
         [(ConnectOptions::default().token("secret"), fake.uri()), (ConnectOptions::default().ca(&front.ca), front.uri())]
@@ -110,7 +110,7 @@ async fn credentials_do_not_go_where_others_may_read_them_whatever_a_slot_map_sa
         let client = options.connect(&location).await.unwrap();
         let error = scan(&client).await.unwrap_err();
         assert_eq!(error.kind, ErrorKind::InvalidRequest, "{error}");
-        assert!(error.message.contains("grpc+tcp://192.0.2.1:1"), "{error}");
+        assert!(error.message.contains("grpc+tcp://0.0.0.0:1"), "{error}");
         client.stats().await.unwrap();
     }
 }

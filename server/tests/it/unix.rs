@@ -32,7 +32,7 @@ async fn scans_go_over_the_socket_alone() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("cache.sock");
     // What the slot map says leads nowhere: who follows it fails.
-    let settings = Settings { advertise: Some("grpc://192.0.2.1:1".to_owned()), ..over(&path) };
+    let settings = Settings { advertise: Some("grpc://127.0.0.1:1".to_owned()), ..over(&path) };
     let store = TestStore::new();
     store.put("t.parquet", file(0, 40_000, 10_000, 2)).await;
     let store = Arc::new(store);
