@@ -83,9 +83,10 @@ class User:
             raise Refused(error) from None
 
     def batches(self, sql, timeout=PATIENCE):
-        ticket = self.plan(sql, timeout).endpoints[0].ticket
+        """`sql` is a statement, or its plan."""
+        plan = self.plan(sql, timeout) if isinstance(sql, str) else sql
         try:
-            yield from (chunk.data for chunk in self.client.do_get(ticket, self.options(timeout)))
+            yield from (chunk.data for chunk in self.client.do_get(plan.endpoints[0].ticket, self.options(timeout)))
         except (pa.ArrowException, OSError) as error:
             raise Refused(error) from None
 

@@ -20,11 +20,13 @@ MEMORY_HOGS = {
     "repeat": "select " + ", ".join(f"repeat(repeat(s, 40), {25 + column})" for column in range(5)) + " from t",
     "cube": f"select count(*) from t group by cube ({CUBE_KEYS})",
 }
-# Each takes minutes at least: to be parsed, to be planned, and within one batch. The second may run out of memory before that.
+# Each takes minutes at least: to be parsed, to be planned, and within one batch. `coalesce` and `large regexp` may run out of memory before that.
 CPU_HOGS = {
     "parser": f"select {'cast(' * 40}1",
     "coalesce": f"select {nested('coalesce({}, nullif(a, 2))', 'nullif(a, 1)', 22)} from t",
-    "regexp": r"select count(*) from t where regexp_like(s, s || '\w{20}')",
+    # Each row has its own pattern. Folding the case of all characters is slow, and `{0}` leaves nothing of them in the compiled pattern.
+    "regexp": r"select count(*) from t where regexp_like(s, s || '(?i:\p{Any}){0}')",
+    "large regexp": r"select count(*) from t where regexp_like(s, s || '\w{20}')",
 }
 
 # For each kind of argument: a harmless one, which finds out what a function takes, and then hostile ones. All may refer to `t`.

@@ -51,7 +51,9 @@ def test_what_needs_too_much_memory_is_refused(patient, name):
 
 @pytest.mark.parametrize("name", ENDLESS)
 def test_busy_statements_are_listed_block_nobody_and_can_be_cancelled(patient, name):
-    running = [patient.start(CPU_HOGS[name]) for _ in range(2)]
+    # Slow planning is listed too, and leaves the list before its statement runs. So only the step that never ends is started here.
+    endless = [CPU_HOGS[name] if name == "parser" else patient.analyst.plan(CPU_HOGS[name]) for _ in range(2)]
+    running = [patient.start(statement) for statement in endless]
     until(lambda: len(patient.analyst.statements()) == 2, "both are listed")
     assert patient.other.rows("select count(distinct b) as n from t") == [{"n": 7}]
     assert patient.other.scan("t") == ROWS
