@@ -101,7 +101,10 @@ def test_a_profile_gives_region_and_endpoint(cloud):
     store = cloud.new_s3([7])
     store.buckets["lake"].region = "eu-north-1"
     cloud.configure({"default": cloud.user.options | {"region": "eu-north-1", "endpoint_url": store.url}})
-    assert numbers(cloud.start({"AWS_ENDPOINT_URL": None})) == [7]
+    server = cloud.start({"AWS_ENDPOINT_URL": None})
+    # A request has no region until the mock has verified it.
+    wait_until_checked(server)
+    assert numbers(server) == [7]
     assert {request.region for request in store.requests} == {"eu-north-1"}
 
 
@@ -199,6 +202,7 @@ def test_each_source_has_its_own_credentials(cloud):
     }
     cloud.s3.buckets = {name: bucket([at]) for at, name in enumerate(options)}
     server = cloud.start(cloud.iam.session("exported").env, *(source(f"s3://{name}/", **own) for name, own in options.items()))
+    wait_until_checked(server)
     for at, name in enumerate(options):
         assert numbers(server, f"s3://{name}/t/0.parquet") == [at]
         assert cloud.s3.principals(f"{name}/") == {name}
