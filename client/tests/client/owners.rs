@@ -287,8 +287,10 @@ async fn the_owner_with_less_to_do_is_asked() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_owner_does_not_keep_a_share() {
     let (low, high, client) = two().await;
-    high.answer_get("a", vec![Step::Hang]);
-    low.answer_get("a", rows([1, 2]));
+    // The hedged request must not win before the first has arrived: the slow owner would have nothing to cancel.
+    let both = Step::Meet(Arc::new(Barrier::new(2)));
+    high.answer_get("a", vec![both.clone(), Step::Hang]);
+    low.answer_get("a", [vec![both], rows([1, 2])].concat());
     assert_eq!(read(&client).await, (vec![1, 2], None));
     assert_eq!(client.hedged_requests(), 1);
     high.until("what was too slow is given up", |counts| counts.abandoned == 1).await;
