@@ -212,5 +212,5 @@ def test_security(tmp_path):
             server.kill()
             server.wait()
     # By the command line, pyarrow and ADBC.
-    assert len([text for text in shown if "130" in text]) == 3, shown
+    assert len([text for text in shown if re.search(r"[ \[(]130\b", text)]) == 3, shown
     assert len((tmp_path / "cluster.secret").read_text().strip()) >= 32
