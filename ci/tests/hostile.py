@@ -18,6 +18,7 @@ MEMORY_HOGS = {
     "subquery": "select a, (select string_agg(s, ',') from t) from t",
     # In two steps, since an unoptimised `repeat` takes its time for each copy.
     "repeat": "select " + ", ".join(f"repeat(repeat(s, 40), {25 + column})" for column in range(5)) + " from t",
+    "many repeats": "select " + ", ".join(f"repeat(repeat(s, 10), {column})" for column in range(1, 41)) + " from t",
     "cube": f"select count(*) from t group by cube ({CUBE_KEYS})",
 }
 # Each takes minutes at least: to be parsed, to be planned, and within one batch. `coalesce` and `large regexp` may run out of memory before that.

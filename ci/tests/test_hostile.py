@@ -42,7 +42,8 @@ def outcome_beside_others(server, sql):
             return running.result(), longest
 
 
-@pytest.mark.parametrize("name", MEMORY_HOGS)
+# One call of `repeat` fills 370 MB. On a busy host that takes over a second, so the server throttles it, and it may not end for minutes.
+@pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.slow] * (name == "repeat")) for name in MEMORY_HOGS])
 def test_what_needs_too_much_memory_is_refused(patient, name):
     error, _ = outcome_beside_others(patient, MEMORY_HOGS[name])
     patient.check_health(name)
