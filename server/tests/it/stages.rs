@@ -246,6 +246,24 @@ async fn nodes_merge_sorted_rows_without_waiting_for_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_partition_that_nobody_reads_does_not_block_the_others() {
+    let three = spread_with("unread", |settings| Settings { sql_memory: ByteSize::mib(16), ..computing(settings) }).await;
+    // One row of the build side can match. So all partitions of the join but one end without reading their probe side.
+    for statement in [
+        "SELECT sum(b.c0) AS n FROM (SELECT * FROM t WHERE abs(c0 - 6) + c1 % 1 < 1) a LEFT JOIN t b ON a.c1 = b.c1",
+        "SELECT sum(b.c0) AS n FROM t a JOIN t b ON CASE WHEN a.c0 = 6 THEN a.c1 END = b.c1",
+        "SELECT sum(c0) AS n FROM t a WHERE c0 % 200000 = 6 AND NOT EXISTS (SELECT 1 FROM t b WHERE a.c1 = b.c2)",
+    ] {
+        let plan = answer(&three.servers[0], &format!("EXPLAIN {statement}")).await.unwrap();
+        assert!(plan.contains("HashJoinExec: mode=Partitioned"), "{plan}");
+        let found = within_a_minute(answer(&three.servers[0], statement)).await.unwrap();
+        assert!(found.contains("| 6 |"), "{statement}: {found}");
+    }
+    until("all are idle", || three.servers.iter().all(is_idle)).await;
+    three.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn what_nodes_cannot_do_together_one_does() {
     let three = spread("one-for-all").await;
     // More than one row where one belongs.

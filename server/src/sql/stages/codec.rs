@@ -10,10 +10,12 @@ use flightcache_datafusion::{Cache, codec, to_datafusion};
 use flightcache_proto::Error;
 
 use super::super::compact_batches::CompactBatchesExec;
+use super::drain::DrainExec;
 
 /// First bytes of what is said.
 const SCAN: u8 = 0;
 const COMPACT_BATCHES: u8 = 1;
+const DRAIN: u8 = 2;
 
 /// Says scans of the cache, which are read at the other node through its own.
 #[derive(Debug)]
@@ -28,6 +30,10 @@ impl PhysicalExtensionCodec for PlanCodec {
     ) -> Result<()> {
         if let Some(compact) = node.downcast_ref::<CompactBatchesExec>() {
             buf.extend([COMPACT_BATCHES, u8::from(compact.reserves())]);
+            return Ok(());
+        }
+        if node.is::<DrainExec>() {
+            buf.push(DRAIN);
             return Ok(());
         }
         let Some(scan) = codec::write(&*node, self, converter)? else {
@@ -50,6 +56,7 @@ impl PhysicalExtensionCodec for PlanCodec {
                 codec::read(scan, Arc::clone(&self.0), &PhysicalPlanDecodeContext::new(context, self), converter)
             }
             ([COMPACT_BATCHES, reserves], [input]) => Ok(Arc::new(CompactBatchesExec::new(Arc::clone(input), *reserves != 0))),
+            ([DRAIN], [input]) => Ok(Arc::new(DrainExec::new(Arc::clone(input)))),
             _ => Err(to_datafusion(Error::invalid("a part of a plan that cannot be read"))),
         }
     }

@@ -15,6 +15,7 @@
 mod analyze;
 mod channels;
 mod codec;
+mod drain;
 mod free;
 mod jobs;
 mod merge;
@@ -61,6 +62,7 @@ use url::Url;
 pub(super) use self::analyze::analyze;
 use self::analyze::nodes_of_tasks;
 use self::channels::KEY_HEADER;
+use self::drain::drain_shuffles;
 use self::free::FreeOnDrop;
 use self::jobs::{STATEMENT_HEADER, StatementJobs};
 use self::merge::{merge_on_each_node, merges_as_they_come};
@@ -174,7 +176,7 @@ impl Stages {
         if !spread.is::<DistributedExec>() || merges_as_they_come(&spread)? || garbles_rows(&spread)? {
             return here(plan);
         }
-        let plan = merge_on_each_node(spread)?;
+        let plan = drain_shuffles(merge_on_each_node(spread)?)?;
         Ok(ReadyPlan { plan, context, nodes: placement.nodes().to_vec(), is_analyzed: false, tasks: self.tasks() })
     }
 

@@ -1,0 +1,138 @@
+//! Discards the rows of a shuffled partition that its reader no longer wants.
+//!
+//! The partitions of a shuffle share a connection and its bounded buffer, and `datafusion-distributed` frees a row's bytes only when the row is
+//! read. An operator may stop reading one partition early: a join whose build side is empty there, or a limit. The unread rows would fill the
+//! buffer, and the other partitions would wait for ever. So such a partition is drained for as long as another one has a reader.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+
+use arrow::array::RecordBatch;
+use datafusion::common::runtime::SpawnedTask;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{Result, internal_err};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties as _, PlanProperties};
+use datafusion_distributed::NetworkShuffleExec;
+use futures::{Stream, StreamExt as _};
+use tokio::sync::oneshot;
+
+/// Puts a [`DrainExec`] above each shuffle. `plan` is cut into stages already.
+pub(super) fn drain_shuffles(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    plan.transform_up(|plan| {
+        let is_shuffle = plan.is::<NetworkShuffleExec>();
+        Ok(if is_shuffle { Transformed::yes(Arc::new(DrainExec::new(plan)) as _) } else { Transformed::no(plan) })
+    })
+    .data()
+}
+
+/// Passes its input on unchanged, and drains the partitions whose streams are dropped before the last one.
+#[derive(Debug)]
+pub(super) struct DrainExec {
+    input: Arc<dyn ExecutionPlan>,
+    /// Locked to add a task or to count a reader out, never across an await.
+    drains: Arc<Mutex<Drains>>,
+}
+
+#[derive(Debug)]
+struct Drains {
+    /// Partitions whose streams have not been dropped yet, including those that have not been executed.
+    readers: usize,
+    /// Aborted with the last reader, or with the plan and its streams.
+    tasks: Vec<SpawnedTask<()>>,
+}
+
+impl DrainExec {
+    pub(super) fn new(input: Arc<dyn ExecutionPlan>) -> Self {
+        let drains = Drains { readers: input.output_partitioning().partition_count(), tasks: Vec::new() };
+        Self { input, drains: Arc::new(Mutex::new(drains)) }
+    }
+}
+
+impl DisplayAs for DrainExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl ExecutionPlan for DrainExec {
+    fn name(&self) -> &'static str {
+        "DrainExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.input.properties()
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        vec![&self.input]
+    }
+
+    fn apply_expressions(
+        &self,
+        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
+        match <[_; 1]>::try_from(children) {
+            Ok([input]) => Ok(Arc::new(Self::new(input))),
+            Err(children) => internal_err!("DrainExec takes one input, not {}", children.len()),
+        }
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let rows = self.input.execute(partition, context)?;
+        let (drain, unwanted) = oneshot::channel::<SendableRecordBatchStream>();
+        // Spawned now, because a stream may be dropped outside the runtime, or while its job unwinds.
+        let task = SpawnedTask::spawn(async move {
+            let Ok(mut rows) = unwanted.await else { return };
+            // A failed task fails all of its partitions, so the remaining readers report the error.
+            while let Some(Ok(_)) = rows.next().await {}
+        });
+        self.drains.lock().unwrap_or_else(PoisonError::into_inner).tasks.push(task);
+        let reader = Reader { unread: Some((rows, drain)), drains: Arc::clone(&self.drains) };
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), reader)))
+    }
+}
+
+/// One partition's rows.
+struct Reader {
+    /// The stream and the way to its drain. `None` once the stream has ended.
+    unread: Option<(SendableRecordBatchStream, oneshot::Sender<SendableRecordBatchStream>)>,
+    drains: Arc<Mutex<Drains>>,
+}
+
+impl Stream for Reader {
+    type Item = Result<RecordBatch>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Some((rows, _)) = &mut self.unread else { return Poll::Ready(None) };
+        let next = rows.poll_next_unpin(context);
+        if matches!(next, Poll::Ready(None)) {
+            self.unread = None;
+        }
+        next
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        let mut drains = self.drains.lock().unwrap_or_else(PoisonError::into_inner);
+        drains.readers = drains.readers.saturating_sub(1);
+        if drains.readers == 0 {
+            drains.tasks.clear();
+            return;
+        }
+        drop(drains);
+        if let Some((rows, drain)) = self.unread.take() {
+            // Fails only if the job has stopped.
+            let _ = drain.send(rows);
+        }
+    }
+}
