@@ -3,6 +3,8 @@
 //! The partitions of a shuffle share a connection and its bounded buffer, and `datafusion-distributed` frees a row's bytes only when the row is
 //! read. An operator may stop reading one partition early: a join whose build side is empty there, or a limit. The unread rows would fill the
 //! buffer, and the other partitions would wait for ever. So such a partition is drained for as long as another one has a reader.
+//!
+//! Coalesces and broadcasts need no drain: one operator reads all of their partitions, and drops them together.
 
 use std::fmt;
 use std::pin::Pin;
@@ -92,8 +94,8 @@ impl ExecutionPlan for DrainExec {
         // Spawned now, because a stream may be dropped outside the runtime, or while its job unwinds.
         let task = SpawnedTask::spawn(async move {
             let Ok(mut rows) = unwanted.await else { return };
-            // A failed task fails all of its partitions, so the remaining readers report the error.
-            while let Some(Ok(_)) = rows.next().await {}
+            // Errors are discarded too. A failed task fails all of its partitions, so the remaining readers report that.
+            while rows.next().await.is_some() {}
         });
         self.drains.lock().unwrap_or_else(PoisonError::into_inner).tasks.push(task);
         let reader = Reader { unread: Some((rows, drain)), drains: Arc::clone(&self.drains) };
