@@ -22,7 +22,7 @@ const MIN_HEADROOM_BYTES: u64 = 512 << 20;
 const OTHER_BYTES: u64 = 512 << 20;
 /// Of that, what is left when the largest job is stopped: for the program's code, and for the time that stopping takes.
 const LAST_BYTES: u64 = 128 << 20;
-/// How long a scan's expressions may take to be bound, and how many bytes of them get a second more.
+/// The processor time that a scan's expressions may take to be bound, and how many bytes of them get a second more.
 const BINDING_TIME: Duration = Duration::from_secs(5);
 const BYTES_PER_SECOND: usize = 32 << 10;
 /// Other nodes get an error's text alone, and recognise it by these words.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 use crate::account::{Account, Declared, Stop, allocated_bytes, limit_bytes};
+use crate::kernel::ThreadClock;
 use crate::threads::Threads;
 use crate::{armed, exempt, lock, watchdog};
 
@@ -35,7 +36,8 @@ pub struct Guard {
     /// The job's tasks hold them.
     pub(crate) threads: Weak<Threads>,
     stopped: CancellationToken,
-    deadline: Option<Instant>,
+    /// The processor time that the opening thread may use. The load of the host does not count.
+    time_limit: Option<(ThreadClock, Duration)>,
     names: Option<Names>,
     /// Threads that are armed for it.
     polls: AtomicUsize,
@@ -59,13 +61,13 @@ struct Progress {
 }
 
 impl Guard {
-    pub(crate) fn open(threads: Option<&Arc<Threads>>, names: Option<Names>, deadline: Option<Instant>) -> Arc<Self> {
+    pub(crate) fn open(threads: Option<&Arc<Threads>>, names: Option<Names>, time: Option<Duration>) -> Arc<Self> {
         exempt(|| {
             let guard = Arc::new(Self {
                 account: Account::open(names.as_ref().map(|names| names.owner.as_str())),
                 threads: threads.map_or_else(Weak::new, Arc::downgrade),
                 stopped: CancellationToken::new(),
-                deadline,
+                time_limit: time.map(|time| (ThreadClock::start(), time)),
                 names,
                 polls: AtomicUsize::new(0),
                 progress: Mutex::default(),
@@ -139,7 +141,7 @@ impl Guard {
 
     /// The watchdog's look at it.
     pub(crate) fn watch(&self, now: Instant) {
-        if self.deadline.is_some_and(|deadline| now >= deadline) {
+        if self.time_limit.as_ref().is_some_and(|(clock, time)| clock.elapsed() >= *time) {
             self.account.stop(Stop::Timeout);
         }
         let Some(cause) = self.cause() else { return };

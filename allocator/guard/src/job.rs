@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio_util::task::AbortOnDropHandle;
 
@@ -98,7 +98,8 @@ pub fn inherit_blocking<T: 'static>(work: Box<dyn FnOnce() -> T + Send>) -> Box<
     })
 }
 
-/// Runs work on the current thread: for the job that the thread works for, even if it is exempt, or else as a job that may take `time`.
+/// Runs work on the current thread: for the job that the thread works for, even if it is exempt, or else as a job that may use
+/// `time` of the processor.
 pub fn confine<T>(time: Duration, work: impl FnOnce() -> T) -> Result<T, Stop> {
-    works_for().unwrap_or_else(|| Guard::open(None, None, Instant::now().checked_add(time))).call(work)
+    works_for().unwrap_or_else(|| Guard::open(None, None, Some(time))).call(work)
 }

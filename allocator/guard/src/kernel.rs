@@ -1,11 +1,12 @@
-//! What Linux can do to a single thread that will not stop. Elsewhere these functions do nothing.
+//! What Linux can tell of a single thread, and do to one that will not stop. Elsewhere the clock is the wall's, and the functions do nothing.
 
-pub(crate) use imp::{install_pause, lower_priority, pause, thread_id};
+pub(crate) use imp::{ThreadClock, install_pause, lower_priority, pause, thread_id};
 
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code)]
 mod imp {
     use std::sync::atomic::{AtomicBool, Ordering};
+    use std::time::Duration;
 
     const LOWEST_PRIORITY: i32 = 19;
     /// Nothing else in the programs uses it, and by default it is ignored.
@@ -14,6 +15,36 @@ mod imp {
     const PAUSE: libc::timespec = libc::timespec { tv_sec: 0, tv_nsec: 24_500_000 };
 
     static CAN_PAUSE: AtomicBool = AtomicBool::new(false);
+
+    /// Measures the processor time of the thread that started it. Any thread may read it.
+    #[derive(Debug)]
+    pub(crate) struct ThreadClock {
+        id: libc::clockid_t,
+        start: Duration,
+    }
+
+    impl ThreadClock {
+        pub(crate) fn start() -> Self {
+            let mut id = 0;
+            // SAFETY: the thread is the calling one, and `id` is valid for writing.
+            if unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &raw mut id) } != 0 {
+                id = libc::CLOCK_MONOTONIC;
+            }
+            Self { id, start: read_clock(id) }
+        }
+
+        /// Zero once the thread has ended.
+        pub(crate) fn elapsed(&self) -> Duration {
+            read_clock(self.id).saturating_sub(self.start)
+        }
+    }
+
+    fn read_clock(id: libc::clockid_t) -> Duration {
+        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+        // SAFETY: `time` is valid for writing. If the call fails, it stays zero.
+        unsafe { libc::clock_gettime(id, &raw mut time) };
+        Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+    }
 
     pub(crate) fn thread_id() -> Option<u32> {
         // SAFETY: the call has no arguments, and cannot fail.
@@ -56,6 +87,21 @@ mod imp {
 
 #[cfg(not(target_os = "linux"))]
 mod imp {
+    use std::time::{Duration, Instant};
+
+    #[derive(Debug)]
+    pub(crate) struct ThreadClock(Instant);
+
+    impl ThreadClock {
+        pub(crate) fn start() -> Self {
+            Self(Instant::now())
+        }
+
+        pub(crate) fn elapsed(&self) -> Duration {
+            self.0.elapsed()
+        }
+    }
+
     pub(crate) fn thread_id() -> Option<u32> {
         None
     }
@@ -65,4 +111,23 @@ mod imp {
     pub(crate) fn install_pause() {}
 
     pub(crate) fn pause(_: u32) {}
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_thread_that_waits_uses_no_time() {
+        const WORK: Duration = Duration::from_millis(100);
+        let waiting = ThreadClock::start();
+        let work = || {
+            let working = ThreadClock::start();
+            while working.elapsed() < WORK {}
+        };
+        std::thread::spawn(work).join().unwrap();
+        assert!(waiting.elapsed() < WORK);
+    }
 }

@@ -76,7 +76,7 @@ fn long_filters_work_or_are_refused() {
         ];
         for sql in sql {
             let evaluated = parse(&sql).map(|filter| filter.evaluate(&[Arc::new(Int64Array::from(vec![1, 2]))], 2));
-            assert!(evaluated.is_ok_and(|mask| mask.is_ok()), "{}…", &sql[..60]);
+            assert!(matches!(evaluated, Ok(Ok(_))), "{}…: {evaluated:?}", &sql[..60]);
         }
         let values: Vec<_> = (0..50_000).map(|value| value.to_string()).collect();
         assert!(parse(&format!("a IN ({})", values.join(","))).is_ok());
