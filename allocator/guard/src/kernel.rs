@@ -43,7 +43,7 @@ mod imp {
         let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
         // SAFETY: `time` is valid for writing. If the call fails, it stays zero.
         unsafe { libc::clock_gettime(id, &raw mut time) };
-        Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+        Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
     }
 
     pub(crate) fn thread_id() -> Option<u32> {
