@@ -56,6 +56,7 @@ metrics! {
         store_bytes: "flightcache_store_bytes_total", "Bytes read from object stores";
         owner_answers: "flightcache_owner_answers_total", "Row groups, aggregates and single rows that other owners read for users of this server";
         stage_tasks: "flightcache_stage_tasks_total", "Parts of SQL statements that this node ran, for itself and for others";
+        stage_reads: "flightcache_stage_reads_total", "Calls by which other nodes asked for the rows of this node's parts of SQL statements";
         statement_retries: "flightcache_statement_retries_total", "Runs of SQL statements that ran out of memory, and were repeated with operators that spill";
         stage_bytes: "flightcache_stage_bytes_total", "Bytes that this node took from other nodes' parts of SQL statements";
         peer_chunks: "flightcache_peer_chunks_total", "Chunks that came from other servers of the cluster instead of the store";

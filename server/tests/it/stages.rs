@@ -402,9 +402,7 @@ async fn a_node_that_is_lost_after_rows_is_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_drains_finishes_its_tasks() {
-    // A busy machine keeps to such rounds of gossip.
-    let change =
-        |settings| Settings { gossip_interval: Duration::from_millis(300), drain: Duration::from_mins(2), ..spreading(settings) };
+    let change = |settings| Settings { drain: Duration::from_mins(2), ..spreading(settings) };
     let mut three = spread_with("drained", change).await;
     three.store.put("v.parquet", file(0, 180_000, 10_000, 2)).await;
     // Rows of the larger side are wanted once all of the smaller one are there. Both are too large to be sent to all nodes.
@@ -413,9 +411,15 @@ async fn a_node_that_drains_finishes_its_tasks() {
     three.store.script(|_, _| Fate::Hold);
     let mut reader = sql::client(&three.servers[0]);
     let joined = tokio::spawn(async move { sql::ask(&mut reader, join).await });
-    until("all have tasks", || tasks(&three).iter().all(|tasks| *tasks > 0)).await;
+    until("all have their tasks", || tasks(&three) == [3; 3]).await;
     let drained = three.servers.pop().unwrap();
     let (engine, address) = (Arc::clone(drained.engine()), drained.flight_addr());
+    // A shutdown gives the others a fixed time to hear of it, which a busy machine exceeds.
+    drained.cluster().drain();
+    // Both other nodes read each side of the join, and the statement's node reads the counts.
+    let asked = until("all have asked for its rows", || engine.metrics().stage_reads.get() == 5);
+    // After a minute they would ask anyway.
+    tokio::time::timeout(Duration::from_secs(45), asked).await.expect("a node that drains is asked at once");
     let release = async {
         until("it takes no new calls", || std::net::TcpStream::connect(address).is_err()).await;
         three.store.held.add_permits(1_000);

@@ -78,6 +78,8 @@ use crate::telemetry::meter::ScanMeter;
 
 /// Where other nodes' calls arrive.
 pub(crate) const PATH: &str = "/worker.WorkerService/";
+/// The call that asks a task for its rows.
+const READ_PATH: &str = "/worker.WorkerService/ExecuteTask";
 /// A node that does not answer within this time is lost.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a node looks whether it is where it says, after it began to serve.
@@ -297,6 +299,9 @@ impl Stages {
         B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
         B::Error: Into<tower::BoxError>,
     {
+        if request.uri().path() == READ_PATH {
+            self.engine.metrics().stage_reads.inc();
+        }
         let (mut service, tasks) = (self.service.clone(), self.tasks());
         let meter: Arc<ScanMeter> = request.extensions().get().cloned().unwrap_or_default();
         let statement = request.headers().get(STATEMENT_HEADER).and_then(|id| id.to_str().ok()).map(str::to_owned);
