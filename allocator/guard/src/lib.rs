@@ -1,7 +1,7 @@
 //! Jobs whose memory is counted by the allocator, and which can be stopped within a call. It knows nothing of SQL or of functions.
 //!
 //! ```text
-//!  Job --spawns on--> Threads (its own)         watchdog: grace periods, deadlines, the resident set
+//!  Job --spawns on--> Threads (its own)         watchdog: grace periods, time limits, the resident set
 //!   |                    | each poll                 |
 //!   +-- Guard <----------+ arms the thread           v
 //!         +-- Account <-- Accounted (the allocator) charges it, and refuses once it is stopped

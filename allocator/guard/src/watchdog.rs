@@ -1,4 +1,4 @@
-//! One thread that looks at all jobs: it ends grace periods, enforces deadlines, and keeps the process within its resident memory.
+//! One thread that looks at all jobs: it ends grace periods, enforces time limits, and keeps the process within its resident memory.
 
 use std::sync::{LazyLock, Mutex};
 use std::thread::{self, Thread};
