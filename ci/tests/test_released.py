@@ -3,6 +3,7 @@
 import contextlib
 import json
 import shutil
+import statistics
 import tomllib
 
 import grpc
@@ -140,6 +141,28 @@ def test_tickets_are_redeemed(store):
         states = redeem(server, "aggregation-1")
     groups = rows.group_by("kind").aggregate([("id", "sum"), ("text", "count")])
     assert sorted(tuple(row.values()) for row in states.to_pylist()) == sorted(tuple(row.values()) for row in groups.to_pylist())
+
+
+def test_a_predicate_of_version_3_is_redeemed(store):
+    ticket = flight.Ticket((RELEASED / "predicate-3/checked.ticket").read_bytes())
+    with serving(store) as server:
+        found = server.client.do_get(ticket).read_all()
+    rows = pq.read_table(WIRE / "types.parquet").to_pylist()
+    assert found.to_pylist() == [{"id": row["id"]} for row in rows if row["id"] * 3 + row["signed"] < 40]
+
+
+def test_an_aggregation_of_version_2_is_redeemed(store):
+    ticket = flight.Ticket((RELEASED / "aggregation-2/states.ticket").read_bytes())
+    with serving(store) as server:
+        states = server.client.do_get(ticket).read_all()
+    rows = pq.read_table(WIRE / "types.parquet").to_pylist()
+    assert sorted(states.column(0).to_pylist()) == ["bus", "taxi", "tram"]
+    # The key, the distinct values, and then a covariance: its pairs, their two means, and the sum of the products of their deviations.
+    for kind, distinct, count, *moments in (state.values() for state in states.to_pylist()):
+        group = [row for row in rows if row["kind"] == kind]
+        prices, noises = zip(*((row["price"], row["noise"]) for row in group if row["price"] is not None), strict=True)
+        assert (sorted(distinct), count) == (sorted({row["signed"] for row in group}), len(prices))
+        assert moments == pytest.approx([statistics.fmean(prices), statistics.fmean(noises), statistics.covariance(prices, noises) * (count - 1)])
 
 
 def test_an_aggregation_of_version_3_is_redeemed(store):
