@@ -312,10 +312,10 @@ async fn bodies(
     Ok(results.into_inner().map_ok(|result| result.body).map_err(|e| from_status(&e)))
 }
 
-fn parse<T: DeserializeOwned>(name: &str, body: &[u8]) -> Result<T> {
+pub(crate) fn parse<T: DeserializeOwned>(name: &str, body: &[u8]) -> Result<T> {
     serde_json::from_slice(body).map_err(|e| Error::internal(format!("{name}: the server's answer cannot be read: {e}")))
 }
 
-fn json(body: &impl Serialize) -> Result<Vec<u8>> {
+pub(crate) fn json(body: &impl Serialize) -> Result<Vec<u8>> {
     serde_json::to_vec(body).map_err(|e| Error::internal(e.to_string()))
 }

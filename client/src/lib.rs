@@ -1,4 +1,4 @@
-//! The client of Flightcache: connect, scan, warm, evict.
+//! The client of Flightcache: connect, scan, put, delete, warm, evict.
 //!
 //! ```text
 //!  Client --scan(url)--> ScanBuilder --send--> plan at the footer's owner (GetFlightInfo)
@@ -18,6 +18,11 @@
 //! let before = cache.scan("prod.sales.orders").version(41).send().await?.collect().await?;
 //! let files = cache.info(&flightcache::table::at_timestamp("prod.sales.orders", "2026-12-01")).await?;
 //!
+//! // A result for other processes to read.
+//! let rows = cache.scan("s3://lake/trips/").filter("fare > 100").send().await?;
+//! cache.put_stream("scratch://dear", rows.schema(), rows).send().await?;
+//! cache.delete("scratch://dear").await?;
+//!
 //! // Batches as they come.
 //! let mut rows = cache.scan("s3://lake/trips/").limit(10).send().await?;
 //! while let Some(batch) = rows.try_next().await? {
@@ -27,13 +32,14 @@
 //! # }
 //! ```
 //!
-//! Reading order: [`client`], [`scan`], [`exchange`] (many small requests), [`routes`], [`connect`] (TLS, and who asks), [`receive`].
+//! Reading order: [`client`], [`scan`], [`put`], [`exchange`] (many small requests), [`routes`], [`connect`] (TLS, and who asks), [`receive`].
 
 pub mod client;
 pub mod connect;
 mod connection;
 #[cfg(feature = "datafusion")]
 pub mod datafusion;
+mod delete;
 mod direct;
 mod distributed;
 pub mod exchange;
@@ -41,6 +47,7 @@ mod hedge;
 mod memory;
 pub mod peer;
 mod planned;
+pub mod put;
 pub mod receive;
 mod retry;
 pub mod routes;
@@ -52,7 +59,9 @@ pub use client::Client;
 pub use connect::{ConnectOptions, Credentials};
 pub use exchange::{Exchange, RowTemplate};
 pub use flightcache_proto::table::TableSummary;
+pub use flightcache_proto::write::{Deleted, PutMode, Redundancy, Written};
 pub use flightcache_proto::{
-    Error, ErrorKind, Populate, Result, ScanRequest, ScanStats, SlotMap, SpanContext, action, listing, table, text,
+    Error, ErrorKind, Populate, Result, ScanRequest, ScanStats, SlotMap, SpanContext, action, listing, table, text, write,
 };
+pub use put::PutBuilder;
 pub use scan::{ScanBuilder, ScanStream, Transfer};

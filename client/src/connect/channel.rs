@@ -18,10 +18,11 @@ use tower::Service;
 
 use super::credentials::Credentials;
 
-/// Calls of this service have one request each, but for exchanges.
+/// Calls of this service have one request each, but for exchanges and puts.
 const FLIGHT_PATH: &str = "/arrow.flight.protocol.FlightService/";
 /// A call of many requests.
 pub(crate) const DO_EXCHANGE_PATH: &str = "/arrow.flight.protocol.FlightService/DoExchange";
+const DO_PUT_PATH: &str = "/arrow.flight.protocol.FlightService/DoPut";
 
 /// The status of gRPC, as headers have it.
 const UNAUTHENTICATED: &str = "16";
@@ -84,7 +85,7 @@ impl Identity {
         };
         head.headers.extend(told.clone().map(|told| (AUTHORIZATION, told)));
         let path = head.uri.path();
-        if path == DO_EXCHANGE_PATH || !path.starts_with(FLIGHT_PATH) {
+        if path == DO_EXCHANGE_PATH || path == DO_PUT_PATH || !path.starts_with(FLIGHT_PATH) {
             // Requests that come one after the other cannot be sent again from here.
             return channel.call(Request::from_parts(head, body)).await;
         }

@@ -61,6 +61,12 @@ pub(crate) struct Counts {
     /// The epoch that each of them named.
     pub(crate) epochs: Vec<Option<u64>>,
     pub(crate) exchanges: usize,
+    pub(crate) puts: usize,
+    /// Puts whose messages ended without a commit.
+    pub(crate) aborted_puts: usize,
+    /// The number of batches of each put that was committed.
+    pub(crate) committed: Vec<usize>,
+    pub(crate) deletes: usize,
     /// Streams of `DoGet` that are open.
     pub(crate) open: usize,
     /// Streams that were dropped before their script's end.
@@ -79,6 +85,8 @@ struct State {
     maps: Mutex<Script<Result<Option<Bytes>, Status>>>,
     plans: Mutex<Script<Result<FlightInfo, Status>>>,
     gets: Mutex<HashMap<String, Script<Vec<Step>>>>,
+    /// After how many messages the next put fails, and how.
+    put_failure: Mutex<Option<(usize, Status)>>,
     counts: watch::Sender<Counts>,
     /// Other answers that it says it sends.
     answers_beside: Mutex<Option<u64>>,
@@ -223,6 +231,11 @@ impl Fake {
 
     pub(crate) fn stand_still(&self) {
         self.state.stands_still.store(true, Ordering::Relaxed);
+    }
+
+    /// Has the next put fail after so many messages.
+    pub(crate) fn fail_put(&self, after: usize, status: Status) {
+        *self.state.put_failure.lock().unwrap() = Some((after, status));
     }
 
     pub(crate) fn counts(&self) -> Counts {
@@ -429,6 +442,10 @@ impl FlightService for Service {
                 self.0.counts.send_modify(|counts| counts.pings += 1);
                 return unexpected();
             }
+            action::DELETE => {
+                self.0.counts.send_modify(|counts| counts.deletes += 1);
+                return Err(gone("after the request"));
+            }
             action::STATS => Some(serde_json::to_vec(&Stats::default()).unwrap().into()),
             action::EVICT => Some(serde_json::to_vec(&Evicted::default()).unwrap().into()),
             _ => return unexpected(),
@@ -457,8 +474,20 @@ impl FlightService for Service {
         unexpected()
     }
 
-    async fn do_put(&self, _: Request<Streaming<FlightData>>) -> TonicResult<Self::DoPutStream> {
-        unexpected()
+    async fn do_put(&self, request: Request<Streaming<FlightData>>) -> TonicResult<Self::DoPutStream> {
+        self.0.counts.send_modify(|counts| counts.puts += 1);
+        let failure = self.0.put_failure.lock().unwrap().take();
+        if let Some((after, status)) = failure {
+            request.into_inner().take(after).count().await;
+            return Err(status);
+        }
+        let messages: Vec<FlightData> = request.into_inner().try_collect().await.unwrap_or_default();
+        if messages.last().is_none_or(|last| last.app_metadata != flightcache::write::COMMIT_METADATA) {
+            self.0.counts.send_modify(|counts| counts.aborted_puts += 1);
+            return Err(Status::cancelled("no commit"));
+        }
+        self.0.counts.send_modify(|counts| counts.committed.push(messages.len() - 2));
+        Ok(Response::new(futures::stream::iter([Ok(PutResult { app_metadata: "{}".into() })]).boxed()))
     }
 
     /// Begins, and answers nothing. Ends when another `authorization` is wanted.

@@ -7,3 +7,4 @@ mod owners;
 mod routes;
 mod scans;
 mod stopped;
+mod writes;
