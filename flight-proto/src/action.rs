@@ -42,9 +42,15 @@ pub const FOOTER: &str = "flightcache.footer";
 pub const TABLES: &str = "flightcache.tables";
 /// [`CachedRequest`], of one server to another → whether it has all those chunks.
 pub const CACHED: &str = "flightcache.cached";
+/// [`crate::write::DeleteRequest`] → [`crate::write::Deleted`].
+pub const DELETE: &str = "flightcache.delete";
+/// From one server to the others, about objects that it wrote to a store or deleted there.
+pub const WRITTEN: &str = "flightcache.written";
+/// From one server to another, about the shards and names of scratch datasets. Its messages are binary.
+pub const SCRATCH: &str = "flightcache.scratch";
 
 /// Every action with one line for `ListActions`.
-pub const ALL: [(&str, &str); 16] = [
+pub const ALL: [(&str, &str); 19] = [
     (STATS, "Server-wide figures. In: nothing. Out: JSON."),
     (
         SLOT_MAP,
@@ -91,6 +97,9 @@ pub const ALL: [(&str, &str); 16] = [
         CACHED,
         "Asked by a server of another: whether column chunks are in its memory or on its disks. In: {\"objects\"}. Out: true or false.",
     ),
+    (DELETE, "Delete an object or a scratch dataset. In: {\"url\"}, and \"recursive\": true for a prefix. Out: JSON."),
+    (WRITTEN, "Between servers: objects that were written to a store or deleted there."),
+    (SCRATCH, "Between servers: the shards and names of scratch datasets."),
 ];
 
 /// Input of [`SLOT_MAP`]. It may be left out.
@@ -620,6 +629,9 @@ pub struct Stats {
     pub results_published: u64,
     /// Those that were computed and were too large for it.
     pub results_bypassed: u64,
+    /// Scratch datasets; `None` without `--scratch-capacity`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scratch: Option<crate::write::ScratchStats>,
 }
 
 macro_rules! sum_of_stats {
@@ -633,6 +645,7 @@ macro_rules! sum_of_stats {
                         version: a.version.min(b.version),
                         instruction_set: a.instruction_set.max(b.instruction_set),
                         uptime_s: a.uptime_s.max(b.uptime_s),
+                        scratch: a.scratch.into_iter().chain(b.scratch).reduce(crate::write::ScratchStats::with_node),
                         $($field: a.$field.saturating_add(b.$field),)*
                     })
                     .unwrap_or_default()

@@ -9,7 +9,7 @@
 //! Reading order: [`scan`] (what a user asks), [`predicate`] and [`aggregation`] (what
 //! a program asks), [`object`] and [`slot`] (what it means),
 //! [`slot_map`] (who owns it), [`route`] (who is asked), [`ticket`] (what travels), [`accept`] and [`chunks`] (how rows may travel), [`exchange`] (many over
-//! one stream), [`action`] and [`listing`] (the rest of the protocol), [`error`] (how things fail), [`span`] (traces). [`thrift`] checks Parquet's metadata before it is
+//! one stream), [`action`], [`listing`] and [`mod@write`] (the rest of the protocol), [`error`] (how things fail), [`span`] (traces). [`thrift`] checks Parquet's metadata before it is
 //! read, and [`text`] makes text safe for terminals.
 
 pub mod accept;
@@ -34,6 +34,7 @@ pub mod text;
 pub mod thrift;
 pub mod ticket;
 mod versioned;
+pub mod write;
 
 pub use error::{Error, ErrorKind, Result};
 pub use node::{Node, NodeState};

@@ -21,7 +21,7 @@ pub struct ListPage {
     pub entries: Vec<ListEntry>,
 }
 
-/// A source, a prefix, an object or a table.
+/// A source, a prefix, an object, a table or a dataset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListEntry {
     /// What it is.
@@ -37,6 +37,9 @@ pub struct ListEntry {
     /// The URL of a table's files. A view has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub location: Option<String>,
+    /// The owner, expiry and health of a scratch dataset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dataset: Option<crate::write::DatasetInfo>,
 }
 
 /// What a [`ListEntry`] is.
@@ -52,6 +55,8 @@ pub enum EntryKind {
     Object,
     /// A name of the server's, or of one of its catalogs.
     Table,
+    /// A dataset in the cluster.
+    Dataset,
     /// A kind that a newer server knows.
     #[serde(other)]
     Other,
@@ -60,7 +65,7 @@ pub enum EntryKind {
 impl ListEntry {
     /// An entry of which only the name is known.
     pub fn new(kind: EntryKind, name: impl Into<String>) -> Self {
-        Self { kind, name: name.into(), size_bytes: None, modified_ms: None, location: None }
+        Self { kind, name: name.into(), size_bytes: None, modified_ms: None, location: None, dataset: None }
     }
 }
 
@@ -72,6 +77,7 @@ impl EntryKind {
             Self::Prefix => "prefix",
             Self::Object => "object",
             Self::Table => "table",
+            Self::Dataset => "dataset",
             Self::Other => "other",
         }
     }

@@ -1,0 +1,163 @@
+//! The one way in which a node's manifest changes, and what follows for its shards. Expiry is such a change.
+//!
+//! The manifest is stored before any shard is removed, so a crash leaves extra shards at worst. The shards of deleted and expired parts go at
+//! once. Replaced parts are *retired*: they stay readable while reads continue, unless their space is needed.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+
+use flightcache_proto::Result;
+use flightcache_proto::write::SCRATCH_ROOT;
+use futures::StreamExt as _;
+
+use crate::id::Id;
+use crate::manifest::{Manifest, Part};
+use crate::name::DatasetName;
+use crate::node::Scratch;
+use crate::{files, lock};
+
+/// How long a replaced part stays after its last read.
+const RETIRED_MS: u64 = 5_000;
+const EXPIRIES_AT_A_TIME: usize = 16;
+
+/// What becomes of a change that cannot be stored. The caller gets the error in both cases.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfUnstored {
+    Discard,
+    /// It holds on other nodes already, or it frees space.
+    Apply,
+}
+
+/// The replaced versions of each dataset, with the time at which each goes.
+#[derive(Default)]
+pub(crate) struct Retired(Mutex<HashMap<DatasetName, Vec<RetiredVersion>>>);
+
+struct RetiredVersion {
+    parts: Vec<Part>,
+    until_ms: u64,
+}
+
+impl Retired {
+    /// Finds a part, and keeps its version for longer.
+    pub(crate) fn read(&self, name: &DatasetName, now_ms: u64, is_wanted: impl Fn(&Part) -> bool) -> Option<Part> {
+        lock(&self.0).get_mut(name)?.iter_mut().find_map(|version| {
+            let part = version.parts.iter().find(|part| is_wanted(part))?;
+            version.until_ms = now_ms + RETIRED_MS;
+            Some(part.clone())
+        })
+    }
+
+    fn contents(&self, name: &DatasetName) -> HashSet<Id> {
+        lock(&self.0).get(name).into_iter().flatten().flat_map(|version| &version.parts).map(|part| part.content).collect()
+    }
+}
+
+impl Scratch {
+    /// Edits a name's manifest, and then removes its expired parts. Nothing changes if `edit` fails.
+    pub(crate) async fn change<T: Send + 'static>(
+        self: &Arc<Self>,
+        name: &DatasetName,
+        if_unstored: IfUnstored,
+        edit: impl FnOnce(&Self, &mut Manifest) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let name = name.clone();
+        self.blocking(move |scratch| {
+            let _changing = scratch.names.lock_for_change(&name);
+            let old = scratch.names.get(&name).map_or_else(|| Arc::new(Manifest::empty(name.clone())), |(old, _)| old);
+            let mut new = Manifest::clone(&old);
+            let now_ms = scratch.host.now_ms();
+            let result = edit(scratch, &mut new)?;
+            new.expire(now_ms);
+            scratch.replace_manifest(&old, new, if_unstored, now_ms).map(|()| result)
+        })
+        .await
+    }
+
+    fn replace_manifest(&self, old: &Manifest, new: Manifest, if_unstored: IfUnstored, now_ms: u64) -> Result<()> {
+        let name = &old.name;
+        let is_obsolete = new.parts.is_empty() && new.keep_until_ms <= now_ms;
+        if new == *old && !is_obsolete {
+            return Ok(());
+        }
+        let record = files::record(&new)?;
+        let stored = if is_obsolete { Ok(()) } else { self.names.store(name, &record) };
+        if let Err(error) = &stored {
+            tracing::error!(%error, "cannot store a scratch manifest");
+            if if_unstored == IfUnstored::Discard {
+                return stored;
+            }
+        }
+        let mut removed: Vec<Part> = old.parts.iter().filter(|part| new.part(part.id).is_none()).cloned().collect();
+        if new.parts.is_empty() {
+            removed.extend(lock(&self.retired.0).remove(name).into_iter().flatten().flat_map(|version| version.parts));
+        } else if !removed.is_empty() {
+            let version = RetiredVersion { parts: std::mem::take(&mut removed), until_ms: now_ms + RETIRED_MS };
+            lock(&self.retired.0).entry(name.clone()).or_default().push(version);
+        }
+        if is_obsolete {
+            self.names.remove(name);
+        } else {
+            self.names.publish(Arc::new(new), &record);
+        }
+        self.reconcile_shards(name);
+        self.announce_removed(name, &removed);
+        self.repair.inspect(name.clone());
+        stored
+    }
+
+    /// Compares a name's shards with its manifest. Requires the name's lock.
+    pub(crate) fn reconcile_shards(&self, name: &DatasetName) {
+        let manifest = self.names.get(name);
+        let parts = manifest.as_ref().map_or(&[][..], |(manifest, _)| &manifest.parts);
+        let mut contents = self.retired.contents(name);
+        contents.extend(parts.iter().map(|part| part.content));
+        let own = parts.iter().flat_map(|part| &part.layout.shards).filter(|placement| placement.holder == self.config.node);
+        let mut is_lost_by_shard: HashMap<Id, bool> = own.map(|placement| (placement.shard, placement.is_lost)).collect();
+        for shard in self.shards.of(name) {
+            if contents.contains(&shard.header.content) {
+                shard.was_committed.store(true, Ordering::Relaxed);
+                self.shards.set_listed(shard.header.key(), is_lost_by_shard.remove(&shard.header.id).is_some());
+            } else if shard.was_committed.load(Ordering::Relaxed) {
+                self.shards.remove(&shard);
+            }
+        }
+        if is_lost_by_shard.values().any(|is_lost| !is_lost) {
+            lock(&self.unreported_losses).insert(name.clone());
+        }
+    }
+
+    fn announce_removed(&self, name: &DatasetName, parts: &[Part]) {
+        for part in parts {
+            self.host.part_removed(format!("{SCRATCH_ROOT}{}", name.part_key(part.id)));
+        }
+    }
+
+    /// Removes the retired versions that go by this time. Blocks.
+    pub(crate) fn remove_retired(&self, by_ms: u64) {
+        let mut due = Vec::new();
+        lock(&self.retired.0).retain(|name, versions| {
+            due.extend(versions.extract_if(.., |version| version.until_ms <= by_ms).map(|version| (name.clone(), version.parts)));
+            !versions.is_empty()
+        });
+        for (name, parts) in due {
+            let _changing = self.names.lock_for_change(&name);
+            self.reconcile_shards(&name);
+            self.announce_removed(&name, &parts);
+        }
+    }
+
+    /// Removes the datasets, tombstones and retired versions whose time has come. Failures are logged where they happen.
+    pub(crate) async fn expire(self: &Arc<Self>) {
+        let now_ms = self.host.now_ms();
+        let expire = |name| async move { _ = self.change(&name, IfUnstored::Apply, |_, _| Ok(())).await };
+        futures::stream::iter(self.names.due(now_ms)).for_each_concurrent(EXPIRIES_AT_A_TIME, expire).await;
+        if !lock(&self.retired.0).is_empty() {
+            let remove = move |scratch: &Self| {
+                scratch.remove_retired(now_ms);
+                Ok(())
+            };
+            _ = self.blocking(remove).await;
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! What the files of manifests and shards share. Both begin with a *record*, which is one line:
+//!
+//! ```text
+//! flightcache-scratch VERSION CHECKSUM JSON
+//! ```
+//!
+//! The checksum is the XXH3 of the JSON, seeded with the version, in hexadecimal. So damage is not taken for a newer version.
+//! A file is written with the extension `.tmp`, synced, and renamed.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader, Read as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use flightcache_proto::{Error, ErrorKind, Result};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+const MAGIC: &str = "flightcache-scratch";
+const VERSION: u64 = 1;
+const TEMPORARY: &str = "tmp";
+const MAX_RECORD_BYTES: u64 = 64 << 20;
+
+pub(crate) fn record(value: &impl Serialize) -> Result<Vec<u8>> {
+    let json = serde_json::to_string(value).map_err(|e| Error::internal(e.to_string()))?;
+    Ok(format!("{MAGIC} {VERSION} {:016x} {json}\n", xxh3_64_with_seed(json.as_bytes(), VERSION)).into_bytes())
+}
+
+/// The record that a file begins with, and its length; `None` if it is damaged. Another version is an error.
+pub(crate) fn read_record<T: DeserializeOwned>(path: &Path) -> Result<Option<(T, u64)>> {
+    let file = File::open(path).map_err(|e| failed(path, &e))?;
+    let mut line = Vec::new();
+    let read = BufReader::new(file.take(MAX_RECORD_BYTES)).read_until(b'\n', &mut line);
+    match read.ok().and_then(|_| split_record(&line)) {
+        Some((VERSION, json)) => Ok(serde_json::from_str(json).ok().map(|value| (value, line.len() as u64))),
+        Some((version, _)) => {
+            let message = format!("{}: it has format {version}, and this release reads format {VERSION}", path.display());
+            Err(Error::new(ErrorKind::Unsupported, message))
+        }
+        None => Ok(None),
+    }
+}
+
+fn split_record(line: &[u8]) -> Option<(u64, &str)> {
+    let mut fields = str::from_utf8(line).ok()?.strip_suffix('\n')?.splitn(4, ' ');
+    fields.next().filter(|magic| *magic == MAGIC)?;
+    let version = fields.next()?.parse().ok()?;
+    let checksum = u64::from_str_radix(fields.next()?, 16).ok()?;
+    fields.next().filter(|json| xxh3_64_with_seed(json.as_bytes(), version) == checksum).map(|json| (version, json))
+}
+
+/// Creates a directory if needed, removes its unfinished files, and returns those with an extension.
+pub(crate) fn open_directory(directory: &Path, extension: &str) -> Result<Vec<PathBuf>> {
+    let list = || {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        let mut paths = Vec::new();
+        for entry in fs::read_dir(directory)? {
+            let path = entry?.path();
+            match path.extension() {
+                Some(found) if found == TEMPORARY => remove(&path),
+                Some(found) if found == extension => paths.push(path),
+                _ => {}
+            }
+        }
+        Ok(paths)
+    };
+    list().map_err(|e| failed(directory, &e))
+}
+
+pub(crate) fn temporary(path: &Path) -> PathBuf {
+    path.with_extension(TEMPORARY)
+}
+
+/// Gives the temporary file of a path its name, durably.
+pub(crate) fn finish(file: &File, path: &Path) -> io::Result<()> {
+    file.sync_data()?;
+    fs::rename(temporary(path), path)?;
+    path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+}
+
+/// A file that stays is removed after the next start.
+pub(crate) fn remove(path: &Path) {
+    if let Some(error) = fs::remove_file(path).err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+        tracing::warn!(path = %path.display(), %error, "cannot remove a scratch file");
+    }
+}
+
+pub(crate) fn failed(path: &Path, error: &io::Error) -> Error {
+    let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+    Error::new(
+        if is_full { ErrorKind::ResourceExhausted } else { ErrorKind::Unavailable },
+        format!("{}: {error}", path.display()),
+    )
+}

@@ -1,0 +1,176 @@
+//! All manifests that a node knows: in memory, and in one file each if there is a directory.
+//!
+//! A change holds one of the `changing` locks from reading a manifest until it has stored and published the new one and told the shards. It
+//! runs on a blocking thread, so a cancelled caller does not interrupt it. `index` is locked within, and never during I/O.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::fs::File;
+use std::io::Write as _;
+use std::ops::Bound;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use flightcache_proto::Result;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::manifest::Manifest;
+use crate::name::DatasetName;
+use crate::{files, lock};
+
+/// Nodes compare their names in so many groups.
+const BUCKETS: usize = 512;
+const EXTENSION: &str = "manifest";
+
+pub(crate) struct Names {
+    directory: Option<PathBuf>,
+    index: Mutex<Index>,
+    changing: Vec<Mutex<()>>,
+}
+
+#[derive(Default)]
+struct Index {
+    /// Manifests with parts, and when they expire.
+    datasets: BTreeMap<DatasetName, (Arc<Manifest>, u64)>,
+    /// All manifests.
+    buckets: Vec<Bucket>,
+    /// When each dataset expires, and when each tombstone can go.
+    deadlines: BTreeSet<(u64, DatasetName)>,
+    /// Files that could not be read, and were not written since.
+    damaged: HashSet<PathBuf>,
+}
+
+#[derive(Clone, Default)]
+struct Bucket {
+    /// Each with its digest.
+    manifests: HashMap<DatasetName, (Arc<Manifest>, u64)>,
+    /// The XOR of those.
+    digest: u64,
+}
+
+fn bucket_of(name: &DatasetName) -> usize {
+    name.stable_hash() as usize % BUCKETS
+}
+
+fn deadline(manifest: &Manifest) -> (u64, DatasetName) {
+    (manifest.expires_ms().unwrap_or(manifest.keep_until_ms), manifest.name.clone())
+}
+
+impl Index {
+    fn remove(&mut self, name: &DatasetName) {
+        let bucket = &mut self.buckets[bucket_of(name)];
+        if let Some((manifest, digest)) = bucket.manifests.remove(name) {
+            bucket.digest ^= digest;
+            self.deadlines.remove(&deadline(&manifest));
+            self.datasets.remove(name);
+        }
+    }
+}
+
+impl Names {
+    pub(crate) fn open(directory: Option<PathBuf>) -> Result<Self> {
+        let paths = directory.as_deref().map(|directory| files::open_directory(directory, EXTENSION)).transpose()?;
+        let index = Index { buckets: vec![Bucket::default(); BUCKETS], ..Index::default() };
+        let names = Self { directory, index: index.into(), changing: (0..BUCKETS).map(|_| Mutex::default()).collect() };
+        for path in paths.unwrap_or_default() {
+            match files::read_record::<Manifest>(&path)? {
+                Some((manifest, _)) if manifest.check().is_ok() && names.path(&manifest.name).as_ref() == Some(&path) => {
+                    let record = files::record(&manifest)?;
+                    names.publish(Arc::new(manifest), &record);
+                }
+                _ => {
+                    tracing::warn!(path = %path.display(), "a scratch manifest is damaged; another node's copy will replace it");
+                    lock(&names.index).damaged.insert(path);
+                }
+            }
+        }
+        Ok(names)
+    }
+
+    fn path(&self, name: &DatasetName) -> Option<PathBuf> {
+        Some(self.directory.as_ref()?.join(format!("{:032x}.{EXTENSION}", name.stable_hash())))
+    }
+
+    pub(crate) fn lock_for_change(&self, name: &DatasetName) -> MutexGuard<'_, ()> {
+        lock(&self.changing[bucket_of(name)])
+    }
+
+    /// Writes a manifest's record durably.
+    pub(crate) fn store(&self, name: &DatasetName, record: &[u8]) -> Result<()> {
+        let Some(path) = self.path(name) else { return Ok(()) };
+        let write = || {
+            let mut file = File::create(files::temporary(&path))?;
+            file.write_all(record)?;
+            files::finish(&file, &path)
+        };
+        write().map_err(|e| files::failed(&path, &e))?;
+        lock(&self.index).damaged.remove(&path);
+        Ok(())
+    }
+
+    pub(crate) fn publish(&self, manifest: Arc<Manifest>, record: &[u8]) {
+        let digest = xxh3_64(record);
+        let name = manifest.name.clone();
+        let mut index = lock(&self.index);
+        index.remove(&name);
+        index.deadlines.insert(deadline(&manifest));
+        if let Some(expires_ms) = manifest.expires_ms() {
+            index.datasets.insert(name.clone(), (Arc::clone(&manifest), expires_ms));
+        }
+        let bucket = &mut index.buckets[bucket_of(&name)];
+        bucket.digest ^= digest;
+        bucket.manifests.insert(name, (manifest, digest));
+    }
+
+    pub(crate) fn remove(&self, name: &DatasetName) {
+        lock(&self.index).remove(name);
+        if let Some(path) = self.path(name) {
+            files::remove(&path);
+        }
+    }
+
+    /// A name's manifest, which may be a tombstone or have expired, and its digest.
+    pub(crate) fn get(&self, name: &DatasetName) -> Option<(Arc<Manifest>, u64)> {
+        lock(&self.index).buckets[bucket_of(name)].manifests.get(name).cloned()
+    }
+
+    pub(crate) fn digest(&self, name: &DatasetName) -> Option<u64> {
+        self.get(name).map(|(_, digest)| digest)
+    }
+
+    pub(crate) fn live(&self, name: &DatasetName, now_ms: u64) -> Option<Arc<Manifest>> {
+        let index = lock(&self.index);
+        index.datasets.get(name).filter(|(_, expires_ms)| now_ms < *expires_ms).map(|(manifest, _)| Arc::clone(manifest))
+    }
+
+    /// Sorted by name.
+    pub(crate) fn all_live(&self, prefix: &str, now_ms: u64) -> Vec<Arc<Manifest>> {
+        let index = lock(&self.index);
+        let from = index.datasets.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        let within = from.take_while(|(name, _)| name.as_str().starts_with(prefix)).map(|(_, dataset)| dataset);
+        within.filter(|(_, expires_ms)| now_ms < *expires_ms).map(|(manifest, _)| Arc::clone(manifest)).collect()
+    }
+
+    pub(crate) fn is_damaged(&self, name: &DatasetName) -> bool {
+        self.path(name).is_some_and(|path| lock(&self.index).damaged.contains(&path))
+    }
+
+    /// Datasets and tombstones.
+    pub(crate) fn count(&self) -> usize {
+        lock(&self.index).deadlines.len()
+    }
+
+    /// The names whose deadline has passed. Looks at no others.
+    pub(crate) fn due(&self, now_ms: u64) -> Vec<DatasetName> {
+        lock(&self.index).deadlines.iter().take_while(|(at_ms, _)| *at_ms <= now_ms).map(|(_, name)| name.clone()).collect()
+    }
+
+    pub(crate) fn bucket_digests(&self) -> Vec<u64> {
+        lock(&self.index).buckets.iter().map(|bucket| bucket.digest).collect()
+    }
+
+    pub(crate) fn digests_in(&self, bucket: usize) -> Vec<(DatasetName, u64)> {
+        let index = lock(&self.index);
+        let manifests = index.buckets.get(bucket).into_iter().flat_map(|bucket| &bucket.manifests);
+        manifests.map(|(name, (_, digest))| (name.clone(), *digest)).collect()
+    }
+}

@@ -1,0 +1,190 @@
+//! One node's part of the store: its state, and its background work.
+
+use std::collections::{BTreeSet, HashSet};
+use std::fmt;
+use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use flightcache_proto::{Error, Node, NodeState, Result};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+
+use crate::change::Retired;
+use crate::commit::Claims;
+use crate::id::Id;
+use crate::info::Counters;
+use crate::lock;
+use crate::manifest::Placement;
+use crate::name::DatasetName;
+use crate::names::Names;
+use crate::repair::RepairState;
+use crate::shards::Shards;
+use crate::sync::SyncState;
+
+/// How often a node looks for expired datasets and for changes of the membership.
+pub(crate) const TICK: Duration = Duration::from_millis(250);
+/// How often it compares manifests with a peer, and looks at shards that no manifest lists.
+const ROUND: Duration = Duration::from_secs(1);
+
+/// What a node needs of the server that it runs in.
+pub trait Host: Send + Sync + 'static {
+    /// The live nodes with scratch space, this one included.
+    fn members(&self) -> Vec<Node>;
+
+    /// Has another member run [`Scratch::answer`]. Fails if that takes longer than `timeout`.
+    fn call<'a>(&'a self, node: &'a str, request: Vec<u8>, timeout: Duration) -> BoxFuture<'a, Result<Bytes>>;
+
+    /// Milliseconds since 1970.
+    fn now_ms(&self) -> u64;
+
+    /// The part at this URL is gone, so caches can evict it. Must not block.
+    fn part_removed(&self, url: String);
+}
+
+/// The settings of a node.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Its id among the members. It has to last as long as the directory.
+    pub node: String,
+    /// Where shards and manifests are stored. Without it, they are in memory.
+    pub directory: Option<PathBuf>,
+    /// The quota of its shards.
+    pub capacity_bytes: u64,
+    /// The TTL of a put that states none, unless the maximum is lower.
+    pub default_ttl: Duration,
+    /// The longest TTL. Tombstones are kept this long, so it has to be the same on all nodes.
+    pub max_ttl: Duration,
+    /// How long a holder may be away before its shards are rebuilt.
+    pub repair_delay: Duration,
+    /// Bounds what this node reads for repairs.
+    pub repair_bytes_per_second: u64,
+    /// Seeds the ids. It has to differ between nodes, and between the runs of one.
+    pub seed: u64,
+}
+
+/// A node of the store. It serves reads and writes once [`Scratch::join`] was called, while [`Scratch::run`] is polled.
+pub struct Scratch {
+    pub(crate) config: Config,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) names: Names,
+    pub(crate) shards: Shards,
+    pub(crate) retired: Retired,
+    pub(crate) claims: Claims,
+    pub(crate) sync: SyncState,
+    pub(crate) repair: RepairState,
+    pub(crate) counters: Counters,
+    /// The shards that this node is uploading or committing.
+    pub(crate) uploads: Mutex<HashSet<Id>>,
+    /// Datasets whose manifests may place a shard here that is missing or damaged.
+    pub(crate) unreported_losses: Mutex<BTreeSet<DatasetName>>,
+    random: Mutex<StdRng>,
+}
+
+/// The members at one moment.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Members(pub(crate) Vec<Node>);
+
+impl Members {
+    pub(crate) fn ids(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|node| node.id.as_str())
+    }
+
+    pub(crate) fn contains(&self, node: &str) -> bool {
+        self.ids().any(|id| id == node)
+    }
+
+    /// The members that take new shards.
+    pub(crate) fn active(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(|node| node.state != NodeState::Draining).map(|node| node.id.as_str())
+    }
+
+    pub(crate) fn is_active(&self, node: &str) -> bool {
+        self.active().any(|id| id == node)
+    }
+
+    pub(crate) fn can_serve(&self, placement: &Placement) -> bool {
+        !placement.is_lost && self.contains(&placement.holder)
+    }
+}
+
+impl Scratch {
+    /// Restores what the directory has. Blocks. Fails on files of a newer format, which stay as they are.
+    pub fn open(config: Config, host: Arc<dyn Host>) -> Result<Arc<Self>> {
+        let below = |name: &str| config.directory.as_ref().map(|directory| directory.join(name));
+        let scratch = Self {
+            names: Names::open(below("manifests"))?,
+            shards: Shards::open(below("shards"), config.capacity_bytes, host.now_ms())?,
+            retired: Retired::default(),
+            claims: Claims::default(),
+            sync: SyncState::default(),
+            repair: RepairState::default(),
+            counters: Counters::default(),
+            uploads: Mutex::default(),
+            unreported_losses: Mutex::default(),
+            random: StdRng::seed_from_u64(config.seed).into(),
+            config,
+            host,
+        };
+        for manifest in scratch.names.all_live("", 0) {
+            scratch.reconcile_shards(&manifest.name);
+        }
+        Ok(Arc::new(scratch))
+    }
+
+    /// Replicates, expires, repairs and scrubs, for as long as it is polled.
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        self.run_rounds().boxed()
+    }
+
+    async fn run_rounds(self: Arc<Self>) {
+        let upkeep = async {
+            // The stored manifests may be outdated, and would expire a dataset whose TTL was extended.
+            while self.caught_up().await.is_err() {}
+            tokio::join!(
+                repeat(TICK, || self.expire().boxed()),
+                repeat(TICK, || self.report_losses().boxed()),
+                repeat(TICK, || self.repair_round().boxed()),
+                repeat(ROUND, || self.sync_with_next().boxed()),
+                repeat(ROUND, || self.sweep().boxed()),
+                repeat(ROUND, || self.scrub().boxed()),
+            )
+        };
+        tokio::join!(repeat(Duration::ZERO, || self.meet_members().boxed()), upkeep);
+    }
+
+    pub(crate) fn members(&self) -> Members {
+        Members(self.host.members())
+    }
+
+    pub(crate) fn id_after(&self, earlier: Id) -> Id {
+        earlier.successor(self.host.now_ms(), &mut *lock(&self.random))
+    }
+
+    /// Runs work that may touch the disk. It ends even if the caller is cancelled.
+    pub(crate) async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let scratch = Arc::clone(self);
+        tokio::task::spawn_blocking(move || work(&scratch)).await.map_err(|e| Error::internal(format!("scratch storage: {e}")))?
+    }
+}
+
+/// A panic ends one round only.
+async fn repeat<'a>(pause: Duration, round: impl Fn() -> BoxFuture<'a, ()>) {
+    loop {
+        let has_panicked = AssertUnwindSafe(round()).catch_unwind().await.is_err();
+        tokio::time::sleep(if has_panicked { ROUND } else { pause }).await;
+    }
+}
+
+impl fmt::Debug for Scratch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Scratch").field(&self.config.node).finish()
+    }
+}

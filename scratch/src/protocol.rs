@@ -1,0 +1,172 @@
+//! The calls between nodes. A request is a version byte, a line of JSON, and the frames of a write. A response is JSON, or the frames of a
+//! read. A node that answers a call makes none, so calls cannot cycle.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flightcache_proto::{Error, ErrorKind, Result};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::id::Id;
+use crate::lock;
+use crate::manifest::Manifest;
+use crate::name::DatasetName;
+use crate::node::Scratch;
+use crate::shards::{ShardHeader, ShardKey};
+use crate::stripe::{FRAME_BYTES, MAX_WINDOW_STRIPES};
+
+const VERSION: u8 = 1;
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Sealing a shard waits until the disk has all of it.
+const WRITE_TIMEOUT: Duration = Duration::from_mins(2);
+const MAX_FRAMES_BYTES: usize = MAX_WINDOW_STRIPES * FRAME_BYTES;
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Request {
+    /// → the free bytes of the quota.
+    FreeBytes,
+    Write {
+        header: ShardHeader,
+        stripe: u64,
+        seal: bool,
+    },
+    /// → frames, which the caller has to check.
+    Read {
+        key: ShardKey,
+        stripe: u64,
+        bytes: usize,
+    },
+    /// Removes a shard whose upload was given up.
+    Discard {
+        key: ShardKey,
+    },
+    /// → whether the shard is there and intact.
+    Holds {
+        key: ShardKey,
+    },
+    /// → whether the node may still publish this shard.
+    IsUploading {
+        shard: Id,
+    },
+    /// → `None` while another commit has the name, or else the digest of its manifest.
+    Claim {
+        name: DatasetName,
+        claim: Id,
+    },
+    Release {
+        name: DatasetName,
+        claim: Id,
+    },
+    Merge {
+        manifest: Arc<Manifest>,
+    },
+    /// → the manifest, unless it has this digest.
+    Manifest {
+        name: DatasetName,
+        unless: Option<u64>,
+    },
+    /// → the digests of all buckets, unless this is their XOR.
+    BucketDigests {
+        unless: u64,
+    },
+    /// → the bucket's names, with their digests.
+    Bucket {
+        bucket: usize,
+    },
+}
+
+impl Scratch {
+    /// Answers a request that another node sent by [`crate::Host::call`]. The host has to authenticate that node.
+    pub async fn answer(self: &Arc<Self>, request: Bytes) -> Result<Bytes> {
+        let Some((&VERSION, rest)) = request.split_first() else {
+            return Err(Error::new(ErrorKind::Unsupported, format!("this node reads scratch requests of version {VERSION}")));
+        };
+        let mut halves = rest.splitn(2, |byte| *byte == b'\n');
+        let parsed = serde_json::from_slice(halves.next().unwrap_or_default());
+        let parsed = parsed.map_err(|e| Error::invalid(format!("a scratch request cannot be read: {e}")))?;
+        self.handle(parsed, request.slice_ref(halves.next().unwrap_or_default())).await
+    }
+
+    /// Calls a node, which may be this one. Errors name it.
+    pub(crate) async fn call_with(self: &Arc<Self>, node: &str, request: Request, frames: Bytes) -> Result<Bytes> {
+        let response = if node == self.config.node {
+            self.handle(request, frames).await
+        } else {
+            let timeout = if matches!(request, Request::Write { .. }) { WRITE_TIMEOUT } else { TIMEOUT };
+            let message = [&[VERSION], &to_json(&request)?[..], b"\n", &frames].concat();
+            drop(frames);
+            self.host.call(node, message, timeout).await
+        };
+        // To a user, a node that refuses this one's credentials or requests is as good as down.
+        response.map_err(|error| {
+            let kind = if error.kind == ErrorKind::ResourceExhausted { error.kind } else { ErrorKind::Unavailable };
+            Error::new(kind, format!("node {node}: {error}"))
+        })
+    }
+
+    pub(crate) async fn call<T: DeserializeOwned>(self: &Arc<Self>, node: &str, request: Request) -> Result<T> {
+        let response = self.call_with(node, request, Bytes::new()).await?;
+        serde_json::from_slice(&response).map_err(|e| Error::internal(format!("node {node}: its response cannot be read: {e}")))
+    }
+
+    async fn handle(self: &Arc<Self>, request: Request, frames: Bytes) -> Result<Bytes> {
+        match request {
+            Request::FreeBytes => to_json(&self.blocking(|scratch| Ok(scratch.make_room(MAX_FRAMES_BYTES))).await?),
+            Request::Write { header, stripe, seal } => {
+                let write = move |scratch: &Self| {
+                    scratch.make_room(frames.len());
+                    scratch.shards.append(header, stripe, &frames, seal, scratch.host.now_ms())
+                };
+                to_json(&self.blocking(write).await?)
+            }
+            Request::Read { key, stripe, bytes } => self.blocking(move |scratch| scratch.read_shard(&key, stripe, bytes)).await,
+            Request::Discard { key } => to_json(&self.remove_shard(key).await?),
+            Request::Holds { key } => to_json(&self.shards.holds_intact(&key)),
+            Request::IsUploading { shard } => to_json(&lock(&self.uploads).contains(&shard)),
+            Request::Claim { name, claim } => {
+                to_json(&self.claims.acquire(&name, claim).await.then(|| self.names.digest(&name).unwrap_or_default()))
+            }
+            Request::Release { name, claim } => {
+                self.claims.release(&name, claim);
+                to_json(&())
+            }
+            Request::Merge { manifest } => to_json(&self.merge(manifest).await?),
+            Request::Manifest { name, unless } => {
+                to_json(&self.names.get(&name).filter(|(_, digest)| Some(*digest) != unless).map(|(manifest, _)| manifest))
+            }
+            Request::BucketDigests { unless } => {
+                to_json(&Some(self.names.bucket_digests()).filter(|digests| crate::sync::combined(digests) != unless))
+            }
+            Request::Bucket { bucket } => to_json(&self.names.digests_in(bucket)),
+        }
+    }
+
+    /// Removes retired versions if fewer bytes are free. Returns the free bytes.
+    fn make_room(&self, bytes: usize) -> u64 {
+        if self.shards.free_bytes() < bytes as u64 {
+            self.remove_retired(u64::MAX);
+        }
+        self.shards.free_bytes()
+    }
+
+    /// Damaged frames are returned too: the others are of use. A missing shard has none.
+    fn read_shard(&self, key: &ShardKey, stripe: u64, bytes: usize) -> Result<Bytes> {
+        if bytes > MAX_FRAMES_BYTES {
+            return Err(Error::invalid(format!("a read of {bytes} bytes; the limit is {MAX_FRAMES_BYTES}")));
+        }
+        let Some(shard) = self.shards.get(key).filter(|shard| shard.is_sealed()) else { return Ok(Bytes::new()) };
+        self.retired.read(&key.0, self.host.now_ms(), |part| part.content == shard.header.content);
+        let frames = self.shards.read(&shard, stripe, bytes)?;
+        if frames.len() != bytes || shard.header.framing().blocks(stripe, &frames).any(|block| block.is_none()) {
+            self.note_damage(&shard);
+        }
+        Ok(frames)
+    }
+}
+
+fn to_json(value: &impl Serialize) -> Result<Bytes> {
+    serde_json::to_vec(value).map(Bytes::from).map_err(|e| Error::internal(e.to_string()))
+}

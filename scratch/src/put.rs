@@ -1,0 +1,244 @@
+//! Puts and deletes: what they check, and how they edit a manifest.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flightcache_proto::write::{Deleted, PutMode, Redundancy, Written};
+use flightcache_proto::{Error, ErrorKind, Result};
+use humantime::format_duration;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::change::IfUnstored;
+use crate::id::Id;
+use crate::manifest::{Manifest, Part};
+use crate::name::DatasetName;
+use crate::node::Scratch;
+use crate::upload::{TINY_BYTES, Upload, default_redundancy};
+
+/// Every node keeps all manifests in memory.
+const MAX_NAMES: usize = 500_000;
+/// These three keep a manifest within one call between nodes.
+const MAX_PARTS: usize = 10_000;
+const MAX_SHARDS: usize = 40_000;
+const MAX_OWNER_BYTES: usize = 200;
+/// Tombstones outlive the data by this much, for clocks that differ.
+const TOMBSTONE_MARGIN_MS: u64 = 3_600_000;
+
+/// How a put is stored.
+#[derive(Clone, Debug, Default)]
+pub struct PutOptions {
+    /// What to do if the dataset exists.
+    pub mode: PutMode,
+    /// Counts from the commit. An append can only extend the dataset's life, and keeps it without a TTL.
+    pub ttl: Option<Duration>,
+    /// Without it, an append is stored as the dataset's first part is. Otherwise the put survives one lost node, if there are two.
+    pub redundancy: Option<Redundancy>,
+    /// An append adds nothing if the dataset has a part with this token.
+    pub token: Option<String>,
+    /// The caller's name.
+    pub owner: String,
+    /// An append fails unless the dataset has this tag, or is missing.
+    pub schema_tag: u64,
+}
+
+/// A put in progress. Nothing is visible before [`Put::commit`]. An error or a drop discards what was written.
+pub struct Put {
+    scratch: Arc<Scratch>,
+    name: DatasetName,
+    options: PutOptions,
+    size_bytes: u64,
+    stage: Stage,
+}
+
+enum Stage {
+    /// The part may still turn out tiny, which decides its default redundancy.
+    Buffering(Vec<u8>),
+    Uploading(Upload),
+    /// A write failed or was cancelled.
+    Broken,
+}
+
+fn millis(duration: Duration) -> u64 {
+    duration.as_millis().try_into().unwrap_or(u64::MAX)
+}
+
+impl Scratch {
+    /// Begins a put. Refuses at once what its commit would refuse now.
+    pub async fn put(self: &Arc<Self>, name: DatasetName, mut options: PutOptions) -> Result<Put> {
+        if let Some(ttl) = options.ttl.filter(|ttl| *ttl > self.config.max_ttl) {
+            let max = format_duration(self.config.max_ttl);
+            let cause = format!("a ttl of {} is above the maximum of {max} (--scratch-max-ttl)", format_duration(ttl));
+            return Err(name.error(ErrorKind::InvalidRequest, cause));
+        }
+        self.caught_up().await?;
+        let current = self.names.live(&name, self.host.now_ms()).unwrap_or_else(|| Arc::new(Manifest::empty(name.clone())));
+        self.check_put(&current, &options)?;
+        if let Some(first) = current.parts.first().filter(|first| options.mode == PutMode::Append && !first.is_adaptive) {
+            options.redundancy.get_or_insert(first.layout.redundancy);
+        }
+        check_nodes(&name, options.redundancy.unwrap_or(Redundancy::cheapest_for(1)), self.members().active().count())?;
+        options.owner.truncate(options.owner.floor_char_boundary(MAX_OWNER_BYTES));
+        Ok(Put { scratch: Arc::clone(self), name, options, size_bytes: 0, stage: Stage::Buffering(Vec::new()) })
+    }
+
+    /// Deletes a dataset, and frees its space on all nodes that can be reached.
+    pub async fn delete(self: &Arc<Self>, name: &DatasetName) -> Result<Deleted> {
+        self.caught_up().await?;
+        let edit = |scratch: &Self, manifest: &mut Manifest| {
+            let id = scratch.begin_write(manifest);
+            if manifest.parts.is_empty() && !scratch.names.is_damaged(&manifest.name) {
+                return Err(missing(&manifest.name));
+            }
+            let bytes = manifest.visible_parts().map(|part| part.size_bytes).sum();
+            manifest.floor = id;
+            manifest.parts.clear();
+            Ok(Deleted { objects: 1, bytes })
+        };
+        self.commit(name.clone(), None, IfUnstored::Apply, edit).await
+    }
+
+    /// The id of the next write. The manifest is expired up to its time, and will outlive all earlier writes.
+    fn begin_write(&self, manifest: &mut Manifest) -> Id {
+        let id = self.id_after(manifest.latest());
+        manifest.expire(id.time_ms());
+        let keep_until_ms = (id.time_ms() + TOMBSTONE_MARGIN_MS).saturating_add(millis(self.config.max_ttl));
+        manifest.keep_until_ms = manifest.keep_until_ms.max(keep_until_ms);
+        id
+    }
+
+    fn check_put(&self, current: &Manifest, options: &PutOptions) -> Result<()> {
+        let name = &current.name;
+        if options.mode != PutMode::Replace {
+            self.check_undamaged(name)?;
+        }
+        let shards: usize = current.parts.iter().map(|part| part.layout.shards.len()).sum();
+        let (kind, cause) = match (options.mode, current.parts.first()) {
+            (PutMode::Create, Some(_)) => (ErrorKind::InvalidRequest, "the dataset already exists".to_owned()),
+            (PutMode::Append, Some(first)) if first.schema_tag != options.schema_tag => {
+                (ErrorKind::Changed, "the dataset was written with another schema during the append".to_owned())
+            }
+            (PutMode::Append, _) if current.parts.len() >= MAX_PARTS || shards >= MAX_SHARDS => (
+                ErrorKind::ResourceExhausted,
+                format!("a dataset takes {MAX_PARTS} appends or {MAX_SHARDS} shards; replace it with its own rows to merge them"),
+            ),
+            _ if self.names.count() >= MAX_NAMES && self.names.get(name).is_none() => (
+                ErrorKind::ResourceExhausted,
+                format!("{MAX_NAMES} names were written within --scratch-max-ttl, which is the limit; reuse a name"),
+            ),
+            _ => return Ok(()),
+        };
+        Err(name.error(kind, cause))
+    }
+
+    pub(crate) fn check_undamaged(&self, name: &DatasetName) -> Result<()> {
+        if self.names.is_damaged(name) {
+            return Err(name.error(ErrorKind::Corrupt, "its manifest is damaged, and no other node has it; replace or delete it"));
+        }
+        Ok(())
+    }
+
+    /// Adds a part, and sets its id and expiry.
+    fn add_part(&self, manifest: &mut Manifest, mut part: Part, options: &PutOptions) -> Result<Written> {
+        part.id = self.begin_write(manifest);
+        let is_append = options.mode == PutMode::Append;
+        let written = |manifest: &Manifest, part: &Part| Written {
+            url: manifest.name.url(),
+            version: Some(part.id.to_string()),
+            rows: part.rows,
+            bytes: part.size_bytes,
+            duplicate: false,
+            redundancy: Some(part.layout.redundancy),
+            expires_ms: manifest.expires_ms().max(Some(part.expires_ms)),
+        };
+        if let Some(earlier) = manifest.parts.iter().find(|other| is_append && other.token.is_some() && other.token == part.token)
+        {
+            return Ok(Written { rows: 0, bytes: 0, duplicate: true, ..written(manifest, earlier) });
+        }
+        self.check_put(manifest, options)?;
+        if !is_append {
+            manifest.floor = part.id;
+            manifest.parts.clear();
+        }
+        let after = |ttl: Duration| part.id.time_ms().saturating_add(millis(ttl));
+        let stated_ms = options.ttl.map(after).or(manifest.expires_ms());
+        part.expires_ms = stated_ms.unwrap_or_else(|| after(self.config.default_ttl.min(self.config.max_ttl)));
+        let written = written(manifest, &part);
+        manifest.parts.push(part);
+        Ok(written)
+    }
+}
+
+pub(crate) fn missing(name: &DatasetName) -> Error {
+    name.error(ErrorKind::NotFound, "no such dataset; it may have expired")
+}
+
+fn check_nodes(name: &DatasetName, redundancy: Redundancy, nodes: usize) -> Result<()> {
+    if nodes >= redundancy.shards() {
+        return Ok(());
+    }
+    let cause = format!("too few nodes: redundancy {redundancy} needs {}, and {nodes} can take shards now", redundancy.shards());
+    Err(name.error(ErrorKind::Unavailable, cause))
+}
+
+impl Put {
+    /// Takes the next bytes. Holds at most 4 MiB of them, and waits for the holders.
+    pub async fn write(&mut self, bytes: Bytes) -> Result<()> {
+        self.size_bytes += bytes.len() as u64;
+        match &mut self.stage {
+            Stage::Buffering(buffer) if self.size_bytes <= TINY_BYTES => buffer.extend_from_slice(&bytes),
+            _ => {
+                let mut upload = self.take_upload().await?;
+                if let Err(error) = upload.write(&bytes).await {
+                    upload.discard().await;
+                    return Err(error);
+                }
+                self.stage = Stage::Uploading(upload);
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the bytes a part of the dataset. Returns once distinct nodes have all shards and the manifest, and all other members that
+    /// respond have the manifest. If the future is dropped, the put happens whole or not at all.
+    pub async fn commit(mut self, rows: u64) -> Result<Written> {
+        let mut upload = self.take_upload().await?;
+        if let Err(error) = upload.seal().await {
+            upload.discard().await;
+            return Err(error);
+        }
+        let Self { scratch, name, options, size_bytes, .. } = self;
+        let part = Part {
+            id: Id::default(),
+            content: upload.content,
+            size_bytes,
+            rows,
+            owner: options.owner.clone(),
+            expires_ms: 0,
+            schema_tag: options.schema_tag,
+            token: options.token.as_ref().map(|token| format!("{:032x}", xxh3_128(token.as_bytes()))),
+            is_adaptive: options.redundancy.is_none(),
+            layout: upload.layout.clone(),
+        };
+        let edit = move |scratch: &Scratch, manifest: &mut Manifest| scratch.add_part(manifest, part, &options);
+        scratch.commit(name, Some(upload), IfUnstored::Discard, edit).await
+    }
+
+    /// Chooses the holders, the first time. Leaves the put broken.
+    async fn take_upload(&mut self) -> Result<Upload> {
+        let buffer = match std::mem::replace(&mut self.stage, Stage::Broken) {
+            Stage::Buffering(buffer) => buffer,
+            Stage::Uploading(upload) => return Ok(upload),
+            Stage::Broken => return Err(self.name.error(ErrorKind::Internal, "the put continued after a failure")),
+        };
+        let candidates = self.scratch.candidates().await;
+        let redundancy = self.options.redundancy.or_else(|| default_redundancy(self.size_bytes, &candidates));
+        // Other nodes that are full or silent fail the put. They do not reduce it to one copy.
+        let redundancy = redundancy.unwrap_or_else(|| Redundancy::cheapest_for(self.scratch.members().active().count().min(2)));
+        check_nodes(&self.name, redundancy, candidates.len())?;
+        let content = self.scratch.id_after(Id::default());
+        let mut upload = Upload::of_layout(&self.scratch, &self.name, content, content, redundancy, &candidates);
+        upload.write(&buffer).await?;
+        Ok(upload)
+    }
+}

@@ -1,0 +1,208 @@
+//! Reading a part from its holders.
+//!
+//! 1. Each shard that has wanted blocks is asked for just those. If all arrive intact, nothing is decoded.
+//! 2. For stripes that lack one, further shards are asked, until each stripe has as many blocks as it has data blocks.
+//! 3. The missing blocks are computed from those.
+//!
+//! A read begins at step 2 if a wanted shard is known to be unavailable, and for copies, of which the nearest will do. Blocks count one by one,
+//! so two shards that are damaged in different stripes still serve.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use flightcache_proto::{Error, ErrorKind, Result};
+use futures::future::join_all;
+
+use crate::id::Id;
+use crate::manifest::Part;
+use crate::name::DatasetName;
+use crate::node::Scratch;
+use crate::protocol::Request;
+use crate::stripe::{self, Framing};
+
+/// For each stripe, the blocks that are there, by the index of their shard.
+pub(crate) type Blocks = Vec<Vec<Option<Bytes>>>;
+
+struct WindowRead<'a> {
+    scratch: &'a Arc<Scratch>,
+    name: &'a DatasetName,
+    part: &'a Part,
+    stripes: Range<u64>,
+    blocks: Blocks,
+    /// The shards whose holders failed, with the causes.
+    failures: Vec<(usize, Error)>,
+}
+
+/// The smallest range that has all of some ascending stripes.
+fn span(mut stripes: impl Iterator<Item = u64>) -> Option<Range<u64>> {
+    let first = stripes.next()?;
+    Some(first..stripes.last().unwrap_or(first) + 1)
+}
+
+impl Scratch {
+    /// A current or retired part. Another node may have planned a read of a part whose manifest is still on its way here.
+    pub(crate) async fn find_part(self: &Arc<Self>, name: &DatasetName, id: Id) -> Result<Part> {
+        if let Some(part) = self.known_part(name, id) {
+            return Ok(part);
+        }
+        if self.names.get(name).is_none_or(|(manifest, _)| manifest.floor <= id) {
+            self.refresh(name).await;
+        }
+        self.known_part(name, id).ok_or_else(|| part_gone(name))
+    }
+
+    fn known_part(&self, name: &DatasetName, id: Id) -> Option<Part> {
+        let now_ms = self.host.now_ms();
+        self.names.live(name, now_ms)?.part(id).cloned().or_else(|| self.retired.read(name, now_ms, |part| part.id == id))
+    }
+
+    /// Some bytes of a part, wherever its shards are by now.
+    pub(crate) async fn read_part(self: &Arc<Self>, name: &DatasetName, id: Id, range: Range<u64>) -> Result<Vec<Bytes>> {
+        let mut part = self.find_part(name, id).await?;
+        loop {
+            let error = match self.read_bytes(name, &part, range.clone()).await {
+                Ok(bytes) => return Ok(bytes),
+                Err(error) => error,
+            };
+            self.refresh(name).await;
+            let current = self.names.live(name, self.host.now_ms()).and_then(|manifest| manifest.part(id).cloned());
+            match current {
+                None => return Err(part_gone(name)),
+                Some(current) if current == part => return Err(error),
+                Some(moved) => part = moved,
+            }
+        }
+    }
+
+    pub(crate) async fn read_bytes(self: &Arc<Self>, name: &DatasetName, part: &Part, range: Range<u64>) -> Result<Vec<Bytes>> {
+        let geometry = part.geometry();
+        // Where the range lies within a data block.
+        let overlap = |stripe, index| {
+            let block = geometry.block_range(stripe, index);
+            let start = range.start.max(block.start);
+            let end = range.end.min(block.end);
+            (index < geometry.redundancy.data() && start < end)
+                .then(|| (start - block.start) as usize..(end - block.start) as usize)
+        };
+        let mut bytes = Vec::new();
+        for window in geometry.windows(range.clone()) {
+            let stripes = geometry.stripes_of(&window);
+            let blocks = self.read_blocks(name, part, stripes.clone(), |stripe, index| overlap(stripe, index).is_some()).await?;
+            for (blocks, stripe) in blocks.into_iter().zip(stripes) {
+                bytes.extend(
+                    blocks.into_iter().enumerate().filter_map(|(index, block)| Some(block?.slice(overlap(stripe, index)?))),
+                );
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// At least the wanted blocks of a window, by stripe and shard.
+    pub(crate) async fn read_blocks(
+        self: &Arc<Self>,
+        name: &DatasetName,
+        part: &Part,
+        stripes: Range<u64>,
+        is_wanted: impl Fn(u64, usize) -> bool + Send + Sync,
+    ) -> Result<Blocks> {
+        let redundancy = part.layout.redundancy;
+        let shards = &part.layout.shards;
+        let members = self.members();
+        let blocks = stripes.clone().map(|_| vec![None; shards.len()]).collect();
+        let mut read = WindowRead { scratch: self, name, part, stripes: stripes.clone(), blocks, failures: Vec::new() };
+
+        let wanted_of = |index| Some((index, span(stripes.clone().filter(|&stripe| is_wanted(stripe, index)))?));
+        let wanted: Vec<_> = (0..shards.len()).filter_map(wanted_of).collect();
+        if !redundancy.is_copies() && wanted.iter().all(|(index, _)| members.can_serve(&shards[*index])) {
+            read.fetch(wanted).await;
+        }
+
+        let lacks =
+            |stripe, blocks: &[Option<Bytes>], from| (from..blocks.len()).any(|at| blocks[at].is_none() && is_wanted(stripe, at));
+        let mut untried: Vec<usize> = (0..shards.len()).filter(|index| read.failures.iter().all(|(at, _)| at != index)).collect();
+        untried.sort_by_key(|&index| {
+            let needs_decoding = !redundancy.is_copies() && index >= redundancy.data();
+            (!members.can_serve(&shards[index]), needs_decoding, shards[index].holder != self.config.node)
+        });
+        let mut untried = untried.into_iter();
+        loop {
+            let shortfall = |stripe| {
+                let blocks = read.stripe(stripe);
+                if lacks(stripe, blocks, 0) { redundancy.data().saturating_sub(blocks.iter().flatten().count()) } else { 0 }
+            };
+            let Some(most) = stripes.clone().map(shortfall).max().filter(|most| *most > 0) else { break };
+            let of_use = |index: usize| {
+                Some((
+                    index,
+                    span(stripes.clone().filter(|&stripe| shortfall(stripe) > 0 && read.stripe(stripe)[index].is_none()))?,
+                ))
+            };
+            let further: Vec<_> = untried.by_ref().filter_map(of_use).take(most).collect();
+            if further.is_empty() {
+                return Err(read.failure());
+            }
+            read.fetch(further).await;
+        }
+
+        for (blocks, stripe) in read.blocks.iter_mut().zip(stripes).filter(|(blocks, stripe)| lacks(*stripe, blocks, 0)) {
+            self.counters.decoded_stripes.fetch_add(u64::from(!redundancy.is_copies()), Ordering::Relaxed);
+            let mut restored = stripe::decode(redundancy, blocks)?;
+            if lacks(stripe, blocks, redundancy.data()) {
+                restored = stripe::with_parity(redundancy, restored)?;
+            }
+            for (block, restored) in blocks.iter_mut().zip(restored) {
+                *block = Some(restored);
+            }
+        }
+        Ok(read.blocks)
+    }
+}
+
+fn part_gone(name: &DatasetName) -> Error {
+    name.error(ErrorKind::NotFound, "this version was replaced or deleted, or has expired")
+}
+
+impl WindowRead<'_> {
+    fn stripe(&self, stripe: u64) -> &[Option<Bytes>] {
+        &self.blocks[(stripe - self.stripes.start) as usize]
+    }
+
+    /// Asks some shards for some stripes each, and keeps the intact blocks.
+    async fn fetch(&mut self, reads: Vec<(usize, Range<u64>)>) {
+        let layout = &self.part.layout;
+        let geometry = self.part.geometry();
+        let mut calls = Vec::new();
+        for (index, stripes) in &reads {
+            let placement = &layout.shards[*index];
+            let key = (self.name.clone(), placement.shard);
+            let request = Request::Read { key, stripe: stripes.start, bytes: geometry.framed_bytes(stripes) as usize };
+            calls.push(self.scratch.call_with(&placement.holder, request, Bytes::new()));
+        }
+        for (response, (index, stripes)) in join_all(calls).await.into_iter().zip(reads) {
+            let frames = response.unwrap_or_else(|error| {
+                self.failures.push((index, error));
+                Bytes::new()
+            });
+            for (block, stripe) in (Framing { layout: layout.id, index }).blocks(stripes.start, &frames).zip(stripes) {
+                let expected = geometry.block_range(stripe, 0);
+                if let Some(block) = block.filter(|block| block.len() as u64 == expected.end - expected.start) {
+                    self.blocks[(stripe - self.stripes.start) as usize][index] = Some(block);
+                }
+            }
+        }
+    }
+
+    /// A holder that did not respond may return. Otherwise the data is lost.
+    fn failure(&self) -> Error {
+        let redundancy = self.part.layout.redundancy;
+        let too_few = format!("too few shards are left (redundancy {redundancy} needs {})", redundancy.data());
+        match self.failures.first() {
+            Some((_, cause)) => self.name.error(ErrorKind::Unavailable, format!("{too_few}; {cause}")),
+            None => {
+                self.name.error(ErrorKind::Corrupt, format!("{too_few}: the others are damaged or lost; write the dataset again"))
+            }
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Rebuilding lost shards, and handing a draining node's over.
+//!
+//! A dataset is inspected when its manifest or the membership changes. `plan.rs` decides what to do. New shards are sealed before their
+//! placements are published, and repair removes nothing: `sweep.rs` does. A repair that fails or is cancelled discards its upload.
+
+mod plan;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use flightcache_proto::{ErrorKind, Result};
+use futures::StreamExt as _;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use self::plan::{Need, Plan};
+use crate::id::Id;
+use crate::lock;
+use crate::manifest::Part;
+use crate::name::DatasetName;
+use crate::node::{Members, Scratch};
+use crate::stripe::Geometry;
+use crate::upload::Upload;
+
+const DATASETS_AT_A_TIME: usize = 4;
+/// A manifest is published whole, so the repairs of small parts are published together, after this long at the latest.
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
+/// A failed repair is tried again after 1, 2, 4 … seconds, up to this power of two.
+const MAX_BACKOFF_EXPONENT: u32 = 6;
+/// A hand-over gives a dataset up after so many failures.
+const HAND_OVER_ATTEMPTS: u32 = 3;
+
+#[derive(Default)]
+pub(crate) struct RepairState {
+    queue: Mutex<BTreeMap<DatasetName, Inspection>>,
+    /// As of the last round.
+    members: Mutex<Members>,
+    absent_since: Mutex<HashMap<String, Instant>>,
+    /// When the bytes that were read so far are within the rate.
+    paced_until: Mutex<Option<Instant>>,
+    /// Set after a round in which this node was draining and had nothing more to try: the number of datasets that it could not hand over.
+    handed_over: watch::Sender<Option<usize>>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Inspection {
+    not_before: Option<Instant>,
+    failures: u32,
+}
+
+impl RepairState {
+    pub(crate) fn inspect(&self, name: DatasetName) {
+        lock(&self.queue).insert(name, Inspection::default());
+    }
+}
+
+impl Scratch {
+    /// Returns once this draining node's shards are on other nodes, with the number of datasets for which that failed. Returns at once if no
+    /// other node is active.
+    pub async fn hand_over(&self) -> usize {
+        if self.shards.usage().1 == 0 || self.members().active().all(|node| node == self.config.node) {
+            return 0;
+        }
+        self.repair.handed_over.send_replace(None);
+        self.repair.handed_over.subscribe().wait_for(Option::is_some).await.ok().and_then(|failed| *failed).unwrap_or(0)
+    }
+
+    pub(crate) async fn repair_round(self: &Arc<Self>) {
+        // After a partition, the other side may have repaired or deleted what looks damaged here.
+        self.catch_up().await;
+        let state = &self.repair;
+        let members = self.members();
+        if std::mem::replace(&mut *lock(&state.members), members.clone()) != members {
+            lock(&state.absent_since).retain(|node, _| !members.contains(node));
+            self.names("").into_iter().for_each(|name| state.inspect(name));
+        }
+        let now = Some(Instant::now());
+        let due: Vec<_> = lock(&state.queue).extract_if(.., |_, inspection| inspection.not_before <= now).collect();
+        let inspect = |(name, inspection): (DatasetName, Inspection)| async move {
+            tokio::task::coop::consume_budget().await;
+            let again = match self.repair_dataset(&name).await {
+                Ok(false) => return,
+                Ok(true) => Inspection::default(),
+                Err(error) => {
+                    if inspection.failures == 1 {
+                        tracing::warn!(%error, "cannot repair a scratch dataset; trying on");
+                    }
+                    let pause = Duration::from_secs(1 << inspection.failures.min(MAX_BACKOFF_EXPONENT));
+                    Inspection { not_before: Some(Instant::now() + pause), failures: inspection.failures + 1 }
+                }
+            };
+            lock(&state.queue).entry(name).or_insert(again);
+        };
+        futures::stream::iter(due).for_each_concurrent(DATASETS_AT_A_TIME, inspect).await;
+        if !members.is_active(&self.config.node) {
+            state.handed_over.send_replace(self.failed_hand_overs(&members));
+        }
+    }
+
+    /// `None` while a dataset has attempts left.
+    fn failed_hand_overs(&self, members: &Members) -> Option<usize> {
+        let queue = lock(&self.repair.queue).clone();
+        let has_work = |part: &Part| matches!(plan::need(part, &self.config.node, members, |_| false), Need::Work(_));
+        let is_left =
+            |name| self.names.live(name, self.host.now_ms()).is_some_and(|manifest| manifest.parts.iter().any(has_work));
+        let mut left = queue.iter().filter(|(name, _)| is_left(name));
+        left.try_fold(0, |failed, (_, inspection)| (inspection.failures >= HAND_OVER_ATTEMPTS).then_some(failed + 1))
+    }
+
+    /// Returns whether a part waits for a holder. One part's failure does not stop the others' repair.
+    async fn repair_dataset(self: &Arc<Self>, name: &DatasetName) -> Result<bool> {
+        let Some(manifest) = self.names.live(name, self.host.now_ms()) else { return Ok(false) };
+        let mut members = self.members();
+        let mut outcome = Ok(false);
+        let mut sealed = Vec::new();
+        let mut published_at = Instant::now();
+        for part in &manifest.parts {
+            match plan::need(part, &self.config.node, &members, |node| self.is_overdue(node)) {
+                Need::Nothing => {}
+                Need::Wait => outcome = outcome.and(Ok(true)),
+                Need::Work(indexes) => {
+                    match self.repair_part(name, part, &indexes, !members.is_active(&self.config.node)).await {
+                        Ok(upload) => sealed.push((part.id, upload)),
+                        Err(error) => outcome = Err(error),
+                    }
+                    members = self.members();
+                }
+            }
+            if published_at.elapsed() >= PUBLISH_INTERVAL {
+                self.publish_repairs(name, std::mem::take(&mut sealed)).await;
+                published_at = Instant::now();
+            }
+        }
+        self.publish_repairs(name, sealed).await;
+        outcome
+    }
+
+    fn is_overdue(&self, absent: &str) -> bool {
+        lock(&self.repair.absent_since).entry(absent.to_owned()).or_insert_with(Instant::now).elapsed()
+            >= self.config.repair_delay
+    }
+
+    async fn publish_repairs(self: &Arc<Self>, name: &DatasetName, mut sealed: Vec<(Id, Upload)>) {
+        let mut layouts = Vec::new();
+        for (part, upload) in &mut sealed {
+            upload.keep();
+            layouts.push((*part, upload.layout.clone()));
+        }
+        self.publish_layouts(name, layouts).await;
+    }
+
+    async fn repair_part(
+        self: &Arc<Self>,
+        name: &DatasetName,
+        part: &Part,
+        indexes: &[usize],
+        is_draining: bool,
+    ) -> Result<Upload> {
+        let candidates = self.candidates().await;
+        let (upload, bytes) = match plan::plan(part, indexes, is_draining, &candidates) {
+            None => return Err(name.error(ErrorKind::ResourceExhausted, "no node that responds has room for its shards")),
+            Some(Plan::Place(holders)) => {
+                (self.rebuild(name, part, &holders).await?, part.geometry().shard_bytes() * holders.len() as u64)
+            }
+            Some(Plan::Recode(redundancy)) => {
+                let upload = Upload::of_layout(self, name, part.content, part.layout.id, redundancy, &candidates);
+                (self.recode(name, part, upload).await?, Geometry { redundancy, ..part.geometry() }.stored_bytes())
+            }
+        };
+        self.counters.repaired_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Ok(upload)
+    }
+
+    /// Copies the shards that are still there, and computes the others.
+    async fn rebuild(self: &Arc<Self>, name: &DatasetName, part: &Part, holders: &[(usize, String)]) -> Result<Upload> {
+        let geometry = part.geometry();
+        let mut upload = Upload::of_shards(self, name, part.content, part.layout.clone(), holders);
+        for window in geometry.windows(0..part.size_bytes) {
+            self.pace_repair(window.end - window.start).await;
+            let is_wanted = |_, index| holders.iter().any(|(wanted, _)| *wanted == index);
+            upload.send(&self.read_blocks(name, part, geometry.stripes_of(&window), is_wanted).await?, false).await?;
+        }
+        if upload.layout.shards.iter().zip(&part.layout.shards).any(|(new, old)| new.checksum != old.checksum) {
+            return Err(name.error(ErrorKind::Corrupt, "a rebuilt shard does not have the checksum of its manifest"));
+        }
+        upload.seal().await?;
+        Ok(upload)
+    }
+
+    async fn recode(self: &Arc<Self>, name: &DatasetName, part: &Part, mut upload: Upload) -> Result<Upload> {
+        for window in part.geometry().windows(0..part.size_bytes) {
+            self.pace_repair(window.end - window.start).await;
+            for bytes in self.read_bytes(name, part, window).await? {
+                upload.write(&bytes).await?;
+            }
+        }
+        upload.seal().await?;
+        Ok(upload)
+    }
+
+    /// A draining node has a deadline, and no rate.
+    async fn pace_repair(&self, bytes: u64) {
+        if self.members().is_active(&self.config.node) {
+            self.pace(bytes).await;
+        }
+    }
+
+    /// Counts bytes against the rate, and waits until those that were counted before are within it.
+    pub(crate) async fn pace(&self, bytes: u64) {
+        let cost = Duration::from_secs_f64(bytes as f64 / self.config.repair_bytes_per_second.max(1) as f64);
+        let start = {
+            let mut paced_until = lock(&self.repair.paced_until);
+            let start = paced_until.map_or_else(Instant::now, |until| until.max(Instant::now()));
+            *paced_until = Some(start + cost);
+            start
+        };
+        sleep_until(start).await;
+    }
+}

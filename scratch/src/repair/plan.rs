@@ -1,0 +1,85 @@
+//! What one node should do about one part. No I/O.
+//!
+//! A draining node moves its own shards. All other work falls to the first active holder. If two nodes disagree on that,
+//! both do the work, and the later placement wins.
+
+use flightcache_proto::write::{DatasetHealth, Redundancy};
+
+use crate::info::health;
+use crate::manifest::Part;
+use crate::node::Members;
+use crate::upload::{Candidate, TINY_BYTES, default_redundancy};
+
+pub(super) enum Need {
+    /// Nothing, until the manifest or the membership changes.
+    Nothing,
+    /// A holder may still return.
+    Wait,
+    /// New holders for the shards with these indexes. Without any, another code.
+    Work(Vec<usize>),
+}
+
+pub(super) enum Plan {
+    /// The indexes of shards, with their new holders.
+    Place(Vec<(usize, String)>),
+    Recode(Redundancy),
+}
+
+/// `is_overdue` says whether an absent node has been away for the repair delay.
+pub(super) fn need(part: &Part, me: &str, members: &Members, is_overdue: impl Fn(&str) -> bool) -> Need {
+    let layout = &part.layout;
+    let shards = &layout.shards;
+    let active = members.active().count();
+    let has_room = members.active().any(|node| layout.held_by(node) == 0) || part.is_adaptive && active > 1;
+    let first_active = shards.iter().find(|placement| members.is_active(&placement.holder));
+    if !members.is_active(me) {
+        let own: Vec<usize> = (0..shards.len()).filter(|&at| shards[at].holder == me && !shards[at].is_lost).collect();
+        let is_everywhere = layout.redundancy.is_copies() && !has_room;
+        return if own.is_empty() || active == 0 || is_everywhere { Need::Nothing } else { Need::Work(own) };
+    }
+    // Damaged shards may still have enough intact blocks between them.
+    let present = shards.iter().filter(|placement| members.contains(&placement.holder)).count();
+    if first_active.is_none_or(|first| first.holder != me) || present < layout.redundancy.data() || !has_room {
+        return Need::Nothing;
+    }
+    let is_gone = |at: &usize| shards[*at].is_lost || !members.contains(&shards[*at].holder) && is_overdue(&shards[*at].holder);
+    let shares_node = |at: &usize| {
+        members.can_serve(&shards[*at]) && shards[..*at].iter().any(|other| !other.is_lost && other.holder == shards[*at].holder)
+    };
+    let indexes: Vec<usize> = (0..shards.len()).filter(is_gone).chain((0..shards.len()).filter(shares_node)).collect();
+    // A wider code is not worth rewriting everything whenever the cluster grows. Leaving copies is.
+    let has_outgrown_copies =
+        layout.redundancy.is_copies() && active > shards.len() && (shards.len() == 1 || part.size_bytes > TINY_BYTES);
+    if !indexes.is_empty() || part.is_adaptive && has_outgrown_copies {
+        Need::Work(indexes)
+    } else if health(layout, members) == DatasetHealth::Healthy {
+        Need::Nothing
+    } else {
+        Need::Wait
+    }
+}
+
+/// In this order:
+///
+/// 1. Each shard goes to a node that has none of the part.
+/// 2. If there are too few of those, an adaptive part gets the code that fits the nodes.
+/// 3. Otherwise a draining node's shards join others, so that no more are lost with it.
+///
+/// `None` if no node has room.
+pub(super) fn plan(part: &Part, indexes: &[usize], is_draining: bool, candidates: &[Candidate]) -> Option<Plan> {
+    let layout = &part.layout;
+    let shard_bytes = part.geometry().shard_bytes();
+    let mut roomy: Vec<&str> =
+        candidates.iter().filter(|node| node.free_bytes >= shard_bytes).map(|node| node.node.as_str()).collect();
+    roomy.sort_by_key(|node| layout.held_by(node));
+    let spare = roomy.iter().filter(|node| layout.held_by(node) == 0).count();
+    if part.is_adaptive
+        && (indexes.is_empty() || spare < indexes.len())
+        && let Some(redundancy) = default_redundancy(part.size_bytes, candidates).filter(|new| *new != layout.redundancy)
+    {
+        return Some(Plan::Recode(redundancy));
+    }
+    let count = if is_draining && !layout.redundancy.is_copies() { indexes.len() } else { spare };
+    let holders: Vec<_> = indexes.iter().copied().zip(roomy.into_iter().cycle().take(count).map(str::to_owned)).collect();
+    (!holders.is_empty()).then_some(Plan::Place(holders))
+}

@@ -1,0 +1,273 @@
+//! The shards on this node, under its quota: in files, or in memory without a directory. Reads and writes block.
+//!
+//! A shard is appended to, and then *sealed*, which makes it durable and readable. Its file has a record with the [`ShardHeader`], and then
+//! the frames of `stripe.rs`.
+//!
+//! A shard's `content` is locked while it is appended to or removed. `index` may be locked within, and never during I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use flightcache_proto::{Error, ErrorKind, Result};
+use serde::{Deserialize, Serialize};
+
+use crate::id::Id;
+use crate::name::DatasetName;
+use crate::stripe::{FRAME_BYTES, Framing};
+use crate::{files, lock};
+
+const EXTENSION: &str = "shard";
+
+pub(crate) type ShardKey = (DatasetName, Id);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ShardHeader {
+    pub(crate) name: DatasetName,
+    pub(crate) id: Id,
+    pub(crate) content: Id,
+    pub(crate) layout: Id,
+    pub(crate) index: usize,
+    /// A data shard, or the first copy.
+    pub(crate) is_data: bool,
+    /// The node that uploaded it, and so knows whether it was committed.
+    pub(crate) writer: String,
+}
+
+pub(crate) struct Shard {
+    pub(crate) header: ShardHeader,
+    /// Where the frames begin in its file.
+    header_bytes: u64,
+    content: Mutex<Content>,
+    is_sealed: AtomicBool,
+    is_damaged: AtomicBool,
+    /// A manifest had its part. Once none has, the shard is garbage.
+    pub(crate) was_committed: AtomicBool,
+    /// When its writer was last heard of.
+    pub(crate) heard_ms: AtomicU64,
+}
+
+#[derive(Default)]
+struct Content {
+    /// Counted against the quota.
+    bytes: u64,
+    /// Two buffers for each frame: allocators would round a block with its checksum up by a quarter. Empty if there is a file.
+    frames: Vec<Bytes>,
+    is_removed: bool,
+}
+
+pub(crate) struct Shards {
+    directory: Option<PathBuf>,
+    capacity_bytes: u64,
+    index: Mutex<Index>,
+}
+
+#[derive(Default)]
+struct Index {
+    shards: BTreeMap<ShardKey, Arc<Shard>>,
+    /// The shards that no manifest places here.
+    unlisted: BTreeSet<ShardKey>,
+    data_bytes: u64,
+    stored_bytes: u64,
+}
+
+impl ShardHeader {
+    pub(crate) fn key(&self) -> ShardKey {
+        (self.name.clone(), self.id)
+    }
+
+    pub(crate) fn framing(&self) -> Framing {
+        Framing { layout: self.layout, index: self.index }
+    }
+}
+
+impl Shard {
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.is_sealed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_intact(&self) -> bool {
+        self.is_sealed() && !self.is_damaged.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn mark_damaged(&self) {
+        self.is_damaged.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Index {
+    fn get_or_insert(&mut self, header: ShardHeader, header_bytes: u64, now_ms: u64) -> Arc<Shard> {
+        Arc::clone(self.shards.entry(header.key()).or_insert_with(|| {
+            self.unlisted.insert(header.key());
+            Arc::new(Shard {
+                header,
+                header_bytes,
+                content: Mutex::default(),
+                is_sealed: false.into(),
+                is_damaged: false.into(),
+                was_committed: false.into(),
+                heard_ms: now_ms.into(),
+            })
+        }))
+    }
+
+    fn charge(&mut self, shard: &Shard, content: &mut Content, bytes: u64) {
+        content.bytes += bytes;
+        self.stored_bytes += bytes;
+        self.data_bytes += if shard.header.is_data { bytes } else { 0 };
+    }
+}
+
+impl Shards {
+    /// Restores the sealed shards of a directory, even beyond the quota.
+    pub(crate) fn open(directory: Option<PathBuf>, capacity_bytes: u64, now_ms: u64) -> Result<Self> {
+        let paths = directory.as_deref().map(|directory| files::open_directory(directory, EXTENSION)).transpose()?;
+        let shards = Self { directory, capacity_bytes, index: Mutex::default() };
+        for path in paths.unwrap_or_default() {
+            let record = files::read_record::<ShardHeader>(&path)?;
+            let Some((header, header_bytes)) = record.filter(|(header, _)| shards.path(header).as_ref() == Some(&path)) else {
+                tracing::warn!(path = %path.display(), "removing a scratch shard whose header is damaged");
+                files::remove(&path);
+                continue;
+            };
+            let bytes = path.metadata().map_err(|e| files::failed(&path, &e))?.len().saturating_sub(header_bytes);
+            let shard = lock(&shards.index).get_or_insert(header, header_bytes, now_ms);
+            shard.is_sealed.store(true, Ordering::Release);
+            let mut content = lock(&shard.content);
+            lock(&shards.index).charge(&shard, &mut content, bytes);
+        }
+        Ok(shards)
+    }
+
+    fn path(&self, header: &ShardHeader) -> Option<PathBuf> {
+        Some(self.directory.as_ref()?.join(format!("{}.{EXTENSION}", header.id)))
+    }
+
+    /// Appends frames to a shard, which begins at stripe 0. After an error the shard is of no use, and counts until it is removed.
+    pub(crate) fn append(&self, header: ShardHeader, stripe: u64, frames: &Bytes, seal: bool, now_ms: u64) -> Result<()> {
+        let record = files::record(&header)?;
+        let shard = lock(&self.index).get_or_insert(header, record.len() as u64, now_ms);
+        shard.heard_ms.store(now_ms, Ordering::Relaxed);
+        let mut content = lock(&shard.content);
+        // Only the last frame may be short.
+        let is_next = stripe == content.bytes.div_ceil(FRAME_BYTES as u64)
+            && (frames.is_empty() || content.bytes.is_multiple_of(FRAME_BYTES as u64));
+        if content.is_removed || shard.is_sealed() || !is_next {
+            return Err(Error::new(ErrorKind::Unavailable, "the shard's beginning was discarded"));
+        }
+        if shard.header.framing().blocks(stripe, frames).any(|block| block.is_none()) {
+            return Err(Error::new(ErrorKind::Unavailable, "a block was damaged on its way"));
+        }
+        {
+            let mut index = lock(&self.index);
+            if index.stored_bytes + frames.len() as u64 > self.capacity_bytes {
+                let capacity = self.capacity_bytes;
+                let message =
+                    format!("its scratch quota of {capacity} bytes is full; delete datasets, or raise --scratch-capacity");
+                return Err(Error::new(ErrorKind::ResourceExhausted, message));
+            }
+            index.charge(&shard, &mut content, frames.len() as u64);
+        }
+        if let Some(path) = self.path(&shard.header) {
+            append_to_file(&path, (stripe == 0).then_some(&record), frames, seal).map_err(|e| files::failed(&path, &e))?;
+        } else {
+            // Copied, as the frames may be a slice of a larger buffer.
+            let pieces = frames.chunks(FRAME_BYTES).flat_map(|frame| frame.chunks(crate::stripe::BLOCK_BYTES));
+            content.frames.extend(pieces.map(Bytes::copy_from_slice));
+        }
+        shard.is_sealed.store(seal, Ordering::Release);
+        Ok(())
+    }
+
+    /// Reads frames of a sealed shard, unchecked. A file that is cut off, unreadable or gone yields fewer bytes.
+    pub(crate) fn read(&self, shard: &Shard, stripe: u64, bytes: usize) -> Result<Bytes> {
+        let mut frames = Vec::with_capacity(bytes);
+        let Some(path) = self.path(&shard.header) else {
+            let content = lock(&shard.content);
+            for piece in content.frames.iter().skip((stripe as usize).saturating_mul(2)).take(2 * bytes.div_ceil(FRAME_BYTES)) {
+                frames.extend_from_slice(piece);
+            }
+            return Ok(frames.into());
+        };
+        match File::open(&path) {
+            Ok(mut file) => {
+                let offset = stripe.saturating_mul(FRAME_BYTES as u64).saturating_add(shard.header_bytes);
+                if let Err(error) =
+                    file.seek(SeekFrom::Start(offset)).and_then(|_| file.take(bytes as u64).read_to_end(&mut frames))
+                {
+                    tracing::warn!(path = %path.display(), %error, "cannot read a scratch shard");
+                }
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            // Such as too many open files, which is no damage.
+            Err(error) => return Err(files::failed(&path, &error)),
+        }
+        Ok(frames.into())
+    }
+
+    pub(crate) fn remove(&self, shard: &Shard) {
+        let mut content = lock(&shard.content);
+        let removed = std::mem::replace(&mut *content, Content { is_removed: true, ..Content::default() });
+        if removed.is_removed {
+            return;
+        }
+        if let Some(path) = self.path(&shard.header) {
+            files::remove(&path);
+            files::remove(&files::temporary(&path));
+        }
+        let mut index = lock(&self.index);
+        index.shards.remove(&shard.header.key());
+        index.unlisted.remove(&shard.header.key());
+        index.stored_bytes -= removed.bytes;
+        index.data_bytes -= if shard.header.is_data { removed.bytes } else { 0 };
+    }
+
+    pub(crate) fn get(&self, key: &ShardKey) -> Option<Arc<Shard>> {
+        lock(&self.index).shards.get(key).cloned()
+    }
+
+    pub(crate) fn holds_intact(&self, key: &ShardKey) -> bool {
+        self.get(key).is_some_and(|shard| shard.is_intact())
+    }
+
+    pub(crate) fn of(&self, name: &DatasetName) -> Vec<Arc<Shard>> {
+        let index = lock(&self.index);
+        let from = index.shards.range((name.clone(), Id::default())..);
+        from.take_while(|((of, _), _)| of == name).map(|(_, shard)| Arc::clone(shard)).collect()
+    }
+
+    pub(crate) fn set_listed(&self, key: ShardKey, is_listed: bool) {
+        let mut index = lock(&self.index);
+        if is_listed {
+            index.unlisted.remove(&key);
+        } else if index.shards.contains_key(&key) {
+            index.unlisted.insert(key);
+        }
+    }
+
+    pub(crate) fn unlisted(&self) -> Vec<Arc<Shard>> {
+        let index = lock(&self.index);
+        index.unlisted.iter().filter_map(|key| index.shards.get(key).cloned()).collect()
+    }
+
+    /// The bytes of data shards and first copies, and of all shards.
+    pub(crate) fn usage(&self) -> (u64, u64) {
+        let index = lock(&self.index);
+        (index.data_bytes, index.stored_bytes)
+    }
+
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.capacity_bytes.saturating_sub(lock(&self.index).stored_bytes)
+    }
+}
+
+fn append_to_file(path: &Path, record: Option<&[u8]>, frames: &[u8], seal: bool) -> io::Result<()> {
+    let mut file = File::options().append(true).create_new(record.is_some()).open(files::temporary(path))?;
+    file.write_all(record.unwrap_or_default())?;
+    file.write_all(frames)?;
+    if seal { files::finish(&file, path) } else { Ok(()) }
+}

@@ -1,0 +1,124 @@
+//! What becomes of shards that no manifest places on this node. The membership alone never removes a sealed one.
+//!
+//! | shard | is removed when |
+//! |---|---|
+//! | unfinished | its writer says that it gave up, or has not responded for 10 seconds |
+//! | sealed, never published | its writer says that it gave up. The writer may have committed it, so otherwise it stays for the longest TTL |
+//! | superseded by a repair | the holders of its replacement confirm that they have that. If they cannot, it takes its place again |
+//!
+//! Two nodes cannot each remove a shard for the other's: a shard yields only to a later placement, and only this sweep can place it again.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use flightcache_proto::Result;
+use futures::StreamExt as _;
+
+use crate::manifest::{Part, Placement};
+use crate::node::Scratch;
+use crate::protocol::Request;
+use crate::shards::{Shard, ShardHeader, ShardKey};
+
+/// A writer that has sent nothing for so long is asked.
+const IDLE_MS: u64 = 1_000;
+const SILENT_WRITER_MS: u64 = 10_000;
+const SHARDS_AT_A_TIME: usize = 8;
+
+/// Where a shard stands in its dataset's manifest.
+enum Standing {
+    Listed,
+    Superseded(Box<Part>),
+    /// Its part was replaced. `change.rs` removes it.
+    Retired,
+    Unpublished,
+}
+
+impl Scratch {
+    pub(crate) async fn sweep(self: &Arc<Self>) {
+        let sweep = |shard: Arc<Shard>| async move {
+            let is_garbage = match self.standing(&shard) {
+                Standing::Listed | Standing::Retired => false,
+                Standing::Superseded(part) => self.yield_or_return(&shard, *part).await,
+                Standing::Unpublished => self.is_abandoned(&shard).await,
+            };
+            if is_garbage && let Err(error) = self.remove_shard(shard.header.key()).await {
+                tracing::warn!(%error, "cannot remove a scratch shard");
+            }
+        };
+        futures::stream::iter(self.shards.unlisted()).for_each_concurrent(SHARDS_AT_A_TIME, sweep).await;
+    }
+
+    pub(crate) async fn remove_shard(self: &Arc<Self>, key: ShardKey) -> Result<()> {
+        let Some(shard) = self.shards.get(&key) else { return Ok(()) };
+        self.blocking(move |scratch| {
+            scratch.shards.remove(&shard);
+            Ok(())
+        })
+        .await
+    }
+
+    fn standing(&self, shard: &Shard) -> Standing {
+        let header = &shard.header;
+        let manifest = self.names.get(&header.name);
+        let Some(part) = manifest.as_ref().and_then(|(manifest, _)| manifest.part_with(header.content)) else {
+            return if shard.was_committed.load(Ordering::Relaxed) { Standing::Retired } else { Standing::Unpublished };
+        };
+        let is_superseded = match placement_of(header, part) {
+            Some(placement) if placement.shard == header.id && placement.holder == self.config.node => return Standing::Listed,
+            // Equal if this node's id has changed.
+            Some(placement) => placement.stamp >= header.id,
+            None => part.layout.id > header.layout,
+        };
+        if is_superseded && shard.is_sealed() { Standing::Superseded(Box::new(part.clone())) } else { Standing::Unpublished }
+    }
+
+    async fn is_abandoned(self: &Arc<Self>, shard: &Shard) -> bool {
+        let ShardHeader { name, id, writer, .. } = &shard.header;
+        let now_ms = self.host.now_ms();
+        let silent_ms = now_ms.saturating_sub(shard.heard_ms.load(Ordering::Relaxed));
+        if silent_ms < IDLE_MS {
+            return false;
+        }
+        let has_given_up = match self.call(writer, Request::IsUploading { shard: *id }).await {
+            Ok(true) => {
+                shard.heard_ms.store(now_ms, Ordering::Relaxed);
+                return false;
+            }
+            // A writer publishes before it ends its upload.
+            Ok(false) => self.fetch_manifest(writer, name).await.is_ok() && !self.names.is_damaged(name),
+            Err(_) => false,
+        };
+        let patience_ms = if shard.is_sealed() { self.config.max_ttl.as_millis() } else { SILENT_WRITER_MS.into() };
+        (has_given_up || u128::from(silent_ms) >= patience_ms) && matches!(self.standing(shard), Standing::Unpublished)
+    }
+
+    /// Returns whether a superseded shard can go. Places it again if that is better than its replacement.
+    async fn yield_or_return(self: &Arc<Self>, shard: &Shard, mut part: Part) -> bool {
+        let header = &shard.header;
+        let me = &self.config.node;
+        let Some(current) = placement_of(header, &part).cloned() else { return self.are_held(header, &part.layout.shards).await };
+        let members = self.members();
+        let spreads = members.is_active(me) && part.layout.held_by(me) == 0 && part.layout.held_by(&current.holder) > 1;
+        if !shard.is_intact() || members.can_serve(&current) && !spreads {
+            return self.are_held(header, &[current]).await;
+        }
+        let stamp = self.id_after(current.stamp);
+        part.layout.shards[header.index] = Placement { stamp, is_lost: false, holder: me.clone(), shard: header.id, ..current };
+        self.publish_layouts(&header.name, vec![(part.id, part.layout)]).await;
+        false
+    }
+
+    async fn are_held(self: &Arc<Self>, header: &ShardHeader, placements: &[Placement]) -> bool {
+        for placement in placements {
+            if self.call(&placement.holder, Request::Holds { key: (header.name.clone(), placement.shard) }).await != Ok(true) {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+/// `None` if the part has another layout.
+fn placement_of<'a>(header: &ShardHeader, part: &'a Part) -> Option<&'a Placement> {
+    part.layout.shards.get(header.index).filter(|_| part.layout.id == header.layout)
+}

@@ -1,0 +1,189 @@
+//! How manifests reach all nodes.
+//!
+//! 1. The node that changes a manifest sends it to all members.
+//! 2. A node that sees a member appear fetches the manifests in which the two differ, and its reads and writes wait for that. So a node that
+//!    was down or cut off learns of deletes before it serves. A node that stood still does it with all members.
+//! 3. It does the same with one member every second, which makes up for lost calls. Equal nodes exchange one digest.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use flightcache_proto::{Error, ErrorKind, Node, Result};
+use futures::future::join_all;
+use futures::{StreamExt as _, TryStreamExt as _};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
+
+use crate::change::IfUnstored;
+use crate::id::Id;
+use crate::manifest::{Layout, Manifest};
+use crate::name::DatasetName;
+use crate::node::{Scratch, TICK};
+use crate::protocol::Request;
+
+/// How long a request waits for step 2.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Tries of step 2 with one member. A connection that broke during a partition fails once.
+const MEET_ATTEMPTS: usize = 2;
+/// A node that has not looked at the members for so long was paused, and others may have written without it.
+const STANDSTILL: Duration = Duration::from_secs(1);
+const BUCKETS_AT_A_TIME: usize = 16;
+
+/// A node's id and incarnation.
+type NodeRun = (String, u64);
+
+#[derive(Default)]
+pub(crate) struct SyncState {
+    has_joined: AtomicBool,
+    met: watch::Sender<Met>,
+    /// A request waits for a member to be met.
+    wanted: Notify,
+    rounds: AtomicUsize,
+}
+
+/// The members whose manifests were fetched, or could not be.
+#[derive(Default)]
+struct Met {
+    runs: HashSet<NodeRun>,
+    /// `None` until this node has joined.
+    as_of: Option<Instant>,
+}
+
+impl Met {
+    fn contains(&self, run: &NodeRun) -> bool {
+        self.as_of.is_some_and(|as_of| as_of.elapsed() < STANDSTILL) && self.runs.contains(run)
+    }
+}
+
+fn run_of(node: &Node) -> NodeRun {
+    (node.id.clone(), node.incarnation)
+}
+
+pub(crate) fn combined(digests: &[u64]) -> u64 {
+    digests.iter().fold(0, |all, digest| all ^ digest)
+}
+
+impl Scratch {
+    /// Says that the host has found the other members, or that there are none.
+    pub fn join(&self) {
+        self.sync.has_joined.store(true, Ordering::Relaxed);
+        self.sync.wanted.notify_one();
+    }
+
+    /// Returns once this node has the manifests of members that have just appeared, or after 30 seconds. Usually there are none.
+    pub async fn catch_up(&self) {
+        // Reads and writes wait again, and report the failure.
+        _ = self.caught_up().await;
+    }
+
+    pub(crate) async fn caught_up(&self) -> Result<()> {
+        let has_met_all = |met: &Met| self.host.members().iter().all(|node| met.contains(&run_of(node)));
+        if has_met_all(&self.sync.met.borrow()) {
+            return Ok(());
+        }
+        self.sync.wanted.notify_one();
+        let mut met = self.sync.met.subscribe();
+        let waited = timeout(CATCH_UP_TIMEOUT, met.wait_for(has_met_all)).await.map(drop);
+        waited.map_err(|_| Error::new(ErrorKind::Unavailable, "this node is still fetching the cluster's scratch datasets"))
+    }
+
+    pub(crate) async fn meet_members(self: &Arc<Self>) {
+        _ = timeout(TICK, self.sync.wanted.notified()).await;
+        if !self.sync.has_joined.load(Ordering::Relaxed) {
+            return;
+        }
+        let members: Vec<NodeRun> = self.host.members().iter().map(run_of).collect();
+        self.sync.met.send_modify(|met| met.runs.retain(|run| members.contains(run)));
+        let is_new = |run: &&NodeRun| run.0 != self.config.node && !self.sync.met.borrow().contains(run);
+        let meetings: Vec<_> = members.iter().filter(is_new).map(|(node, _)| self.meet(node)).collect();
+        join_all(meetings).await;
+        self.sync.met.send_replace(Met { runs: members.into_iter().collect(), as_of: Some(Instant::now()) });
+    }
+
+    async fn meet(self: &Arc<Self>, node: &str) {
+        for attempt in 1..=MEET_ATTEMPTS {
+            match self.sync_with(node).await {
+                Ok(()) => return,
+                Err(error) if attempt == MEET_ATTEMPTS => tracing::warn!(%error, "cannot fetch a node's scratch manifests yet"),
+                Err(_) => tokio::time::sleep(TICK).await,
+            }
+        }
+    }
+
+    pub(crate) async fn sync_with_next(self: &Arc<Self>) {
+        let others = self.other_members();
+        if let Some(at) = self.sync.rounds.fetch_add(1, Ordering::Relaxed).checked_rem(others.len())
+            && let Err(error) = self.sync_with(&others[at]).await
+        {
+            tracing::debug!(%error, "cannot compare scratch manifests");
+        }
+    }
+
+    async fn sync_with(self: &Arc<Self>, node: &str) -> Result<()> {
+        let ours = self.names.bucket_digests();
+        let theirs: Option<Vec<u64>> = self.call(node, Request::BucketDigests { unless: combined(&ours) }).await?;
+        let Some(theirs) = theirs else { return Ok(()) };
+        let differing: Vec<usize> = (0..ours.len()).filter(|&bucket| theirs.get(bucket) != ours.get(bucket)).collect();
+        let fetch = |bucket| async move {
+            for (name, digest) in self.call::<Vec<(DatasetName, u64)>>(node, Request::Bucket { bucket }).await? {
+                if self.names.digest(&name) != Some(digest) {
+                    self.fetch_manifest(node, &name).await?;
+                }
+            }
+            Ok(())
+        };
+        futures::stream::iter(differing).map(Ok).try_for_each_concurrent(BUCKETS_AT_A_TIME, fetch).await
+    }
+
+    /// Merges a node's manifest of a name.
+    pub(crate) async fn fetch_manifest(self: &Arc<Self>, node: &str, name: &DatasetName) -> Result<()> {
+        match self.call(node, Request::Manifest { name: name.clone(), unless: self.names.digest(name) }).await? {
+            Some(manifest) => self.merge(manifest).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Merges the manifests of a name from all members that respond.
+    pub(crate) async fn refresh(self: &Arc<Self>, name: &DatasetName) {
+        let others = self.other_members();
+        join_all(others.iter().map(|node| self.fetch_manifest(node, name))).await;
+    }
+
+    pub(crate) async fn merge(self: &Arc<Self>, other: Arc<Manifest>) -> Result<()> {
+        other.check()?;
+        self.change(&other.name.clone(), IfUnstored::Apply, move |_, manifest| {
+            manifest.merge(&other);
+            Ok(())
+        })
+        .await
+    }
+
+    pub(crate) async fn send_manifest(self: &Arc<Self>, node: &str, name: &DatasetName) -> Result<()> {
+        match self.names.get(name) {
+            Some((manifest, _)) if node != self.config.node => self.call(node, Request::Merge { manifest }).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Merges the layouts of some parts, here and on all members. Nodes that fail get them by step 3.
+    pub(crate) async fn publish_layouts(self: &Arc<Self>, name: &DatasetName, layouts: Vec<(Id, Layout)>) {
+        if layouts.is_empty() {
+            return;
+        }
+        let edit = move |_: &Self, manifest: &mut Manifest| {
+            for (part, layout) in &layouts {
+                manifest.merge_layout(*part, layout);
+            }
+            Ok(())
+        };
+        _ = self.change(name, IfUnstored::Apply, edit).await;
+        let others = self.other_members();
+        join_all(others.iter().map(|node| self.send_manifest(node, name))).await;
+    }
+
+    fn other_members(&self) -> Vec<String> {
+        self.host.members().into_iter().map(|node| node.id).filter(|node| *node != self.config.node).collect()
+    }
+}

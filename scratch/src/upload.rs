@@ -1,0 +1,207 @@
+//! Writing shards to their holders, for a put or a repair.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use flightcache_proto::Result;
+use flightcache_proto::write::Redundancy;
+use futures::future::join_all;
+
+use crate::id::Id;
+use crate::lock;
+use crate::manifest::{Layout, Placement};
+use crate::name::DatasetName;
+use crate::node::Scratch;
+use crate::protocol::Request;
+use crate::shards::{ShardHeader, ShardKey};
+use crate::stripe::{self, BLOCK_BYTES, Geometry};
+
+/// Up to this size, the default is copies: a read then needs one node, and the bytes do not matter.
+pub(crate) const TINY_BYTES: u64 = BLOCK_BYTES as u64;
+
+/// A member that can take a shard.
+pub(crate) struct Candidate {
+    pub(crate) node: String,
+    pub(crate) free_bytes: u64,
+}
+
+/// Some shards of one layout on their way. Dropping it discards them, unless they were [kept](Upload::keep). If this node dies, the holders'
+/// sweep does that.
+pub(crate) struct Upload {
+    scratch: Arc<Scratch>,
+    name: DatasetName,
+    pub(crate) content: Id,
+    /// With the new shards in their places.
+    pub(crate) layout: Layout,
+    /// The indexes of the new shards.
+    indexes: Vec<usize>,
+    next_stripe: u64,
+    /// Less than a window of bytes.
+    pending: BytesMut,
+    discards_on_drop: bool,
+}
+
+/// The widest code with one parity shard for which enough candidates have room. `None` if not even two copies fit.
+pub(crate) fn default_redundancy(size_bytes: u64, candidates: &[Candidate]) -> Option<Redundancy> {
+    let widest = candidates.len().min(if size_bytes <= TINY_BYTES { 2 } else { Redundancy::MAX_SHARDS });
+    let fits = |&redundancy: &Redundancy| {
+        candidates[redundancy.shards() - 1].free_bytes >= Geometry { redundancy, size_bytes }.shard_bytes()
+    };
+    (2..=widest).rev().map(Redundancy::cheapest_for).find(fits)
+}
+
+impl Scratch {
+    /// The active members that respond, the emptiest first.
+    pub(crate) async fn candidates(self: &Arc<Self>) -> Vec<Candidate> {
+        let nodes: Vec<String> = self.members().active().map(str::to_owned).collect();
+        let ask = |node: String| async { Some(Candidate { free_bytes: self.call(&node, Request::FreeBytes).await.ok()?, node }) };
+        let mut candidates: Vec<Candidate> = join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect();
+        candidates.sort_by_key(|candidate| Reverse(candidate.free_bytes));
+        candidates
+    }
+
+    /// A place for a new shard, which wins against one with the stamp `after`.
+    fn new_placement(&self, holder: &str, after: Id) -> Placement {
+        let id = self.id_after(after);
+        lock(&self.uploads).insert(id);
+        Placement { stamp: id, is_lost: false, holder: holder.to_owned(), shard: id, checksum: 0 }
+    }
+
+    /// Holders that do not respond find out by their sweep.
+    async fn discard(self: Arc<Self>, shards: Vec<(String, ShardKey)>) {
+        join_all(shards.iter().map(|(holder, key)| self.call::<()>(holder, Request::Discard { key: key.clone() }))).await;
+    }
+}
+
+impl Upload {
+    /// A whole new layout on the first candidates, of which there have to be enough. It wins against the layout `after`.
+    pub(crate) fn of_layout(
+        scratch: &Arc<Scratch>,
+        name: &DatasetName,
+        content: Id,
+        after: Id,
+        redundancy: Redundancy,
+        candidates: &[Candidate],
+    ) -> Self {
+        let id = scratch.id_after(after);
+        let mut shards: Vec<Placement> =
+            candidates[..redundancy.shards()].iter().map(|candidate| scratch.new_placement(&candidate.node, id)).collect();
+        // Parity is seldom read, so it must not always be on the same nodes.
+        shards.rotate_left(id.low_bits() as usize % redundancy.shards());
+        Self::new(scratch, name, content, Layout { id, redundancy, shards }, (0..redundancy.shards()).collect())
+    }
+
+    /// New holders for the shards with some indexes.
+    pub(crate) fn of_shards(
+        scratch: &Arc<Scratch>,
+        name: &DatasetName,
+        content: Id,
+        mut layout: Layout,
+        holders: &[(usize, String)],
+    ) -> Self {
+        for (index, holder) in holders {
+            layout.shards[*index] = scratch.new_placement(holder, layout.shards[*index].stamp);
+        }
+        Self::new(scratch, name, content, layout, holders.iter().map(|(index, _)| *index).collect())
+    }
+
+    fn new(scratch: &Arc<Scratch>, name: &DatasetName, content: Id, layout: Layout, indexes: Vec<usize>) -> Self {
+        let scratch = Arc::clone(scratch);
+        Self {
+            scratch,
+            name: name.clone(),
+            content,
+            layout,
+            indexes,
+            next_stripe: 0,
+            pending: BytesMut::new(),
+            discards_on_drop: true,
+        }
+    }
+
+    /// Takes the part's next bytes, and sends each window that they complete.
+    pub(crate) async fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
+        let window_bytes = stripe::window_stripes(self.layout.redundancy) * stripe::stripe_bytes(self.layout.redundancy);
+        while let Some((head, rest)) = bytes.split_at_checked(window_bytes - self.pending.len()) {
+            self.pending.extend_from_slice(head);
+            self.flush(false).await?;
+            bytes = rest;
+        }
+        self.pending.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Sends the rest, and returns once all holders have their shards durably.
+    pub(crate) async fn seal(&mut self) -> Result<()> {
+        self.flush(true).await
+    }
+
+    async fn flush(&mut self, seal: bool) -> Result<()> {
+        let redundancy = self.layout.redundancy;
+        let window = self.pending.split().freeze();
+        let encode = |stripe| Ok(stripe::encode(redundancy, window.slice_ref(stripe))?.into_iter().map(Some).collect());
+        let stripes = window.chunks(stripe::stripe_bytes(redundancy)).map(encode).collect::<Result<Vec<_>>>()?;
+        self.send(&stripes, seal).await
+    }
+
+    /// Sends the blocks of the next stripes. Each stripe has to have those of the new shards.
+    pub(crate) async fn send(&mut self, stripes: &[Vec<Option<Bytes>>], seal: bool) -> Result<()> {
+        let first = self.next_stripe;
+        self.next_stripe += stripes.len() as u64;
+        let scratch = &self.scratch;
+        let mut calls = Vec::new();
+        for &index in &self.indexes {
+            let placement = &mut self.layout.shards[index];
+            let header = ShardHeader {
+                name: self.name.clone(),
+                id: placement.shard,
+                content: self.content,
+                layout: self.layout.id,
+                index,
+                is_data: index < self.layout.redundancy.data(),
+                writer: scratch.config.node.clone(),
+            };
+            let mut frames = Vec::with_capacity(stripes.len() * stripe::FRAME_BYTES);
+            for (block, stripe) in stripes.iter().filter_map(|blocks| blocks[index].as_ref()).zip(first..) {
+                header.framing().frame(stripe, block, &mut frames);
+            }
+            placement.checksum = stripe::shard_checksum(placement.checksum, &frames);
+            let holder = placement.holder.clone();
+            calls.push(
+                async move { scratch.call_with(&holder, Request::Write { header, stripe: first, seal }, frames.into()).await },
+            );
+        }
+        // All calls end before an error is returned, so that no write arrives after its shard was discarded.
+        let failure = join_all(calls).await.into_iter().find_map(Result::err);
+        failure.map_or(Ok(()), |error| Err(self.name.error(error.kind, error)))
+    }
+
+    /// The shards may be published from now on. Drop the upload once they are.
+    pub(crate) fn keep(&mut self) {
+        self.discards_on_drop = false;
+    }
+
+    /// Returns once the holders have freed the space.
+    pub(crate) async fn discard(mut self) {
+        Arc::clone(&self.scratch).discard(self.new_shards()).await;
+        self.discards_on_drop = false;
+    }
+
+    fn new_shards(&self) -> Vec<(String, ShardKey)> {
+        let placements = self.indexes.iter().map(|&index| &self.layout.shards[index]);
+        placements.map(|placement| (placement.holder.clone(), (self.name.clone(), placement.shard))).collect()
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        let shards = self.new_shards();
+        for (_, (_, id)) in &shards {
+            lock(&self.scratch.uploads).remove(id);
+        }
+        if let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| self.discards_on_drop) {
+            runtime.spawn(Arc::clone(&self.scratch).discard(shards));
+        }
+    }
+}
