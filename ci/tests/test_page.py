@@ -13,6 +13,7 @@ import pytest
 from conftest import Server
 from source_states import admin_get, wait_until_checked
 from test_scans import parquet
+from test_write_rights import User
 
 CHROMIUM, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
 ROWS = 20_000
@@ -89,6 +90,26 @@ def test_it_shows_what_the_metrics_say(browser, page):
     assert browser.find_elements("css selector", "#hits rect")
     assert text(browser, "#sources").split() == ["up", "s3://lake/", "freshness", "immutable"] and not text(browser, "#sources-alert")
     assert not [entry for entry in browser.get_log("browser") if entry["level"] == "SEVERE" and "favicon" not in entry["message"]]
+
+
+def test_datasets(browser, page, request):
+    server = Server("--scratch-capacity", "64MiB", env={})
+    request.addfinalizer(server.stop)
+    url = "scratch://<b>trips</b> &amp; " + "long" * 25
+    User(server).put(url, ttl="84h")
+    browser.get(f"{server.admin}/")
+    row = text(browser, "#datasets tbody tr")
+    assert re.fullmatch(rf"healthy {re.escape(url)} everybody 3 \S+ \w*B \S+ \w*B 1 copy 3 days", row), row
+    assert text(browser, "#datasets-summary").endswith("of 64.0 MiB.") and not text(browser, "#datasets-alert")
+    scratch = server.act("stats")[0]["scratch"]
+    scratch["datasets"][0] |= {"health": "degraded", "owner": "user:<i>ann</i>"}
+    browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", {"width": 360, "height": 780, "deviceScaleFactor": 3, "mobile": True})
+    shown, width = browser.execute_script("showDatasets(arguments[0], 0); return [document.body.innerText, document.documentElement.scrollWidth]", scratch)
+    browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
+    assert "1 dataset is degraded or unavailable" in shown and "user:<i>ann</i>" in shown and width <= 360
+    browser.get(f"{page[0].admin}/")
+    wait(browser, lambda: text(browser, "#sources"))
+    assert not text(browser, "#scratch")
 
 
 class FailingStore(bucket.Handler):

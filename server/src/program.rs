@@ -90,13 +90,17 @@ async fn serve(settings: &Settings, lines: &LogWriter) -> ExitCode {
         () = signals.next() => return fail("stopped before it served", 1),
     };
     let memory = std::sync::Arc::clone(server.engine().store().memory());
-    crate::guard::limit_process(move || memory.capacity_bytes().saturating_add(memory.reserve_bytes()));
+    let scratch_bytes = settings.scratch_memory_bytes();
+    crate::guard::limit_process(move || {
+        memory.capacity_bytes().saturating_add(memory.reserve_bytes()).saturating_add(scratch_bytes)
+    });
     lines.count_dropped(server.engine().metrics().log_lines_dropped.clone());
     let unix = server.unix_path().map_or_else(String::new, |path| format!(" unix=grpc+unix://{}", path.display()));
     let (flight, admin) = if server.has_tls() { ("grpc+tls", "https") } else { ("grpc+tcp", "http") };
     let addresses = format!("flight={flight}://{} admin={admin}://{}{unix}", server.flight_addr(), server.admin_addr());
     if settings.open && settings.access.is_none() {
-        tracing::warn!("open: whoever reaches this server may read, evict and drain");
+        let writes = if settings.has_scratch() || !settings.writable.is_empty() { " write, delete," } else { "" };
+        tracing::warn!("open: whoever reaches this server may read,{writes} evict and drain");
     }
     let announce = async {
         server.ready().await;

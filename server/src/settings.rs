@@ -22,6 +22,7 @@ mod tables;
 mod tests;
 mod values;
 mod warnings;
+mod writing;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -172,7 +173,7 @@ pub struct Settings {
     #[serde(with = "keys::duration_or_off")]
     pub sql_timeout: Duration,
     /// Memory for all running SQL statements together, beyond the cache: sorts, joins, aggregates. What needs more spills [default: half of
-    /// what capacity and reserve leave of the host's or cgroup's memory, at least 512 MiB].
+    /// what capacity, reserve and scratch datasets leave of the host's or cgroup's memory, at least 512 MiB].
     #[arg(long, env = "FLIGHTCACHE_SQL_MEMORY", value_name = "BYTES", value_parser = values::memory_size)]
     #[serde(with = "keys::memory_size")]
     pub sql_memory: ByteSize,
@@ -225,8 +226,8 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_GOSSIP", value_name = "ADDR", value_parser = values::address)]
     #[serde(with = "keys::address")]
     pub gossip: Option<SocketAddr>,
-    /// Directory that keeps the node's name and the tables made by CREATE EXTERNAL TABLE; without it the node has another name after
-    /// each start.
+    /// Directory that keeps the node's name, the tables made by CREATE EXTERNAL TABLE and the shards of scratch datasets; without it
+    /// the node has another name after each start.
     #[arg(long, env = "FLIGHTCACHE_DATA_DIRECTORY", value_name = "DIR")]
     pub data_directory: Option<PathBuf>,
     /// Share of the slots this node wants, against the others' weights [default: the capacity in MiB].
@@ -249,6 +250,32 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_DETECTION_BOUND", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub detection_bound: Duration,
+    /// Prefix within a source where clients may put and delete objects, such as `s3://lake/out/`, or the path of a directory.
+    /// Repeatable [default: no store is written to].
+    #[arg(long, env = "FLIGHTCACHE_WRITABLE", value_name = "URL", num_args = 1..)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub writable: Vec<String>,
+    /// This node's quota for `scratch://` datasets, such as 16GiB. They lie in the data directory, or without one in memory, beyond
+    /// the cache [default: 0, off].
+    #[arg(long, env = "FLIGHTCACHE_SCRATCH_CAPACITY", value_name = "BYTES", value_parser = values::size_or_off)]
+    #[serde(with = "keys::size_or_off")]
+    pub scratch_capacity: ByteSize,
+    /// How long a scratch dataset lives if its put names no TTL [default: 1d, or the maximum if that is shorter].
+    #[arg(long, env = "FLIGHTCACHE_SCRATCH_TTL", value_name = "DURATION", value_parser = values::duration)]
+    #[serde(with = "keys::duration")]
+    pub scratch_ttl: Duration,
+    /// The longest TTL that a put may ask for [default: 7d].
+    #[arg(long, env = "FLIGHTCACHE_SCRATCH_MAX_TTL", value_name = "DURATION", value_parser = values::duration)]
+    #[serde(with = "keys::duration")]
+    pub scratch_max_ttl: Duration,
+    /// How long a node may be gone before its shards are rebuilt on other nodes [default: 10s].
+    #[arg(long, env = "FLIGHTCACHE_SCRATCH_REPAIR_DELAY", value_name = "DURATION", value_parser = values::duration)]
+    #[serde(with = "keys::duration")]
+    pub scratch_repair_delay: Duration,
+    /// Bytes a second that this node reads to rebuild shards [default: 64MiB].
+    #[arg(long, env = "FLIGHTCACHE_SCRATCH_REPAIR_RATE", value_name = "BYTES", value_parser = values::rate)]
+    #[serde(with = "keys::rate")]
+    pub scratch_repair_rate: ByteSize,
     /// What may be read: `s3://bucket/prefix/`, `gs://bucket/prefix/`, `az://container/prefix/`,
     /// `abfss://container@account.dfs.core.windows.net/prefix/`, `file:///directory/`, or the path of a directory. Repeatable.
     #[arg(long = "source", env = "FLIGHTCACHE_SOURCE", value_name = "URL", num_args = 1..)]
@@ -368,6 +395,12 @@ impl Default for Settings {
             peer_bandwidth: None,
             gossip_interval: Duration::from_millis(200),
             detection_bound: Duration::from_secs(5),
+            writable: Vec::new(),
+            scratch_capacity: ByteSize(0),
+            scratch_ttl: Duration::from_hours(24),
+            scratch_max_ttl: Duration::from_hours(7 * 24),
+            scratch_repair_delay: Duration::from_secs(10),
+            scratch_repair_rate: ByteSize::mib(64),
             sources: Vec::new(),
             tables: BTreeMap::new(),
             catalogs: Vec::new(),
@@ -413,6 +446,7 @@ impl Settings {
         SqlConfig {
             tables: self.tables.clone(),
             memory_bytes: self.sql_memory.as_u64(),
+            scratch_memory_bytes: self.scratch_memory_bytes(),
             spill_bytes: self.sql_spill.as_u64(),
             spill_directory: self.sql_spill_directory.clone(),
             statements: self.sql_statements,
@@ -459,7 +493,7 @@ impl Settings {
     }
 
     fn check(&self) -> Result<()> {
-        if self.sources.is_empty() {
+        if self.sources.is_empty() && !self.has_scratch() {
             return Err(Error::invalid("no source is declared: pass --source s3://bucket/ or set [[source]] in the config file"));
         }
         if !(0.0..=1.0).contains(&self.protected_share) {
@@ -500,6 +534,7 @@ impl Settings {
             ));
         }
         CatalogSettings::check_names(&self.catalogs)?;
+        self.check_scratch()?;
         self.check_access()?;
         self.check_cluster()
     }

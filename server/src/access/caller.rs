@@ -133,6 +133,17 @@ impl Caller {
         if self.may_read(url) { Ok(()) } else { Err(self.denied(url, &format!("{url}: you may not read this"))) }
     }
 
+    /// Whether the caller may write and delete all that a canonical URL stands for. Servers may not: their requests are not audited.
+    pub fn may_write(&self, url: &str) -> bool {
+        let mut writable = self.0.roles.iter().flat_map(|role| &role.write);
+        self.is_everybody() || literal_part(url).is_some_and(|part| writable.any(|allowed| covers(allowed, part)))
+    }
+
+    /// Denied, and audited, unless [`Caller::may_write`] holds. The error does not tell whether the URL exists.
+    pub fn check_write(&self, url: &str) -> Result<()> {
+        if self.may_write(url) { Ok(()) } else { Err(self.denied(url, &format!("{url}: you may not write this"))) }
+    }
+
     /// What they may read of a source: its root, or what their roles name within it.
     pub fn readable_within(&self, root: &str) -> Vec<String> {
         if self.may_read(root) {
@@ -250,6 +261,7 @@ mod tests {
         assert_eq!(rights(&everybody), ([true, true, true], false));
         assert_eq!(rights(&server), ([true, true, true], true));
         assert_eq!(rights(&nobody), ([false, false, false], false));
+        assert_eq!([&everybody, &server, &nobody].map(|caller| caller.may_write("s3://lake/a")), [true, false, false]);
         assert!(everybody.is_same(&Caller::everybody()) && !everybody.is_same(&server));
     }
 }

@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 
+use flightcache_proto::write::SCRATCH_ROOT;
 use percent_encoding::percent_decode;
 
 const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
@@ -45,12 +46,16 @@ pub(super) fn literal_part(url: &str) -> Option<&str> {
 
 /// A role's URL in the spelling that requests are checked in. A scheme alone, such as `s3://`, stands for all of its buckets.
 pub(crate) fn canonical_prefix(url: &str) -> String {
+    if url.starts_with(SCRATCH_ROOT) && !url.ends_with('/') {
+        return format!("{url}/");
+    }
     if url.ends_with("://") { url.to_owned() } else { crate::object::canonical(url).into_owned() }
 }
 
-/// Whether all that begins with `part` is `allowed`, or lies below it.
+/// Whether all that begins with `part` is `allowed`, or lies below it. A dataset is the same with and without a closing slash.
 pub(super) fn covers(allowed: &str, part: &str) -> bool {
     part.strip_prefix(allowed).is_some_and(|rest| rest.is_empty() || allowed.ends_with('/') || rest.starts_with('/'))
+        || part.starts_with(SCRATCH_ROOT) && allowed.strip_suffix('/') == Some(part)
 }
 
 #[cfg(test)]
@@ -94,6 +99,14 @@ mod tests {
             ("s3://lake/risk/", "s3://lake/risk/..\\hr", false),
             ("s3://lake/risk/", "S3://lake/risk/a", false),
             ("s3://lake/risk/", "", false),
+            ("scratch://", "scratch://team/t", true),
+            ("scratch://t/", "scratch://t", true),
+            ("scratch://t", "scratch://t/", true),
+            ("scratch://t/", "scratch://t2", false),
+            ("scratch://t/", "scratch://T", false),
+            ("scratch://t/", "scratch://t*", false),
+            ("scratch://t/", "scratch://", false),
+            ("scratch://team/t/", "scratch://team", false),
         ] {
             assert_eq!(may_read(allowed, url), expected, "{allowed} {url}");
         }

@@ -87,7 +87,8 @@ impl Rules {
             _ => None,
         };
         let cluster = files.cluster_secret.as_deref().map(ClusterSecrets::parse).transpose()?.unwrap_or_default();
-        let canonical = |role: &Role| Role { read: role.read.iter().map(|url| canonical_prefix(url)).collect(), ..role.clone() };
+        let prefixes = |urls: &[String]| urls.iter().map(|url| canonical_prefix(url)).collect::<Vec<_>>();
+        let canonical = |role: &Role| Role { read: prefixes(&role.read), write: prefixes(&role.write), ..role.clone() };
         let roles = files.settings.roles.iter().map(canonical).map(Arc::new).collect();
         Ok(Self { files, roles, tls, cluster, issuer })
     }
@@ -108,10 +109,11 @@ impl Rules {
             texts.iter().collect()
         }
         let normalized = |role: &Arc<Role>| {
-            let Role { name, read, manage, tokens, groups, claims, certificates } = &**role;
+            let Role { name, read, write, manage, tokens, groups, claims, certificates } = &**role;
             let tokens: Vec<_> = tokens.iter().collect();
             let claims: Vec<_> = claims.iter().map(|(name, values)| (name, set(values))).collect();
-            json!([name, set(read), manage, tokens, set(groups), claims, set(certificates)]).to_string()
+            let fields = json!([name, set(read), manage, tokens, set(groups), claims, set(certificates)]);
+            if write.is_empty() { fields.to_string() } else { json!([fields, set(write)]).to_string() }
         };
         let roles: BTreeSet<String> = self.roles.iter().map(normalized).collect();
         digest_of(&json!([self.files.settings.issuer, self.audience(), roles]).to_string())

@@ -40,6 +40,9 @@ pub struct Role {
     pub name: String,
     /// URLs that may be read: all below one that ends in `/`; else the object of that name, or all below the directory of that name.
     pub read: Vec<String>,
+    /// URLs that may be written and deleted, in the same form, as far as the server has writing turned on. It does not imply `read`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub write: Vec<String>,
     /// May evict, resize, drain, and, who may read all sources, create tables.
     pub manage: bool,
     /// API tokens by their names: `sha256:` and the digest of the secret, in lowercase hexadecimal digits.
@@ -69,7 +72,7 @@ impl AccessSettings {
         let mut tokens = BTreeMap::new();
         for role in &self.roles {
             let mistake = |what: String| Err(Error::invalid(format!("access: role {:?}: {what}", role.name)));
-            if let Some(url) = role.read.iter().find(|url| literal_part(url) != Some(url)) {
+            if let Some(url) = role.read.iter().chain(&role.write).find(|url| literal_part(url) != Some(url)) {
                 return mistake(format!("{url:?} is neither a prefix such as s3://lake/risk/ nor an object"));
             }
             for (name, digest) in &role.tokens {
@@ -123,6 +126,7 @@ mod tests {
             [[role]]
             name = "risk"
             read = ["s3://lake/risk/"]
+            write = ["s3://lake/risk/out/", "scratch://"]
             manage = false
             tokens = {{etl = "sha256:{digest}", etl-next = "sha256:{digest}"}}
             groups = ["risk"]
@@ -147,6 +151,8 @@ mod tests {
             ("[[role]]\nread = ['lake/risk/']", "lake/risk/"),
             ("[[role]]\nread = ['s3://lake/*/x/']", "lake/*/x"),
             ("[[role]]\nread = ['s3://lake/../x/']", "lake/../x"),
+            ("[[role]]\nwrite = ['scratch://*']", "scratch://*"),
+            ("[[role]]\nwrite = ['out']", "out"),
             ("[[role]]\ntokens = {etl = 'hush'}", "etl"),
             ("[[role]]\ngroups = ['a']", "issuer"),
             ("[[role]]\nclaims = {sub = 'a'}", "issuer"),

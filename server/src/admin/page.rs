@@ -200,7 +200,7 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
     });
     json(&Figures {
         node: engine.cluster().node_id(),
-        stats: engine.stats(),
+        stats: engine.stats_for(&caller),
         tiers,
         prices: page.prices,
         history: page.history.until(tiers),

@@ -1,6 +1,7 @@
 //! The `[access]` section. Its parts are loaded one by one, as a server loads them, so that a mistake in one hides none in the others.
 
 use flightcache_proto::Result;
+use flightcache_proto::write::SCRATCH_ROOT;
 
 use super::sources::root_of;
 use super::{Findings, certificate};
@@ -20,11 +21,17 @@ pub(super) async fn check(settings: &Settings) -> Findings {
             Err(error) => findings.problems.push(format!("issuer: {error}")),
         }
     }
-    let roots: Vec<String> = settings.sources.iter().map(root_of).collect();
+    let scratch = settings.has_scratch().then(|| SCRATCH_ROOT.to_owned());
+    let roots: Vec<String> = settings.sources.iter().map(root_of).chain(scratch.clone()).collect();
+    let writable: Vec<String> = settings.writable.iter().cloned().chain(scratch).collect();
     for role in &access.roles {
         for prefix in role.read.iter().filter(|prefix| !grants_anything(prefix, &roots)) {
             let sources = roots.join(", ");
             findings.problems.push(format!("role {:?}: {prefix} lies in no source; the sources are {sources}", role.name));
+        }
+        for prefix in role.write.iter().filter(|prefix| !grants_anything(prefix, &writable)) {
+            let fix = if prefix.starts_with(SCRATCH_ROOT) { "set scratch_capacity" } else { "add it to writable" };
+            findings.problems.push(format!("role {:?}: writing to {prefix} is turned off; {fix}", role.name));
         }
     }
     findings.summary.push(format!("roles: {} within the sources", access.roles.len()));

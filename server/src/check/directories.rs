@@ -20,6 +20,9 @@ use crate::table::TableRegistry;
 /// A disk that takes longer hangs.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Where shards lie in the data directory.
+const SCRATCH_DIRECTORY: &str = "scratch";
+
 /// How much of a missing directory's path the server creates.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Created {
@@ -28,21 +31,25 @@ enum Created {
     WholePath,
 }
 
-/// A directory of the disk tier.
+/// A directory of the disk tier, or that of the scratch shards.
 struct Disk {
     /// With symbolic links resolved.
     resolved: PathBuf,
     device: u64,
     /// Free on its file system.
     free_bytes: u64,
-    /// Taken by the cache already, in an earlier run or by a running server.
+    /// Taken by its files already, in an earlier run or by a running server.
     used_bytes: u64,
 }
 
 pub(super) async fn check(settings: &Settings) -> Findings {
     let mut findings = check_disks(settings).await;
     if let Some(directory) = &settings.data_directory {
-        findings.problems.extend(check_data_directory(directory).await);
+        let problems = check_data_directory(directory).await;
+        if problems.is_empty() && settings.has_scratch() {
+            findings.extend(check_scratch(settings, &directory.join(SCRATCH_DIRECTORY)).await);
+        }
+        findings.problems.extend(problems);
     }
     let spill = match &settings.sql_spill_directory {
         _ if settings.sql_spill.as_u64() == 0 => None,
@@ -66,7 +73,7 @@ pub(super) async fn check(settings: &Settings) -> Findings {
 
 /// A running server replaces both files by renaming, so they can be read without its lock.
 async fn check_data_directory(directory: &Path) -> Vec<String> {
-    if let Err(error) = inspect(directory, |path| check_writable(path, Created::WholePath)).await {
+    if let Err(error) = check_creatable(directory).await {
         return vec![format!("data_directory {}: {error}", directory.display())];
     }
     let identity = inspect(directory, Identity::check).await;
@@ -76,12 +83,39 @@ async fn check_data_directory(directory: &Path) -> Vec<String> {
     [identity, tables].into_iter().filter_map(Result::err).map(|error| format!("data_directory: {error}")).collect()
 }
 
+/// Fails unless this user can write to a directory, or create its whole path.
+pub(super) async fn check_creatable(directory: &Path) -> Result<()> {
+    inspect(directory, |path| check_writable(path, Created::WholePath)).await.map(drop)
+}
+
+/// The scratch quota has to fit beside what the disk tier may still take of the same file system.
+async fn check_scratch(settings: &Settings, directory: &Path) -> Findings {
+    let name = format!("scratch {}", directory.display());
+    let problem = |cause: String| Findings { problems: vec![format!("{name}: {cause}")], summary: Vec::new() };
+    let shards = match inspect(directory, Disk::at).await {
+        Ok(shards) => shards,
+        Err(error) => return problem(error.message),
+    };
+    let disks = join_all(settings.disk.iter().map(|path| inspect(path, Disk::of_cache))).await;
+    let growth = |disk: &Disk| (settings.disk_capacity.as_u64() / disks.len() as u64).saturating_sub(disk.used_bytes);
+    let cache_bytes: u64 = disks.iter().flatten().filter(|disk| disk.device == shards.device).map(growth).sum();
+    let room = ByteSize(shards.free_bytes.saturating_add(shards.used_bytes).saturating_sub(cache_bytes));
+    let needed = settings.scratch_capacity;
+    if needed > room {
+        let beside = if cache_bytes > 0 { " beside disk_capacity" } else { "" };
+        return problem(format!(
+            "datasets may take {needed}, but the file system has room for {room}{beside}; lower scratch_capacity"
+        ));
+    }
+    Findings { problems: Vec::new(), summary: vec![format!("{name}: {needed}, of {room}")] }
+}
+
 async fn check_disks(settings: &Settings) -> Findings {
     let mut findings = Findings::default();
     let Some(share_bytes) = settings.disk_capacity.as_u64().checked_div(settings.disk.len() as u64) else { return findings };
     let mut seen = HashSet::new();
     let mut by_device: BTreeMap<u64, Vec<(&PathBuf, Disk)>> = BTreeMap::new();
-    for (path, disk) in settings.disk.iter().zip(join_all(settings.disk.iter().map(|path| inspect(path, Disk::at))).await) {
+    for (path, disk) in settings.disk.iter().zip(join_all(settings.disk.iter().map(|path| inspect(path, Disk::of_cache))).await) {
         match disk {
             Ok(disk) if seen.insert(disk.resolved.clone()) => by_device.entry(disk.device).or_default().push((path, disk)),
             Ok(_) => findings.problems.push(format!("disk {}: another disk is the same directory", path.display())),
@@ -110,21 +144,31 @@ async fn inspect<T: Send + 'static>(path: &Path, look: impl FnOnce(&Path) -> Res
 }
 
 impl Disk {
+    fn of_cache(disk: &Path) -> Result<Self> {
+        Self::at(&disk.join(DIRECTORY))
+    }
+
     fn at(path: &Path) -> Result<Self> {
         let failed = |error: std::io::Error| Error::invalid(error.to_string());
-        let directory = std::path::absolute(path.join(DIRECTORY)).map_err(failed)?;
+        let directory = std::path::absolute(path).map_err(failed)?;
         let existing = check_writable(&directory, Created::WholePath)?;
         let missing = directory.strip_prefix(&existing).unwrap_or(Path::new(""));
         let file_system = rustix::fs::statvfs(&existing).map_err(|e| failed(e.into()))?;
-        // A running server may remove a file meanwhile.
-        let files = std::fs::read_dir(&directory).into_iter().flatten().filter_map(|entry| entry.ok()?.metadata().ok());
         Ok(Self {
             resolved: existing.canonicalize().map_err(failed)?.join(missing),
             device: existing.metadata().map_err(failed)?.dev(),
             free_bytes: file_system.f_bavail.saturating_mul(file_system.f_frsize),
-            used_bytes: files.map(|file| file.len()).sum(),
+            used_bytes: bytes_below(&directory),
         })
     }
+}
+
+/// The size of all files below a directory. Links are not followed, and a running server may remove a file meanwhile.
+fn bytes_below(directory: &Path) -> u64 {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    entries
+        .filter_map(|entry| entry.metadata().ok().map(|file| if file.is_dir() { bytes_below(&entry.path()) } else { file.len() }))
+        .sum()
 }
 
 /// Fails unless this user can write to a directory, or create it as the server would. Returns the nearest part of it that exists.

@@ -9,12 +9,19 @@ use crate::settings::Settings;
 pub(super) fn check(settings: &Settings, limit_bytes: Option<u64>) -> Findings {
     let Settings { capacity, sql_memory, .. } = settings;
     let reserve = ByteSize(settings.reserve_bytes());
-    let total = ByteSize(capacity.as_u64().saturating_add(reserve.as_u64()).saturating_add(sql_memory.as_u64()));
-    let sum = format!("memory: capacity {capacity} + reserve {reserve} + sql_memory {sql_memory} = {total}");
+    let scratch = ByteSize(settings.scratch_memory_bytes());
+    let total = ByteSize([*capacity, reserve, *sql_memory, scratch].iter().map(ByteSize::as_u64).fold(0, u64::saturating_add));
+    let (scratch_term, fix) = match scratch.as_u64() {
+        0 => (String::new(), "lower one of the three"),
+        _ => {
+            (format!(" + scratch_capacity {scratch}"), "lower one of the four, or set a data_directory for the scratch datasets")
+        }
+    };
+    let sum = format!("memory: capacity {capacity} + reserve {reserve} + sql_memory {sql_memory}{scratch_term} = {total}");
     let mut findings = Findings::default();
     match limit_bytes.map(ByteSize) {
         Some(limit) if total > limit => {
-            findings.problems.push(format!("{sum}, but this host or container has {limit}; lower one of the three"));
+            findings.problems.push(format!("{sum}, but this host or container has {limit}; {fix}"));
         }
         Some(limit) => findings.summary.push(format!("{sum}, of {limit}")),
         None => findings.summary.push(format!("{sum}; the memory of this host is unknown")),

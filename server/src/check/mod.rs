@@ -1,7 +1,7 @@
 //! `flightcache check`: finds what a server with some settings would fail on, without starting one.
 //!
 //! ```text
-//!  Settings --+--> sources.rs --> tables.rs: catalogs, then tables --+--> one line for each problem
+//!  Settings --+--> sources.rs --> tables.rs, writable.rs ------------+--> one line for each problem
 //!             +--> access.rs, certificate.rs                         |
 //!             +--> directories.rs, memory.rs ------------------------+
 //! ```
@@ -15,6 +15,7 @@ mod directories;
 mod memory;
 mod sources;
 mod tables;
+mod writable;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -90,6 +91,7 @@ async fn check(settings: &Settings, warnings: Vec<String>) -> Result<Findings> {
     let data = async {
         let (sources, mut findings) = sources::check(settings, &metrics).await?;
         findings.extend(tables::check(settings, &sources, Arc::clone(&metrics)).await?);
+        findings.extend(writable::check(settings, &sources, &metrics).await?);
         Ok::<_, Error>(findings)
     };
     let (data, access, directories) = tokio::join!(Box::pin(data), access::check(settings), directories::check(settings));

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Node, Result, ScanRequest, SlotMap, Ticket};
 use futures::StreamExt as _;
 use futures::future::join_all;
@@ -53,15 +54,17 @@ pub(super) async fn check(settings: &Settings, sources: &CheckedSources, metrics
         let catalog = url.split_once('.').map_or("", |(catalog, _)| catalog.trim_matches('"'));
         sources.has_failed(url) || failing.iter().any(|name| name.eq_ignore_ascii_case(catalog))
     };
-    let tables = settings.tables.iter().filter(|(_, text)| !TableDefinition::parse(text).is_ok_and(|t| is_reported(t.url())));
+    // Only a running cluster has datasets.
+    let is_skipped = |url: &str| is_reported(url) || settings.has_scratch() && url.starts_with(SCRATCH_ROOT);
+    let tables = settings.tables.iter().filter(|(_, text)| !TableDefinition::parse(text).is_ok_and(|t| is_skipped(t.url())));
     let plans = futures::stream::iter(tables).map(|(name, text)| plan(&engine, name, text));
     let problems: Vec<_> = plans.buffered(TABLES_AT_A_TIME).collect().await;
+    findings.summary.push(format!("tables: {} opened", problems.len()));
     findings.problems.extend(problems.into_iter().flatten());
-    findings.summary.push(format!("tables: {} opened", settings.tables.len()));
     Ok(findings)
 }
 
-fn engine(
+pub(super) fn engine(
     settings: &Settings,
     sources: &CheckedSources,
     catalogs: &[CatalogSettings],

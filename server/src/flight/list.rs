@@ -19,7 +19,12 @@ const CATALOG_WAIT: Duration = Duration::from_secs(30);
 pub(super) async fn pages(sql: &Sql, url: Option<&str>, caller: &Caller) -> Result<BoxStream<'static, Result<ListPage>>> {
     let tables = sql.engine().catalog().tables();
     let pages = match url {
-        None => sources_and_tables(sql, caller),
+        None => {
+            if let Some(scratch) = sql.engine().scratch() {
+                scratch.catch_up().await;
+            }
+            sources_and_tables(sql, caller)
+        }
         Some(url) if url.contains("://") => tables.sources().browse(url, caller)?,
         Some(name) => {
             let (location, _) = tables.locate(name, caller).await?;

@@ -3,10 +3,13 @@
 //! The directories above a caller's rights are not looked up. Their entries follow from the roles: with the right to `s3://lake/a/b/`,
 //! `s3://lake/` has the one prefix `s3://lake/a/`, whatever the store has.
 
+mod datasets;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flightcache_proto::listing::{EntryKind, ListEntry, MAX_PAGE_ENTRIES};
+use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -37,6 +40,9 @@ impl SourceRegistry {
     /// The entries of a directory, an object's own entry, or the objects that a glob matches. Denied, without any I/O, unless the caller may
     /// read the URL or something below it.
     pub(crate) fn browse(&self, url: &str, caller: &Caller) -> Result<EntryPages> {
+        if let Some(scratch) = self.scratch().filter(|_| url.starts_with(SCRATCH_ROOT)) {
+            return datasets::browse(Arc::clone(scratch), url.to_owned(), caller.clone());
+        }
         let url = &*canonical(url);
         let directory = if url.ends_with('/') { url.to_owned() } else { format!("{url}/") };
         let readable: BTreeSet<String> = self.iter().flat_map(|source| caller.readable_within(source.root())).collect();

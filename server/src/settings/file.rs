@@ -53,9 +53,12 @@ impl<'a> ConfigFile<'a> {
         Ok(settings)
     }
 
-    /// Turns the paths of sources and tables into URLs. This is done in the tree, where an error knows its line.
+    /// Turns the paths of sources, writable prefixes and tables into URLs. This is done in the tree, where an error knows its line.
     fn resolve_urls(&mut self) -> Result<(), FileError> {
         tables::resolve_urls(&mut self.root, &self.base)?;
+        if let Some(writable) = self.root.get_mut("writable") {
+            writable.replace_urls(&|url| self.base.writable_url(url)).map_err(|error| error.under("writable"))?;
+        }
         let Some(sources) = self.root.get_mut("source") else { return Ok(()) };
         sources.replace_urls(&|url| self.base.source_url(url)).map_err(|error| error.under("source"))
     }

@@ -87,6 +87,9 @@ impl Flags {
         if !is_set("sql_memory") {
             settings.size_sql_memory();
         }
+        if !is_set("scratch_ttl") {
+            settings.scratch_ttl = settings.scratch_ttl.min(settings.scratch_max_ttl);
+        }
         complete(&mut settings);
         settings.check()?;
         warnings.extend(settings.warnings().map(str::to_owned));
@@ -99,6 +102,7 @@ impl GivenSettings {
     /// Overrides the file's settings. What may be said several times adds up.
     fn apply(&self, settings: &mut Settings, warnings: &mut Vec<String>) -> Result<()> {
         let sources = std::mem::take(&mut settings.sources);
+        let writable = std::mem::take(&mut settings.writable);
         let disks = std::mem::take(&mut settings.disk);
         let seeds = std::mem::take(&mut settings.seeds);
         settings.update_from_arg_matches(&self.0).map_err(|e| Error::invalid(format!("settings: {e}")))?;
@@ -115,6 +119,8 @@ impl GivenSettings {
         }
         settings.disk = joined(disks, std::mem::take(&mut settings.disk), PathBuf::clone);
         settings.sources = joined(sources, self.sources(&settings.sources)?, SourceSettings::root);
+        let given = urls("writable", self.origin("writable"), settings.writable.iter(), BaseDirectory::writable_url)?;
+        settings.writable = joined(writable, given, String::clone);
         settings.seeds = joined(lists::seeds(&seeds), lists::seeds(&settings.seeds), String::clone);
         Ok(())
     }
@@ -125,16 +131,30 @@ impl GivenSettings {
 
     /// The sources in the values of `--source` or its variable.
     fn sources(&self, values: &[SourceSettings]) -> Result<Vec<SourceSettings>> {
-        let origin = self.origin("sources");
-        let name = if origin == Origin::Variable { "FLIGHTCACHE_SOURCE, which is split at spaces" } else { "--source" };
-        let source = |text: &str| match BaseDirectory::default().source_url(text) {
-            Ok(url) => Ok(SourceSettings::from(url.as_str())),
-            // The URL may have a password.
-            Err(cause) if text.contains("://") => Err(Error::invalid(format!("{name}: {cause}"))),
-            Err(cause) => Err(Error::invalid(format!("{name}: {text:?}: {cause}"))),
-        };
-        values.iter().flat_map(|value| lists::split(&value.url, origin)).map(source).collect()
+        let given = urls("source", self.origin("sources"), values.iter().map(|value| &value.url), BaseDirectory::source_url)?;
+        Ok(given.iter().map(|url| SourceSettings::from(url.as_str())).collect())
     }
+}
+
+/// The URLs in the values of a flag or its variable.
+fn urls<'a>(
+    flag: &str,
+    origin: Origin,
+    values: impl Iterator<Item = &'a String>,
+    to_url: fn(&BaseDirectory, &str) -> Result<String, String>,
+) -> Result<Vec<String>> {
+    let name = if origin == Origin::Variable {
+        format!("FLIGHTCACHE_{}, which is split at spaces", flag.to_ascii_uppercase())
+    } else {
+        format!("--{flag}")
+    };
+    let url = |text: &str| match to_url(&BaseDirectory::default(), text) {
+        Ok(url) => Ok(url),
+        // The URL may have a password.
+        Err(cause) if text.contains("://") => Err(Error::invalid(format!("{name}: {cause}"))),
+        Err(cause) => Err(Error::invalid(format!("{name}: {text:?}: {cause}"))),
+    };
+    values.flat_map(|value| lists::split(value, origin)).map(url).collect()
 }
 
 /// Spells out short forms.

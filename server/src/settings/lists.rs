@@ -1,4 +1,4 @@
-//! Splits values of `source`, `disk` and `seed` that hold several items.
+//! Splits values of `source`, `writable`, `disk` and `seed` that hold several items.
 
 use std::path::{Path, PathBuf};
 

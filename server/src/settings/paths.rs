@@ -77,21 +77,26 @@ impl BaseDirectory {
 
     /// The URL of a source that is given as a URL or as a directory. An error does not quote it.
     pub(super) fn source_url(&self, text: &str) -> Result<String, String> {
+        self.prefix_url(text, "source")
+    }
+
+    /// The URL of a prefix that is given as a URL or as a directory. Errors call it a `kind`.
+    pub(super) fn prefix_url(&self, text: &str, kind: &str) -> Result<String, String> {
         let text = text.trim();
         if let Some(url) = as_url(text) {
             let rest = url.split_once("://").map_or("", |(_, rest)| rest);
             let user = rest.split('/').next().and_then(|authority| authority.rsplit_once('@'));
             if rest.contains("://") {
-                return Err("these are several URLs: give each as a source of its own".to_owned());
+                return Err(format!("these are several URLs: give each as a {kind} of its own"));
             }
             if rest.contains('?') || user.is_some_and(|(user, _)| user.contains(':')) {
-                return Err("a source's URL has no password, query or wildcard: credentials go into its options".to_owned());
+                return Err(format!("a {kind}'s URL has no password, query or wildcard: credentials go into a source's options"));
             }
             return Ok(url);
         }
         let path = self.resolve(Path::new(text));
         if path.is_file() {
-            return Err("this is a file, and a source is a directory: name the directory that has it".to_owned());
+            return Err(format!("this is a file, and a {kind} is a directory: name the directory that has it"));
         }
         if !path.is_absolute() && !path.is_dir() {
             return Err("this is neither a URL such as s3://bucket/prefix/ nor an existing directory".to_owned());

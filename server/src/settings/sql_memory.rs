@@ -13,9 +13,10 @@ const MIN_BYTES: u64 = 512 << 20;
 const STEP_BYTES: u64 = 512 << 20;
 
 impl Settings {
-    /// Sets `sql_memory` to its default for this host, given the capacity and the reserve.
+    /// Sets `sql_memory` to its default for this host, given the capacity, the reserve and the scratch datasets in memory.
     pub fn size_sql_memory(&mut self) {
-        self.sql_memory = default_beside(self.capacity.as_u64().saturating_add(self.reserve_bytes()));
+        let cache_bytes = self.capacity.as_u64().saturating_add(self.reserve_bytes());
+        self.sql_memory = default_beside(cache_bytes.saturating_add(self.scratch_memory_bytes()));
     }
 }
 
@@ -56,6 +57,8 @@ mod tests {
         };
         assert_eq!(sql_memory(&[]), Settings::default().sql_memory);
         assert_eq!(sql_memory(&["--capacity", "100TiB"]), ByteSize::mib(512));
+        assert_eq!(sql_memory(&["--scratch-capacity", "100TiB"]), ByteSize::mib(512));
+        assert_eq!(sql_memory(&["--scratch-capacity", "100TiB", "--data-directory", "/data"]), sql_memory(&[]));
         assert_eq!(sql_memory(&["--sql-memory", "64MiB"]), ByteSize::mib(64));
         assert_eq!(sql_memory(&["--config", file.to_str().unwrap()]), ByteSize::mib(96));
     }

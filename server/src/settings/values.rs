@@ -48,6 +48,15 @@ pub(super) fn size(text: &str) -> Result<ByteSize, String> {
     })
 }
 
+/// A size of which zero turns something off. Words for that are zero too.
+pub(super) fn size_or_off(text: &str) -> Result<ByteSize, String> {
+    if is_off(text) { Ok(ByteSize(0)) } else { size(text) }
+}
+
+fn is_off(text: &str) -> bool {
+    ["off", "none", "never", "false"].iter().any(|word| text.trim().eq_ignore_ascii_case(word))
+}
+
 /// A size, or a percentage of [`memory_limit_bytes`].
 pub(super) fn memory_size(text: &str) -> Result<ByteSize, String> {
     if !text.trim_end().ends_with('%') {
@@ -107,8 +116,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
 
 /// A duration of which zero turns something off. Words for that are zero too.
 pub(super) fn duration_or_off(text: &str) -> Result<Duration, String> {
-    let is_off = ["off", "none", "never", "false"].iter().any(|word| text.trim().eq_ignore_ascii_case(word));
-    if is_off { Ok(Duration::ZERO) } else { duration(text) }
+    if is_off(text) { Ok(Duration::ZERO) } else { duration(text) }
 }
 
 /// An address to listen on. A port alone is on the loopback interface, as the defaults are.

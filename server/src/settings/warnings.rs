@@ -8,7 +8,7 @@ use super::{Settings, values};
 /// Without a unit, a smaller size is taken for a mistake.
 const MIN_PLAUSIBLE_BYTES: u64 = 1 << 20;
 
-const SIZES: [&str; 10] = [
+const SIZES: [&str; 12] = [
     "capacity",
     "reserve",
     "request_memory",
@@ -19,8 +19,10 @@ const SIZES: [&str; 10] = [
     "sql_one_node",
     "sql_spill",
     "peer_bandwidth",
+    "scratch_capacity",
+    "scratch_repair_rate",
 ];
-const DURATIONS: [&str; 8] = [
+const DURATIONS: [&str; 11] = [
     "freshness",
     "stale_if_error",
     "handshake_timeout",
@@ -29,6 +31,9 @@ const DURATIONS: [&str; 8] = [
     "memory_wait",
     "sql_timeout",
     "drain",
+    "scratch_ttl",
+    "scratch_max_ttl",
+    "scratch_repair_delay",
 ];
 
 /// The settings' values as they were written, by key.

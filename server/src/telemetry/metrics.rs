@@ -76,6 +76,10 @@ metrics! {
         store_throttled: "flightcache_store_throttled_total", "Responses with which object stores asked for fewer requests: 503 and 429";
         stale_responses: "flightcache_stale_responses_total", "Calls served from the cache beyond their freshness bound, because revalidation failed or took too long; planning and reading count as one each";
         row_groups_pruned: "flightcache_row_groups_pruned_total", "Row groups skipped before all of their columns were read";
+        written_bytes: "flightcache_written_bytes_total", "Parquet bytes of committed puts, without redundancy";
+        scratch_repaired_bytes: "flightcache_scratch_repaired_bytes_total", "Bytes of scratch shards that this node rebuilt or handed over";
+        scratch_damaged_shards: "flightcache_scratch_damaged_shards_total", "Scratch shards of this node that it found damaged or missing";
+        scratch_decoded_stripes: "flightcache_scratch_decoded_stripes_total", "Stripes of which this node had to compute a block, for a read or a repair";
         cluster_view_changes: "flightcache_cluster_view_changes_total", "Times the slot map changed as this node sees it";
         gossip_refused: "flightcache_gossip_refused_total", "Gossip messages of other clusters, without the cluster's secret or sent again, and answers that were not asked for";
         log_lines_dropped: "flightcache_log_lines_dropped_total", "Log lines that nobody took from standard error in time";
@@ -91,6 +95,7 @@ metrics! {
         results_published["kind"]: "flightcache_results_published_total", "Results that were computed and offered to the cache";
         results_bypassed["kind"]: "flightcache_results_bypassed_total", "Results that were computed and were too large to cache";
         statements_stopped["cause"]: "flightcache_statements_stopped_total", "SQL statements that were stopped while they were planned or ran: for their memory, their timeout, or a cancellation";
+        writes["operation", "status"]: "flightcache_writes_total", "Puts and deletes that ended, with ok or the kind of their error";
         requests["method", "status"]: "flightcache_requests_total", "Requests answered, by Flight method and gRPC status";
     }
     gauges {
@@ -111,6 +116,10 @@ metrics! {
         connections: "flightcache_connections", "Connections of clients to the Flight port and the Unix socket";
         active_scans: "flightcache_active_scans", "Scans being streamed";
         active_statements: "flightcache_active_statements", "SQL statements being streamed";
+        active_puts: "flightcache_active_puts", "Puts in flight";
+        scratch_capacity_bytes: "flightcache_scratch_capacity_bytes", "This node's quota for scratch shards; 0 if scratch datasets are off";
+        scratch_data_bytes: "flightcache_scratch_data_bytes", "Bytes of this node's data shards and first copies";
+        scratch_stored_bytes: "flightcache_scratch_stored_bytes", "Bytes of all of this node's scratch shards, with parity and further copies";
         statement_jobs: "flightcache_statement_jobs", "Statements, their parts for other nodes and filters of scans that have threads or memory, stopped ones included";
         statement_memory_bytes: "flightcache_statement_memory_bytes", "Bytes that they have allocated and not freed, estimated from a sample";
         sources_failing: "flightcache_sources_failing", "Sources whose store is down, or that failed their check at the start and have not been read since";
@@ -122,6 +131,7 @@ metrics! {
         cluster_slots_owned: "flightcache_cluster_slots_owned", "Slots this node is an owner of";
     }
     labelled_gauges {
+        scratch_datasets["health"]: "flightcache_scratch_datasets", "Scratch datasets of the whole cluster as this node sees them, by health";
         cluster_nodes["state"]: "flightcache_cluster_nodes", "Nodes that this node sees, by state";
     }
     histograms {

@@ -46,6 +46,20 @@ async fn the_digest_follows_rights_and_not_their_order() {
     }
 }
 
+#[tokio::test]
+async fn write_enters_the_digest_only_where_it_is_set() {
+    let digest = async |write: &str| {
+        let config = format!("[access]\n[[access.role]]\nname = 'a'\nread = ['s3://a/']\n{write}");
+        Files::new().start(&config).await.roles_digest().unwrap()
+    };
+    let without = digest_of(r#"[null,null,["[\"a\",[\"s3://a/\"],false,[],[],[],[]]"]]"#);
+    assert_eq!(digest("").await, without);
+    assert_eq!(digest("write = []").await, without);
+    let with = digest("write = ['s3://a/', 'scratch://t/']").await;
+    assert_ne!(with, without);
+    assert_eq!(digest("write = ['scratch://t', 's3a://a']").await, with);
+}
+
 /// The bearer that a handshake with this secret returns.
 async fn handshake(access: &Access, secret: &str) -> String {
     let caller = access.authenticate(&headers(secret), &local()).await.unwrap();

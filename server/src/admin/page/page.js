@@ -172,6 +172,26 @@ function showSources(sources) {
   byId("sources-alert").hidden = !troubled;
 }
 
+/** `nowMs` is the server's time, by which datasets expire. */
+function showDatasets(scratch, nowMs) {
+  const troubled = scratch?.datasets.filter((dataset) => dataset.health !== "healthy").length;
+  byId("scratch").hidden = !scratch;
+  byId("datasets-alert").hidden = !troubled;
+  if (!scratch) return;
+  const { datasets } = scratch;
+  const isCut = datasets.length < scratch.dataset_count;
+  const atLeast = isCut && troubled === datasets.length ? "At least " : "";
+  byId("datasets-alert").firstChild.textContent = `${atLeast}${troubled} ${troubled === 1 ? "dataset is" : "datasets are"} degraded or unavailable`;
+  const cut = isCut ? ` These are the ${datasets.length} least healthy and largest of ${count(scratch.dataset_count)}; "flightcache ls scratch://" lists all.` : "";
+  byId("datasets-summary").textContent = `This node's shards take ${bytes(scratch.stored_bytes)} of ${bytes(scratch.capacity_bytes)}.${cut}`;
+  const redundancy = (text) => text.includes("+") ? text : `${text} ${text === "1" ? "copy" : "copies"}`;
+  table(byId("datasets"), ["health", "dataset", "owner", "rows", "size", "stored", "redundancy", "expires in"], datasets.map((dataset) => [
+    make("strong", dataset.health, { class: dataset.health }), { long: dataset.url }, dataset.owner, dataset.rows,
+    { number: bytes(dataset.size_bytes) }, { number: bytes(dataset.stored_bytes) }, redundancy(dataset.redundancy),
+    make("span", duration(Math.max(0, dataset.expires_ms - nowMs)), { title: new Date(dataset.expires_ms).toLocaleString() }),
+  ]), "None that you may read.");
+}
+
 function cancelButton(statement) {
   const button = make("button", "Cancel", { id: `cancel-${statement.id}`, "aria-label": `Cancel ${statement.sql.slice(0, 60)}` });
   button.addEventListener("click", () => call("api/cancel", { id: statement.id }).then(refresh, complain));
@@ -205,6 +225,7 @@ function show(figures) {
   showTiles(figures);
   showHits(figures.history);
   showSources(figures.sources);
+  showDatasets(stats.scratch, figures.history.at(-1).at_ms);
   showStatements(figures.statements);
   showSlow(figures.slow);
   table(byId("hot-objects"), ["uses", "bytes", "object"],

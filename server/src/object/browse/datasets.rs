@@ -1,0 +1,45 @@
+//! Listings of `scratch://`. They are flat: every node has all names in memory, and a prefix would hide its datasets' health.
+
+use std::sync::Arc;
+
+use flightcache_proto::listing::{EntryKind, ListEntry};
+use flightcache_proto::write::{DatasetInfo, SCRATCH_ROOT};
+use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_scratch::Scratch;
+use futures::StreamExt as _;
+
+use super::EntryPages;
+use crate::access::Caller;
+use crate::object::url::{RequestUrl, UrlKind};
+
+/// The datasets at or below a URL that the caller may read. Denied, before any look-up, if the caller's rights cover nothing there.
+pub(super) fn browse(scratch: Arc<Scratch>, url: String, caller: Caller) -> Result<EntryPages> {
+    if url != SCRATCH_ROOT && RequestUrl::parse(&url)?.kind == UrlKind::Glob {
+        return Err(Error::invalid(format!("{url:?}: list datasets by a prefix such as scratch://team/, without wildcards")));
+    }
+    if caller.readable_within(&url).is_empty() {
+        caller.check_read(&url)?;
+    }
+    let page = async move {
+        scratch.catch_up().await;
+        let name = url.strip_prefix(SCRATCH_ROOT).unwrap_or_default().trim_end_matches('/');
+        let within = Caller::within(&url);
+        let mut datasets = scratch.datasets(name);
+        datasets.retain(|dataset| within.may_read(&dataset.url) && caller.may_read(&dataset.url));
+        if datasets.is_empty() && !name.is_empty() {
+            return Err(Error::new(ErrorKind::NotFound, format!("{url}: no such dataset")));
+        }
+        Ok(datasets.into_iter().map(entry).collect::<Vec<_>>())
+    };
+    Ok(futures::stream::once(page).boxed())
+}
+
+fn entry(dataset: DatasetInfo) -> ListEntry {
+    let named = ListEntry::new(EntryKind::Dataset, dataset.url.clone());
+    ListEntry {
+        size_bytes: Some(dataset.size_bytes),
+        modified_ms: Some(dataset.modified_ms as i64),
+        dataset: Some(dataset),
+        ..named
+    }
+}

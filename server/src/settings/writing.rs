@@ -1,0 +1,63 @@
+//! The settings of the two destinations of writes: `writable` prefixes, and the scratch space.
+
+use std::time::Duration;
+
+use flightcache_proto::write::SCRATCH_ROOT;
+use flightcache_proto::{Error, Result};
+
+use super::Settings;
+use super::keys::duration_text;
+use super::paths::{BaseDirectory, as_url};
+use crate::object::canonical;
+
+/// Deadlines this far ahead fit every clock.
+const MAX_SCRATCH_TIME: Duration = Duration::from_hours(24 * 3_660);
+
+impl Settings {
+    /// Whether this node stores scratch datasets.
+    pub fn has_scratch(&self) -> bool {
+        self.scratch_capacity.as_u64() > 0
+    }
+
+    /// The memory that scratch shards may take: their quota, unless they lie in the data directory.
+    pub fn scratch_memory_bytes(&self) -> u64 {
+        if self.data_directory.is_some() { 0 } else { self.scratch_capacity.as_u64() }
+    }
+
+    pub(super) fn check_scratch(&self) -> Result<()> {
+        if self.sources.iter().any(|source| source.url.starts_with(SCRATCH_ROOT)) {
+            return Err(Error::invalid("source: scratch:// is not declared as a source: --scratch-capacity turns it on"));
+        }
+        for (name, ttl) in [("scratch_max_ttl", self.scratch_max_ttl), ("scratch_ttl", self.scratch_ttl)] {
+            if !(Duration::from_millis(1)..=MAX_SCRATCH_TIME).contains(&ttl) {
+                return Err(Error::invalid(format!("{name} must lie between 1ms and 10 years: every dataset expires")));
+            }
+        }
+        if self.scratch_ttl > self.scratch_max_ttl {
+            let [ttl, max_ttl] = [self.scratch_ttl, self.scratch_max_ttl].map(duration_text);
+            return Err(Error::invalid(format!("scratch_ttl is {ttl}, which is longer than scratch_max_ttl, {max_ttl}")));
+        }
+        if self.scratch_repair_delay > MAX_SCRATCH_TIME {
+            return Err(Error::invalid("scratch_repair_delay must be at most 10 years"));
+        }
+        if self.scratch_repair_rate.as_u64() == 0 {
+            return Err(Error::invalid("scratch_repair_rate cannot be 0: set bytes a second, such as 64MiB"));
+        }
+        Ok(())
+    }
+}
+
+impl BaseDirectory {
+    /// The canonical URL, ending in `/`, of a writable prefix that is given as a URL or as a directory. An error does not quote it.
+    pub(super) fn writable_url(&self, text: &str) -> Result<String, String> {
+        if as_url(text.trim()).is_some_and(|url| url.starts_with(SCRATCH_ROOT)) {
+            return Err("scratch:// is not listed here: --scratch-capacity turns it on".to_owned());
+        }
+        if text.contains(['*', '?', '[', '{']) {
+            return Err("expected a prefix such as s3://lake/out/, without a wildcard or a query".to_owned());
+        }
+        let url = self.prefix_url(text, "writable prefix")?;
+        let url = canonical(&url);
+        Ok(if url.ends_with('/') { url.into_owned() } else { format!("{url}/") })
+    }
+}
