@@ -12,7 +12,7 @@ from adbc_driver_flightsql import dbapi
 from conftest import ROOT, Server
 from test_deploy import KUBERNETES, OPEN, environment, helm, node, printed_config, render
 
-EKS, GKE, AKS, OUTAGES = map(yaml.safe_load, re.findall(r"```yaml\n(.*?)```", (ROOT / "deploy/helm/README.md").read_text(), re.S))
+EKS, GKE, AKS, OUTAGES, WRITING = map(yaml.safe_load, re.findall(r"```yaml\n(.*?)```", (ROOT / "deploy/helm/README.md").read_text(), re.S))
 
 
 def pod_config(manifests, tmp_path, **pod):

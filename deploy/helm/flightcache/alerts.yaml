@@ -197,6 +197,37 @@ groups:
             For 4 hours chunks in use have been evicted, or processors or network have been near their limits. Add nodes, or larger ones. With the
             autoscaler, raise `autoscaling.maxNodes`, and check that Kubernetes has hosts for the pods.
 
+      # Every node counts the datasets of the whole cluster.
+      - alert: FlightcacheDatasetsUnavailable
+        expr: max by (namespace, job) (flightcache_scratch_datasets{health="unavailable"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Flightcache {{ $labels.job }}: {{ $value }} scratch datasets cannot be read'
+          description: >-
+            Too few of their shards are on live nodes. `flightcache ls scratch://` names the datasets and their owners. Restart the missing nodes
+            with their data directories. If those are lost, write the datasets again, or delete them with `flightcache rm`.
+
+      - alert: FlightcacheDatasetsDegraded
+        expr: max by (namespace, job) (flightcache_scratch_datasets{health="degraded"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Flightcache {{ $labels.job }}: {{ $value }} scratch datasets have lost redundancy'
+          description: >-
+            Another lost node may make them unreadable. Each shard of a dataset needs a node of its own with free quota: replace the missing
+            nodes. If `flightcache_scratch_repaired_bytes_total` still rises, raise `scratch_repair_rate`.
+
+      - alert: FlightcacheScratchFull
+        expr: flightcache_scratch_stored_bytes > 0.9 * flightcache_scratch_capacity_bytes
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Flightcache server {{ $labels.instance }} has used 90 % of its scratch quota
+          description: >-
+            Shards are never evicted, so puts and repairs will fail. `flightcache stats` shows the largest datasets and their owners. Delete
+            some, lower `scratch_ttl`, raise `scratch_capacity`, or add nodes.
+
       - alert: FlightcacheLogLinesDropped
         expr: increase(flightcache_log_lines_dropped_total[10m]) > 0
         for: 15m

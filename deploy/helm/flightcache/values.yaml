@@ -19,6 +19,16 @@ nodes: 3
 sources:
   - url: s3://lake/
 
+# Prefixes within the sources where clients may put and delete objects, such as s3://lake/out/. Roles need `write` too.
+writable: []
+
+# Datasets in the cluster, at scratch://NAME. Their TTLs and repair are keys of `settings`, such as scratch_max_ttl.
+scratch:
+  # Each node's quota, such as 16GiB; empty for no scratch datasets. With it, `sources` may be empty.
+  capacity: ""
+  # Class of claimed volumes, on which shards survive their pod. The data directory then needs a claim too. Empty for an emptyDir.
+  storageClass: ""
+
 # How long cached data is served beyond its freshness while its store is down, such as 1h. Empty for not at all.
 staleIfError: ""
 
@@ -44,7 +54,7 @@ access:
   issuer: ""
   # Audience that these tokens name.
   audience: flightcache
-  # Rights, and who has them: name, read, manage, tokens, groups, claims, certificates, as in [[access.role]].
+  # Rights, and who has them: name, read, write, manage, tokens, groups, claims, certificates, as in [[access.role]].
   roles: []
 
 # Name of a Secret of yours whose key flightcache.toml is the whole configuration. The chart then makes none; memory and times still follow

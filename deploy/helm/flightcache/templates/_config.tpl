@@ -30,6 +30,12 @@ data_directory = "/var/lib/flightcache"
 disk = ["/var/cache/flightcache"]
 disk_capacity = {{ toJson . }}
 {{- end }}
+{{- with .Values.writable }}
+writable = {{ toJson . }}
+{{- end }}
+{{- with (.Values.scratch).capacity }}
+scratch_capacity = {{ toJson . }}
+{{- end }}
 {{- range $key, $value := .Values.settings }}
 {{ $key }} = {{ toJson $value }}
 {{- end }}

@@ -17,3 +17,9 @@
 {{- $capacity := include "flightcache.mib" .Values.disk.capacity | int -}}
 {{- add $capacity (div $capacity 32) 64 -}}
 {{- end }}
+
+{{- /* Space for scratch datasets in MiB: their quota, and what manifests and the file system need. */}}
+{{- define "flightcache.scratch" -}}
+{{- $capacity := include "flightcache.mib" .Values.scratch.capacity | int -}}
+{{- add $capacity (div $capacity 16) 512 -}}
+{{- end }}

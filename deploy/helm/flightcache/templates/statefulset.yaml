@@ -2,6 +2,11 @@
 {{- $drain := trimSuffix "s" .Values.settings.drain | int }}
 {{- $claim := include "flightcache.claim" . }}
 {{- $diskClaim := include "flightcache.diskClaim" . }}
+{{- $scratch := (.Values.scratch).capacity }}
+{{- $scratchClaim := and $scratch (.Values.scratch).storageClass }}
+{{- if and $scratchClaim (not (or $claim $diskClaim)) }}
+{{- fail "scratch.storageClass: shards belong to a node's identity, which must survive the pod too: set volume.storageClass or volume.claim" }}
+{{- end }}
 {{- $identity := dig "annotations" dict (.Values.serviceAccount | default dict) }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -166,6 +171,11 @@ spec:
             - name: data
             {{- end }}
               mountPath: /var/lib/flightcache
+            {{- if $scratch }}
+            - name: scratch
+              subPath: scratch
+              mountPath: /var/lib/flightcache/scratch
+            {{- end }}
             - name: spill
               mountPath: /tmp
             {{- if .Values.disk.capacity }}
@@ -191,6 +201,12 @@ spec:
         - name: data
           emptyDir:
             sizeLimit: {{ .Values.volume.size }}
+        {{- end }}
+        {{- if and $scratch (not $scratchClaim) }}
+        # Shards of scratch datasets. A pod that is replaced hands them over while it drains.
+        - name: scratch
+          emptyDir:
+            sizeLimit: {{ include "flightcache.scratch" . }}Mi
         {{- end }}
         # SQL statements spill here, and nothing else is written: their bound, and a little.
         - name: spill
@@ -234,4 +250,14 @@ spec:
         resources:
           requests:
             storage: {{ include "flightcache.disk" . }}Mi
+    {{- end }}
+    {{- with $scratchClaim }}
+    - metadata:
+        name: scratch
+      spec:
+        accessModes: [ReadWriteOnce]
+        storageClassName: {{ . }}
+        resources:
+          requests:
+            storage: {{ include "flightcache.scratch" $ }}Mi
     {{- end }}
