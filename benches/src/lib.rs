@@ -4,7 +4,7 @@
 //! steps.
 //!
 //! Reading order: [`place`] and [`slow_store`] (where the data is, and how far away), [`generate`], [`data`] and [`table_writer`] (what it is),
-//! [`mod@replay`], [`mod@restart`], [`disk_index`], [`mod@load`], [`mod@ask`], [`mod@simulate`], [`scans`], [`mod@sql`], [`dashboard`], [`tables`] and [`wire`] (what is measured),
+//! [`mod@replay`], [`mod@restart`], [`disk_index`], [`mod@load`], [`mod@ask`], [`mod@simulate`], [`scans`], [`mod@sql`], [`dashboard`], [`datasets`], [`tables`] and [`wire`] (what is measured),
 //! [`peer`] and [`server_program`] (the engines and servers that take part in processes of their own), [`workloads`],
 //! [`import`] and [`export`] (the traces it is measured on), [`quickstart`] (the least of it that says something), [`report`]
 //! and [`output`] (what is left behind).
@@ -13,6 +13,7 @@ pub mod ask;
 mod cpu;
 pub mod dashboard;
 pub mod data;
+pub mod datasets;
 pub mod disk_index;
 pub mod export;
 pub mod generate;

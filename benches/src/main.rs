@@ -6,7 +6,8 @@ use clap::{Parser, Subcommand};
 #[cfg(not(doc))]
 use flightcache_allocator as _;
 use flightcache_bench::{
-    ask, dashboard, disk_index, export, generate, import, load, quickstart, replay, restart, scans, simulate, sql, tables, wire,
+    ask, dashboard, datasets, disk_index, export, generate, import, load, quickstart, replay, restart, scans, simulate, sql,
+    tables, wire,
 };
 
 #[derive(Parser)]
@@ -50,6 +51,8 @@ enum Command {
     Dashboard(dashboard::Options),
     /// Measure the planning time, store requests and memory of an Iceberg or Delta table with many files.
     Tables(tables::Options),
+    /// Measure puts to a store and to the cluster: bytes stored, throughput against pyarrow, a dead node, repair and memory.
+    Datasets(datasets::Options),
     /// Measure what serving and receiving cost, against other servers and clients, each in a process of its own.
     Wire(wire::Options),
     /// One end of what `wire` measures.
@@ -85,6 +88,7 @@ async fn run(command: Command) -> Result<(), Box<dyn std::error::Error>> {
         Command::Sql(options) => sql::run(options).await,
         Command::Dashboard(options) => dashboard::run(options).await,
         Command::Tables(options) => tables::run(options).await,
+        Command::Datasets(options) => datasets::run(options).await,
         Command::Wire(options) => wire::run(options).await,
         Command::WireEnd(options) => wire::run_end(options).await,
     }

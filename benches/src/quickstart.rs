@@ -167,6 +167,7 @@ async fn serve_lake(directory: &Path, scale: f64) -> Result<Server, Box<dyn std:
         admin: free(defaults.admin),
         tables: tables.into_iter().chain([delta_table]).collect(),
         drain: Duration::from_secs(1),
+        scratch_capacity: ByteSize::mib(256),
         ..defaults
     };
     Ok(Server::start_with(&settings, sources, Arc::new(Metrics::new()?)).await?)

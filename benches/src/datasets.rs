@@ -1,0 +1,139 @@
+//! `datasets`: what writing costs in space, time and memory, through to a store and in the cluster.
+//!
+//! Every server is a process of its own (`cluster.rs`), and every dataset is read back and compared (`rows.rs`). Each [`Part`] returns one
+//! table of figures (`section.rs`).
+
+mod cluster;
+mod codes;
+mod failures;
+mod memory;
+mod rows;
+mod section;
+mod small;
+mod storage;
+mod throughput;
+
+use std::cell::LazyCell;
+use std::path::PathBuf;
+
+use bytesize::ByteSize;
+use clap::{Args, ValueEnum};
+use flightcache_proto::write::Redundancy;
+use serde_json::json;
+
+use self::rows::Rows;
+use crate::output::{self, Output};
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// What is measured, and at which sizes.
+#[derive(Args, Clone, Debug)]
+pub struct Options {
+    /// The parts to run.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "storage,put,degraded,repair,small,memory,codes")]
+    pub parts: Vec<Part>,
+    /// The `flightcache` or `flightcache-server` program [default: flightcache-server beside this program].
+    #[arg(long, value_name = "PATH")]
+    pub server_program: Option<PathBuf>,
+    /// One more flag for each server, such as --server-flag=--cores=1. Repeatable.
+    #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
+    pub server_flag: Vec<String>,
+    /// An `s3://bucket/prefix/` to write below, with settings from the `AWS_*` variables. Without it, only `scratch://` is measured.
+    #[arg(long, value_name = "URL", value_parser = own_prefix)]
+    pub store: Option<String>,
+    /// Python with pyarrow; without it `$FLIGHTCACHE_VENV/bin/python`, or python3.
+    #[arg(long, value_name = "PATH")]
+    pub python: Option<PathBuf>,
+    /// Rows of the dataset of the parts storage, put, degraded and repair. Each takes about 70 bytes as Arrow.
+    #[arg(long, default_value_t = 4_000_000, value_parser = clap::value_parser!(u32).range(1..=50_000_000))]
+    pub rows: u32,
+    /// The size of the put of the part memory. The temporary directory and the store need as much space.
+    #[arg(long, default_value = "5GB")]
+    pub large_size: ByteSize,
+    /// Datasets of each round of the part small.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    pub small_datasets: u32,
+    /// The codes to measure.
+    #[arg(long, value_delimiter = ',', default_value = "2+1,4+2")]
+    pub redundancy: Vec<Redundancy>,
+    /// Rounds of the parts put, degraded, small and codes; medians are shown.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
+    pub rounds: u16,
+    /// Write the figures to this file, as JSON.
+    #[arg(long)]
+    pub json: Option<PathBuf>,
+}
+
+/// One measurement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Part {
+    /// Bytes stored, against three copies.
+    Storage,
+    /// Throughput of a put, against pyarrow.
+    Put,
+    /// A first read with a node dead, against a healthy one.
+    Degraded,
+    /// The time from a node's death until its shards are rebuilt.
+    Repair,
+    /// Puts and gets a second of small datasets.
+    Small,
+    /// The server's memory during a large put.
+    Memory,
+    /// Reed-Solomon crates at the sizes of a stripe.
+    Codes,
+}
+
+/// A new prefix below a URL, so that a run overwrites and deletes only its own objects.
+fn own_prefix(url: &str) -> std::result::Result<String, String> {
+    let url = url.trim_end_matches('/');
+    if !url.starts_with("s3://") {
+        return Err("expected s3://bucket/prefix/".to_owned());
+    }
+    Ok(format!("{url}/datasets-{:016x}/", rand::random::<u64>()))
+}
+
+impl Options {
+    /// The name of each destination, and a URL there.
+    fn destinations(&self, name: &str) -> Vec<(&'static str, String)> {
+        let store = self.store.iter().map(|prefix| ("store", format!("{prefix}{name}.parquet")));
+        store.chain([("scratch", format!("scratch://{name}"))]).collect()
+    }
+}
+
+/// Runs the parts, and prints the figures of each when it ends.
+///
+/// # Errors
+/// Also if a dataset is read back with other rows than were written.
+pub async fn run(options: Options) -> Result<()> {
+    if options.redundancy.iter().any(|redundancy| redundancy.parity() == 0) {
+        return Err("--redundancy: a single copy survives no lost node".into());
+    }
+    Output { json: options.json.clone(), html: None }.create()?;
+    let report = output::report("Datasets");
+    println!("{}.", report.machine);
+    if options.store.is_none() {
+        println!("The store and pyarrow are left out: see --store.");
+    }
+    // The main dataset takes seconds to generate, and not every part needs it.
+    let generated = LazyCell::new(|| Rows::typical(options.rows));
+    let rows = || LazyCell::force(&generated).as_ref().map_err(ToString::to_string);
+    let mut sections = Vec::new();
+    for part in &options.parts {
+        let section = match part {
+            Part::Storage => Box::pin(storage::measure(&options, rows()?)).await?,
+            Part::Put => Box::pin(throughput::measure(&options, rows()?)).await?,
+            Part::Degraded => Box::pin(failures::first_reads(&options, rows()?)).await?,
+            Part::Repair => Box::pin(failures::repair(&options, rows()?)).await?,
+            Part::Small => Box::pin(small::measure(&options)).await?,
+            Part::Memory => Box::pin(memory::measure(&options)).await?,
+            Part::Codes => codes::measure(&options)?,
+        };
+        println!("\n{section}");
+        sections.push(section);
+        if let Some(path) = &options.json {
+            let figures = json!({ "command": report.command, "machine": report.machine, "sections": sections });
+            std::fs::write(path, serde_json::to_vec_pretty(&figures)?)?;
+        }
+    }
+    Ok(())
+}
