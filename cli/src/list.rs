@@ -7,6 +7,7 @@ use arrow::temporal_conversions::timestamp_ms_to_datetime;
 use bytesize::ByteSize;
 use flightcache::listing::ListEntry;
 use flightcache::text::printable;
+use flightcache::write::{DatasetInfo, SCRATCH_ROOT};
 use flightcache::{Client, Result};
 use futures::{StreamExt as _, TryStreamExt as _};
 
@@ -18,8 +19,11 @@ use crate::terminal::{print_json, print_line};
 pub(crate) async fn run(client: &Client, url: Option<&str>, target: &Target) -> Result<()> {
     let mut pages = client.ls(url).await?;
     if !target.is_shown() {
-        let batches = pages.map(|page| batch(&page?)).boxed();
-        return output::put(Rows::Listed(batch(&[])?.schema(), batches), target, false).await;
+        let first = pages.try_next().await?.unwrap_or_default();
+        let has_datasets =
+            url.is_some_and(|url| url.starts_with(SCRATCH_ROOT) || first.iter().any(|entry| entry.dataset.is_some()));
+        let batches = futures::stream::iter([Ok(first)]).chain(pages).map(move |page| batch(&page?, has_datasets)).boxed();
+        return output::put(Rows::Listed(batch(&[], has_datasets)?.schema(), batches), target, false).await;
     }
     // Lines, as a table would wait for the last page, and wrap the URLs that are to be copied.
     while let Some(page) = pages.try_next().await? {
@@ -32,15 +36,23 @@ pub(crate) async fn as_json(client: &Client, url: Option<&str>) -> Result<()> {
     print_json(&client.ls(url).await?.try_concat().await?)
 }
 
-fn line(entry: &ListEntry) -> String {
-    let size = entry.size_bytes.map(|bytes| ByteSize(bytes).to_string()).unwrap_or_default();
-    let modified = entry.modified_ms.and_then(timestamp_ms_to_datetime);
-    let modified = modified.map(|at| at.format("%Y-%m-%d %H:%M:%SZ").to_string()).unwrap_or_default();
-    let location = entry.location.as_ref().map(|location| format!(" -> {location}")).unwrap_or_default();
-    printable(&format!("{:<6}  {size:>10}  {modified:<20}  {}{location}", entry.kind.as_str(), entry.name))
+/// Milliseconds since 1970, for people.
+pub(crate) fn time(at_ms: i64) -> String {
+    timestamp_ms_to_datetime(at_ms).map(|at| at.format("%Y-%m-%d %H:%M:%SZ").to_string()).unwrap_or_default()
 }
 
-fn batch(entries: &[ListEntry]) -> Result<RecordBatch> {
+fn line(entry: &ListEntry) -> String {
+    let size = entry.size_bytes.map(|bytes| ByteSize(bytes).to_string()).unwrap_or_default();
+    let modified = entry.modified_ms.map(time).unwrap_or_default();
+    let location = entry.location.as_ref().map(|location| format!(" -> {location}")).unwrap_or_default();
+    let dataset = entry.dataset.as_ref().map(|DatasetInfo { owner, redundancy, expires_ms, health, .. }| {
+        format!("  {}, redundancy {redundancy}, expires {}, owner {owner}", health.as_str(), time(*expires_ms as i64))
+    });
+    let dataset = dataset.unwrap_or_default();
+    printable(&format!("{:<7} {size:>10}  {modified:<20}  {}{location}{dataset}", entry.kind.as_str(), entry.name))
+}
+
+fn batch(entries: &[ListEntry], has_datasets: bool) -> Result<RecordBatch> {
     let modified: TimestampMillisecondArray = entries.iter().map(|entry| entry.modified_ms).collect();
     let columns: [(&str, ArrayRef, bool); 5] = [
         ("kind", Arc::new(StringArray::from_iter_values(entries.iter().map(|entry| entry.kind.as_str()))), false),
@@ -49,5 +61,21 @@ fn batch(entries: &[ListEntry]) -> Result<RecordBatch> {
         ("modified", Arc::new(modified.with_timezone_utc()), true),
         ("location", Arc::new(entries.iter().map(|entry| entry.location.as_deref()).collect::<StringArray>()), true),
     ];
-    RecordBatch::try_from_iter_with_nullable(columns).map_err(failed)
+    let of_datasets = has_datasets.then(|| dataset_columns(entries)).into_iter().flatten();
+    RecordBatch::try_from_iter_with_nullable(columns.into_iter().chain(of_datasets)).map_err(failed)
+}
+
+fn dataset_columns(entries: &[ListEntry]) -> [(&'static str, ArrayRef, bool); 6] {
+    let datasets = || entries.iter().map(|entry| entry.dataset.as_ref());
+    let texts = |of: fn(&DatasetInfo) -> String| datasets().map(|dataset| dataset.map(of)).collect::<StringArray>();
+    let numbers = |of: fn(&DatasetInfo) -> u64| datasets().map(|dataset| dataset.map(of)).collect::<UInt64Array>();
+    let expires: TimestampMillisecondArray = datasets().map(|dataset| Some(dataset?.expires_ms as i64)).collect();
+    [
+        ("owner", Arc::new(texts(|dataset| dataset.owner.clone())), true),
+        ("rows", Arc::new(numbers(|dataset| dataset.rows)), true),
+        ("stored_bytes", Arc::new(numbers(|dataset| dataset.stored_bytes)), true),
+        ("redundancy", Arc::new(texts(|dataset| dataset.redundancy.to_string())), true),
+        ("expires", Arc::new(expires.with_timezone_utc()), true),
+        ("health", Arc::new(texts(|dataset| dataset.health.as_str().to_owned())), true),
+    ]
 }

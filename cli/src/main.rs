@@ -1,11 +1,14 @@
-//! `flightcache`: look at a cache and read through it from a terminal, or start one.
+//! `flightcache`: look at a cache and read and write through it from a terminal, or start one.
 
 mod commands;
+mod datasets;
 mod formats;
 mod formulas;
+mod input;
 mod list;
 mod output;
 mod parquet_types;
+mod put;
 mod rows;
 mod rows_table;
 mod shell;
@@ -41,7 +44,7 @@ use crate::terminal::{print_error, print_exact, print_json, print_line, print_no
 const INTERRUPTED: i32 = 130;
 
 #[derive(Parser)]
-#[command(name = "flightcache", version, about = "Read through a Flightcache, look after it, or start one")]
+#[command(name = "flightcache", version, about = "Read and write through a Flightcache, look after it, or start one")]
 struct Cli {
     #[command(flatten)]
     connect: ConnectArgs,
@@ -112,6 +115,18 @@ enum Command {
         #[command(flatten)]
         output: OutputArgs,
     },
+    /// Write the rows of a file to a dataset in the cluster, or as Parquet to a store.
+    Put(Box<put::PutArgs>),
+    /// Delete a dataset, or an object under a writable prefix.
+    Rm {
+        /// `scratch://NAME`, an object, or a prefix ending in `/`.
+        url: String,
+        /// Delete everything below a prefix.
+        #[arg(short, long)]
+        recursive: bool,
+        #[arg(long)]
+        json: bool,
+    },
     /// Run SQL on the server, over named tables and quoted URLs. Without a statement: a shell, or what standard input says.
     Sql {
         /// Such as "SELECT count(*) FROM `'s3://lake/trips/'`", EXPLAIN ANALYZE …, SHOW TABLES.
@@ -122,7 +137,7 @@ enum Command {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// List the sources and tables that you may read, or the prefixes and objects at a URL.
+    /// List the sources and tables that you may read, or the prefixes, objects and datasets at a URL.
     Ls {
         /// A directory, an object, a glob, or a table's name.
         url: Option<String>,
@@ -388,6 +403,8 @@ async fn command(client: &Client, command: Command) -> Result<()> {
             let populate = if no_populate { Populate::Never } else { Populate::Auto };
             output::get(client, ScanRequest { rows, populate, ..scan.request() }, transfer, &output.target()?).await
         }
+        Command::Put(args) => put::put(client, *args).await,
+        Command::Rm { url, recursive, json } => put::remove(client, &url, recursive, json).await,
         Command::Sql { statement: Some(text), output, .. } => shell::script(client, &text, output.target()?).await,
         Command::Sql { statement: None, file, output } => shell::run(client, file.as_deref(), output.target()?).await,
         Command::Ls { url, json: true, .. } => list::as_json(client, url.as_deref()).await,

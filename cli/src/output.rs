@@ -9,11 +9,13 @@ use arrow::array::RecordBatch;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use clap::ValueEnum;
 use flightcache::{Client, Error, Result, ScanRequest, Transfer};
+use futures::TryStreamExt as _;
 
 use crate::formats;
 use crate::rows::Rows;
 use crate::rows_table::{TABLE_ROWS, write_table};
-use crate::terminal::{data_writer, finish, print_line};
+use crate::statements::writes_rows;
+use crate::terminal::{counted, data_writer, finish, print_line};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
@@ -89,11 +91,12 @@ pub(crate) async fn get(client: &Client, mut request: ScanRequest, transfer: Tra
 
 /// Runs a statement and prints its answer: plans as text, all else in the format asked for.
 pub(crate) async fn sql(client: &Client, statement: &str, target: &Target) -> Result<()> {
-    let stream = client.sql(statement).await?;
+    let mut stream = client.sql(statement).await?;
     let schema = stream.schema();
     if schema.fields().is_empty() {
-        stream.collect().await?;
-        return print_line("done");
+        while stream.try_next().await?.is_some() {}
+        let written = format!("{} written", counted(stream.stats().rows, "row"));
+        return print_line(if writes_rows(statement) { &written } else { "done" });
     }
     let is_plan = schema.fields().iter().map(|field| field.name().as_str()).eq(["plan_type", "plan"]);
     if is_plan && target.is_shown() {

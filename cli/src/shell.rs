@@ -28,9 +28,10 @@ use crate::terminal::print_error;
 /// Words that stand for commands at a terminal, if nothing else is typed.
 const COMMAND_WORDS: [(&str, &str); 3] = [("help", "\\?"), ("exit", "\\q"), ("quit", "\\q")];
 /// Words that complete, beside names.
-const WORDS: &str = "ANALYZE|AND|AS|ASC|BETWEEN|BY|CASE|COUNT|CREATE EXTERNAL TABLE|DESC|DESCRIBE|DISTINCT|DROP TABLE|EXPLAIN|\
-                     FROM|GROUP BY|HAVING|IN|INNER JOIN|IS NULL|JOIN|LEFT JOIN|LIKE|LIMIT|LOCATION|NOT|OR|ORDER BY|SELECT|\
-                     SHOW TABLES|STORED AS PARQUET|TIMESTAMP AS OF|UNION ALL|VERSION AS OF|WHERE|WITH";
+const WORDS: &str = "ANALYZE|AND|AS|ASC|BETWEEN|BY|CASE|COPY|COUNT|CREATE EXTERNAL TABLE|CREATE TABLE|DESC|DESCRIBE|DISTINCT|\
+                     DROP TABLE|EXPLAIN|FROM|GROUP BY|HAVING|IN|INNER JOIN|INSERT INTO|IS NULL|JOIN|LEFT JOIN|LIKE|LIMIT|\
+                     LOCATION|NOT|OR|ORDER BY|SELECT|SHOW TABLES|STORED AS PARQUET|TIMESTAMP AS OF|UNION ALL|\
+                     VERSION AS OF|WHERE|WITH";
 /// The server's own tables and their columns, which no catalog delays.
 const OWN_NAMES: &str = "SELECT table_name FROM information_schema.tables WHERE table_catalog = 'flightcache' \
                          UNION SELECT column_name FROM information_schema.columns WHERE table_catalog = 'flightcache'";

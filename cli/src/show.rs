@@ -8,8 +8,8 @@ use flightcache_proto::{Node, SLOT_COUNT};
 use serde::Serialize;
 
 use crate::table::table;
-use crate::table_info;
 use crate::terminal::print_line;
+use crate::{datasets, table_info};
 
 /// Of a node's id, what tables show where many are side by side.
 const SHORT_ID_CHARS: usize = 8;
@@ -77,7 +77,8 @@ pub(crate) fn stats(stats: &Stats) -> Result<()> {
     for (name, value) in figures(stats) {
         rows.add_row(vec![name.to_owned(), value]);
     }
-    print_line(&rows.to_string())
+    print_line(&rows.to_string())?;
+    datasets::print(stats.scratch.as_ref())
 }
 
 /// A column a server, and one of their sums.
@@ -89,10 +90,13 @@ pub(crate) fn cluster_stats(nodes: &[(Node, Result<Stats>)]) -> Result<()> {
         std::iter::once("figure".to_owned()).chain(answered().map(|(node, _)| short(node))).chain(["all".to_owned()]).collect();
     let mut rows = table(&header.iter().map(String::as_str).collect::<Vec<_>>(), 1);
     let columns: Vec<_> = answered().map(|(_, stats)| figures(stats)).chain([figures(&all)]).collect();
-    for (at, (name, _)) in figures(&all).into_iter().enumerate() {
-        rows.add_row(std::iter::once(name.to_owned()).chain(columns.iter().map(|column| column[at].1.clone())));
+    for (name, _) in figures(&all) {
+        // Not every node has a disk or scratch space.
+        let values = columns.iter().map(|column| column.iter().find(|(own, _)| *own == name).map_or("–", |(_, value)| value));
+        rows.add_row(std::iter::once(name).chain(values));
     }
     print_line(&rows.to_string())?;
+    datasets::print(answered().find_map(|(_, stats)| stats.scratch.as_ref()))?;
     for (node, error) in nodes.iter().filter_map(|(node, stats)| Some((node, stats.as_ref().err()?))) {
         print_line(&printable(&format!("{} at {}: {error}", node.id, location(node))))?;
     }
@@ -159,6 +163,11 @@ fn figures(stats: &Stats) -> Vec<(&'static str, String)> {
         figures.push(("on disk", format!("{used} of {capacity} in {} records{off}", stats.disk_records)));
         figures.push(("from disk", format!("{} in {} chunks", bytes(stats.disk_read_bytes), stats.chunks_from_disk)));
         figures.push(("written to disk", bytes(stats.disk_written_bytes)));
+    }
+    if let Some(scratch) = &stats.scratch {
+        figures.push(("scratch stored", format!("{} of {}", bytes(scratch.stored_bytes), bytes(scratch.capacity_bytes))));
+        figures.push(("scratch data", bytes(scratch.data_bytes)));
+        figures.push(("datasets", scratch.dataset_count.to_string()));
     }
     figures
 }

@@ -1,6 +1,7 @@
 //! Where the statements and commands of a script end.
 
 use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
 
 /// A part of a script.
@@ -85,6 +86,19 @@ fn command_bytes(text: &str) -> usize {
 pub(crate) fn has_words(text: &str) -> bool {
     let tokens = Tokenizer::new(&GenericDialect {}, text).tokenize();
     tokens.map_or(true, |tokens| tokens.iter().any(|token| !matches!(token, Token::Whitespace(_))))
+}
+
+/// Whether a statement is `INSERT`, `COPY` or `CREATE TABLE … AS`.
+pub(crate) fn writes_rows(statement: &str) -> bool {
+    use Keyword::{AS, COPY, CREATE, INSERT, OR, REPLACE, TABLE};
+
+    let tokens = Tokenizer::new(&GenericDialect {}, statement).tokenize().unwrap_or_default();
+    let keywords = tokens.iter().filter_map(|token| if let Token::Word(word) = token { Some(word.keyword) } else { None });
+    match &keywords.collect::<Vec<_>>()[..] {
+        [INSERT | COPY, ..] => true,
+        [CREATE, TABLE, rest @ ..] | [CREATE, OR, REPLACE, TABLE, rest @ ..] => rest.contains(&AS),
+        _ => false,
+    }
 }
 
 #[cfg(test)]

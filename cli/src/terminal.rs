@@ -30,6 +30,11 @@ pub(crate) fn print_note(text: &str) {
     eprintln!("{}", printable_lines(text));
 }
 
+/// `1 row`, `2 rows`.
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 pub(crate) fn finish(written: io::Result<()>) -> Result<()> {
     written.map_err(|e| Error::internal(format!("cannot write: {e}")))
 }

@@ -7,7 +7,7 @@ use crate::error::{Error, Problem, Result};
 
 mod utf16;
 
-use utf16::Utf16;
+pub use utf16::Utf16;
 
 /// Longer lines are refused.
 pub(crate) const MAX_LINE_BYTES: usize = 1 << 20;

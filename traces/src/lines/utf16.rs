@@ -10,14 +10,17 @@ const INVALID: u8 = 0xFF;
 /// A low surrogate, which is no character by itself.
 const UNPAIRED: u16 = 0xDC00;
 
+/// Reads UTF-16 as UTF-8. An unpaired surrogate becomes a byte that is invalid in UTF-8.
+///
 /// Transcodes whole characters, so a read needs room for four bytes. A `BufReader` provides that.
-pub(super) struct Utf16<R> {
+pub struct Utf16<R> {
     input: R,
     code_unit: CodeUnit,
 }
 
 impl<R: BufRead> Utf16<R> {
-    pub(super) fn new(input: R, code_unit: CodeUnit) -> Self {
+    /// `code_unit` is `u16::from_le_bytes` or `u16::from_be_bytes`.
+    pub fn new(input: R, code_unit: CodeUnit) -> Self {
         Self { input, code_unit }
     }
 

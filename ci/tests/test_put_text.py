@@ -1,0 +1,182 @@
+"""CSV and JSON lines as people save them: the right values, a warning where that is a guess, or the line and the cause."""
+
+import csv
+import io
+import math
+import random
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+
+import pyarrow as pa
+import pyarrow.flight as flight
+import pytest
+from conftest import seed
+from put_command import Writable
+
+PLAIN = "id,name,price\n1,Zoë €,1234.5\n2,b,-0.25\n"
+FORMS = {
+    "crlf": PLAIN.replace("\n", "\r\n"),
+    "cr": PLAIN.replace("\n", "\r"),
+    "blank lines": "\n" + PLAIN.replace("\n", "\r\r\n \n") + "\x1a",
+    "no last line end": PLAIN.strip(),
+    "tabs": PLAIN.replace(",", "\t"),
+    "pipes": PLAIN.replace(",", "|"),
+    "padded": PLAIN.replace(",", ", "),
+    "empty last column": PLAIN.replace("\n", ",\n"),
+    "sep": "sep=§\r\n" + PLAIN.replace(",", "§"),
+    "german": "id;name;price\n1;Zoë €;1.234,50\n2;b;-0,25\n",
+    "french": "id;name;price\n1;Zoë €;1\u202f234,5\n2;b;\u22120,25\n",
+    "quoted": '"id","name","price"\n"1", "Zoë €" ,"1,234.5"\n"2","b","-2.5E-01"\n',
+    **{encoding: PLAIN.encode(encoding) for encoding in ("utf-8-sig", "utf-16", "utf-16-le", "utf-16-be")},
+}
+
+
+@pytest.fixture(scope="module")
+def cli(tmp_path_factory):
+    cli = Writable(tmp_path_factory.mktemp("put"))
+    yield cli
+    cli.server.stop()
+
+
+def typed(values):
+    return [(type(value), "NaN" if value != value else value) for value in values]
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_forms_of_one_table(cli, form):
+    table, notes = cli.put(FORMS[form])
+    assert (table.to_pydict(), notes) == ({"id": [1, 2], "name": ["Zoë €", "b"], "price": [1234.5, -0.25]}, "")
+
+
+@pytest.mark.parametrize("text, flags, values, warning", [
+    ("a\n007\n12\n", "", ["007", "12"], ""),
+    ("a\n+41446681800\n", "", ["+41446681800"], ""),
+    ("a\n192.168.100.200\n", "", ["192.168.100.200"], ""),
+    (f"a\n{2**63 - 1}\n{-2**63}\n+5\n", "", [2**63 - 1, -2**63, 5], ""),
+    (f"a\n{2**64 + 1}\n", "", [Decimal(2**64 + 1)], ""),
+    (f"a\n{2**53 + 1}\n0.5\n", "", [Decimal(2**53 + 1), Decimal("0.5")], ""),
+    (f"a\n{10**40 + 1}\n", "", [str(10**40 + 1)], ""),
+    ("a\n12E999\n", "", ["12E999"], ""),
+    (f"a\n{0.1:.18e}\n{0.1 + 0.2}\n5e-324\n.5\n-Infinity\nnan\n", "", [0.1, 0.1 + 0.2, 5e-324, 0.5, -math.inf, math.nan], ""),
+    ("a\n1,5\n2,25\n", "", [1.5, 2.25], ""),
+    ("a,b\n1.234,x\n", "", [1.234], ""),
+    ("a\tb\n1.234\tx\n", "", [1.234], "decimal point"),
+    ("a;b\n1.234;0,5\n", "", [1234], "thousands"),
+    ("a;b\n1,234;x\n", "--decimal comma", [1.234], ""),
+    ('a,b\n"1,5",x\n', "", [1.5], "decimal comma"),
+    ("a;b\n1.5;x\n2,5;y\n", "", ["1.5", "2,5"], 'line 3: "2,5"'),
+    ("a\n1\nNA\n", "", [1, None], "read as NULL"),
+    ('a,b\nDE,1\nNA,2\n,3\n"",4\n x ,5\n5" disk,6\n', "", ["DE", "NA", None, "", " x ", '5" disk'], ""),
+    ("a\n1\n-\n", "--null -", [1, None], ""),
+    ("a\nTRUE\nfalse\n", "", [True, False], ""),
+    ("a\n2026-01-02\n2026/1/3\n04.01.2026\n", "", [date(2026, 1, day) for day in (2, 3, 4)], ""),
+    ("a\n1/2/2026\n1/13/2026 12:30 AM\n", "", [datetime(2026, 1, 2), datetime(2026, 1, 13, 0, 30)], ""),
+    ("a\n01/02/2026\n", "--date-order dmy", [date(2026, 2, 1)], ""),
+    ("a\n2026-01-02T03:00:00.5+01:00\n2026-01-02 00:00:00.5-02\n", "", [datetime(2026, 1, 2, 2, 0, 0, 500_000, UTC)] * 2, ""),
+    ("a\n2026-01-02 03:00Z\n2026-01-02 03:00\n", "", ["2026-01-02 03:00Z", "2026-01-02 03:00"], ""),
+    ("a\n2026-02-28\n2026-02-30\n", "", ["2026-02-28", "2026-02-30"], "no date"),
+    ("a\n1.10\n", "--all-text", ["1.10"], ""),
+    ("a\n1.100\n-5e-2\n1e2\n", "--type a=decimal(5,2)", [Decimal("1.1"), Decimal("-0.05"), Decimal(100)], ""),
+    ("a\n9:30\n", "--type a=time", [time(9, 30)], ""),
+    ("a,b\n1,2\n,\n", "", [1], "empty rows"),
+    ("a\n1\n\n2\n", "--keep-empty-rows", [1, None, 2], ""),
+    ("a,b\nx,2\nTotal,2\n", "", ["x", "Total"], "totals"),
+    (",b\n0,x\n", "", [0], ""),
+    ("a,b\n", "", [], ""),
+    ("1,x\n2,y\n", "--no-header", [1, 2], ""),
+    ("2025,2026\n1,2\n", "--header", [1], ""),
+    ("Report\na;b\n1;2\n", "--skip-lines 1", [1], ""),
+    ('a\n"x, y\n', "--format tsv --no-quotes", ['"x, y'], ""),
+    ("a\nGröße – 5 €\n".encode("cp1252"), "", ["Größe – 5 €"], "Windows-1252"),
+    ('\ufeff{"a": 1}\r\n\r\n{"b": 0}\r\n{"a": 2.5}'.encode("utf-16-le"), "", [1.0, None, 2.5], ""),
+    (f'{{"a": null}}\n{{"-1\\"2\\\\": "3", "a": {2**70 + 1}}}', "", [None, Decimal(2**70 + 1)], ""),
+    ('{"a": [{"x": 1}, null]}\n{"a": []}\n{}\n{"a": [{"y": {}}]}', "", [[{"x": 1, "y": None}, None], [], None, [{"x": None, "y": "{}"}]], ""),
+    ('{"a": 1.0}\n{"a": "x"}\n{"a": {"b": ["\\""]}}', "--type a=text", ["1.0", "x", '{"b":["\\""]}'], ""),
+])
+def test_the_first_column(cli, text, flags, values, warning):
+    table, notes = cli.put(text, *flags.split())
+    assert typed(table[0].to_pylist()) == typed(values)
+    assert warning in notes and bool(notes) == bool(warning)
+
+
+@pytest.mark.parametrize("text, flags, line, cause", [
+    ('a,b\n"x\ny",2\n3\n', "", 4, "is 1, and 2 in line 1"),
+    ("a;b\r\n1;2;3\r\n", "", 2, "is 3, and 2"),
+    ('a,b\n1,"x\n2,y\n', "", 2, "not closed"),
+    ('a,b\n1,"x\n2,"y"\n', "", 2, "closes it in line 3"),
+    ("a,b,a \n1,2,3\n", "", 1, 'two columns are called "a"'),
+    ("a,b\n1,2\n\ufeffa,b\n", "", 3, "repeats the header"),
+    ("1,x\n2,y\n", "", 1, "--no-header"),
+    ("Report\n\na;b\n1;2\n", "", 3, "--skip-lines"),
+    ("Report,,\na,b,c\n1,2,3\n", "", 1, "--skip-lines"),
+    ("a;b\n5;x\n1.234;y\n", "", 3, "--decimal"),
+    ('a,b\n"1,234",y\n', "", 2, "--decimal"),
+    ("a\n01/02/2026\n", "", 2, "--date-order"),
+    ("a;b,c\n1;2,5\n", "", None, "--delimiter"),
+    ("a\né\n".encode() + b"\xe9\n", "", 3, "UTF-8"),
+    (b"a\n\xe9\n" + "é\n".encode(), "", 2, "UTF-8"),
+    ("a\nМосква\n".encode("cp1251"), "", 2, "UTF-8"),
+    (b"\x00\x00\x01\x02", "", 1, "no text"),
+    ("a\n1\n", "--type b=int", None, '"b"'),
+    *[(f"a\n{value}\n", f"--type a={name}", 2, "does not fit") for value, name in [
+        ("1.5", "int"), ("128", "Int8"), ("1e39", "Float32"), ("0.125", "decimal(5,2)"), ("1000", "decimal(5,2)"), ("2026-01-02 03:00", "date"),
+        ("2026-01-02 03:00+01", "timestamp"), ("2026-01-02 03:00:00.0000001", "timestamp"), ("9999-01-01", "Timestamp(ns)"), ("2", "bool"),
+    ]],
+    ('{"a": 1}\n{"a": "1"}', "", 2, "--type"),
+    ('{"a": 1, "a": 2}', "", 1, "twice"),
+    ('{"a": 1}\n{"a": 2', "", 2, "ends within"),
+    ('{"a": 1} {"a": 2}', "", 1, "invalid JSON"),
+    ('[{"a": 1}]', "", 1, "jq"),
+    pytest.param('{"a":' * 100 + "1" + "}" * 100, "", 1, "nested", id="deep"),
+    pytest.param("a\n" + "x" * (17 << 20), "", 2, "16 MiB", id="long"),
+])
+def test_refusals(cli, text, flags, line, cause):
+    error = cli.refusal(text, *flags.split())
+    assert cause in error and (line is None or f"line {line}: " in error)
+
+
+def test_the_last_row_counts_for_the_types(cli):
+    rows = 90_000
+    table, notes = cli.put("a;b;c\n" + "1;1.000;7\n" * rows + "x;0,5;07\n")
+    assert table.to_pydict() == {"a": ["1"] * rows + ["x"], "b": [1000.0] * rows + [0.5], "c": ["7"] * rows + ["07"]}
+    assert f"line {rows + 2}:" in notes
+
+
+@pytest.mark.parametrize("delimiter", ",;\t|")
+def test_random_text_from_pythons_writer(cli, delimiter):
+    rng = random.Random(seed(5))
+    rows = [["".join(rng.choices(',;\t|"\r\n \\é😀', k=rng.randint(1, 9))) for _ in range(3)] + ["x"] for _ in range(3000)]
+    out = io.StringIO()
+    csv.writer(out, delimiter=delimiter).writerows([list("abcd"), *rows])
+    assert [list(row.values()) for row in cli.put(out.getvalue())[0].to_pylist()] == rows
+
+
+def create(cli, url, table):
+    writer, _ = cli.server.client.do_put(flight.FlightDescriptor.for_path(url), table.schema)
+    with writer:
+        writer.write_table(table)
+
+
+def test_an_append_takes_the_types_of_the_table(cli):
+    schema = pa.schema([pa.field("n", pa.int16(), nullable=False), ("zip", pa.string()), ("price", pa.decimal128(6, 2)), ("day", pa.date32())])
+    create(cli, "scratch://typed", schema.empty_table())
+    append = ("put", "-", "scratch://typed", "--mode", "append")
+    cli.run(*append, stdin="zip;n;day;price\n8001;1;;2,5\n")
+    cli.run(*append, "--no-header", stdin="1,8001,2.5,\n")
+    cli.run(*append, stdin='{"price": 2.5, "n": 1, "zip": "8001"}')
+    assert 'line 2: "40000"' in cli.run(*append, stdin='{"n": 1}\n{"n": 40000}', status=1)[1]
+    assert '"n"' in cli.run(*append, stdin='{"zip": "1"}', status=1)[1]
+    assert "other" in cli.run(*append, stdin='{"n": 1, "other": 1}', status=1)[1]
+    assert cli.server.scan("scratch://typed").to_pylist() == [{"n": 1, "zip": "8001", "price": Decimal("2.5"), "day": None}] * 3
+
+
+def test_what_get_prints_as_json_can_be_appended(cli):
+    table = pa.table({
+        "at": pa.array([datetime(2026, 7, 1, tzinfo=UTC), None], pa.timestamp("ms", "Europe/Zurich")),
+        "tags": pa.array([[("k", 1)], None], pa.map_(pa.string(), pa.int8())),
+        "vector": pa.array([[0.1, 2], None], pa.list_(pa.float32(), 2)),
+        "in": [{"days": [date(2026, 1, 2)]}, None],
+    })
+    create(cli, "scratch://nested", table)
+    cli.run("put", "-", "scratch://nested", "--mode", "append", stdin=cli.run("get", "scratch://nested", "--format", "json")[0])
+    assert cli.server.scan("scratch://nested").to_pylist() == table.to_pylist() * 2

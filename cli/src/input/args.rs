@@ -1,0 +1,145 @@
+//! The flags that override what is guessed about an input.
+
+use arrow::datatypes::{DataType, Decimal128Type, Field, SchemaRef, TimeUnit, validate_decimal_precision_and_scale};
+use clap::{Args, ValueEnum};
+use flightcache::{Error, Result};
+
+use super::date::DateOrder;
+use super::lines::Encoding;
+use super::number::DecimalMark;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum InputFormat {
+    Parquet,
+    Csv,
+    Tsv,
+    /// One object a line.
+    #[value(aliases = ["jsonl", "ndjson"])]
+    Json,
+    /// Arrow IPC, as a file or a stream.
+    Arrow,
+}
+
+#[derive(Args)]
+#[command(next_help_heading = "Input")]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
+pub(crate) struct InputArgs {
+    /// Without it, the first bytes and the extension decide.
+    #[arg(long, value_enum)]
+    pub(super) format: Option<InputFormat>,
+    /// A column's type: text, int, float, decimal(P,S), bool, date, time, timestamp, timestamptz, or Arrow's, such as Int16. May be repeated.
+    #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = column_type)]
+    types: Vec<(String, DataType)>,
+    /// Read every column without a --type as text.
+    #[arg(long)]
+    all_text: bool,
+    /// The encoding of text without a byte order mark.
+    #[arg(long, value_enum, ignore_case = true)]
+    pub(super) encoding: Option<Encoding>,
+    /// Leave out so many lines at the start, such as a title.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(super) skip_lines: u64,
+    /// How to read 01/02/2026.
+    #[arg(long, value_enum)]
+    pub(super) date_order: Option<DateOrder>,
+    /// CSV: the character between cells, or `tab`.
+    #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
+    pub(super) delimiter: Option<char>,
+    /// CSV: the decimal mark. The other one separates thousands.
+    #[arg(long, value_enum)]
+    pub(super) decimal: Option<DecimalMark>,
+    /// CSV: a text that means NULL in every column. May be repeated.
+    #[arg(long = "null", value_name = "TEXT", allow_hyphen_values = true)]
+    pub(super) nulls: Vec<String>,
+    /// CSV: the first row has the names, even if they are numbers or some are missing.
+    #[arg(long)]
+    pub(super) header: bool,
+    /// CSV: the first row is data. Columns are named by their positions.
+    #[arg(long, conflicts_with = "header")]
+    pub(super) no_header: bool,
+    /// CSV: a quote is a character like any other.
+    #[arg(long)]
+    pub(super) no_quotes: bool,
+    /// CSV: keep the rows whose cells are all empty.
+    #[arg(long)]
+    pub(super) keep_empty_rows: bool,
+    /// The schema of the table that the input is appended to.
+    #[arg(skip)]
+    pub(super) table: Option<SchemaRef>,
+}
+
+impl InputArgs {
+    /// Refuses a flag that the format would ignore.
+    pub(super) fn check(&self, format: InputFormat) -> Result<()> {
+        let of_csv = [
+            ("delimiter", self.delimiter.is_some()),
+            ("decimal", self.decimal.is_some()),
+            ("null", !self.nulls.is_empty()),
+            ("header", self.header),
+            ("no-header", self.no_header),
+            ("no-quotes", self.no_quotes),
+            ("keep-empty-rows", self.keep_empty_rows),
+        ];
+        let of_text = [
+            ("type", !self.types.is_empty()),
+            ("all-text", self.all_text),
+            ("encoding", self.encoding.is_some()),
+            ("skip-lines", self.skip_lines > 0),
+            ("date-order", self.date_order.is_some()),
+        ];
+        let ignored = match format {
+            InputFormat::Csv | InputFormat::Tsv => Vec::new(),
+            InputFormat::Json => of_csv.to_vec(),
+            InputFormat::Parquet | InputFormat::Arrow => [&of_csv[..], &of_text[..]].concat(),
+        };
+        let given = ignored.iter().find(|(_, is_given)| *is_given);
+        given.map_or(Ok(()), |(flag, _)| Err(Error::invalid(format!("--{flag} does not apply to the format {format:?}"))))
+    }
+
+    /// A column as the flags or the table declare it.
+    pub(super) fn declared(&self, name: &str) -> Option<Field> {
+        let given = self.types.iter().rfind(|(column, _)| column == name).map(|(_, data_type)| data_type.clone());
+        match given.or(self.all_text.then_some(DataType::Utf8)) {
+            Some(data_type) => Some(Field::new(name, data_type, true)),
+            None => self.table.as_ref()?.field_with_name(name).ok().cloned(),
+        }
+    }
+
+    /// Sorts columns as the table has them. Others come last.
+    pub(super) fn position(&self, name: &str) -> usize {
+        self.table.as_ref().and_then(|table| table.fields().find(name)).map_or(usize::MAX, |(index, _)| index)
+    }
+
+    /// Refuses a `--type` of a column that the input lacks.
+    pub(super) fn check_types(&self, has_column: impl Fn(&str) -> bool) -> Result<()> {
+        let unknown = self.types.iter().find(|(name, _)| !has_column(name));
+        unknown.map_or(Ok(()), |(name, _)| Err(Error::invalid(format!("--type names the column {name:?}, which is not there"))))
+    }
+}
+
+fn delimiter(text: &str) -> Result<char, &'static str> {
+    let character = if matches!(text, "tab" | "\\t") { Some('\t') } else { text.parse().ok() };
+    character.filter(|c| !matches!(c, '"' | '\n' | '\r')).ok_or("it has to be `tab`, or one character other than a quote")
+}
+
+fn column_type(text: &str) -> Result<(String, DataType), String> {
+    let (column, name) = text.rsplit_once('=').ok_or("the form is COLUMN=TYPE")?;
+    let data_type = match name.trim().to_ascii_lowercase().as_str() {
+        "text" | "string" | "varchar" => DataType::Utf8,
+        "int" | "integer" | "bigint" => DataType::Int64,
+        "float" | "double" => DataType::Float64,
+        "bool" | "boolean" => DataType::Boolean,
+        "date" => DataType::Date32,
+        "time" => DataType::Time64(TimeUnit::Microsecond),
+        "timestamp" => DataType::Timestamp(TimeUnit::Microsecond, None),
+        "timestamptz" => DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
+        lower => {
+            let arrow = lower.strip_prefix("decimal(").map_or_else(|| name.to_owned(), |rest| format!("Decimal128({rest}"));
+            arrow.parse().map_err(|_| format!("{name:?} is no type, such as text, int, float, decimal(12,2) or date"))?
+        }
+    };
+    if let DataType::Decimal128(precision, scale) = data_type {
+        validate_decimal_precision_and_scale::<Decimal128Type>(precision, scale).map_err(|e| e.to_string())?;
+    }
+    Ok((column.to_owned(), data_type))
+}

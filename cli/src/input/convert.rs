@@ -1,0 +1,121 @@
+//! Text as an array of a given type. Arrow's casts round, truncate and overflow silently, so each value is checked and respelled first.
+
+use std::borrow::Cow;
+
+use arrow::array::{Array as _, ArrayRef, StringArray, StringBuilder, new_null_array};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Field, TimeUnit};
+use chrono::{NaiveTime, Timelike as _};
+use flightcache::{Error, Result};
+
+use super::date::{DateOrder, Moment, time_of_day};
+use super::number::{DecimalMark, Number, is_digits, is_non_finite};
+use super::{at_line, quoted};
+
+/// What programs write for NULL. In a column of text these are text: NA is Namibia too.
+const NULL_WORDS: [&str; 9] = ["", "NA", "N/A", "n/a", "#N/A", "NULL", "null", "None", "\\N"];
+
+/// How a column spells its values.
+#[derive(Clone, Copy)]
+pub(super) struct Spelling {
+    pub(super) mark: DecimalMark,
+    /// Without it, only dates that mean one thing are read.
+    pub(super) order: Option<DateOrder>,
+}
+
+pub(super) fn is_null_word(text: &str) -> bool {
+    text.len() <= 4 && NULL_WORDS.contains(&text)
+}
+
+pub(super) fn is_text(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View)
+}
+
+/// `lines` has the line of each value.
+pub(super) fn convert(texts: &StringArray, lines: &[u64], field: &Field, spelling: Spelling) -> Result<ArrayRef> {
+    let data_type = field.data_type();
+    let failed = |e| Error::invalid(format!("column {:?}: {e}", field.name()));
+    if is_text(data_type) {
+        return cast(texts, data_type).map_err(failed);
+    }
+    let refuse = |row: usize| misfit(lines[row], &quoted(texts.value(row)), field);
+    let mut respelled = StringBuilder::with_capacity(texts.len(), texts.value_data().len());
+    for (row, text) in texts.iter().enumerate() {
+        match text.map(str::trim).filter(|text| !is_null_word(text)) {
+            Some(text) => respelled.append_value(spelling.respell(text, data_type).ok_or_else(|| refuse(row))?),
+            None => respelled.append_null(),
+        }
+    }
+    let respelled = respelled.finish();
+    if respelled.null_count() == texts.len() {
+        return Ok(new_null_array(data_type, texts.len()));
+    }
+    // A value out of range becomes NULL.
+    let array = cast(&respelled, data_type).map_err(failed)?;
+    match (0..texts.len()).find(|&row| array.is_null(row) && respelled.is_valid(row)) {
+        Some(row) => Err(refuse(row)),
+        None => Ok(array),
+    }
+}
+
+pub(super) fn misfit(line: u64, value: &str, field: &Field) -> Error {
+    at_line(line, format!("{value} does not fit the column {:?} of type {}", field.name(), field.data_type()))
+}
+
+/// Refuses NULL in a column that is declared without.
+pub(super) fn check_nulls(array: ArrayRef, lines: &[u64], field: &Field) -> Result<ArrayRef> {
+    match array.nulls().filter(|_| !field.is_nullable()).and_then(|nulls| nulls.iter().position(|is_valid| !is_valid)) {
+        Some(row) => Err(at_line(lines[row], format!("the column {:?} needs a value", field.name()))),
+        None => Ok(array),
+    }
+}
+
+impl Spelling {
+    /// The value as Arrow reads it. `None` if the type cannot hold it.
+    fn respell<'a>(self, text: &'a str, data_type: &DataType) -> Option<Cow<'a, str>> {
+        use DataType::{Boolean, Date32, Date64, Decimal32, Decimal64, Decimal128, Decimal256, Float32, Float64, Time32, Time64};
+
+        let number = || Number::parse(text, self.mark);
+        let respelled = match data_type {
+            Boolean => return Some(text.into()),
+            Float32 | Float64 if is_non_finite(text) => return Some(text.into()),
+            _ if data_type.is_integer() && is_digits(text) => return Some(text.into()),
+            _ if data_type.is_integer() => number()?.fixed(0)?,
+            Decimal32(_, scale) | Decimal64(_, scale) | Decimal128(_, scale) | Decimal256(_, scale) => {
+                number()?.fixed(usize::try_from(*scale).ok()?)?
+            }
+            Float32 => Some(number()?.to_string()).filter(|text| text.parse().is_ok_and(f32::is_finite))?,
+            Float64 => Some(number()?.to_string()).filter(|text| text.parse().is_ok_and(f64::is_finite))?,
+            Date32 | Date64 => {
+                let is_day = |moment: &Moment| moment.offset.is_none() && moment.time.is_none_or(|time| time == NaiveTime::MIN);
+                self.moment(text).filter(is_day)?.date.to_string()
+            }
+            DataType::Timestamp(unit, zone) => {
+                let fits = |moment: &Moment| holds(*unit, moment.nanoseconds()) && (zone.is_some() || moment.offset.is_none());
+                self.moment(text).filter(fits)?.to_string()
+            }
+            Time32(unit) | Time64(unit) => time_of_day(text).filter(|time| holds(*unit, time.nanosecond()))?.to_string(),
+            _ => return None,
+        };
+        Some(respelled.into())
+    }
+
+    fn moment(self, text: &str) -> Option<Moment> {
+        if let Some(order) = self.order {
+            return Moment::parse(text, order);
+        }
+        match (Moment::parse(text, DateOrder::Dmy), Moment::parse(text, DateOrder::Mdy)) {
+            (Some(one), Some(other)) => (one == other).then_some(one),
+            (one, other) => one.or(other),
+        }
+    }
+}
+
+fn holds(unit: TimeUnit, nanoseconds: u32) -> bool {
+    nanoseconds.is_multiple_of(match unit {
+        TimeUnit::Second => 1_000_000_000,
+        TimeUnit::Millisecond => 1_000_000,
+        TimeUnit::Microsecond => 1000,
+        TimeUnit::Nanosecond => 1,
+    })
+}

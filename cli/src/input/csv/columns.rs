@@ -1,0 +1,144 @@
+//! The names, types and spellings of a CSV file's columns, with an error or a warning for whatever is in doubt.
+
+use std::collections::HashSet;
+
+use arrow::datatypes::{DataType, Field};
+use flightcache::Result;
+
+use super::rows::{Rows, positional_name};
+use crate::input::convert::{Spelling, is_text};
+use crate::input::infer::{Evidence, Example, MARKS, ORDERS, Ways};
+use crate::input::number::DecimalMark;
+use crate::input::{InputArgs, Progress, at_line};
+
+const POINT: usize = DecimalMark::Point as usize;
+
+pub(super) struct Column {
+    /// Its position in the file.
+    pub(super) index: usize,
+    pub(super) field: Field,
+    pub(super) spelling: Spelling,
+}
+
+/// What holds for all columns of a file.
+struct Decider<'a> {
+    args: &'a InputArgs,
+    delimiter: char,
+    /// The decimal mark and the order of dates that its unambiguous columns agree on.
+    mark: Option<usize>,
+    order: Option<usize>,
+    warnings: Vec<String>,
+}
+
+pub(super) fn decide(
+    rows: &Rows,
+    evidence: &[Evidence],
+    delimiter: char,
+    args: &InputArgs,
+    progress: &Progress,
+) -> Result<Vec<Column>> {
+    if !args.header && !args.no_header {
+        check_header(rows, evidence, args)?;
+    }
+    let is_declared_text = |name: &str| args.declared(name).is_some_and(|field| is_text(field.data_type()));
+    let typed = evidence.iter().zip(&rows.names).filter(|(evidence, name)| !evidence.is_code() && !is_declared_text(name));
+    let mark = agreed(typed.clone().map(|(evidence, _)| &evidence.numbers));
+    let order = agreed(typed.map(|(evidence, _)| &evidence.dates));
+    let mut decider = Decider { args, delimiter, mark, order, warnings: Vec::new() };
+    let mut names = HashSet::new();
+    let mut columns = Vec::new();
+    for (index, (name, evidence)) in rows.names.iter().zip(evidence).enumerate() {
+        // A delimiter at the end of each row.
+        if index > 0 && name.is_empty() && evidence.values == 0 && evidence.null_word.0.is_none() {
+            continue;
+        }
+        let name = if name.is_empty() { positional_name(index) } else { name.clone() };
+        if !names.insert(name.clone()) {
+            return Err(at_line(rows.first_line, format!("two columns are called {name:?}")));
+        }
+        columns.push(decider.column(index, &name, evidence)?);
+    }
+    args.check_types(|name| names.contains(name))?;
+    columns.sort_by_cached_key(|column| args.position(column.field.name()));
+    for warning in &decider.warnings {
+        progress.warn(warning);
+    }
+    Ok(columns)
+}
+
+/// Refuses a first row that looks like a title, or like data. Only the first column may lack a name, as the index of pandas does.
+fn check_header(rows: &Rows, evidence: &[Evidence], args: &InputArgs) -> Result<()> {
+    let columns = rows.names.iter().zip(evidence);
+    if let Some(index) = columns.clone().skip(1).position(|(name, evidence)| name.is_empty() && evidence.values > 0) {
+        let cause =
+            format!("column {} has no name. --skip-lines leaves out a title; see also --header and --no-header", index + 2);
+        return Err(at_line(rows.first_line, cause));
+    }
+    let is_typed = |evidence: &Evidence| (0..2).any(|way| !is_text(&evidence.data_type(way, way)));
+    let is_value = |name: &String| {
+        let mut evidence = Evidence::default();
+        evidence.observe(0, name);
+        is_typed(&evidence) && args.position(name) == usize::MAX
+    };
+    let mut typed = columns.filter(|(name, evidence)| !name.is_empty() && is_typed(evidence));
+    if rows.names.iter().any(is_value) && typed.all(|(name, _)| is_value(name)) {
+        return Err(at_line(rows.first_line, "it looks like data rather than names: add --no-header, or --header"));
+    }
+    Ok(())
+}
+
+fn agreed<'a>(columns: impl Iterator<Item = &'a Ways>) -> Option<usize> {
+    let mut shown = columns.filter_map(Ways::only);
+    shown.next().filter(|first| shown.all(|other| other == *first))
+}
+
+impl Decider<'_> {
+    fn column(&mut self, index: usize, name: &str, evidence: &Evidence) -> Result<Column> {
+        let known_mark = self.args.decimal.map(|mark| mark as usize).or(evidence.numbers.best()).or(self.mark);
+        let order = self.args.date_order.map(|order| order as usize).or(evidence.dates.best()).or(self.order);
+        let mark = known_mark.unwrap_or(POINT);
+        let declared = self.args.declared(name);
+        let is_inferred = declared.is_none();
+        let field = declared.unwrap_or_else(|| Field::new(name, evidence.data_type(mark, order.unwrap_or(0)), true));
+        let data_type = field.data_type();
+        let refuse = |example: &Example, cause: &str| match &example.0 {
+            Some((line, value)) => Err(at_line(*line, format!("{value} in the column {name:?} is ambiguous: add {cause}"))),
+            None => Ok(()),
+        };
+        let mut warn = |example: &Example, what: &str| {
+            self.warnings
+                .extend(example.0.iter().map(|(line, value)| format!("line {line}: {value} in the column {name:?} {what}")));
+        };
+        if data_type.is_numeric() && known_mark.is_none() {
+            // Where 1.234 means a thousand, the comma is the decimal mark, and so not the delimiter.
+            if self.delimiter == ';' || evidence.grouped[POINT].0.is_some() {
+                refuse(&evidence.numbers.ambiguous, "--decimal point or --decimal comma")?;
+            } else if self.delimiter != ',' {
+                warn(&evidence.numbers.ambiguous, "is read with a decimal point; see --decimal");
+            }
+        }
+        if data_type.is_temporal() && order.is_none() {
+            refuse(&evidence.dates.ambiguous, "--date-order dmy or --date-order mdy")?;
+        }
+        if is_inferred && data_type.is_numeric() && self.args.decimal.is_none() {
+            if *data_type == DataType::Int64 {
+                warn(&evidence.grouped[mark], "is read as an integer with marks between its thousands; see --decimal and --type");
+            } else if self.delimiter == ',' {
+                warn(&evidence.numbers.misfit[POINT], "is read with a decimal comma; see --decimal and --type");
+            }
+        }
+        if !is_text(data_type) {
+            warn(&evidence.null_word, "is read as NULL; see --null and --type");
+        } else if is_inferred && !evidence.is_code() {
+            for (ways, way, noun) in [(&evidence.numbers, mark, "number"), (&evidence.dates, order.unwrap_or(0), "date")] {
+                if ways.fitting[0].max(ways.fitting[1]) * 2 >= evidence.values {
+                    warn(
+                        &ways.misfit[way],
+                        &format!("is no {noun} like the others, so the column is text; see --null and --type"),
+                    );
+                }
+            }
+        }
+        Ok(Column { index, field, spelling: Spelling { mark: MARKS[mark], order: order.map(|order| ORDERS[order]) } })
+    }
+}

@@ -1,0 +1,83 @@
+//! The delimiter of a CSV file. Only the first rows are looked at: a later one that does not fit is an error of its own.
+
+use flightcache::{Error, Result};
+
+use super::records::{Record, Records};
+use crate::input::lines::Lines;
+use crate::input::number::{DecimalMark, Number};
+
+/// Of equals, the last wins.
+const CANDIDATES: [char; 4] = ['|', ';', ',', '\t'];
+const SAMPLE_ROWS: usize = 100;
+
+/// How well a delimiter splits the sample. Later variants are better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fit {
+    /// Each row is one cell.
+    SplitsNothing,
+    /// The first row is one cell, as a title is, and most others have the same larger number.
+    BelowTitle,
+    /// The first row has several cells, and so many rows agree with it.
+    SomeRows(usize),
+    AllRows,
+}
+
+/// The delimiter that a first line such as `sep=;` tells Excel.
+pub(super) fn stated(line: &str) -> Option<char> {
+    let line = line.trim_end_matches(['\r', '\n']).replace('"', "");
+    let mut rest = line.strip_prefix("sep=").or_else(|| line.strip_prefix("SEP="))?.chars();
+    rest.next().filter(|delimiter| rest.all(|other| other == *delimiter))
+}
+
+/// `open` reads the file from its first row.
+pub(super) fn detect(open: impl Fn() -> Result<Lines>, has_quotes: bool) -> Result<char> {
+    let mut fits = Vec::new();
+    for delimiter in CANDIDATES {
+        fits.push((fit(Records { lines: open()?, delimiter, has_quotes }), delimiter));
+    }
+    fits.sort_by_key(|(fit, _)| *fit);
+    match fits[..] {
+        [.., (Some(Fit::AllRows), other), (_, best)] if best != '\t' => {
+            Err(Error::invalid(format!("both {other:?} and {best:?} split the rows evenly: choose with --delimiter")))
+        }
+        [.., (Some(fit), best)] if fit > Fit::SplitsNothing => Ok(best),
+        // One column. Its commas need quotes, unless they are within numbers.
+        _ => Ok(if has_commas_in_numbers(open()?) { ';' } else { ',' }),
+    }
+}
+
+fn fit(mut records: Records) -> Option<Fit> {
+    let mut record = Record::default();
+    let mut widths = Vec::new();
+    let mut is_broken = false;
+    let mut are_numbers = records.delimiter == ',';
+    while widths.len() < SAMPLE_ROWS && !is_broken {
+        match records.read(&mut record) {
+            Ok(true) if record.is_blank() => {}
+            Ok(true) => {
+                are_numbers &=
+                    widths.is_empty() || is_number(&record.cells().map(|cell| cell.text).collect::<Vec<_>>().join(","));
+                widths.push(record.width());
+            }
+            Ok(false) => break,
+            Err(_) => is_broken = true,
+        }
+    }
+    let rows_of = |width: usize| widths.iter().filter(|other| **other == width).count();
+    Some(match (*widths.first()?, *widths.last()?) {
+        (1, last @ 2..) if !are_numbers && rows_of(last) > 1 && rows_of(last) * 2 >= widths.len() => Fit::BelowTitle,
+        (1, _) => Fit::SplitsNothing,
+        (first, _) if is_broken || rows_of(first) < widths.len() => Fit::SomeRows(rows_of(first)),
+        _ => Fit::AllRows,
+    })
+}
+
+fn has_commas_in_numbers(mut lines: Lines) -> bool {
+    let sample = std::iter::from_fn(|| lines.read().ok().flatten()).take(SAMPLE_ROWS);
+    let mut with_commas = sample.filter(|line| line.contains(',')).peekable();
+    with_commas.peek().is_some() && with_commas.all(|line| is_number(&line))
+}
+
+fn is_number(text: &str) -> bool {
+    Number::parse(text.trim(), DecimalMark::Comma).is_some()
+}

@@ -1,0 +1,135 @@
+//! The header of a CSV file, and the rows that fit it.
+
+use flightcache::{Error, Result};
+
+use super::records::{Cell, Record, Records};
+use crate::input::{InputArgs, Progress, at_line};
+
+/// What the first cell of a spreadsheet's last row says if the row is no data.
+const TOTALS: [&str; 4] = ["total", "totals", "grand total", "sum"];
+
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub(super) struct Rows {
+    records: Records,
+    record: Record,
+    /// Empty for a column without a name.
+    pub(super) names: Vec<String>,
+    /// That of the header, or else of the first row.
+    pub(super) first_line: u64,
+    nulls: Vec<String>,
+    /// `record` is a row that has not been returned yet.
+    is_pending: bool,
+    /// The first row has a space after each delimiter, so spaces around cells are layout.
+    is_padded: bool,
+    keeps_empty: bool,
+    refuses_repeated_header: bool,
+    /// How many rows of empty cells were left out, and the line of the first.
+    left_out: Option<(u64, u64)>,
+    totals_line: Option<u64>,
+}
+
+impl Rows {
+    pub(super) fn new(mut records: Records, args: &InputArgs) -> Result<Self> {
+        let mut record = Record::default();
+        while record.is_blank() {
+            if !records.read(&mut record)? {
+                return Err(Error::invalid("it has no rows and no header"));
+            }
+        }
+        if record.cells().any(|cell| cell.text.contains(|c| matches!(c, '\0'..='\x08'))) {
+            return Err(at_line(record.line, "it has bytes that are no text; see --format, --encoding and --delimiter"));
+        }
+        let table = args.table.as_ref().filter(|table| table.fields().len() == record.width());
+        let names = match table {
+            _ if !args.no_header => record.cells().map(|cell| name(cell).to_owned()).collect(),
+            Some(table) => table.fields().iter().map(|field| field.name().clone()).collect(),
+            None => (0..record.width()).map(positional_name).collect(),
+        };
+        let is_padded = record.width() > 1 && record.cells().skip(1).all(|cell| !cell.is_quoted && cell.text.starts_with(' '));
+        Ok(Self {
+            records,
+            names,
+            first_line: record.line,
+            nulls: args.nulls.clone(),
+            is_pending: args.no_header,
+            is_padded,
+            keeps_empty: args.keep_empty_rows,
+            refuses_repeated_header: record.width() > 1 && !args.header && !args.no_header,
+            left_out: None,
+            totals_line: None,
+            record,
+        })
+    }
+
+    /// Moves to the next row, and returns its line.
+    pub(super) fn advance(&mut self) -> Result<Option<u64>> {
+        while std::mem::take(&mut self.is_pending) || self.records.read(&mut self.record)? {
+            let line = self.record.line;
+            let has_all_cells = self.record.width() == self.names.len();
+            if self.record.is_blank() && !(has_all_cells && self.keeps_empty) {
+                if has_all_cells {
+                    self.left_out.get_or_insert((0, line)).0 += 1;
+                }
+                continue;
+            }
+            if !has_all_cells {
+                return Err(self.ragged());
+            }
+            if self.refuses_repeated_header && self.record.cells().map(name).eq(&self.names) {
+                return Err(at_line(
+                    line,
+                    "it repeats the header, as in files that were joined. Remove it, or add --header if it is data",
+                ));
+            }
+            let first = self.record.cell(0).text.trim_end_matches([':', ' ']);
+            self.totals_line = TOTALS.iter().any(|word| first.eq_ignore_ascii_case(word)).then_some(line);
+            return Ok(Some(line));
+        }
+        Ok(None)
+    }
+
+    fn ragged(&self) -> Error {
+        let cause = format!(
+            "the number of cells between {:?} is {}, and {} in line {}. Check the quotes; --delimiter names another delimiter, and \
+             --skip-lines leaves out a title",
+            self.records.delimiter,
+            self.record.width(),
+            self.names.len(),
+            self.first_line
+        );
+        at_line(self.record.line, cause)
+    }
+
+    /// A cell of the current row. An empty one is NULL, unless it has quotes.
+    pub(super) fn value(&self, index: usize) -> Option<&str> {
+        let Cell { text, is_quoted } = self.record.cell(index);
+        let text = if self.is_padded && !is_quoted { text.trim_matches(' ') } else { text };
+        let is_null = (text.is_empty() && !is_quoted) || self.nulls.iter().any(|null| null == text);
+        (!is_null).then_some(text)
+    }
+
+    /// The size of the current row.
+    pub(super) fn bytes(&self) -> usize {
+        self.record.bytes()
+    }
+
+    /// After the last row.
+    pub(super) fn warn(&self, progress: &Progress) {
+        self.records.lines.warn_of_guess(progress);
+        if let Some((count, line)) = self.left_out {
+            progress.warn(&format!("empty rows are left out ({count}, from line {line} on); --keep-empty-rows keeps them"));
+        }
+        if let Some(line) = self.totals_line {
+            progress.warn(&format!("line {line} looks like totals, and is written as a row"));
+        }
+    }
+}
+
+pub(super) fn positional_name(index: usize) -> String {
+    format!("column_{}", index + 1)
+}
+
+/// Files keep their byte order marks when they are joined.
+fn name(cell: Cell<'_>) -> &str {
+    cell.text.trim_start_matches('\u{feff}').trim()
+}

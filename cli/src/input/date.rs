@@ -1,0 +1,84 @@
+//! Dates, with or without a time: `2026-12-31`, `2026/12/31`, `31.12.2026`, `31/12/2026`, `12/31/2026 9:30`, `2026-12-31T09:30:00.5+01:00`.
+
+use std::fmt;
+
+use chrono::{FixedOffset, NaiveDate, NaiveTime, Timelike as _};
+use clap::ValueEnum;
+
+use super::number::is_digits;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum DateOrder {
+    /// The day comes first.
+    Dmy,
+    /// The month comes first.
+    Mdy,
+}
+
+/// It displays as ISO 8601.
+#[derive(PartialEq, Eq)]
+pub(super) struct Moment {
+    pub(super) date: NaiveDate,
+    pub(super) time: Option<NaiveTime>,
+    pub(super) offset: Option<FixedOffset>,
+}
+
+impl Moment {
+    /// A year has four digits. If it comes last, `order` applies; dates with points are never month first.
+    pub(super) fn parse(text: &str, order: DateOrder) -> Option<Self> {
+        let (date, rest) = text.split_once([' ', 'T']).map_or((text, None), |(date, rest)| (date, Some(rest)));
+        let separator = date.chars().find(|c| !c.is_ascii_digit()).filter(|c| matches!(c, '-' | '/' | '.'))?;
+        let (first, others) = date.split_once(separator)?;
+        let (second, third) = others.split_once(separator)?;
+        let [year, month, day] = match (first.len(), third.len(), order) {
+            (4, ..) if separator != '.' => [first, second, third],
+            (_, 4, DateOrder::Dmy) => [third, second, first],
+            (_, 4, DateOrder::Mdy) if separator != '.' => [third, first, second],
+            _ => return None,
+        };
+        let date = NaiveDate::from_ymd_opt(digits(year, 4)? as i32, digits(month, 2)?, digits(day, 2)?)?;
+        let Some(rest) = rest else { return Some(Self { date, time: None, offset: None }) };
+        let (time, zone) = rest.split_at(rest.find(['+', '-', 'Z', 'U']).unwrap_or(rest.len()));
+        let offset = match (zone, zone.len()) {
+            ("", _) => None,
+            ("Z" | "UTC", _) => FixedOffset::east_opt(0),
+            (_, 3) => Some(format!("{zone}:00").parse().ok()?),
+            (_, 5) => Some(zone.parse().ok()?),
+            (_, 6) if zone.as_bytes()[3] == b':' => Some(zone.parse().ok()?),
+            _ => return None,
+        };
+        Some(Self { date, time: Some(time_of_day(time.trim_end())?), offset })
+    }
+
+    /// The fraction of its second.
+    pub(super) fn nanoseconds(&self) -> u32 {
+        self.time.map_or(0, |time| time.nanosecond())
+    }
+}
+
+impl fmt::Display for Moment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}T{}", self.date, self.time.unwrap_or_default())?;
+        self.offset.map_or(Ok(()), |offset| write!(f, "{offset}"))
+    }
+}
+
+/// `9:30`, `09:30:15.25`, `9:30 PM`.
+pub(super) fn time_of_day(text: &str) -> Option<NaiveTime> {
+    let (text, half) = text.split_once(' ').unwrap_or((text, ""));
+    let (hour, rest) = text.split_once(':')?;
+    let (minute, rest) = rest.split_once(':').unwrap_or((rest, "0"));
+    let (second, fraction) = rest.split_once('.').unwrap_or((rest, "0"));
+    let hour = match (digits(hour, 2)?, half) {
+        (hour, "") => hour,
+        (hour @ 1..=12, "AM" | "am") => hour % 12,
+        (hour @ 1..=12, "PM" | "pm") => hour % 12 + 12,
+        _ => return None,
+    };
+    let nanoseconds = digits(fraction, 9)? * 10_u32.pow(9 - fraction.len() as u32);
+    NaiveTime::from_hms_nano_opt(hour, digits(minute, 2)?, digits(second, 2)?, nanoseconds)
+}
+
+fn digits(text: &str, most: usize) -> Option<u32> {
+    text.parse().ok().filter(|_| text.len() <= most && is_digits(text))
+}

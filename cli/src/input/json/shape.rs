@@ -1,0 +1,110 @@
+//! The types of JSON values, merged over all lines. Strings stay text, whatever they look like.
+
+use std::collections::HashMap;
+
+use arrow::datatypes::{DataType, Field};
+
+use super::value::Value;
+use crate::input::infer::NumberRange;
+use crate::input::number::{DecimalMark, Number};
+use crate::input::{MAX_COLUMNS, quoted};
+
+/// Arrow's readers refuse schemas that are much deeper.
+const MAX_DEPTH: usize = 32;
+
+pub(super) enum Shape {
+    /// Only NULL so far.
+    Unknown,
+    Declared(Field),
+    Boolean,
+    Number(NumberRange),
+    Text,
+    List(Box<Shape>),
+    Object(Members),
+}
+
+/// The keys of objects, in the order of their first appearance.
+#[derive(Default)]
+pub(super) struct Members {
+    shapes: Vec<(String, Shape)>,
+    positions: HashMap<String, usize>,
+}
+
+impl Members {
+    /// The shape of a key, which starts as `initial`. `keys` counts the keys at all levels.
+    pub(super) fn shape(&mut self, key: &str, keys: &mut usize, initial: impl FnOnce() -> Shape) -> Result<&mut Shape, String> {
+        let position = self.positions.get(key).copied().unwrap_or(self.shapes.len());
+        if position == self.shapes.len() {
+            *keys += 1;
+            if *keys > MAX_COLUMNS {
+                return Err(format!("there are more than {MAX_COLUMNS} different keys"));
+            }
+            self.positions.insert(key.to_owned(), position);
+            self.shapes.push((key.to_owned(), initial()));
+        }
+        Ok(&mut self.shapes[position].1)
+    }
+
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.positions.contains_key(key)
+    }
+
+    pub(super) fn fields(&self) -> Vec<Field> {
+        self.shapes.iter().map(|(key, shape)| shape.field(key)).collect()
+    }
+}
+
+impl Shape {
+    pub(super) fn observe(&mut self, value: &Value, keys: &mut usize, depth: usize) -> Result<(), String> {
+        if depth > MAX_DEPTH {
+            return Err(format!("it is nested more than {MAX_DEPTH} levels deep"));
+        }
+        if matches!(self, Self::Unknown) {
+            *self = match value {
+                Value::Null => Self::Unknown,
+                Value::Boolean(_) => Self::Boolean,
+                Value::Number(_) => Self::Number(NumberRange::default()),
+                Value::Text(_) => Self::Text,
+                Value::List(_) => Self::List(Box::new(Self::Unknown)),
+                Value::Object(_) => Self::Object(Members::default()),
+            };
+        }
+        match (self, value) {
+            (Self::Declared(_), _) | (_, Value::Null) | (Self::Boolean, Value::Boolean(_)) | (Self::Text, Value::Text(_)) => {
+                Ok(())
+            }
+            (Self::Number(range), Value::Number(digits)) => {
+                range.observe(&Number::parse(digits, DecimalMark::Point).ok_or("an exponent is out of range")?);
+                Ok(())
+            }
+            (Self::List(shape), Value::List(items)) => items.iter().try_for_each(|item| shape.observe(item, keys, depth + 1)),
+            (Self::Object(members), Value::Object(entries)) => entries
+                .iter()
+                .try_for_each(|(key, value)| members.shape(key, keys, || Self::Unknown)?.observe(value, keys, depth + 1)),
+            (shape, value) => Err(format!("{} follows values of type {}", described(value), shape.field("").data_type())),
+        }
+    }
+
+    fn field(&self, name: &str) -> Field {
+        let data_type = match self {
+            Self::Declared(field) => return field.clone(),
+            Self::Boolean => DataType::Boolean,
+            Self::Number(range) => range.data_type(),
+            Self::List(item) => DataType::List(item.field(Field::LIST_FIELD_DEFAULT_NAME).into()),
+            Self::Object(members) if !members.shapes.is_empty() => DataType::Struct(members.fields().into()),
+            // Parquet has no struct without fields.
+            Self::Unknown | Self::Text | Self::Object(_) => DataType::Utf8,
+        };
+        Field::new(name, data_type, true)
+    }
+}
+
+/// A value, for a message.
+pub(super) fn described(value: &Value) -> String {
+    match value {
+        Value::Text(text) => format!("the string {}", quoted(text)),
+        Value::List(_) => "an array".to_owned(),
+        Value::Object(_) => "an object".to_owned(),
+        scalar => format!("{:.60}", scalar.to_string()),
+    }
+}

@@ -1,0 +1,106 @@
+//! The input of `flightcache put`, as record batches.
+//!
+//! ```text
+//!  source.rs: file, pipe, gzip --+--> binary.rs: Parquet, Arrow ------------------------------------------------+--> batches
+//!                                +--> lines.rs: encodings --> csv/, json/ --> 1. infer.rs --> 2. convert.rs ----+
+//! ```
+//!
+//! Text is read twice: all values decide the types, and then they are converted. Each pass holds one batch at most. A value that would
+//! lose something is an error with its line, and a guess that may be wrong is a warning. Everything here blocks.
+
+mod args;
+mod binary;
+mod convert;
+mod csv;
+mod date;
+mod infer;
+mod json;
+mod lines;
+mod number;
+mod progress;
+mod source;
+
+use std::fmt::Display;
+use std::path::Path;
+
+use arrow::array::{RecordBatch, RecordBatchIterator, RecordBatchReader};
+use arrow::datatypes::SchemaRef;
+use arrow::error::ArrowError;
+use flightcache::{Error, Result};
+
+pub(crate) use self::args::InputArgs;
+use self::args::InputFormat;
+pub(crate) use self::progress::Progress;
+use self::source::Source;
+
+/// Of text: the most columns, nested ones included.
+const MAX_COLUMNS: usize = 20_000;
+/// A batch ends when it has taken so much of its input,
+const BATCH_BYTES: usize = 2 << 20;
+/// or has so many values.
+const BATCH_VALUES: usize = 256 << 10;
+
+/// A schema and its batches.
+type Table = (SchemaRef, Box<dyn Iterator<Item = Result<RecordBatch>> + Send>);
+
+/// An input whose format is known.
+pub(crate) struct Input {
+    name: String,
+    source: Source,
+    format: InputFormat,
+    args: InputArgs,
+    progress: Progress,
+}
+
+impl Input {
+    /// `-` is standard input.
+    pub(crate) fn open(path: &Path, args: InputArgs, progress: Progress) -> Result<Self> {
+        let path = Some(path).filter(|path| *path != Path::new("-"));
+        let name = path.map_or_else(|| "standard input".to_owned(), |path| path.display().to_string());
+        let source = Source::open(path).map_err(|e| within(&name, e))?;
+        let format = args.format.map_or_else(|| source.format(&name), Ok).map_err(|e| within(&name, e))?;
+        args.check(format).map_err(|e| within(&name, e))?;
+        Ok(Self { name, source, format, args, progress })
+    }
+
+    pub(crate) fn is_text(&self) -> bool {
+        !matches!(self.format, InputFormat::Parquet | InputFormat::Arrow)
+    }
+
+    /// Text takes the types of `table`, to which it is appended.
+    pub(crate) fn reader(self, table: Option<SchemaRef>) -> Result<Box<dyn RecordBatchReader + Send>> {
+        let Self { name, source, format, mut args, progress } = self;
+        args.table = table;
+        let read = || match format {
+            InputFormat::Parquet => binary::parquet(source.into_file(&progress)?, &progress),
+            InputFormat::Arrow if source.is_arrow_file() => binary::arrow_file(source.into_file(&progress)?, &progress),
+            InputFormat::Arrow => binary::arrow_stream(source.into_stream(&progress)?),
+            InputFormat::Csv | InputFormat::Tsv => {
+                args.delimiter = args.delimiter.or((args.format == Some(InputFormat::Tsv)).then_some('\t'));
+                csv::read(&source.into_file(&progress)?, args, &progress)
+            }
+            InputFormat::Json => json::read(&source.into_file(&progress)?, &args, &progress),
+        };
+        let (schema, batches) = read().map_err(|e| within(&name, e))?;
+        let batches = batches.map(move |batch| batch.map_err(|e| ArrowError::ExternalError(Box::new(within(&name, e)))));
+        Ok(Box::new(RecordBatchIterator::new(batches, schema)))
+    }
+}
+
+fn within(name: &str, cause: impl Display) -> Error {
+    Error::invalid(format!("{name}: {cause}"))
+}
+
+fn at_line(line: u64, cause: impl Display) -> Error {
+    Error::invalid(format!("line {line}: {cause}"))
+}
+
+fn unreadable(cause: impl Display) -> Error {
+    Error::invalid(format!("cannot be read: {cause}"))
+}
+
+/// The beginning of a value, in quotes.
+fn quoted(text: &str) -> String {
+    let start: String = text.chars().take(60).collect();
+    format!("{start:?}{}", if start.len() < text.len() { "…" } else { "" })
+}

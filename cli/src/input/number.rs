@@ -1,0 +1,127 @@
+//! Numbers as programs and spreadsheets write them: `-1234.5`, `1,234.5`, `1.234,5`, `1 234,5`, `1.2E+03`, `NaN`. They stay text, so that
+//! no digit is lost before a type is chosen.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use clap::ValueEnum;
+
+/// Separate thousands with either decimal mark: spaces of four widths, and apostrophes.
+const GROUP_MARKS: [char; 6] = [' ', '\u{a0}', '\u{2009}', '\u{202f}', '\'', '\u{2019}'];
+/// With a plus sign, an integer of so many digits is taken for a telephone number.
+const TELEPHONE_DIGITS: usize = 7;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum DecimalMark {
+    #[value(alias = ".")]
+    Point,
+    #[value(alias = ",")]
+    Comma,
+}
+
+/// A finite number. It displays as Rust and Arrow read it.
+#[derive(PartialEq, Eq)]
+pub(super) struct Number<'a> {
+    sign: &'static str,
+    /// The digits before the decimal mark.
+    pub(super) whole: Cow<'a, str>,
+    pub(super) fraction: &'a str,
+    pub(super) exponent: Option<i16>,
+}
+
+impl<'a> Number<'a> {
+    pub(super) fn parse(text: &'a str, mark: DecimalMark) -> Option<Self> {
+        let (sign, text) = match (text.strip_prefix(['-', '\u{2212}']), text.strip_prefix('+')) {
+            (Some(rest), _) => ("-", rest),
+            (_, Some(rest)) => ("+", rest),
+            _ => ("", text),
+        };
+        let (mantissa, exponent) = match text.bytes().position(|byte| byte == b'e' || byte == b'E') {
+            Some(at) => (&text[..at], Some(text[at + 1..].parse().ok()?)),
+            None => (text, None),
+        };
+        let [decimal_mark, group_mark] = if mark == DecimalMark::Point { ['.', ','] } else { [',', '.'] };
+        let (whole, fraction) = mantissa.split_once(decimal_mark).unwrap_or((mantissa, ""));
+        if !is_digits(fraction) || (whole.is_empty() && fraction.is_empty()) {
+            return None;
+        }
+        let whole =
+            if is_digits(whole) { whole.into() } else { ungroup(whole, group_mark).filter(|_| exponent.is_none())?.into() };
+        Some(Self { sign, whole, fraction, exponent })
+    }
+
+    pub(super) fn is_integer(&self) -> bool {
+        self.fraction.is_empty() && self.exponent.is_none()
+    }
+
+    /// Whether it had marks between its thousands.
+    pub(super) fn is_grouped(&self) -> bool {
+        matches!(self.whole, Cow::Owned(_))
+    }
+
+    /// Whether it has a leading zero or plus sign that means something, as in `007` and `+41446681800`.
+    pub(super) fn is_code(&self) -> bool {
+        (self.whole.len() > 1 && self.whole.starts_with('0'))
+            || (self.sign == "+" && self.is_integer() && self.whole.len() >= TELEPHONE_DIGITS)
+    }
+
+    pub(super) fn fits_i64(&self) -> bool {
+        self.is_integer() && (self.whole.len() <= 18 || self.to_string().parse::<i64>().is_ok())
+    }
+
+    /// Whether the nearest `f64` gives all its digits back.
+    pub(super) fn fits_f64(&self) -> bool {
+        if self.whole.len() + self.fraction.len() <= f64::DIGITS as usize && self.exponent.is_none() {
+            return true;
+        }
+        let digits = [&self.whole, self.fraction].concat();
+        let digits = digits.trim_matches('0');
+        let Some(decimals) = digits.len().checked_sub(1) else { return true };
+        let (Ok(value), ..1000) = (self.to_string().parse::<f64>(), decimals) else { return false };
+        let has_digits =
+            |text: String| text.bytes().take_while(|byte| *byte != b'e').filter(u8::is_ascii_digit).eq(digits.bytes());
+        has_digits(format!("{value:e}")) || has_digits(format!("{value:.decimals$e}"))
+    }
+
+    /// Without an exponent, and with `scale` decimals at most. `None` if that would round it.
+    pub(super) fn fixed(&self, scale: usize) -> Option<String> {
+        let digits = [&self.whole, self.fraction].concat();
+        let point = self.whole.len() as isize + isize::from(self.exponent.unwrap_or(0));
+        let zeros = |count: isize| "0".repeat(count.max(0) as usize);
+        let padded = [zeros(1 - point), digits.clone(), zeros(point - digits.len() as isize)].concat();
+        let (whole, fraction) = padded.split_at(point.max(1) as usize);
+        let fraction = fraction.trim_end_matches('0');
+        let mark = if fraction.is_empty() { "" } else { "." };
+        (fraction.len() <= scale).then(|| [self.sign.trim_start_matches('+'), whole, mark, fraction].concat())
+    }
+}
+
+impl fmt::Display for Number<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.sign, if self.whole.is_empty() { "0" } else { &self.whole })?;
+        if !self.fraction.is_empty() {
+            write!(f, ".{}", self.fraction)?;
+        }
+        self.exponent.map_or(Ok(()), |exponent| write!(f, "e{exponent}"))
+    }
+}
+
+/// NaN and the infinities.
+pub(super) fn is_non_finite(text: &str) -> bool {
+    let word = text.strip_prefix(['+', '-']).unwrap_or(text);
+    ["nan", "inf", "infinity"].iter().any(|known| word.eq_ignore_ascii_case(known))
+}
+
+pub(super) fn is_digits(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// The digits of `1,234,567`, or of the Indian `12,34,567`.
+fn ungroup(whole: &str, group_mark: char) -> Option<String> {
+    let mark = whole.chars().find(|c| !c.is_ascii_digit()).filter(|c| *c == group_mark || GROUP_MARKS.contains(c))?;
+    let groups: Vec<&str> = whole.split(mark).collect();
+    let [first, middle @ .., last] = &groups[..] else { return None };
+    let has_groups_of = |digits: usize| (1..=digits).contains(&first.len()) && middle.iter().all(|group| group.len() == digits);
+    let is_grouped_well = !first.starts_with('0') && last.len() == 3 && (has_groups_of(3) || (mark == ',' && has_groups_of(2)));
+    Some(groups.concat()).filter(|digits| is_grouped_well && is_digits(digits))
+}

@@ -1,0 +1,102 @@
+//! `flightcache put` and `flightcache rm`.
+
+use std::time::Duration;
+
+use arrow::datatypes::SchemaRef;
+use bytesize::ByteSize;
+use clap::Args;
+use flightcache::text::printable;
+use flightcache::write::{SCRATCH_ROOT, parse_ttl};
+use flightcache::{Client, Error, ErrorKind, PutMode, Redundancy, Result, Written};
+
+use crate::input::{Input, InputArgs, Progress};
+use crate::list::time;
+use crate::terminal::{counted, print_json, print_line};
+
+#[derive(Args)]
+pub(crate) struct PutArgs {
+    /// Parquet, CSV, JSON lines or Arrow, also with gzip or zstd; - for standard input.
+    file: std::path::PathBuf,
+    /// `scratch://NAME`, or an object under a writable prefix. An append to a store takes a prefix ending in `/`.
+    url: String,
+    /// What to do if it exists: replace, create (fail) or append.
+    #[arg(long, default_value = "replace")]
+    mode: PutMode,
+    /// How long a scratch dataset lives, such as 90m or 2d.
+    #[arg(long, value_parser = parse_ttl)]
+    ttl: Option<Duration>,
+    /// How a scratch dataset is stored: 1, 2 or 3 copies, or data and parity shards such as 4+2.
+    #[arg(long)]
+    redundancy: Option<Redundancy>,
+    /// Makes an append safe to repeat: another one with the same text adds nothing. It is no credential.
+    #[arg(long, value_name = "TEXT")]
+    token: Option<String>,
+    /// Print the acknowledgement as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    input: InputArgs,
+}
+
+pub(crate) async fn put(client: &Client, args: PutArgs) -> Result<()> {
+    let is_json = args.json;
+    let progress = Progress::new();
+    let written = send(client, args, progress.clone()).await;
+    progress.finish();
+    let written = written?;
+    if is_json { print_json(&written) } else { print_line(&printable(&summary(&written))) }
+}
+
+async fn send(client: &Client, args: PutArgs, progress: Progress) -> Result<Written> {
+    let PutArgs { file, url, mode, ttl, redundancy, token, input, .. } = args;
+    if file.to_string_lossy().contains("://") && !file.exists() {
+        return Err(Error::invalid(format!("{} is no local file: the order is `flightcache put FILE URL`", file.display())));
+    }
+    let input = blocking(move || Input::open(&file, input, progress)).await?;
+    let table = if mode == PutMode::Append && input.is_text() { existing_schema(client, &url).await? } else { None };
+    let mut put = client.put(url, blocking(move || input.reader(table)).await?).mode(mode);
+    if let Some(ttl) = ttl {
+        put = put.ttl(ttl);
+    }
+    if let Some(redundancy) = redundancy {
+        put = put.redundancy(redundancy);
+    }
+    if let Some(token) = token {
+        put = put.token(token);
+    }
+    put.send().await
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(|e| Error::invalid(format!("the input cannot be read: {e}")))?
+}
+
+/// `None` for a new table, and for one that the caller may only write. The put itself says what is wrong with a URL.
+async fn existing_schema(client: &Client, url: &str) -> Result<Option<SchemaRef>> {
+    use ErrorKind::{Denied, InvalidRequest, NotFound, Unsupported};
+
+    match client.scan(url).limit(0).send().await {
+        Ok(rows) => Ok(Some(rows.schema())),
+        Err(error) if matches!(error.kind, NotFound | Denied | InvalidRequest | Unsupported) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn summary(written: &Written) -> String {
+    if written.duplicate {
+        return format!("nothing written to {}: an earlier append had this token", written.url);
+    }
+    let mut parts = vec![format!("{} ({}) written to {}", counted(written.rows, "row"), ByteSize(written.bytes), written.url)];
+    parts.extend(written.redundancy.map(|redundancy| format!("redundancy {redundancy}")));
+    parts.extend(written.expires_ms.map(|at| format!("expires {}", time(at as i64))));
+    parts.join(", ")
+}
+
+pub(crate) async fn remove(client: &Client, url: &str, is_recursive: bool, is_json: bool) -> Result<()> {
+    let deleted = if is_recursive { client.delete_recursive(url).await? } else { client.delete(url).await? };
+    if is_json {
+        return print_json(&deleted);
+    }
+    let noun = if url.starts_with(SCRATCH_ROOT) { "dataset" } else { "object" };
+    print_line(&format!("{} ({}) deleted", counted(deleted.objects, noun), ByteSize(deleted.bytes)))
+}
