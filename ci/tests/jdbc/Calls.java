@@ -70,12 +70,27 @@ public final class Calls {
         try (Statement statement = connection.createStatement()) {
           return statement.execute(words[0]) ? rows(statement.getResultSet()) : List.of();
         }
-      case "query":
+      case "query", "update", "executePrepared":
         try (PreparedStatement statement = connection.prepareStatement(words[0])) {
           for (int at = 1; at < words.length; at++) {
             set(statement, at, words[at].split(":", 2));
           }
-          return rows(statement.executeQuery());
+          return switch (name) {
+            case "query" -> rows(statement.executeQuery());
+            case "update" -> statement.executeUpdate();
+            default -> statement.execute();
+          };
+        }
+      case "batch":
+        try (PreparedStatement statement = connection.prepareStatement(words[0])) {
+          for (int row = 1; row < words.length; row++) {
+            String[] setters = words[row].split(",");
+            for (int at = 0; at < setters.length; at++) {
+              set(statement, at + 1, setters[at].split(":", 2));
+            }
+            statement.addBatch();
+          }
+          return Arrays.stream(statement.executeBatch()).sum();
         }
       case "describe":
         try (PreparedStatement statement = connection.prepareStatement(words[0])) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow_flight::Result as ActionResult;
+use bytes::Bytes;
 use flightcache_proto::action::{
     self, BoundsRequest, DrainRequest, SetCapacityRequest, SlotMapAnswer, SlotMapRequest, SourcesInfo, SourcesRequest,
     StatementsRequest, TableRequest, UrlRequest,
@@ -27,13 +28,16 @@ use crate::telemetry::meter::ScanMeter;
 pub(super) async fn run(
     sql: &Sql,
     name: &str,
-    body: &[u8],
+    body: &Bytes,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<BoxStream<'static, Result<ActionResult>>> {
     let engine = sql.engine();
     let results = match name {
-        action::STATS => vec![to_result(&engine.stats())],
+        action::STATS => vec![to_result(&engine.stats_for(caller))],
+        action::DELETE => vec![to_result(&engine.delete(parse(name, body)?, caller).await?)],
+        action::WRITTEN => raw_results(engine.answer_written(body, caller).await?),
+        action::SCRATCH => raw_results(crate::scratch::answer_peer(engine.scratch(), body.clone(), caller).await?),
         action::SLOT_MAP => {
             let request: Option<SlotMapRequest> = if body.is_empty() { None } else { parse(name, body)? };
             vec![to_result(&SlotMapAnswer::new(&engine.slot_map(), request.unwrap_or_default()))]
@@ -56,21 +60,7 @@ pub(super) async fn run(
             let bounds = engine.catalog().bounds(&request.url, &request.column, caller).await;
             vec![to_result(&audited(caller, name, &request.url, bounds)?)]
         }
-        action::SOURCES => {
-            // Any body is taken: a client may send one that says nothing.
-            let request: SourcesRequest = serde_json::from_slice(body).unwrap_or_default();
-            let mut sources = SourcesInfo { tables: sql.table_urls(caller), ..engine.catalog().sources_info(caller) };
-            let catalogs = sql.external_catalogs(caller);
-            // Clients ping with this action, and wait for the headers only. So the catalogs are asked within the stream.
-            let result = async move {
-                let listings = catalogs.list(Duration::from_millis(request.catalog_wait_ms)).await;
-                for (table, _) in listings.iter().flat_map(|listing| &listing.tables) {
-                    sources.tables.entry(table.to_string()).or_insert_with_key(String::clone);
-                }
-                to_result(&sources)
-            };
-            return Ok(futures::stream::once(result).boxed());
-        }
+        action::SOURCES => return Ok(sources(sql, body, caller)),
         action::LIST => {
             let request: Option<ListRequest> = if body.is_empty() { None } else { parse(name, body)? };
             let url = request.unwrap_or_default().url;
@@ -138,6 +128,22 @@ pub(super) async fn run(
     Ok(futures::stream::iter(results).boxed())
 }
 
+fn sources(sql: &Sql, body: &[u8], caller: &Caller) -> BoxStream<'static, Result<ActionResult>> {
+    // Any body is taken: a client may send one that says nothing.
+    let request: SourcesRequest = serde_json::from_slice(body).unwrap_or_default();
+    let mut sources = SourcesInfo { tables: sql.table_urls(caller), ..sql.engine().catalog().sources_info(caller) };
+    let catalogs = sql.external_catalogs(caller);
+    // Clients ping with this action, and wait for the headers only. So the catalogs are asked within the stream.
+    let result = async move {
+        let listings = catalogs.list(Duration::from_millis(request.catalog_wait_ms)).await;
+        for (table, _) in listings.iter().flat_map(|listing| &listing.tables) {
+            sources.tables.entry(table.to_string()).or_insert_with_key(String::clone);
+        }
+        to_result(&sources)
+    };
+    futures::stream::once(result).boxed()
+}
+
 /// Writes what became of a question about a URL. Refusals have been written where they were made.
 pub(super) fn audited<T>(caller: &Caller, what: &str, url: &str, answer: Result<T>) -> Result<T> {
     match &answer {
@@ -149,6 +155,10 @@ pub(super) fn audited<T>(caller: &Caller, what: &str, url: &str, answer: Result<
 
 fn parse<T: DeserializeOwned>(name: &str, body: &[u8]) -> Result<T> {
     serde_json::from_slice(body).map_err(|e| Error::invalid(format!("{name}: its body is not the JSON it takes: {e}")))
+}
+
+fn raw_results(bodies: Vec<Bytes>) -> Vec<Result<ActionResult>> {
+    bodies.into_iter().map(|body| Ok(ActionResult { body })).collect()
 }
 
 fn to_result(answer: &impl Serialize) -> Result<ActionResult> {

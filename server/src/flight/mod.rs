@@ -3,6 +3,7 @@
 //! ```text
 //!  port.rs: connections --+--> do_get.rs: one answer ---------------------+
 //!                         +--> exchange/: many requests over one stream --+--> encode.rs, chunk_set.rs: frames of at most 2 MiB, or of one row
+//!                         +--> put/: a client's rows, for the writer                            |
 //!                         +--> service.rs: all other methods, by tonic                          |
 //!                                                                                               +--> message.rs: gRPC messages
 //!  sql/: the commands and tickets of Flight SQL, over crate::sql
@@ -20,6 +21,7 @@ mod exchange;
 mod list;
 mod message;
 mod port;
+mod put;
 mod reader_timeouts;
 mod request_memory;
 mod request_span;

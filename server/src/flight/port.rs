@@ -1,4 +1,4 @@
-//! The Flight port: HTTP/2 connections, with `DoGet` answered here and everything else by tonic's services.
+//! The Flight port: HTTP/2 connections, with `DoGet`, `DoPut` and `DoExchange` answered here and everything else by tonic's services.
 //!
 //! Served by hyper itself, because tonic's transport fixes the type of bodies' data to one piece of contiguous memory.
 
@@ -31,6 +31,7 @@ use super::deadline::{deadline_of, within};
 use super::do_get;
 use super::exchange;
 use super::message::Message;
+use super::put::{PutBudget, PutCall, PutMessages};
 use super::reader_timeouts::ReaderTimeouts;
 use super::request_memory::{CountedBody, RequestBudget, RequestBytes};
 use super::request_span::RequestSpan;
@@ -45,6 +46,7 @@ use crate::telemetry::meter::ScanMeter;
 use crate::telemetry::spans::SpanQueue;
 
 const DO_GET_PATH: &str = "/arrow.flight.protocol.FlightService/DoGet";
+const DO_PUT_PATH: &str = "/arrow.flight.protocol.FlightService/DoPut";
 const HANDSHAKE_PATH: &str = "/arrow.flight.protocol.FlightService/Handshake";
 const HEALTH_PATH: &str = "/grpc.health.v1.Health/";
 const DO_EXCHANGE_PATH: &str = "/arrow.flight.protocol.FlightService/DoExchange";
@@ -52,8 +54,10 @@ const DO_EXCHANGE_PATH: &str = "/arrow.flight.protocol.FlightService/DoExchange"
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Concurrent requests of one connection. Many clients send all of their requests over a single one.
 const MAX_CONCURRENT_STREAMS: u32 = 1024;
-/// Bytes of requests that a connection may send before the server reads them. Requests are small as a rule.
+/// Bytes that one request may send before the server reads them.
 const REQUEST_WINDOW_BYTES: u32 = 256 << 10;
+/// Those of all requests of a connection. A put that is held back fills its own window, and leaves room for others.
+const CONNECTION_WINDOW_BYTES: u32 = 8 * REQUEST_WINDOW_BYTES;
 /// Bytes of a request's headers. Tokens that list many groups reach 16 KB, and a third more as a password.
 const MAX_HEADER_BYTES: u32 = 64 << 10;
 /// HTTP/2's preface, and the head of the frame that has to follow it.
@@ -78,6 +82,7 @@ pub struct FlightPort {
     bounds: PortBounds,
     /// The budget of the server; in a connection's copy, that of the connection.
     request_budget: Arc<RequestBudget>,
+    put_budget: PutBudget,
     readers: Arc<ReaderTimeouts>,
     /// None if no spans are exported.
     spans: Option<Arc<SpanQueue>>,
@@ -92,7 +97,7 @@ pub struct PortBounds {
     pub handshake_timeout: Duration,
     /// Bytes of requests that are not answered yet.
     pub request_memory: usize,
-    /// Time after which a reader that takes nothing times out.
+    /// Time after which a reader that takes nothing, or a writer that sends nothing, times out.
     pub reader_timeout: Duration,
 }
 
@@ -133,7 +138,7 @@ impl Body for AnswerBody {
 pub(super) struct LocalClient;
 
 impl FlightPort {
-    /// `routes` answer everything but `DoGet` and `DoExchange`. Exchanges end when told to stop. Requests have `spans`, if those are exported.
+    /// `routes` answer everything but `DoGet`, `DoPut` and `DoExchange`. Exchanges end when told to stop. Requests have `spans`, if those are exported.
     pub fn new(
         sql: Arc<Sql>,
         access: Arc<Access>,
@@ -153,6 +158,7 @@ impl FlightPort {
             stopped,
             bounds,
             request_budget: RequestBudget::new(bounds.request_memory),
+            put_budget: PutBudget::new(bounds.request_memory),
             readers: ReaderTimeouts::new(bounds.reader_timeout),
             spans,
         }
@@ -222,6 +228,10 @@ impl FlightPort {
             // It counts what it keeps: its body may go on for as long as the connection.
             let (budget, readers) = (&self.request_budget, &self.readers);
             return exchange::respond(&self.engine, request, (self.access, caller), self.stopped, budget, readers, meter);
+        }
+        if is_post && request.uri().path() == DO_PUT_PATH {
+            let messages = PutMessages::new(request.into_body(), Arc::clone(bytes), self.put_budget, self.bounds.reader_timeout);
+            return PutCall { sql: self.sql, access: self.access, caller, meter, messages }.respond().boxed().await;
         }
         if request.uri().path().starts_with(sql::TASKS_PATH) {
             request.extensions_mut().insert(meter);
@@ -336,7 +346,7 @@ where
     let mut http = http2::Builder::new(InlineExecutor);
     http.timer(TokioTimer::new()).keep_alive_interval(KEEP_ALIVE_INTERVAL).keep_alive_timeout(KEEP_ALIVE_INTERVAL);
     http.max_concurrent_streams(MAX_CONCURRENT_STREAMS).max_header_list_size(MAX_HEADER_BYTES);
-    http.initial_connection_window_size(REQUEST_WINDOW_BYTES).initial_stream_window_size(REQUEST_WINDOW_BYTES);
+    http.initial_connection_window_size(CONNECTION_WINDOW_BYTES).initial_stream_window_size(REQUEST_WINDOW_BYTES);
     let stream = BufferedStream::new(stream);
     let mut serving = pin!(http.serve_connection(TokioIo::new(stream.share()), port));
     let ended = tokio::select! {

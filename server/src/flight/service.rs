@@ -276,10 +276,9 @@ impl FlightService for FlightcacheService {
         Ok(response)
     }
 
-    async fn do_put(&self, request: Request<Streaming<FlightData>>) -> TonicResult<Self::DoPutStream> {
-        let (caller, meter) = (self.count("do_put", caller(&request))?, meter(&request));
-        let result = self.count("do_put", sql::put(&self.sql, request.into_inner(), &caller, &meter).await)?;
-        Ok(Response::new(futures::stream::iter([Ok(result)]).boxed()))
+    /// Never called, like `do_get`.
+    async fn do_put(&self, _: Request<Streaming<FlightData>>) -> TonicResult<Self::DoPutStream> {
+        unsupported("DoPut behind another port than Flightcache's")
     }
 
     /// Never called, like `do_get`.

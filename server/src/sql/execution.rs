@@ -222,7 +222,7 @@ impl StatementRun {
     }
 }
 
-fn slices(batch: RecordBatch) -> impl Iterator<Item = RecordBatch> {
+pub(super) fn slices(batch: RecordBatch) -> impl Iterator<Item = RecordBatch> {
     let bytes: usize = batch.columns().iter().map(|column| copied_bytes(column)).sum();
     let rows = (batch.num_rows() / bytes.div_ceil(SLICE_BYTES).max(1)).clamp(1, SLICE_ROWS);
     (0..batch.num_rows()).step_by(rows).map(move |start| batch.slice(start, rows.min(batch.num_rows() - start)))

@@ -10,6 +10,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use flightcache_proto::action::{self, SourcesInfo};
+use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, Node, NodeState, Result, SlotMap};
 use tokio::time::{sleep, timeout};
 
@@ -82,7 +83,9 @@ impl Sql {
         let bodies = self.engine.peers().act_on(node, map, action::SOURCES, Vec::new(), PATIENCE).await?;
         let body = bodies.first().ok_or_else(|| Error::internal("the node listed no tables"))?;
         let theirs = serde_json::from_slice::<SourcesInfo>(body).map_err(|e| Error::invalid(e.to_string()))?.tables;
-        let ours = self.table_urls(&Caller::everybody());
+        let mut ours = self.table_urls(&Caller::everybody());
+        // Such a node has no datasets.
+        ours.retain(|_, text| !text.starts_with(SCRATCH_ROOT));
         let profile = self.engine.cluster().profile(&node.id);
         let is_configured = |name: &str| {
             self.tables.is_configured(name)

@@ -15,7 +15,7 @@
 //! What a statement may take is bounded: its text (`statement_limits.rs`), its time and all that it allocates (`supervisor.rs`), what operators keep, in memory and
 //! on disk (`memory/`, `compact_batches.rs`).
 //!
-//! It is read only: beside queries, only names may be made and dropped (`table/names.rs`), which all servers are told of (`replicate_tables.rs`, `learn_tables.rs`). A statement is all there is to a request:
+//! Rows are written by `write/`. Names may be made and dropped (`table/names.rs`), which all servers are told of (`replicate_tables.rs`, `learn_tables.rs`). A statement is all there is to a request:
 //! no session, nothing kept for a client ([`Handle`]) but, while an answer is read, how to cancel it (`statement_registry.rs`).
 
 mod answers;
@@ -59,6 +59,7 @@ mod table_lookups;
 mod token_stream;
 mod turns;
 mod views;
+mod write;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -72,6 +73,7 @@ pub use session::{PreparedStatement, Sql};
 pub(crate) use settings::check_setting;
 pub(crate) use stages::PATH as TASKS_PATH;
 pub use statement_limits::MAX_SQL_BYTES;
+pub(crate) use write::Destination;
 
 pub use crate::table::MAX_NAME_BYTES;
 
@@ -86,6 +88,8 @@ pub struct SqlConfig {
     pub tables: BTreeMap<String, String>,
     /// Memory for all running statements together, beyond the cache.
     pub memory_bytes: u64,
+    /// The quota of scratch shards that are held in memory. Statements cannot have that memory.
+    pub scratch_memory_bytes: u64,
     /// Bytes that they may spill to disk together; 0 for none.
     pub spill_bytes: u64,
     /// Directory they spill to; without it the system's for temporary files.

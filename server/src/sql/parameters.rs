@@ -4,17 +4,20 @@ use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use arrow::array::RecordBatch;
 use arrow::buffer::Buffer;
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::DataType;
+use arrow::error::ArrowError;
 use arrow::ipc::reader::read_record_batch;
 use arrow::ipc::root_as_message;
+use arrow::ipc::writer::{DictionaryTracker, IpcDataGenerator, IpcWriteContext, IpcWriteOptions};
 use bytes::Bytes;
 use datafusion::common::metadata::{FieldMetadata, ScalarAndMetadata};
 use datafusion::common::{ParamValues, ScalarValue};
 use flightcache_datafusion::schema;
 use flightcache_proto::{Error, ErrorKind, Result};
 
-use crate::catalog::{announced_schema, check_widths};
+use crate::catalog::{announced_schema, check_widths, sql_schema};
 
 /// Enough for 100,000 parameters, each of which is a column.
 const MAX_PARAMETER_BYTES: usize = 16 << 20;
@@ -33,8 +36,40 @@ pub struct Parameters {
 }
 
 impl Parameters {
-    /// The values: by position, or by name where all columns are named like `$name`.
-    pub(super) fn values(&self) -> Result<ParamValues> {
+    /// Encodes one row of a batch of parameters.
+    pub(super) fn of_row(row: &RecordBatch) -> Result<Self> {
+        let encode = || {
+            // A view would take the text of all rows with it.
+            let schema = Arc::new(sql_schema(row.schema_ref()));
+            let columns =
+                row.columns().iter().zip(schema.fields()).map(|(column, field)| arrow::compute::cast(column, field.data_type()));
+            Self::encode(
+                &RecordBatch::try_new(Arc::clone(&schema), columns.collect::<Result<_, _>>()?)?,
+                &IpcWriteOptions::default(),
+            )
+        };
+        encode().map_err(|e| Error::invalid(format!("the parameters cannot be read: {e}")))
+    }
+
+    fn encode(batch: &RecordBatch, options: &IpcWriteOptions) -> Result<Self, ArrowError> {
+        let (_, encoded) = IpcDataGenerator::default().encode(
+            batch,
+            &mut DictionaryTracker::new(false),
+            options,
+            &mut IpcWriteContext::default(),
+        )?;
+        Ok(Self {
+            schema: schema::write(batch.schema_ref()).into(),
+            batch: encoded.ipc_message.into(),
+            body: encoded.arrow_data.into(),
+        })
+    }
+
+    pub(super) fn row(&self) -> Result<RecordBatch> {
+        Ok(self.read()?.0)
+    }
+
+    fn read(&self) -> Result<(RecordBatch, Vec<ScalarValue>)> {
         let bytes = self.schema.len() + self.batch.len() + self.body.len();
         if bytes > MAX_PARAMETER_BYTES {
             let message = format!("parameters of {bytes} bytes; at most {MAX_PARAMETER_BYTES} are taken");
@@ -43,7 +78,13 @@ impl Parameters {
         // The readers trust lengths and types to agree.
         let read = std::panic::catch_unwind(AssertUnwindSafe(|| self.try_read()));
         let read = read.unwrap_or_else(|_| Err("their lengths and types contradict each other".to_owned()));
-        let (schema, values) = read.map_err(|e| Error::invalid(format!("the parameters cannot be read: {e}")))?;
+        read.map_err(|e| Error::invalid(format!("the parameters cannot be read: {e}")))
+    }
+
+    /// The values: by position, or by name where all columns are named like `$name`.
+    pub(super) fn values(&self) -> Result<ParamValues> {
+        let (row, values) = self.read()?;
+        let schema = row.schema();
         // It tells whether a driver has converted the value to the announced type.
         let metadata = schema.fields().iter().map(|field| Some(FieldMetadata::from(field.metadata())));
         let values = values.into_iter().zip(metadata).map(|(value, metadata)| ScalarAndMetadata::new(value, metadata));
@@ -54,7 +95,7 @@ impl Parameters {
         Ok(ParamValues::List(values.collect()))
     }
 
-    fn try_read(&self) -> Result<(Schema, Vec<ScalarValue>), String> {
+    fn try_read(&self) -> Result<(RecordBatch, Vec<ScalarValue>), String> {
         let schema = schema::read(&self.schema).map_err(|e| format!("their schema: {e}"))?;
         if announced_schema(&schema) != schema {
             return Err("they are dictionaries or run-end encoded; send their values".to_owned());
@@ -80,13 +121,14 @@ impl Parameters {
             return Err("they are not one row within their body".to_owned());
         }
         let body = Buffer::from(self.body.as_ref());
-        let read = read_record_batch(&body, batch, Arc::new(schema.clone()), &HashMap::default(), None, &message.version());
+        let read = read_record_batch(&body, batch, Arc::new(schema), &HashMap::default(), None, &message.version());
         let read = read.map_err(|e| e.to_string())?;
         let value = |column: &arrow::array::ArrayRef| {
             column.to_data().validate_full().map_err(|e| e.to_string())?;
             ScalarValue::try_from_array(column, 0).map_err(|e| e.strip_backtrace())
         };
-        Ok((schema, read.columns().iter().map(value).collect::<Result<_, _>>()?))
+        let values = read.columns().iter().map(value).collect::<Result<_, _>>()?;
+        Ok((read, values))
     }
 }
 
@@ -97,10 +139,9 @@ fn name(parameter: &str) -> Option<&str> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use arrow::array::{ArrayRef, Int64Array, ListArray, RecordBatch, StringArray};
+    use arrow::array::{ArrayRef, Int64Array, ListArray, StringArray};
     use arrow::datatypes::Int64Type;
     use arrow::ipc::CompressionType;
-    use arrow::ipc::writer::{DictionaryTracker, IpcDataGenerator, IpcWriteContext, IpcWriteOptions};
 
     use super::*;
 
@@ -109,11 +150,7 @@ pub(super) mod tests {
     }
 
     fn with_options(columns: Vec<(&str, ArrayRef)>, options: &IpcWriteOptions) -> Parameters {
-        let batch = RecordBatch::try_from_iter(columns).unwrap();
-        let (generator, mut tracker) = (IpcDataGenerator::default(), DictionaryTracker::new(false));
-        let schema = generator.schema_to_bytes_with_dictionary_tracker(&batch.schema(), &mut tracker, options);
-        let (_, batch) = generator.encode(&batch, &mut tracker, options, &mut IpcWriteContext::default()).unwrap();
-        Parameters { schema: schema.ipc_message.into(), batch: batch.ipc_message.into(), body: batch.arrow_data.into() }
+        Parameters::encode(&RecordBatch::try_from_iter(columns).unwrap(), options).unwrap()
     }
 
     fn several() -> Parameters {

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,7 @@ use super::long_values;
 use super::plan::{Query, StatementRequest};
 use super::session::Sql;
 use super::state::Spilling;
+use super::statement::Statement;
 use super::supervisor::run_on;
 use crate::access::Caller;
 use crate::catalog::restart_on_change;
@@ -52,6 +54,12 @@ pub struct StatementStream {
     pub urls: Vec<String>,
 }
 
+pub(super) enum Started {
+    Answer(StatementStream),
+    /// Nothing has been done for it yet.
+    Write(Handle),
+}
+
 /// A request to run a statement, as its supervisor and its jobs share it.
 struct RunRequest {
     sql: Arc<Sql>,
@@ -59,6 +67,8 @@ struct RunRequest {
     caller: Caller,
     meter: Arc<ScanMeter>,
     channel: Arc<AnswerChannel>,
+    /// The statement has turned out to be a write, which runs outside its jobs.
+    is_write: AtomicBool,
 }
 
 /// What became of a statement while it waited for its turn.
@@ -119,6 +129,11 @@ impl RunRequest {
         handle.sql = long_values::fold(handle.sql);
         match self.sql.read(&handle, &self.meter)? {
             StatementRequest::Query(query) => Ok(Some((handle, query))),
+            StatementRequest::Change(Statement::Write) => {
+                self.sql.check_writing()?;
+                self.is_write.store(true, Ordering::SeqCst);
+                Ok(None)
+            }
             StatementRequest::Change(change) => {
                 let mut change = self.sql.change(change, &self.caller).boxed();
                 // Connections to other nodes must not be made on the job's threads, which the next statement gets.
@@ -167,8 +182,22 @@ fn outcome(supervisor: &mut MaybeDone<EagerTask<Result<()>>>) -> Result<()> {
 }
 
 impl Sql {
-    /// Runs a statement. What it takes is counted by `meter`, but for rows and bytes, which are its sender's to count.
+    /// Runs a statement. What it takes is counted by `meter`, but for rows and bytes, which are its sender's to count. A write
+    /// is complete when this returns.
     pub async fn run(self: &Arc<Self>, handle: Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<StatementStream> {
+        match self.run_unless_write(handle, caller, meter).await? {
+            Started::Answer(answer) => Ok(answer),
+            Started::Write(handle) => self.run_write(handle, caller, meter).boxed().await,
+        }
+    }
+
+    pub(super) async fn run_unless_write(
+        self: &Arc<Self>,
+        handle: Handle,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Started> {
+        self.catch_up().await;
         let (schema_sender, mut schema) = oneshot::channel();
         let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
         let known = self.running.register(&handle, caller, Instant::now());
@@ -179,8 +208,10 @@ impl Sql {
             caller: caller.clone(),
             meter: Arc::clone(meter),
             channel: Arc::clone(&channel),
+            is_write: AtomicBool::new(false),
         });
         let cancellation = known.token();
+        let asked = Arc::clone(&request);
         // It has a task of its own, since the reader may not come back. A reader that leaves aborts it.
         let supervisor = async move { request.sql.supervisor.supervise(cancellation, request.answer().boxed()).await };
         let mut supervisor = maybe_done(eager_task::begin(supervisor));
@@ -190,7 +221,9 @@ impl Sql {
             () = &mut supervisor => schema.try_recv().ok(),
         };
         let Some((schema, urls)) = begun else {
-            return Err(outcome(&mut supervisor).err().unwrap_or_else(|| Error::internal("the statement has no schema")));
+            outcome(&mut supervisor)?;
+            let write = asked.is_write.load(Ordering::SeqCst).then(|| Started::Write(asked.handle.clone()));
+            return write.ok_or_else(|| Error::internal("the statement has no schema"));
         };
         let batches = async_stream::try_stream! {
             let _channel = channel;
@@ -206,7 +239,7 @@ impl Sql {
             }
             outcome(&mut supervisor)?;
         };
-        Ok(StatementStream { schema, batches: batches.boxed(), urls })
+        Ok(Started::Answer(StatementStream { schema, batches: batches.boxed(), urls }))
     }
 
     async fn prepare_to_spill(&self, error: &Error) {

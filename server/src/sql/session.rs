@@ -21,9 +21,11 @@ use super::local::LocalCache;
 use super::plan::{PlanCache, StatementRequest};
 use super::stages::Stages;
 use super::state::SessionStates;
+use super::statement::Statement;
 use super::statement_registry::{StatementRegistry, listed_text};
 use super::supervisor::Supervisor;
 use super::views::NameResolver;
+use super::write::RedeemedTickets;
 use super::{CATALOG, SCHEMA, SqlConfig, long_values, memory};
 use crate::access::Caller;
 use crate::catalog::{restart_on_change, sql_schema};
@@ -43,6 +45,7 @@ pub struct Sql {
     pub(super) io: IoHandle,
     pub(super) supervisor: Supervisor,
     pub(super) running: Arc<StatementRegistry>,
+    pub(super) redeemed: RedeemedTickets,
     config: SqlConfig,
 }
 
@@ -55,6 +58,8 @@ pub struct PreparedStatement {
     pub schema: SchemaRef,
     /// One field a parameter, in order; of type Null where the statement leaves the type open.
     pub parameters: SchemaRef,
+    /// Running it writes rows.
+    pub is_write: bool,
 }
 
 impl std::fmt::Debug for Sql {
@@ -84,6 +89,7 @@ impl Sql {
             stages,
             io,
             running: Arc::default(),
+            redeemed: RedeemedTickets::default(),
             config,
         }))
     }
@@ -115,6 +121,11 @@ impl Sql {
     /// Bytes that running statements hold beyond the cache.
     pub fn memory_used(&self) -> usize {
         self.runtime_env.memory_pool.reserved()
+    }
+
+    /// Waits until this node knows the datasets that other nodes have acknowledged.
+    pub(crate) async fn catch_up(&self) {
+        self.tables.catch_up().await;
     }
 
     /// Names of the tables and views that the caller may read, ascending.
@@ -178,11 +189,24 @@ impl Sql {
     /// takes is counted by `meter`.
     pub async fn prepare(
         self: &Arc<Self>,
+        handle: Handle,
+        to_run: bool,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<PreparedStatement> {
+        let prepared = self.prepare_unless_write(handle, to_run, caller, meter).await?;
+        if prepared.is_write { self.prepare_write(prepared, to_run, caller, meter).boxed().await } else { Ok(prepared) }
+    }
+
+    /// Of a write it only finds out that it is one.
+    pub(super) async fn prepare_unless_write(
+        self: &Arc<Self>,
         mut handle: Handle,
         to_run: bool,
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<PreparedStatement> {
+        self.catch_up().await;
         // A name that was configured since the statement was prepared hides the created table that its handle carries.
         handle.tables.retain(|name, _| !self.tables.is_configured(name));
         // Each execution reads the views as they are now. The handle supplies only the names that this server has never heard of.
@@ -205,6 +229,7 @@ impl Sql {
                         handle: Handle { id, ..handle },
                         schema: Arc::clone(&empty),
                         parameters: empty,
+                        is_write: matches!(change, Statement::Write),
                     });
                 }
             };
@@ -219,7 +244,12 @@ impl Sql {
                 planned.analysed.check_bound()?;
             }
             let handle = Handle { tables: planned.names.created(), id, ..handle };
-            Ok(PreparedStatement { handle, schema: planned.schema(), parameters: Arc::clone(&planned.analysed.parameters) })
+            Ok(PreparedStatement {
+                handle,
+                schema: planned.schema(),
+                parameters: Arc::clone(&planned.analysed.parameters),
+                is_write: false,
+            })
         };
         self.supervise_planning(&listed, asker, prepared.boxed()).await
     }

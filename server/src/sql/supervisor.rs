@@ -39,7 +39,8 @@ impl Supervisor {
     pub(super) fn new(config: &SqlConfig, engine: &Engine) -> Self {
         guard::install();
         let cache = engine.store().memory();
-        let cache_bytes = cache.capacity_bytes().saturating_add(cache.reserve_bytes());
+        let cache_bytes =
+            cache.capacity_bytes().saturating_add(cache.reserve_bytes()).saturating_add(config.scratch_memory_bytes);
         Self {
             config: config.clone(),
             metrics: Arc::clone(engine.metrics()),
@@ -75,6 +76,14 @@ impl Supervisor {
         Ok(Job::named(guard::threads(purpose)?, user.to_owned(), id))
     }
 
+    /// Completes when a statement that begins now is cancelled, or its time is over.
+    pub(super) fn stopped(&self, cancellation: CancellationToken) -> BoxFuture<'static, Error> {
+        let timeout = self.config.timeout;
+        tokio::time::timeout(timeout, cancellation.cancelled_owned())
+            .map(move |ended| if ended.is_ok() { cancelled() } else { timed_out(timeout) })
+            .boxed()
+    }
+
     /// Ends work that waits for turns and jobs when its time is over, or when it is cancelled. That drops its job, which stops.
     pub(super) async fn supervise<T>(&self, cancellation: CancellationToken, work: BoxFuture<'_, Result<T>>) -> Result<T> {
         let timeout = self.config.timeout;
@@ -85,14 +94,15 @@ impl Supervisor {
                 Err(error) if guard::is_over_limit(&error) => ("memory", error),
                 ended => return ended,
             },
-            () = tokio::time::sleep(timeout) => {
-                let message = format!("the statement took longer than {timeout:?}, which is as long as one may");
-                ("timeout", Error::new(ErrorKind::ResourceExhausted, message))
-            }
+            () = tokio::time::sleep(timeout) => ("timeout", timed_out(timeout)),
         };
         self.metrics.statements_stopped.with_label_values(&[cause]).inc();
         Err(error)
     }
+}
+
+fn timed_out(timeout: Duration) -> Error {
+    Error::new(ErrorKind::ResourceExhausted, format!("the statement took longer than {timeout:?}, which is as long as one may"))
 }
 
 /// Runs a statement's task.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, Result};
 
 use super::error::from_datafusion;
@@ -16,8 +17,15 @@ use crate::telemetry::log::excerpt;
 impl Sql {
     /// Whether a change could be made; without I/O. Names are the same for all, so that whoever makes and drops them learns which there are.
     pub(super) fn check(&self, statement: &Statement, caller: &Caller) -> Result<()> {
-        let Statement::Name(change) = statement else { return Ok(()) };
-        caller.check_manage_all(self.engine.catalog().sources().iter().map(|source| source.root()))?;
+        let change = match statement {
+            Statement::Name(change) => change,
+            Statement::Write => return self.check_writing(),
+            _ => return Ok(()),
+        };
+        if let Some(url) = self.dropped_dataset(change, caller) {
+            return self.engine.writer().check(&url, caller);
+        }
+        self.check_naming(caller)?;
         match change {
             NameChange::Create { definition: Definition::Table(url), .. } => {
                 self.engine.catalog().tables().resolve(url, caller).map(drop)
@@ -26,11 +34,25 @@ impl Sql {
         }
     }
 
+    /// Datasets have their own rights, so turning them on takes this right from no role.
+    fn check_naming(&self, caller: &Caller) -> Result<()> {
+        caller.check_manage_all(
+            self.engine.catalog().sources().iter().map(|source| source.root()).filter(|root| *root != SCRATCH_ROOT),
+        )
+    }
+
+    fn dropped_dataset(&self, change: &NameChange, caller: &Caller) -> Option<String> {
+        let NameChange::Drop { kind: NameKind::Table, name, .. } = change else { return None };
+        self.dataset_to_drop(name, caller)
+    }
+
     pub(super) async fn change(&self, statement: Statement, caller: &Caller) -> Result<()> {
         self.check(&statement, caller)?;
         let transaction = caller.transaction();
         match statement {
-            Statement::Query(_) | Statement::Show(_) => return Err(Error::internal("a query changes nothing")),
+            Statement::Query(_) | Statement::Show(_) | Statement::Write => {
+                return Err(Error::internal("the statement changes no name"));
+            }
             Statement::Session(SessionStatement::AlreadyHolds) => {}
             Statement::Session(SessionStatement::SetReadOnly(is_read_only)) => transaction.set_read_only(is_read_only),
             Statement::Session(SessionStatement::Begin) => transaction.begin(),
@@ -63,6 +85,7 @@ impl Sql {
     async fn apply(&self, change: NameChange, summary: String, caller: &Caller) -> Result<()> {
         let version = self.tables.version();
         let before = *version.borrow();
+        let dataset = self.dropped_dataset(&change, caller);
         match change {
             NameChange::Create { name, definition, if_not_exists, or_replace } => {
                 let text = match definition {
@@ -82,9 +105,19 @@ impl Sql {
             }
             NameChange::Drop { kind, name, if_exists, must_be_unused } => {
                 if must_be_unused && let Some(view) = self.tables.view_of(&name) {
-                    let message = format!("view {view:?} reads {name:?}: drop that first, or leave out CASCADE and RESTRICT");
+                    let view =
+                        if self.tables.get(&view, caller).is_some() { format!("view {view:?}") } else { "a view".to_owned() };
+                    let message = format!("{view} reads {name:?}: drop that first, or leave out CASCADE and RESTRICT");
                     return Err(Error::invalid(message));
                 }
+                if let Some(url) = dataset {
+                    if self.drop_dataset(&name, url, if_exists, caller).await? {
+                        caller.transaction().record_change(summary);
+                    }
+                    return Ok(());
+                }
+                // The name may have been a dataset's when the statement was checked.
+                self.check_naming(caller)?;
                 self.tables.remove(&name, kind, if_exists, caller).await?;
                 tracing::info!(name, "drop {kind}");
                 caller.audit(&format!("drop {kind} {name}"), "", 0, 0, "ok");

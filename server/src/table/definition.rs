@@ -211,7 +211,7 @@ impl fmt::Display for TableDefinition {
 }
 
 /// A name and a type as in SQL; of type `Null` without one. The name keeps its letter case.
-fn column(text: &str) -> Result<Field> {
+pub(crate) fn column(text: &str) -> Result<Field> {
     if text.matches(['(', '[', '<']).count() > MAX_TYPE_BRACKETS {
         return Err(Error::invalid(format!("a column's type has more than {MAX_TYPE_BRACKETS} brackets")));
     }

@@ -47,6 +47,7 @@ pub use self::catalogs::{CatalogKind, CatalogSettings};
 pub(crate) use self::catalogs::{CatalogListing, CatalogTable, CatalogTableName, Catalogs};
 pub use self::conversion::Conversion;
 pub use self::definition::TableDefinition;
+pub(crate) use self::definition::column as declared_column;
 pub use self::deleted_rows::{DeletedRows, DeletedRowsSource};
 use self::directory::{Directory, ListingCache};
 pub(crate) use self::directory::{FEW_FILES, FOOTERS_AT_A_TIME, ListedVersions};
@@ -54,7 +55,7 @@ pub(crate) use self::field_names::position as column_position;
 pub(crate) use self::file_metadata::of_part as metadata_of_part;
 pub use self::mapping::{ColumnMapper, ColumnSource};
 pub use self::names::MAX_NAME_BYTES;
-pub(crate) use self::names::{History, NameKind, NamedDefinition, TableRegistry};
+pub(crate) use self::names::{History, NameKind, NamedDefinition, TableRegistry, is_table_name};
 pub use self::rules::{FieldNames, MappingRules};
 pub use self::snapshot::{DataFile, FileHead, FileOrigin, LeftOut, PartitionValues, Snapshot, TimestampNeed};
 use self::versioned::{MetadataCache, PinnedAt, VersionedTable};
@@ -168,11 +169,11 @@ enum TableFiles {
 impl Tables {
     pub fn new(sources: SourceRegistry, limits: FetchLimits, memory: &Arc<Memory>) -> Self {
         Self {
+            names: Arc::new(TableRegistry::with_datasets(sources.scratch().cloned())),
             sources,
             limits,
             listings: ListingCache::new(memory),
             metadata: Arc::new(MetadataCache::new(memory)),
-            names: Arc::default(),
             catalogs: Catalogs::default(),
         }
     }
@@ -187,6 +188,13 @@ impl Tables {
 
     pub(crate) fn names(&self) -> &Arc<TableRegistry> {
         &self.names
+    }
+
+    /// A name may be that of a dataset which this node has yet to hear of.
+    async fn catch_up_for(&self, table: &str) {
+        if !table.contains("://") && !self.names.is_configured(table) {
+            self.names.catch_up().await;
+        }
     }
 
     /// What a table's text stands for. A name of this server's is replaced by its definition. No I/O.
@@ -218,6 +226,7 @@ impl Tables {
 
     /// The URL of a table. That of a catalog's table is its location, for which the catalog may be asked.
     pub(crate) async fn locate(&self, table: &str, caller: &Caller) -> Result<(String, UrlTarget)> {
+        self.catch_up_for(table).await;
         let definition = self.definition(table, caller)?;
         let url = match self.catalogs.parse(definition.url()) {
             None => definition.url().to_owned(),

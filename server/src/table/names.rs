@@ -2,8 +2,9 @@
 //! [`ViewDefinition`], as text.
 //!
 //! Created names are a last-writer-wins map (`records.rs`), which replicates to all nodes of a cluster and is stored in the data directory
-//! (`file.rs`).
+//! (`file.rs`). Scratch datasets are tables too (`datasets.rs`).
 
+mod datasets;
 mod file;
 mod records;
 #[cfg(test)]
@@ -17,8 +18,11 @@ use std::sync::Arc;
 use flightcache_datafusion::identifiers::table_spelling;
 use flightcache_proto::action::NamedTable;
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_scratch::Scratch;
 use tokio::sync::{Mutex, watch};
 
+use self::datasets::Datasets;
+pub(crate) use self::datasets::is_table_name;
 use self::file::TableFile;
 pub(crate) use self::records::History;
 pub use self::records::MAX_NAME_BYTES;
@@ -27,7 +31,7 @@ use super::definition::TableDefinition;
 use super::view::ViewDefinition;
 use crate::access::Caller;
 
-/// The names that a server knows. A configured name hides a created one.
+/// The names that a server knows. A configured name hides a created one. Both hide a dataset of that name in any letter case.
 ///
 /// Readers take an immutable state from a `watch` channel, and never wait for the disk. The lock of `file` orders changes: it is held from
 /// copying the state until the changed copy is stored and published.
@@ -35,6 +39,7 @@ use crate::access::Caller;
 pub(crate) struct TableRegistry {
     configured: watch::Sender<Arc<BTreeMap<String, String>>>,
     created: watch::Sender<Arc<Records>>,
+    datasets: Datasets,
     /// `None` without a data directory.
     file: Arc<Mutex<Option<TableFile>>>,
     /// The version of `created`.
@@ -91,6 +96,15 @@ enum Origin {
 }
 
 impl TableRegistry {
+    pub(super) fn with_datasets(scratch: Option<Arc<Scratch>>) -> Self {
+        Self { datasets: Datasets(scratch), ..Self::default() }
+    }
+
+    /// Waits until this node knows the datasets that other nodes have acknowledged, for a moment at most.
+    pub(crate) async fn catch_up(&self) {
+        self.datasets.catch_up().await;
+    }
+
     /// Replaces the configured names. Returns whether they changed.
     pub(crate) fn configure(&self, configured: BTreeMap<String, String>) -> bool {
         let configured = Arc::new(configured);
@@ -111,12 +125,26 @@ impl TableRegistry {
         self.configured().contains_key(name)
     }
 
+    /// Whether a table or view was configured or created with this name, in any letter case.
+    pub(crate) fn is_defined(&self, name: &str) -> bool {
+        self.defined_names().contains(&name.to_lowercase())
+    }
+
+    /// The configured and the created names, in lower case.
+    fn defined_names(&self) -> HashSet<String> {
+        let configured = self.configured();
+        let created = self.created();
+        configured.iter().chain(created.tables()).map(|(name, _)| name.to_lowercase()).collect()
+    }
+
     /// What exactly this name stands for, if the caller may read that.
     pub(crate) fn get(&self, name: &str, caller: &Caller) -> Option<NamedDefinition> {
-        let named = match self.configured().get(name) {
-            Some(text) => NamedDefinition { name: name.to_owned(), text: text.clone(), is_created: false },
-            None => NamedDefinition { name: name.to_owned(), text: self.created().text(name)?.to_owned(), is_created: true },
+        let (text, is_created) = match (self.configured().get(name), self.created().text(name)) {
+            (Some(text), _) => (text.clone(), false),
+            (None, Some(text)) => (text.to_owned(), true),
+            (None, None) => (self.datasets.url(name).filter(|_| !self.is_defined(name))?, false),
         };
+        let named = NamedDefinition { name: name.to_owned(), text, is_created };
         self.may_read(&named.text, caller).then_some(named)
     }
 
@@ -146,7 +174,7 @@ impl TableRegistry {
             for (name, former_urls) in view.names {
                 match configured.get(&name).map(String::as_str).or_else(|| created.text(&name)) {
                     Some(text) => pending.extend(visited.insert(name).then_some(text)),
-                    None => urls.extend(former_urls),
+                    None => urls.extend(former_urls.into_iter().chain(self.datasets.url(&name))),
                 }
             }
         }
@@ -194,8 +222,13 @@ impl TableRegistry {
     fn names_where(&self, caller: &Caller, is_wanted: impl Fn(&str, &str) -> bool) -> Vec<String> {
         let configured = self.configured();
         let created = self.created();
+        let mut datasets = self.datasets.tables();
+        if !datasets.is_empty() {
+            let defined = self.defined_names();
+            datasets.retain(|(name, _)| !defined.contains(&name.to_lowercase()));
+        }
         let visible = created.tables().filter(|(name, _)| !configured.contains_key(*name));
-        let all = configured.iter().chain(visible);
+        let all = configured.iter().chain(visible).chain(datasets.iter().map(|(name, url)| (name, url)));
         let wanted = all.filter(|(name, text)| is_wanted(name, text) && self.may_read(text, caller));
         let mut names: Vec<String> = wanted.map(|(name, _)| name.clone()).collect();
         names.sort_unstable();
@@ -214,6 +247,12 @@ impl TableRegistry {
         };
         if let Some(known) = self.configured().get(name) {
             return if known == text || if_not_exists { Ok(()) } else { exists(known) };
+        }
+        if !self.is_defined(name)
+            && let Some(dataset) = self.spellings(name, &Caller::everybody()).first()
+        {
+            let message = format!("table {dataset:?} already exists, and holds written rows: drop it first");
+            return if if_not_exists { Ok(()) } else { Err(Error::invalid(message)) };
         }
         let create = |records: &mut Records| {
             match records.text(name) {
@@ -235,32 +274,35 @@ impl TableRegistry {
 
     /// Drops a created name. It never drops another spelling: a request that came twice would drop two tables.
     pub(crate) async fn remove(self: &Arc<Self>, name: &str, kind: NameKind, if_exists: bool, caller: &Caller) -> Result<()> {
-        let refused = |name: &str| {
-            Error::new(ErrorKind::Denied, format!("table {name:?} comes from the server's settings and cannot be dropped"))
-        };
         if self.is_configured(name) {
-            return Err(refused(name));
+            return Err(not_droppable(name));
         }
-        let unknown = || match self.spellings(name, caller).first() {
-            Some(other) if self.is_configured(other) => refused(other),
-            Some(other) => {
-                let message = format!("no {kind} {name:?}; to drop {other:?}, write its name in double quotes");
-                Error::new(ErrorKind::NotFound, message)
-            }
-            None => Error::new(ErrorKind::NotFound, format!("no {kind} {name:?}")),
-        };
+        let of_dataset =
+            self.datasets.url(name).filter(|url| caller.may_read(url) && kind == NameKind::View).map(|_| NameKind::Table);
         let remove = |records: &mut Records| {
-            match records.text(name).map(NameKind::of) {
+            match records.text(name).map(NameKind::of).or(of_dataset) {
                 Some(known) if known == kind => records.write(name, None),
                 Some(known) => {
                     return Err(Error::invalid(format!("{name:?} is a {known}, not a {kind}: write DROP {}", known.keyword())));
                 }
                 None if if_exists => {}
-                None => return Err(unknown()),
+                None => return Err(self.unknown(name, kind, caller)),
             }
             Ok(())
         };
         self.change(Origin::Statement, remove).await
+    }
+
+    /// The error of dropping a name that does not exist in this spelling.
+    pub(crate) fn unknown(&self, name: &str, kind: NameKind, caller: &Caller) -> Error {
+        match self.spellings(name, caller).first() {
+            Some(other) if self.is_configured(other) => not_droppable(other),
+            Some(other) => {
+                let message = format!("no {kind} {name:?}; to drop {other:?}, write its name in double quotes");
+                Error::new(ErrorKind::NotFound, message)
+            }
+            None => Error::new(ErrorKind::NotFound, format!("no {kind} {name:?}")),
+        }
     }
 
     /// Applies changes that another node sent.
@@ -326,6 +368,10 @@ impl TableRegistry {
     fn created(&self) -> Arc<Records> {
         Arc::clone(&self.created.borrow())
     }
+}
+
+fn not_droppable(name: &str) -> Error {
+    Error::new(ErrorKind::Denied, format!("table {name:?} comes from the server's settings and cannot be dropped"))
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {

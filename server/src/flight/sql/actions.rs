@@ -23,7 +23,7 @@ pub(in super::super) const ACTIONS: [(&str, &str); 9] = [
     ("CreatePreparedStatement", "Flight SQL: plans a statement; the handle holds it"),
     ("ClosePreparedStatement", "Flight SQL: nothing to do, for nothing is kept"),
     ("BeginTransaction", "Flight SQL: taken for the sake of drivers; there are no transactions"),
-    ("EndTransaction", "Flight SQL: a rollback fails if names were created or dropped, for that stays"),
+    ("EndTransaction", "Flight SQL: a rollback fails if names or rows were changed, for that stays"),
     ("CancelQuery", "Flight SQL: the older name of CancelFlightInfo"),
     ("CancelFlightInfo", "Flight: stops the answers of a SQL statement that are being read of this server"),
     ("SetSessionOptions", "Flight: takes only values that hold anyway, for there are no sessions"),
@@ -59,7 +59,7 @@ pub(in super::super) async fn run(
         // `CloseSessionResult`, status `CLOSED`.
         "CloseSession" => Ok(vec![vec![0x08, 0x01]]),
         refused if REFUSED.contains(&refused) => {
-            Err(Error::new(ErrorKind::Unsupported, format!("{refused}: this server is read only and takes SQL text")))
+            Err(Error::new(ErrorKind::Unsupported, format!("{refused}: this server has no savepoints, and takes SQL text")))
         }
         _ => return None,
     };

@@ -7,6 +7,7 @@ mod actions;
 mod answer;
 mod column_metadata;
 mod driver_types;
+mod ingest;
 mod metadata;
 mod put;
 mod session_options;
@@ -60,11 +61,13 @@ pub(super) async fn info(
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<FlightInfo> {
-    let (schema, ticket) = plan(sql, &descriptor.cmd, types, caller, meter).await?;
+    let (schema, ticket, is_write) = plan(sql, &descriptor.cmd, types, caller, meter).await?;
     // Without a location: to be had where it was asked, or of any other server.
     let endpoint = FlightEndpoint { ticket: Some(FlightTicket { ticket }), ..FlightEndpoint::default() };
     // With a schema, ADBC returns before its `DoGet` has run, and its next statement cancels that. Without one, it waits.
-    let is_awaited = schema.fields().is_empty() && matches!(command(&descriptor.cmd)?, Command::CommandPreparedStatementQuery(_));
+    let is_awaited = schema.fields().is_empty()
+        && ((is_write && types == Types::OfDrivers)
+            || matches!(command(&descriptor.cmd)?, Command::CommandPreparedStatementQuery(_)));
     // pyarrow cannot read a flight that has no descriptor at all.
     let descriptor =
         if descriptor.cmd.len() <= MAX_REPEATED_BYTES { descriptor } else { FlightDescriptor::new_cmd(Bytes::new()) };
@@ -87,31 +90,31 @@ pub(super) async fn schema(
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<SchemaResult> {
-    let (schema, _) = plan(sql, &descriptor.cmd, types, caller, meter).await?;
+    let (schema, ..) = plan(sql, &descriptor.cmd, types, caller, meter).await?;
     Ok(SchemaResult { schema: encapsulated_schema(&schema)? })
 }
 
-/// The schema of a command's answer, and the ticket for it.
+/// The schema of a command's answer, the ticket for it, and whether redeeming that writes rows.
 async fn plan(
     sql: &Arc<Sql>,
     bytes: &Bytes,
     types: Types,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
-) -> Result<(Arc<Schema>, Bytes)> {
+) -> Result<(Arc<Schema>, Bytes, bool)> {
     let command = command(bytes)?;
     if let Some(schema) = metadata::schema(&command) {
-        return Ok((schema, bytes.clone()));
+        return Ok((schema, bytes.clone(), false));
     }
     let handle = match &command {
         Command::CommandStatementQuery(statement) => Handle::of(&statement.query),
         Command::CommandPreparedStatementQuery(prepared) => Handle::parse(&prepared.prepared_statement_handle)?,
         other => return Err(unsupported(other)),
     };
-    let PreparedStatement { handle, schema, .. } = sql.prepare(handle, true, caller, meter).await?;
+    let PreparedStatement { handle, schema, is_write, .. } = sql.prepare(handle, true, caller, meter).await?;
     let handle = Handle { has_driver_types: types == Types::OfDrivers, ..handle };
     let ticket = TicketStatementQuery { statement_handle: handle.encode_to_vec().into() };
-    Ok((types.schema(&schema), ticket.as_any().encode_to_vec().into()))
+    Ok((types.schema(&schema), ticket.as_any().encode_to_vec().into(), is_write))
 }
 
 #[cfg(test)]

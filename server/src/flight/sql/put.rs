@@ -1,72 +1,83 @@
-//! `DoPut`: parameters for a prepared statement, and statements that answer nothing.
+//! `DoPut`: parameters for a prepared statement, statements that answer nothing, and bulk ingestion.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use arrow::ipc::root_as_message;
+use arrow_flight::FlightData;
 use arrow_flight::sql::{Command, DoPutPreparedStatementResult, DoPutUpdateResult};
-use arrow_flight::{FlightData, PutResult};
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::TryStreamExt as _;
 use prost::Message as _;
-use tonic::Streaming;
 
-use super::{command, is_flight_sql, unsupported};
-use crate::access::Caller;
-use crate::sql::{Handle, Parameters, Sql};
-use crate::telemetry::meter::ScanMeter;
+use super::super::put::{PutCall, PutMessages};
+use super::ingest::ingest;
+use super::{command, unsupported};
+use crate::sql::{Handle, Parameters, PreparedStatement};
+use crate::telemetry::answer_report::{AnswerReport, Question};
 
-/// Answers a `DoPut`: the new handle of a prepared statement, or that no row was changed.
-pub(in super::super) async fn put(
-    sql: &Arc<Sql>,
-    mut messages: Streaming<FlightData>,
-    caller: &Caller,
-    meter: &Arc<ScanMeter>,
-) -> Result<PutResult> {
-    let unreadable = |e: &dyn std::fmt::Display| Error::invalid(format!("DoPut cannot be read: {e}"));
-    let first = messages.message().await.map_err(|status| unreadable(&status.message()))?;
-    let first = first.ok_or_else(|| unreadable(&"it is empty"))?;
-    let bytes = first.flight_descriptor.as_ref().map(|descriptor| descriptor.cmd.clone()).unwrap_or_default();
-    if !is_flight_sql(&bytes) {
-        return Err(Error::new(ErrorKind::Unsupported, "DoPut takes Flight SQL commands; this server is read only"));
-    }
-    let app_metadata = match command(&bytes)? {
+/// Returns the result's app metadata: the new handle of a prepared statement, or the number of rows written.
+pub(in super::super) async fn put(mut call: PutCall, bytes: &[u8]) -> Result<Vec<u8>> {
+    let rows = match command(bytes)? {
         Command::CommandPreparedStatementQuery(prepared) => {
             let handle = Handle::parse(&prepared.prepared_statement_handle)?;
-            let bound = match parameters(first, messages).await? {
+            let bound = match parameters(&mut call.messages).await? {
                 Some(values) => handle.bind(values)?,
                 None => handle,
             };
             let handle = bound.encode_to_vec().into();
-            DoPutPreparedStatementResult { prepared_statement_handle: Some(handle) }.encode_to_vec()
+            return Ok(DoPutPreparedStatementResult { prepared_statement_handle: Some(handle) }.encode_to_vec());
         }
-        Command::CommandStatementUpdate(statement) => update(sql, Handle::of(&statement.query), caller, meter).await?,
+        Command::CommandStatementUpdate(statement) => update(call, Handle::of(&statement.query)).await?,
         Command::CommandPreparedStatementUpdate(prepared) => {
-            update(sql, Handle::parse(&prepared.prepared_statement_handle)?, caller, meter).await?
+            update(call, Handle::parse(&prepared.prepared_statement_handle)?).await?
         }
+        Command::CommandStatementIngest(command) => ingest(call, command).await?,
         other => return Err(unsupported(&other)),
     };
-    Ok(PutResult { app_metadata: app_metadata.into() })
+    Ok(DoPutUpdateResult { record_count: rows as i64 }.encode_to_vec())
 }
 
-/// Runs a statement that answers nothing.
-async fn update(sql: &Arc<Sql>, handle: Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Vec<u8>> {
-    let prepared = sql.prepare(handle, true, caller, meter).await?;
+/// Runs a statement that answers nothing. Returns the rows that it wrote.
+async fn update(call: PutCall, handle: Handle) -> Result<u64> {
+    let prepared = call.sql.prepare(handle, false, &call.caller, &call.meter).await?;
     if !prepared.schema.fields().is_empty() {
         return Err(Error::invalid("an update is asked for, but the statement is a query"));
     }
-    let mut answer = sql.run(prepared.handle, caller, meter).await?;
+    if prepared.is_write {
+        return write(call, prepared).await;
+    }
+    let mut answer = call.sql.run(prepared.handle, &call.caller, &call.meter).await?;
     while answer.batches.try_next().await?.is_some() {}
-    Ok(DoPutUpdateResult { record_count: 0 }.encode_to_vec())
+    Ok(0)
+}
+
+/// Runs a write once, with all the rows of parameters that the call has.
+async fn write(mut call: PutCall, prepared: PreparedStatement) -> Result<u64> {
+    let started_at = Instant::now();
+    let sql = Arc::clone(&call.sql);
+    let caller = call.caller.clone();
+    let meter = Arc::clone(&call.meter);
+    let text = prepared.handle.sql.clone();
+    let planned = sql.plan_write(prepared.handle, &caller, &meter).await?;
+    // A client without parameters may wait for the result before it ends its stream.
+    let schema = if prepared.parameters.fields().is_empty() { None } else { call.schema().await? };
+    let parameters =
+        schema.filter(|schema| !schema.fields().is_empty()).map(|schema| call.into_batches(schema, planned.request()));
+    let written = sql.write(planned, parameters, &caller, &meter).await;
+    let question = Question::Statement { text, urls: written.as_ref().map(|(_, urls)| urls.clone()).unwrap_or_default() };
+    let mut report =
+        AnswerReport::new(question, sql.engine().metrics(), sql.engine().slow_requests(), &caller, &meter, started_at);
+    report.ended(written.as_ref().err().map(|error| error.kind));
+    written.map(|(rows, _)| rows)
 }
 
 /// The one row of parameters in a stream; nothing in one that has a schema of no columns, or none.
-async fn parameters(first: FlightData, mut rest: Streaming<FlightData>) -> Result<Option<Parameters>> {
+async fn parameters(messages: &mut PutMessages) -> Result<Option<Parameters>> {
     let unreadable = |e: &dyn std::fmt::Display| Error::invalid(format!("the parameters cannot be read: {e}"));
     let mut schema = None;
     let mut parameters = None;
-    let mut next = Some(first);
-    while let Some(FlightData { data_header, data_body, .. }) = next {
-        next = rest.message().await.map_err(|status| unreadable(&status.message()))?;
+    while let Some(FlightData { data_header, data_body, .. }) = messages.next_small().await? {
         if data_header.is_empty() {
             continue;
         }

@@ -7,11 +7,12 @@ mod table_functions;
 #[cfg(test)]
 mod tests;
 mod words;
+mod write;
 
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
-use datafusion::sql::sqlparser::tokenizer::Tokenizer;
+use datafusion::sql::sqlparser::tokenizer::{TokenWithSpan, Tokenizer};
 use flightcache_datafusion::time_travel;
 use flightcache_proto::{Error, ErrorKind, Result};
 
@@ -19,6 +20,7 @@ pub(super) use self::names::{Definition, NameChange};
 pub(super) use self::session::SessionStatement;
 pub(super) use self::show::{Listed, Show};
 use self::words::Words;
+pub(super) use self::write::{Input, WriteStatement};
 use super::error::from_datafusion;
 use super::statement_limits;
 
@@ -29,14 +31,14 @@ pub(super) enum Statement {
     Show(Show),
     Name(NameChange),
     Session(SessionStatement),
+    /// It begins like a [`WriteStatement`], and is read only where writing is on.
+    Write,
 }
 
 impl Statement {
     /// Reads exactly one statement. Placeholders may be written `$1` or `?`.
     pub(super) fn parse(sql: &str) -> Result<Self> {
-        statement_limits::check_text(sql)?;
-        let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location();
-        let mut tokens = tokens.map_err(|e| Error::invalid(format!("SQL: {e}")))?;
+        let mut tokens = tokenize(sql)?;
         let mut words = Words::of_one_statement(&tokens)?;
         if let Some(statement) = session::parse(words) {
             return statement.map(Self::Session);
@@ -46,6 +48,9 @@ impl Statement {
         }
         if let Some(change) = names::parse(words, sql) {
             return change.map(Self::Name);
+        }
+        if write::is_write(words) {
+            return Ok(Self::Write);
         }
         // Each nests the statement, and one within another says nothing.
         if words.take("EXPLAIN EXPLAIN") {
@@ -74,6 +79,11 @@ impl Statement {
     }
 }
 
+fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>> {
+    statement_limits::check_text(sql)?;
+    Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().map_err(|e| Error::invalid(format!("SQL: {e}")))
+}
+
 /// Whether a statement asks and changes nothing. What hides within a query is found in its plan.
 fn is_question(statement: &Parsed) -> bool {
     match statement {
@@ -93,8 +103,8 @@ fn is_question(statement: &Parsed) -> bool {
 
 fn refused(what: &str) -> Error {
     let message = format!(
-        "{what} is refused: this server is read only. It takes SELECT, EXPLAIN, SHOW, DESCRIBE, CREATE EXTERNAL TABLE, CREATE VIEW, \
-         DROP TABLE and DROP VIEW"
+        "{what} is refused. This server takes SELECT, EXPLAIN of a query, SHOW, DESCRIBE, CREATE EXTERNAL TABLE, CREATE VIEW, DROP TABLE \
+         and DROP VIEW. Unless it is read only, it also takes CREATE TABLE, INSERT INTO and COPY"
     );
     Error::new(ErrorKind::Unsupported, message)
 }

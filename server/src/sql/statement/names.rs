@@ -134,7 +134,7 @@ fn new_name(reference: &TableReference) -> Result<String> {
 }
 
 /// A name within the one schema that the server has.
-fn own_name(reference: &TableReference) -> Result<String> {
+pub(super) fn own_name(reference: &TableReference) -> Result<String> {
     if reference.catalog().is_none_or(|catalog| catalog == CATALOG) && reference.schema().is_none_or(|schema| schema == SCHEMA) {
         return Ok(reference.table().to_owned());
     }

@@ -26,18 +26,13 @@ fn questions_are_taken() {
 #[test]
 fn all_else_is_refused() {
     for sql in [
-        "INSERT INTO t VALUES (1)",
         "UPDATE t SET a = 1",
         "DELETE FROM t",
-        "CREATE TABLE t (a int)",
-        "CREATE TABLE t AS SELECT 1",
         "CREATE EXTERNAL TABLE t (a int DEFAULT 7) STORED AS PARQUET LOCATION 's3://lake/t/'",
         "CREATE EXTERNAL TABLE t STORED AS CSV LOCATION 's3://lake/t/'",
         "CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION 's3://lake/t/' OPTIONS ('aws.secret_access_key' 'x')",
         "DROP SCHEMA public",
         "DROP TABLE a, b",
-        "COPY t TO 'file:///tmp/x.parquet'",
-        "COPY (SELECT 1) TO '/tmp/x.csv'",
         "SET datafusion.execution.batch_size = 1",
         "RESET datafusion.execution.batch_size",
         "SHOW ALL",

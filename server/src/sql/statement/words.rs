@@ -87,6 +87,28 @@ impl<'a> Words<'a> {
         }
     }
 
+    /// Takes parentheses, if they come next. Returns what is within them.
+    pub(super) fn parenthesized(&mut self) -> Option<Self> {
+        let (_, inner) = self.rest.split_first().filter(|(first, _)| first.token == Token::LParen)?;
+        let mut depth = 1_usize;
+        let end = inner.iter().position(|token| {
+            depth += usize::from(token.token == Token::LParen);
+            depth -= usize::from(token.token == Token::RParen);
+            depth == 0
+        })?;
+        self.rest = trimmed(&inner[end + 1..]);
+        Some(Self { rest: trimmed(&inner[..end]) })
+    }
+
+    /// The words that a copy of this cursor has taken.
+    pub(super) fn before(self, later: Self) -> Self {
+        Self { rest: trimmed(&self.rest[..self.rest.len() - later.rest.len()]) }
+    }
+
+    pub(super) fn has_tokens(self, tokens: &[TokenWithSpan]) -> bool {
+        self.rest.iter().map(|token| &token.token).eq(tokens.iter().map(|token| &token.token))
+    }
+
     /// The remaining tokens as they are written in `sql`, the text that they come from.
     pub(super) fn text(self, sql: &str) -> Option<&str> {
         sql.get(offset(sql, self.rest.first()?.span.start)..offset(sql, self.rest.last()?.span.end))

@@ -27,6 +27,11 @@ impl CatalogTableName {
         Some(Self { catalog: parts.remove(0), namespace: parts, table })
     }
 
+    /// Whether a text has the form of such a name, whichever catalogs there are.
+    pub(in crate::table) fn is_name(text: &str) -> bool {
+        text.contains('.') && Self::parse(text).is_some()
+    }
+
     pub(super) fn parts(&self) -> impl Iterator<Item = &String> {
         [&self.catalog].into_iter().chain(&self.namespace).chain([&self.table])
     }

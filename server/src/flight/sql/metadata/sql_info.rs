@@ -17,17 +17,19 @@ const OWN_KEYWORDS: [&str; 10] =
     ["DESCRIBE", "EXTERNAL", "ILIKE", "LOCATION", "REPLACE", "SHOW", "STORED", "SUMMARIZE", "TRY_CAST", "USE"];
 
 pub(super) fn sql_info(sql: &Sql) -> Result<SqlInfoData> {
+    let is_writable = sql.engine().writer().is_enabled();
     let mut info = SqlInfoDataBuilder::new();
     info.append(SqlInfo::FlightSqlServerName, "Flightcache");
     info.append(SqlInfo::FlightSqlServerVersion, env!("CARGO_PKG_VERSION"));
     info.append(SqlInfo::FlightSqlServerArrowVersion, "1.3");
-    info.append(SqlInfo::FlightSqlServerReadOnly, true);
+    info.append(SqlInfo::FlightSqlServerReadOnly, !is_writable);
     info.append(SqlInfo::FlightSqlServerSql, true);
     info.append(SqlInfo::FlightSqlServerSubstrait, false);
-    // One that reads only: without any, drivers warn of each connection.
+    // One that isolates nothing: without any, drivers warn of each connection.
     info.append(SqlInfo::FlightSqlServerTransaction, SqlSupportedTransaction::Transaction as i32);
     info.append(SqlInfo::FlightSqlServerCancel, true);
-    info.append(SqlInfo::FlightSqlServerBulkIngestion, false);
+    info.append(SqlInfo::FlightSqlServerBulkIngestion, is_writable);
+    info.append(SqlInfo::FlightSqlServerIngestTransactionsSupported, false);
     info.append(SqlInfo::FlightSqlServerStatementTimeout, 0_i32);
     info.append(SqlInfo::FlightSqlServerTransactionTimeout, 0_i32);
     info.append(SqlInfo::SqlDdlCatalog, false);
@@ -53,7 +55,7 @@ pub(super) fn sql_info(sql: &Sql) -> Result<SqlInfoData> {
     info.append(SqlInfo::SqlStoredProceduresSupported, false);
     info.append(SqlInfo::SqlCorrelatedSubqueriesSupported, true);
     info.append(SqlInfo::SqlTransactionsSupported, false);
-    info.append(SqlInfo::SqlBatchUpdatesSupported, false);
+    info.append(SqlInfo::SqlBatchUpdatesSupported, is_writable);
     info.append(SqlInfo::SqlSavepointsSupported, false);
     info.append(SqlInfo::SqlNamedParametersSupported, true);
     info.append(SqlInfo::SqlKeywords, keywords());

@@ -1,0 +1,177 @@
+//! The messages of a `DoPut`, cut out of its request's body, and the memory that they take.
+//!
+//! tonic's decoder is not used, because it reports a cancelled request as a stream that has ended. That would commit half a put.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow_flight::{FlightData, FlightDescriptor};
+use bytes::Bytes;
+use flightcache_proto::write::COMMIT_METADATA;
+use flightcache_proto::{Error, ErrorKind, Result};
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use prost::Message as _;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::super::request_memory::{RequestBudget, RequestBytes};
+use crate::settings::memory_limit_bytes;
+
+/// What gRPC puts before a message: whether it is compressed, and its length.
+const HEAD_BYTES: usize = 5;
+/// A command, a schema or a query's parameters: as large as any other request.
+const MAX_SMALL_BYTES: usize = 16 << 20;
+/// The batches of all puts may take this many times the memory for requests, and at most this part of the process's limit.
+const REQUEST_MEMORY_FACTOR: usize = 4;
+const MEMORY_LIMIT_SHARE: u64 = 4;
+const MEMORY_WAIT: Duration = Duration::from_mins(1);
+const MEMORY_RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// Memory for the batches that puts have received and not written yet. It is apart from that for requests, so puts starve no reader.
+#[derive(Clone)]
+pub(in crate::flight) struct PutBudget {
+    budget: Arc<RequestBudget>,
+    max_batch_bytes: usize,
+}
+
+impl PutBudget {
+    pub(in crate::flight) fn new(request_memory_bytes: usize) -> Self {
+        let most = memory_limit_bytes().map_or(usize::MAX, |limit| (limit / MEMORY_LIMIT_SHARE) as usize);
+        let capacity = request_memory_bytes.saturating_mul(REQUEST_MEMORY_FACTOR).min(most).max(2 * MAX_SMALL_BYTES);
+        Self { budget: RequestBudget::new(capacity), max_batch_bytes: capacity / 2 }
+    }
+
+    pub(super) fn reservation(&self) -> RequestBytes {
+        RequestBytes::new(&self.budget)
+    }
+
+    /// Adds a batch's bytes to a reservation, and waits for them if need be. There is no queue, so small batches pass a large one that waits.
+    pub(super) async fn reserve(&self, reservation: &RequestBytes, bytes: usize) -> Result<()> {
+        if bytes > self.max_batch_bytes {
+            return Err(too_large(&format!("{bytes} bytes; at most {} are taken", self.max_batch_bytes)));
+        }
+        let deadline = Instant::now() + MEMORY_WAIT;
+        while reservation.grow(bytes).is_err() {
+            if Instant::now() >= deadline {
+                return Err(too_large(&format!("{bytes} bytes found no memory within {MEMORY_WAIT:?}, as puts hold all of it")));
+            }
+            sleep(MEMORY_RETRY_PAUSE).await;
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn too_large(size: &str) -> Error {
+    let message = format!("a batch of {size}. Send smaller ones, as with pyarrow's write_table(table, max_chunksize=65536)");
+    Error::new(ErrorKind::ResourceExhausted, message)
+}
+
+pub(in crate::flight) struct PutMessages {
+    body: Incoming,
+    /// The rest of the last HTTP/2 frame.
+    unread: Bytes,
+    /// The message that had the descriptor, until it is asked for.
+    first: Option<FlightData>,
+    ends_with_commit: bool,
+    request_bytes: Arc<RequestBytes>,
+    budget: PutBudget,
+    idle_timeout: Duration,
+}
+
+impl PutMessages {
+    pub(in crate::flight) fn new(
+        body: Incoming,
+        request_bytes: Arc<RequestBytes>,
+        budget: PutBudget,
+        idle_timeout: Duration,
+    ) -> Self {
+        Self { body, unread: Bytes::new(), first: None, ends_with_commit: false, request_bytes, budget, idle_timeout }
+    }
+
+    pub(super) fn budget(&self) -> &PutBudget {
+        &self.budget
+    }
+
+    /// Whether the last message so far had [`COMMIT_METADATA`].
+    pub(super) fn ends_with_commit(&self) -> bool {
+        self.ends_with_commit
+    }
+
+    /// The first message's descriptor. The rest of that message is still to be read.
+    pub(super) async fn descriptor(&mut self) -> Result<FlightDescriptor> {
+        let first = self.next_small().await?.ok_or_else(|| Error::invalid("DoPut cannot be read: it is empty"))?;
+        Ok(self.first.insert(first).flight_descriptor.take().unwrap_or_default())
+    }
+
+    /// The next message, which counts as the request's memory until the response. Any caller may send those.
+    pub(in crate::flight) async fn next_small(&mut self) -> Result<Option<FlightData>> {
+        if let Some(first) = self.first.take() {
+            return Ok(Some(first));
+        }
+        let Some(length) = self.next_length().await? else { return Ok(None) };
+        if length > MAX_SMALL_BYTES {
+            let message = format!("a command, a schema or parameters of {length} bytes; at most {MAX_SMALL_BYTES} are taken");
+            return Err(Error::new(ErrorKind::ResourceExhausted, message));
+        }
+        self.request_bytes.grow(length)?;
+        self.message(length).await.map(Some)
+    }
+
+    /// The next message after the schema, with its share of the [`PutBudget`]. Only for callers who may write.
+    pub(super) async fn next_large(&mut self) -> Result<Option<(FlightData, RequestBytes)>> {
+        let Some(length) = self.next_length().await? else { return Ok(None) };
+        let reserved = self.budget.reservation();
+        self.budget.reserve(&reserved, length).await?;
+        Ok(Some((self.message(length).await?, reserved)))
+    }
+
+    async fn next_length(&mut self) -> Result<Option<usize>> {
+        if !self.has_more().await? {
+            return Ok(None);
+        }
+        let head = self.read(HEAD_BYTES).await?;
+        let [0, a, b, c, d] = head[..] else {
+            return Err(Error::new(ErrorKind::Unsupported, "compressed requests are not supported"));
+        };
+        Ok(Some(u32::from_be_bytes([a, b, c, d]) as usize))
+    }
+
+    async fn message(&mut self, length: usize) -> Result<FlightData> {
+        let bytes = Bytes::from(self.read(length).await?);
+        let data = FlightData::decode(bytes).map_err(|e| Error::invalid(format!("DoPut cannot be read: {e}")))?;
+        self.ends_with_commit = data.app_metadata == COMMIT_METADATA;
+        Ok(data)
+    }
+
+    async fn read(&mut self, length: usize) -> Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity(length);
+        while bytes.len() < length {
+            if !self.has_more().await? {
+                return Err(Error::invalid("DoPut cannot be read: it ends within a message"));
+            }
+            let taken = self.unread.len().min(length - bytes.len());
+            bytes.extend_from_slice(&self.unread.split_to(taken));
+        }
+        Ok(bytes)
+    }
+
+    /// Waits for unread bytes. False only if the client has ended its stream in order.
+    async fn has_more(&mut self) -> Result<bool> {
+        let aborted = |cause: &str| Error::new(ErrorKind::Cancelled, format!("the put was aborted: {cause}"));
+        while self.unread.is_empty() {
+            let frame = timeout(self.idle_timeout, self.body.frame()).await;
+            self.unread = match frame {
+                Ok(Some(Ok(frame))) => frame.into_data().map_err(|_| aborted("the client sent trailers"))?,
+                Ok(Some(Err(error))) => return Err(aborted(&error.to_string())),
+                Ok(None) if self.body.is_end_stream() => return Ok(false),
+                // hyper also ends a body after a reset with the code NO_ERROR.
+                Ok(None) => return Err(aborted("the client reset its stream")),
+                Err(_) => {
+                    return Err(aborted(&format!("the client sent nothing for {:?} (reader_timeout)", self.idle_timeout)));
+                }
+            };
+        }
+        Ok(true)
+    }
+}

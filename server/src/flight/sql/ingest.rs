@@ -1,0 +1,53 @@
+//! Bulk ingestion: a put whose destination is a table's name.
+
+use std::sync::Arc;
+
+use arrow_flight::sql::{CommandStatementIngest, TableExistsOption, TableNotExistOption};
+use flightcache_proto::write::PutMode;
+use flightcache_proto::{Error, ErrorKind, Result};
+
+use super::super::put::{PutCall, no_schema};
+use crate::sql::{CATALOG, Destination, SCHEMA};
+
+/// Returns the rows that were written.
+pub(super) async fn ingest(mut call: PutCall, command: CommandStatementIngest) -> Result<u64> {
+    let sql = Arc::clone(&call.sql);
+    let caller = call.caller.clone();
+    sql.check_writing()?;
+    let target = sql.target(destination(command)?, &caller, &call.meter).await?;
+    let schema = call.schema().await?.ok_or_else(no_schema)?;
+    let batches = call.into_batches(Arc::clone(&schema), &target.request);
+    sql.put(target, schema, batches, &caller).await
+}
+
+fn destination(command: CommandStatementIngest) -> Result<Destination> {
+    if command.temporary {
+        let message =
+            "there are no temporary tables, as there are no sessions. Ingest into an ordinary table: it expires by itself";
+        return Err(Error::new(ErrorKind::Unsupported, message));
+    }
+    for (given, own) in [(&command.catalog, CATALOG), (&command.schema, SCHEMA)] {
+        if let Some(other) = given.as_ref().filter(|given| !given.is_empty() && !given.eq_ignore_ascii_case(own)) {
+            return Err(Error::invalid(format!("tables are ingested into {CATALOG}.{SCHEMA}, not into {other:?}")));
+        }
+    }
+    let options = command.table_definition_options.unwrap_or_default();
+    let must_exist = match options.if_not_exist() {
+        TableNotExistOption::Create => false,
+        TableNotExistOption::Fail => true,
+        TableNotExistOption::Unspecified => {
+            return Err(Error::invalid("the ingestion does not say whether to create a missing table"));
+        }
+    };
+    let mode = match options.if_exists() {
+        TableExistsOption::Append => PutMode::Append,
+        TableExistsOption::Replace => PutMode::Replace,
+        TableExistsOption::Fail | TableExistsOption::Unspecified => PutMode::Create,
+    };
+    let mut destination = Destination::new("the ingestion into", command.table, mode);
+    destination.must_exist = must_exist;
+    for (name, value) in &command.options {
+        destination.set_option(name, value)?;
+    }
+    Ok(destination)
+}

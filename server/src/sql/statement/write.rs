@@ -1,0 +1,206 @@
+//! The statements that write rows: `CREATE TABLE`, `INSERT` and `COPY`.
+//!
+//! Only their heads are read here, word by word, so any clause that is not known is refused. The query within stays text, and runs as a
+//! statement of its own.
+
+use std::collections::HashSet;
+
+use arrow::datatypes::Field;
+use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::parser::{Parser, ParserError};
+use datafusion::sql::sqlparser::tokenizer::Token;
+use flightcache_proto::write::{PutMode, SCRATCH_ROOT};
+use flightcache_proto::{Error, ErrorKind, Result};
+
+use super::super::token_stream::EXECUTABLE_COMMENT;
+use super::super::write::Destination;
+use super::names::own_name;
+use super::tokenize;
+use super::words::{Words, expected};
+use crate::table::declared_column;
+
+const CREATE_FORM: &str = "CREATE [OR REPLACE] TABLE [IF NOT EXISTS] name [WITH (ttl = '…', redundancy = '…')] AS query, or CREATE TABLE name \
+                           (column type [NOT NULL], …) [WITH (…)], without keys, defaults or other constraints";
+const INSERT_FORM: &str = "INSERT INTO name [(column, …)] followed by VALUES or a query";
+const COPY_FORM: &str =
+    "COPY table or COPY (query), then TO 'URL' [(FORMAT parquet, MODE replace | create | append, TTL '…', REDUNDANCY '…')]";
+/// Other engines choose the format by these.
+const OTHER_EXTENSIONS: [&str; 13] =
+    ["csv", "tsv", "txt", "json", "jsonl", "ndjson", "arrow", "feather", "avro", "orc", "xlsx", "gz", "zst"];
+
+pub(in crate::sql) struct WriteStatement {
+    pub(in crate::sql) destination: Destination,
+    pub(in crate::sql) input: Input,
+}
+
+pub(in crate::sql) enum Input {
+    /// No rows.
+    Columns(Vec<Field>),
+    /// A query's rows, with its own columns.
+    Query(String),
+    /// A query's rows, for these columns of the table. No columns stand for all.
+    Insert { columns: Vec<String>, query: String },
+}
+
+pub(super) fn is_write(mut words: Words<'_>) -> bool {
+    words.take_any(&["CREATE TABLE", "CREATE OR REPLACE TABLE", "INSERT", "COPY"])
+}
+
+impl WriteStatement {
+    pub(in crate::sql) fn parse(sql: &str) -> Result<Self> {
+        let tokens = tokenize(sql)?;
+        let mut words = Words::of_one_statement(&tokens)?;
+        if words.take("CREATE TABLE") {
+            create(words, PutMode::Create, sql)
+        } else if words.take("CREATE OR REPLACE TABLE") {
+            create(words, PutMode::Replace, sql)
+        } else if words.take("COPY") {
+            copy(words, sql)
+        } else if words.take("INSERT INTO") {
+            insert(words, sql)
+        } else {
+            Err(expected(INSERT_FORM))
+        }
+    }
+}
+
+fn create(mut words: Words<'_>, mode: PutMode, sql: &str) -> Result<WriteStatement> {
+    let if_not_exists = words.take("IF NOT EXISTS");
+    if if_not_exists && mode == PutMode::Replace {
+        return Err(Error::invalid("CREATE TABLE takes OR REPLACE or IF NOT EXISTS, not both"));
+    }
+    let name = own_name(&words.table_reference().ok_or_else(|| expected(CREATE_FORM))?)?;
+    if name.contains("://") && !name.starts_with(SCRATCH_ROOT) {
+        return Err(Error::invalid("CREATE TABLE takes a name. To write to a store, write COPY (query) TO 'URL'"));
+    }
+    let mut destination = Destination::new("CREATE TABLE", name, mode);
+    destination.if_not_exists = if_not_exists;
+    let columns = words.parenthesized();
+    if words.take("WITH") {
+        for (name, value) in words.parenthesized().and_then(options).ok_or_else(|| expected(CREATE_FORM))? {
+            destination.set_option(&name, &value)?;
+        }
+    }
+    let input = match (columns, words.take("AS")) {
+        (Some(columns), false) if words.is_empty() => Input::Columns(fields(text(columns, sql)?)?),
+        (None, true) if is_query(words) => Input::Query(text(words, sql)?.to_owned()),
+        _ => return Err(expected(CREATE_FORM)),
+    };
+    Ok(WriteStatement { destination, input })
+}
+
+fn insert(mut words: Words<'_>, sql: &str) -> Result<WriteStatement> {
+    let name = own_name(&words.table_reference().ok_or_else(|| expected(INSERT_FORM))?)?;
+    let mut destination = Destination::new("INSERT INTO", name, PutMode::Append);
+    destination.must_exist = true;
+    let mut columns = Vec::new();
+    let mut ahead = words;
+    // Parentheses may also begin the query.
+    if let Some(mut list) = ahead.parenthesized()
+        && let Some(names) = list.names(&Token::Comma)
+        && list.is_empty()
+    {
+        columns = names;
+        words = ahead;
+    }
+    if !is_query(words) {
+        return Err(expected(INSERT_FORM));
+    }
+    Ok(WriteStatement { destination, input: Input::Insert { columns, query: text(words, sql)?.to_owned() } })
+}
+
+fn copy(mut words: Words<'_>, sql: &str) -> Result<WriteStatement> {
+    let other_form = || expected(COPY_FORM);
+    let start = words;
+    let query = match words.parenthesized() {
+        Some(query) if is_query(query) => text(query, sql)?.to_owned(),
+        Some(_) => return Err(other_form()),
+        None => {
+            words.table_reference().ok_or_else(other_form)?;
+            format!("SELECT * FROM {}", text(start.before(words), sql)?)
+        }
+    };
+    let url = if words.take("TO") { words.string() } else { None }.ok_or_else(other_form)?;
+    if !url.contains("://") {
+        return Err(Error::invalid(format!(
+            "COPY writes to a URL such as 's3://lake/out/t.parquet' or 'scratch://t', not to {url:?}"
+        )));
+    }
+    let mut given = Vec::new();
+    if words.take("STORED AS") {
+        given.push(("format".to_owned(), words.name().ok_or_else(other_form)?));
+    }
+    if words.take_any(&["WITH", "OPTIONS"]) || !words.is_empty() {
+        given.extend(words.parenthesized().and_then(options).filter(|_| words.is_empty()).ok_or_else(other_form)?);
+    }
+    let extension = url.rsplit('.').next().unwrap_or_default().to_ascii_lowercase();
+    if OTHER_EXTENSIONS.contains(&extension.as_str()) && given.iter().all(|(name, _)| name != "format") {
+        given.push(("format".to_owned(), extension));
+    }
+    let mut destination = Destination::new("COPY TO", url, PutMode::Replace);
+    for (name, value) in given {
+        match (name.as_str(), value.to_ascii_lowercase().as_str()) {
+            ("format", "parquet") | ("compression", "zstd") => {}
+            ("format" | "compression", _) => {
+                return Err(Error::new(ErrorKind::Unsupported, format!("COPY writes Parquet with zstd, not {value}")));
+            }
+            ("mode", _) => destination.request.mode = value.parse()?,
+            _ => destination.set_option(&name, &value)?,
+        }
+    }
+    Ok(WriteStatement { destination, input: Input::Query(query) })
+}
+
+fn is_query(mut words: Words<'_>) -> bool {
+    words.take_any(&["SELECT", "WITH", "VALUES", "FROM", "TABLE", "SUMMARIZE"]) || words.take_token(&Token::LParen)
+}
+
+/// Reads `name [=] value, …`. No name may come twice.
+fn options(mut words: Words<'_>) -> Option<Vec<(String, String)>> {
+    let mut options = Vec::new();
+    let mut seen = HashSet::new();
+    loop {
+        let name = words.name()?.to_ascii_lowercase();
+        words.take_token(&Token::Eq);
+        let value = match words.next_token()? {
+            Token::Word(word) => &word.value,
+            Token::SingleQuotedString(text) | Token::Number(text, _) => text,
+            _ => return None,
+        };
+        if !seen.insert(name.clone()) {
+            return None;
+        }
+        options.push((name, value.clone()));
+        if !words.take_token(&Token::Comma) {
+            return words.is_empty().then_some(options);
+        }
+    }
+}
+
+/// Reads `name type [[NOT] NULL], …`.
+fn fields(text: &str) -> Result<Vec<Field>> {
+    let parse = || {
+        let mut parser = Parser::new(&GenericDialect {}).try_with_sql(text)?;
+        let columns = parser.parse_comma_separated(|parser| {
+            let name = parser.parse_identifier()?.value;
+            let column = format!("\"{}\" {}", name.replace('"', "\"\""), parser.parse_data_type()?);
+            let is_nullable = parser.parse_keyword(Keyword::NULL) || !parser.parse_keywords(&[Keyword::NOT, Keyword::NULL]);
+            Ok((column, is_nullable))
+        })?;
+        parser.expect_token(&Token::EOF)?;
+        Ok(columns)
+    };
+    let columns = parse().map_err(|_: ParserError| expected(CREATE_FORM))?;
+    columns.iter().map(|(column, is_nullable)| Ok(declared_column(column)?.with_nullable(*is_nullable))).collect()
+}
+
+/// The words as they are written.
+fn text<'a>(words: Words<'_>, sql: &'a str) -> Result<&'a str> {
+    let text = words.text(sql).unwrap_or_default();
+    // The tokens within such a comment have wrong locations.
+    if sql.contains(EXECUTABLE_COMMENT) && !tokenize(text).is_ok_and(|tokens| words.has_tokens(&tokens)) {
+        return Err(Error::new(ErrorKind::Unsupported, "a statement that writes takes no /*! … */ comment here"));
+    }
+    Ok(text)
+}

@@ -1,0 +1,142 @@
+//! Converts the values of an `INSERT` to the type of their column.
+//!
+//! It is a cast, except for the casts that would store something else than was meant: 2.5 as an integer, 7 as a date, a struct's fields by
+//! position. A value is rounded or cut to the precision of a float, a decimal or a time.
+
+use std::sync::Arc;
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _, FixedSizeBinaryArray, StringArray, new_null_array};
+use arrow::compute::{CastOptions, can_cast_types, cast_with_options};
+use arrow::datatypes::{DataType, Field, Float64Type};
+use arrow::error::ArrowError;
+use flightcache_datafusion::schema::UUID;
+use flightcache_piece::children;
+use flightcache_proto::{Error, Result};
+use uuid::Uuid;
+
+/// Decimal digits that always survive the way through a double.
+const DOUBLE_DIGITS: usize = 15;
+/// From here on, several integers are the same double.
+const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
+
+pub(super) fn assign(values: &ArrayRef, column: &Field) -> Result<ArrayRef> {
+    let from = values.data_type();
+    let to = column.data_type();
+    let refused = |cause: &str| Error::invalid(format!("column {:?} of type {to} {cause}", column.name()));
+    if !column.is_nullable() && values.logical_null_count() > 0 {
+        return Err(refused("is NOT NULL, and a value is NULL"));
+    }
+    let converted = if from == to {
+        Ok(Arc::clone(values))
+    } else if values.logical_null_count() == values.len() {
+        Ok(new_null_array(to, values.len()))
+    } else if to.is_null() {
+        return Err(refused("takes only NULL: give it a type when the table is created"));
+    } else if from.is_string() && column.extension_type_name() == Some(UUID) {
+        uuids(values)
+    } else if let Some((_, scale)) = decimal(to).filter(|_| from.is_floating()) {
+        decimals(values, to, scale)
+    } else if from.is_numeric() && to.is_numeric() {
+        numbers(values, to)
+    } else if is_assignable(from, to) && can_cast_types(from, to) {
+        cast(values, to)
+    } else {
+        return Err(refused(&format!("takes no value of type {from}: write a CAST")));
+    };
+    converted.map_err(|error| refused(&format!("does not take a value: {error}")))
+}
+
+fn is_assignable(from: &DataType, to: &DataType) -> bool {
+    let pairwise = |from: &DataType, to: &DataType| {
+        children(from).iter().zip(children(to)).all(|(from, to)| is_assignable(from.data_type(), to.data_type()))
+    };
+    match (from, to) {
+        (DataType::Null, _) => true,
+        (_, DataType::Null) => false,
+        (DataType::Struct(from), DataType::Struct(to)) => {
+            let is_given =
+                |to: &Field| from.find(to.name()).is_some_and(|(_, from)| is_assignable(from.data_type(), to.data_type()));
+            from.len() == to.len() && to.iter().all(|to| is_given(to))
+        }
+        (DataType::Map(from, _), DataType::Map(to, _)) => pairwise(from.data_type(), to.data_type()),
+        (DataType::Struct(_) | DataType::Map(..), _) | (_, DataType::Struct(_) | DataType::Map(..)) => false,
+        _ if from.is_nested() || to.is_nested() => from.is_nested() && to.is_nested() && pairwise(from, to),
+        _ if from.is_string() || to.is_string() => true,
+        _ if from.is_floating() && to.is_decimal() => {
+            decimal(to).is_some_and(|(precision, _)| usize::from(precision) <= DOUBLE_DIGITS)
+        }
+        _ if to.is_integer() => from.is_integer(),
+        _ => from.is_numeric() == to.is_numeric() && from.is_temporal() == to.is_temporal(),
+    }
+}
+
+/// Arrow's cast drops a fraction, and makes infinity of what is too large for a float.
+fn numbers(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
+    let from = values.data_type();
+    let converted = cast(values, to)?;
+    let count = |values: &ArrayRef, is_counted: fn(f64) -> bool| -> Result<usize, ArrowError> {
+        let floats = cast(values, &DataType::Float64)?;
+        Ok(floats.as_primitive::<Float64Type>().iter().flatten().filter(|value| is_counted(*value)).count())
+    };
+    let has_fraction = match from {
+        _ if !to.is_integer() || from.is_integer() => false,
+        float if float.is_floating() => count(values, |value| value.fract() != 0.0)? > 0,
+        decimal => cast(&converted, decimal)?.to_data() != values.to_data(),
+    };
+    if has_fraction {
+        return Err(ArrowError::CastError("it has a fraction; round it first".to_owned()));
+    }
+    if from.is_floating() && to.is_integer() && count(values, |value| value.abs() >= MAX_EXACT_INTEGER)? > 0 {
+        return Err(inexact());
+    }
+    if to.is_floating() && count(&converted, f64::is_infinite)? > count(values, f64::is_infinite)? {
+        return Err(ArrowError::CastError("it is out of range".to_owned()));
+    }
+    Ok(converted)
+}
+
+/// Converts floats by their shortest digits. Arrow's cast multiplies them, which invents digits at a large scale.
+fn decimals(values: &ArrayRef, to: &DataType, scale: i8) -> Result<ArrayRef, ArrowError> {
+    let floats = cast(values, &DataType::Float64)?;
+    let digits = |value: f64| {
+        let text = value.to_string();
+        let is_rounded = text.replace(['-', '.'], "").trim_matches('0').len() > DOUBLE_DIGITS;
+        let shows_rounding = value.abs() >= 10_f64.powi(DOUBLE_DIGITS as i32 - i32::from(scale));
+        if is_rounded && shows_rounding { Err(inexact()) } else { Ok(text) }
+    };
+    let texts = floats.as_primitive::<Float64Type>().iter().map(|value| value.map(digits).transpose());
+    let texts: ArrayRef = Arc::new(texts.collect::<Result<StringArray, ArrowError>>()?);
+    cast(&texts, to)
+}
+
+/// A decimal's precision and scale.
+fn decimal(data_type: &DataType) -> Option<(u8, i8)> {
+    use DataType::{Decimal32, Decimal64, Decimal128, Decimal256};
+    match *data_type {
+        Decimal32(precision, scale)
+        | Decimal64(precision, scale)
+        | Decimal128(precision, scale)
+        | Decimal256(precision, scale) => Some((precision, scale)),
+        _ => None,
+    }
+}
+
+fn inexact() -> ArrowError {
+    ArrowError::CastError("it is a float whose last digits are not exact; write the number in quotes, or a CAST".to_owned())
+}
+
+fn uuids(values: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+    let texts = cast(values, &DataType::Utf8)?;
+    let parse = |text: &str| Uuid::try_parse(text).map(Uuid::into_bytes).map_err(|e| ArrowError::ParseError(e.to_string()));
+    let uuids = texts.as_string::<i32>().iter().map(|text| text.map(parse).transpose()).collect::<Result<Vec<_>, _>>()?;
+    Ok(Arc::new(FixedSizeBinaryArray::try_from_sparse_iter_with_size(uuids.into_iter(), 16)?))
+}
+
+/// A value that does not fit is an error, not NULL.
+fn cast(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
+    let converted = cast_with_options(values, to, &CastOptions { safe: false, ..CastOptions::default() })?;
+    if converted.logical_null_count() > values.logical_null_count() {
+        return Err(ArrowError::CastError("it is out of range".to_owned()));
+    }
+    Ok(converted)
+}

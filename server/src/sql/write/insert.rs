@@ -1,0 +1,223 @@
+//! The rows of an `INSERT`, with the columns and types of its table. All rows of parameters together make one stream, and so one append.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::{Arc, OnceLock};
+
+use arrow::array::{ArrayRef, Int64Array, NullArray, RecordBatch, StringArray};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::logical_expr::{LogicalPlanBuilder, cast, placeholder};
+use flightcache_datafusion::schema::fixed_bytes;
+use flightcache_dialect::parameters::bind;
+use flightcache_proto::{Error, ErrorKind, Result};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::super::error::from_datafusion;
+use super::super::execution::slices;
+use super::super::parameters::Parameters;
+use super::assign::assign;
+use super::values::{Cell, ValueRows};
+use super::{Batches, InnerQuery};
+use crate::catalog::announced_schema;
+use crate::table::column_position;
+
+/// What the fixed widths and the constants of one converted batch may come to. A NULL of no bytes may become a wide value.
+const MAX_FIXED_BYTES: u64 = 16 << 20;
+
+pub(super) struct Insert {
+    schema: SchemaRef,
+    /// The table's column for each value of a row.
+    positions: Vec<usize>,
+    /// `None` if the rows are those of a query.
+    values: Option<ValueRows>,
+}
+
+impl Insert {
+    pub(super) fn new(schema: SchemaRef, columns: &[String], values: Option<ValueRows>) -> Result<Self> {
+        let mut seen = HashSet::new();
+        let position = |name: &String| match column_position(schema.fields(), name) {
+            Some(at) if seen.insert(at) => Ok(at),
+            Some(_) => Err(Error::invalid(format!("INSERT names the column {name:?} twice"))),
+            None => Err(Error::new(ErrorKind::NotFound, format!("the table has no column {name:?}"))),
+        };
+        let mut positions = columns.iter().map(position).collect::<Result<Vec<_>>>()?;
+        if columns.is_empty() {
+            positions.extend(0..schema.fields().len());
+        }
+        let insert = Self { schema, positions, values };
+        insert.value_rows().iter().try_for_each(|row| insert.check_width(row.len()))?;
+        Ok(insert)
+    }
+
+    pub(super) fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    /// The parameters of its query, and those that stand alone, in the order in which drivers bind them.
+    pub(super) fn parameters(&self, of_query: &Schema) -> Result<SchemaRef> {
+        let key = |name: &str| (parameter_position(name).unwrap_or(usize::MAX), name.to_owned());
+        let mut fields: BTreeMap<_, _> = of_query.fields().iter().map(|field| (key(field.name()), Field::clone(field))).collect();
+        let mut by_type: HashMap<&DataType, Field> = HashMap::new();
+        for (cell, &at) in self.value_rows().iter().flat_map(|row| row.iter().zip(&self.positions)) {
+            let Cell::Parameter(name) = cell else { continue };
+            let data_type = self.schema.field(at).data_type();
+            if !by_type.contains_key(data_type) {
+                by_type.insert(data_type, announced(data_type)?);
+            }
+            fields.insert(key(name), by_type[data_type].clone().with_name(name));
+        }
+        Ok(Arc::new(Schema::new(fields.into_values().collect::<Vec<_>>())))
+    }
+
+    /// The query runs once for each row of parameters. `urls` is set to what it reads.
+    pub(super) fn batches(
+        self,
+        query: Option<InnerQuery>,
+        parameters: Option<Batches>,
+        urls: Arc<OnceLock<Vec<String>>>,
+    ) -> Batches {
+        let mut bindings = match parameters {
+            Some(batches) => batches.map_ok(Some).boxed(),
+            None => stream::iter([Ok(None)]).boxed(),
+        };
+        let batches = async_stream::try_stream! {
+            while let Some(bound) = bindings.try_next().await? {
+                self.check_parameters(bound.as_ref())?;
+                let pieces: Vec<Option<RecordBatch>> = bound.map_or_else(|| vec![None], |batch| slices(batch).map(Some).collect());
+                for piece in pieces {
+                    let rows = piece.as_ref().map_or(1, RecordBatch::num_rows);
+                    let step = if query.is_some() { 1 } else { self.max_rows() };
+                    for start in (0..rows).step_by(step) {
+                        let bound = piece.as_ref().map(|piece| piece.slice(start, step.min(rows - start)));
+                        let mut batches = self.batches_for(query.as_ref(), bound, &urls);
+                        while let Some(batch) = batches.try_next().await? {
+                            yield batch;
+                        }
+                    }
+                }
+            }
+        };
+        batches.boxed()
+    }
+
+    /// The batches for some rows of parameters; for one row if there is a query.
+    fn batches_for<'a>(
+        &'a self,
+        query: Option<&'a InnerQuery>,
+        bound: Option<RecordBatch>,
+        urls: &'a OnceLock<Vec<String>>,
+    ) -> stream::BoxStream<'a, Result<RecordBatch>> {
+        let batches = async_stream::try_stream! {
+            let mut computed = Vec::new();
+            if let Some(query) = query {
+                let parameters = bound.as_ref().map(Parameters::of_row).transpose()?;
+                let mut answer = query.run(parameters).await?;
+                urls.get_or_init(|| std::mem::take(&mut answer.urls));
+                if let Some(values) = &self.values {
+                    computed = one_row(answer.batches, values.expression_count()).await?;
+                } else {
+                    self.check_width(answer.schema.fields().len())?;
+                    let step = self.max_rows();
+                    while let Some(batch) = answer.batches.try_next().await? {
+                        for start in (0..batch.num_rows()).step_by(step) {
+                            let piece = batch.slice(start, step.min(batch.num_rows() - start));
+                            let converted = self.convert(piece.columns(), piece.num_rows())?;
+                            yield converted;
+                        }
+                    }
+                }
+            }
+            for row in self.value_rows() {
+                let converted = self.convert_cells(row, bound.as_ref(), &computed)?;
+                yield converted;
+            }
+        };
+        batches.boxed()
+    }
+
+    fn convert_cells(&self, row: &[Cell], bound: Option<&RecordBatch>, computed: &[ArrayRef]) -> Result<RecordBatch> {
+        let rows = bound.map_or(1, RecordBatch::num_rows);
+        let value = |(cell, &column): (&Cell, &usize)| match cell {
+            Cell::Null => Ok(Arc::new(NullArray::new(rows)) as ArrayRef),
+            Cell::Text(text) => Ok(Arc::new(StringArray::from(vec![text.as_str(); rows])) as ArrayRef),
+            Cell::Integer(number) => Ok(Arc::new(Int64Array::from_value(*number, rows)) as ArrayRef),
+            Cell::Expression(at) => match self.values.as_ref().and_then(|values| values.number(*at)) {
+                Some(digits) if self.schema.field(column).data_type().is_decimal() => {
+                    Ok(Arc::new(StringArray::from(vec![digits])) as ArrayRef)
+                }
+                _ => Ok(Arc::clone(&computed[*at])),
+            },
+            Cell::Parameter(name) => {
+                let column = bound.and_then(|bound| match parameter_position(name) {
+                    Some(at) => bound.columns().get(at),
+                    None => bound.column_by_name(name),
+                });
+                column.cloned().ok_or_else(|| Error::invalid(format!("parameters are not bound: {name}")))
+            }
+        };
+        self.convert(&row.iter().zip(&self.positions).map(value).collect::<Result<Vec<_>>>()?, rows)
+    }
+
+    /// Puts values into their columns. The other columns are NULL.
+    fn convert(&self, values: &[ArrayRef], rows: usize) -> Result<RecordBatch> {
+        let nulls: ArrayRef = Arc::new(NullArray::new(rows));
+        let mut columns = vec![&nulls; self.schema.fields().len()];
+        for (value, &at) in values.iter().zip(&self.positions) {
+            columns[at] = value;
+        }
+        let columns = columns.into_iter().zip(self.schema.fields()).map(|(values, field)| assign(values, field));
+        RecordBatch::try_new(Arc::clone(&self.schema), columns.collect::<Result<_>>()?).map_err(|e| Error::invalid(e.to_string()))
+    }
+
+    fn check_width(&self, values: usize) -> Result<()> {
+        if values == self.positions.len() {
+            return Ok(());
+        }
+        Err(Error::invalid(format!("INSERT has {values} values for {} columns", self.positions.len())))
+    }
+
+    fn check_parameters(&self, bound: Option<&RecordBatch>) -> Result<()> {
+        let Some(bound) = bound else { return Ok(()) };
+        if announced_schema(bound.schema_ref()) != **bound.schema_ref() {
+            return Err(Error::new(
+                ErrorKind::Unsupported,
+                "parameters are values, not dictionaries. Bulk ingestion takes those",
+            ));
+        }
+        match self.values.as_ref().map(|values| values.parameters.len()) {
+            Some(count) if count != bound.num_columns() => {
+                Err(Error::invalid(format!("INSERT has {count} parameters, and {} are bound", bound.num_columns())))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn value_rows(&self) -> &[Vec<Cell>] {
+        self.values.as_ref().map_or(&[], |values| &values.rows)
+    }
+
+    fn max_rows(&self) -> usize {
+        let text_bytes = self.values.as_ref().map_or(0, |values| values.text_bytes as u64);
+        let row_bytes = fixed_bytes(&DataType::Struct(self.schema.fields().clone())).saturating_add(text_bytes);
+        (MAX_FIXED_BYTES / row_bytes).max(1) as usize
+    }
+}
+
+/// The values of a query that must have one row of so many columns.
+async fn one_row(mut batches: Batches, columns: usize) -> Result<Vec<ArrayRef>> {
+    match (batches.try_next().await?, batches.try_next().await?) {
+        (Some(row), None) if row.num_rows() == 1 && row.num_columns() == columns => Ok(row.columns().to_vec()),
+        _ => Err(Error::invalid("each expression in VALUES has to give one value")),
+    }
+}
+
+/// The index of `$1` is 0.
+fn parameter_position(name: &str) -> Option<usize> {
+    name.get(1..)?.parse::<usize>().ok()?.checked_sub(1)
+}
+
+/// A parameter for a column of this type is announced like the one in `SELECT CAST(? AS type)`.
+fn announced(data_type: &DataType) -> Result<Field> {
+    let select = LogicalPlanBuilder::empty(true).project([cast(placeholder("$1"), data_type.clone())]);
+    let bound = select.and_then(LogicalPlanBuilder::build).and_then(|plan| bind(plan, None)).map_err(|e| from_datafusion(&e))?;
+    Ok(bound.parameters.field(0).clone())
+}

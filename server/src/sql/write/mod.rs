@@ -1,0 +1,259 @@
+//! Statements that write rows.
+//!
+//! ```text
+//!  text --statement/write.rs--> Destination --target.rs--> a URL, with rights --------------------+
+//!                           +-> a query, run as a statement of its own --insert.rs, assign.rs--> batches --> Engine::put
+//! ```
+//!
+//! The put is outside the query's job. So the query has the usual admission, guard and restarts, and none of those can repeat the write: a
+//! query starts over only before its first row. A query that fails, is cancelled or times out ends its batches with an error, which aborts the
+//! put. So does dropping the request.
+
+mod assign;
+mod insert;
+mod redeemed;
+mod target;
+mod values;
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::{Field, Schema, SchemaRef};
+use flightcache_dialect::HEADING;
+use flightcache_proto::write::{PutMode, PutRequest};
+use flightcache_proto::{Error, ErrorKind, Result};
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use uuid::Uuid;
+
+use self::insert::Insert;
+pub(super) use self::redeemed::RedeemedTickets;
+pub(crate) use self::target::Destination;
+use self::target::Target;
+use self::values::ValueRows;
+use super::handle::Handle;
+use super::long_values;
+use super::parameters::Parameters;
+use super::run::{Started, StatementStream};
+use super::session::{PreparedStatement, Sql};
+use super::statement::{Input, WriteStatement};
+use super::statement_registry::listed_text;
+use crate::access::Caller;
+use crate::telemetry::meter::ScanMeter;
+
+type Batches = BoxStream<'static, Result<RecordBatch>>;
+
+/// A write whose destination and rights were checked. Nothing is written before [`Sql::write`].
+pub(crate) struct PlannedWrite {
+    /// Of the whole statement.
+    handle: Handle,
+    target: Target,
+    rows: Rows,
+    query: Option<InnerQuery>,
+}
+
+enum Rows {
+    None(SchemaRef),
+    OfQuery,
+    Inserted(Insert),
+}
+
+/// The query within a write.
+struct InnerQuery {
+    sql: Arc<Sql>,
+    handle: Handle,
+    caller: Caller,
+    meter: Arc<ScanMeter>,
+}
+
+impl InnerQuery {
+    async fn run(&self, parameters: Option<Parameters>) -> Result<StatementStream> {
+        let handle = Handle { parameters, ..self.handle.clone() };
+        match self.sql.run_unless_write(handle, &self.caller, &self.meter).await? {
+            Started::Answer(answer) => Ok(answer),
+            Started::Write(_) => Err(Error::internal("a write within a write")),
+        }
+    }
+}
+
+impl PlannedWrite {
+    pub(crate) fn request(&self) -> &PutRequest {
+        &self.target.request
+    }
+}
+
+impl Sql {
+    pub(crate) async fn plan_write(
+        self: &Arc<Self>,
+        mut handle: Handle,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<PlannedWrite> {
+        let is_ticket = !handle.id.is_empty();
+        let id = Uuid::from_slice(&handle.id).unwrap_or_else(|_| Uuid::new_v4());
+        handle.id = id.into_bytes().to_vec();
+        let text = handle.sql.clone();
+        let parsing = async move {
+            let statement = WriteStatement::parse(&long_values::fold(text))?;
+            let values = if let Input::Insert { query, .. } = &statement.input { ValueRows::parse(query) } else { None };
+            Ok((statement, values))
+        };
+        let listed = Handle { id: handle.id.clone(), ..Handle::of(listed_text(&handle.sql)) };
+        let (WriteStatement { destination, input }, values) = self.supervise_planning(&listed, caller, parsing.boxed()).await?;
+        let mut target = self.target(destination, caller, meter).await?;
+        // Other nodes do not know that a ticket was redeemed here.
+        if is_ticket && target.request.mode == PutMode::Append {
+            target.request.token = Some(id.to_string());
+        }
+        let (rows, query) = match input {
+            Input::Columns(fields) => (Rows::None(Arc::new(Schema::new(fields))), None),
+            Input::Query(query) => (Rows::OfQuery, Some(query)),
+            Input::Insert { columns, query } => {
+                let schema = target.schema.clone().ok_or_else(|| Error::internal("the table of an INSERT was not opened"))?;
+                let query = values.as_ref().map_or(Some(query), ValueRows::query);
+                (Rows::Inserted(Insert::new(schema, &columns, values)?), query)
+            }
+        };
+        let query = query.map(|text| InnerQuery {
+            sql: Arc::clone(self),
+            handle: Handle { id: handle.id.clone(), parameters: handle.parameters.clone(), ..Handle::of(text) },
+            caller: caller.clone(),
+            meter: Arc::clone(meter),
+        });
+        Ok(PlannedWrite { handle, target, rows, query })
+    }
+
+    /// Checks a write and plans its query, to tell its parameters.
+    pub(super) async fn prepare_write(
+        self: &Arc<Self>,
+        prepared: PreparedStatement,
+        to_run: bool,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<PreparedStatement> {
+        let PlannedWrite { rows, query, .. } = self.plan_write(prepared.handle.clone(), caller, meter).await?;
+        let mut parameters = match query {
+            Some(query) => self.prepare_unless_write(query.handle, to_run, caller, meter).await?.parameters,
+            None => Arc::new(Schema::empty()),
+        };
+        if let Rows::Inserted(insert) = rows {
+            parameters = insert.parameters(&parameters)?;
+        }
+        Ok(PreparedStatement { parameters, ..prepared })
+    }
+
+    /// Runs a write to its end. A ticket that has succeeded here before writes nothing.
+    pub(super) async fn run_write(
+        self: &Arc<Self>,
+        handle: Handle,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<StatementStream> {
+        let redemption = self.redeemed.of(&handle, caller);
+        let mut urls = Vec::new();
+        let write = async {
+            let planned = self.plan_write(handle, caller, meter).await?;
+            self.write(planned, None, caller, meter).await.map(|(_, read)| urls = read)
+        };
+        let write = write.boxed();
+        redemption.get_or_try_init(|| write).await?;
+        Ok(StatementStream { schema: Arc::new(Schema::empty()), batches: stream::empty().boxed(), urls })
+    }
+
+    /// Makes one put, for all rows of `parameters`, or else for those in the handle. Returns the rows written, and the URLs read.
+    pub(crate) async fn write(
+        &self,
+        planned: PlannedWrite,
+        parameters: Option<Batches>,
+        caller: &Caller,
+        meter: &ScanMeter,
+    ) -> Result<(u64, Vec<String>)> {
+        let PlannedWrite { handle, target, rows, query } = planned;
+        if target.is_skipped {
+            return Ok((0, Vec::new()));
+        }
+        // Its queries have the same id, so they are listed with this text and cancelled with it.
+        let known = self.running.register(&handle, caller, Instant::now());
+        let bound = || handle.parameters.as_ref().map(|bound| stream::iter([bound.row()]).boxed());
+        let parameters = parameters.or_else(bound);
+        let urls = Arc::new(OnceLock::new());
+        let (schema, mut batches) = match (rows, query) {
+            (Rows::None(schema), _) => (schema, stream::empty().boxed()),
+            (Rows::Inserted(insert), query) => {
+                (Arc::clone(insert.schema()), insert.batches(query, parameters, Arc::clone(&urls)))
+            }
+            (Rows::OfQuery, Some(query)) => {
+                let answer = query.run(only_row(parameters).await?).await?;
+                urls.get_or_init(|| answer.urls);
+                as_table(&answer.schema, answer.batches)
+            }
+            (Rows::OfQuery, None) => return Err(Error::internal("the write has no query")),
+        };
+        let stopped = self.supervisor.stopped(known.token());
+        let batches = async_stream::try_stream! {
+            let mut stopped = stopped;
+            loop {
+                let batch = tokio::select! {
+                    biased;
+                    error = &mut stopped => Err(error),
+                    batch = batches.try_next() => batch,
+                };
+                let Some(batch) = batch? else { break };
+                yield batch;
+            }
+        };
+        let rows = self.put(target, schema, batches.boxed(), caller).await?;
+        meter.rows.fetch_add(rows, Ordering::Relaxed);
+        Ok((rows, urls.get().cloned().unwrap_or_default()))
+    }
+
+    /// Writes batches as a change of the caller's connection, which no rollback undoes. Returns their rows.
+    pub(crate) async fn put(&self, target: Target, schema: SchemaRef, batches: Batches, caller: &Caller) -> Result<u64> {
+        caller.transaction().check_change(&target.summary)?;
+        match self.engine.put(target.request, schema, batches, caller).await {
+            Ok(written) => {
+                caller.transaction().record_change(target.summary);
+                Ok(written.rows)
+            }
+            // Another writer was first.
+            Err(error)
+                if target.if_not_exists
+                    && error.kind == ErrorKind::InvalidRequest
+                    && error.message.contains("already exists") =>
+            {
+                Ok(0)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+async fn only_row(parameters: Option<Batches>) -> Result<Option<Parameters>> {
+    let Some(mut batches) = parameters else { return Ok(None) };
+    let mut row = None;
+    while let Some(batch) = batches.try_next().await? {
+        match batch.num_rows() {
+            0 => {}
+            1 if row.is_none() => row = Some(Parameters::of_row(&batch)?),
+            _ => return Err(Error::new(ErrorKind::Unsupported, "several rows of parameters; only INSERT takes more than one")),
+        }
+    }
+    Ok(row)
+}
+
+/// A query's rows as a new table has them. Its columns take NULL, even if the query has none.
+fn as_table(answer: &Schema, batches: Batches) -> (SchemaRef, Batches) {
+    let fields = answer.fields().iter().map(|field| {
+        let mut field = Field::clone(field).with_nullable(true);
+        field.metadata_mut().remove(HEADING);
+        field
+    });
+    let schema = Arc::new(Schema::new_with_metadata(fields.collect::<Vec<_>>(), answer.metadata().clone()));
+    let of_batches = Arc::clone(&schema);
+    let batches = batches.map(move |batch| {
+        RecordBatch::try_new(Arc::clone(&of_batches), batch?.columns().to_vec()).map_err(|e| Error::invalid(e.to_string()))
+    });
+    (schema, batches.boxed())
+}

@@ -1,0 +1,192 @@
+//! Where a write goes: from a table's name to a URL that the caller may write.
+//!
+//! A caller learns whether a name is taken only after the check of its right to `scratch://NAME`, or if it may read that table.
+
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+use flightcache_datafusion::identifiers::table_spelling;
+use flightcache_datafusion::schema::conflict;
+use flightcache_proto::write::{DeleteRequest, PutMode, PutRequest, SCRATCH_ROOT, parse_ttl};
+use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_scratch::DatasetName;
+use futures::FutureExt as _;
+
+use super::super::session::Sql;
+use crate::access::Caller;
+use crate::catalog::{announced_schema, restart_on_change};
+use crate::table::{NameKind, TableDefinition, is_table_name};
+use crate::telemetry::log::excerpt;
+use crate::telemetry::meter::ScanMeter;
+
+/// What a statement or an ingestion says of its table.
+pub(crate) struct Destination {
+    /// The write in short, for messages.
+    summary: String,
+    /// Its URL may still be a table's name.
+    pub(in crate::sql) request: PutRequest,
+    pub(crate) must_exist: bool,
+    pub(in crate::sql) if_not_exists: bool,
+}
+
+/// A destination that the caller may write.
+pub(crate) struct Target {
+    pub(super) summary: String,
+    pub(crate) request: PutRequest,
+    /// The table's columns, if it had to exist.
+    pub(super) schema: Option<SchemaRef>,
+    pub(super) if_not_exists: bool,
+    /// `IF NOT EXISTS`, and it does.
+    pub(super) is_skipped: bool,
+}
+
+impl Destination {
+    /// `table` is a name or a URL.
+    pub(crate) fn new(verb: &str, table: String, mode: PutMode) -> Self {
+        let summary = format!("{verb} {:?}", excerpt(&table));
+        let mut request = PutRequest::new(table);
+        request.mode = mode;
+        Self { summary, request, must_exist: false, if_not_exists: false }
+    }
+
+    pub(crate) fn set_option(&mut self, name: &str, value: &str) -> Result<()> {
+        match name.to_ascii_lowercase().as_str() {
+            "ttl" => self.request.ttl = Some(parse_ttl(value)?),
+            "redundancy" => self.request.redundancy = Some(value.parse()?),
+            _ => {
+                let message = format!("{} takes no option {name:?}; a dataset has ttl and redundancy", self.summary);
+                return Err(Error::new(ErrorKind::Unsupported, message));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Sql {
+    /// Fails on a server that writes nothing, whatever the request says.
+    pub(crate) fn check_writing(&self) -> Result<()> {
+        let message =
+            "this server is read only; --writable turns on writing to a store, and --scratch-capacity datasets and SQL tables";
+        if self.engine.writer().is_enabled() { Ok(()) } else { Err(Error::new(ErrorKind::Unsupported, message)) }
+    }
+
+    pub(crate) async fn target(&self, destination: Destination, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Target> {
+        if let Some(scratch) = self.engine.scratch().filter(|_| !destination.request.url.contains("://")) {
+            scratch.catch_up().await;
+        }
+        let mut schema = None;
+        let mut url = destination.request.url.clone();
+        let table = if url.contains("://") { Some(url.clone()) } else { self.table_to_write(&destination, caller)? };
+        if let Some(table) = &table {
+            let is_external = *table != url && !table.starts_with(SCRATCH_ROOT);
+            let is_opened = destination.must_exist || is_external;
+            let is_directory = is_opened && destination.request.mode == PutMode::Append;
+            url = if is_directory { directory_of(table)? } else { table.clone() };
+            self.engine.writer().check(&url, caller)?;
+            meter.describe("flightcache.url", &url);
+            if is_opened {
+                let mut opening = (self, table.as_str(), meter);
+                let columns =
+                    restart_on_change(&mut opening, |(sql, table, meter)| sql.columns_to_write(table, meter).boxed(), |_| true);
+                schema = Some(columns.await?);
+            }
+        }
+        let Destination { summary, mut request, if_not_exists, .. } = destination;
+        request.url = url;
+        Ok(Target { summary, request, schema, if_not_exists, is_skipped: table.is_none() })
+    }
+
+    /// The definition's text of the table that a name stands for, or will. `None` if there is nothing to create.
+    fn table_to_write(&self, destination: &Destination, caller: &Caller) -> Result<Option<String>> {
+        let PutRequest { url: name, mode, .. } = &destination.request;
+        let everybody = Caller::everybody();
+        let spellings = self.tables.spellings(name, &everybody);
+        let is_known = |spelling: &&String| {
+            let is_writable = |text: &str| directory_of(text).is_ok_and(|url| caller.may_write(&url));
+            self.tables.get(spelling, caller).is_some()
+                || self.tables.get(spelling, &everybody).is_some_and(|named| is_writable(&named.text))
+        };
+        let known: Vec<&String> = spellings.iter().filter(is_known).collect();
+        let spelling = if known.contains(&name) { Some(name) } else { table_spelling(known, name)? };
+        let existing = spelling.and_then(|spelling| self.tables.get(spelling, &everybody));
+        if let (Some(named), PutMode::Append) = (&existing, mode) {
+            if NameKind::of(&named.text) == NameKind::View {
+                return Err(Error::invalid(format!("{:?} is a view: write to one of its tables", named.name)));
+            }
+            return Ok(Some(named.text.clone()));
+        }
+        let url = DatasetName::new(name)?.url();
+        if !is_table_name(name) {
+            return Err(Error::invalid(format!(
+                "{name:?} cannot be a table's name. To write such a dataset, give its URL, '{url}'"
+            )));
+        }
+        self.engine.writer().check(&url, caller)?;
+        match existing {
+            Some(_) if destination.if_not_exists => Ok(None),
+            Some(named) if self.tables.is_defined(name) => {
+                let kind = NameKind::of(&named.text);
+                Err(Error::invalid(format!("{kind} {:?} already exists, and a written table cannot replace it", named.name)))
+            }
+            Some(named) if *mode == PutMode::Create => Err(Error::invalid(format!("table {:?} already exists", named.name))),
+            Some(named) if named.name != *name => Err(Error::invalid(format!(
+                "table {:?} already exists: to replace it, spell its name so, in SQL in double quotes",
+                named.name
+            ))),
+            None if !spellings.is_empty() => Err(Error::invalid(format!("a table or view named {name:?} already exists"))),
+            None if destination.must_exist => Err(Error::new(ErrorKind::NotFound, format!("no table {name:?}"))),
+            _ => Ok(Some(url)),
+        }
+    }
+
+    /// The columns of a table that the caller may write. It needs no right to read them.
+    async fn columns_to_write(&self, table: &str, meter: &Arc<ScanMeter>) -> Result<SchemaRef> {
+        let open = self.engine.catalog().open_table(table, &Caller::everybody(), meter).await?;
+        let url = open.table().definition().url();
+        let refused = |reason: &str| Error::new(ErrorKind::Unsupported, format!("{url}: rows cannot be added to {reason}"));
+        if open.table().is_versioned() {
+            return Err(refused("an Iceberg or Delta table"));
+        }
+        if !url.ends_with('/') && !url.starts_with(SCRATCH_ROOT) {
+            return Err(refused("a table that is one object; its location has to be a prefix"));
+        }
+        let (header, schema) = open.schema().await?;
+        if !header.partitions.is_empty() {
+            return Err(refused("a partitioned table. Write COPY (query) TO 'the URL of one partition/' (MODE append)"));
+        }
+        match schema.fields().iter().find_map(|field| conflict(field)) {
+            Some(error) => Err(error),
+            None => Ok(Arc::new(announced_schema(&schema))),
+        }
+    }
+
+    /// The dataset that `DROP TABLE name` is about, whether or not it exists. `None` if the statement is one for the registry of names.
+    pub(in crate::sql) fn dataset_to_drop(&self, name: &str, caller: &Caller) -> Option<String> {
+        self.engine.scratch()?;
+        if name.starts_with(SCRATCH_ROOT) {
+            return Some(name.to_owned());
+        }
+        let url = DatasetName::new(name).ok().filter(|_| is_table_name(name) && !self.tables.is_defined(name))?.url();
+        (caller.may_write(&url) || self.tables.get(name, caller).is_some()).then_some(url)
+    }
+
+    /// Returns whether there was such a dataset.
+    pub(in crate::sql) async fn drop_dataset(&self, name: &str, url: String, if_exists: bool, caller: &Caller) -> Result<bool> {
+        let dataset = DatasetName::from_url(&url)?;
+        let scratch = self.engine.scratch().ok_or_else(|| Error::internal("there are no datasets"))?;
+        scratch.catch_up().await;
+        // Datasets below this name are no part of the table.
+        if scratch.schema_tag(&dataset).is_some() {
+            match self.engine.delete(DeleteRequest { url, recursive: false }, caller).await {
+                Err(error) if error.kind == ErrorKind::NotFound => {}
+                deleted => return deleted.map(|_| true),
+            }
+        }
+        if if_exists { Ok(false) } else { Err(self.tables.unknown(name, NameKind::Table, caller)) }
+    }
+}
+
+/// The prefix to which a table's rows are appended. A table's location may lack the closing slash.
+fn directory_of(text: &str) -> Result<String> {
+    Ok(format!("{}/", TableDefinition::parse(text)?.url().trim_end_matches('/')))
+}
