@@ -1,11 +1,14 @@
 //! What a server does for those who ask: thin, over a catalog, a store and a scanner. None of the three knows it.
 
 mod confirm;
+mod datasets;
 mod info;
 #[cfg(test)]
 mod outage_tests;
+mod removed_parts;
 #[cfg(test)]
 mod tests;
+mod write;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -17,6 +20,7 @@ use flightcache_proto::action::{
     self, DrainRequest, Evicted, FooterRequest, MAX_RENEWED, RenewedRequest, Stats, UrlRequest, WarmProgress,
 };
 use flightcache_proto::{Error, ErrorKind, Node, ObjectId, PeerRequestKind, Result, ScanRequest, SlotMap, Ticket};
+use flightcache_scratch::Scratch;
 use futures::{Stream, StreamExt as _};
 use serde::Serialize;
 use tokio::sync::{OnceCell, Semaphore};
@@ -37,6 +41,7 @@ use crate::telemetry::meter::ScanMeter;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::record::Recorder;
 use crate::telemetry::slow_requests::SlowRequests;
+use crate::write::Writer;
 
 /// How long another node may take to say that it drains.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -132,6 +137,7 @@ pub struct Engine {
     results: Arc<ResultCache>,
     scanner: Arc<Scanner>,
     peers: Arc<PeerPool>,
+    writer: Arc<Writer>,
     handed_over: OnceCell<()>,
     metrics: Arc<Metrics>,
     slow_requests: Arc<SlowRequests>,
@@ -166,7 +172,8 @@ impl Engine {
         let scanner = Scanner::new(&catalog, &store, &results, Arc::clone(&metrics), config.read_ahead_bytes, recorder);
         let (handed_over, started_at) = (OnceCell::new(), std::time::Instant::now());
         let slow_requests = Arc::new(SlowRequests::default());
-        Ok(Arc::new(Self { catalog, store, results, scanner, peers, handed_over, metrics, slow_requests, started_at }))
+        let writer = Writer::new(&catalog, &store, &peers, &metrics);
+        Ok(Arc::new(Self { catalog, store, results, scanner, peers, writer, handed_over, metrics, slow_requests, started_at }))
     }
 
     /// What there is.
@@ -182,6 +189,16 @@ impl Engine {
     /// Results that can be reused.
     pub(crate) fn results(&self) -> &Arc<ResultCache> {
         &self.results
+    }
+
+    /// The store of scratch datasets; `None` without `--scratch-capacity`.
+    pub(crate) fn scratch(&self) -> Option<&Arc<Scratch>> {
+        self.catalog.sources().scratch()
+    }
+
+    /// Runs puts and deletes.
+    pub(crate) fn writer(&self) -> &Arc<Writer> {
+        &self.writer
     }
 
     /// Other servers.
@@ -560,6 +577,7 @@ impl Engine {
             results_published: ResultKind::ALL.map(|kind| self.results.counters(kind).published.get()).iter().sum(),
             results_bypassed: ResultKind::ALL.map(|kind| self.results.counters(kind).bypassed.get()).iter().sum(),
             scans: self.metrics.scan_seconds.get_sample_count() + u64::try_from(self.metrics.active_scans.get()).unwrap_or(0),
+            scratch: None,
         }
     }
 
@@ -615,6 +633,7 @@ impl Engine {
             gauge.set(value as i64);
         }
         self.cluster().publish_gauges(metrics);
+        self.publish_scratch_gauges();
         let counters = [
             (&metrics.chunk_hits, chunks.hits),
             (&metrics.chunk_misses, chunks.misses),

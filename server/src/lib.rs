@@ -33,12 +33,14 @@ mod readiness;
 mod reload;
 mod reuse;
 pub mod scan;
+mod scratch;
 pub mod server;
 pub mod settings;
 pub mod sql;
 pub mod store;
 pub mod table;
 pub mod telemetry;
+mod write;
 
 pub use server::Server;
 pub use settings::Settings;

@@ -13,7 +13,7 @@ use tonic_health::server::HealthReporter;
 use crate::flight::FlightcacheService;
 use crate::sql::Sql;
 
-/// A server is ready from when it knows its cluster's tables until it shuts down.
+/// A server is ready from when it knows its cluster's tables and datasets until it shuts down.
 pub(crate) struct Readiness {
     probes: Probes,
     /// Cancelled when the server has become ready.
@@ -45,6 +45,9 @@ impl Readiness {
         let probes = Probes { flag: Arc::default(), health };
         let became_ready = CancellationToken::new();
         let is_alone = sql.engine().cluster().gossip_addr().is_none();
+        if let Some(scratch) = sql.engine().scratch().filter(|_| is_alone) {
+            scratch.join();
+        }
         probes.report(is_alone).await;
         if is_alone {
             became_ready.cancel();
@@ -55,6 +58,10 @@ impl Readiness {
             let became_ready = became_ready.clone();
             async move {
                 sql.learn_tables().await;
+                if let Some(scratch) = sql.engine().scratch() {
+                    scratch.join();
+                    scratch.catch_up().await;
+                }
                 probes.report(true).await;
                 became_ready.cancel();
             }

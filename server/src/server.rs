@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use arrow_flight::flight_service_server::FlightServiceServer;
 use flightcache::{ConnectOptions, Credentials};
+use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, FILE_DESCRIPTOR_SET, Node, NodeState, Result, SlotMap};
+use flightcache_scratch::Scratch;
 use futures::FutureExt as _;
 use http::HeaderValue;
 use tokio::net::TcpListener;
@@ -17,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::access::{Access, Port, SecureListener};
 use crate::admin::{Admin, AdminConfig};
-use crate::cluster::profile::SOURCE_PREFIX;
+use crate::cluster::profile::source_setting;
 use crate::cluster::scaling::{self, NodeResources, ScalingAdvisor};
 use crate::cluster::{Cluster, ClusterConfig, Environment, GossipKeys, GossipTiming, Identity, Profile, now_ms};
 use crate::connections::stop_requested;
@@ -26,11 +28,13 @@ use crate::flight::{FlightPort, FlightcacheService, PortBounds, UnixSocket, serv
 use crate::object::{SourceConfig, SourceRegistry};
 use crate::readiness::Readiness;
 use crate::reload::Reloader;
+use crate::scratch::ClusterHost;
 use crate::settings::{Settings, host_of};
 use crate::sql::Sql;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::record::Recorder;
 use crate::telemetry::spans::SpanExporter;
+use crate::write::WriteConfig;
 
 /// Requests are not larger.
 const MAX_REQUEST_BYTES: usize = 16 << 20;
@@ -40,6 +44,8 @@ const MAX_HEALTH_BYTES: usize = 1 << 10;
 const KEYS_INTERVAL: Duration = Duration::from_secs(2);
 /// Times this host's own name is looked up, a second apart: names of new hosts take a while to be known.
 const LOOKUPS: u32 = 30;
+/// The least time for handing over the shards of the puts that ended last.
+const LAST_HAND_OVER: Duration = Duration::from_secs(1);
 
 /// A running server. [`Server::shutdown`] ends it in order; dropping it, at once for new requests.
 pub struct Server {
@@ -55,6 +61,8 @@ pub struct Server {
     admin: JoinHandle<()>,
     /// What requests under way may need until they end.
     background: AbortOnDropHandle<()>,
+    /// The background work of the scratch store.
+    scratch: Option<AbortOnDropHandle<()>>,
     _revocation: AbortOnDropHandle<()>,
     /// Locks the data directory of a server that is alone. A cluster holds its own.
     _identity: Option<Identity>,
@@ -110,8 +118,18 @@ impl Server {
             }
         };
         let engine = EngineConfig { connect: peer_options(settings, &access), ..settings.engine() };
-        let sources = sources.with_stale_if_error(settings.stale_if_error);
-        let engine = Engine::new(&engine, sources, metrics, Arc::new(cluster), recorder)?;
+        let mut sources = sources.with_stale_if_error(settings.stale_if_error);
+        let cluster = Arc::new(cluster);
+        let node = identity.as_ref().map_or_else(|| cluster.node_id().to_owned(), |identity| identity.uuid.to_string());
+        let (scratch_host, removed_parts) = ClusterHost::new(Arc::clone(&cluster), node.clone());
+        if settings.has_scratch() {
+            sources = sources.with_scratch(open_scratch(settings, node, Arc::clone(&scratch_host)).await?);
+        }
+        let engine = Engine::new(&engine, sources, metrics, cluster, recorder)?;
+        scratch_host.connect(engine.peers());
+        let writing = WriteConfig { writable: settings.writable.clone(), data_directory: settings.data_directory.clone() };
+        engine.writer().configure(writing, tokio::runtime::Handle::current())?;
+        let scratch = engine.scratch().map(|scratch| AbortOnDropHandle::new(tokio::spawn(Arc::clone(scratch).run())));
         let catalog = engine.catalog();
         catalog.tables().catalogs().configure(
             &settings.catalogs,
@@ -184,6 +202,7 @@ impl Server {
                 tokio::join!(
                     Arc::clone(&engine).follow_renewals(),
                     Arc::clone(&sql).replicate_tables(),
+                    engine.evict_removed_parts(removed_parts),
                     sql.check_location(),
                     engine.store().catch_up_disk(),
                     keep_keys_current(&access, keys),
@@ -214,6 +233,7 @@ impl Server {
             flight,
             admin,
             background,
+            scratch,
             _revocation: revocation,
             _identity: identity,
             spans,
@@ -268,8 +288,10 @@ impl Server {
         let deadline = tokio::time::Instant::now() + self.drain;
         let before = self.engine.slot_map();
         self.engine.cluster().hand_over().await;
-        // Others take over what is resident here, while this one still answers. Half of the time is for requests under way.
-        let _ = tokio::time::timeout(self.drain / 2, self.engine.hand_over(&before)).await;
+        // Others take over while this node still answers: shards first, as no store has them. The rest of the time is for requests in flight.
+        let chunks_deadline = tokio::time::Instant::now() + self.drain / 2;
+        hand_over_shards(&self.engine, deadline - self.drain / 4).await;
+        let _ = tokio::time::timeout_at(chunks_deadline, self.engine.hand_over(&before)).await;
         // Fails only when both ports have stopped already.
         let _ = self.stop.send(true);
         let (flight, admin) = (self.flight.abort_handle(), self.admin.abort_handle());
@@ -277,7 +299,13 @@ impl Server {
         let (ended, ()) = tokio::join!(ended, self.engine.persist(deadline));
         flight.abort();
         admin.abort();
+        self.engine.writer().close().await;
+        // The last puts may have placed more here.
+        if !hand_over_shards(&self.engine, deadline.max(tokio::time::Instant::now() + LAST_HAND_OVER)).await {
+            tracing::warn!("some scratch shards were not handed over: other nodes have no room, or --drain is too short");
+        }
         drop(self.background);
+        drop(self.scratch);
         // Until here, requests may have read from them, or objects been forgotten there.
         self.engine.close_disks().await;
         self.engine.cluster().leave().await;
@@ -315,6 +343,22 @@ pub(crate) fn open_sources(settings: &Settings, metrics: &Metrics) -> Result<Sou
         };
         sources.with_source(&source, metrics)
     })
+}
+
+/// Restores the shards and manifests of the data directory, which has to be locked.
+async fn open_scratch(settings: &Settings, node: String, host: Arc<ClusterHost>) -> Result<Arc<Scratch>> {
+    let config = flightcache_scratch::Config {
+        node,
+        directory: settings.data_directory.as_ref().map(|directory| directory.join("scratch")),
+        capacity_bytes: settings.scratch_capacity.as_u64(),
+        default_ttl: settings.scratch_ttl,
+        max_ttl: settings.scratch_max_ttl,
+        repair_delay: settings.scratch_repair_delay,
+        repair_bytes_per_second: settings.scratch_repair_rate.as_u64(),
+        seed: rand::random(),
+    };
+    let opened = tokio::task::spawn_blocking(move || Scratch::open(config, host)).await;
+    opened.map_err(|e| Error::internal(format!("opening the scratch datasets: {e}")))?
 }
 
 /// How this server asks others.
@@ -364,12 +408,16 @@ async fn cluster_config(settings: &Settings, name: &str, uri: Option<String>, ke
 fn shared_settings(settings: &Settings) -> Vec<(String, String)> {
     let sources = settings.sources.iter().map(|source| {
         let freshness = source.freshness.unwrap_or(settings.freshness);
-        (format!("{SOURCE_PREFIX}{}", source.url.trim_end_matches('/')), freshness.to_string())
+        (source_setting(source.url.trim_end_matches('/')), freshness.to_string())
     });
     let tables = settings.tables.iter().map(|(name, url)| (format!("table {name}"), url.clone()));
     let catalogs = settings.catalogs.iter().map(|catalog| (format!("catalog {}", catalog.name()), catalog.summary()));
     let rest = [("replicas", settings.replicas.to_string()), ("access", settings.access.is_some().to_string())];
-    sources.chain(tables).chain(catalogs).chain(rest.map(|(name, value)| (name.to_owned(), value))).collect()
+    let writable = settings.writable.iter().map(|prefix| (format!("writable {prefix}"), true.to_string()));
+    let max_ttl = humantime::format_duration(settings.scratch_max_ttl);
+    let scratch = settings.has_scratch().then(|| (source_setting(SCRATCH_ROOT), format!("max ttl {max_ttl}")));
+    let named = sources.chain(scratch).chain(writable).chain(tables).chain(catalogs);
+    named.chain(rest.map(|(name, value)| (name.to_owned(), value))).collect()
 }
 
 /// What this host's own name means to others, of the family of `bound` if that is IPv4.
@@ -410,6 +458,12 @@ async fn hand_over(engine: Arc<Engine>) {
     engine.hand_over(&before).await;
 }
 
+/// Returns whether this draining node's scratch shards are on other nodes by the deadline, if there are any.
+async fn hand_over_shards(engine: &Engine, deadline: tokio::time::Instant) -> bool {
+    let Some(scratch) = engine.scratch() else { return true };
+    tokio::time::timeout_at(deadline, scratch.hand_over()).await == Ok(0)
+}
+
 /// Has gossip use the cluster's secrets of now, for as long as it is polled.
 async fn keep_keys_current(access: &Access, keys: Option<GossipKeys>) {
     let Some(keys) = keys else { return };
@@ -430,6 +484,7 @@ async fn recommend_nodes(engine: Arc<Engine>) {
         looks.tick().await;
         let nodes = engine.slot_map().nodes().iter().filter(|node| node.state == NodeState::Active).count();
         let recommended = scaling.recommend(engine.counts(), nodes as u32);
-        engine.metrics().recommended_nodes.set(i64::from(recommended));
+        let for_shards = engine.scratch().map_or(0, |scratch| scratch.nodes_needed().min(2 * nodes));
+        engine.metrics().recommended_nodes.set(i64::from(recommended).max(for_shards as i64));
     }
 }

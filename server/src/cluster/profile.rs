@@ -86,6 +86,11 @@ impl Profile {
         roots.any(|root| url.strip_prefix(root).is_some_and(|rest| rest.starts_with('/'))) || !other.has_unnamed_sources_of(self)
     }
 
+    /// Whether the node has the source with this root, or has sources that it does not name.
+    pub(crate) fn may_have_source(&self, root: &str) -> bool {
+        self.settings.contains_key(&source_setting(root)) || self.settings.contains_key(OTHER_SOURCES)
+    }
+
     /// Whether the node has all sources of another one, as far as is known.
     pub(crate) fn has_sources_of(&self, other: &Self) -> bool {
         let mut names = other.settings.keys().filter(|name| name.starts_with(SOURCE_PREFIX));
@@ -118,6 +123,11 @@ impl Profile {
         }
         differences
     }
+}
+
+/// The name of the setting for the source with this root.
+pub(crate) fn source_setting(root: &str) -> String {
+    format!("{SOURCE_PREFIX}{}", root.strip_suffix('/').unwrap_or(root))
 }
 
 /// The same for the same texts, and none for none.

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_scratch::Scratch;
 use object_store::ObjectStore;
 use object_store::path::Path;
 
@@ -56,6 +58,7 @@ pub struct SourceRegistry {
     sources: Vec<Arc<Source>>,
     /// Tells whether a URL lies in a source of another server.
     is_elsewhere: Option<UrlPredicate>,
+    scratch: Option<Arc<Scratch>>,
 }
 
 impl ObjectRef {
@@ -99,6 +102,18 @@ impl SourceRegistry {
     pub fn with_store(self, url: &str, store: Arc<dyn ObjectStore>, freshness: Freshness) -> Result<Self> {
         let store = OpenStore { store, backend: Backend::Other, health: Health::default() };
         Ok(self.with_root(root_of(url)?, store, freshness, Int96Unit::default(), None))
+    }
+
+    /// Adds the root `scratch://`. Revalidating it is a look-up in memory, so it is always fresh.
+    pub(crate) fn with_scratch(mut self, scratch: Arc<Scratch>) -> Self {
+        let store = OpenStore { store: scratch.object_store(), backend: Backend::Other, health: Health::default() };
+        self.scratch = Some(scratch);
+        self.with_root(SCRATCH_ROOT.to_owned(), store, Freshness::Always, Int96Unit::default(), Some(Duration::ZERO))
+    }
+
+    /// The store behind `scratch://`, if this server has one.
+    pub(crate) fn scratch(&self) -> Option<&Arc<Scratch>> {
+        self.scratch.as_ref()
     }
 
     /// Serves the sources that were added so far from the cache for this long beyond their freshness, while their stores are down. A source's
@@ -218,6 +233,12 @@ impl SourceRegistry {
                 let message = format!("{url:?} lies in a source that this server lacks: ask another one of its cluster");
                 return Error::new(ErrorKind::Unavailable, message);
             }
+            if url.starts_with(SCRATCH_ROOT) {
+                return Error::new(
+                    ErrorKind::Denied,
+                    format!("{url:?}: this server has no datasets; it needs --scratch-capacity"),
+                );
+            }
             Error::new(ErrorKind::Denied, format!("{url:?} is outside the declared sources{}", self.readable_by(caller)))
         })
     }
@@ -239,6 +260,9 @@ impl SourceRegistry {
 
 /// The canonical URL of a source, ending in `/`.
 fn root_of(url: &str) -> Result<String> {
+    if url.starts_with(SCRATCH_ROOT) {
+        return Err(Error::invalid(format!("source {url:?}: scratch:// is not declared as a source; set --scratch-capacity")));
+    }
     let url = &*canonical(url);
     let root = if url.ends_with('/') { url.to_owned() } else { format!("{url}/") };
     if RequestUrl::parse(&root)?.kind != UrlKind::Prefix {

@@ -87,13 +87,16 @@ impl<'a> RequestUrl<'a> {
         let Some((scheme, rest)) = text.split_once("://") else {
             return Err(Error::invalid(format!("{text:?} is not a URL such as s3://bucket/key.parquet")));
         };
-        if scheme != "file" && Cloud::of_scheme(scheme).is_none() {
+        if !matches!(scheme, "file" | "scratch") && Cloud::of_scheme(scheme).is_none() {
             return denied("only s3://, gs://, az://, abfss:// and file:// sources can be declared");
         }
         if rest.chars().any(char::is_control) {
             return denied("control characters are not allowed");
         }
         let (authority, key) = rest.split_once('/').unwrap_or((rest, ""));
+        if scheme == "scratch" && (authority.is_empty() || authority.contains(GLOB_CHARS)) {
+            return Err(Error::invalid(format!("{text:?} does not name one dataset; write scratch://NAME, without wildcards")));
+        }
         if authority.is_empty() != (scheme == "file") {
             return denied("the bucket or host part does not fit the scheme");
         }
@@ -114,7 +117,7 @@ impl<'a> RequestUrl<'a> {
     }
 }
 
-/// The one spelling of a URL. A bucket alone ends in `/`.
+/// The one spelling of a URL. A bucket alone, or a dataset's name of one segment, ends in `/`.
 ///
 /// | spellings | canonical |
 /// |---|---|
@@ -126,6 +129,7 @@ pub(crate) fn canonical(url: &str) -> Cow<'_, str> {
     let Some((scheme, rest)) = url.split_once("://") else { return url.into() };
     let (authority, key) = rest.split_once('/').map_or((rest, None), |(authority, key)| (authority, Some(key)));
     let canonical = match scheme {
+        "scratch" if !authority.is_empty() => "scratch",
         "s3" | "s3a" | "s3n" => "s3",
         "gs" | "gcs" => "gs",
         "az" | "azure" | "abfs" | "abfss" | "wasb" | "wasbs" if authority.contains('@') => "abfss",

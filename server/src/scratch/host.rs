@@ -1,0 +1,82 @@
+//! The members, calls and clock of the scratch store.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use flightcache_proto::write::SCRATCH_ROOT;
+use flightcache_proto::{Error, ErrorKind, Node, Result, action};
+use flightcache_scratch::Host;
+use futures::future::BoxFuture;
+use tokio::sync::{Semaphore, mpsc};
+
+use crate::cluster::{Cluster, now_ms};
+use crate::store::peers::PeerPool;
+
+/// Bounds the requests in flight to one node, which counts them against its request memory.
+const IN_FLIGHT_MIB: usize = 8;
+/// Removed parts that wait for their eviction. Any more stay in the cache, unreadable, until they age out.
+const REMOVED_PARTS: usize = 1 << 16;
+
+pub(crate) struct ClusterHost {
+    cluster: Arc<Cluster>,
+    /// This node's lasting id. The slot map of a server without a cluster has its address instead.
+    id: String,
+    peers: OnceLock<Arc<PeerPool>>,
+    /// A permit for each MiB, by node. The lock guards the map only.
+    in_flight: Mutex<HashMap<String, Arc<Semaphore>>>,
+    removed: mpsc::Sender<String>,
+}
+
+impl ClusterHost {
+    /// The receiver gets the URLs of the parts that are gone.
+    pub(crate) fn new(cluster: Arc<Cluster>, id: String) -> (Arc<Self>, mpsc::Receiver<String>) {
+        let (removed, receiver) = mpsc::channel(REMOVED_PARTS);
+        (Arc::new(Self { cluster, id, peers: OnceLock::new(), in_flight: Mutex::default(), removed }), receiver)
+    }
+
+    /// Calls fail until then. The engine, which has the connections, needs the scratch store first.
+    pub(crate) fn connect(&self, peers: &Arc<PeerPool>) {
+        self.peers.get_or_init(|| Arc::clone(peers));
+    }
+
+    fn permits_of(&self, node: &str) -> Arc<Semaphore> {
+        let mut in_flight = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
+        in_flight.retain(|_, permits| Arc::strong_count(permits) > 1);
+        Arc::clone(in_flight.entry(node.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(IN_FLIGHT_MIB))))
+    }
+}
+
+impl Host for ClusterHost {
+    fn members(&self) -> Vec<Node> {
+        if self.cluster.gossip_addr().is_none() {
+            return vec![Node { id: self.id.clone(), ..Node::default() }];
+        }
+        let has_scratch =
+            |node: &&Node| self.cluster.profile(&node.id).is_none_or(|profile| profile.may_have_source(SCRATCH_ROOT));
+        self.cluster.slot_map().nodes().iter().filter(has_scratch).cloned().collect()
+    }
+
+    fn call<'a>(&'a self, node: &'a str, request: Vec<u8>, timeout: Duration) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            // Small requests need no permit, and so never wait behind shards.
+            let mib = (request.len() >> 16).div_ceil(16).min(IN_FLIGHT_MIB);
+            let _permits = self.permits_of(node).acquire_many_owned(mib as u32).await;
+            let map = self.cluster.slot_map();
+            let Some((peers, node)) = self.peers.get().zip(map.nodes().iter().find(|other| other.id == node)) else {
+                return Err(Error::new(ErrorKind::Unavailable, "it is down, or has left the cluster"));
+            };
+            let mut results = peers.act_on(node, &map, action::SCRATCH, request, timeout).await?;
+            results.pop().ok_or_else(|| Error::internal("it sent no response"))
+        })
+    }
+
+    fn now_ms(&self) -> u64 {
+        now_ms()
+    }
+
+    fn part_removed(&self, url: String) {
+        _ = self.removed.try_send(url);
+    }
+}
