@@ -9,8 +9,10 @@ import os
 import pathlib
 import subprocess
 import sys
+import threading
 import time
 import urllib.parse
+from xml.etree import ElementTree
 
 import boto3
 from conftest import free_ports
@@ -82,6 +84,15 @@ class S3Api(Store):
         self.client.put_object(Bucket="lake", Key=key, Body=data)
         return f"{self.root}/{key}"
 
+    def get(self, key):
+        return self.client.get_object(Bucket="lake", Key=key)["Body"].read()
+
+    def keys(self, prefix):
+        return [entry["Key"] for entry in self.client.list_objects_v2(Bucket="lake", Prefix=prefix).get("Contents", [])]
+
+    def unfinished(self, prefix):
+        return [upload for upload in self.client.list_multipart_uploads(Bucket="lake").get("Uploads", []) if upload["Key"].startswith(prefix)]
+
     def delete(self, key):
         self.client.delete_object(Bucket="lake", Key=key)
 
@@ -127,6 +138,7 @@ class Gcs(S3Api):
     def __init__(self, upstream):
         super().__init__(upstream)
         self.client.create_bucket(Bucket="lake")
+        self.conditional_write = threading.Lock()
         self.account = ServiceAccount("reader")
         self.tokens = set()
         self.wrong_key = {"service_account_key": ServiceAccount("reader").json}
@@ -143,7 +155,14 @@ class Gcs(S3Api):
         # moto checks no signature, and takes the service from this header.
         signed = {"Authorization": "AWS4-HMAC-SHA256 Credential=testkey/20260101/us-east-1/s3/aws4_request, SignedHeaders=host, Signature=0"}
         headers = {name: value for name, value in request.headers.items() if name.lower() != "authorization"}
-        return send(self.upstream, request.method, request.target + paging, headers | signed)
+        headers = {name.replace("x-goog-meta-", "x-amz-meta-"): value for name, value in headers.items()}
+        if headers.pop("x-goog-if-generation-match", None) == "0":
+            headers["If-None-Match"] = "*"
+        # moto's conditional writes are not atomic.
+        with self.conditional_write if headers.get("If-None-Match") == "*" else contextlib.nullcontext():
+            response = send(self.upstream, request.method, request.target + paging, headers | signed, request.body or None)
+        response.headers = {name.replace("x-amz-meta-", "x-goog-meta-"): value for name, value in response.headers.items()}
+        return response
 
 
 def account_sas(account, permissions="rl", expiry="2099-01-01T00:00:00Z"):
@@ -179,6 +198,17 @@ class Azure(Store):
         self.write("PUT", f"lake/{urllib.parse.quote(key)}?", data, {"x-ms-blob-type": "BlockBlob"} | (headers or {}))
         return f"{self.root}/{key}"
 
+    def get(self, key):
+        return send(self.upstream, "GET", f"/{self.account}/lake/{urllib.parse.quote(key)}?{account_sas(self.account)}", {}).body
+
+    def keys(self, prefix):
+        listing = send(self.upstream, "GET", f"/{self.account}/lake?restype=container&comp=list&prefix={prefix}&{account_sas(self.account)}", {})
+        return [name.text for name in ElementTree.fromstring(listing.body).iter("Name")]
+
+    def unfinished(self, prefix):
+        """Azure has no uploads to abort."""
+        return []
+
     def delete(self, key):
         self.write("DELETE", f"lake/{urllib.parse.quote(key)}?")
 
@@ -192,7 +222,7 @@ class Azure(Store):
         # The signature of an account key covers the query. A shared access signature does not.
         if "sig=" in target and request.query.get("comp") == "list" and "maxresults" not in request.query:
             target += f"&maxresults={PAGE_KEYS}"
-        return send(self.upstream, request.method, target, headers)
+        return send(self.upstream, request.method, target, headers, request.body or None)
 
 
 class DataLake(Azure):

@@ -67,7 +67,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.command != "HEAD":
             self.wfile.write(response.body)
 
-    do_HEAD = do_POST = do_GET
+    do_HEAD = do_POST = do_PUT = do_DELETE = do_GET
 
 
 class Service(http.server.ThreadingHTTPServer):
@@ -110,4 +110,4 @@ class Gateway(Service):
         return self.intercept(request) or self.forward(request)
 
     def forward(self, request):
-        return send(self.upstream, request.method, request.target, dict(request.headers))
+        return send(self.upstream, request.method, request.target, dict(request.headers), request.body or None)

@@ -5,6 +5,7 @@
 //! unless the source is immutable, or a listing names its version, the store is asked whether it changed.
 
 mod stale;
+mod written;
 
 use std::collections::HashSet;
 use std::num::NonZeroUsize;
@@ -197,6 +198,8 @@ struct FooterLoad {
     object: ObjectRef,
     /// The resident footer, which is not fresh enough.
     stale: Option<Pinned<ResidentFooter>>,
+    /// The footer that a put has written, which the store only has to confirm.
+    written: Option<Arc<PackedFooter>>,
     peer_read: Option<PeerFooterRead>,
     may_be_whole: bool,
     trusts_disk: bool,
@@ -352,6 +355,7 @@ impl FooterCache {
                         trusts_disk: forgotten_at.is_none(),
                         began_at: Instant::now(),
                         stale,
+                        written: None,
                         meter: Arc::clone(meter),
                     };
                     group.spawn(Arc::clone(self).load(read, permit));
@@ -402,8 +406,8 @@ impl FooterCache {
 
     /// A footer from the disk, from other servers or from the store; and the whole object, if that came with it.
     async fn find(&self, load: &mut FooterLoad) -> Result<(ConfirmedFooter, Option<Bytes>)> {
-        let FooterLoad { object, stale, peer_read, may_be_whole, trusts_disk, meter, .. } = load;
-        let known = stale.as_ref().map(|stale| Arc::clone(&stale.footer));
+        let FooterLoad { object, stale, written, peer_read, may_be_whole, trusts_disk, meter, .. } = load;
+        let known = stale.as_ref().map(|stale| Arc::clone(&stale.footer)).or(written.take());
         let on_disk = if known.is_none() { self.on_disk(object).await } else { None };
         if let Some(footer) = on_disk.clone().filter(|_| *trusts_disk)
             && let Some(confirmed_at) =

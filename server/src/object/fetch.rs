@@ -442,6 +442,10 @@ fn is_about_the_range(error: &object_store::Error) -> bool {
 /// The typed error of a failed store operation.
 pub(super) fn store_error(url: &str, what: &str, error: &object_store::Error) -> Error {
     use object_store::Error as E;
+    // The errors of scratch datasets are typed already.
+    if let Some(typed) = error.source().and_then(|source| source.downcast_ref::<Error>()) {
+        return typed.clone();
+    }
     if let Some(failure) = Failure::find(error) {
         // A listing without keys succeeds, so its 404 is about something else.
         if let Some(response) = failure.message.strip_prefix("no such object; ").filter(|_| what == "listing") {

@@ -1,7 +1,9 @@
-//! The files of a `file://` source, to be read.
+//! The files of a `file://` source. `write.rs` writes and deletes them.
 //!
 //! What lies behind a symbolic link that leads out of the source is not there: it is neither listed nor read, and nothing tells whether it
 //! exists. Where rights depend on paths, no symbolic link leads anywhere.
+
+mod write;
 
 use std::fmt;
 use std::io::ErrorKind as IoErrorKind;
@@ -20,6 +22,8 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 use tokio::task::spawn_blocking;
+
+pub(super) use self::write::{STAGED_PREFIX, StagedFile};
 
 /// Files of a listing that are looked at together.
 const FILES_AT_A_TIME: usize = 16;
@@ -169,7 +173,7 @@ fn file_path(location: &Path) -> PathBuf {
     PathBuf::from(format!("/{location}"))
 }
 
-/// Sources are read, and listed as a whole.
+/// Sources are listed as a whole, and written by `write.rs`.
 fn unused<T>(operation: &str) -> Result<T> {
     Err(Error::NotImplemented { operation: operation.to_owned(), implementer: "LocalFiles".to_owned() })
 }

@@ -6,11 +6,13 @@
 //!
 //! `backend.rs` opens a source's store: `aws/`, `gcs.rs`, `azure.rs`, or `local.rs` for `file://`. Remote stores are reached through
 //! `transport/`. `revalidation.rs` decides what is served while a store is down. `browse.rs` lists one directory for `flightcache ls`.
+//! `upload.rs` and `delete.rs` change a store, for `write/`.
 
 pub(crate) mod aws;
 mod azure;
 mod backend;
 mod browse;
+mod delete;
 mod fetch;
 mod freshness;
 mod gcs;
@@ -25,6 +27,7 @@ mod registry;
 mod revalidation;
 mod source;
 mod transport;
+mod upload;
 mod url;
 mod whole;
 
@@ -44,5 +47,6 @@ pub(crate) use pattern::{KeyMatch, fixed_beginning};
 pub use registry::{SourceConfig, SourceRegistry, UrlTarget};
 pub(crate) use revalidation::{Origin, Outcome, Revalidation, Subject};
 pub use source::{Int96Unit, ObjectRef, Source};
-pub(crate) use url::canonical;
+pub(crate) use upload::{IfExists, Upload};
+pub(crate) use url::{RequestUrl, canonical};
 pub(crate) use whole::{ListedName, NameRange};

@@ -15,6 +15,7 @@ pub(crate) mod peers;
 mod preview;
 mod tier_times;
 mod whole_objects;
+mod written;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ pub use self::chunk_set::ChunkSet;
 use self::peers::PeerPool;
 use self::tier_times::TierTimes;
 use self::whole_objects::WholeObjects;
+pub(crate) use self::written::Tier;
 use crate::catalog::{Catalog, Footer, Reading};
 use crate::cluster::Cluster;
 use crate::disk::DiskCache;

@@ -52,6 +52,10 @@ impl Bucket {
         Self { template, transport, is_express, session_url, region: Mutex::new(region) }
     }
 
+    pub(super) fn has_conditional_put(&self) -> bool {
+        self.template.get_config_value(&Key::ConditionalPut).is_none_or(|value| value.trim() != "disabled")
+    }
+
     fn region(&self) -> MutexGuard<'_, String> {
         self.region.lock().unwrap_or_else(PoisonError::into_inner)
     }

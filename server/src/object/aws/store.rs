@@ -46,6 +46,11 @@ impl S3Store {
         self.vended.lock().unwrap_or_else(PoisonError::into_inner).put(prefix.to_owned(), Arc::new(client));
     }
 
+    /// False if the source's options say that its store has no conditional writes.
+    pub(in crate::object) fn has_conditional_put(&self) -> bool {
+        self.own.bucket().has_conditional_put()
+    }
+
     fn longest_prefix(&self, key: &str) -> Option<Arc<Client>> {
         let mut vended = self.vended.lock().unwrap_or_else(PoisonError::into_inner);
         if vended.is_empty() {
@@ -125,7 +130,9 @@ impl ObjectStore for S3Store {
     }
 
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> object_store::Result<PutResult> {
-        self.own()?.put_opts(location, payload, options).await
+        let payload = &payload;
+        let options = &options;
+        self.own.run(|client: AmazonS3| async move { client.put_opts(location, payload.clone(), options.clone()).await }).await
     }
 
     async fn put_multipart_opts(
@@ -133,7 +140,8 @@ impl ObjectStore for S3Store {
         location: &Path,
         options: PutMultipartOptions,
     ) -> object_store::Result<Box<dyn MultipartUpload>> {
-        self.own()?.put_multipart_opts(location, options).await
+        let options = &options;
+        self.own.run(|client: AmazonS3| async move { client.put_multipart_opts(location, options.clone()).await }).await
     }
 
     fn delete_stream(

@@ -121,12 +121,21 @@ impl Failure {
 
     /// An error response of a store.
     pub(super) async fn of_store(cloud: Cloud, response: HttpResponse, secrets: &Secrets) -> Self {
+        Self::of_response(cloud, response, secrets, classify).await
+    }
+
+    /// An error response of a store to a write or a delete.
+    pub(super) async fn of_write(cloud: Cloud, response: HttpResponse, secrets: &Secrets) -> Self {
+        Self::of_response(cloud, response, secrets, classify_write).await
+    }
+
+    async fn of_response(cloud: Cloud, response: HttpResponse, secrets: &Secrets, classify: Classifier) -> Self {
         let (head, body) = response.into_parts();
         let refusal = Refusal::read(&head, &error_body(body).await, secrets);
         let (kind, advice) = classify(cloud, &refusal);
         let says = refusal.sentence(&cloud.to_string());
         let message = match (kind, advice) {
-            (ErrorKind::Changed, _) => "the object was overwritten while it was read".to_owned(),
+            (ErrorKind::Changed, "") => "the object was overwritten while it was read".to_owned(),
             (ErrorKind::NotFound, "") => format!("no such object; {says}"),
             (_, "") => says,
             (_, advice) => format!("{says}; {advice}"),
@@ -134,7 +143,7 @@ impl Failure {
         Self {
             kind,
             message,
-            is_transient: refusal.is_transient(),
+            is_transient: kind == ErrorKind::Unavailable && refusal.is_transient(),
             status: Some(head.status),
             has_expired_credentials: matches!(refusal.code.as_str(), "ExpiredToken" | "TokenRefreshRequired" | "InvalidToken"),
             region: refusal.region.filter(|_| matches!(head.status.as_u16(), 300..=403)),
@@ -199,6 +208,7 @@ impl Refusal {
 
     fn is_transient(&self) -> bool {
         matches!(self.status.as_u16(), 408 | 429 | 500 | 502..)
+            || matches!(self.code.as_str(), "ConditionalRequestConflict" | "OperationAborted")
             || matches!(self.code.as_str(), "RequestTimeout" | "Throttling" | "KMS.ThrottlingException" | "IDPCommunicationError")
     }
 
@@ -221,6 +231,35 @@ fn xml_field(xml: &[u8], name: &str) -> Option<String> {
             Event::Eof => return None,
             _ => {}
         }
+    }
+}
+
+type Classifier = fn(Cloud, &Refusal) -> (ErrorKind, &'static str);
+
+fn classify_write(cloud: Cloud, refusal: &Refusal) -> (ErrorKind, &'static str) {
+    match (refusal.status.as_u16(), refusal.code.as_str()) {
+        (304, _) | (412, "" | "PreconditionFailed" | "ConditionNotMet") | (409, "BlobAlreadyExists") => {
+            (ErrorKind::Changed, "the object already exists")
+        }
+        (412, _) => (ErrorKind::Denied, "check the object's lease and the bucket's policies"),
+        (_, "InvalidBlockList") => (ErrorKind::Changed, "another writer has written the object meanwhile"),
+        (_, "NoSuchUpload") => (ErrorKind::NotFound, "the upload was aborted, perhaps by a lifecycle rule"),
+        (status, code) if status == 413 || status == 507 || code.contains("Quota") || code == "EntityTooLarge" => {
+            (ErrorKind::ResourceExhausted, "check the store's quota, free space and limits")
+        }
+        (403, "" | "AccessDenied" | "AuthorizationPermissionMismatch") => (
+            ErrorKind::Denied,
+            match cloud {
+                Cloud::S3 => {
+                    "check that the credentials have s3:PutObject, s3:AbortMultipartUpload and s3:DeleteObject, and kms:GenerateDataKey for a KMS key"
+                }
+                Cloud::Gcs => "check that the credentials have the role Storage Object User",
+                Cloud::Azure => {
+                    "check that the SAS may write and delete, or that the identity has the role Storage Blob Data Contributor"
+                }
+            },
+        ),
+        _ => classify(cloud, refusal),
     }
 }
 

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The library retries nothing itself. It only resumes a body that broke off, with a new request through this module.
-//! `token_service.rs` is the client for the services that issue credentials.
+//! `token_service.rs` is the client for the services that issue credentials. `write.rs` sends the requests that change a store.
 
 mod admission;
 mod failure;
@@ -17,6 +17,7 @@ mod response;
 #[cfg(test)]
 mod tests;
 mod token_service;
+mod write;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +38,7 @@ pub(super) use self::failure::{Failure, describe};
 pub(super) use self::progress::Progress;
 use self::redact::Secrets;
 pub(super) use self::token_service::{BoundedCredentials, CREDENTIALS_TIMEOUT, TokenService};
+pub(super) use self::write::complete_if_absent;
 use super::options::ClientSettings;
 use super::url::Cloud;
 use crate::telemetry::metrics::Metrics;
@@ -140,8 +142,11 @@ impl Transport {
         if request.uri().scheme_str() == Some("http") && !self.0.allows_http {
             return Err(Failure::plain_http(*cloud));
         }
+        if !request.method().is_safe() {
+            return Box::pin(self.0.send_write(request)).await;
+        }
         let progress = request.extensions().get::<Progress>().cloned().unwrap_or_default();
-        let retries = if request.method().is_safe() { progress.retries(policy.retries) } else { 0 };
+        let retries = progress.retries(policy.retries);
         let path = xxh3_64(request.uri().path_and_query().map_or("", |path| path.as_str()).as_bytes());
         let arrived_at = Instant::now();
         let deadline = || admission.shorten(progress.deadline(policy.deadline), arrived_at);

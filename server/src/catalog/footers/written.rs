@@ -1,0 +1,57 @@
+//! The footer of an object that a node of this cluster has just written.
+
+use std::sync::Arc;
+
+use flightcache_proto::{Error, ObjectId, Result, Version};
+use tokio::time::Instant;
+
+use super::{Footer, FooterCache, FooterLoad, PackedFooter, ResidentFooter};
+use crate::memory::{LoadGroup, Lookup};
+use crate::object::{ByteSegments, ObjectRef};
+use crate::telemetry::meter::ScanMeter;
+
+impl FooterCache {
+    /// Uses an object's cached footer. Returns whether that is of this version.
+    pub(crate) fn touch(&self, object: &ObjectId, request: u64) -> bool {
+        self.resident.get(&object.url, request).is_some_and(|known| known.footer.id.as_deref() == Some(object))
+    }
+
+    /// Caches a footer from the last bytes of a written object. `None` if that has been overwritten already.
+    ///
+    /// Notices of two puts may arrive in any order. So the store confirms the version, by a conditional request that transfers no data.
+    pub(crate) async fn adopt(
+        self: &Arc<Self>,
+        object: &ObjectRef,
+        version: Version,
+        size: u64,
+        tail: ByteSegments,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Option<Arc<PackedFooter>>> {
+        let (footer, own) = Footer::of_tail(object, version, size, tail).await?;
+        let written = Arc::new(PackedFooter::pack(Footer { is_of_peer: false, ..footer }, own, &self.schemas).await?);
+        let is_written = |known: &ResidentFooter| known.footer.id == written.id;
+        let group = LoadGroup::new();
+        let load = match self.resident.lookup_usable(&object.shared_url(), meter.number(), &group, is_written).0 {
+            Lookup::Hit { entry, .. } => return Ok(Some(Arc::clone(&entry.footer))),
+            Lookup::Wait { load, .. } => load,
+            Lookup::Lead(permit, load) => {
+                let read = FooterLoad {
+                    object: object.clone(),
+                    stale: None,
+                    written: Some(Arc::clone(&written)),
+                    peer_read: None,
+                    may_be_whole: false,
+                    trusts_disk: false,
+                    began_at: Instant::now(),
+                    meter: Arc::clone(meter),
+                };
+                group.spawn(Arc::clone(self).load(read, permit));
+                load
+            }
+        };
+        drop(group);
+        let abandoned = || Error::internal(format!("{}: confirming its footer ended without a result", object.url()));
+        let current = load.wait().await.map_err(|error| error.or_abandoned(abandoned))?;
+        Ok(is_written(&current).then(|| Arc::clone(&current.footer)))
+    }
+}

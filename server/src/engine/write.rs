@@ -1,0 +1,110 @@
+//! Puts and deletes: the writer does them, and the engine invalidates its caches, audits and counts.
+
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+use bytes::Bytes;
+use flightcache_proto::action::{OverwrittenObject, RenewedRequest};
+use flightcache_proto::write::{DeleteRequest, Deleted, PutRequest, Written};
+use flightcache_proto::{Error, Result};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+
+use super::Engine;
+use crate::access::Caller;
+use crate::write::{Batches, Change, Notice, PutCall};
+
+impl Engine {
+    /// Writes batches, and commits when their stream ends without an error. Dropping the future before that aborts the put.
+    pub(crate) fn put(
+        self: &Arc<Self>,
+        request: PutRequest,
+        schema: SchemaRef,
+        batches: Batches,
+        caller: &Caller,
+    ) -> BoxFuture<'static, Result<Written>> {
+        let engine = Arc::clone(self);
+        let writer = Arc::clone(self.writer());
+        let caller = caller.clone();
+        let url = request.url.clone();
+        let put = move |cancel| engine.run_put(PutCall { request, schema, caller, cancel }, batches).boxed();
+        async move { writer.run(&url, put).await }.boxed()
+    }
+
+    /// Deletes an object, a dataset or a prefix. Once begun, it goes on if the future is dropped.
+    pub(crate) fn delete(self: &Arc<Self>, request: DeleteRequest, caller: &Caller) -> BoxFuture<'static, Result<Deleted>> {
+        let engine = Arc::clone(self);
+        let writer = Arc::clone(self.writer());
+        let caller = caller.clone();
+        let url = request.url.clone();
+        let delete = move |_| engine.run_delete(request, caller).boxed();
+        async move { writer.run(&url, delete).await }.boxed()
+    }
+
+    /// Responds to another node's notice of a write.
+    pub(crate) async fn answer_written(self: &Arc<Self>, body: &[u8], caller: &Caller) -> Result<Vec<Bytes>> {
+        caller.check_server()?;
+        let notice: Notice =
+            serde_json::from_slice(body).map_err(|e| Error::invalid(format!("the notice of a write cannot be read: {e}")))?;
+        match notice {
+            Notice::Changed { url, version } => {
+                crate::object::RequestUrl::parse(&url)?;
+                self.invalidate_written(&url, version).await;
+            }
+            Notice::Offered(offer) => self.writer().accept(&offer).await,
+            Notice::Read(offer, range) => return self.writer().read_offered(&offer, range).await,
+        }
+        Ok(Vec::new())
+    }
+
+    async fn run_put(self: Arc<Self>, call: PutCall, batches: Batches) -> Result<Written> {
+        let mut change = None;
+        let result = self.writer().put(&call, batches, &mut change).await;
+        let (url, rows, bytes) = result.as_ref().map_or((&call.request.url, 0, 0), |put| (&put.url, put.rows, put.bytes));
+        call.caller.audit(&format!("put {}", call.request.mode), url, rows, bytes, outcome(&result));
+        self.metrics.writes.with_label_values(&["put", outcome(&result)]).inc();
+        self.metrics.written_bytes.inc_by(bytes);
+        self.publish_change(change).await;
+        result
+    }
+
+    async fn run_delete(self: Arc<Self>, request: DeleteRequest, caller: Caller) -> Result<Deleted> {
+        let mut change = None;
+        let result = self.writer().delete(&request, &caller, &mut change).await;
+        let what = if request.recursive { "delete recursive" } else { "delete" };
+        caller.audit(what, &request.url, 0, result.as_ref().map_or(0, |deleted| deleted.bytes), outcome(&result));
+        self.metrics.writes.with_label_values(&["delete", outcome(&result)]).inc();
+        self.publish_change(change).await;
+        result
+    }
+
+    async fn publish_change(&self, change: Option<Change>) {
+        if let Some(change) = change {
+            self.invalidate_written(&change.url, change.version.clone()).await;
+            self.writer().publish(change).await;
+        }
+    }
+
+    /// Invalidates an object's other versions, or all below a prefix, with the loads in flight.
+    ///
+    /// Cached plans, descriptions and answers are looked up by listings and footers, so none of an old version is found again.
+    async fn invalidate_written(&self, url: &str, version: Option<String>) {
+        if !url.ends_with('/') {
+            self.catalog.tables().invalidate(url);
+            self.catalog.footers().invalidate(url);
+            let objects = vec![OverwrittenObject { url: url.to_owned(), version }];
+            return self.forget_overwritten(&RenewedRequest { objects }).await;
+        }
+        let is_below = |other: &str| other.starts_with(url);
+        self.catalog.tables().invalidate_overlapping(std::iter::once(url));
+        self.catalog.footers().invalidate_if(is_below);
+        self.catalog.invalidate_bloom_filters(|object| is_below(&object.url));
+        if let (_, Err(error)) = self.invalidate_if(None, |object| is_below(&object.url), is_below).await {
+            tracing::warn!(url, %error, "deleted objects are invalidated in memory only");
+        }
+    }
+}
+
+fn outcome<T>(result: &Result<T>) -> &'static str {
+    result.as_ref().err().map_or("ok", |error| error.kind.as_str())
+}

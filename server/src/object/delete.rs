@@ -1,0 +1,53 @@
+//! Deleting objects, and listing a directory for a writer, past all caches.
+
+use flightcache_proto::{Error, ErrorKind, Result};
+use futures::{StreamExt as _, TryStreamExt as _};
+use object_store::path::Path;
+
+use super::backend::Backend;
+use super::fetch::store_error;
+use super::listing::list;
+use super::local::STAGED_PREFIX;
+use super::pattern::Pattern;
+use super::registry::SourceRegistry;
+
+impl SourceRegistry {
+    /// The URLs and sizes of at most `limit` objects in and below a directory, hidden ones too. The caller checks rights.
+    pub(crate) async fn objects_below(&self, directory: &str, limit: usize) -> Result<Vec<(String, u64)>> {
+        let pattern = Pattern::new(self.source_of_directory(directory)?.clone(), directory.to_owned());
+        let mut listed = list(&pattern).boxed();
+        let mut objects = Vec::new();
+        while objects.len() < limit
+            && let Some((url, object)) = listed.try_next().await?
+        {
+            if !url.rsplit('/').next().is_some_and(|name| name.starts_with(STAGED_PREFIX)) {
+                objects.push((url, object.size));
+            }
+        }
+        Ok(objects)
+    }
+
+    /// Deletes objects at or below the URL `top`. One that is gone already is no error. The caller checks rights.
+    pub(crate) async fn delete(&self, top: &str, urls: &[String]) -> Result<()> {
+        let source = self.source_of_directory(top)?;
+        let path_of = |url: &str| Path::parse(&url[source.base.len()..]).map_err(|e| Error::invalid(format!("{url:?}: {e}")));
+        let paths = urls.iter().map(|url| path_of(url)).collect::<Result<Vec<_>>>()?;
+        if let Backend::Files(files) = &source.backend {
+            let roots = self.iter().filter_map(|source| source.root.strip_prefix("file://")).map(Into::into).collect();
+            return files.remove(&paths, &path_of(top)?, roots).await;
+        }
+        let paths: Vec<object_store::Result<Path>> = paths.into_iter().map(Ok).collect();
+        let mut results = source.store.delete_stream(futures::stream::iter(paths).boxed());
+        while let Some(result) = results.next().await {
+            match result.map_err(|error| store_error(top, "delete", &error)) {
+                // The library has only text for the refusal of one key in a batch.
+                Err(error) if error.message.contains("code: AccessDenied") || error.message.contains("code: 403") => {
+                    return Err(Error { kind: ErrorKind::Denied, ..error });
+                }
+                Err(error) if error.kind != ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,133 @@
+//! Writing and deleting files. No symbolic link below the source's root is followed: it could lead out of the writable prefix.
+//!
+//! A file is written under a hidden name, and gets its own at the commit. Dropping a [`StagedFile`] removes the hidden name.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind as IoErrorKind, Write as _};
+use std::path::{Path as FilePath, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use flightcache_proto::{Error, ErrorKind, Result, Version};
+use object_store::ObjectStoreExt as _;
+use object_store::path::Path;
+
+use super::{LocalFiles, SourceDirectory, file_path, location_of};
+
+pub(in crate::object) const STAGED_PREFIX: &str = ".flightcache-put-";
+
+pub(in crate::object) struct StagedFile {
+    files: LocalFiles,
+    file: File,
+    staged: PathBuf,
+    target: PathBuf,
+}
+
+impl SourceDirectory {
+    fn check_no_links(&self, path: &FilePath) -> io::Result<()> {
+        if path.ancestors().take_while(|above| *above != self.path).any(FilePath::is_symlink) {
+            return Err(io::Error::new(IoErrorKind::PermissionDenied, "nothing is written or deleted through a symbolic link"));
+        }
+        Ok(())
+    }
+}
+
+impl LocalFiles {
+    pub(in crate::object) async fn stage(&self, location: &Path) -> Result<Arc<StagedFile>> {
+        // The library reads no file with a name such as `a#1`.
+        self.files.path_to_filesystem(location).map_err(|e| Error::invalid(format!("file:///{location}: {e}")))?;
+        let files = self.clone();
+        let target = file_path(location);
+        on_file(&target.clone(), move || {
+            files.root.check_no_links(&target)?;
+            // Missing directories are made at the commit, so that a failed put leaves none.
+            let mut within = target.ancestors().skip(1).take_while(|above| above.starts_with(&files.root.path));
+            let directory = within.find(|above| above.exists()).ok_or(IoErrorKind::NotFound)?;
+            let staged = directory.join(format!("{STAGED_PREFIX}{}", uuid::Uuid::new_v4().simple()));
+            Ok(Arc::new(StagedFile { file: File::create_new(&staged)?, files, staged, target }))
+        })
+        .await
+    }
+
+    /// Deletes files, and the directories that this empties from `top` down. Directories that are `kept` stay.
+    pub(in crate::object) async fn remove(&self, locations: &[Path], top: &Path, kept: Vec<PathBuf>) -> Result<()> {
+        let root = Arc::clone(&self.root);
+        let paths: Vec<PathBuf> = locations.iter().map(file_path).collect();
+        let top = file_path(top);
+        on_file(&top.clone(), move || {
+            paths.iter().try_for_each(|path| root.check_no_links(path))?;
+            for path in &paths {
+                fs::remove_file(path).or_else(|error| if error.kind() == IoErrorKind::NotFound { Ok(()) } else { Err(error) })?;
+                for directory in path.ancestors().skip(1).take_while(|above| above.starts_with(&top)) {
+                    if kept.iter().any(|kept| kept == directory) || fs::remove_dir(directory).is_err() {
+                        break;
+                    }
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+}
+
+impl StagedFile {
+    pub(in crate::object) async fn write(self: &Arc<Self>, bytes: Bytes) -> Result<()> {
+        let this = Arc::clone(self);
+        on_file(&self.target, move || (&this.file).write_all(&bytes)).await
+    }
+
+    /// Gives the file its name. Fails with `Changed` if it has to be new and the name is taken.
+    pub(in crate::object) async fn commit(self: &Arc<Self>, must_be_new: bool) -> Result<Option<Version>> {
+        let this = Arc::clone(self);
+        on_file(&self.target, move || {
+            // The time is part of the version, and the kernel's own is coarse. Not every file system lets it be set.
+            let _ = this.file.set_modified(SystemTime::now());
+            this.file.sync_all()
+        })
+        .await?;
+        // A file keeps its version when it is renamed. Afterwards the name may already be another writer's.
+        let meta = async { self.files.files.head(&location_of(self.staged.clone())?).await }.await;
+        let this = Arc::clone(self);
+        on_file(&self.target, move || {
+            let Self { files, staged, target, .. } = &*this;
+            files.root.check_no_links(target)?;
+            let directory = target.parent().ok_or(IoErrorKind::IsADirectory)?;
+            fs::create_dir_all(directory).map_err(|error| {
+                if error.kind() == IoErrorKind::AlreadyExists { IoErrorKind::NotADirectory.into() } else { error }
+            })?;
+            if must_be_new { fs::hard_link(staged, target) } else { fs::rename(staged, target) }?;
+            for changed in directory.ancestors().take_while(|above| staged.parent().is_some_and(|top| above.starts_with(top))) {
+                // Not every file system syncs directories.
+                let _ = File::open(changed).and_then(|changed| changed.sync_all());
+            }
+            Ok(())
+        })
+        .await?;
+        Ok(meta.ok().and_then(|meta| Version::new(meta.e_tag.as_deref(), None)))
+    }
+
+    pub(in crate::object) fn discard(&self) {
+        // It is gone already after a rename.
+        let _ = fs::remove_file(&self.staged);
+    }
+}
+
+impl Drop for StagedFile {
+    fn drop(&mut self) {
+        self.discard();
+    }
+}
+
+async fn on_file<T: Send + 'static>(path: &FilePath, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(|panic| Err(io::Error::other(panic))).map_err(|error| {
+        let kind = match error.kind() {
+            IoErrorKind::AlreadyExists => ErrorKind::Changed,
+            IoErrorKind::PermissionDenied | IoErrorKind::ReadOnlyFilesystem => ErrorKind::Denied,
+            IoErrorKind::StorageFull | IoErrorKind::QuotaExceeded | IoErrorKind::FileTooLarge => ErrorKind::ResourceExhausted,
+            IoErrorKind::IsADirectory | IoErrorKind::NotADirectory | IoErrorKind::InvalidFilename => ErrorKind::InvalidRequest,
+            _ => ErrorKind::Unavailable,
+        };
+        Error::new(kind, format!("file://{}: {error}", path.display()))
+    })
+}

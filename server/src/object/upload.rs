@@ -1,0 +1,295 @@
+//! Writing one object: by one request if it is small, and otherwise by a multipart upload.
+//!
+//! | store | an object that has to be new |
+//! |---|---|
+//! | S3 | `If-None-Match: *`, on the request or on the upload's completion |
+//! | GCS, Azure | one conditional request, so its size is limited |
+//! | files | a hard link |
+//!
+//! Each object has the id of its put in its metadata. A commit whose response was lost finds out by that whether it took effect.
+//! The owner of an [`Upload`] calls [`Upload::close`] whatever happened, also after cancelling a write. A commit must not be cancelled.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flightcache_proto::{Error, ErrorKind, Result, Version};
+use object_store::{Attribute, Attributes, GetOptions, MultipartUpload, PutMode, PutOptions, PutPayload};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::timeout;
+
+use super::backend::{Backend, Remote};
+use super::fetch::store_error;
+use super::local::StagedFile;
+use super::source::ObjectRef;
+use super::transport::complete_if_absent;
+
+/// Parts double in size after each [`PARTS_OF_ONE_SIZE`], so an object may have 484 GiB.
+const FIRST_PART_BYTES: usize = 8 << 20;
+const PARTS_OF_ONE_SIZE: usize = 2_000;
+const MAX_PARTS: usize = 10_000;
+const MAX_PARTS_IN_FLIGHT: usize = 6;
+/// The largest object that is sent in one request because its store cannot complete an upload conditionally.
+const MAX_SINGLE_BYTES: usize = 64 << 20;
+/// A part that arrives after the abort would stay in the store. So an abort waits this long for the parts in flight.
+const PARTS_PATIENCE: Duration = Duration::from_secs(5);
+/// Azure allows no hyphen in it, and proxies drop headers with an underscore.
+const PUT_ID: &str = "flightcacheput";
+
+/// What a commit does if the key has an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IfExists {
+    Overwrite,
+    /// It fails with `Changed`.
+    Fail,
+    /// The object has the same rows. The commit fails with `Changed` if the store can check, and overwrites it otherwise.
+    PreferToFail,
+}
+
+/// The current version of an object.
+pub(crate) struct ObjectHead {
+    pub(crate) version: Option<Version>,
+    pub(crate) size: u64,
+    put_id: Option<String>,
+}
+
+pub(crate) struct Upload {
+    object: ObjectRef,
+    if_exists: IfExists,
+    id: String,
+    /// Takes all bytes if the source is a directory.
+    file: Option<Arc<StagedFile>>,
+    /// Bytes that all uploads may hold beyond one part each.
+    shared_bytes: Arc<Semaphore>,
+    unsent: Vec<Bytes>,
+    unsent_bytes: usize,
+    unsent_permits: Vec<OwnedSemaphorePermit>,
+    /// A task, so that the upload's id is not lost if a write is cancelled.
+    starting: Option<JoinHandle<object_store::Result<Box<dyn MultipartUpload>>>>,
+    multipart: Option<Box<dyn MultipartUpload>>,
+    parts: usize,
+    in_flight: JoinSet<object_store::Result<()>>,
+}
+
+impl ObjectRef {
+    /// Asks the store for the current version; `None` if there is no such object.
+    pub(crate) async fn head(&self) -> Result<Option<ObjectHead>> {
+        let response = self.source.store.get_opts(&self.path, GetOptions { head: true, ..GetOptions::default() }).await;
+        match response.map_err(|error| store_error(&self.url, "look-up", &error)) {
+            Ok(found) => Ok(Some(ObjectHead {
+                version: Version::new(found.meta.e_tag.as_deref(), found.meta.version.as_deref()),
+                size: found.meta.size,
+                put_id: found.attributes.get(&Attribute::Metadata(PUT_ID.into())).map(|id| id.as_ref().to_owned()),
+            })),
+            Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl Upload {
+    pub(crate) async fn begin(object: ObjectRef, if_exists: IfExists, shared_bytes: Arc<Semaphore>) -> Result<Self> {
+        let file = match &object.source.backend {
+            Backend::Files(files) => Some(files.stage(&object.path).await?),
+            _ => None,
+        };
+        let is_unconditional =
+            matches!(&object.source.backend, Backend::Remote(Remote { s3: Some(s3), .. }) if !s3.has_conditional_put());
+        if is_unconditional && if_exists == IfExists::Fail {
+            let message = format!("{}: it has to be new, which a source with conditional_put disabled cannot ensure", object.url);
+            return Err(Error::new(ErrorKind::Unsupported, message));
+        }
+        Ok(Self {
+            object,
+            if_exists: if is_unconditional { IfExists::Overwrite } else { if_exists },
+            id: uuid::Uuid::new_v4().simple().to_string(),
+            file,
+            shared_bytes,
+            unsent: Vec::new(),
+            unsent_bytes: 0,
+            unsent_permits: Vec::new(),
+            starting: None,
+            multipart: None,
+            parts: 0,
+            in_flight: JoinSet::new(),
+        })
+    }
+
+    pub(crate) async fn write(&mut self, mut bytes: Bytes) -> Result<()> {
+        if let Some(file) = &self.file {
+            return file.write(bytes).await;
+        }
+        if self.if_exists == IfExists::Fail && !self.is_s3() {
+            return self.keep_for_one_request(bytes);
+        }
+        while !bytes.is_empty() {
+            if self.unsent_bytes == part_bytes(self.parts) {
+                self.send_part().await?;
+            }
+            let taken = bytes.split_to(bytes.len().min(part_bytes(self.parts) - self.unsent_bytes));
+            self.unsent_bytes += taken.len();
+            self.unsent.push(taken);
+        }
+        Ok(())
+    }
+
+    /// Sends all that can be sent before the commit.
+    pub(crate) async fn flush(&mut self) -> Result<()> {
+        if self.multipart.is_some() {
+            self.send_part().await?;
+        }
+        self.wait_for_parts(0).await
+    }
+
+    /// Makes the flushed object visible, and returns its version.
+    pub(crate) async fn commit(&mut self) -> Result<Option<Version>> {
+        let must_be_new = self.if_exists != IfExists::Overwrite;
+        if let Some(file) = &self.file {
+            return file.commit(must_be_new).await;
+        }
+        // Some stores of S3's protocol ignore the condition of a completion.
+        if must_be_new && self.multipart.is_some() && self.object.head().await?.is_some() {
+            return Err(Error::new(ErrorKind::Changed, format!("{} already exists", self.object.url)));
+        }
+        let is_s3 = self.is_s3();
+        let committed = match &mut self.multipart {
+            Some(multipart) if must_be_new && is_s3 => complete_if_absent(multipart.complete()).await,
+            Some(multipart) => multipart.complete().await,
+            None => {
+                let mode = if must_be_new { PutMode::Create } else { PutMode::Overwrite };
+                let options = PutOptions { mode, attributes: self.attributes(), ..PutOptions::default() };
+                let payload = self.take_unsent();
+                self.object.source.store.put_opts(&self.object.path, payload, options).await
+            }
+        };
+        let version = match committed {
+            // The body of a completion may lack the quotes that readers see in the header.
+            Ok(put) if self.multipart.is_some() => {
+                Version::new(put.e_tag.map(|tag| format!("\"{}\"", tag.trim_matches('"'))).as_deref(), put.version.as_deref())
+            }
+            Ok(put) => Version::new(put.e_tag.as_deref(), put.version.as_deref()),
+            Err(error) => {
+                let mut error = self.error(&error);
+                match self.object.head().await {
+                    Ok(Some(head)) if head.put_id.as_ref() == Some(&self.id) => head.version,
+                    // Azure discards the blocks of the other uploads to a key when one is committed.
+                    Ok(Some(_)) if must_be_new && error.kind != ErrorKind::Denied => {
+                        return Err(Error { kind: ErrorKind::Changed, ..error });
+                    }
+                    Err(_) if error.kind.is_retryable() => {
+                        error.message.push_str("; whether the object was written is unknown");
+                        return Err(Error { kind: ErrorKind::Unavailable, ..error });
+                    }
+                    _ => return Err(error),
+                }
+            }
+        };
+        self.multipart = None;
+        Ok(version)
+    }
+
+    /// Removes from the store whatever was sent and not committed.
+    pub(crate) async fn close(mut self) {
+        if let Some(file) = self.file.take() {
+            let _ = tokio::task::spawn_blocking(move || file.discard()).await;
+        }
+        if let Some(starting) = self.starting.take() {
+            self.multipart = starting.await.ok().and_then(std::result::Result::ok);
+        }
+        let Some(mut multipart) = self.multipart.take() else { return };
+        let _late = timeout(PARTS_PATIENCE, async { while self.in_flight.join_next().await.is_some() {} }).await;
+        self.in_flight.shutdown().await;
+        if let Err(error) = multipart.abort().await.map_err(|error| store_error(&self.object.url, "abort", &error))
+            && error.kind != ErrorKind::NotFound
+        {
+            tracing::warn!(%error, "the parts of an unfinished upload stay in the store until a lifecycle rule removes them");
+        }
+    }
+
+    fn keep_for_one_request(&mut self, bytes: Bytes) -> Result<()> {
+        let url = &self.object.url;
+        self.unsent_bytes += bytes.len();
+        if self.unsent_bytes > MAX_SINGLE_BYTES {
+            let message = format!(
+                "{url}: mode create and immutable sources need a new object, which in this store is ensured only up to {} MiB of \
+                 Parquet; use mode replace, or append without a token",
+                MAX_SINGLE_BYTES >> 20
+            );
+            return Err(Error::new(ErrorKind::Unsupported, message));
+        }
+        if self.unsent_bytes > FIRST_PART_BYTES {
+            let busy =
+                || Error::new(ErrorKind::ResourceExhausted, format!("{url}: other puts hold the upload buffers; retry later"));
+            let permit = self.borrow_bytes(bytes.len()).ok_or_else(busy)?;
+            self.unsent_permits.push(permit);
+        }
+        self.unsent.push(bytes);
+        Ok(())
+    }
+
+    async fn send_part(&mut self) -> Result<()> {
+        if self.parts == MAX_PARTS {
+            let message = format!("{}: too large for {MAX_PARTS} parts; append it to a prefix in several puts", self.object.url);
+            return Err(Error::new(ErrorKind::ResourceExhausted, message));
+        }
+        let permit = self.borrow_bytes(self.unsent_bytes);
+        let left_in_flight = if permit.is_some() { MAX_PARTS_IN_FLIGHT - 1 } else { 0 };
+        let payload = self.take_unsent();
+        let multipart = match self.multipart.take() {
+            Some(multipart) => multipart,
+            None => self.start().await?,
+        };
+        let part = self.multipart.insert(multipart).put_part(payload);
+        self.parts += 1;
+        self.in_flight.spawn(async move {
+            let _permit = permit;
+            part.await
+        });
+        self.wait_for_parts(left_in_flight).await
+    }
+
+    async fn start(&mut self) -> Result<Box<dyn MultipartUpload>> {
+        let ObjectRef { source, path, .. } = self.object.clone();
+        let attributes = self.attributes();
+        let starting = tokio::spawn(async move { source.store.put_multipart_opts(&path, attributes.into()).await });
+        let started = self.starting.insert(starting).await;
+        self.starting = None;
+        started.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| self.error(&error))
+    }
+
+    async fn wait_for_parts(&mut self, left_in_flight: usize) -> Result<()> {
+        while self.in_flight.len() > left_in_flight
+            && let Some(sent) = self.in_flight.join_next().await
+        {
+            sent.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| self.error(&error))?;
+        }
+        Ok(())
+    }
+
+    fn borrow_bytes(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.shared_bytes).try_acquire_many_owned(bytes.try_into().ok()?).ok()
+    }
+
+    fn take_unsent(&mut self) -> PutPayload {
+        self.unsent_bytes = 0;
+        std::mem::take(&mut self.unsent).into_iter().collect()
+    }
+
+    fn attributes(&self) -> Attributes {
+        let content_type = "application/vnd.apache.parquet".to_owned();
+        [(Attribute::Metadata(PUT_ID.into()), self.id.clone()), (Attribute::ContentType, content_type)].into_iter().collect()
+    }
+
+    fn is_s3(&self) -> bool {
+        matches!(self.object.source.backend, Backend::Remote(Remote { s3: Some(_), .. }))
+    }
+
+    fn error(&self, error: &object_store::Error) -> Error {
+        store_error(&self.object.url, "upload", error)
+    }
+}
+
+fn part_bytes(part: usize) -> usize {
+    FIRST_PART_BYTES << (part.min(MAX_PARTS - 1) / PARTS_OF_ONE_SIZE)
+}

@@ -1,0 +1,77 @@
+//! Caching the row groups of an object that was just written, from the writer's bytes.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use flightcache_piece::{Chunk, ParquetChunk};
+use flightcache_proto::{Error, Result};
+
+use super::{ChunkKey, ResidentChunk, Store};
+use crate::catalog::Footer;
+use crate::disk::WriteReason;
+use crate::object::ByteSegments;
+
+/// One put takes no more than this of a node's memory, nor more than half of its capacity.
+const MAX_MEMORY_BYTES: u64 = 256 << 20;
+/// One put takes no more than this of a node's disks, nor more than a quarter of their capacity.
+const MAX_DISK_BYTES: u64 = 2 << 30;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tier {
+    Memory,
+    Disk,
+}
+
+impl Store {
+    /// Bytes of one written object that this node caches in a tier.
+    pub(crate) fn room_for_written(&self, tier: Tier) -> u64 {
+        match tier {
+            Tier::Memory => MAX_MEMORY_BYTES.min(self.memory.capacity_bytes() / 2),
+            Tier::Disk => MAX_DISK_BYTES.min(self.disk.capacity_bytes() / 4),
+        }
+    }
+
+    /// Caches the chunks of a row group, unless its footer has been invalidated.
+    pub(crate) async fn keep_written(
+        &self,
+        footer: &Footer,
+        row_group: u32,
+        bytes: &ByteSegments,
+        tier: Tier,
+        request: u64,
+    ) -> Result<()> {
+        let Some(object) = &footer.id else { return Ok(()) };
+        for column in 0..footer.schema.fields().len() {
+            if tier == Tier::Disk && self.disk.is_busy() {
+                self.disk.flush().await;
+            }
+            tokio::task::yield_now().await;
+            let pages: Option<ByteSegments> =
+                footer.chunk_ranges(row_group, column).map(|range| unshared(bytes, range)).collect();
+            let pages = pages.ok_or_else(|| Error::internal("bytes of a written row group are missing"))?;
+            let chunk = ParquetChunk::new(&footer.metadata, row_group as usize, column, footer.leaves(column), pages)?;
+            let forget_count = self.disk.forget_count();
+            // This counts as a use, or the chunks could evict their own footer.
+            if !self.catalog.footers().touch(object, request) {
+                break;
+            }
+            let key = ChunkKey::new(object, row_group, column, footer.reading(column));
+            let resident = ResidentChunk::new(Chunk::Parquet(chunk));
+            let weight_bytes = resident.weight_bytes();
+            if tier == Tier::Disk {
+                self.write_to_disk(&key, &self.chunks.detached(resident, weight_bytes), WriteReason::Reused, Some(forget_count));
+                continue;
+            }
+            let entry = self.chunks.put(&key, request, resident, weight_bytes);
+            self.write_to_disk(&key, &entry, WriteReason::Loaded, Some(forget_count));
+        }
+        Ok(())
+    }
+}
+
+/// A range that keeps no other bytes in memory. One that spans several blocks is a copy already.
+fn unshared(blocks: &ByteSegments, range: Range<u64>) -> Option<ByteSegments> {
+    let start = range.start;
+    let bytes = blocks.get(range)?;
+    Some(ByteSegments::at(start, if bytes.is_unique() { bytes } else { Bytes::copy_from_slice(&bytes) }))
+}

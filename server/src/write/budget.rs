@@ -1,0 +1,113 @@
+//! What all puts of a server share: places, memory and cores.
+//!
+//! An admitted put never waits for another put's input. That writer may have stalled, or share a connection whose window the waiting puts fill.
+//! So the memory for gathering rows is divided, not queued for: the more large puts, the smaller their row groups. Only a complete row group
+//! waits, for the memory to be encoded in. Every permit is released on drop.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flightcache_proto::{Error, ErrorKind, Result};
+use prometheus::IntGauge;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::time::timeout;
+
+use super::about;
+use crate::catalog::task_panicked;
+
+const MAX_PUTS: usize = 64;
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Arrow bytes of the row groups that are being gathered.
+const GATHERED_BYTES: usize = 192 << 20;
+/// Arrow bytes of the row groups that are being encoded or handed to their destinations.
+const ROW_GROUP_BYTES: usize = 160 << 20;
+/// After this wait a row group is encoded anyway: the memory may be held up by another store.
+const ROW_GROUP_TIMEOUT: Duration = Duration::from_secs(10);
+const UPLOAD_BYTES: usize = 128 << 20;
+const SPOOL_MEMORY_BYTES: usize = 64 << 20;
+const SPOOL_FILE_BYTES: usize = 8 << 30;
+const FILLED_ROW_GROUPS: usize = 2;
+
+pub(super) struct Budget {
+    puts: Semaphore,
+    active_puts: IntGauge,
+    gatherers: Arc<()>,
+    row_group_bytes: Arc<Semaphore>,
+    /// Apart from the permits of scans, since a scan may be a put's input and wait for it.
+    cores: Arc<Semaphore>,
+    pub(super) upload_bytes: Arc<Semaphore>,
+    pub(super) spool_memory_bytes: Arc<Semaphore>,
+    pub(super) spool_file_bytes: Arc<Semaphore>,
+    /// Row groups on their way from a spool to this node's cache.
+    pub(super) fills: Semaphore,
+}
+
+pub(super) struct Admitted<'a> {
+    active_puts: &'a IntGauge,
+    _place: SemaphorePermit<'a>,
+}
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        self.active_puts.dec();
+    }
+}
+
+/// An equal share of the memory for gathering rows.
+pub(super) struct GatheringShare(Arc<()>);
+
+impl GatheringShare {
+    pub(super) fn bytes(&self) -> usize {
+        // One reference is the budget's own.
+        GATHERED_BYTES / (Arc::strong_count(&self.0) - 1).max(1)
+    }
+}
+
+impl Budget {
+    pub(super) fn new(active_puts: IntGauge) -> Self {
+        let shared = |permits| Arc::new(Semaphore::new(permits));
+        Self {
+            puts: Semaphore::new(MAX_PUTS),
+            active_puts,
+            gatherers: Arc::default(),
+            row_group_bytes: shared(ROW_GROUP_BYTES),
+            cores: shared(crate::cores::count()),
+            upload_bytes: shared(UPLOAD_BYTES),
+            spool_memory_bytes: shared(SPOOL_MEMORY_BYTES),
+            spool_file_bytes: shared(SPOOL_FILE_BYTES),
+            fills: Semaphore::new(FILLED_ROW_GROUPS),
+        }
+    }
+
+    pub(super) async fn admit(&self, url: &str) -> Result<Admitted<'_>> {
+        let Ok(Ok(place)) = timeout(ADMISSION_TIMEOUT, self.puts.acquire()).await else {
+            let message = format!("{url}: this server is running {MAX_PUTS} puts, which is its limit; retry later");
+            return Err(Error::new(ErrorKind::ResourceExhausted, message));
+        };
+        self.active_puts.inc();
+        Ok(Admitted { active_puts: &self.active_puts, _place: place })
+    }
+
+    pub(super) async fn reserve_row_group(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let reserve = Arc::clone(&self.row_group_bytes).acquire_many_owned(bytes.min(ROW_GROUP_BYTES) as u32);
+        timeout(ROW_GROUP_TIMEOUT, reserve).await.ok()?.ok()
+    }
+
+    pub(super) fn gathering_share(&self) -> GatheringShare {
+        GatheringShare(Arc::clone(&self.gatherers))
+    }
+
+    /// Runs work off the async threads. Its error, or its panic, becomes an error that names the URL.
+    pub(super) async fn compute<T: Send + 'static>(
+        &self,
+        url: &str,
+        work: impl FnOnce() -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let core = Arc::clone(&self.cores).acquire_owned().await;
+        let task = tokio::task::spawn_blocking(move || {
+            let _core = core;
+            work()
+        });
+        task.await.map_err(|panic| task_panicked(url, "encoding", panic))?.map_err(|error| about(url, &error))
+    }
+}

@@ -1,0 +1,255 @@
+//! The one writer: Arrow batches in, Parquet out, to an object store or to the cluster's scratch space.
+//!
+//! ```text
+//!  batches --row_groups.rs--> row groups --encoder.rs--> Parquet --+-- to_store.rs --> object/ --> spool.rs, fill.rs --> the owners' caches
+//!           convert.rs, size.rs                                    +-- to_scratch.rs --> flightcache_scratch
+//! ```
+//!
+//! `layout.rs` decides how columns are stored, and `append.rs` matches them to an existing table. `formats.rs` protects Iceberg and Delta
+//! tables. `budget.rs` bounds all puts together.
+//!
+//! Each put and delete is a task of its own. If its caller leaves before the commit, or anything fails or panics, it removes what it has sent.
+//! From the commit on it runs to its end, so that no node misses the change.
+
+mod append;
+mod budget;
+mod convert;
+mod delete;
+mod encoder;
+mod fill;
+mod formats;
+mod layout;
+mod pipeline;
+mod row_groups;
+mod size;
+mod spool;
+mod to_scratch;
+mod to_store;
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+use flightcache_proto::write::{DeleteRequest, Deleted, MAX_TOKEN_BYTES, PutMode, PutRequest, SCRATCH_ROOT, Written};
+use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_scratch::{DatasetName, Scratch};
+use futures::stream::BoxStream;
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use self::budget::Budget;
+use self::fill::Offers;
+pub(crate) use self::fill::{Change, Notice};
+use self::layout::Layout;
+use crate::access::Caller;
+use crate::catalog::{Catalog, task_panicked};
+use crate::object::{canonical, fixed_beginning};
+use crate::store::Store;
+use crate::store::peers::PeerPool;
+use crate::telemetry::metrics::Metrics;
+
+/// How long a server that stops waits for commits and aborts.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+const COMMIT_LOCKS: usize = 256;
+
+pub(crate) type Batches = BoxStream<'static, Result<RecordBatch>>;
+
+pub(crate) struct WriteConfig {
+    /// Prefixes of the sources that may be written.
+    pub(crate) writable: Vec<String>,
+    /// Where written bytes wait for the caches. Without it, the system's temporary directory.
+    pub(crate) data_directory: Option<PathBuf>,
+}
+
+pub(crate) struct Writer {
+    catalog: Arc<Catalog>,
+    store: Arc<Store>,
+    peers: Arc<PeerPool>,
+    /// Its prefixes are canonical, and end in `/`.
+    config: OnceLock<(WriteConfig, Handle)>,
+    budget: Budget,
+    offers: Offers,
+    /// By the hash of a URL. A put that needs the URL to be free holds one from its last check to the end of its commit.
+    commit_locks: [tokio::sync::Mutex<()>; COMMIT_LOCKS],
+    tasks: TaskTracker,
+    stopping: CancellationToken,
+}
+
+/// A put, without its rows.
+pub(crate) struct PutCall {
+    pub(crate) request: PutRequest,
+    pub(crate) schema: SchemaRef,
+    pub(crate) caller: Caller,
+    pub(crate) cancel: CancellationToken,
+}
+
+enum Destination<'a> {
+    /// A canonical URL.
+    Store(String),
+    Scratch(&'a Arc<Scratch>),
+}
+
+impl Writer {
+    pub(crate) fn new(catalog: &Arc<Catalog>, store: &Arc<Store>, peers: &Arc<PeerPool>, metrics: &Arc<Metrics>) -> Arc<Self> {
+        Arc::new(Self {
+            catalog: Arc::clone(catalog),
+            store: Arc::clone(store),
+            peers: Arc::clone(peers),
+            config: OnceLock::new(),
+            budget: Budget::new(metrics.active_puts.clone()),
+            offers: Offers::default(),
+            commit_locks: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
+            tasks: TaskTracker::new(),
+            stopping: CancellationToken::new(),
+        })
+    }
+
+    /// Fails if a writable prefix lies in no source.
+    pub(crate) fn configure(&self, mut config: WriteConfig, runtime: Handle) -> Result<()> {
+        for prefix in &mut config.writable {
+            *prefix = as_directory(&canonical(prefix));
+            let refused = |cause: &str| Error::invalid(format!("--writable {prefix}: {cause}"));
+            if prefix.starts_with(SCRATCH_ROOT) {
+                return Err(refused("scratch datasets are turned on by --scratch-capacity"));
+            }
+            if is_glob(prefix) {
+                return Err(refused("it has to be a plain prefix, without wildcards"));
+            }
+            self.catalog.sources().source_of_directory(prefix).map_err(|error| refused(&error.message))?;
+        }
+        self.config.set((config, runtime)).map_err(|_| Error::internal("the writer is configured twice"))
+    }
+
+    pub(crate) fn is_enabled(&self) -> bool {
+        !self.writable().is_empty() || self.catalog.sources().scratch().is_some()
+    }
+
+    /// Cancels all puts, and waits for their aborts and for the commits that have begun.
+    pub(crate) async fn close(&self) {
+        self.stopping.cancel();
+        self.tasks.close();
+        if tokio::time::timeout(CLOSE_TIMEOUT, self.tasks.wait()).await.is_err() {
+            tracing::warn!(writes = self.tasks.len(), "the server stops before all writes have ended");
+        }
+    }
+
+    /// Fails unless writing is turned on for a valid URL, and the caller may write it. No I/O.
+    pub(crate) fn check(&self, url: &str, caller: &Caller) -> Result<()> {
+        match self.destination(url, caller)? {
+            Destination::Scratch(_) => DatasetName::from_url(url).map(drop),
+            Destination::Store(_) => Ok(()),
+        }
+    }
+
+    /// Runs a write as a task of the server's runtime. Dropping the future cancels the task's token, and the task goes on.
+    pub(crate) async fn run<T, F>(&self, url: &str, write: impl FnOnce(CancellationToken) -> F) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        // The caller may be a statement's job, whose allocations can be refused.
+        let (task, _cancel_on_drop) = flightcache_guard::exempt(|| {
+            let cancel = self.stopping.child_token();
+            let runtime = self.config.get().map_or_else(Handle::current, |(_, runtime)| runtime.clone());
+            (self.tasks.spawn_on(write(cancel.clone()), &runtime), cancel.drop_guard())
+        });
+        match task.await.unwrap_or_else(|panic| Err(task_panicked(url, "writing", panic))) {
+            Err(error) if error.kind == ErrorKind::Cancelled && self.stopping.is_cancelled() => {
+                Err(Error::new(ErrorKind::Unavailable, format!("{url}: the server is stopping, and nothing was written")))
+            }
+            result => result,
+        }
+    }
+
+    /// Sets `change` if a store may have changed, even if the put then fails.
+    pub(crate) async fn put(&self, call: &PutCall, batches: Batches, change: &mut Option<Change>) -> Result<Written> {
+        let PutRequest { url, mode, token, .. } = &call.request;
+        let destination = self.destination(url, &call.caller)?;
+        if token.as_ref().is_some_and(|token| *mode != PutMode::Append || !(1..=MAX_TOKEN_BYTES).contains(&token.len())) {
+            return Err(Error::invalid(format!("{url}: a token needs mode append, and has 1 to {MAX_TOKEN_BYTES} bytes")));
+        }
+        let layout = Layout::new(&call.schema).map_err(|error| about(url, &error))?;
+        let _admitted = call.unless_cancelled(self.budget.admit(url)).await?;
+        match destination {
+            Destination::Store(url) => Box::pin(self.put_in_store(&url, call, layout, batches, change)).await,
+            Destination::Scratch(scratch) => Box::pin(self.put_in_scratch(scratch, call, layout, batches)).await,
+        }
+    }
+
+    /// Sets `change` if a store may have changed, even if the delete then fails.
+    pub(crate) async fn delete(&self, request: &DeleteRequest, caller: &Caller, change: &mut Option<Change>) -> Result<Deleted> {
+        match self.destination(&request.url, caller)? {
+            Destination::Store(url) => self.delete_in_store(&url, request.recursive, change).await,
+            Destination::Scratch(scratch) => delete::in_scratch(scratch, request).await,
+        }
+    }
+
+    fn destination(&self, url: &str, caller: &Caller) -> Result<Destination<'_>> {
+        let is_scratch = url.starts_with(SCRATCH_ROOT);
+        if !self.is_enabled() {
+            let flag = if is_scratch { "--scratch-capacity" } else { "--writable" };
+            return Err(Error::new(ErrorKind::Unsupported, format!("this server is read only; {flag} turns writing on")));
+        }
+        let denied = |message: &str| {
+            caller.audit("refused", url, 0, 0, message);
+            Error::new(ErrorKind::Denied, message)
+        };
+        let sources = self.catalog.sources();
+        if is_scratch {
+            let off = || denied("scratch datasets are off on this server; --scratch-capacity turns them on");
+            let scratch = sources.scratch().ok_or_else(off)?;
+            if url != SCRATCH_ROOT {
+                DatasetName::from_url(url)?;
+            }
+            caller.check_write(url)?;
+            return Ok(Destination::Scratch(scratch));
+        }
+        let url = canonical(url).into_owned();
+        crate::object::RequestUrl::parse(&url)?;
+        if is_glob(&url) {
+            return Err(Error::invalid(format!("{url}: a glob cannot be written or deleted; name an object or a prefix")));
+        }
+        let directory = as_directory(&url);
+        let is_open = |url: &str| self.is_writable(url) && caller.may_write(url);
+        // A directory without its closing slash, where the prefix or the caller's rights begin with the slash.
+        let url = if !is_open(&url) && is_open(&directory) { directory } else { url };
+        caller.check_write(&url)?;
+        if !self.is_writable(&url) {
+            let own: Vec<&str> = self.writable().iter().map(String::as_str).filter(|prefix| caller.may_write(prefix)).collect();
+            let hint = if own.is_empty() { String::new() } else { format!("; you may write {}", own.join(", ")) };
+            return Err(denied(&format!("{url} is outside the prefixes of --writable{hint}")));
+        }
+        Ok(Destination::Store(url))
+    }
+
+    fn writable(&self) -> &[String] {
+        self.config.get().map_or(&[], |(config, _)| &config.writable)
+    }
+
+    fn is_writable(&self, url: &str) -> bool {
+        self.writable().iter().any(|prefix| url.starts_with(prefix))
+    }
+}
+
+impl PutCall {
+    /// A caller that leaves may end its stream as well. So a cancellation wins even if the work has succeeded.
+    async fn unless_cancelled<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let result = self.cancel.run_until_cancelled(work).await.filter(|_| !self.cancel.is_cancelled());
+        result.unwrap_or_else(|| Err(Error::new(ErrorKind::Cancelled, format!("{}: the put was cancelled", self.request.url))))
+    }
+}
+
+fn as_directory(url: &str) -> String {
+    if url.ends_with('/') { url.to_owned() } else { format!("{url}/") }
+}
+
+fn is_glob(url: &str) -> bool {
+    fixed_beginning(url).len() < url.len()
+}
+
+fn about(url: &str, error: &Error) -> Error {
+    Error::new(error.kind, format!("{url}: {error}"))
+}

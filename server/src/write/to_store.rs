@@ -1,0 +1,239 @@
+//! A put through to an object store.
+//!
+//! | mode | an object's URL | a prefix |
+//! |---|---|---|
+//! | replace | overwrites it | refused |
+//! | create | has to be new | has to be empty; gets `part-0.parquet`, so that one of two racing puts fails |
+//! | append | refused | gets an object named by the token, or by the time and a random number |
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flightcache_proto::write::{PutMode, Written};
+use flightcache_proto::{Error, ErrorKind, Result, Version};
+use futures::TryStreamExt as _;
+use futures::future::try_join;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
+use super::append::ExistingTable;
+use super::layout::Layout;
+use super::pipeline::Sink;
+use super::spool::Spool;
+use super::{Batches, COMMIT_LOCKS, Change, PutCall, Writer, about, as_directory};
+use crate::access::Caller;
+use crate::object::{Freshness, IfExists, ObjectRef, Upload, hive_directories};
+
+/// Keys that are listed to tell whether a prefix has data. Markers of directories may come first.
+const PROBED_KEYS: usize = 100;
+
+/// The object that a put writes.
+struct Target {
+    object: ObjectRef,
+    if_exists: IfExists,
+    layout: Arc<Layout>,
+    /// The prefix of an append that found no table. Another put may make one before the commit.
+    new_table: Option<String>,
+}
+
+struct StoreSink {
+    upload: Upload,
+    /// `None` once the object has turned out too large for the caches.
+    spool: Option<Spool>,
+}
+
+impl Sink for StoreSink {
+    async fn send(&mut self, bytes: Bytes) -> Result<()> {
+        if let Some(spool) = self.spool.take() {
+            self.spool = spool.push(bytes.clone()).await;
+        }
+        self.upload.write(bytes).await
+    }
+}
+
+impl Writer {
+    pub(super) async fn put_in_store(
+        &self,
+        url: &str,
+        call: &PutCall,
+        layout: Layout,
+        mut batches: Batches,
+        change: &mut Option<Change>,
+    ) -> Result<Written> {
+        let target = call.unless_cancelled(Box::pin(self.target(url, call, layout))).await?;
+        let object = &target.object;
+        if target.if_exists != IfExists::Overwrite
+            && let Some(head) = call.unless_cancelled(object.head()).await?
+        {
+            let duplicate = exists(url, call, object, head.version.as_ref())?;
+            // The first attempt may have ended before it told the other nodes.
+            *change = Some(Change::new(object.url(), duplicate.version.clone()));
+            while call.unless_cancelled(batches.try_next()).await?.is_some() {}
+            return Ok(duplicate);
+        }
+        let upload = Upload::begin(object.clone(), target.if_exists, Arc::clone(&self.budget.upload_bytes)).await?;
+        let mut sink = StoreSink { upload, spool: Some(self.spool()) };
+        let written = Box::pin(self.upload(url, call, &target, batches, &mut sink, change)).await;
+        sink.upload.close().await;
+        written
+    }
+
+    async fn upload(
+        &self,
+        url: &str,
+        call: &PutCall,
+        target: &Target,
+        batches: Batches,
+        sink: &mut StoreSink,
+        change: &mut Option<Change>,
+    ) -> Result<Written> {
+        let Target { object, if_exists, layout, new_table } = target;
+        let (rows, bytes) = self.encode(call, layout, batches, sink).await?;
+        let last_check = async {
+            sink.upload.flush().await?;
+            if new_table.is_none() && *if_exists == IfExists::Overwrite {
+                return Ok(None);
+            }
+            let contested = new_table.as_deref().unwrap_or(object.url());
+            let lock = self.commit_locks[xxh3_64(contested.as_bytes()) as usize % COMMIT_LOCKS].lock().await;
+            if let Some(directory) = new_table
+                && let Some(table) = self.current_table(directory).await?
+            {
+                layout.appended_to(&table).map_err(|error| about(url, &error))?;
+            }
+            Ok(Some(lock))
+        };
+        let _lock = call.unless_cancelled(last_check).await?;
+        let committed = sink.upload.commit().await;
+        let written = match committed {
+            Ok(version) => {
+                let version = version.map(|version| version.to_string());
+                Written { url: object.url().to_owned(), version, rows, bytes, ..Written::default() }
+            }
+            Err(error) if error.kind == ErrorKind::Changed && *if_exists != IfExists::Overwrite => {
+                sink.spool = None;
+                exists(url, call, object, object.head().await?.and_then(|head| head.version).as_ref())?
+            }
+            Err(error) => {
+                *change = (error.kind == ErrorKind::Unavailable).then(|| Change::new(object.url(), None));
+                return Err(error);
+            }
+        };
+        *change = Some(Change { spool: sink.spool.take(), ..Change::new(object.url(), written.version.clone()) });
+        Ok(written)
+    }
+
+    /// Makes all checks that need no rows.
+    async fn target(&self, url: &str, call: &PutCall, mut layout: Layout) -> Result<Target> {
+        let request = &call.request;
+        let refused = |cause: &str| Error::invalid(format!("{url}: {cause}"));
+        if request.ttl.is_some() {
+            return Err(refused("a ttl is for scratch:// datasets only; in a store, use its lifecycle rules"));
+        }
+        if request.redundancy.is_some() {
+            return Err(refused("redundancy is for scratch:// datasets only"));
+        }
+        let directory = as_directory(url);
+        let ((), has_data) = try_join(self.check_outside_tables(url), self.has_data(&directory)).await?;
+        let is_prefix = url.ends_with('/') || has_data;
+        let object = match request.mode {
+            PutMode::Replace if is_prefix => {
+                return Err(refused(
+                    "a prefix cannot be replaced; name one object, or use mode append, after a recursive delete if need be",
+                ));
+            }
+            PutMode::Create if has_data => return Err(Error::invalid(format!("{directory} already exists"))),
+            PutMode::Create if is_prefix => self.object(&format!("{directory}part-0.parquet"))?,
+            PutMode::Replace | PutMode::Create => self.object(url)?,
+            PutMode::Append => {
+                let is_named_as_file = url.rsplit('.').next().is_some_and(|extension| extension.eq_ignore_ascii_case("parquet"));
+                if !is_prefix && is_named_as_file
+                    || !url.ends_with('/') && self.object(url)?.head().await?.is_some_and(|head| head.size > 0)
+                {
+                    return Err(refused("one object cannot be appended to; append to a prefix, which ends in /"));
+                }
+                self.object(&format!("{directory}{}", appended_name(request.token.as_deref())))?
+            }
+        };
+        let if_exists = match request.mode {
+            PutMode::Append if request.token.is_none() => IfExists::Overwrite,
+            _ if object.source().freshness() == Freshness::Immutable => IfExists::Fail,
+            PutMode::Replace => IfExists::Overwrite,
+            PutMode::Create => IfExists::Fail,
+            PutMode::Append => IfExists::PreferToFail,
+        };
+        let stated: Vec<_> = hive_directories(object.path_in_source()).collect();
+        if object.url() != url {
+            layout = layout.in_partition(&stated).map_err(|error| about(url, &error))?;
+        }
+        let mut new_table = None;
+        if request.mode == PutMode::Append {
+            let mut table = self.current_table(&directory).await?;
+            if table.is_none() {
+                table = self.other_partitions(&directory, object.source().root(), &call.caller).await?;
+                new_table = Some(directory.clone());
+            }
+            if let Some(table) = table {
+                let is_stated = |name: &str| stated.iter().any(|(stated, _)| stated.to_lowercase() == name.to_lowercase());
+                if let Some(name) = table.partitions.iter().find(|name| !is_stated(name)) {
+                    return Err(refused(&format!("it is partitioned by column {name:?}; append to {directory}{name}=VALUE/")));
+                }
+                layout = layout.appended_to(&table).map_err(|error| about(url, &error))?;
+            }
+        }
+        Ok(Target { object, if_exists, layout: Arc::new(layout), new_table })
+    }
+
+    /// The table that a new partition joins, if the caller may know of it: for `t/year=2031/month=1/`, that of `t/year=*/`.
+    async fn other_partitions(&self, directory: &str, root: &str, caller: &Caller) -> Result<Option<ExistingTable>> {
+        let mut parent = directory;
+        let mut column = None;
+        for segment in directory[root.len()..].split_inclusive('/').rev() {
+            let Some((name, _)) = segment.split_once('=').filter(|(name, _)| !name.is_empty()) else { break };
+            parent = &parent[..parent.len() - segment.len()];
+            column = Some(name);
+        }
+        match column.filter(|_| caller.may_write(parent) || caller.may_read(parent)) {
+            Some(name) => self.existing_table(&format!("{parent}{name}=*/"), parent).await,
+            None => Ok(None),
+        }
+    }
+
+    /// The table in a directory by a new listing, whatever its source's freshness.
+    async fn current_table(&self, directory: &str) -> Result<Option<ExistingTable>> {
+        self.catalog.tables().invalidate(directory);
+        self.existing_table(directory, directory).await
+    }
+
+    pub(super) async fn has_data(&self, directory: &str) -> Result<bool> {
+        Ok(self.catalog.sources().objects_below(directory, PROBED_KEYS).await?.iter().any(|(_, size)| *size > 0))
+    }
+
+    /// The object at a URL for which rights have been checked.
+    pub(super) fn object(&self, url: &str) -> Result<ObjectRef> {
+        self.catalog.sources().object(url, &Caller::everybody())
+    }
+}
+
+/// The result of a put whose object had to be new, and is not.
+fn exists(url: &str, call: &PutCall, object: &ObjectRef, version: Option<&Version>) -> Result<Written> {
+    match call.request.mode {
+        PutMode::Append => Ok(Written {
+            url: object.url().to_owned(),
+            version: version.map(ToString::to_string),
+            duplicate: true,
+            ..Written::default()
+        }),
+        PutMode::Create => Err(Error::invalid(format!("{url} already exists"))),
+        PutMode::Replace => {
+            Err(Error::new(ErrorKind::Denied, format!("{url} already exists in an immutable source, and cannot be overwritten")))
+        }
+    }
+}
+
+/// The name for a token is a stored format: a retry after an upgrade has to find it.
+fn appended_name(token: Option<&str>) -> String {
+    match token {
+        Some(token) => format!("part-t{:032x}.parquet", xxh3_128(token.as_bytes())),
+        None => format!("part-{}-{:016x}.parquet", chrono::Utc::now().format("%Y%m%dT%H%M%S%6f"), rand::random::<u64>()),
+    }
+}
