@@ -143,9 +143,10 @@ def test_statistics_are_bounded_and_metrics_count_writes(start):
 
 def test_metrics_follow_a_lost_node_and_its_repair(start):
     port = free_ports(4)
+    seeds = f"127.0.0.1:{port},127.0.0.1:{port + 1}"
 
     def node(number):
-        return start("--cluster", "ops", "--gossip", f"127.0.0.1:{port + number}", "--scratch-repair-delay", "0", "--seed", f"127.0.0.1:{port},127.0.0.1:{port + 1}")
+        return start("--cluster", "ops", "--gossip", f"127.0.0.1:{port + number}", "--scratch-repair-delay", "0", "--seed", seeds)
 
     def total(name):
         return sum(metrics(server).get(name, 0) for server in nodes)
