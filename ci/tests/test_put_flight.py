@@ -8,6 +8,7 @@ import signal
 import struct
 import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pyarrow as pa
@@ -112,6 +113,15 @@ def test_a_batch_is_bounded_and_a_stream_is_not(small: Server) -> None:
             put(small, "scratch://large", table, options)
     assert_missing(small, "scratch://large")
     assert put(small, "scratch://large", pa.Table.from_batches(table.to_batches(16)))["rows"] == len(table)
+
+
+def test_puts_that_wait_for_memory_do_not_block_their_connection(small: Server) -> None:
+    table = blobs(12)
+    with ThreadPoolExecutor(16) as pool:
+        puts = [pool.submit(put, small, f"scratch://crowd/{number}", table) for number in range(16)]
+    errors = [str(each.exception()) for each in puts if each.exception()]
+    assert len(errors) <= 10
+    assert all("wait already" in error for error in errors), errors
 
 
 def test_a_refusal_reaches_a_client_that_goes_on_sending(server: Server) -> None:

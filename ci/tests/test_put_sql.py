@@ -351,6 +351,14 @@ def test_no_name_is_shadowed(server: Server, db: adbc.Connection, lake: pathlib.
         run(writer, "DROP TABLE 'scratch://Trips'")
 
 
+def test_a_dataset_has_one_spelling(server: Server, db: adbc.Connection) -> None:
+    run(db, 'CREATE TABLE "Sales" AS SELECT 1 AS a')
+    refused(db, "COPY trips TO 'scratch://sales'", "another letter case")
+    refused(db, "SELECT * INTO sales FROM trips", "CREATE TABLE name AS")
+    run(db, "DROP TABLE IF EXISTS Sales")
+    assert dataset(server, "Sales") is None
+
+
 def test_rights(server: Server, db: adbc.Connection) -> None:
     run(db, "CREATE TABLE t AS SELECT 1 AS a")
     with connect(server, "blind") as blind:
@@ -360,7 +368,7 @@ def test_rights(server: Server, db: adbc.Connection) -> None:
             refused(blind, sql, "not found")
         for name in ("t", "trips", "nosuch"):
             for sql in (f"INSERT INTO {name} VALUES (1)", f"CREATE TABLE {name} (a INT)", f"DROP TABLE {name}"):
-                refused(blind, sql, "may not")
+                refused(blind, sql, f"scratch://{name}.*may not")
         assert rows(db, "FROM inbox") == [(7,)]
         run(blind, "DROP TABLE inbox")
 

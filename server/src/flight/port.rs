@@ -342,7 +342,12 @@ where
     let stopped = port.stopped.clone();
     let handshake_timeout = port.bounds.handshake_timeout;
     let is_admitted = Arc::new(AtomicBool::new(port.access.is_open()));
-    let port = FlightPort { request_budget: port.request_budget.connection(), is_admitted: Arc::clone(&is_admitted), ..port };
+    let port = FlightPort {
+        request_budget: port.request_budget.connection(),
+        put_budget: port.put_budget.connection(),
+        is_admitted: Arc::clone(&is_admitted),
+        ..port
+    };
     let mut http = http2::Builder::new(InlineExecutor);
     http.timer(TokioTimer::new()).keep_alive_interval(KEEP_ALIVE_INTERVAL).keep_alive_timeout(KEEP_ALIVE_INTERVAL);
     http.max_concurrent_streams(MAX_CONCURRENT_STREAMS).max_header_list_size(MAX_HEADER_BYTES);

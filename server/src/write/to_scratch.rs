@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flightcache_proto::Result;
 use flightcache_proto::write::{PutMode, PutRequest, Written};
+use flightcache_proto::{Error, Result};
 use flightcache_scratch::{DatasetName, Put, PutOptions, Scratch};
 
 use super::layout::Layout;
@@ -17,6 +17,21 @@ impl Sink for Put {
     }
 }
 
+/// SQL finds a table in any letter case, so a second spelling would change what existing queries read.
+fn check_spelling(scratch: &Scratch, name: &DatasetName) -> Result<()> {
+    let own = name.as_str();
+    if own.contains('/') || scratch.schema_tag(name).is_some() {
+        return Ok(());
+    }
+    let folded = own.to_lowercase();
+    let is_alike =
+        |other: &str| if other.is_ascii() { other.eq_ignore_ascii_case(&folded) } else { other.to_lowercase() == folded };
+    if scratch.names("").iter().any(|other| other != name && is_alike(other.as_str())) {
+        return Err(Error::invalid(format!("{}: a dataset of this name already exists in another letter case", name.url())));
+    }
+    Ok(())
+}
+
 impl Writer {
     pub(super) async fn put_in_scratch(
         &self,
@@ -27,9 +42,10 @@ impl Writer {
     ) -> Result<Written> {
         let PutRequest { url, mode, ttl, redundancy, token, .. } = call.request.clone();
         let name = DatasetName::from_url(&url)?;
+        scratch.catch_up().await;
+        check_spelling(scratch, &name)?;
         let mut schema_tag = layout.schema_tag();
         if mode == PutMode::Append {
-            scratch.catch_up().await;
             let directory = as_directory(&name.url());
             // The tag is read first: if the dataset is replaced by another schema from here on, the commit fails.
             if let Some(tag) = scratch.schema_tag(&name)

@@ -13,6 +13,7 @@ use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use prost::Message as _;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::request_memory::{RequestBudget, RequestBytes};
@@ -26,6 +27,8 @@ const MAX_SMALL_BYTES: usize = 16 << 20;
 const REQUEST_MEMORY_FACTOR: usize = 4;
 const MEMORY_LIMIT_SHARE: u64 = 4;
 const MEMORY_WAIT: Duration = Duration::from_mins(1);
+/// Each put that waits fills an eighth of its connection's window. More would block the puts that have memory, and all other requests.
+const MAX_WAITERS: usize = 6;
 const MEMORY_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Memory for the batches that puts have received and not written yet. It is apart from that for requests, so puts starve no reader.
@@ -33,13 +36,23 @@ const MEMORY_RETRY_PAUSE: Duration = Duration::from_millis(20);
 pub(in crate::flight) struct PutBudget {
     budget: Arc<RequestBudget>,
     max_batch_bytes: usize,
+    /// Of one connection.
+    waiters: Arc<Semaphore>,
 }
 
 impl PutBudget {
     pub(in crate::flight) fn new(request_memory_bytes: usize) -> Self {
         let most = memory_limit_bytes().map_or(usize::MAX, |limit| (limit / MEMORY_LIMIT_SHARE) as usize);
         let capacity = request_memory_bytes.saturating_mul(REQUEST_MEMORY_FACTOR).min(most).max(2 * MAX_SMALL_BYTES);
-        Self { budget: RequestBudget::new(capacity), max_batch_bytes: capacity / 2 }
+        Self {
+            budget: RequestBudget::new(capacity),
+            max_batch_bytes: capacity / 2,
+            waiters: Arc::new(Semaphore::new(MAX_WAITERS)),
+        }
+    }
+
+    pub(in crate::flight) fn connection(&self) -> Self {
+        Self { waiters: Arc::new(Semaphore::new(MAX_WAITERS)), ..self.clone() }
     }
 
     pub(super) fn reservation(&self) -> RequestBytes {
@@ -51,6 +64,14 @@ impl PutBudget {
         if bytes > self.max_batch_bytes {
             return Err(too_large(&format!("{bytes} bytes; at most {} are taken", self.max_batch_bytes)));
         }
+        if reservation.grow(bytes).is_ok() {
+            return Ok(());
+        }
+        let Ok(_waiting) = self.waiters.try_acquire() else {
+            return Err(too_large(&format!(
+                "{bytes} bytes found no memory, and {MAX_WAITERS} puts of this connection wait already"
+            )));
+        };
         let deadline = Instant::now() + MEMORY_WAIT;
         while reservation.grow(bytes).is_err() {
             if Instant::now() >= deadline {

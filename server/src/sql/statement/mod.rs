@@ -116,5 +116,8 @@ fn first_words(sql: &str) -> String {
 
 /// The error of a query whose plan would change something.
 pub(super) fn refused_plan(message: &str) -> Error {
+    if message.contains("CreateMemoryTable") {
+        return refused("SELECT INTO (write CREATE TABLE name AS SELECT instead)");
+    }
     refused(message.split(':').next_back().map_or(message, str::trim))
 }

@@ -52,14 +52,13 @@ fn is_assignable(from: &DataType, to: &DataType) -> bool {
     };
     match (from, to) {
         (DataType::Null, _) => true,
-        (_, DataType::Null) => false,
         (DataType::Struct(from), DataType::Struct(to)) => {
             let is_given =
                 |to: &Field| from.find(to.name()).is_some_and(|(_, from)| is_assignable(from.data_type(), to.data_type()));
             from.len() == to.len() && to.iter().all(|to| is_given(to))
         }
         (DataType::Map(from, _), DataType::Map(to, _)) => pairwise(from.data_type(), to.data_type()),
-        (DataType::Struct(_) | DataType::Map(..), _) | (_, DataType::Struct(_) | DataType::Map(..)) => false,
+        (DataType::Struct(_) | DataType::Map(..), _) | (_, DataType::Struct(_) | DataType::Map(..) | DataType::Null) => false,
         _ if from.is_nested() || to.is_nested() => from.is_nested() && to.is_nested() && pairwise(from, to),
         _ if from.is_string() || to.is_string() => true,
         _ if from.is_floating() && to.is_decimal() => {

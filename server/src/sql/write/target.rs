@@ -166,8 +166,15 @@ impl Sql {
         if name.starts_with(SCRATCH_ROOT) {
             return Some(name.to_owned());
         }
-        let url = DatasetName::new(name).ok().filter(|_| is_table_name(name) && !self.tables.is_defined(name))?.url();
-        (caller.may_write(&url) || self.tables.get(name, caller).is_some()).then_some(url)
+        let url = DatasetName::new(name).ok().filter(|_| is_table_name(name))?.url();
+        let is_visible = !self.tables.spellings(name, caller).is_empty();
+        if self.tables.is_defined(name) {
+            // A caller without any right to the name is refused in the same words as for a free one.
+            return (!is_visible && !caller.may_manage() && !caller.may_write(&url)).then_some(url);
+        }
+        let found = self.tables.find(name, &Caller::everybody()).ok().flatten().map(|named| named.text);
+        let found = found.filter(|url| url.starts_with(SCRATCH_ROOT) && (is_visible || caller.may_write(url)));
+        found.or_else(|| (caller.may_write(&url) || !caller.may_manage()).then_some(url))
     }
 
     /// Returns whether there was such a dataset.
