@@ -8,6 +8,7 @@
 >>> duckdb.sql("SELECT max(tip) FROM trips WHERE fare > 100")
 >>> cache.scan_polars("s3://lake/trips/").filter(polars.col("fare") > 100).collect()
 >>> cache.sql("SELECT payer, avg(fare) FROM 's3://lake/trips/*.parquet' GROUP BY payer").to_pandas()
+>>> cache.put("scratch://fares", fares, ttl="2h")
 
 Nobody but the server needs access to the store.
 """

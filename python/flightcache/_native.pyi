@@ -1,16 +1,24 @@
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from datetime import date
+from datetime import date, timedelta
 from os import PathLike
-from typing import Literal, final
+from typing import Literal, Protocol, final, type_check_only
 
 import pandas
 import polars
 import pyarrow
 
-from .answers import Evicted, ListEntry, ObjectInfo, Stats, WarmProgress
+from .answers import Deleted, Evicted, ListEntry, ObjectInfo, Stats, WarmProgress, Written
 from .dataset import Dataset
 
 __all__ = ["Batches", "Cache", "Rows", "Table", "connect"]
+
+@type_check_only
+class _ArrowStream(Protocol):
+    def __arrow_c_stream__(self) -> object: ...
+
+@type_check_only
+class _ArrowArray(Protocol):
+    def __arrow_c_array__(self) -> object: ...
 
 def connect(
     location: str,
@@ -90,7 +98,37 @@ class Cache:
         Tables are those that were registered, those that the server has names for, and URLs in quotes: ``FROM 's3://lake/trips/*.parquet'``.
         ``prod.sales.orders`` is a table of one of the server's catalogs. ``VERSION AS OF`` or ``TIMESTAMP AS OF`` may follow a table.
         ``parameters`` are values for ``$1`` and so on, or by name for ``$name``. Filters, those of joins and TopK included, run at the
-        server. Planned at once, run when the rows are asked for. Nothing is written; ``CREATE VIEW`` and ``SET`` hold for this connection.
+        server. Planned at once, run when the rows are asked for. ``CREATE VIEW``, ``CREATE TABLE``, ``DROP`` and ``SET`` hold for this
+        connection only.
+
+        ``INSERT`` and ``COPY`` run at the server before this returns, and give a ``count`` of the rows written. They take neither parameters
+        nor this connection's names: :meth:`put` the result of such a query instead.
+        """
+
+    def put(
+        self,
+        url: str,
+        data: _ArrowStream | _ArrowArray,
+        *,
+        mode: Literal["replace", "create", "append"] = "replace",
+        ttl: str | float | timedelta | None = None,
+        redundancy: str | int | None = None,
+        token: str | None = None,
+    ) -> Written:
+        """Writes rows to ``scratch://NAME``, or as Parquet to a writable URL in a store.
+
+        ``data`` is anything with an Arrow stream or array: a table, batch or reader of pyarrow, a DataFrame of pandas or polars, a relation
+        of DuckDB, or :class:`Rows`. It is streamed, and read on the calling thread. If it fails, or at Ctrl-C, nothing is written.
+
+        ``create`` fails if the URL exists. ``append`` adds to a dataset, or to a prefix ending in ``/``; another append with the same
+        ``token`` adds nothing. A scratch dataset lives for ``ttl``: text such as ``"90m"``, seconds, or a ``timedelta``. Its ``redundancy`` is
+        1, 2 or 3 copies, or data and parity shards such as ``"4+2"``.
+        """
+
+    def delete(self, url: str, recursive: bool = False) -> Deleted:
+        """Deletes a dataset, or an object under a writable prefix. With ``recursive``, everything below a prefix.
+
+        Raises :class:`flightcache.NotFound` if nothing is there.
         """
 
     def register(

@@ -16,15 +16,83 @@ class Evicted(TypedDict):
     """Footers dropped."""
 
 
+class Written(TypedDict):
+    """The acknowledgement of a put."""
+
+    url: str
+    """The object or the dataset. For an append to a prefix, the new object."""
+    version: str | None
+    """The object's version in the store, or the id of the dataset's new part."""
+    rows: int
+    """Rows added; 0 for a duplicate."""
+    bytes: int
+    """Their size as Parquet."""
+    duplicate: bool
+    """An earlier append had the same token, so nothing was added."""
+    redundancy: str | None
+    """How the rows of a scratch dataset are stored, such as ``2`` or ``4+2``."""
+    expires_ms: int | None
+    """When a scratch dataset expires, in milliseconds since 1970."""
+
+
+class Deleted(TypedDict):
+    """What was deleted."""
+
+    objects: int
+    """Objects or datasets."""
+    bytes: int
+    """Their size, without redundancy."""
+
+
+class DatasetInfo(TypedDict):
+    """A dataset in the cluster."""
+
+    url: str
+    """``scratch://NAME``."""
+    owner: str
+    """The caller that created or last replaced it."""
+    rows: int
+    """Its rows."""
+    size_bytes: int
+    """Its size as Parquet."""
+    stored_bytes: int
+    """The size of all its shards."""
+    parts: int
+    """One for the first put, and one for each append."""
+    redundancy: str
+    """That of the part which survives the fewest losses."""
+    modified_ms: int
+    """When it was last written, in milliseconds since 1970."""
+    expires_ms: int
+    """When it expires, in milliseconds since 1970."""
+    health: Literal["healthy", "degraded", "unavailable"]
+    """A degraded dataset can be read, but survives fewer losses than its redundancy says."""
+
+
+class ScratchStats(TypedDict):
+    """The scratch space of one node, and the datasets of its cluster."""
+
+    capacity_bytes: int
+    """The node's quota."""
+    data_bytes: int
+    """The node's data shards and first copies."""
+    stored_bytes: int
+    """All of the node's shards."""
+    dataset_count: int
+    """The number of datasets that you may read."""
+    datasets: list[DatasetInfo]
+    """At most 100 of them: those in the worst health first, then the largest."""
+
+
 class _ListEntry(TypedDict):
-    kind: Literal["source", "prefix", "object", "table", "other"]
+    kind: Literal["source", "prefix", "object", "table", "dataset", "other"]
     """What it is. ``other`` is a kind that a newer server knows."""
     name: str
     """Its URL, or a table's name. The URLs of sources and prefixes end in ``/``."""
 
 
 class ListEntry(_ListEntry, total=False):
-    """A source, a prefix, an object or a table."""
+    """A source, a prefix, an object, a table or a dataset."""
 
     size_bytes: int
     """The size of an object."""
@@ -32,6 +100,8 @@ class ListEntry(_ListEntry, total=False):
     """When an object was written, in milliseconds since 1970."""
     location: str
     """The URL of a table's files."""
+    dataset: DatasetInfo
+    """The owner, expiry and health of a scratch dataset."""
 
 
 class WarmProgress(TypedDict):
@@ -49,7 +119,12 @@ class WarmProgress(TypedDict):
     """Bytes read from the object store."""
 
 
-class Stats(TypedDict):
+class _OptionalStats(TypedDict, total=False):
+    scratch: ScratchStats
+    """Missing without `--scratch-capacity`."""
+
+
+class Stats(_OptionalStats):
     """A server's figures."""
 
     version: str

@@ -12,6 +12,7 @@ use pyo3::types::{PyBytes, PyTuple};
 use crate::engine::Engine;
 use crate::errors::{exception, of_query};
 use crate::parameters::parameters;
+use crate::put::{PutArguments, put};
 use crate::rows::{Batches, Rows};
 use crate::runtime::{ProcessRuntime, objects};
 use crate::table::Table;
@@ -125,6 +126,12 @@ fn builder(client: &Client, url: String, arguments: ScanArguments) -> ScanBuilde
     if is_one_request { scan.in_one_request() } else { scan }
 }
 
+/// Not by `warnings.warn`: programs may have turned those into exceptions.
+fn warn(py: Python<'_>, warning: Option<&str>) -> PyResult<()> {
+    let Some(warning) = warning else { return Ok(()) };
+    py.import("logging")?.call_method1("getLogger", ("flightcache",))?.call_method1("warning", ("%s", warning)).map(drop)
+}
+
 #[pymethods]
 impl Cache {
     /// Rows of an object, a prefix ending in `/`, a glob, or a table.
@@ -162,19 +169,41 @@ impl Cache {
         self.home.wait(py, Rows::of_scan(self.home, scan))
     }
 
-    /// The answer to a query, by the `DataFusion` in this package. It writes nothing; views and settings are the session's.
+    /// The answer to a query, by the `DataFusion` in this package. Views and settings are the session's; writes run at the server.
     #[pyo3(signature = (query, parameters = None))]
     fn sql(&self, py: Python<'_>, query: &str, parameters: Option<Bound<'_, PyAny>>) -> PyResult<Rows> {
         let (_, engine) = self.open(py)?;
         let parameters = parameters.map(|given| self::parameters(&given)).transpose()?;
-        let planned = async {
-            let planned = engine.plan(query).await?;
-            match parameters {
-                Some(parameters) => planned.with_param_values(parameters),
-                None => Ok(planned),
-            }
-        };
-        Ok(Rows::of_query(self.home, self.home.wait(py, async { planned.await.map_err(|e| of_query(&e)) })?))
+        let planned = async { Box::pin(engine.statement(query, parameters)).await.map_err(|e| of_query(&e)) };
+        let (planned, warning) = self.home.wait(py, planned)?;
+        warn(py, warning)?;
+        Ok(Rows::of_query(self.home, planned))
+    }
+
+    /// Writes anything that has an Arrow stream to a scratch dataset, or as Parquet to a store.
+    #[pyo3(signature = (url, data, *, mode = "replace", ttl = None, redundancy = None, token = None))]
+    fn put<'py>(
+        &self,
+        url: &str,
+        data: &Bound<'py, PyAny>,
+        mode: &str,
+        ttl: Option<Bound<'_, PyAny>>,
+        redundancy: Option<Bound<'_, PyAny>>,
+        token: Option<String>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let py = data.py();
+        let (client, engine) = self.open(py)?;
+        let arguments = PutArguments::parse(py, mode, ttl, redundancy, token)?;
+        engine.note_write();
+        objects(py, &put(self.home, &client, url, data, arguments)?)
+    }
+
+    /// Deletes a dataset or an object; with `recursive`, all below a prefix.
+    #[pyo3(signature = (url, recursive = false))]
+    fn delete<'py>(&self, py: Python<'py>, url: &str, recursive: bool) -> PyResult<Bound<'py, PyAny>> {
+        let client = self.client(py)?;
+        let deleted = async { if recursive { client.delete_recursive(url).await } else { client.delete(url).await } };
+        objects(py, &self.home.wait(py, deleted)?)
     }
 
     /// Ends the connection. Rows that are being read may be read to their end.
@@ -369,10 +398,7 @@ impl Cache {
     ) -> PyResult<Bound<'py, PyAny>> {
         let text = table_text(url, version, timestamp)?;
         let evicted = self.home.wait(py, self.client(py)?.evict(&text))?;
-        if let Some(warning) = evicted.warning(url) {
-            // Not `warnings.warn`: programs may have turned those into exceptions.
-            py.import("logging")?.call_method1("getLogger", ("flightcache",))?.call_method1("warning", ("%s", warning))?;
-        }
+        warn(py, evicted.warning(url).as_deref())?;
         objects(py, &evicted)
     }
 

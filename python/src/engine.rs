@@ -1,13 +1,14 @@
 //! The engine behind `Cache.sql`.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use datafusion::catalog::information_schema::INFORMATION_SCHEMA;
 use datafusion::catalog::{CatalogProvider as _, MemoryCatalogProvider, MemorySchemaProvider, SchemaProvider, TableProvider};
-use datafusion::common::{Result, TableReference, plan_err};
+use datafusion::common::{ParamValues, Result, TableReference, plan_err};
 use datafusion::execution::context::{SQLOptions, SessionState};
 use datafusion::logical_expr::TableType;
 use datafusion::prelude::{DataFrame, SessionConfig, SessionContext};
@@ -21,6 +22,7 @@ use flightcache::datafusion::to_datafusion;
 use flightcache_datafusion::{identifiers, number_placeholders, time_travel, with_exact_literals};
 
 use crate::catalogs::CatalogTables;
+use crate::writes::{Place, WriteRouter};
 
 /// How long a statement that lists tables waits for the server's catalogs.
 const CATALOG_WAIT: Duration = Duration::from_secs(30);
@@ -47,6 +49,7 @@ impl Engine {
             registered: MemorySchemaProvider::new(),
             registered_texts: Mutex::default(),
             of_server: Mutex::default(),
+            has_written: AtomicBool::new(false),
         });
         let catalog = MemoryCatalogProvider::new();
         catalog.register_schema(&names.default_schema, Arc::clone(&tables) as _)?;
@@ -73,10 +76,31 @@ impl Engine {
         Ok(())
     }
 
-    /// Plans one statement, which may write nothing.
-    pub(crate) async fn plan(&self, sql: &str) -> Result<DataFrame> {
-        let mut state = self.session.state();
-        let statement = parse(sql, &state)?;
+    /// From now on each statement opens the registered tables anew, since a write may change their schemas.
+    pub(crate) fn note_write(&self) {
+        self.tables.has_written.store(true, Ordering::Relaxed);
+    }
+
+    /// Plans one statement, or has the server run it if it writes. Returns a warning for the user too, if there is one.
+    pub(crate) async fn statement(
+        &self,
+        sql: &str,
+        parameters: Option<ParamValues>,
+    ) -> Result<(DataFrame, Option<&'static str>)> {
+        let state = self.session.state();
+        let mut statement = parse(sql, &state)?;
+        let own_names = self.tables.registered.table_names();
+        let router = WriteRouter { client: &self.tables.client, session: &self.session, own_names };
+        let Place::Session { warning } = router.place(&mut statement).await? else {
+            self.note_write();
+            return Ok((router.run_at_server(&statement, sql, parameters.is_some()).await?, None));
+        };
+        let planned = Box::pin(self.plan(state, statement, sql)).await?;
+        Ok((if let Some(parameters) = parameters { planned.with_param_values(parameters)? } else { planned }, warning))
+    }
+
+    /// Plans a statement that writes nothing outside the session.
+    async fn plan(&self, mut state: SessionState, statement: Statement, sql: &str) -> Result<DataFrame> {
         // The server's names may change at any time.
         let named = state.resolve_table_references(&statement)?;
         let mut in_catalogs = CatalogTables::default();
@@ -134,6 +158,7 @@ struct SessionTables {
     registered_texts: Mutex<BTreeMap<String, String>>,
     /// URLs by name, as the server last told them.
     of_server: Mutex<BTreeMap<String, String>>,
+    has_written: AtomicBool,
 }
 
 impl SessionTables {
@@ -189,6 +214,10 @@ impl SchemaProvider for SessionTables {
             (_, Some(text), Some(as_of)) => Ok(Some(self.client.table(&as_of.text(&text)).await?)),
             (Some(_), None, Some(_)) => plan_err!("{name:?} is a view or a table of this session, which has no versions"),
             (None, Some(text), None) => Ok(Some(self.client.table(&text).await?)),
+            (Some(registered), Some(text), None) if self.has_written.load(Ordering::Relaxed) => {
+                // If it is gone, its scan says so. Statements that only list or drop it go on.
+                Ok(Some(self.client.table(&text).await.map_or(registered, |opened| opened as Arc<dyn TableProvider>)))
+            }
             (registered, ..) => Ok(registered),
         }
     }

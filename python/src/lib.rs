@@ -7,18 +7,23 @@
 //! ```
 //!
 //! Reading order: `cache.rs`, `rows.rs` (what is read, and how), `runtime.rs` (waiting without the GIL, signals, forks), `engine.rs`,
-//! `catalogs.rs`, `table.rs`, `exact.rs`, `errors.rs`. What needs no Rust is Python: `flightcache/`.
+//! `catalogs.rs`, `table.rs`, `exact.rs`, `errors.rs`; for writing, `put.rs`, `input.rs`, `capsules.rs` and `writes.rs`.
+//! What needs no Rust is Python: `flightcache/`.
 
 mod cache;
+mod capsules;
 mod catalogs;
 mod engine;
 mod errors;
 mod exact;
+mod input;
 mod parameters;
+mod put;
 mod rows;
 mod runtime;
 mod table;
 mod versions;
+mod writes;
 
 #[pyo3::pymodule]
 mod _native {

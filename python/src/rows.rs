@@ -58,7 +58,7 @@ impl Rows {
         Self { home, schema, source: Source::Query(query), planned: Mutex::new(None) }
     }
 
-    fn open(&self, py: Python<'_>) -> PyResult<Batches> {
+    pub(crate) fn open(&self, py: Python<'_>) -> PyResult<Batches> {
         let planned = self.planned.lock().unwrap_or_else(PoisonError::into_inner).take();
         let opened = async {
             Ok(match &self.source {
@@ -147,7 +147,7 @@ impl Batches {
         Self { home, schema, stream: Mutex::new(Some(stream)) }
     }
 
-    fn read(&mut self) -> Option<Result<RecordBatch, Failure>> {
+    pub(crate) fn read(&mut self) -> Option<Result<RecordBatch, Failure>> {
         let open = self.stream.get_mut().unwrap_or_else(PoisonError::into_inner);
         let stream = open.as_mut()?;
         let next = match self.home.runtime() {

@@ -1,0 +1,90 @@
+//! `Cache.put`.
+//!
+//! The calling thread reads the input, since a generator or a database cursor may be bound to it, and only it gets Ctrl-C. It hands each
+//! batch to a task that uploads. If that thread leaves by an exception, the task is aborted and nothing is committed.
+
+use std::time::Duration;
+
+use flightcache::write::parse_ttl;
+use flightcache::{Client, Error, PutMode, Redundancy, Written};
+use pyo3::exceptions::PyTypeError;
+use pyo3::prelude::*;
+use pyo3::types::PyString;
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::errors::exception;
+use crate::input::Input;
+use crate::runtime::ProcessRuntime;
+
+/// The keyword arguments of a put.
+pub(crate) struct PutArguments {
+    mode: PutMode,
+    ttl: Option<Duration>,
+    redundancy: Option<Redundancy>,
+    token: Option<String>,
+}
+
+impl PutArguments {
+    pub(crate) fn parse(
+        py: Python<'_>,
+        mode: &str,
+        ttl: Option<Bound<'_, PyAny>>,
+        redundancy: Option<Bound<'_, PyAny>>,
+        token: Option<String>,
+    ) -> PyResult<Self> {
+        let refused = |error: Error| exception(py, &error);
+        Ok(Self {
+            mode: mode.parse().map_err(refused)?,
+            ttl: ttl.map(|ttl| parse_ttl(&ttl_text(&ttl)?).map_err(refused)).transpose()?,
+            redundancy: redundancy.map(|redundancy| redundancy.to_string().parse()).transpose().map_err(refused)?,
+            token,
+        })
+    }
+}
+
+fn ttl_text(ttl: &Bound<'_, PyAny>) -> PyResult<String> {
+    if ttl.is_instance(&ttl.py().import("datetime")?.getattr("timedelta")?)? {
+        return Ok(ttl.call_method0("total_seconds")?.to_string());
+    }
+    if ttl.is_instance_of::<PyString>() || ttl.extract::<f64>().is_ok() {
+        return Ok(ttl.to_string());
+    }
+    Err(PyTypeError::new_err(format!("ttl is a str, a number of seconds or a timedelta, not {}", ttl.get_type().name()?)))
+}
+
+pub(crate) fn put(
+    home: ProcessRuntime,
+    client: &Client,
+    url: &str,
+    data: &Bound<'_, PyAny>,
+    arguments: PutArguments,
+) -> PyResult<Written> {
+    let py = data.py();
+    let runtime = home.runtime()?;
+    let (schema, mut input) = Input::open(data)?;
+    // `None` is the end. A sender that is dropped without it has failed.
+    let (sender, mut receiver) = mpsc::channel::<Option<_>>(1);
+    let batches = futures::stream::poll_fn(move |cx| {
+        receiver.poll_recv(cx).map(|next| next.ok_or_else(|| Error::internal("the input failed")).transpose())
+    });
+    let mut put = client.put_stream(url, schema, batches).mode(arguments.mode);
+    if let Some(ttl) = arguments.ttl {
+        put = put.ttl(ttl);
+    }
+    if let Some(redundancy) = arguments.redundancy {
+        put = put.redundancy(redundancy);
+    }
+    if let Some(token) = arguments.token {
+        put = put.token(token);
+    }
+    let upload = AbortOnDropHandle::new(runtime.spawn(put.send()));
+    loop {
+        let batch = input.read(py)?;
+        let is_end = batch.is_none();
+        let has_upload_ended = home.wait(py, async { Ok(sender.send(batch).await.is_err()) })?;
+        if is_end || has_upload_ended {
+            return home.wait(py, async { upload.await.map_err(|e| Error::internal(format!("the upload failed: {e}")))? });
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Statements of `Cache.sql` that write.
+//!
+//! `INSERT` and `COPY` run at the server, once, before `sql` returns. `CREATE TABLE` and `DROP TABLE` concern only the session, so they neither
+//! share private rows nor delete shared ones. They get a warning where the server's table may have been meant.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::array::{ArrayRef, RecordBatch, UInt64Array};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::{Result, TableReference, plan_err};
+use datafusion::prelude::{DataFrame, SessionContext};
+use datafusion::sql::parser::Statement;
+use datafusion::sql::planner::object_name_to_table_reference;
+use datafusion::sql::sqlparser::ast::{ObjectType, Statement as Sql};
+use flightcache::Client;
+use flightcache::datafusion::to_datafusion;
+use flightcache_datafusion::time_travel;
+use futures::TryStreamExt as _;
+
+const CREATED_LOCALLY: &str = "the table exists only in this connection's memory, as with CREATE TEMPORARY TABLE; \
+                               cache.put(\"scratch://NAME\", cache.sql(query)) makes a shared one";
+const NOT_DROPPED: &str = "the table is not this connection's, and stays at the server; cache.delete(url) deletes a dataset";
+
+/// Where a statement runs.
+pub(crate) enum Place {
+    Server,
+    Session { warning: Option<&'static str> },
+}
+
+/// Decides where the statements of a session run.
+pub(crate) struct WriteRouter<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) session: &'a SessionContext,
+    /// The names of the session's views and tables.
+    pub(crate) own_names: Vec<String>,
+}
+
+impl WriteRouter<'_> {
+    /// Also takes `TEMPORARY` off the statement: `DataFusion` refuses the word, though all its tables are.
+    pub(crate) async fn place(&self, statement: &mut Statement) -> Result<Place> {
+        let mut warning = None;
+        match statement {
+            Statement::CopyTo(copy) if copy.target.contains("://") => return Ok(Place::Server),
+            Statement::CopyTo(_) => return plan_err!("DML runs at the server, so COPY takes a URL and writes no local file"),
+            Statement::Statement(sql) => match &mut **sql {
+                Sql::Insert(_) => return Ok(Place::Server),
+                Sql::CreateTable(create) if create.temporary => create.temporary = false,
+                Sql::CreateTable(_) if self.client.stats().await.is_ok_and(|stats| stats.scratch.is_some()) => {
+                    warning = Some(CREATED_LOCALLY);
+                }
+                Sql::Drop { object_type: ObjectType::Table, names, .. } if names.len() == 1 => {
+                    let name = object_name_to_table_reference(names[0].clone(), true)?;
+                    warning = self.is_of_server(&name).await.then_some(NOT_DROPPED);
+                }
+                _ => {}
+            },
+            _ => {}
+        }
+        Ok(Place::Session { warning })
+    }
+
+    async fn is_of_server(&self, name: &TableReference) -> bool {
+        if self.is_own(name) {
+            return false;
+        }
+        let tables = self.client.tables(Duration::ZERO).await.unwrap_or_default();
+        name.table().contains("://") || tables.keys().any(|known| known.to_lowercase() == name.table().to_lowercase())
+    }
+
+    fn is_own(&self, name: &TableReference) -> bool {
+        let (table, _) = time_travel::split_name(name.table());
+        self.own_names.iter().any(|own| own.to_lowercase() == table.to_lowercase())
+    }
+
+    /// Runs the statement, unless it would mean something else at the server. The result's `count` is the rows written.
+    pub(crate) async fn run_at_server(&self, statement: &Statement, sql: &str, has_parameters: bool) -> Result<DataFrame> {
+        let state = self.session.state();
+        let own = state.resolve_table_references(statement)?.into_iter().find(|name| self.is_own(name));
+        let has_time_zone = state.config_options().execution.time_zone != ConfigOptions::default().execution.time_zone;
+        let unknown = own.map(|name| format!("this connection's {:?}", name.table()));
+        let unknown = unknown.or(has_parameters.then(|| "parameters".to_owned()));
+        if let Some(unknown) = unknown.or(has_time_zone.then(|| "this connection's time zone".to_owned())) {
+            return plan_err!(
+                "a statement that writes runs at the server, without {unknown}: use cache.put(url, cache.sql(query))"
+            );
+        }
+        let mut response = self.client.sql(sql).await.map_err(to_datafusion)?;
+        while response.try_next().await.map_err(to_datafusion)?.is_some() {}
+        let count: ArrayRef = Arc::new(UInt64Array::from(vec![response.stats().rows]));
+        self.session.read_batch(RecordBatch::try_from_iter([("count", count)])?)
+    }
+}
