@@ -1,6 +1,7 @@
 """The command line against a server that writes to a directory, where pyarrow reads what was written."""
 
 import itertools
+import re
 import subprocess
 
 import pyarrow.parquet as pq
@@ -30,7 +31,7 @@ class Writable:
         if name:
             (self.directory / name).write_bytes(data)
         _, notes = self.run("put", self.directory / name if name else "-", f"file://{target}", *flags, stdin=data, status=status)
-        return pq.read_table(target) if target.exists() else None, notes
+        return pq.read_table(target) if target.exists() else None, re.sub(r"(?m)^columns: .*\n", "", notes)
 
     def refusal(self, data, *flags, name=None):
         table, error = self.put(data, *flags, name=name, status=1)

@@ -61,6 +61,17 @@ def test_an_input_that_is_not_whole_writes_nothing(cli):
     assert "put FILE URL" in cli.run("put", "scratch://t", "t.csv", status=1)[1]
 
 
+@pytest.mark.parametrize("form", ["arrow", "arrows"])
+def test_compressed_arrow_with_dictionaries_and_damage(cli, form):
+    table = pa.table({"a": pa.array(["x", None, "y"]).dictionary_encode()})
+    data = saved(form, table, options=pa.ipc.IpcWriteOptions(compression="lz4"))
+    assert cli.put(data)[0].to_pydict() == table.to_pydict()
+    # The highest byte of each length and offset.
+    for at in range(15, len(data), 8):
+        done = subprocess.run([*cli.command, "put", "-", "scratch://damaged"], input=data[:at] + b"@" + data[at + 1:], capture_output=True)
+        assert done.returncode in (0, 1) and b"panicked" not in done.stderr, (at, done.stderr)
+
+
 def test_int96_keeps_distant_years(cli):
     end = datetime.datetime(9999, 12, 31)
     table = pa.table({"in": [{"a": 1, "b": [end]}], "at": [end]})

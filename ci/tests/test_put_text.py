@@ -9,6 +9,7 @@ from decimal import Decimal
 
 import pyarrow as pa
 import pyarrow.flight as flight
+import pyarrow.parquet as pq
 import pytest
 from conftest import seed
 from put_command import Writable
@@ -73,7 +74,7 @@ def test_forms_of_one_table(cli, form):
     ("a\n1/2/2026\n1/13/2026 12:30 AM\n", "", [datetime(2026, 1, 2), datetime(2026, 1, 13, 0, 30)], ""),
     ("a\n01/02/2026\n", "--date-order dmy", [date(2026, 2, 1)], ""),
     ("a\n2026-01-02T03:00:00.5+01:00\n2026-01-02 00:00:00.5-02\n", "", [datetime(2026, 1, 2, 2, 0, 0, 500_000, UTC)] * 2, ""),
-    ("a\n2026-01-02 03:00Z\n2026-01-02 03:00\n", "", ["2026-01-02 03:00Z", "2026-01-02 03:00"], ""),
+    ("a\n2026-01-02 03:00Z\n2026-01-02 03:00\n", "", ["2026-01-02 03:00Z", "2026-01-02 03:00"], "without offsets"),
     ("a\n2026-02-28\n2026-02-30\n", "", ["2026-02-28", "2026-02-30"], "no date"),
     ("a\n1.10\n", "--all-text", ["1.10"], ""),
     ("a\n1.100\n-5e-2\n1e2\n", "--type a=decimal(5,2)", [Decimal("1.1"), Decimal("-0.05"), Decimal(100)], ""),
@@ -126,6 +127,7 @@ def test_the_first_column(cli, text, flags, values, warning):
     ('{"a": 1, "a": 2}', "", 1, "twice"),
     ('{"a": 1}\n{"a": 2', "", 2, "ends within"),
     ('{"a": 1} {"a": 2}', "", 1, "invalid JSON"),
+    ('{"a": NaN}', "", 1, "NaN"),
     ('[{"a": 1}]', "", 1, "jq"),
     pytest.param('{"a":' * 100 + "1" + "}" * 100, "", 1, "nested", id="deep"),
     pytest.param("a\n" + "x" * (17 << 20), "", 2, "16 MiB", id="long"),
@@ -168,6 +170,13 @@ def test_an_append_takes_the_types_of_the_table(cli):
     assert '"n"' in cli.run(*append, stdin='{"zip": "1"}', status=1)[1]
     assert "other" in cli.run(*append, stdin='{"n": 1, "other": 1}', status=1)[1]
     assert cli.server.scan("scratch://typed").to_pylist() == [{"n": 1, "zip": "8001", "price": Decimal("2.5"), "day": None}] * 3
+
+
+def test_a_new_partition_takes_the_types_of_its_table(cli):
+    for partition, rows in [("y=1/m=1", "zip,x\n007,0.5\n"), ("y=2/m=1", "zip,x\n8001,2\n"), ("y=2/m=2", '{"x": 3}'), ("y=2/m=2", '{"x": 3}')]:
+        _, notes = cli.run("put", "-", f"{cli.root}parts/{partition}/", "--mode", "append", stdin=rows)
+        assert notes.replace("Utf8View", "Utf8") == 'columns: "zip" Utf8, "x" Float64\n'
+    assert [pq.ParquetFile(file).read().to_pylist() for file in cli.out.glob("parts/y=2/m=1/*")] == [[{"zip": "8001", "x": 2.0}]]
 
 
 def test_what_get_prints_as_json_can_be_appended(cli):

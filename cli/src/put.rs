@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 use bytesize::ByteSize;
 use clap::Args;
 use flightcache::text::printable;
@@ -11,7 +11,9 @@ use flightcache::{Client, Error, ErrorKind, PutMode, Redundancy, Result, Written
 
 use crate::input::{Input, InputArgs, Progress};
 use crate::list::time;
-use crate::terminal::{counted, print_json, print_line};
+use crate::terminal::{counted, print_json, print_line, print_note};
+
+const SHOWN_COLUMNS: usize = 100;
 
 #[derive(Args)]
 pub(crate) struct PutArgs {
@@ -43,18 +45,25 @@ pub(crate) async fn put(client: &Client, args: PutArgs) -> Result<()> {
     let progress = Progress::new();
     let written = send(client, args, progress.clone()).await;
     progress.finish();
-    let written = written?;
+    let (written, guessed) = written?;
+    if let Some(schema) = guessed {
+        print_note(&columns(&schema));
+    }
     if is_json { print_json(&written) } else { print_line(&printable(&summary(&written))) }
 }
 
-async fn send(client: &Client, args: PutArgs, progress: Progress) -> Result<Written> {
+/// Returns the schema of text too.
+async fn send(client: &Client, args: PutArgs, progress: Progress) -> Result<(Written, Option<SchemaRef>)> {
     let PutArgs { file, url, mode, ttl, redundancy, token, input, .. } = args;
     if file.to_string_lossy().contains("://") && !file.exists() {
         return Err(Error::invalid(format!("{} is no local file: the order is `flightcache put FILE URL`", file.display())));
     }
     let input = blocking(move || Input::open(&file, input, progress)).await?;
-    let table = if mode == PutMode::Append && input.is_text() { existing_schema(client, &url).await? } else { None };
-    let mut put = client.put(url, blocking(move || input.reader(table)).await?).mode(mode);
+    let is_text = input.is_text();
+    let table = if mode == PutMode::Append && is_text { existing_schema(client, &url).await? } else { None };
+    let reader = blocking(move || input.reader(table)).await?;
+    let guessed = is_text.then(|| reader.schema());
+    let mut put = client.put(url, reader).mode(mode);
     if let Some(ttl) = ttl {
         put = put.ttl(ttl);
     }
@@ -64,7 +73,7 @@ async fn send(client: &Client, args: PutArgs, progress: Progress) -> Result<Writ
     if let Some(token) = token {
         put = put.token(token);
     }
-    put.send().await
+    Ok((put.send().await?, guessed))
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
@@ -75,11 +84,42 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + '
 async fn existing_schema(client: &Client, url: &str) -> Result<Option<SchemaRef>> {
     use ErrorKind::{Denied, InvalidRequest, NotFound, Unsupported};
 
-    match client.scan(url).limit(0).send().await {
-        Ok(rows) => Ok(Some(rows.schema())),
-        Err(error) if matches!(error.kind, NotFound | Denied | InvalidRequest | Unsupported) => Ok(None),
-        Err(error) => Err(error),
+    let (table, keys) = partitioned_table(url);
+    for url in std::iter::once(url).chain((table != url).then_some(table)) {
+        match client.scan(url).limit(0).send().await {
+            Ok(rows) => {
+                let schema = rows.schema();
+                let stored = schema.fields().iter().filter(|field| !keys.contains(&field.name().as_str()));
+                return Ok(Some(Schema::new(stored.cloned().collect::<Vec<_>>()).into()));
+            }
+            Err(error) if matches!(error.kind, NotFound | Denied | InvalidRequest | Unsupported) => {}
+            Err(error) => return Err(error),
+        }
     }
+    Ok(None)
+}
+
+/// The table that a prefix such as `t/year=2026/` is a partition of, and the keys. Other URLs are their own table.
+fn partitioned_table(mut url: &str) -> (&str, Vec<&str>) {
+    let mut keys = Vec::new();
+    while !url.starts_with(SCRATCH_ROOT)
+        && let Some((parent, directory)) = url.trim_end_matches('/').rsplit_once('/')
+        && let Some((key, _)) = directory.split_once('=')
+    {
+        keys.push(key);
+        url = &url[..=parent.len()];
+    }
+    (url, keys)
+}
+
+/// Shows what was made of text, so that a wrong guess is seen.
+fn columns(schema: &Schema) -> String {
+    let shown = schema.fields().iter().take(SHOWN_COLUMNS);
+    let mut parts: Vec<String> = shown.map(|field| format!("{:?} {}", field.name(), field.data_type())).collect();
+    if schema.fields().len() > SHOWN_COLUMNS {
+        parts.push(format!("and {} more", schema.fields().len() - SHOWN_COLUMNS));
+    }
+    printable(&format!("columns: {}", parts.join(", ")))
 }
 
 fn summary(written: &Written) -> String {

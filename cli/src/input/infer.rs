@@ -121,6 +121,8 @@ pub(super) struct Evidence {
     has_time: bool,
     has_nanoseconds: bool,
     offsets: u64,
+    /// A time with an offset after one without, or the reverse.
+    pub(super) mixed_offset: Example,
 }
 
 impl Evidence {
@@ -154,6 +156,7 @@ impl Evidence {
             self.has_time |= moment.time.is_some();
             self.has_nanoseconds |= !moment.nanoseconds().is_multiple_of(1000);
             self.offsets += u64::from(moment.offset.is_some());
+            self.mixed_offset.note(self.offsets > 0 && self.offsets < self.values, line, text);
         }
     }
 

@@ -1,7 +1,7 @@
 //! The input of `flightcache put`, as record batches.
 //!
 //! ```text
-//!  source.rs: file, pipe, gzip --+--> binary.rs: Parquet, Arrow ------------------------------------------------+--> batches
+//!  source.rs: file, pipe, gzip --+--> parquet.rs, ipc.rs -------------------------------------------------------+--> batches
 //!                                +--> lines.rs: encodings --> csv/, json/ --> 1. infer.rs --> 2. convert.rs ----+
 //! ```
 //!
@@ -9,19 +9,23 @@
 //! lose something is an error with its line, and a guess that may be wrong is a warning. Everything here blocks.
 
 mod args;
-mod binary;
 mod convert;
 mod csv;
 mod date;
 mod infer;
+mod ipc;
 mod json;
 mod lines;
 mod number;
+mod parquet;
 mod progress;
 mod source;
 
+use std::cell::Cell;
 use std::fmt::Display;
+use std::panic::{self, AssertUnwindSafe};
 use std::path::Path;
+use std::sync::Once;
 
 use arrow::array::{RecordBatch, RecordBatchIterator, RecordBatchReader};
 use arrow::datatypes::SchemaRef;
@@ -72,19 +76,41 @@ impl Input {
         let Self { name, source, format, mut args, progress } = self;
         args.table = table;
         let read = || match format {
-            InputFormat::Parquet => binary::parquet(source.into_file(&progress)?, &progress),
-            InputFormat::Arrow if source.is_arrow_file() => binary::arrow_file(source.into_file(&progress)?, &progress),
-            InputFormat::Arrow => binary::arrow_stream(source.into_stream(&progress)?),
+            InputFormat::Parquet => parquet::read(source.into_file(&progress)?, &progress),
+            InputFormat::Arrow if source.is_arrow_file() => ipc::file(source.into_file(&progress)?, &progress),
+            InputFormat::Arrow => ipc::stream(source.into_stream(&progress)?),
             InputFormat::Csv | InputFormat::Tsv => {
                 args.delimiter = args.delimiter.or((args.format == Some(InputFormat::Tsv)).then_some('\t'));
                 csv::read(&source.into_file(&progress)?, args, &progress)
             }
             InputFormat::Json => json::read(&source.into_file(&progress)?, &args, &progress),
         };
-        let (schema, batches) = read().map_err(|e| within(&name, e))?;
+        let (schema, mut batches) = catch_panic(read).map_err(|e| within(&name, e))?;
+        let batches = std::iter::from_fn(move || catch_panic(|| batches.next().transpose()).transpose());
         let batches = batches.map(move |batch| batch.map_err(|e| ArrowError::ExternalError(Box::new(within(&name, e)))));
         Ok(Box::new(RecordBatchIterator::new(batches, schema)))
     }
+}
+
+/// Arrow's decoders panic on some damage. That is an error of the input, and prints no backtrace.
+fn catch_panic<T>(decode: impl FnOnce() -> Result<T>) -> Result<T> {
+    thread_local!(static IS_DECODING: Cell<bool> = const { Cell::new(false) });
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let report = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            if !IS_DECODING.get() {
+                report(info);
+            }
+        }));
+    });
+    IS_DECODING.set(true);
+    let decoded = panic::catch_unwind(AssertUnwindSafe(decode));
+    IS_DECODING.set(false);
+    decoded.unwrap_or_else(|cause| {
+        let text = cause.downcast_ref::<String>().map(String::as_str).or(cause.downcast_ref::<&str>().copied());
+        Err(unreadable(format!("it seems damaged: {}", text.unwrap_or("the decoder failed"))))
+    })
 }
 
 fn within(name: &str, cause: impl Display) -> Error {

@@ -130,6 +130,9 @@ impl Decider<'_> {
         if !is_text(data_type) {
             warn(&evidence.null_word, "is read as NULL; see --null and --type");
         } else if is_inferred && !evidence.is_code() {
+            if evidence.dates.fits(order.unwrap_or(0)) {
+                warn(&evidence.mixed_offset, "mixes times with and without offsets, so the column is text; see --type");
+            }
             for (ways, way, noun) in [(&evidence.numbers, mark, "number"), (&evidence.dates, order.unwrap_or(0), "date")] {
                 if ways.fitting[0].max(ways.fitting[1]) * 2 >= evidence.values {
                     warn(

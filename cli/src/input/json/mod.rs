@@ -16,7 +16,7 @@ use self::value::Value;
 use super::convert::{Spelling, check_nulls};
 use super::lines::Lines;
 use super::number::DecimalMark;
-use super::{BATCH_BYTES, BATCH_VALUES, InputArgs, Progress, Table, at_line, unreadable};
+use super::{BATCH_BYTES, BATCH_VALUES, InputArgs, Progress, Table, at_line, quoted, unreadable};
 
 const ONE_A_LINE: &str = "Each line has to be one object: `jq -c .` makes such lines, and `jq -c '.[]'` does from an array";
 
@@ -67,7 +67,10 @@ fn next_row(lines: &mut Lines) -> Result<Option<Row>> {
             Ok(other) => format!("it is {}. {ONE_A_LINE}", described(&other)),
             Err(_) if text.is_empty() => continue,
             Err(error) if error.is_eof() => format!("it ends within a value. {ONE_A_LINE}"),
-            Err(error) => format!("invalid JSON: {}", error.to_string().replace(" at line 1 column ", " at byte ")),
+            Err(error) => {
+                let rest = &text[text.floor_char_boundary(error.column().saturating_sub(1))..];
+                format!("invalid JSON: {}: {}", error.to_string().replace(" at line 1 column ", " at byte "), quoted(rest))
+            }
         };
         return Err(at_line(lines.number, cause));
     }

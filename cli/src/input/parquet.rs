@@ -1,12 +1,10 @@
-//! Parquet and Arrow, which state their types.
+//! Parquet files.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read};
 use std::sync::Arc;
 
 use arrow::array::RecordBatchReader as _;
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
-use arrow::ipc::reader::{FileReader, StreamReader};
 use flightcache::{Error, Result};
 use flightcache_piece::map_leaves;
 use parquet::arrow::ARROW_SCHEMA_META_KEY;
@@ -18,7 +16,7 @@ use super::{BATCH_BYTES, Progress, Table, unreadable};
 /// Bounds the batches of a file whose dictionaries hide how large its rows are.
 const MAX_PARQUET_BATCH_ROWS: i64 = 8192;
 
-pub(super) fn parquet(file: File, progress: &Progress) -> Result<Table> {
+pub(super) fn read(file: File, progress: &Progress) -> Result<Table> {
     let footer = with_sound_types(ArrowReaderMetadata::load(&file, ArrowReaderOptions::new()).map_err(unreadable)?, progress)?;
     let row_bytes = footer.metadata().row_groups().iter().map(|group| group.total_byte_size() / group.num_rows().max(1)).max();
     let rows = (BATCH_BYTES as i64 / row_bytes.unwrap_or(0).max(1)).clamp(1, MAX_PARQUET_BATCH_ROWS);
@@ -56,35 +54,4 @@ fn with_sound_types(footer: ArrowReaderMetadata, progress: &Progress) -> Result<
     let fields: Vec<Field> = footer.schema().fields().iter().map(|field| map_leaves(field, &mut retype)).collect();
     let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(fields)));
     ArrowReaderMetadata::try_new(Arc::clone(footer.metadata()), options).map_err(unreadable)
-}
-
-pub(super) fn arrow_file(file: File, progress: &Progress) -> Result<Table> {
-    let reader = FileReader::try_new_buffered(file, None).map_err(unreadable)?;
-    let bar = progress.step("sending", Some(reader.num_batches() as u64));
-    Ok((reader.schema(), Box::new(reader.map(move |batch| batch.inspect(|_| bar.inc(1)).map_err(unreadable)))))
-}
-
-pub(super) fn arrow_stream(stream: Box<dyn Read + Send>) -> Result<Table> {
-    let mut reader = StreamReader::try_new(UntilEndMarker(BufReader::new(stream)), None).map_err(unreadable)?;
-    let schema = reader.schema();
-    let mut next = move || {
-        let batch = reader.next().transpose().map_err(unreadable)?;
-        if batch.is_none() && reader.get_mut().0.read(&mut [0]).map_err(unreadable)? > 0 {
-            return Err(Error::invalid("more bytes follow the end of the Arrow stream"));
-        }
-        Ok(batch)
-    };
-    Ok((schema, Box::new(std::iter::from_fn(move || next().transpose()))))
-}
-
-/// Makes the end of the bytes an error. The library would take a producer that died between two batches for one that has finished.
-struct UntilEndMarker<R>(R);
-
-impl<R: Read> Read for UntilEndMarker<R> {
-    fn read(&mut self, output: &mut [u8]) -> io::Result<usize> {
-        match self.0.read(output)? {
-            0 if !output.is_empty() => Err(io::Error::other("the Arrow stream is cut off before its end marker")),
-            bytes => Ok(bytes),
-        }
-    }
 }
