@@ -91,7 +91,7 @@ impl Scratch {
         let mut removed: Vec<Part> = old.parts.iter().filter(|part| new.part(part.id).is_none()).cloned().collect();
         if new.parts.is_empty() {
             removed.extend(lock(&self.retired.0).remove(name).into_iter().flatten().flat_map(|version| version.parts));
-        } else if !removed.is_empty() {
+        } else if removed.last().is_some_and(|part| part.id < new.floor) {
             let version = RetiredVersion { parts: std::mem::take(&mut removed), until_ms: now_ms + RETIRED_MS };
             lock(&self.retired.0).entry(name.clone()).or_default().push(version);
         }
@@ -110,14 +110,17 @@ impl Scratch {
     pub(crate) fn reconcile_shards(&self, name: &DatasetName) {
         let manifest = self.names.get(name);
         let parts = manifest.as_ref().map_or(&[][..], |(manifest, _)| &manifest.parts);
-        let mut contents = self.retired.contents(name);
-        contents.extend(parts.iter().map(|part| part.content));
+        let retired = self.retired.contents(name);
+        let contents: HashSet<Id> = parts.iter().map(|part| part.content).collect();
         let own = parts.iter().flat_map(|part| &part.layout.shards).filter(|placement| placement.holder == self.config.node);
         let mut is_lost_by_shard: HashMap<Id, bool> = own.map(|placement| (placement.shard, placement.is_lost)).collect();
         for shard in self.shards.of(name) {
             if contents.contains(&shard.header.content) {
                 shard.was_committed.store(true, Ordering::Relaxed);
                 self.shards.set_listed(shard.header.key(), is_lost_by_shard.remove(&shard.header.id).is_some());
+            } else if retired.contains(&shard.header.content) {
+                shard.was_committed.store(true, Ordering::Relaxed);
+                self.shards.retire(&shard);
             } else if shard.was_committed.load(Ordering::Relaxed) {
                 self.shards.remove(&shard);
             }
@@ -149,6 +152,8 @@ impl Scratch {
 
     /// Removes the datasets, tombstones and retired versions whose time has come. Failures are logged where they happen.
     pub(crate) async fn expire(self: &Arc<Self>) {
+        // An outdated manifest may lack an append that extended the TTL.
+        self.catch_up().await;
         let now_ms = self.host.now_ms();
         let expire = |name| async move { _ = self.change(&name, IfUnstored::Apply, |_, _| Ok(())).await };
         futures::stream::iter(self.names.due(now_ms)).for_each_concurrent(EXPIRIES_AT_A_TIME, expire).await;

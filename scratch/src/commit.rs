@@ -69,6 +69,14 @@ impl Claims {
     }
 }
 
+struct Edited<T> {
+    result: T,
+    /// The manifest has the upload's part.
+    has_added: bool,
+    /// The nodes that have to store the manifest before the acknowledgement.
+    holders: BTreeSet<String>,
+}
+
 impl Scratch {
     /// Edits a manifest on all nodes. The upload's shards are discarded unless the edit adds their part.
     pub(crate) async fn commit<T: Send + 'static>(
@@ -81,8 +89,19 @@ impl Scratch {
         let scratch = Arc::clone(self);
         let content = upload.as_ref().map(|upload| upload.content);
         let edit = move |scratch: &Self, manifest: &mut Manifest| {
+            let expires_ms = manifest.expires_ms();
             let result = edit(scratch, manifest)?;
-            Ok((result, content.is_some_and(|content| manifest.part_with(content).is_some())))
+            let added = content.and_then(|content| manifest.part_with(content));
+            // A duplicate acknowledges an earlier part, and a later expiry concerns all parts.
+            let earlier = if added.is_none() || manifest.expires_ms() > expires_ms { &manifest.parts[..] } else { &[] };
+            let members = scratch.members();
+            let live = earlier.iter().flat_map(|part| &part.layout.shards).filter(|placement| members.can_serve(placement));
+            let placements = live.chain(added.into_iter().flat_map(|part| &part.layout.shards));
+            Ok(Edited {
+                result,
+                has_added: added.is_some(),
+                holders: placements.map(|placement| placement.holder.clone()).collect(),
+            })
         };
         let commit = async move {
             let claim = scratch.id_after(Id::default());
@@ -90,14 +109,13 @@ impl Scratch {
             // The change may complete although this task is dropped with its runtime.
             upload.iter_mut().for_each(Upload::keep);
             let edited = scratch.change(&name, if_unstored, edit).await;
-            let unused = upload.take_if(|_| !matches!(edited, Ok((_, true))));
-            let placements = upload.iter().flat_map(|upload| &upload.layout.shards);
-            let holders = placements.map(|placement| placement.holder.clone()).collect();
+            let unused = upload.take_if(|_| !edited.as_ref().is_ok_and(|edited| edited.has_added));
+            let holders = edited.as_ref().map(|edited| edited.holders.clone()).unwrap_or_default();
             let replicated = scratch.replicate(&name, &holders, &arbiter, claim).await;
             if let Some(unused) = unused {
                 unused.discard().await;
             }
-            edited.and_then(|(result, _)| replicated.map(|()| result))
+            edited.and_then(|edited| replicated.map(|()| edited.result))
         };
         tokio::spawn(commit).await.map_err(|e| Error::internal(format!("committing a scratch dataset: {e}")))?
     }
@@ -119,8 +137,11 @@ impl Scratch {
     async fn claim_at(self: &Arc<Self>, arbiter: &str, name: &DatasetName, claim: Id) -> Result<bool> {
         for _ in 0..CLAIM_ATTEMPTS {
             if let Some(digest) = self.call::<Option<u64>>(arbiter, Request::Claim { name: name.clone(), claim }).await? {
-                if digest != self.names.digest(name).unwrap_or_default() {
-                    self.fetch_manifest(arbiter, name).await?;
+                if digest != self.names.digest(name).unwrap_or_default()
+                    && let Err(error) = self.fetch_manifest(arbiter, name).await
+                {
+                    _ = self.call::<()>(arbiter, Request::Release { name: name.clone(), claim }).await;
+                    return Err(error);
                 }
                 return Ok(true);
             }

@@ -72,11 +72,15 @@ pub(crate) fn temporary(path: &Path) -> PathBuf {
     path.with_extension(TEMPORARY)
 }
 
-/// Gives the temporary file of a path its name, durably.
+/// Gives the temporary file of a path its name, durably. After an error, the path is unchanged.
 pub(crate) fn finish(file: &File, path: &Path) -> io::Result<()> {
+    let directory = File::open(path.parent().unwrap_or(path))?;
     file.sync_data()?;
     fs::rename(temporary(path), path)?;
-    path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+    if let Err(error) = directory.sync_all() {
+        tracing::error!(path = %path.display(), %error, "a scratch file may not survive a loss of power");
+    }
+    Ok(())
 }
 
 /// A file that stays is removed after the next start.

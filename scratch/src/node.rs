@@ -143,7 +143,7 @@ impl Scratch {
 
     async fn run_rounds(self: Arc<Self>) {
         let upkeep = async {
-            // The stored manifests may be outdated, and would expire a dataset whose TTL was extended.
+            // The stored manifests may be outdated.
             while self.caught_up().await.is_err() {}
             tokio::join!(
                 repeat(TICK, || self.expire().boxed()),

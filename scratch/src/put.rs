@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flightcache_proto::write::{Deleted, PutMode, Redundancy, Written};
+use flightcache_proto::write::{DatasetHealth, Deleted, PutMode, Redundancy, Written};
 use flightcache_proto::{Error, ErrorKind, Result};
 use humantime::format_duration;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::change::IfUnstored;
 use crate::id::Id;
+use crate::info::health;
 use crate::manifest::{Manifest, Part};
 use crate::name::DatasetName;
 use crate::node::Scratch;
@@ -40,6 +41,18 @@ pub struct PutOptions {
     pub owner: String,
     /// An append fails unless the dataset has this tag, or is missing.
     pub schema_tag: u64,
+}
+
+impl PutOptions {
+    fn token_hash(&self) -> Option<String> {
+        self.token.as_ref().map(|token| format!("{:032x}", xxh3_128(token.as_bytes())))
+    }
+
+    /// The part of an append with the same token.
+    fn earlier_attempt<'a>(&self, manifest: &'a Manifest) -> Option<&'a Part> {
+        let hash = self.token_hash().filter(|_| self.mode == PutMode::Append)?;
+        manifest.parts.iter().find(|part| part.token.as_ref() == Some(&hash))
+    }
 }
 
 /// A put in progress. Nothing is visible before [`Put::commit`]. An error or a drop discards what was written.
@@ -73,7 +86,9 @@ impl Scratch {
         }
         self.caught_up().await?;
         let current = self.names.live(&name, self.host.now_ms()).unwrap_or_else(|| Arc::new(Manifest::empty(name.clone())));
-        self.check_put(&current, &options)?;
+        if options.earlier_attempt(&current).is_none() {
+            self.check_put(&current, &options)?;
+        }
         if let Some(first) = current.parts.first().filter(|first| options.mode == PutMode::Append && !first.is_adaptive) {
             options.redundancy.get_or_insert(first.layout.redundancy);
         }
@@ -141,7 +156,6 @@ impl Scratch {
     /// Adds a part, and sets its id and expiry.
     fn add_part(&self, manifest: &mut Manifest, mut part: Part, options: &PutOptions) -> Result<Written> {
         part.id = self.begin_write(manifest);
-        let is_append = options.mode == PutMode::Append;
         let written = |manifest: &Manifest, part: &Part| Written {
             url: manifest.name.url(),
             version: Some(part.id.to_string()),
@@ -151,18 +165,24 @@ impl Scratch {
             redundancy: Some(part.layout.redundancy),
             expires_ms: manifest.expires_ms().max(Some(part.expires_ms)),
         };
-        if let Some(earlier) = manifest.parts.iter().find(|other| is_append && other.token.is_some() && other.token == part.token)
-        {
+        if let Some(earlier) = options.earlier_attempt(manifest) {
             return Ok(Written { rows: 0, bytes: 0, duplicate: true, ..written(manifest, earlier) });
         }
         self.check_put(manifest, options)?;
-        if !is_append {
+        if options.mode != PutMode::Append {
             manifest.floor = part.id;
             manifest.parts.clear();
         }
         let after = |ttl: Duration| part.id.time_ms().saturating_add(millis(ttl));
         let stated_ms = options.ttl.map(after).or(manifest.expires_ms());
         part.expires_ms = stated_ms.unwrap_or_else(|| after(self.config.default_ttl.min(self.config.max_ttl)));
+        // Holders that are cut off would remove their shards at the old time.
+        let members = self.members();
+        let is_unavailable = |earlier: &Part| health(&earlier.layout, &members) == DatasetHealth::Unavailable;
+        if Some(part.expires_ms) > manifest.expires_ms() && manifest.parts.iter().any(is_unavailable) {
+            let cause = "its ttl cannot be extended while too few of its shards are on live nodes; append without one";
+            return Err(manifest.name.error(ErrorKind::Unavailable, cause));
+        }
         let written = written(manifest, &part);
         manifest.parts.push(part);
         Ok(written)
@@ -216,7 +236,7 @@ impl Put {
             owner: options.owner.clone(),
             expires_ms: 0,
             schema_tag: options.schema_tag,
-            token: options.token.as_ref().map(|token| format!("{:032x}", xxh3_128(token.as_bytes()))),
+            token: options.token_hash(),
             is_adaptive: options.redundancy.is_none(),
             layout: upload.layout.clone(),
         };
@@ -231,7 +251,12 @@ impl Put {
             Stage::Uploading(upload) => return Ok(upload),
             Stage::Broken => return Err(self.name.error(ErrorKind::Internal, "the put continued after a failure")),
         };
-        let candidates = self.scratch.candidates().await;
+        let mut candidates = self.scratch.candidates().await;
+        // The final size is unknown, and the fullest holder limits it. So the default leaves out nodes with far less room than two others.
+        if let Some(second) = candidates.get(1).filter(|_| self.options.redundancy.is_none()) {
+            let least_bytes = second.free_bytes / 4;
+            candidates.retain(|candidate| candidate.free_bytes >= least_bytes);
+        }
         let redundancy = self.options.redundancy.or_else(|| default_redundancy(self.size_bytes, &candidates));
         // Other nodes that are full or silent fail the put. They do not reduce it to one copy.
         let redundancy = redundancy.unwrap_or_else(|| Redundancy::cheapest_for(self.scratch.members().active().count().min(2)));

@@ -146,15 +146,17 @@ impl Scratch {
             read.fetch(further).await;
         }
 
-        for (blocks, stripe) in read.blocks.iter_mut().zip(stripes).filter(|(blocks, stripe)| lacks(*stripe, blocks, 0)) {
-            self.counters.decoded_stripes.fetch_add(u64::from(!redundancy.is_copies()), Ordering::Relaxed);
-            let mut restored = stripe::decode(redundancy, blocks)?;
-            if lacks(stripe, blocks, redundancy.data()) {
-                restored = stripe::with_parity(redundancy, restored)?;
-            }
-            for (block, restored) in blocks.iter_mut().zip(restored) {
-                *block = Some(restored);
-            }
+        let numbered = read.blocks.iter_mut().zip(stripes.clone());
+        let mut incomplete: Vec<_> = numbered.filter_map(|(blocks, stripe)| lacks(stripe, blocks, 0).then_some(blocks)).collect();
+        if !redundancy.is_copies() {
+            self.counters.decoded_stripes.fetch_add(incomplete.len() as u64, Ordering::Relaxed);
+        }
+        stripe::decode(redundancy, &mut incomplete)?;
+        for (blocks, _) in
+            read.blocks.iter_mut().zip(stripes).filter(|(blocks, stripe)| lacks(*stripe, blocks, redundancy.data()))
+        {
+            let data = blocks[..redundancy.data()].iter().flatten().cloned().collect();
+            *blocks = stripe::with_parity(redundancy, data)?.into_iter().map(Some).collect();
         }
         Ok(read.blocks)
     }

@@ -123,6 +123,10 @@ impl Scratch {
                 Need::Work(indexes) => {
                     match self.repair_part(name, part, &indexes, !members.is_active(&self.config.node)).await {
                         Ok(upload) => sealed.push((part.id, upload)),
+                        // Only a change of the manifest or the members can help.
+                        Err(error) if error.kind == ErrorKind::Corrupt => {
+                            tracing::error!(%error, "cannot repair a scratch dataset")
+                        }
                         Err(error) => outcome = Err(error),
                     }
                     members = self.members();

@@ -22,6 +22,8 @@ use crate::stripe::{FRAME_BYTES, Framing};
 use crate::{files, lock};
 
 const EXTENSION: &str = "shard";
+/// An empty file beside a shard says that it can go at the next start.
+const RETIRED_EXTENSION: &str = "retired";
 
 pub(crate) type ShardKey = (DatasetName, Id);
 
@@ -45,6 +47,7 @@ pub(crate) struct Shard {
     content: Mutex<Content>,
     is_sealed: AtomicBool,
     is_damaged: AtomicBool,
+    is_retired: AtomicBool,
     /// A manifest had its part. Once none has, the shard is garbage.
     pub(crate) was_committed: AtomicBool,
     /// When its writer was last heard of.
@@ -109,6 +112,7 @@ impl Index {
                 content: Mutex::default(),
                 is_sealed: false.into(),
                 is_damaged: false.into(),
+                is_retired: false.into(),
                 was_committed: false.into(),
                 heard_ms: now_ms.into(),
             })
@@ -125,6 +129,12 @@ impl Index {
 impl Shards {
     /// Restores the sealed shards of a directory, even beyond the quota.
     pub(crate) fn open(directory: Option<PathBuf>, capacity_bytes: u64, now_ms: u64) -> Result<Self> {
+        if let Some(directory) = &directory {
+            for marker in files::open_directory(directory, RETIRED_EXTENSION)? {
+                files::remove(&marker.with_extension(EXTENSION));
+                files::remove(&marker);
+            }
+        }
         let paths = directory.as_deref().map(|directory| files::open_directory(directory, EXTENSION)).transpose()?;
         let shards = Self { directory, capacity_bytes, index: Mutex::default() };
         for path in paths.unwrap_or_default() {
@@ -209,6 +219,16 @@ impl Shards {
         Ok(frames.into())
     }
 
+    /// Notes that a shard's part was replaced. No manifest says so, and after a restart it would look like one of an unfinished commit.
+    pub(crate) fn retire(&self, shard: &Shard) {
+        if !shard.is_retired.swap(true, Ordering::Relaxed)
+            && let Some(path) = self.path(&shard.header)
+            && let Err(error) = File::create(path.with_extension(RETIRED_EXTENSION))
+        {
+            tracing::warn!(path = %path.display(), %error, "cannot mark a scratch shard as replaced");
+        }
+    }
+
     pub(crate) fn remove(&self, shard: &Shard) {
         let mut content = lock(&shard.content);
         let removed = std::mem::replace(&mut *content, Content { is_removed: true, ..Content::default() });
@@ -218,6 +238,7 @@ impl Shards {
         if let Some(path) = self.path(&shard.header) {
             files::remove(&path);
             files::remove(&files::temporary(&path));
+            files::remove(&path.with_extension(RETIRED_EXTENSION));
         }
         let mut index = lock(&self.index);
         index.shards.remove(&shard.header.key());

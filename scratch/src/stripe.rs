@@ -111,24 +111,34 @@ pub(crate) fn with_parity(redundancy: Redundancy, mut blocks: Vec<Bytes>) -> Res
     Ok(blocks)
 }
 
-/// The data blocks of a stripe, from at least as many of its blocks.
-pub(crate) fn decode(redundancy: Redundancy, blocks: &[Option<Bytes>]) -> Result<Vec<Bytes>> {
-    fn present(blocks: &[Option<Bytes>]) -> impl Iterator<Item = (usize, &Bytes)> {
-        blocks.iter().enumerate().filter_map(|(index, block)| Some((index, block.as_ref()?)))
+/// Computes the missing data blocks of stripes, each of which has at least as many blocks as it has data blocks.
+///
+/// The decoder takes half a millisecond to start, whatever the size. So full stripes that lack the same blocks are decoded as one: the code
+/// treats every 64 bytes of a block by themselves.
+pub(crate) fn decode(redundancy: Redundancy, stripes: &mut [&mut Vec<Option<Bytes>>]) -> Result<()> {
+    let length = |block: &Option<Bytes>| block.as_ref().map(Bytes::len);
+    for alike in stripes.chunk_by_mut(|a, b| a.iter().map(length).eq(b.iter().map(length))) {
+        if redundancy.is_copies() {
+            for blocks in alike {
+                blocks[0] = blocks.iter().flatten().next().cloned();
+            }
+        } else if alike[0][..redundancy.data()].contains(&None) {
+            let joined =
+                |index: usize| Some(alike.iter().map(|blocks| blocks[index].as_deref()).collect::<Option<Vec<_>>>()?.concat());
+            let data = (0..redundancy.data()).filter_map(|index| Some((index, joined(index)?)));
+            let parity = (0..redundancy.parity()).filter_map(|index| Some((index, joined(redundancy.data() + index)?)));
+            let restored =
+                reed_solomon_simd::decode(redundancy.data(), redundancy.parity(), data, parity).map_err(coding_failed)?;
+            for (index, joined) in restored {
+                let block_bytes = joined.len() / alike.len();
+                let mut joined = Bytes::from(joined);
+                for blocks in alike.iter_mut() {
+                    blocks[index] = Some(joined.split_to(block_bytes));
+                }
+            }
+        }
     }
-    let too_few = || coding_failed("too few blocks");
-    if redundancy.is_copies() {
-        return present(blocks).next().map(|(_, block)| vec![block.clone()]).ok_or_else(too_few);
-    }
-    let (data, parity) = blocks.split_at(redundancy.data());
-    if let Some(data) = data.iter().cloned().collect() {
-        return Ok(data);
-    }
-    let mut restored =
-        reed_solomon_simd::decode(data.len(), parity.len(), present(data), present(parity)).map_err(coding_failed)?;
-    let block =
-        |index| data.get(index).cloned().flatten().or_else(|| restored.remove(&index).map(Bytes::from)).ok_or_else(too_few);
-    (0..data.len()).map(block).collect()
+    Ok(())
 }
 
 fn coding_failed(cause: impl std::fmt::Display) -> Error {
@@ -188,7 +198,8 @@ mod tests {
             for lost in &lost[..parity] {
                 blocks[lost % redundancy.shards()] = None;
             }
-            prop_assert!(decode(redundancy, &blocks).unwrap().concat().starts_with(&bytes));
+            decode(redundancy, &mut [&mut blocks]).unwrap();
+            prop_assert!(blocks.into_iter().map_while(|block| block).collect::<Vec<_>>().concat().starts_with(&bytes));
         }
     }
 

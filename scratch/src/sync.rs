@@ -25,8 +25,6 @@ use crate::protocol::Request;
 
 /// How long a request waits for step 2.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Tries of step 2 with one member. A connection that broke during a partition fails once.
-const MEET_ATTEMPTS: usize = 2;
 /// A node that has not looked at the members for so long was paused, and others may have written without it.
 const STANDSTILL: Duration = Duration::from_secs(1);
 const BUCKETS_AT_A_TIME: usize = 16;
@@ -52,8 +50,12 @@ struct Met {
 }
 
 impl Met {
+    fn is_current(&self) -> bool {
+        self.as_of.is_some_and(|as_of| as_of.elapsed() < STANDSTILL)
+    }
+
     fn contains(&self, run: &NodeRun) -> bool {
-        self.as_of.is_some_and(|as_of| as_of.elapsed() < STANDSTILL) && self.runs.contains(run)
+        self.is_current() && self.runs.contains(run)
     }
 }
 
@@ -98,18 +100,25 @@ impl Scratch {
         self.sync.met.send_modify(|met| met.runs.retain(|run| members.contains(run)));
         let is_new = |run: &&NodeRun| run.0 != self.config.node && !self.sync.met.borrow().contains(run);
         let meetings: Vec<_> = members.iter().filter(is_new).map(|(node, _)| self.meet(node)).collect();
-        join_all(meetings).await;
+        let is_current = self.sync.met.borrow().is_current();
+        let results = join_all(meetings).await;
+        // After a start or a standstill, at least one member has to respond.
+        if !is_current && !results.is_empty() && !results.contains(&true) {
+            return;
+        }
         self.sync.met.send_replace(Met { runs: members.into_iter().collect(), as_of: Some(Instant::now()) });
     }
 
-    async fn meet(self: &Arc<Self>, node: &str) {
-        for attempt in 1..=MEET_ATTEMPTS {
-            match self.sync_with(node).await {
-                Ok(()) => return,
-                Err(error) if attempt == MEET_ATTEMPTS => tracing::warn!(%error, "cannot fetch a node's scratch manifests yet"),
-                Err(_) => tokio::time::sleep(TICK).await,
-            }
+    /// Tries twice, as a connection that broke during a partition fails once.
+    async fn meet(self: &Arc<Self>, node: &str) -> bool {
+        if self.sync_with(node).await.is_ok() {
+            return true;
         }
+        tokio::time::sleep(TICK).await;
+        self.sync_with(node)
+            .await
+            .inspect_err(|error| tracing::info!(%error, "cannot fetch a node's scratch manifests yet"))
+            .is_ok()
     }
 
     pub(crate) async fn sync_with_next(self: &Arc<Self>) {
@@ -139,10 +148,13 @@ impl Scratch {
 
     /// Merges a node's manifest of a name.
     pub(crate) async fn fetch_manifest(self: &Arc<Self>, node: &str, name: &DatasetName) -> Result<()> {
-        match self.call(node, Request::Manifest { name: name.clone(), unless: self.names.digest(name) }).await? {
-            Some(manifest) => self.merge(manifest).await,
-            None => Ok(()),
+        let request = Request::Manifest { name: name.clone(), unless: self.names.digest(name) };
+        if let Some(manifest) = self.call::<Option<Arc<Manifest>>>(node, request).await? {
+            manifest.check()?;
+            // One that cannot be stored applies all the same, and that is logged.
+            _ = self.merge(manifest).await;
         }
+        Ok(())
     }
 
     /// Merges the manifests of a name from all members that respond.

@@ -200,6 +200,7 @@ async fn a_holder_without_the_manifest_fails_the_put_and_catches_up() {
 #[tokio::test(start_paused = true)]
 async fn a_silent_member_does_not_reduce_the_default_to_one_copy() {
     let cluster = in_memory(2);
+    pass(1).await;
     cluster.set(1, |node| node.fails = Some(""));
     assert_eq!(cluster.put(0, "t", replace(""), &data(0, 10)).await.unwrap_err().kind, ErrorKind::Unavailable);
 }
@@ -212,4 +213,57 @@ async fn a_node_that_stood_still_catches_up_before_it_serves() {
     cluster.node(0).delete(&name("t")).await.unwrap();
     tokio::time::advance(std::time::Duration::from_secs(5)).await;
     assert_eq!(cluster.list(1, "t").await.unwrap_err().kind, ErrorKind::NotFound);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_returning_node_serves_nothing_until_a_member_responds() {
+    let cluster = on_disk(2);
+    cluster.put(0, "t", replace("2"), &data(0, 10)).await.unwrap();
+    cluster.kill(1);
+    cluster.node(0).delete(&name("t")).await.unwrap();
+    cluster.set(0, |node| node.fails = Some(""));
+    cluster.start(1);
+    assert_eq!(cluster.get(1, "t").await.unwrap_err().kind, ErrorKind::Unavailable);
+    cluster.set(0, |node| node.fails = None);
+    cluster.assert_has("t", &[]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_is_acknowledged_only_once_the_holders_have_the_manifest() {
+    let cluster = in_memory(2);
+    let once = PutOptions { token: Some("once".into()), ..append() };
+    for fails in [Some("merge"), Some("merge"), None] {
+        cluster.set(1, |node| node.fails = fails);
+        let written = cluster.put(0, "t", once.clone(), &data(0, 10)).await;
+        assert_eq!(written.is_ok_and(|written| written.duplicate), fails.is_none());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_side_with_enough_shards_extends_the_ttl() {
+    let cluster = in_memory(3);
+    let bytes = data(0, 1_000);
+    let ttl = |seconds| Some(std::time::Duration::from_secs(seconds));
+    cluster.put(0, "t", PutOptions { ttl: ttl(10), ..replace("2+1") }, &bytes).await.unwrap();
+    cluster.split(&[0]).await;
+    let extension = PutOptions { ttl: ttl(100), redundancy: replace("1").redundancy, ..append() };
+    assert_eq!(cluster.put(0, "t", extension.clone(), &bytes).await.unwrap_err().kind, ErrorKind::Unavailable);
+    cluster.put(1, "t", extension, &bytes).await.unwrap();
+    pass(20).await;
+    cluster.split(&[]).await;
+    cluster.assert_has("t", &[&bytes; 2]).await;
+    pass(REPAIRED_S).await;
+    assert_eq!(cluster.info("t").health, Healthy);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_frees_a_replaced_version_whose_writer_is_gone() {
+    let cluster = on_disk(2);
+    for size in [1_000, 10] {
+        cluster.put(0, "t", replace("2"), &data(0, size)).await.unwrap();
+    }
+    cluster.kill(0);
+    cluster.kill(1);
+    cluster.start(1);
+    assert_eq!((cluster.stored_bytes(), cluster.files(1, "shards").len()), (18, 1));
 }

@@ -186,3 +186,11 @@ async fn a_name_below_another_is_no_part_of_it() {
     cluster.assert_has("a", &[&data(0, 10)]).await;
     assert_eq!(cluster.node(0).names("a/"), [name("a/b")]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_nearly_full_node_does_not_limit_the_default() {
+    let cluster = configured(4, |config| config.capacity_bytes = 2 << 20);
+    cluster.put(0, "filler", replace("1"), &data(0, 1_900_000)).await.unwrap();
+    let written = cluster.put(0, "t", replace(""), &data(1, 3 << 20)).await.unwrap();
+    assert_eq!(written.redundancy.unwrap().to_string(), "2+1");
+}
