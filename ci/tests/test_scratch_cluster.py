@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pyarrow as pa
 import pyarrow.flight as flight
 import pytest
-from conftest import Server
+from conftest import ROOT, Server
 from putting import delete, ids, ids_at, metric, noise, put
 from test_cluster import free_udp, until
 
@@ -159,3 +159,11 @@ def test_readers_on_all_nodes_see_whole_versions_and_every_append(nodes):
         list(pool.map(lambda at: put(nodes.live[at % 3], "scratch://log", ids(at), mode="append"), range(30)))
     for node in nodes.live.values():
         assert ids_at(node, "scratch://log") == list(range(30))
+
+
+def test_the_manual_puts_with_plain_flight(nodes, capsys):
+    nodes.live[0] = Server("--scratch-capacity", "1MiB", env={})
+    [lines] = re.findall(r"```python\n(.*?)```", (ROOT / "docs/writing.md").read_text(), re.DOTALL)
+    exec(lines.replace("grpc://127.0.0.1:50051", nodes.any().uri), {})
+    assert "Harbour" in capsys.readouterr().out
+    assert nodes.total("stored_bytes") == 0
