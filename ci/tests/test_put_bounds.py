@@ -93,7 +93,7 @@ def test_an_object_too_large_for_memory_evicts_nothing(start, tmp_path, tmp_path
 @pytest.mark.parametrize(("puts", "mib"), [(16, 4), pytest.param(64, 16, marks=pytest.mark.slow)])
 def test_many_puts_share_one_connection(start, tmp_path, puts, mib):
     server, table = start("--capacity=64MiB"), noise(1)
-    with growth_below(server, 1024), ThreadPoolExecutor(puts) as pool:
+    with growth_below(server, 512), ThreadPoolExecutor(puts) as pool:
         list(pool.map(lambda at: put_repeated(server, f"file://{tmp_path}/{at % 4}", table, mib), range(puts)))
 
 
@@ -104,7 +104,8 @@ def test_a_put_beyond_the_limit_is_refused(start, tmp_path):
     until(lambda: metric(server, "active_puts") == len(admitted), "all are admitted")
     with pytest.raises(pa.ArrowException, match="64 puts"):
         put(server, f"file://{tmp_path}/t", ids(1))
-    admitted[0].commit()
+    for writing in admitted:
+        writing.commit()
     assert put(server, f"file://{tmp_path}/t", ids(1))["rows"] == 1
 
 

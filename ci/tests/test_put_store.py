@@ -21,7 +21,7 @@ from test_access import User
 from test_stores import needs_azurite, source
 
 AZURE = pytest.param("az", marks=needs_azurite)
-SIZES = pytest.mark.parametrize("mib", [1, 9], ids=["one request", "multipart"])
+SIZES = pytest.mark.parametrize("mib", [1, 9], ids=["small", "larger than a part"])
 
 
 def on(*kinds):
@@ -213,7 +213,26 @@ def test_create_survives_lost_responses(node, out, mib):
     assert out.read("t") == noise(mib)
 
 
-@on("gs")
+@on("s3")
+@pytest.mark.parametrize("is_overtaken", [False, True])
+def test_a_conditional_completion_tells_its_own_object_from_another(node, out, is_overtaken):
+    completions = []
+
+    def interfere(request):
+        if is_commit(request) and not completions:
+            completions.append(request)
+            if not is_overtaken:
+                out.store.forward(request)
+                return xml_error(503, "SlowDown", "Lost.")
+            out.store.put(request.path.removeprefix("/lake/"), b"the other writer's")
+        return None
+
+    out.store.intercept = interfere
+    assert put(node, out / "t/", noise(9), mode="append", token="a")["duplicate"] == is_overtaken
+    assert (completions[0].method, len(out.names()), out.unfinished()) == ("POST", 1, [])
+
+
+@on("s3", "gs")
 def test_a_large_create_is_refused_where_it_would_be_unsound(node, out):
     with pytest.raises(pa.ArrowNotImplementedError, match="64 MiB"):
         put(node, out / "t", noise(65), mode="create")
@@ -289,6 +308,8 @@ def test_refused_requests(node, out):
         (out / "t", {}, Invalid, "prefix"),
         (out / "t/", {"mode": "create"}, Invalid, "already exists"),
         (out / "t/part-0.parquet", {"mode": "append"}, Invalid, "prefix"),
+        (out / "t/part-0.parquet/", {"mode": "append"}, Invalid, "already exists"),
+        (out / "a.CSV", {}, Invalid, "only Parquet"),
         (out / "t/*.parquet", {}, Invalid, "glob"),
         (out / "../../a", {}, Denied, "relative"),
         (out / "t/_delta_log/0.json", {}, Denied, "Delta"),
@@ -350,6 +371,8 @@ def test_appends_to_partitions(node, out):
     for name, columns, cause in [
         ("t/", {"id": [3], "year": [2031]}, "year=VALUE"),
         ("t/year=2031/", {"id": [3], "year": [2030]}, "year.*other values"),
+        ("t/day=2/", {"id": [3]}, "year=VALUE"),
+        ("t/year=2031/day=2/", {"id": [3]}, "year=VALUE"),
         ("t/year=2032/", {"id": ["3"]}, "id.*Utf8"),
     ]:
         with pytest.raises(Invalid, match=cause):

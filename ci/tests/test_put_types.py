@@ -152,12 +152,17 @@ def test_an_append_of_another_schema_is_refused_by_name(node, table_url):
     for columns, cause in [
         ({"id": [3]}, "note.*missing"),
         ({"id": [3], "note": ["a"], "more": [1]}, "no column.*more"),
-        ({"id": [3.5], "note": ["a"]}, "id.*Float64"),
+        ({"id": [3.5], "note": ["a"]}, "id.*Float64.*cast"),
         ({"id": [3], "note": [b"a"]}, "note.*Binary"),
     ]:
         with pytest.raises(pa.ArrowInvalid, match=cause):
             put(node, table_url, pa.table(columns), mode="append")
     assert node.scan(table_url).sort_by("id").to_pydict() == {"id": [1, 2], "note": [None, "a"]}
+
+
+def test_a_bare_name_is_pointed_to_scratch(node):
+    with pytest.raises(pa.ArrowInvalid, match="scratch://sales"):
+        put(node, "sales", ids(1))
 
 
 def test_datasets_below_a_prefix_are_deleted_recursively(node):

@@ -2,8 +2,8 @@
 //!
 //! | store | an object that has to be new |
 //! |---|---|
-//! | S3 | `If-None-Match: *`, on the request or on the upload's completion |
-//! | GCS, Azure | one conditional request, so its size is limited |
+//! | AWS | `If-None-Match: *`, on the request or on the upload's completion |
+//! | GCS, Azure, S3 with an endpoint | one conditional request, so its size is limited |
 //! | files | a hard link |
 //!
 //! Each object has the id of its put in its metadata. A commit whose response was lost finds out by that whether it took effect.
@@ -19,6 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
+use super::aws::S3Store;
 use super::backend::{Backend, Remote};
 use super::fetch::store_error;
 use super::local::StagedFile;
@@ -120,7 +121,7 @@ impl Upload {
         if let Some(file) = &self.file {
             return file.write(bytes).await;
         }
-        if self.if_exists == IfExists::Fail && !self.is_s3() {
+        if self.if_exists == IfExists::Fail && !self.s3().is_some_and(S3Store::has_atomic_completion) {
             return self.keep_for_one_request(bytes);
         }
         while !bytes.is_empty() {
@@ -148,11 +149,11 @@ impl Upload {
         if let Some(file) = &self.file {
             return file.commit(must_be_new).await;
         }
-        // Some stores of S3's protocol ignore the condition of a completion.
+        // Not every store has a condition for a completion.
         if must_be_new && self.multipart.is_some() && self.object.head().await?.is_some() {
             return Err(Error::new(ErrorKind::Changed, format!("{} already exists", self.object.url)));
         }
-        let is_s3 = self.is_s3();
+        let is_s3 = self.s3().is_some();
         let committed = match &mut self.multipart {
             Some(multipart) if must_be_new && is_s3 => complete_if_absent(multipart.complete()).await,
             Some(multipart) => multipart.complete().await,
@@ -281,8 +282,8 @@ impl Upload {
         [(Attribute::Metadata(PUT_ID.into()), self.id.clone()), (Attribute::ContentType, content_type)].into_iter().collect()
     }
 
-    fn is_s3(&self) -> bool {
-        matches!(self.object.source.backend, Backend::Remote(Remote { s3: Some(_), .. }))
+    fn s3(&self) -> Option<&S3Store> {
+        if let Backend::Remote(remote) = &self.object.source.backend { remote.s3.as_deref() } else { None }
     }
 
     fn error(&self, error: &object_store::Error) -> Error {

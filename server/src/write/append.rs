@@ -79,7 +79,11 @@ impl Layout {
                 return Err(error);
             }
             let field = matched(&column.field, wanted).ok_or_else(|| {
-                refused(format!("column {name:?} is {}, and the table has {}", column.field.data_type(), wanted.data_type()))
+                refused(format!(
+                    "column {name:?} is {}, and the table has {}; cast the column to that type first",
+                    column.field.data_type(),
+                    wanted.data_type()
+                ))
             })?;
             columns.push(Column::new(column.input, &field.with_nullable(wanted.is_nullable()))?);
         }

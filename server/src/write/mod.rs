@@ -207,6 +207,9 @@ impl Writer {
             caller.check_write(url)?;
             return Ok(Destination::Scratch(scratch));
         }
+        if sources.scratch().is_some() && !url.contains("://") && DatasetName::new(url).is_ok() {
+            return Err(Error::invalid(format!("{url:?} is not a URL; for a dataset in the cluster, write {SCRATCH_ROOT}{url}")));
+        }
         let url = canonical(url).into_owned();
         crate::object::RequestUrl::parse(&url)?;
         if is_glob(&url) {

@@ -25,6 +25,9 @@ use crate::object::{Freshness, IfExists, ObjectRef, Upload, hive_directories};
 
 /// Keys that are listed to tell whether a prefix has data. Markers of directories may come first.
 const PROBED_KEYS: usize = 100;
+/// Other engines choose the format by these.
+const OTHER_EXTENSIONS: [&str; 13] =
+    ["csv", "tsv", "txt", "json", "jsonl", "ndjson", "arrow", "feather", "avro", "orc", "xlsx", "gz", "zst"];
 
 /// The object that a put writes.
 struct Target {
@@ -135,6 +138,14 @@ impl Writer {
         let directory = as_directory(url);
         let ((), has_data) = try_join(self.check_outside_tables(url), self.has_data(&directory)).await?;
         let is_prefix = url.ends_with('/') || has_data;
+        let mut extensions =
+            url.rsplit('/').next().unwrap_or_default().split('.').skip(1).map(str::to_ascii_lowercase).collect::<Vec<_>>();
+        let extension = extensions.pop().unwrap_or_default();
+        // As in `a.parquet.zst`.
+        let names_codec = extensions.last().is_some_and(|before| before == "parquet") && matches!(&*extension, "gz" | "zst");
+        if !is_prefix && !names_codec && OTHER_EXTENSIONS.contains(&&*extension) {
+            return Err(refused(&format!("only Parquet is written, and the name ends in .{extension}; end it in .parquet")));
+        }
         let object = match request.mode {
             PutMode::Replace if is_prefix => {
                 return Err(refused(
@@ -145,10 +156,7 @@ impl Writer {
             PutMode::Create if is_prefix => self.object(&format!("{directory}part-0.parquet"))?,
             PutMode::Replace | PutMode::Create => self.object(url)?,
             PutMode::Append => {
-                let is_named_as_file = url.rsplit('.').next().is_some_and(|extension| extension.eq_ignore_ascii_case("parquet"));
-                if !is_prefix && is_named_as_file
-                    || !url.ends_with('/') && self.object(url)?.head().await?.is_some_and(|head| head.size > 0)
-                {
+                if !is_prefix && extension == "parquet" {
                     return Err(refused("one object cannot be appended to; append to a prefix, which ends in /"));
                 }
                 self.object(&format!("{directory}{}", appended_name(request.token.as_deref())))?
@@ -163,6 +171,11 @@ impl Writer {
         };
         let stated: Vec<_> = hive_directories(object.path_in_source()).collect();
         if object.url() != url {
+            if self.is_hidden_by_object(&directory).await? {
+                return Err(refused(
+                    "an object of this name already exists, and no rows can be added to it; use a prefix of another name",
+                ));
+            }
             layout = layout.in_partition(&stated).map_err(|error| about(url, &error))?;
         }
         let mut new_table = None;
@@ -173,9 +186,11 @@ impl Writer {
                 new_table = Some(directory.clone());
             }
             if let Some(table) = table {
-                let is_stated = |name: &str| stated.iter().any(|(stated, _)| stated.to_lowercase() == name.to_lowercase());
-                if let Some(name) = table.partitions.iter().find(|name| !is_stated(name)) {
-                    return Err(refused(&format!("it is partitioned by column {name:?}; append to {directory}{name}=VALUE/")));
+                let names: Vec<String> = stated.iter().map(|(name, _)| name.to_lowercase()).collect();
+                let partitions: Vec<String> = table.partitions.iter().map(|name| name.to_lowercase()).collect();
+                if names.iter().any(|name| !partitions.contains(name)) || partitions.iter().any(|name| !names.contains(name)) {
+                    let path = table.partitions.join("=VALUE/");
+                    return Err(refused(&format!("the table is partitioned; append to one of its directories {path}=VALUE/")));
                 }
                 layout = layout.appended_to(&table).map_err(|error| about(url, &error))?;
             }
@@ -183,18 +198,25 @@ impl Writer {
         Ok(Target { object, if_exists, layout: Arc::new(layout), new_table })
     }
 
-    /// The table that a new partition joins, if the caller may know of it: for `t/year=2031/month=1/`, that of `t/year=*/`.
+    /// The table that a new partition joins, if the caller may know of it: for `t/year=2031/month=1/`, that of `t/*=*/`.
     async fn other_partitions(&self, directory: &str, root: &str, caller: &Caller) -> Result<Option<ExistingTable>> {
         let mut parent = directory;
-        let mut column = None;
-        for segment in directory[root.len()..].split_inclusive('/').rev() {
-            let Some((name, _)) = segment.split_once('=').filter(|(name, _)| !name.is_empty()) else { break };
+        for segment in directory[root.len()..].split_inclusive('/').rev().take_while(|segment| segment.contains('=')) {
             parent = &parent[..parent.len() - segment.len()];
-            column = Some(name);
         }
-        match column.filter(|_| caller.may_write(parent) || caller.may_read(parent)) {
-            Some(name) => self.existing_table(&format!("{parent}{name}=*/"), parent).await,
-            None => Ok(None),
+        if parent == directory || !caller.may_write(parent) && !caller.may_read(parent) {
+            return Ok(None);
+        }
+        self.existing_table(&format!("{parent}*=*/"), parent).await
+    }
+
+    /// Whether readers who leave out a directory's closing slash get an object instead.
+    async fn is_hidden_by_object(&self, directory: &str) -> Result<bool> {
+        let Ok(object) = self.object(directory.trim_end_matches('/')) else { return Ok(false) };
+        match object.head().await {
+            // The credentials may be limited to the directory.
+            Err(error) if error.kind == ErrorKind::Denied => Ok(false),
+            head => Ok(head?.is_some_and(|head| head.size > 0)),
         }
     }
 

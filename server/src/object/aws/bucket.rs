@@ -17,6 +17,7 @@ pub(super) struct Bucket {
     template: AmazonS3Builder,
     transport: Transport,
     is_express: bool,
+    pub(super) has_endpoint: bool,
     /// Where a directory bucket's sessions are created, if the source has an endpoint.
     session_url: Option<String>,
     /// The lock guards reading and replacing only.
@@ -49,7 +50,7 @@ impl Bucket {
         let has_own_region = options.has_own(&[Key::Region, Key::DefaultRegion]);
         let of_zone = (is_express && endpoint.is_none() && !has_own_region).then(|| region_of_zone(name)).flatten();
         let region = of_zone.or_else(|| settings.region.clone()).unwrap_or_else(|| DEFAULT_REGION.to_owned());
-        Self { template, transport, is_express, session_url, region: Mutex::new(region) }
+        Self { template, transport, is_express, has_endpoint: endpoint.is_some(), session_url, region: Mutex::new(region) }
     }
 
     pub(super) fn has_conditional_put(&self) -> bool {

@@ -51,6 +51,11 @@ impl S3Store {
         self.own.bucket().has_conditional_put()
     }
 
+    /// Only AWS is trusted to check the condition of a multipart upload atomically. With `SeaweedFS`, two racing completions may both succeed.
+    pub(in crate::object) fn has_atomic_completion(&self) -> bool {
+        !self.own.bucket().has_endpoint
+    }
+
     fn longest_prefix(&self, key: &str) -> Option<Arc<Client>> {
         let mut vended = self.vended.lock().unwrap_or_else(PoisonError::into_inner);
         if vended.is_empty() {
