@@ -125,7 +125,7 @@ impl Scratch {
                         Ok(upload) => sealed.push((part.id, upload)),
                         // Only a change of the manifest or the members can help.
                         Err(error) if error.kind == ErrorKind::Corrupt => {
-                            tracing::error!(%error, "cannot repair a scratch dataset")
+                            tracing::error!(%error, "cannot repair a scratch dataset");
                         }
                         Err(error) => outcome = Err(error),
                     }

@@ -44,6 +44,7 @@ use self::budget::Budget;
 use self::fill::Offers;
 pub(crate) use self::fill::{Change, Notice};
 use self::layout::Layout;
+pub(crate) use self::to_store::OTHER_EXTENSIONS;
 use crate::access::Caller;
 use crate::catalog::{Catalog, task_panicked};
 use crate::object::{canonical, fixed_beginning};

@@ -26,7 +26,7 @@ use crate::object::{Freshness, IfExists, ObjectRef, Upload, hive_directories};
 /// Keys that are listed to tell whether a prefix has data. Markers of directories may come first.
 const PROBED_KEYS: usize = 100;
 /// Other engines choose the format by these.
-const OTHER_EXTENSIONS: [&str; 13] =
+pub(crate) const OTHER_EXTENSIONS: [&str; 13] =
     ["csv", "tsv", "txt", "json", "jsonl", "ndjson", "arrow", "feather", "avro", "orc", "xlsx", "gz", "zst"];
 
 /// The object that a put writes.

@@ -19,15 +19,13 @@ use super::names::own_name;
 use super::tokenize;
 use super::words::{Words, expected};
 use crate::table::declared_column;
+use crate::write::OTHER_EXTENSIONS;
 
 const CREATE_FORM: &str = "CREATE [OR REPLACE] TABLE [IF NOT EXISTS] name [WITH (ttl = '…', redundancy = '…')] AS query, or CREATE TABLE name \
                            (column type [NOT NULL], …) [WITH (…)], without keys, defaults or other constraints";
 const INSERT_FORM: &str = "INSERT INTO name [(column, …)] followed by VALUES or a query";
 const COPY_FORM: &str =
     "COPY table or COPY (query), then TO 'URL' [(FORMAT parquet, MODE replace | create | append, TTL '…', REDUNDANCY '…')]";
-/// Other engines choose the format by these.
-const OTHER_EXTENSIONS: [&str; 13] =
-    ["csv", "tsv", "txt", "json", "jsonl", "ndjson", "arrow", "feather", "avro", "orc", "xlsx", "gz", "zst"];
 
 pub(in crate::sql) struct WriteStatement {
     pub(in crate::sql) destination: Destination,
