@@ -38,10 +38,19 @@ def server(lake: pathlib.Path) -> Iterator[Server]:
 
 @pytest.fixture(scope="module")
 def small(lake: pathlib.Path) -> Iterator[Server]:
-    """Its puts have 32 MiB together, and little patience."""
+    """Its puts have 32 MiB together."""
     config = lake / "small.toml"
-    config.write_text('request_memory = "8MiB"\nreader_timeout = "3s"\n')
+    config.write_text('request_memory = "8MiB"\n')
     server = Server("--source", f"file://{lake}/", "--scratch-capacity", "64MiB", "--config", config, env={})
+    yield server
+    server.stop()
+
+
+@pytest.fixture
+def impatient(tmp_path: pathlib.Path) -> Iterator[Server]:
+    config = tmp_path / "impatient.toml"
+    config.write_text('reader_timeout = "3s"\n')
+    server = Server("--scratch-capacity", "64MiB", "--config", config, env={})
     yield server
     server.stop()
 
@@ -165,12 +174,12 @@ def test_only_an_orderly_end_commits(server: Server, ending: str) -> None:
     assert server.scan(url) == (ROWS if ending == "orderly" else ROWS.slice(0, 1))
 
 
-def test_an_idle_writer_is_aborted(small: Server) -> None:
-    writer, results = small.client.do_put(descriptor("scratch://idle"), ROWS.schema)
+def test_an_idle_writer_is_aborted(impatient: Server) -> None:
+    writer, results = impatient.client.do_put(descriptor("scratch://idle"), ROWS.schema)
     with pytest.raises(flight.FlightCancelledError, match="sent nothing"), writer:
         writer.write_table(ROWS)
         results.read()
-    assert_missing(small, "scratch://idle")
+    assert_missing(impatient, "scratch://idle")
 
 
 def test_an_explicit_commit_is_the_last_message(server: Server) -> None:
