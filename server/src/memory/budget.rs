@@ -25,9 +25,9 @@ impl Usage {
 /// Counts bytes against a capacity (for residents) and a capacity plus reserve (for everything).
 ///
 /// The three counts change under one lock, so every reader sees a sum that was true at one moment. Residents never exceed
-/// the capacity, except while [`Memory::set_capacity`](super::Memory::set_capacity) shrinks it. A reservation is granted only
-/// if everything then fits; a value heavier than its reservation is the one thing that can exceed the limit afterwards, and
-/// residents are evicted for it at once.
+/// the capacity, except while [`Memory::set_capacity`](super::Memory::set_capacity) shrinks it or fixed bytes are added.
+/// A reservation is granted only if everything then fits; a value heavier than its reservation is the one thing that can exceed
+/// the limit afterwards, and residents are evicted for it at once.
 #[derive(Debug)]
 pub(super) struct Budget {
     state: Mutex<State>,
@@ -102,22 +102,16 @@ impl Budget {
         self.released.notify_waiters();
     }
 
-    /// Moves a value to the residents if they then still fit.
-    pub(super) fn streaming_to_resident(&self, weight: u64) -> bool {
+    /// Moves a value to the residents, and in the same step one of `replaced_weight` out of them, if they then still fit.
+    pub(super) fn streaming_to_resident(&self, weight: u64, replaced_weight: u64) -> bool {
         let mut state = self.lock();
-        let fits = state.usage.resident.saturating_add(weight) <= state.capacity;
+        let resident = (state.usage.resident - replaced_weight).saturating_add(weight);
+        let fits = resident <= state.capacity;
         if fits {
-            state.usage.streaming -= weight;
-            state.usage.resident += weight;
+            state.usage.streaming = state.usage.streaming - weight + replaced_weight;
+            state.usage.resident = resident;
         }
         fits
-    }
-
-    /// Moves a value to the residents.
-    pub(super) fn streaming_to_resident_anyway(&self, weight: u64) {
-        let mut state = self.lock();
-        state.usage.streaming -= weight;
-        state.usage.resident += weight;
     }
 
     pub(super) fn resident_to_streaming(&self, weight: u64) {

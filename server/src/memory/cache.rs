@@ -54,7 +54,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     }
 
     /// Puts the same in another form in the place of an entry, which keeps its rank; `None` if that is gone. What was reserved for it is
-    /// exchanged for its weight.
+    /// exchanged for its weight. Room for a larger form is made first. If that evicts the old entry, the new one is returned detached.
     pub fn replace(
         &self,
         key: &K,
@@ -64,16 +64,25 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         reservation: Option<Reservation>,
     ) -> Option<Pinned<V>> {
         let entry = Arc::new(Entry::detached(value, weight_bytes, reservation, &self.memory.budget));
-        let replaced = self.with_partition(key, |partition| {
-            let (replaced, segment) = partition.replace(key, old, &entry)?;
-            self.detach(&replaced, segment);
-            // It may be the larger one: what that is too much is evicted below.
-            entry.admit_anyway();
-            self.add_to(segment, weight_bytes);
-            Some(replaced)
-        });
+        let mut was_resident = false;
+        loop {
+            let is_full = self.with_partition(key, |partition| {
+                let Some((place, segment)) = partition.place_of(key, old) else { return false };
+                was_resident = true;
+                if !entry.admit_instead_of(old) {
+                    return true;
+                }
+                *place = Arc::clone(&entry);
+                self.add_to(segment, weight_bytes);
+                self.take_from(segment, old.weight_bytes());
+                false
+            });
+            if !is_full || !self.memory.evict_one() {
+                break;
+            }
+        }
         self.memory.evict_overflow();
-        replaced.map(|_| entry)
+        was_resident.then_some(entry)
     }
 
     /// Removes entries whose key matches, forgets that there were others, and keeps loads of such keys that are under way from being

@@ -36,16 +36,17 @@ impl<V> Entry<V> {
     /// Charges it as resident if that fits. Only for who made it, under the lock of the partition it goes to.
     pub(super) fn admit(&self) -> bool {
         let charge = &self.charge;
-        let fits = charge.budget.streaming_to_resident(charge.weight);
+        let fits = charge.budget.streaming_to_resident(charge.weight, 0);
         charge.resident.store(fits, Ordering::Release);
         fits
     }
 
-    /// Charges it as resident, whether that fits or not. Only for who made it, under the lock of the partition it goes to.
-    pub(super) fn admit_anyway(&self) {
-        let charge = &self.charge;
-        charge.budget.streaming_to_resident_anyway(charge.weight);
-        charge.resident.store(true, Ordering::Release);
+    /// As [`Self::admit`], in exchange for a resident entry of the same partition.
+    pub(super) fn admit_instead_of(&self, old: &Self) -> bool {
+        let fits = self.charge.budget.streaming_to_resident(self.charge.weight, old.charge.weight);
+        self.charge.resident.store(fits, Ordering::Release);
+        old.charge.resident.store(!fits, Ordering::Release);
+        fits
     }
 
     /// Takes it out of the residents' account. Exactly one call has an effect.

@@ -129,12 +129,11 @@ impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
         Insertion { replaced, segment, is_returned }
     }
 
-    /// Puts another entry in the place of one, unless that is gone; what it replaced, and where that was.
-    pub(super) fn replace(&mut self, key: &K, old: &Pinned<V>, new: &Pinned<V>) -> Option<(Pinned<V>, Segment)> {
-        Segment::ALL.into_iter().find_map(|at| {
-            let cached = self.segment(at).peek_mut(key).filter(|cached| Arc::ptr_eq(&cached.entry, old))?;
-            Some((std::mem::replace(&mut cached.entry, Arc::clone(new)), at))
-        })
+    /// Where this very entry is held. Another that is put there gets its rank.
+    pub(super) fn place_of(&mut self, key: &K, entry: &Pinned<V>) -> Option<(&mut Pinned<V>, Segment)> {
+        let segment = Segment::ALL.into_iter().find(|&segment| self.segment(segment).contains(key))?;
+        let cached = self.segment(segment).peek_mut(key).filter(|cached| Arc::ptr_eq(&cached.entry, entry))?;
+        Some((&mut cached.entry, segment))
     }
 
     pub(super) fn remove(&mut self, key: &K) -> Option<(Pinned<V>, Segment)> {
