@@ -27,6 +27,8 @@ confine_this_process()
 BIN = pathlib.Path(os.environ["CARGO_TARGET_DIR"]) / "debug"
 PORT_BLOCK = 32
 RESERVATIONS = []
+# For servers whose resident set is bounded by a test. By default freed memory stays for up to a second, so a faster machine would seem to hold more.
+EXACT_MEMORY = {"_RJEM_MALLOC_CONF": "dirty_decay_ms:0,thp:never"}
 
 
 @pytest.hookimpl(tryfirst=True)

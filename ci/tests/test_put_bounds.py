@@ -50,7 +50,7 @@ SHAPES = {
 
 @pytest.mark.parametrize("shape", SHAPES)
 def test_memory_is_bounded(start, tmp_path, shape):
-    server = start()
+    server = start(env=conftest.EXACT_MEMORY)
     table, times = SHAPES[shape]()
     with growth_below(server, 512):
         put_repeated(server, f"file://{tmp_path}/t", table, times)
@@ -92,7 +92,7 @@ def test_an_object_too_large_for_memory_evicts_nothing(start, tmp_path, tmp_path
 
 @pytest.mark.parametrize(("puts", "mib"), [(16, 4), pytest.param(64, 16, marks=pytest.mark.slow)])
 def test_many_puts_share_one_connection(start, tmp_path, puts, mib):
-    server, table = start("--capacity=64MiB"), noise(1)
+    server, table = start("--capacity=64MiB", env=conftest.EXACT_MEMORY), noise(1)
     with growth_below(server, 512), ThreadPoolExecutor(puts) as pool:
         list(pool.map(lambda at: put_repeated(server, f"file://{tmp_path}/{at % 4}", table, mib), range(puts)))
 
