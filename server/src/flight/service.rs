@@ -276,9 +276,15 @@ impl FlightService for FlightcacheService {
         Ok(response)
     }
 
-    /// Never called, like `do_get`.
-    async fn do_put(&self, _: Request<Streaming<FlightData>>) -> TonicResult<Self::DoPutStream> {
-        unsupported("DoPut behind another port than Flightcache's")
+    /// Called only behind another port than Flightcache's, which answers `DoPut` itself.
+    async fn do_put(&self, request: Request<Streaming<FlightData>>) -> TonicResult<Self::DoPutStream> {
+        let meter = meter(&request);
+        let result = match caller(&request) {
+            Ok(caller) => sql::put_without_writing(&self.sql, request.into_inner(), &caller, &meter).await,
+            Err(error) => Err(error),
+        };
+        let app_metadata = self.count("do_put", result)?.into();
+        Ok(Response::new(futures::stream::iter([Ok(PutResult { app_metadata })]).boxed()))
     }
 
     /// Never called, like `do_get`.

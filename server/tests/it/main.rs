@@ -25,6 +25,7 @@ mod join_filters;
 mod large_rows;
 mod memory;
 mod older_nodes;
+mod own_port;
 mod owners;
 mod page;
 mod paused_readers;

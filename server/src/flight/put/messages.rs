@@ -9,6 +9,7 @@ use arrow_flight::{FlightData, FlightDescriptor};
 use bytes::Bytes;
 use flightcache_proto::write::COMMIT_METADATA;
 use flightcache_proto::{Error, ErrorKind, Result};
+use futures::stream::{BoxStream, try_unfold};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -126,7 +127,7 @@ impl PutMessages {
     }
 
     /// The next message, which counts as the request's memory until the response. Any caller may send those.
-    pub(in crate::flight) async fn next_small(&mut self) -> Result<Option<FlightData>> {
+    pub(super) async fn next_small(&mut self) -> Result<Option<FlightData>> {
         if let Some(first) = self.first.take() {
             return Ok(Some(first));
         }
@@ -137,6 +138,11 @@ impl PutMessages {
         }
         self.request_bytes.grow(length)?;
         self.message(length).await.map(Some)
+    }
+
+    /// The remaining messages, each read as by [`Self::next_small`].
+    pub(in crate::flight) fn into_small(self) -> BoxStream<'static, Result<FlightData>> {
+        Box::pin(try_unfold(self, |mut messages| async move { Ok(messages.next_small().await?.map(|data| (data, messages))) }))
     }
 
     /// The next message after the schema, with its share of the [`PutBudget`]. Only for callers who may write.

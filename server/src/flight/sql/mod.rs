@@ -24,7 +24,7 @@ use prost::Message as _;
 pub(super) use actions::{ACTIONS, run};
 pub(super) use answer::open;
 pub(super) use driver_types::Types;
-pub(super) use put::put;
+pub(super) use put::{put, put_without_writing};
 
 use super::encode::encapsulated_schema;
 use crate::access::Caller;

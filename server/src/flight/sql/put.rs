@@ -7,26 +7,24 @@ use arrow::ipc::root_as_message;
 use arrow_flight::FlightData;
 use arrow_flight::sql::{Command, DoPutPreparedStatementResult, DoPutUpdateResult};
 use flightcache_proto::{Error, ErrorKind, Result};
-use futures::TryStreamExt as _;
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
 use prost::Message as _;
+use tonic::Streaming;
 
-use super::super::put::{PutCall, PutMessages};
+use super::super::put::PutCall;
 use super::ingest::ingest;
-use super::{command, unsupported};
-use crate::sql::{Handle, Parameters, PreparedStatement};
+use super::{command, is_flight_sql, unsupported};
+use crate::access::Caller;
+use crate::sql::{Handle, Parameters, PreparedStatement, Sql};
 use crate::telemetry::answer_report::{AnswerReport, Question};
+use crate::telemetry::meter::ScanMeter;
 
 /// Returns the result's app metadata: the new handle of a prepared statement, or the number of rows written.
-pub(in super::super) async fn put(mut call: PutCall, bytes: &[u8]) -> Result<Vec<u8>> {
+pub(in super::super) async fn put(call: PutCall, bytes: &[u8]) -> Result<Vec<u8>> {
     let rows = match command(bytes)? {
         Command::CommandPreparedStatementQuery(prepared) => {
-            let handle = Handle::parse(&prepared.prepared_statement_handle)?;
-            let bound = match parameters(&mut call.messages).await? {
-                Some(values) => handle.bind(values)?,
-                None => handle,
-            };
-            let handle = bound.encode_to_vec().into();
-            return Ok(DoPutPreparedStatementResult { prepared_statement_handle: Some(handle) }.encode_to_vec());
+            return bind(&prepared.prepared_statement_handle, call.messages.into_small()).await;
         }
         Command::CommandStatementUpdate(statement) => update(call, Handle::of(&statement.query)).await?,
         Command::CommandPreparedStatementUpdate(prepared) => {
@@ -38,18 +36,65 @@ pub(in super::super) async fn put(mut call: PutCall, bytes: &[u8]) -> Result<Vec
     Ok(DoPutUpdateResult { record_count: rows as i64 }.encode_to_vec())
 }
 
+/// As [`put`], for a program that mounts the service on a port of its own. It refuses writes: tonic reports a cancelled request as a stream
+/// that has ended, which would commit half of the rows.
+pub(in super::super) async fn put_without_writing(
+    sql: &Arc<Sql>,
+    messages: Streaming<FlightData>,
+    caller: &Caller,
+    meter: &Arc<ScanMeter>,
+) -> Result<Vec<u8>> {
+    let refused = || Error::new(ErrorKind::Unsupported, "DoPut writes only behind Flightcache's own port");
+    let mut messages = messages.map_err(|status| Error::invalid(format!("DoPut cannot be read: {}", status.message())));
+    let mut first = messages.try_next().await?.ok_or_else(|| Error::invalid("DoPut cannot be read: it is empty"))?;
+    let descriptor = first.flight_descriptor.take().filter(|descriptor| is_flight_sql(&descriptor.cmd)).ok_or_else(refused)?;
+    let handle = match command(&descriptor.cmd)? {
+        Command::CommandPreparedStatementQuery(prepared) => {
+            return bind(&prepared.prepared_statement_handle, futures::stream::iter([Ok(first)]).chain(messages).boxed()).await;
+        }
+        Command::CommandStatementUpdate(statement) => Handle::of(&statement.query),
+        Command::CommandPreparedStatementUpdate(prepared) => Handle::parse(&prepared.prepared_statement_handle)?,
+        Command::CommandStatementIngest(_) => return Err(refused()),
+        other => return Err(unsupported(&other)),
+    };
+    match run_unless_write(sql, handle, caller, meter).await? {
+        Some(_) => Err(refused()),
+        None => Ok(DoPutUpdateResult { record_count: 0 }.encode_to_vec()),
+    }
+}
+
+async fn bind(handle: &[u8], messages: BoxStream<'static, Result<FlightData>>) -> Result<Vec<u8>> {
+    let handle = Handle::parse(handle)?;
+    let bound = match parameters(messages).await? {
+        Some(values) => handle.bind(values)?,
+        None => handle,
+    };
+    Ok(DoPutPreparedStatementResult { prepared_statement_handle: Some(bound.encode_to_vec().into()) }.encode_to_vec())
+}
+
 /// Runs a statement that answers nothing. Returns the rows that it wrote.
 async fn update(call: PutCall, handle: Handle) -> Result<u64> {
-    let prepared = call.sql.prepare(handle, false, &call.caller, &call.meter).await?;
+    let Some(prepared) = run_unless_write(&call.sql, handle, &call.caller, &call.meter).await? else { return Ok(0) };
+    write(call, prepared).await
+}
+
+/// Runs a statement without a result set. A write is returned instead of run.
+async fn run_unless_write(
+    sql: &Arc<Sql>,
+    handle: Handle,
+    caller: &Caller,
+    meter: &Arc<ScanMeter>,
+) -> Result<Option<PreparedStatement>> {
+    let prepared = sql.prepare(handle, false, caller, meter).await?;
     if !prepared.schema.fields().is_empty() {
         return Err(Error::invalid("an update is asked for, but the statement is a query"));
     }
     if prepared.is_write {
-        return write(call, prepared).await;
+        return Ok(Some(prepared));
     }
-    let mut answer = call.sql.run(prepared.handle, &call.caller, &call.meter).await?;
+    let mut answer = sql.run(prepared.handle, caller, meter).await?;
     while answer.batches.try_next().await?.is_some() {}
-    Ok(0)
+    Ok(None)
 }
 
 /// Runs a write once, with all the rows of parameters that the call has.
@@ -73,11 +118,11 @@ async fn write(mut call: PutCall, prepared: PreparedStatement) -> Result<u64> {
 }
 
 /// The one row of parameters in a stream; nothing in one that has a schema of no columns, or none.
-async fn parameters(messages: &mut PutMessages) -> Result<Option<Parameters>> {
+async fn parameters(mut messages: BoxStream<'static, Result<FlightData>>) -> Result<Option<Parameters>> {
     let unreadable = |e: &dyn std::fmt::Display| Error::invalid(format!("the parameters cannot be read: {e}"));
     let mut schema = None;
     let mut parameters = None;
-    while let Some(FlightData { data_header, data_body, .. }) = messages.next_small().await? {
+    while let Some(FlightData { data_header, data_body, .. }) = messages.try_next().await? {
         if data_header.is_empty() {
             continue;
         }
