@@ -175,9 +175,8 @@ impl Shards {
         {
             let mut index = lock(&self.index);
             if index.stored_bytes + frames.len() as u64 > self.capacity_bytes {
-                let capacity = self.capacity_bytes;
-                let message =
-                    format!("its scratch quota of {capacity} bytes is full; delete datasets, or raise --scratch-capacity");
+                let capacity = bytesize::ByteSize(self.capacity_bytes);
+                let message = format!("its scratch quota of {capacity} is full; delete datasets, or raise --scratch-capacity");
                 return Err(Error::new(ErrorKind::ResourceExhausted, message));
             }
             index.charge(&shard, &mut content, frames.len() as u64);

@@ -206,6 +206,38 @@ async fn a_silent_member_does_not_reduce_the_default_to_one_copy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_hanging_member_stops_no_call_and_its_late_work_revives_nothing() {
+    let (old, new) = (data(0, 300_000), data(1, 300_000));
+    // One of them is the name's arbiter.
+    for hanging in 0..4 {
+        let cluster = in_memory(4);
+        let at = (hanging + 1) % 4;
+        cluster.put(at, "t", replace("3+1"), &old).await.unwrap();
+        cluster.set(hanging, |node| node.hangs = Some(""));
+        cluster.assert_has("t", &[&old]).await;
+        cluster.put(at, "t", replace("2+1"), &new).await.unwrap();
+        assert!(cluster.get(at, "t").await.unwrap().iter().eq([&new]));
+        cluster.set(hanging, |node| node.hangs = None);
+        cluster.node(at).delete(&name("t")).await.unwrap();
+        pass(120).await;
+        cluster.assert_has("t", &[]).await;
+        assert_eq!(cluster.stored_bytes(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_that_arrives_after_its_put_has_failed_is_removed() {
+    let cluster = in_memory(3);
+    cluster.set(1, |node| node.hangs = Some("write"));
+    assert_eq!(cluster.put(0, "t", replace("2+1"), &data(0, 300_000)).await.unwrap_err().kind, ErrorKind::Unavailable);
+    pass(61).await;
+    assert_eq!(cluster.holders(), [1]);
+    pass(60).await;
+    cluster.assert_has("t", &[]).await;
+    assert_eq!(cluster.stored_bytes(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_that_stood_still_catches_up_before_it_serves() {
     let cluster = in_memory(2);
     cluster.put(0, "t", replace("2"), &data(0, 10)).await.unwrap();

@@ -29,6 +29,8 @@ pub(crate) struct Running {
     pub(crate) side: usize,
     /// Calls to it fail if they begin with this, although it is a member.
     pub(crate) fails: Option<&'static str>,
+    /// Calls to it time out if they begin with this. It executes them a minute later.
+    pub(crate) hangs: Option<&'static str>,
     pub(crate) clock_ahead_ms: u64,
 }
 
@@ -62,12 +64,20 @@ impl Host for SimulatedHost {
         self.reachable(|other| Some(other.node.clone()))
     }
 
-    fn call<'a>(&'a self, node: &'a str, request: Vec<u8>, _: Duration) -> BoxFuture<'a, Result<Bytes>> {
+    fn call<'a>(&'a self, node: &'a str, request: Vec<u8>, timeout: Duration) -> BoxFuture<'a, Result<Bytes>> {
         Box::pin(async move {
             let request = Bytes::from(request);
-            let answers = |other: &Running| {
-                other.node.id == node && other.fails.is_none_or(|call| !request[3..].starts_with(call.as_bytes()))
-            };
+            let begins_with = |call: Option<&str>| call.is_some_and(|call| request[3..].starts_with(call.as_bytes()));
+            let hangs = |other: &Running| other.node.id == node && begins_with(other.hangs);
+            if let Some(hanging) = self.reachable(|other| hangs(other).then(|| Arc::clone(&other.scratch))).pop() {
+                tokio::spawn(async move {
+                    tokio::time::sleep(timeout + Duration::from_mins(1)).await;
+                    hanging.answer(request).await
+                });
+                tokio::time::sleep(timeout).await;
+                return Err(Error::new(ErrorKind::Unavailable, "timed out"));
+            }
+            let answers = |other: &Running| other.node.id == node && !begins_with(other.fails);
             let connect = || {
                 let found = self.reachable(|other| answers(other).then(|| Arc::clone(&other.scratch))).pop();
                 found.ok_or_else(|| Error::new(ErrorKind::Unavailable, "unreachable"))
@@ -161,7 +171,7 @@ impl Cluster {
         let scratch = Scratch::open(config, Arc::new(SimulatedHost { cluster: Arc::clone(self), at, incarnation }))?;
         scratch.join();
         let task = tokio::spawn(Arc::clone(&scratch).run());
-        self.running().insert(at, Running { scratch, task, node, side: 0, fails: None, clock_ahead_ms: 0 });
+        self.running().insert(at, Running { scratch, task, node, side: 0, fails: None, hangs: None, clock_ahead_ms: 0 });
         Ok(())
     }
 
