@@ -34,7 +34,7 @@ pub use allocator::{Accounted, SetHook, is_enforced};
 pub use armed::{exempt, exempt_future};
 pub use guard::{Guard, open_jobs, stuck_jobs_of};
 pub use job::{Job, confine, inherit, inherit_blocking};
-pub use threads::{Purpose, Threads};
+pub use threads::{Purpose, Threads, before_parking};
 pub use watchdog::{limit_resident_bytes, throttle_stuck_jobs};
 
 /// No lock of this crate guards more than one collection, so a panic leaves nothing half changed.

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -23,6 +23,12 @@ const KEPT_RUNTIMES: usize = 3;
 static IDLE: Mutex<Vec<(Workers, Instant)>> = Mutex::new(Vec::new());
 static SHARED: Mutex<Option<Arc<Threads>>> = Mutex::new(None);
 static LEASES: [AtomicUsize; 3] = [const { AtomicUsize::new(0) }; 3];
+static BEFORE_PARKING: OnceLock<fn()> = OnceLock::new();
+
+/// Registers a hook that the threads of jobs call, unarmed, when they run out of work. It must not panic. Only the first one counts.
+pub fn before_parking(hook: fn()) {
+    BEFORE_PARKING.get_or_init(|| hook);
+}
 
 /// What threads are leased for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +70,7 @@ impl Workers {
             .thread_stack_size(STACK_BYTES)
             .on_thread_start(move || lock(&started).extend(kernel::thread_id()))
             .on_thread_stop(move || lock(&stopped).retain(|&id| Some(id) != kernel::thread_id()))
+            .on_thread_park(|| BEFORE_PARKING.get().map_or((), |hook| hook()))
             .enable_all()
             .build()?;
         Ok(Self { runtime, count, ids, is_demoted: AtomicBool::new(false) })

@@ -137,7 +137,7 @@ impl StatementRun {
         // Cancelled when this ends as well: operators have tasks of their own.
         let ended = self.guard.token();
         let _running = ended.clone().drop_guard();
-        let ReadyPlan { plan, context, nodes, is_analyzed, tasks: _tasks } =
+        let ReadyPlan { plan, context, nodes, is_analyzed } =
             planned.ready(physical, sql, lost, &ended, self.began_at).await.map_err(failed)?;
         self.nodes = nodes;
         let has_hash_join = plan.exists(|plan| Ok(plan.is::<HashJoinExec>())).map_err(failed)?;

@@ -75,7 +75,7 @@ impl Sql {
         let states = Arc::new(SessionStates::new(&config, &runtime_env)?);
         let stages = config.one_node_bytes.map(|min_bytes| {
             let share = config.memory_bytes as usize / config.statements;
-            Stages::new(Arc::clone(&engine), states.base(), Arc::clone(&runtime_env), io.clone(), min_bytes, share)
+            Stages::new(Arc::clone(&engine), states.base(), Arc::clone(&runtime_env), &io, min_bytes, share)
         });
         let tables = Arc::clone(engine.catalog().tables().names());
         tables.configure(config.tables.clone());

@@ -116,6 +116,7 @@ metrics! {
         connections: "flightcache_connections", "Connections of clients to the Flight port and the Unix socket";
         active_scans: "flightcache_active_scans", "Scans being streamed";
         active_statements: "flightcache_active_statements", "SQL statements being streamed";
+        stage_plans: "flightcache_stage_plans", "Parts of SQL statements whose plans are in memory: running, or ended and not freed yet";
         active_puts: "flightcache_active_puts", "Puts in flight";
         scratch_capacity_bytes: "flightcache_scratch_capacity_bytes", "This node's quota for scratch shards; 0 if scratch datasets are off";
         scratch_data_bytes: "flightcache_scratch_data_bytes", "Bytes of this node's data shards and first copies";

@@ -259,6 +259,7 @@ async fn a_partition_that_nobody_reads_does_not_block_the_others() {
         let found = within_a_minute(answer(&three.servers[0], statement)).await.unwrap();
         assert!(found.contains("| 6 |"), "{statement}: {found}");
     }
+    until("all plans are freed", || three.servers.iter().all(|server| server.engine().metrics().stage_plans.get() == 0)).await;
     until("all are idle", || three.servers.iter().all(is_idle)).await;
     three.stop().await;
 }

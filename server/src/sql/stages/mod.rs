@@ -54,7 +54,7 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::service::Routes;
 use tower::Service as _;
 use url::Url;
@@ -63,7 +63,7 @@ pub(super) use self::analyze::analyze;
 use self::analyze::nodes_of_tasks;
 use self::channels::KEY_HEADER;
 use self::drain::drain_shuffles;
-use self::free::FreeOnDrop;
+use self::free::{TaskPlans, share_garbage, sweep};
 use self::jobs::{STATEMENT_HEADER, StatementJobs};
 use self::merge::{merge_on_each_node, merges_as_they_come};
 use self::one_node::{garbles_rows, needs_one_node};
@@ -96,8 +96,8 @@ const MAX_BUFFER_BYTES: usize = 2 << 20;
 pub(super) struct Stages {
     engine: Arc<Engine>,
     sessions: TaskSessions,
-    worker: Worker,
-    io: Handle,
+    worker: Arc<Worker>,
+    _sweep: DropGuard,
     service: Routes,
     jobs: StatementJobs,
     /// Statements that read less run on one node.
@@ -113,14 +113,12 @@ pub(super) struct ReadyPlan {
     pub(super) nodes: Vec<String>,
     /// How it ran is asked for, and not its rows.
     pub(super) is_analyzed: bool,
-    /// To be held while it runs.
-    pub(super) tasks: Option<FreeOnDrop>,
 }
 
 impl ReadyPlan {
     /// On this node alone.
     pub(super) fn here(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Self {
-        Self { plan, context: state.task_ctx(), nodes: Vec::new(), is_analyzed: false, tasks: None }
+        Self { plan, context: state.task_ctx(), nodes: Vec::new(), is_analyzed: false }
     }
 }
 
@@ -130,16 +128,29 @@ impl Stages {
         engine: Arc<Engine>,
         base: &SessionState,
         runtime_env: Arc<RuntimeEnv>,
-        io: Handle,
+        io: &Handle,
         min_bytes: u64,
         memory: usize,
     ) -> Self {
-        let sessions = TaskSessions::new(Arc::clone(&engine), base, io.clone());
+        let plans = Arc::new(TaskPlans::new(engine.metrics().stage_plans.clone()));
+        let sessions = TaskSessions::new(Arc::clone(&engine), base, io.clone(), Arc::clone(&plans));
         let worker =
             Worker::from_session_builder(sessions.clone()).with_runtime_env(runtime_env).with_version(PLAN_VERSION.as_str());
         let service = Routes::new(worker.clone().into_worker_server()).prepare();
+        let worker = Arc::new(worker);
+        let stopped = CancellationToken::new();
+        io.spawn(sweep(plans, Arc::downgrade(&worker), stopped.clone()));
         let buffer_bytes = memory / BUFFER_SHARE;
-        Self { engine, sessions, worker, io, service, jobs: StatementJobs::default(), min_bytes, buffer_bytes }
+        Self {
+            engine,
+            sessions,
+            worker,
+            _sweep: stopped.drop_guard(),
+            service,
+            jobs: StatementJobs::default(),
+            min_bytes,
+            buffer_bytes,
+        }
     }
 
     pub(super) fn jobs(&self) -> &StatementJobs {
@@ -179,7 +190,8 @@ impl Stages {
             return here(plan);
         }
         let plan = drain_shuffles(merge_on_each_node(spread)?)?;
-        Ok(ReadyPlan { plan, context, nodes: placement.nodes().to_vec(), is_analyzed: false, tasks: self.tasks() })
+        share_garbage();
+        Ok(ReadyPlan { plan, context, nodes: placement.nodes().to_vec(), is_analyzed: false })
     }
 
     /// What `EXPLAIN` tells of a plan: as it would run, with its stages and their nodes if there are several.
@@ -211,12 +223,6 @@ impl Stages {
         plans.retain(|plan| plan.plan_type != PlanType::FinalPhysicalPlan);
         plans.push(StringifiedPlan::new(PlanType::FinalPhysicalPlan, shown));
         Ok(Arc::new(ExplainExec::new(told.schema(), plans, told.verbose())))
-    }
-
-    /// To be held while there are tasks here.
-    fn tasks(&self) -> Option<FreeOnDrop> {
-        let url = placement::url(self.engine.cluster().node_id()).ok()?;
-        Some(FreeOnDrop::new(self.worker.clone(), self.io.clone(), url))
     }
 
     fn reads_much(&self, plan: &dyn ExecutionPlan) -> bool {
@@ -302,16 +308,19 @@ impl Stages {
         if request.uri().path() == READ_PATH {
             self.engine.metrics().stage_reads.inc();
         }
-        let (mut service, tasks) = (self.service.clone(), self.tasks());
+        let mut service = self.service.clone();
         let meter: Arc<ScanMeter> = request.extensions().get().cloned().unwrap_or_default();
         let statement = request.headers().get(STATEMENT_HEADER).and_then(|id| id.to_str().ok()).map(str::to_owned);
+        if statement.is_some() {
+            share_garbage();
+        }
         let call = async move {
             let call = TaskCall { meter: Arc::clone(&meter), ended: CancellationToken::new() };
             let running = call.ended.clone().drop_guard();
             let answer = CALL.scope(call, service.call(request)).await;
             answer.unwrap_or_else(|never| match never {}).map(|body| {
                 tonic::body::Body::new(body.map_frame(move |mut frame| {
-                    let _held = (&tasks, &running);
+                    let _held = &running;
                     if let Some(trailers) = frame.trailers_mut() {
                         tell(&meter.snapshot(), trailers);
                     }

@@ -20,6 +20,7 @@ use super::super::joins::end_joins_with;
 use super::super::local::LocalCache;
 use super::channels::NodeChannels;
 use super::codec::PlanCodec;
+use super::free::TaskPlans;
 use crate::access::Caller;
 use crate::catalog::StepBound;
 use crate::engine::Engine;
@@ -46,6 +47,7 @@ pub(super) struct TaskCall {
 pub(super) struct TaskSessions {
     engine: Arc<Engine>,
     io: Handle,
+    plans: Arc<TaskPlans>,
     options: Arc<ExecutionOptions>,
     /// Plans name functions, and mean those of the statement's session.
     functions: Arc<[Arc<ScalarUDF>]>,
@@ -55,7 +57,7 @@ pub(super) struct TaskSessions {
 
 impl TaskSessions {
     /// As statements have them that are planned here.
-    pub(super) fn new(engine: Arc<Engine>, base: &SessionState, io: Handle) -> Self {
+    pub(super) fn new(engine: Arc<Engine>, base: &SessionState, io: Handle, plans: Arc<TaskPlans>) -> Self {
         let options = Arc::new(ExecutionOptions {
             skip_partial_aggregation_probe_rows_threshold: GROUPING_PROBE_ROWS,
             ..base.config_options().execution.clone()
@@ -63,6 +65,7 @@ impl TaskSessions {
         Self {
             engine,
             io,
+            plans,
             options,
             functions: base.scalar_functions().values().map(StepBound::function).collect(),
             aggregates: base.aggregate_functions().values().cloned().collect(),
@@ -95,6 +98,7 @@ impl WorkerSessionBuilder for TaskSessions {
         let config = builder.config().get_or_insert_default();
         if config.get_extension::<DistributedTaskContext>().is_some_and(|task| task.task_count > 0) {
             self.engine.metrics().stage_tasks.inc();
+            config.set_extension(Arc::new(self.plans.add()));
         }
         config.options_mut().execution = ExecutionOptions::clone(&self.options);
         // Tasks of this node's own statements come without a call, with their meter and their token in the plan.
