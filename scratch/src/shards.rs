@@ -176,7 +176,11 @@ impl Shards {
             let mut index = lock(&self.index);
             if index.stored_bytes + frames.len() as u64 > self.capacity_bytes {
                 let capacity = bytesize::ByteSize(self.capacity_bytes);
-                let message = format!("its scratch quota of {capacity} is full; delete datasets, or raise --scratch-capacity");
+                let message = if content.bytes + frames.len() as u64 > self.capacity_bytes {
+                    format!("its share of this put alone exceeds its scratch quota of {capacity}; raise --scratch-capacity")
+                } else {
+                    format!("its scratch quota of {capacity} is full; delete datasets, or raise --scratch-capacity")
+                };
                 return Err(Error::new(ErrorKind::ResourceExhausted, message));
             }
             index.charge(&shard, &mut content, frames.len() as u64);

@@ -299,3 +299,13 @@ async fn a_restart_frees_a_replaced_version_whose_writer_is_gone() {
     cluster.start(1);
     assert_eq!((cluster.stored_bytes(), cluster.files(1, "shards").len()), (18, 1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_quota_error_says_whether_deleting_helps() {
+    let cluster = configured(1, |config| config.capacity_bytes = 1 << 20);
+    let error = cluster.put(0, "huge", replace("1"), &data(0, 2 << 20)).await.unwrap_err();
+    assert!(error.message.contains("alone exceeds its scratch quota of 1.0 MiB"), "{error}");
+    cluster.put(0, "first", replace("1"), &data(0, 600_000)).await.unwrap();
+    let error = cluster.put(0, "second", replace("1"), &data(0, 600_000)).await.unwrap_err();
+    assert!(error.message.contains("is full; delete datasets"), "{error}");
+}
