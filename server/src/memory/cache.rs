@@ -54,7 +54,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     }
 
     /// Puts the same in another form in the place of an entry, which keeps its rank; `None` if that is gone. What was reserved for it is
-    /// exchanged for its weight. Room for a larger form is made first. If that evicts the old entry, the new one is returned detached.
+    /// exchanged for its weight. Room for a larger form is made first. If that fails or evicts the old entry, the new one is returned detached.
     pub fn replace(
         &self,
         key: &K,

@@ -7,6 +7,7 @@
 //! - When two calls race for one entry, it may leave a reference in the garbage of the losing thread, which no other thread can collect.
 //!   So the threads of jobs hand their garbage over before they park: [`share_garbage`].
 
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use arrow::datatypes::Schema;
 use datafusion::common::Result;
 use datafusion::physical_plan::empty::EmptyExec;
 use datafusion_distributed::{MaybeEncoded, SetPlanRequest, TaskKey, Worker};
-use futures::StreamExt as _;
+use futures::{FutureExt as _, StreamExt as _};
 use http::HeaderMap;
 use prometheus::IntGauge;
 use tokio::sync::Notify;
@@ -67,8 +68,8 @@ pub(super) async fn sweep(plans: Arc<TaskPlans>, worker: Weak<Worker>, stopped: 
     {
         while plans.count.get() > 0 {
             tokio::time::sleep(PAUSE).await;
-            // A task count of 0 keeps it out of the metrics and of `plans`.
-            if let Err(error) = run_empty_task(&worker, 0).await {
+            // A task count of 0 keeps it out of the metrics and of `plans`. A plan that panics when it is dropped does not end the sweep.
+            if let Ok(Err(error)) = AssertUnwindSafe(run_empty_task(&worker, 0)).catch_unwind().await {
                 tracing::debug!(%error, "plans of tasks are freed later");
             }
         }
