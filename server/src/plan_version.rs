@@ -55,11 +55,11 @@ mod tests {
         let actions = include_str!("../../flight-proto/src/action.rs");
         let sources = [
             include_str!("sql/stages/codec.rs"),
-            include_str!("../../datafusion/src/codec.rs"),
-            include_str!("../../datafusion/src/schema.rs"),
+            include_str!("../../sql/datafusion/src/codec.rs"),
+            include_str!("../../sql/datafusion/src/schema.rs"),
             // Plans name these functions, and `sum` has other states than `DataFusion`'s.
-            include_str!("../../datafusion/src/checked/aggregate.rs"),
-            include_str!("../../datafusion/src/checked/operation.rs"),
+            include_str!("../../sql/datafusion/src/checked/aggregate.rs"),
+            include_str!("../../sql/datafusion/src/checked/operation.rs"),
             definition(actions, "TableObject"),
             definition(actions, "SortedBy"),
         ];

@@ -8,7 +8,7 @@ use super::process::{Launcher, ReadRequest};
 use super::tables::Table;
 use crate::report::WireMemory;
 
-/// How long the allocator is given to return what it keeps: it does so within a second or two (`allocator/src/lib.rs`).
+/// How long the allocator is given to return what it keeps: it does so within a second or two (`server/allocator/src/lib.rs`).
 const REST: Duration = Duration::from_secs(3);
 /// Requests after it, for those calls.
 const CALLS: usize = 50;

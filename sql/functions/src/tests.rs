@@ -200,7 +200,7 @@ async fn show_functions_has_all() {
 /// Each function is in the reference under one of its names, and each word in code in its tables is a function.
 #[test]
 fn the_reference_lists_all_functions() {
-    let (_, section) = include_str!("../../docs/sql.md").split_once("\n## Functions\n").unwrap();
+    let (_, section) = include_str!("../../../docs/sql.md").split_once("\n## Functions\n").unwrap();
     let (section, _) = section.split_once("\n### Times as text\n").unwrap();
     let code = section.lines().filter(|line| line.starts_with('|')).flat_map(|line| line.split('`').skip(1).step_by(2));
     let listed: BTreeSet<&str> = code.filter_map(|code| code.split('(').next()).collect();

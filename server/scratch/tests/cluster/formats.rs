@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::simulation::{in_memory, on_disk, pass, replace};
 
-const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci/released/scratch-1");
+const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../ci/released/scratch-1");
 
 fn pattern(size: usize) -> Bytes {
     (0..size).map(|at| (at % 251) as u8).collect()

@@ -162,7 +162,7 @@ async fn the_recorded_aggregation_of_version_4_is_read() {
     let mut state = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1)).state();
     checked::register(&mut state).unwrap();
     let exec = partial_in(state.into(), "key, sum(n * n), sum(price * price * price), max(-n) FROM t GROUP BY key").await;
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci/released/aggregation-4/checked.aggregation");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../ci/released/aggregation-4/checked.aggregation");
     let recorded = Aggregation::parse(&std::fs::read(path).unwrap()).unwrap();
     assert_eq!(recorded.version, 4);
     assert_eq!(states(read(&recorded, scan(), &|expr, _| Ok(expr)).unwrap()).await, states(exec).await);

@@ -158,7 +158,7 @@ mod tests {
         let sets = [in_set([-5, 3, 100_000].into_iter()), in_set((0..200).step_by(2))];
         let written =
             write_with_hints(&[greater("a", 1)], &[dynamic(greater("b", 7))], &sets, &table(), REMOTE).unwrap().unwrap();
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci/released/predicate-2/hints.predicate");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../ci/released/predicate-2/hints.predicate");
         for predicate in [written, Predicate::parse(&std::fs::read(path).unwrap()).unwrap()] {
             let (exact, hints) = read_parts(&predicate).unwrap();
             assert_eq!(exact, Some(column("a").gt(literal(1_i64))));
