@@ -1,6 +1,6 @@
-"""The commands of the pages, as they stand there: of docs/ec2.md with local addresses, small files and short times, of docs/security.md on another port.
+"""The manual: its links, its table of settings, and its commands, which run as written but with local ports, small files and short times.
 
-Those of README.md run in python/tests/test_examples.py, where the Python package is installed.
+The commands of README.md and of the guide on queries run in python/tests/test_examples.py, where the Python package is installed.
 """
 
 import functools
@@ -19,8 +19,9 @@ from conftest import BIN, ROOT, built, free_ports
 
 README = ROOT / "README.md"
 DOCS = ROOT / "docs"
-EC2 = DOCS / "ec2.md"
-MANUAL = [README, *sorted(DOCS.glob("*.md")), *sorted(DOCS.glob("benchmarks/*.md"))]
+EC2 = DOCS / "guides/ec2.md"
+SETTINGS = DOCS / "reference/settings.md"
+MANUAL = [README, *sorted(page for page in DOCS.rglob("*.md") if page.parent.name != "decisions")]
 PAGES = sorted({*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *ROOT.glob("deploy/*/*.md"), ROOT / "python/README.md", ROOT / "traces/original/README.md"})
 # Flags of Helm and Java.
 FOREIGN_FLAGS = {"--set", "--add-opens"}
@@ -87,9 +88,50 @@ def test_links_from_code_reach_their_pages():
     assert named and [link for link in named if not exists(link, README)] == []
 
 
-@pytest.mark.parametrize("index, folder", [(README, DOCS), (DOCS / "benchmarks/README.md", DOCS / "benchmarks")], ids=["docs", "benchmarks"])
+@pytest.mark.parametrize("index, folder", [(".", "."), (".", "guides"), (".", "reference"), ("benchmarks", "benchmarks")])
 def test_the_index_links_every_page(index, folder):
-    assert set(folder.glob("*.md")) - {index} <= {index.parent / link for link in links(index)}
+    index = DOCS / index / "README.md"
+    pages = set((DOCS / folder).glob("*.md")) - {index}
+    assert pages and pages - {index.parent / link for link in links(index)} == set()
+
+
+def default_settings():
+    """The top-level keys of `--print-config`, each with its value as text."""
+    env = {name: value for name, value in os.environ.items() if not name.startswith("FLIGHTCACHE_")}
+    printed = subprocess.check_output([BIN / "flightcache-server", "--print-config", "--source", "s3://lake/"], env=env, text=True)
+    scalars = {key: value for key, value in tomllib.loads(printed).items() if not isinstance(value, dict | list)}
+    return {key: value.replace(".0 ", " ") if isinstance(value, str) else json.dumps(value) for key, value in scalars.items()}
+
+
+def table_of_flags():
+    """A row for each flag of the server. A default that `--help` states wins over the printed one, which may depend on the host."""
+    text = subprocess.check_output([BIN / "flightcache-server", "--help"], text=True).partition("\nObsolete:")[0]
+    defaults = default_settings()
+    rows = ["| flag | default | meaning |", "|---|---|---|"]
+    for flag, described in re.findall(r"^ {6}(--[a-z-]+).*\n((?:(?: {10}.*)?\n)+)", text, re.MULTILINE):
+        meaning = " ".join(re.sub(r"\[env: .*", "", described).split())
+        meaning = re.sub(r" - (\w+): ", r" `\1`: ", meaning).replace(" Possible values:", ".")
+        stated = re.search(r" ?\[default: (.*?)\]", meaning)
+        default = stated[1] if stated else defaults.get(flag[2:].replace("-", "_"), "")
+        rows.append(f"| `{flag}` | {default} | {meaning.replace(stated[0], '') if stated else meaning} |")
+    return "\n".join(rows)
+
+
+def test_the_table_of_settings_is_current():
+    page = SETTINGS.read_text()
+    before, after = re.fullmatch(r"(.*<!-- Generated .*?-->\n).*(<!-- End .*)", page, re.DOTALL).groups()
+    current = f"{before}\n{table_of_flags()}\n\n{after}"
+    if os.environ.get("UPDATE_DOCS"):
+        SETTINGS.write_text(current)
+    assert SETTINGS.read_text() == current, "the page is outdated: run UPDATE_DOCS=1 ci/test ci/tests/test_docs.py settings"
+
+
+def test_all_settings_are_in_the_reference():
+    """Also those that have no flag, whose rows are written by hand."""
+    page, flags = SETTINGS.read_text(), flags_of("flightcache-server")
+    for key, default in default_settings().items():
+        flag = f"--{key.replace('_', '-')}"
+        assert (f"| `{flag}` |" if flag in flags else f"| `{key}` | {default} |") in page
 
 
 @pytest.mark.parametrize("page", MANUAL, ids=name_of)
@@ -110,6 +152,12 @@ def test_commands_and_flags_are_there(page):
     assert alone - there <= FOREIGN_FLAGS
 
 
+def test_metrics_that_are_named_exist():
+    declared = "".join((ROOT / name).read_text() for name in repository_files() if re.search(r"/metrics(/\w+)?\.rs$", name))
+    named = {name for page in MANUAL for name in re.findall(r"`(flightcache_[a-z_]+)`", page.read_text())}
+    assert named and {name for name in named if f'"{name}"' not in declared} == set()
+
+
 def test_cargo_has_the_programs_that_are_named():
     named = "".join(page.read_text() for page in (ROOT / ".cargo/config.toml", *MANUAL))
     manifests = [tomllib.loads(manifest.read_text()) for manifest in ROOT.glob("*/Cargo.toml")]
@@ -121,7 +169,7 @@ def test_rust_is_compiled():
     """Each line of Rust stands in a doctest or an example too."""
     sources = [ROOT / "client/src/lib.rs", ROOT / "client/src/datafusion.rs", *(ROOT / "examples").glob("*.rs")]
     compiled = {re.sub(r"^ *(//[/!] ?)? *", "", line) for source in sources for line in source.read_text().splitlines()}
-    for page in (README, DOCS / "use.md"):
+    for page in (README, DOCS / "guides/rust.md"):
         shown = {line.strip() for block in re.findall(r"```rust\n(.*?)```", page.read_text(), re.DOTALL) for line in block.splitlines()}
         assert shown and shown <= compiled, shown - compiled
 
@@ -129,7 +177,7 @@ def test_rust_is_compiled():
 def test_which_rust_is_needed():
     manifests = [ROOT / "Cargo.toml", ROOT / "examples/delta/Cargo.toml"]
     [needed] = {re.search(r'^rust-version = "(.+)"$', manifest.read_text(), re.MULTILINE)[1] for manifest in manifests}
-    assert all(f"Rust {needed} or newer" in page.read_text() for page in (README, DOCS / "start.md"))
+    assert all(f"Rust {needed} or newer" in page.read_text() for page in (README, DOCS / "guides/install.md"))
 
 
 def blocks():
@@ -189,28 +237,48 @@ def test_load_finds_its_own_rates(tmp_path):
     assert [rate / rates[0] / 4 for rate in rates] == pytest.approx([0.25, 0.5, 0.8, 1.3], rel=0.02)
 
 
-def test_security(tmp_path):
+def follow(page, folder):
+    """Runs a page's blocks of shell and Python, and returns the output of each. Of a block that starts a server, that is its first line."""
     port = free_ports(2)
-    env = {**os.environ, "PATH": f"{BIN}:{os.path.dirname(sys.executable)}:{os.environ['PATH']}"}
-    env |= {"FLIGHTCACHE_LISTEN": f"127.0.0.1:{port}", "FLIGHTCACHE_ADMIN": f"127.0.0.1:{port + 1}"}
+    env = {**os.environ, "PATH": f"{BIN}:{os.path.dirname(sys.executable)}:{os.environ['PATH']}", "HOME": str(folder)}
+    env |= {"FLIGHTCACHE_LISTEN": f"127.0.0.1:{port}", "FLIGHTCACHE_ADMIN": f"127.0.0.1:{port + 1}", "FLIGHTCACHE_SERVER": f"127.0.0.1:{port}"}
     server, shown = None, []
     try:
-        for language, block in re.findall(r"```(sh|python)\n(.*?)```", (DOCS / "security.md").read_text(), re.DOTALL):
-            block = block.replace("50051", str(port))
-            if block.startswith("kubectl"):
+        for language, block in re.findall(r"```(sh|python)\n(.*?)```", (DOCS / page).read_text(), re.DOTALL):
+            if block.startswith("cargo"):
                 continue
-            if block.startswith("flightcache-server"):
-                server = subprocess.Popen(["bash", "-c", f"exec {block}"], env=env, cwd=tmp_path, stdout=subprocess.PIPE, text=True)
-                assert "ready flight=grpc+tls://" in server.stdout.readline()
-                continue
+            block, started = re.subn(r"^(?=flightcache-server |flightcache serve )", "exec ", block.replace("50051", str(port)), flags=re.MULTILINE)
             command = ["bash", "-euo", "pipefail", "-c", block] if language == "sh" else [sys.executable, "-c", block]
-            done = subprocess.run(command, env=env, cwd=tmp_path, capture_output=True, text=True, timeout=120)
+            if started:
+                server = subprocess.Popen(command, env=env, cwd=folder, stdout=subprocess.PIPE, text=True)
+                shown.append(server.stdout.readline())
+                assert "ready" in shown[-1]
+                continue
+            done = subprocess.run(command, env=env, cwd=folder, capture_output=True, text=True, timeout=120)
             assert done.returncode == 0, f"{block}\n{done.stdout}\n{done.stderr}"
             shown.append(done.stdout)
     finally:
         if server:
             server.kill()
             server.wait()
+    return shown
+
+
+def test_tutorial(tmp_path):
+    *_, info, stats, joined = follow("tutorial.md", tmp_path)
+    assert re.findall(r"^ (\w+) +Int64 .* (\d/1) *$", info, re.MULTILINE) == [("id", "0/1"), ("zone", "1/1"), ("fare", "1/1")], info
+    assert re.search(r"chunks missed +2\b", stats), stats
+    assert re.search(r"Harbour +33334", joined), joined
+
+
+def test_install(tmp_path):
+    follow("guides/install.md", tmp_path)
+    assert all((tmp_path / ".local/share" / name).stat().st_size for name in ("bash-completion/completions/flightcache", "man/man1/flightcache-sql.1"))
+
+
+def test_security(tmp_path):
+    shown = follow("guides/security.md", tmp_path)
+    assert any("ready flight=grpc+tls://" in text for text in shown)
     # By the command line, pyarrow and ADBC.
     assert len([text for text in shown if re.search(r"[ \[(]130\b", text)]) == 3, shown
     assert len((tmp_path / "cluster.secret").read_text().strip()) >= 32

@@ -41,7 +41,7 @@ def test_example(server, trips, name, shows):
     assert all(shown in done.stdout for shown in shows), done.stdout
 
 
-@pytest.mark.parametrize("page", ["python/README.md", "docs/use.md"])
+@pytest.mark.parametrize("page", ["python/README.md", "docs/guides/query.md"])
 def test_pages(server, trips, page):
     blocks = [block for block in re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(), re.DOTALL) if "grpc://127.0.0.1:50051" in block]
     assert blocks
@@ -126,14 +126,11 @@ def test_the_readme_in_its_order(newcomer, trips):
     assert all(text in "".join(of_quickstart) for text in ("REG AIR", "Brand#", "goldenrod")) and "10000" in of_bucket, newcomer.ran
 
 
-def test_the_commands_of_the_page_on_use(newcomer, server, trips):
-    """All that ask a running server."""
+def test_the_commands_of_the_guide_on_queries(newcomer, server, trips):
     newcomer.env |= {"FLIGHTCACHE_SERVER": server.uri, "HOME": str(newcomer.folder)}
     newcomer.run(f"flightcache sql \"CREATE OR REPLACE EXTERNAL TABLE trips STORED AS PARQUET LOCATION '{trips}'\"")
     (newcomer.folder / "report.sql").write_text("SELECT count(*) FROM trips;")
-    page = (ROOT / "docs/use.md").read_text().replace("2024.parquet", "2024-01.parquet")
+    page = (ROOT / "docs/guides/query.md").read_text().replace("2024.parquet", "2024-01.parquet")
     for block in re.findall(r"```sh\n(.*?)```", page, re.DOTALL):
-        if "venv" not in block and " serve " not in block:
-            newcomer.run(block)
-    newcomer.run("flightcache man ~/.local/share/man/man1")
-    assert all((newcomer.folder / name).exists() for name in ("copy.csv", "copy.parquet", ".local/share/man/man1/flightcache-sql.1"))
+        newcomer.run(block)
+    assert all((newcomer.folder / name).exists() for name in ("copy.csv", "copy.parquet"))
