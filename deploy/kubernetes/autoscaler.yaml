@@ -1,4 +1,4 @@
-# Made of deploy/helm/flightcache by ci/manifests: edit that. docs/operations.md says how to use it.
+# Made of deploy/helm/flightcache by ci/manifests: edit that. docs/guides/kubernetes.md says how to use it.
 ---
 # Source: flightcache/templates/autoscaler.yaml
 apiVersion: autoscaling/v2

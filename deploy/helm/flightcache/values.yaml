@@ -1,4 +1,4 @@
-# Every value of the chart. values.schema.json checks them, docs/operations.md says how to run the cluster.
+# Every value of the chart. values.schema.json checks them, docs/guides/kubernetes.md says how to run the cluster.
 
 image:
   # The image, registry included. Build it from deploy/image/Dockerfile.
@@ -32,12 +32,12 @@ scratch:
 # How long cached data is served beyond its freshness while its store is down, such as 1h. Empty for not at all.
 staleIfError: ""
 
-# Tables of SQL, by name. A change restarts no pod. Each is a URL, or has url and, if wanted, columns and partitioned_by (docs/tables.md):
+# Tables of SQL, by name. A change restarts no pod. Each is a URL, or has url and, if wanted, columns and partitioned_by (docs/reference/tables.md):
 #   trips: s3://lake/trips/
 #   sales: {url: s3://lake/sales/, columns: [id BIGINT, "net DECIMAL(12, 2)"], partitioned_by: [day DATE]}
 tables: {}
 
-# Who may do what: docs/security.md.
+# Who may do what: docs/guides/security.md.
 access:
   # Whether anybody is asked who they are. If not, whoever reaches the nodes may read, evict and drain.
   enabled: true
@@ -144,7 +144,7 @@ tolerations: []
 maxUnavailable: 1
 
 autoscaling:
-  # Follows flightcache_recommended_nodes, which prometheus-adapter has to serve: docs/operations.md has its rule.
+  # Follows flightcache_recommended_nodes, which prometheus-adapter has to serve: docs/guides/kubernetes.md has its rule.
   enabled: false
   # Never fewer.
   minNodes: 3
