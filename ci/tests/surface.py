@@ -107,9 +107,14 @@ def fetch(method, url):
         return error.code, ""
 
 
-def service(built, checkout, folder):
-    """Actions, fields of the statistics, admin routes and metrics."""
-    code = "".join(path.read_text() for path in (checkout / "server/src").rglob("*.rs"))
+def rust_code(checkout):
+    """The text of all Rust files, so that nothing here depends on the crate or the file in which a name is defined."""
+    listed = subprocess.check_output(["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", "*.rs"], cwd=checkout, text=True)
+    return "".join((checkout / name).read_text() for name in listed.split("\0") if (checkout / name).is_file())
+
+
+def service(built, code, folder):
+    """Actions, fields of the statistics, admin routes and metrics. A route in the code counts only if the server has it."""
     with serving(built, folder) as (location, admin), flight.connect(location) as client:
         yield from (f"action {action.type}" for action in client.list_actions())
         [stats] = client.do_action(flight.Action("flightcache.stats", b"{}"))
@@ -121,6 +126,9 @@ def service(built, checkout, folder):
     # A metric with labels is served only once it has a value.
     for labels, name in re.findall(r'\w+\[("[^]]+")\]: "(flightcache_\w+)"', code):
         yield from (f"metric {name} label {label}" for label in re.findall(r"\w+", labels))
+    for section, kind in (("labelled", "counter"), ("labelled_gauges", "gauge")):
+        for listed in re.findall(rf"^ +{section} {{\n(.*?)^ +}}", code, re.MULTILINE | re.DOTALL):
+            yield from (f"metric {name} {kind}" for name in re.findall(r': "(flightcache_\w+)"', listed))
 
 
 def install_package(built, checkout, site):
@@ -136,17 +144,18 @@ def package(built, checkout, folder):
     return described.stdout.splitlines()
 
 
-def encodings(checkout):
+def encodings(code):
     """Encoded chunks name their encodings by these numbers, on disk and on the wire."""
-    listed = re.search(r"const ENCODINGS: [^=]+= &\[(.*?)\];", (checkout / "piece/src/encoded.rs").read_text(), re.DOTALL)[1]
+    [listed] = re.findall(r"const ENCODINGS: [^=]+= &\[(.*?)\];", code, re.DOTALL)
     return [f"encoding {name} number {number}" for number, name in enumerate(re.findall(r'"([^"]+)"', listed))]
 
 
 def surface(built, checkout):
     with tempfile.TemporaryDirectory() as name:
         folder = pathlib.Path(name)
+        code = rust_code(checkout)
         flags = [line for program in PROGRAMS for line in commands(built, program)]
-        return {*flags, *settings(built, folder), *service(built, checkout, folder), *package(built, checkout, folder), *encodings(checkout)}
+        return {*flags, *settings(built, folder), *service(built, code, folder), *package(built, checkout, folder), *encodings(code)}
 
 
 if __name__ == "__main__":

@@ -1,16 +1,20 @@
 """What was released keeps working: its surface, its files and its tickets. `ci/released/README.md` describes the samples."""
 
 import contextlib
+import datetime
 import json
 import shutil
 import statistics
 import tomllib
 
 import grpc
+import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 import pytest
-from conftest import BIN, ROOT, Server
+from conftest import BIN, ROOT, Server, free_ports
+from doors import Doors, until
+from putting import metric, put
 from pyarrow import flight
 from sample_store import sample_store
 from surface import run, surface
@@ -18,6 +22,9 @@ from surface import run, surface
 RELEASED = ROOT / "ci/released"
 SAMPLE = RELEASED / "5792b31"
 WIRE = SAMPLE / "wire"
+SECOND = RELEASED / "8f86b38"
+DATASETS = ("copies2", "copies3", "coded", "appended", "replaced")
+DATASETS_EXPIRE = datetime.date(2036, 12, 24)
 
 
 @pytest.fixture
@@ -64,6 +71,88 @@ def test_the_disk_answers_without_the_store_and_its_tombstone_holds(store, tmp_p
             assert stats(server)["chunks_from_disk"] == 2 * expected.num_columns
 
 
+def test_the_disk_of_the_second_release_serves_without_the_store(store, tmp_path):
+    shutil.copytree(SECOND / "disk", tmp_path / "disk")
+    expected = pq.read_table(SAMPLE / "kept.parquet")
+    with serving(store, "--disk", tmp_path / "disk", "--disk-capacity", "256MiB") as server:
+        # An eviction waits until the disk's index is restored.
+        server.act("evict", {"url": "s3://lake/none.parquet"})
+        assert server.scan("s3://lake/kept.parquet").to_pylist() == expected.to_pylist()
+        assert store.reads == []
+        assert stats(server)["chunks_from_disk"] == 2 * expected.num_columns
+
+
+@contextlib.contextmanager
+def restored_cluster(store, data):
+    """Three nodes on the data directories in `data`, once all are active. They repair nothing, so every read is of the released shards."""
+    first = free_ports(3)
+    gossip = [f"127.0.0.1:{first + at}" for at in range(3)]
+    flags = ("--cluster", "kept", "--seed", *gossip, "--source", "s3://lake/")
+    flags += ("--scratch-capacity", "64MiB", "--scratch-max-ttl", "3650d", "--scratch-repair-delay", "1h")
+    nodes = []
+    try:
+        for at, address in enumerate(gossip):
+            nodes.append(Server(*flags, "--gossip", address, "--data-directory", data / str(at), env=store.env))
+        until(lambda: all(metric(node, 'cluster_nodes{state="active"}') == 3 for node in nodes), "the cluster forms")
+        yield nodes
+    finally:
+        for node in nodes:
+            node.process.kill()
+            node.process.wait()
+
+
+def assert_released_rows(node):
+    """Each dataset, the view and the table have their rows and types."""
+    doors = Doors(node, BIN / "flightcache")
+    with doors.connection:
+        for name in DATASETS:
+            assert node.scan(f"scratch://{name}").sort_by("id").equals(pq.read_table(SECOND / f"expected/{name}.parquet").sort_by("id")), name
+        for name, file in [("low", SECOND / "expected/low.parquet"), ("kept", SAMPLE / "kept.parquet")]:
+            assert doors.execute(f"SELECT * FROM {name} ORDER BY id").to_pylist() == pq.read_table(file).sort_by("id").to_pylist(), name
+    with pytest.raises(pa.ArrowKeyError, match="no such dataset"):
+        node.scan("scratch://gone")
+
+
+def tombstones(directory):
+    return [path for path in directory.glob("scratch/manifests/*.manifest") if b'"name":"gone"' in path.read_bytes()]
+
+
+def test_the_data_directories_of_a_cluster_open_whole(store, tmp_path):
+    assert datetime.date.today() < DATASETS_EXPIRE, "the sample's datasets have expired: see ci/released/README.md"
+    data = shutil.copytree(SECOND / "data", tmp_path / "data")
+    # Node 2 misses the delete of `gone`. It gets the tombstone only if the other nodes have read theirs.
+    [missed] = tombstones(data / "2")
+    missed.unlink()
+    with restored_cluster(store, data) as nodes:
+        [slot_map] = nodes[0].act("slot_map")
+        assert {node["id"] for node in slot_map["nodes"]} == {json.loads(path.read_text())["uuid"] for path in SECOND.glob("data/*/node.json")}
+        until(lambda: tombstones(data / "2"), "the tombstone reaches node 2")
+        until(lambda: {each["health"] for each in stats(nodes[0])["scratch"]["datasets"]} == {"healthy"}, "all shards are found")
+        assert len(stats(nodes[0])["scratch"]["datasets"]) == len(DATASETS)
+
+        rows = pq.read_table(SECOND / "expected/replaced.parquet")
+        for node, token in zip(nodes, ("monday", "tuesday"), strict=False):
+            assert put(node, "scratch://appended", rows, mode="append", token=token)["duplicate"]
+        for node in nodes:
+            assert_released_rows(node)
+        for name in ("decoded_stripes", "damaged_shards", "repaired_bytes"):
+            assert [metric(node, f"scratch_{name}_total") for node in nodes] == [0, 0, 0], name
+
+        # Node 1 has the first data shard of `coded`, and a copy of most other datasets.
+        for name in DATASETS:
+            nodes[0].act("evict", {"url": f"scratch://{name}"})
+        nodes[1].process.kill()
+        nodes[1].process.wait()
+        for node in nodes[::2]:
+            assert_released_rows(node)
+        assert sum(metric(node, "scratch_decoded_stripes_total") for node in nodes[::2]) > 0
+
+        until(lambda: metric(nodes[0], 'cluster_nodes{state="active"}') == 2, "the crash is detected")
+        assert not put(nodes[0], "scratch://appended", rows, mode="append", token="wednesday").get("duplicate")
+        expected = pa.concat_tables([pq.read_table(SECOND / "expected/appended.parquet"), rows])
+        assert nodes[2].scan("scratch://appended").sort_by("id").equals(expected.sort_by("id"))
+
+
 def test_the_data_directory_keeps_the_identity(store, tmp_path):
     shutil.copytree(SAMPLE / "data", tmp_path / "data")
     before = json.loads((SAMPLE / "data/node.json").read_text())
@@ -82,7 +171,7 @@ def test_the_trace_is_read():
     assert [json.loads(line) for line in exported.stdout.splitlines()] == recorded
 
 
-@pytest.mark.parametrize("name", ["server.toml", "changed.toml"])
+@pytest.mark.parametrize("name", ["5792b31/server.toml", "5792b31/changed.toml", "8f86b38/server.toml", "8f86b38/catalogs.toml"])
 def test_a_configuration_keeps_its_meaning(name):
     def within(released, now):
         """`now` without the keys that were added since."""
@@ -90,9 +179,9 @@ def test_a_configuration_keeps_its_meaning(name):
             return {key: within(value, now[key]) for key, value in released.items()}
         return [within(*pair) for pair in zip(released, now, strict=True)] if isinstance(released, list) else now
 
-    printed = run(BIN / "flightcache-server", "--config", SAMPLE / name, "--print-config")
+    printed = run(BIN / "flightcache-server", "--config", RELEASED / name, "--print-config")
     assert (printed.returncode, printed.stderr) == (0, "")
-    released = tomllib.loads((SAMPLE / name).read_text())
+    released = tomllib.loads((RELEASED / name).read_text())
     assert within(released, tomllib.loads(printed.stdout)) == released
 
 
