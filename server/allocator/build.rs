@@ -11,25 +11,26 @@ const SOURCE: &str = "alloc_error_hook.rs";
 fn main() {
     println!("cargo::rerun-if-changed={SOURCE}");
     println!("cargo::rustc-check-cfg=cfg(has_alloc_error_hook)");
-    match compile() {
-        Ok(directory) => {
-            println!("cargo::rustc-link-search={directory}");
-            println!("cargo::rustc-cfg=has_alloc_error_hook");
-        }
-        Err(cause) => println!("cargo::warning=statements cannot be stopped within a call: {SOURCE}: {cause}"),
+    let [compiler, target, directory] = ["RUSTC", "TARGET", "OUT_DIR"].map(|name| env::var(name).expect("Cargo sets it"));
+    println!("{}", instructions(&compiler, &target, &directory));
+}
+
+/// What Cargo is told, once the crate is compiled or refused.
+pub(crate) fn instructions(compiler: &str, target: &str, directory: &str) -> String {
+    match compile(compiler, target, directory) {
+        Ok(()) => format!("cargo::rustc-link-search={directory}\ncargo::rustc-cfg=has_alloc_error_hook"),
+        Err(cause) => format!("cargo::warning=statements cannot be stopped within a call: {SOURCE}: {cause}"),
     }
 }
 
-/// Returns the directory of the library.
-fn compile() -> Result<String, Box<dyn std::error::Error>> {
-    let directory = env::var("OUT_DIR")?;
-    let output = Command::new(env::var("RUSTC")?)
+fn compile(compiler: &str, target: &str, directory: &str) -> Result<(), Box<dyn std::error::Error>> {
+    let output = Command::new(compiler)
         .env("RUSTC_BOOTSTRAP", CRATE)
-        .args([SOURCE, "--edition=2024", "--crate-type=rlib", "--crate-name", CRATE, "--out-dir", &directory])
-        .args(["--target", &env::var("TARGET")?])
+        .args([SOURCE, "--edition=2024", "--crate-type=rlib", "--crate-name", CRATE, "--out-dir", directory])
+        .args(["--target", target])
         .output()?;
     if output.status.success() {
-        return Ok(directory);
+        return Ok(());
     }
     Err(String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or("the compiler failed").into())
 }

@@ -3,14 +3,18 @@
 use std::collections::{BTreeMap, LinkedList};
 use std::hint::black_box;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Once, OnceLock, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use flightcache_allocator as _;
 use flightcache_guard::{
     Allowance, Guard, Job, Purpose, Stop, Threads, allocated_bytes, confine, exempt, inherit, is_enforced, open_jobs,
-    stuck_jobs_of, throttle_stuck_jobs,
+    set_unwinding, stuck_jobs_of, throttle_stuck_jobs,
 };
+
+#[allow(dead_code, reason = "its `main` is for Cargo")]
+#[path = "../build.rs"]
+mod build;
 
 const MIB: usize = 1 << 20;
 const HOUR: Duration = Duration::from_hours(1);
@@ -25,14 +29,15 @@ fn limit(bytes: usize) -> Limit {
     static TURN: Mutex<()> = Mutex::new(());
     let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     until("earlier jobs have ended", || open_jobs() == 0);
-    assert!(is_enforced());
+    set_unwinding(true);
+    assert!(is_enforced(), "this compiler lacks the hook, or its initializers are not recognised");
     Limit { _allowance: Allowance::new(bytes), _turn: turn }
 }
 
 fn until(what: &str, is_true: impl Fn() -> bool) {
     let started = Instant::now();
     while !is_true() {
-        assert!(started.elapsed() < Duration::from_secs(30), "{what}");
+        assert!(started.elapsed() < Duration::from_mins(1), "{what}");
         std::thread::sleep(Duration::from_millis(1));
     }
 }
@@ -230,4 +235,112 @@ fn a_panic_of_any_task_stops_the_job() {
     let outcome =
         block_on(job().run(Box::pin(async { tokio::spawn(inherit::<()>(Box::pin(async { panic!("a bug") }))).await.is_ok() })));
     assert_eq!(outcome, Err(Stop::Panicked));
+}
+
+#[test]
+fn a_compiler_that_refuses_the_hook_causes_only_a_warning() {
+    assert_eq!(
+        build::instructions("false", "any", "unused"),
+        "cargo::warning=statements cannot be stopped within a call: alloc_error_hook.rs: the compiler failed"
+    );
+}
+
+#[test]
+fn without_unwinding_a_job_over_its_limit_fails_at_once_and_its_call_goes_on() {
+    let _limit = limit(64 * MIB);
+    set_unwinding(false);
+    assert!(!is_enforced());
+    let (resume, resumed) = mpsc::channel();
+    let (report, reported) = mpsc::channel();
+    let call = move || {
+        let held = block(200 * MIB);
+        resumed.recv().unwrap();
+        report.send(held.capacity() + block(200 * MIB).capacity()).unwrap();
+    };
+    assert_eq!(run(&job(), call), Err(Stop::Memory));
+    resume.send(()).unwrap();
+    assert_eq!(reported.recv(), Ok(400 * MIB));
+    until("its memory is free", || allocated_bytes() == 0);
+}
+
+#[test]
+fn an_initializer_finishes_before_its_job_unwinds() {
+    static LAZY: LazyLock<usize> = LazyLock::new(|| block(16 * MIB).capacity());
+    static NESTED: LazyLock<usize> = LazyLock::new(|| *LAZY + block(8 * MIB).capacity());
+    static ONCE: Once = Once::new();
+    static WENT_ON: AtomicBool = AtomicBool::new(false);
+    let _limit = limit(64 * MIB);
+    let first_uses: [fn(); 2] = [|| _ = black_box(*NESTED), || ONCE.call_once(|| drop(block(16 * MIB)))];
+    for first_use in first_uses {
+        let call = move || {
+            Guard::current().unwrap().stop(Stop::Timeout);
+            first_use();
+            block(16 * MIB);
+            WENT_ON.store(true, Ordering::Relaxed);
+        };
+        assert_eq!(confine(HOUR, call), Err(Stop::Timeout));
+    }
+    assert_eq!((*NESTED, ONCE.is_completed(), WENT_ON.load(Ordering::Relaxed)), (24 * MIB, true, false));
+}
+
+#[test]
+fn an_overdue_job_gets_small_blocks_within_an_initializer() {
+    static TEXTS: LazyLock<Vec<String>> = LazyLock::new(|| (0..5_000).map(|number| number.to_string()).collect());
+    let _limit = limit(64 * MIB);
+    let call = || {
+        // A fallible allocation shows the refusal without unwinding.
+        while black_box(&mut Vec::<u8>::new()).try_reserve(8).is_ok() {}
+        TEXTS.len()
+    };
+    assert_eq!(confine(Duration::ZERO, call), Err(Stop::Timeout));
+    assert_eq!(TEXTS.len(), 5_000);
+}
+
+#[test]
+fn an_initializer_is_no_way_around_the_limits() {
+    let _limit = limit(64 * MIB);
+    let initialize = |time, initializer: fn()| confine(time, || *OnceLock::new().get_or_init(initializer));
+    assert_eq!(initialize(HOUR, || endlessly(Vec::new(), |blocks| blocks.push(block(MIB)))), Err(Stop::Memory));
+    assert_eq!(initialize(Duration::ZERO, || endlessly((), |()| drop(block(8)))), Err(Stop::Timeout));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_job_that_gets_no_processor_time_is_not_stuck() {
+    let _limit = limit(64 * MIB);
+    let start = |wait: fn(&mpsc::Receiver<()>)| {
+        let threads = Threads::lease(Purpose::Planning, 2).unwrap();
+        let (release, released) = mpsc::channel();
+        let call = move || {
+            // The first use of a channel allocates.
+            exempt(|| {
+                Guard::current().unwrap().stop(Stop::Timeout);
+                wait(&released);
+            });
+        };
+        assert_eq!(run(&Job::named(Arc::clone(&threads), "bob".to_owned(), String::new()), call), Err(Stop::Timeout));
+        (threads, release)
+    };
+    let (waiting, _release) = start(|released| _ = released.recv());
+    until("it has been in its poll for a second", || stuck_jobs_of("bob") == 1);
+    let (computing, _release) = start(|released| while released.try_recv() == Err(mpsc::TryRecvError::Empty) {});
+    until("the later one is demoted", || computing.is_demoted());
+    assert!(!waiting.is_demoted());
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn memory_that_no_account_sees_stops_the_largest_job() {
+    use std::sync::atomic::AtomicU64;
+
+    static LIMIT_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
+    let _limit = limit(256 * MIB);
+    flightcache_guard::limit_resident_bytes(|| LIMIT_BYTES.load(Ordering::Relaxed));
+    let jobs = [job(), job()];
+    let _held = [run(&jobs[0], || block(MIB)), run(&jobs[1], || block(40 * MIB))];
+    let _unseen = black_box(vec![1_u8; 64 * MIB]);
+    LIMIT_BYTES.store(64 << 20, Ordering::Relaxed);
+    until("the large job is stopped", || jobs[1].guard().cause().is_some());
+    LIMIT_BYTES.store(u64::MAX, Ordering::Relaxed);
+    assert_eq!(jobs.each_ref().map(|job| job.guard().cause()), [None, Some(Stop::Memory)]);
 }

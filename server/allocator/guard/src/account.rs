@@ -62,7 +62,7 @@ pub fn owner_limit_bytes() -> usize {
 
 /// Bytes of jobs that were stopped, and go on computing.
 pub fn stuck_bytes() -> usize {
-    crate::exempt(|| lock(&OPEN).values().filter(|account| account.is_stuck.load(Relaxed)).map(|account| account.bytes()).sum())
+    crate::exempt(|| lock(&OPEN).values().filter(|account| account.is_stuck()).map(|account| account.bytes()).sum())
 }
 
 /// A part of the limit, for as long as it exists. Each server in a process has one.
@@ -97,6 +97,8 @@ pub(crate) struct Account {
     bytes: AtomicUsize,
     bytes_at_stop: AtomicUsize,
     declared_bytes: AtomicUsize,
+    /// What its initializers were granted in place of a refusal, freed or not.
+    spared_bytes: AtomicUsize,
 }
 
 impl Account {
@@ -149,8 +151,19 @@ impl Account {
         self.is_overdue.store(true, Relaxed);
     }
 
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.is_stuck.load(Relaxed)
+    }
+
     pub(crate) fn set_stuck(&self) {
         self.is_stuck.store(true, Relaxed);
+    }
+
+    /// Counts bytes as spared, unless all of them would then exceed `max_bytes`.
+    pub(crate) fn try_spare(&self, bytes: usize, max_bytes: usize) -> bool {
+        self.spared_bytes
+            .fetch_update(Relaxed, Relaxed, |spared| spared.checked_add(bytes).filter(|&sum| sum <= max_bytes))
+            .is_ok()
     }
 
     /// By how much it would have grown since its stop, with so many bytes more.
@@ -204,7 +217,7 @@ impl Account {
         let fits = |stays: fn(&Self) -> bool| {
             members().filter(|(account, _)| stays(account)).map(|(_, bytes)| bytes).sum::<usize>() + growth <= limit
         };
-        if !fits(|account| !account.is_stopped() || account.is_stuck.load(Relaxed)) {
+        if !fits(|account| !account.is_stopped() || account.is_stuck()) {
             let size = |account: &&Arc<Self>| account.undeclared_bytes() + if Arc::ptr_eq(account, self) { growth } else { 0 };
             let running = members().map(|(account, _)| account).filter(|account| !account.is_stopped());
             running.max_by_key(size).unwrap_or(self).stop(Stop::Memory);

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::account::{Account, Charge};
 use crate::armed::with_armed;
 use crate::blocks::{self, ALIGN, INTERVAL_BYTES};
-use crate::{Guard, exempt};
+use crate::{Guard, exempt, initializer, pause};
 
 /// How much a stopped job may grow, to reach the end of its poll, before large blocks are refused, then plain ones, and then all.
 const LARGE_BLOCKS_GROWTH: usize = 4 << 20;
@@ -19,7 +19,22 @@ const ALL_BLOCKS_GROWTH: usize = 32 << 20;
 /// The inner node of a `BTreeMap` takes at least this. Its insertion cannot unwind from that allocation.
 const MIN_TREE_NODE_BYTES: usize = 120;
 
+/// What a stopped job may still allocate within initializers, whether it frees it or not. One that works on a statement's input may never end.
+const INITIALIZER_BYTES: usize = 32 << 20;
+/// Each of those blocks costs a walk of the stack, and counts as at least this.
+const MIN_INITIALIZER_BLOCK_BYTES: usize = 256;
+
+static IS_UNWINDING_ON: AtomicBool = AtomicBool::new(true);
+/// The hook is set. It stays, so a refusal always finds it.
 static CAN_REFUSE: AtomicBool = AtomicBool::new(false);
+
+/// Whether the allocator may refuse memory to a stopped job, which then unwinds. It is on until this is called, and holds for the process.
+///
+/// While it is off, a stopped job gets all the memory that it asks for until its poll returns. A program that turns it off before its first
+/// job never sets the hook, so it aborts as any other does when the system has no memory.
+pub fn set_unwinding(is_on: bool) {
+    IS_UNWINDING_ON.store(is_on, Ordering::Relaxed);
+}
 
 /// `std::alloc::set_alloc_error_hook`, which a crate for stable Rust cannot name.
 pub type SetHook = fn(fn(Layout));
@@ -46,6 +61,7 @@ impl<A> Accounted<A> {
     /// Decides on a new block, which replaces one of `old_size` that is charged with `old_charge`.
     #[inline]
     fn admit(&self, layout: Layout, old_size: usize, old_charge: usize) -> Admission {
+        pause::note_allocator_call();
         let admission = with_armed(|guard| match blocks::sample(layout.size()) {
             0 if !guard.account.is_stopped() => Admission::Untracked,
             bytes => exempt(|| self.charge(&guard.account, layout, bytes, old_size, old_charge)),
@@ -55,23 +71,37 @@ impl<A> Accounted<A> {
 
     #[cold]
     fn charge(&self, account: &Arc<Account>, layout: Layout, bytes: usize, old_size: usize, old_charge: usize) -> Admission {
-        if let Some(set_hook) = self.set_hook.filter(|_| !CAN_REFUSE.load(Ordering::Acquire)) {
-            set_hook(unwind_if_armed);
-            CAN_REFUSE.store(true, Ordering::Release);
-        }
+        let can_refuse = self.prepare_refusals();
         if let Some(charge) = account.try_charge(bytes, old_charge) {
             return Admission::Tracked(charge);
         }
         // A second panic would abort.
-        let may_refuse = self.set_hook.is_some() && layout.size() > old_size && !std::thread::panicking();
-        if may_refuse && is_refused(layout, account.growth_since_stop(bytes.saturating_sub(old_charge)), account.is_overdue()) {
-            Admission::Refused
-        } else if bytes == 0 {
-            Admission::Untracked
-        } else {
-            Admission::Tracked(account.charge(bytes))
+        let may_refuse = can_refuse && layout.size() > old_size && !std::thread::panicking();
+        let growth = account.growth_since_stop(bytes.saturating_sub(old_charge));
+        if may_refuse && is_refused(layout, growth, account.is_overdue()) && !is_spared(account, layout) {
+            return Admission::Refused;
         }
+        if account.is_stuck() {
+            pause::before_allocation();
+        }
+        if bytes == 0 { Admission::Untracked } else { Admission::Tracked(account.charge(bytes)) }
     }
+
+    /// Sets the hook when it is first needed. Returns whether blocks may be refused.
+    fn prepare_refusals(&self) -> bool {
+        let is_on = || IS_UNWINDING_ON.load(Ordering::Relaxed) && initializer::is_recognised();
+        let Some(set_hook) = self.set_hook.filter(|_| is_on()) else { return false };
+        if !CAN_REFUSE.load(Ordering::Acquire) {
+            set_hook(unwind_if_armed);
+            CAN_REFUSE.store(true, Ordering::Release);
+        }
+        true
+    }
+}
+
+/// Whether a block is granted so that an initializer can finish. The job is refused its first block after that.
+fn is_spared(account: &Account, layout: Layout) -> bool {
+    initializer::is_running() && account.try_spare(layout.size().max(MIN_INITIALIZER_BLOCK_BYTES), INITIALIZER_BYTES)
 }
 
 /// Whether a stopped job is refused a block. It is refused as late as possible, and where code expects it most: large buffers may always
@@ -102,7 +132,7 @@ fn unwind_if_armed(layout: Layout) {
 pub fn is_enforced() -> bool {
     let guard = Guard::open(None, None, None);
     crate::armed::arm(&guard, || drop(std::hint::black_box(Vec::<u8>::with_capacity(INTERVAL_BYTES))));
-    CAN_REFUSE.load(Ordering::Acquire)
+    IS_UNWINDING_ON.load(Ordering::Relaxed) && CAN_REFUSE.load(Ordering::Acquire)
 }
 
 /// The layout of a tracked block. `None` if it is too large to exist.
@@ -142,6 +172,7 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Accounted<A> {
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        pause::note_allocator_call();
         let layout = blocks::untrack(block).and_then(|_charge| tracked(layout)).unwrap_or(layout);
         unsafe { self.inner.dealloc(block, layout) }
     }

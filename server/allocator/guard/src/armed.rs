@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::ptr;
 use std::sync::Arc;
+use std::sync::atomic::{Ordering, compiler_fence};
 
 use crate::guard::Guard;
 
@@ -16,20 +17,24 @@ thread_local! {
     static WORKS_FOR: Slot = const { Cell::new(ptr::null()) };
 }
 
-/// Puts a slot's earlier value back, when a scope returns or unwinds.
+/// Puts a slot's earlier value back, when a scope returns or unwinds. The fences keep the scope's work inside it, as a signal's handler sees it.
 struct Restore(&'static std::thread::LocalKey<Slot>, *const Arc<Guard>);
 
 impl Restore {
     #[inline]
     fn replacing(slot: &'static std::thread::LocalKey<Slot>, guard: *const Arc<Guard>) -> Self {
-        Self(slot, slot.replace(guard))
+        let restore = Self(slot, slot.replace(guard));
+        compiler_fence(Ordering::SeqCst);
+        restore
     }
 }
 
 impl Drop for Restore {
     #[inline]
     fn drop(&mut self) {
+        compiler_fence(Ordering::SeqCst);
         self.0.set(self.1);
+        compiler_fence(Ordering::SeqCst);
     }
 }
 
@@ -39,7 +44,7 @@ pub(crate) fn arm<T>(guard: &Arc<Guard>, work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Runs work whose allocations are neither charged nor refused: work on state that jobs share, such as a cache or a lock's contents.
+/// Runs work whose allocations are neither charged nor refused, and which is never put to sleep: work on state that jobs share, such as a cache or a lock's contents.
 #[inline]
 pub fn exempt<T>(work: impl FnOnce() -> T) -> T {
     let _armed = Restore::replacing(&ARMED, ptr::null());

@@ -3,7 +3,6 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
@@ -11,14 +10,17 @@ use tokio_util::sync::CancellationToken;
 
 use crate::account::{Account, Declared, Stop, allocated_bytes, limit_bytes};
 use crate::kernel::ThreadClock;
+use crate::progress::Progress;
 use crate::threads::Threads;
 use crate::{armed, exempt, lock, watchdog};
 
 /// How long a stopped job has to reach the end of its polls by itself.
 const GRACE: Duration = Duration::from_millis(200);
-/// A stopped job is stuck if it stays in a poll for this long, and frees nothing.
+/// A stopped job is stuck once one poll has used this much processor time, while the job freed nothing. The load of the host does not count.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
-/// While memory is short, a stuck job is not throttled for this long.
+/// A stopped job lingers if it is still in a poll after this much wall time.
+const LINGERS_AFTER: Duration = Duration::from_secs(1);
+/// While memory is short, a stuck job is not throttled for this much processor time.
 const FINISHING_TIME: Duration = Duration::from_secs(10);
 /// How the standard library and Arrow panic when a size does not fit its type.
 const TOO_LARGE: [&str; 5] =
@@ -26,8 +28,6 @@ const TOO_LARGE: [&str; 5] =
 
 /// By address. No guard is dropped while the lock is held.
 static GUARDS: Mutex<BTreeMap<usize, Weak<Guard>>> = Mutex::new(BTreeMap::new());
-/// The owners of stuck jobs, once for each.
-static STUCK: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// The state of one job. Its memory counts until the last reference to this is dropped.
 #[derive(Debug)]
@@ -36,12 +36,11 @@ pub struct Guard {
     /// The job's tasks hold them.
     pub(crate) threads: Weak<Threads>,
     stopped: CancellationToken,
-    /// The processor time that the opening thread may use. The load of the host does not count.
+    /// The opening thread's clock, and the reading at which the job's time is over.
     time_limit: Option<(ThreadClock, Duration)>,
     names: Option<Names>,
-    /// Threads that are armed for it.
-    polls: AtomicUsize,
-    /// Only the watchdog takes the lock, until the guard is dropped.
+    /// A thread takes the lock before and after each poll, also one that unwinds, and the watchdog at each look at a stopped job. No other
+    /// lock of this crate is taken inside it, but for the allocator's.
     progress: Mutex<Progress>,
 }
 
@@ -51,25 +50,16 @@ pub(crate) struct Names {
     pub(crate) id: String,
 }
 
-/// What the watchdog has seen of a stopped job.
-#[derive(Debug, Default)]
-struct Progress {
-    stopped_at: Option<Instant>,
-    /// The fewest bytes that it has held since, and when it got there.
-    lowest: Option<(usize, Instant)>,
-    is_stuck: bool,
-}
-
 impl Guard {
     pub(crate) fn open(threads: Option<&Arc<Threads>>, names: Option<Names>, time: Option<Duration>) -> Arc<Self> {
         exempt(|| {
+            let clock = ThreadClock::current();
             let guard = Arc::new(Self {
                 account: Account::open(names.as_ref().map(|names| names.owner.as_str())),
                 threads: threads.map_or_else(Weak::new, Arc::downgrade),
                 stopped: CancellationToken::new(),
-                time_limit: time.map(|time| (ThreadClock::start(), time)),
+                time_limit: time.map(|time| (clock, clock.read().saturating_add(time))),
                 names,
-                polls: AtomicUsize::new(0),
                 progress: Mutex::default(),
             });
             lock(&GUARDS).insert(Arc::as_ptr(&guard).addr(), Arc::downgrade(&guard));
@@ -123,9 +113,10 @@ impl Guard {
     pub(crate) fn call<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> Result<T, Stop> {
         let mut made = None;
         if !self.account.is_stopped() {
-            self.polls.fetch_add(1, Ordering::Relaxed);
+            let clock = ThreadClock::current();
+            exempt(|| lock(&self.progress).enter(clock));
             let outcome = catch_unwind(AssertUnwindSafe(|| armed::arm(self, work)));
-            self.polls.fetch_sub(1, Ordering::Relaxed);
+            exempt(|| lock(&self.progress).leave(clock));
             made = outcome.map_err(|panic| self.account.stop(cause_of(&*panic))).ok();
         }
         match (made, self.cause()) {
@@ -141,30 +132,29 @@ impl Guard {
 
     /// The watchdog's look at it.
     pub(crate) fn watch(&self, now: Instant) {
-        if self.time_limit.as_ref().is_some_and(|(clock, time)| clock.elapsed() >= *time) {
+        if self.time_limit.is_some_and(|(clock, end)| clock.read() >= end) {
             self.account.stop(Stop::Timeout);
         }
         let Some(cause) = self.cause() else { return };
         self.stop(cause);
         let mut progress = lock(&self.progress);
-        if now - *progress.stopped_at.get_or_insert(now) >= GRACE {
+        let computed = progress.look(now, self.bytes(), ThreadClock::read);
+        if progress.stopped_for(now) >= GRACE {
             self.account.set_overdue();
         }
-        let bytes = self.bytes();
-        let (lowest, since) = progress.lowest.filter(|&(lowest, _)| lowest <= bytes).unwrap_or((bytes, now));
-        progress.lowest = Some((lowest, since));
-        let is_in_poll = self.polls.load(Ordering::Relaxed) > 0;
-        if !progress.is_stuck && is_in_poll && now - since >= STUCK_AFTER {
-            progress.is_stuck = true;
+        drop(progress);
+        if computed < STUCK_AFTER {
+            return;
+        }
+        if !self.account.is_stuck() {
             self.account.set_stuck();
             let owner = self.names.as_ref().map(|names| &names.owner);
-            lock(&STUCK).extend(owner.cloned());
             tracing::warn!(owner, ?cause, "a stopped statement or filter is still computing: it goes on at the lowest priority");
             self.threads.upgrade().inspect(|threads| threads.demote());
         }
         // A low priority does not spare a container's CPU quota. But only by finishing can the job free its memory.
-        let may_finish = now - since < FINISHING_TIME && allocated_bytes() > limit_bytes() / 2;
-        if progress.is_stuck && is_in_poll && now - since >= STUCK_AFTER && !may_finish {
+        let may_finish = computed < FINISHING_TIME && allocated_bytes() > limit_bytes() / 2;
+        if !may_finish {
             self.threads.upgrade().inspect(|threads| threads.pause());
         }
     }
@@ -175,10 +165,6 @@ impl Drop for Guard {
         exempt(|| {
             lock(&GUARDS).remove(&std::ptr::from_ref(self).addr());
             self.account.close();
-            if let Some(names) = self.names.as_ref().filter(|_| lock(&self.progress).is_stuck) {
-                let mut stuck = lock(&STUCK);
-                stuck.iter().position(|owner| *owner == names.owner).map(|at| stuck.swap_remove(at));
-            }
         });
     }
 }
@@ -195,10 +181,19 @@ pub(crate) fn all() -> Vec<Arc<Guard>> {
 
 /// Jobs of the process that run, or whose tasks or results still hold memory.
 pub fn open_jobs() -> usize {
-    lock(&GUARDS).len()
+    exempt(|| lock(&GUARDS).len())
 }
 
-/// An owner's jobs that were stopped, and go on computing at the lowest priority.
+/// An owner's jobs that were stopped a second ago or more, and are still in a poll.
+///
+/// This goes by the wall clock, so it includes jobs that are not stuck yet. The more of them share the cores, the later each would be.
 pub fn stuck_jobs_of(owner: &str) -> usize {
-    lock(&STUCK).iter().filter(|stuck| *stuck == owner).count()
+    let now = Instant::now();
+    let lingers = |guard: &&Arc<Guard>| {
+        let progress = lock(&guard.progress);
+        progress.is_in_poll() && progress.stopped_for(now) >= LINGERS_AFTER
+    };
+    let is_owned =
+        |guard: &&Arc<Guard>| guard.account.is_stopped() && guard.names.as_ref().is_some_and(|names| names.owner == owner);
+    exempt(|| all().iter().filter(is_owned).filter(lingers).count())
 }

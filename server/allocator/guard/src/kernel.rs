@@ -1,49 +1,45 @@
 //! What Linux can tell of a single thread, and do to one that will not stop. Elsewhere the clock is the wall's, and the functions do nothing.
 
-pub(crate) use imp::{ThreadClock, install_pause, lower_priority, pause, thread_id};
+pub(crate) use imp::{ThreadClock, install_pause, lower_priority, pause, sleep, thread_id};
+
+#[cfg(all(test, target_os = "linux"))]
+thread_local! {
+    pub(crate) static SLEEPS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
 
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code)]
 mod imp {
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::OnceLock;
     use std::time::Duration;
 
     const LOWEST_PRIORITY: i32 = 19;
     /// Nothing else in the programs uses it, and by default it is ignored.
     const PAUSE_SIGNAL: i32 = libc::SIGURG;
-    /// A little less than a tick of the watchdog.
-    const PAUSE: libc::timespec = libc::timespec { tv_sec: 0, tv_nsec: 24_500_000 };
 
-    static CAN_PAUSE: AtomicBool = AtomicBool::new(false);
+    /// Set once the handler is installed.
+    static ON_SIGNAL: OnceLock<fn()> = OnceLock::new();
 
-    /// Measures the processor time of the thread that started it. Any thread may read it.
-    #[derive(Debug)]
-    pub(crate) struct ThreadClock {
-        id: libc::clockid_t,
-        start: Duration,
-    }
+    /// The processor time of one thread. Any thread may read it.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) struct ThreadClock(libc::clockid_t);
 
     impl ThreadClock {
-        pub(crate) fn start() -> Self {
+        /// It makes no system call.
+        pub(crate) fn current() -> Self {
             let mut id = 0;
             // SAFETY: the thread is the calling one, and `id` is valid for writing.
-            if unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &raw mut id) } != 0 {
-                id = libc::CLOCK_MONOTONIC;
-            }
-            Self { id, start: read_clock(id) }
+            let has_clock = unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &raw mut id) } == 0;
+            Self(if has_clock { id } else { libc::CLOCK_MONOTONIC })
         }
 
         /// Zero once the thread has ended.
-        pub(crate) fn elapsed(&self) -> Duration {
-            read_clock(self.id).saturating_sub(self.start)
+        pub(crate) fn read(self) -> Duration {
+            let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+            // SAFETY: `time` is valid for writing. If the call fails, it stays zero.
+            unsafe { libc::clock_gettime(self.0, &raw mut time) };
+            Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
         }
-    }
-
-    fn read_clock(id: libc::clockid_t) -> Duration {
-        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-        // SAFETY: `time` is valid for writing. If the call fails, it stays zero.
-        unsafe { libc::clock_gettime(id, &raw mut time) };
-        Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
     }
 
     pub(crate) fn thread_id() -> Option<u32> {
@@ -56,29 +52,40 @@ mod imp {
         unsafe { libc::setpriority(libc::PRIO_PROCESS, thread, LOWEST_PRIORITY) };
     }
 
-    extern "C" fn sleep(_signal: i32) {
-        // SAFETY: a signal handler may call `nanosleep`. The interrupted code finds its `errno` unchanged.
+    /// Sleeps for less than a second. A signal's handler may call it.
+    pub(crate) fn sleep(time: Duration) {
+        #[cfg(test)]
+        super::SLEEPS.set(super::SLEEPS.get() + 1);
+        let time = libc::timespec { tv_sec: 0, tv_nsec: time.subsec_nanos().into() };
+        // SAFETY: `time` is valid for reading, and the time that is left is not asked for.
+        unsafe { libc::nanosleep(&raw const time, std::ptr::null_mut()) };
+    }
+
+    extern "C" fn handle(_signal: i32) {
+        // SAFETY: the location is the thread's own. The interrupted code finds its `errno` unchanged.
         unsafe {
             let errno = *libc::__errno_location();
-            libc::nanosleep(&PAUSE, std::ptr::null_mut());
+            ON_SIGNAL.get().inspect(|on_signal| on_signal());
             *libc::__errno_location() = errno;
         }
     }
 
-    pub(crate) fn install_pause() {
+    pub(crate) fn install_pause(on_signal: fn()) {
         // SAFETY: all zeroes are a valid `sigaction`, with an empty mask. The handler has the signature that these flags ask for.
         let is_installed = unsafe {
             let mut action: libc::sigaction = std::mem::zeroed();
-            action.sa_sigaction = sleep as extern "C" fn(i32) as usize;
+            action.sa_sigaction = handle as extern "C" fn(i32) as usize;
             action.sa_flags = libc::SA_RESTART;
             libc::sigaction(PAUSE_SIGNAL, &raw const action, std::ptr::null_mut()) == 0
         };
-        CAN_PAUSE.store(is_installed, Ordering::Release);
+        if is_installed {
+            ON_SIGNAL.get_or_init(|| on_signal);
+        }
     }
 
-    /// Makes a thread of this process sleep for a moment, wherever it is.
+    /// Makes a thread of this process call the function of [`install_pause`], wherever it is.
     pub(crate) fn pause(thread: u32) {
-        if CAN_PAUSE.load(Ordering::Acquire) {
+        if ON_SIGNAL.get().is_some() {
             // SAFETY: the call takes numbers only, and reaches no other process.
             unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), thread, PAUSE_SIGNAL) };
         }
@@ -89,15 +96,15 @@ mod imp {
 mod imp {
     use std::time::{Duration, Instant};
 
-    #[derive(Debug)]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub(crate) struct ThreadClock(Instant);
 
     impl ThreadClock {
-        pub(crate) fn start() -> Self {
+        pub(crate) fn current() -> Self {
             Self(Instant::now())
         }
 
-        pub(crate) fn elapsed(&self) -> Duration {
+        pub(crate) fn read(self) -> Duration {
             self.0.elapsed()
         }
     }
@@ -108,7 +115,9 @@ mod imp {
 
     pub(crate) fn lower_priority(_: u32) {}
 
-    pub(crate) fn install_pause() {}
+    pub(crate) fn sleep(_: Duration) {}
+
+    pub(crate) fn install_pause(_: fn()) {}
 
     pub(crate) fn pause(_: u32) {}
 }
@@ -122,12 +131,9 @@ mod tests {
     #[test]
     fn a_thread_that_waits_uses_no_time() {
         const WORK: Duration = Duration::from_millis(100);
-        let waiting = ThreadClock::start();
-        let work = || {
-            let working = ThreadClock::start();
-            while working.elapsed() < WORK {}
-        };
-        std::thread::spawn(work).join().unwrap();
-        assert!(waiting.elapsed() < WORK);
+        let waiting = ThreadClock::current();
+        let start = waiting.read();
+        std::thread::spawn(|| while ThreadClock::current().read() < WORK {}).join().unwrap();
+        assert!(waiting.read() < start + WORK);
     }
 }

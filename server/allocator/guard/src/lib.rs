@@ -10,27 +10,37 @@
 //! A job that is stopped ends in the first of these ways that reaches it:
 //!
 //! 1. Its tasks are not polled again.
-//! 2. A thread that stays in one poll has an allocation refused, and unwinds to the start of that poll.
+//! 2. A thread that stays in one poll has an allocation refused, and unwinds to the start of that poll. [`set_unwinding`] turns this off.
 //! 3. A thread that does not even allocate gets the lowest priority, is made to sleep most of the time, and is not used again.
 //!
 //! A program opts in by making [`Accounted`] its global allocator. Without that, only the first and the last way exist.
 //!
-//! Reading order: `job`, `guard`, `armed`, `allocator`, `account`, `blocks`, `threads`, `watchdog`, `kernel`.
+//! # Locks
+//!
+//! Each lock is described where it is declared. All are held briefly, never across an `await`, and only while the thread is exempt or works
+//! for no job. So their holders are neither refused memory nor put to sleep, and a cancelled future holds none.
+//!
+//! Reading order: `job`, `guard`, `progress`, `armed`, `allocator`, `initializer`, `account`, `blocks`, `threads`, `watchdog`, `pause`, `kernel`.
 
 mod account;
 mod allocator;
 mod armed;
 mod blocks;
 mod guard;
+mod initializer;
 mod job;
 mod kernel;
+mod pause;
+mod progress;
+#[cfg(test)]
+mod tests;
 mod threads;
 mod watchdog;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use account::{Allowance, Declared, Stop, allocated_bytes, limit_bytes, owner_limit_bytes, stuck_bytes};
-pub use allocator::{Accounted, SetHook, is_enforced};
+pub use allocator::{Accounted, SetHook, is_enforced, set_unwinding};
 pub use armed::{exempt, exempt_future};
 pub use guard::{Guard, open_jobs, stuck_jobs_of};
 pub use job::{Job, confine, inherit, inherit_blocking};

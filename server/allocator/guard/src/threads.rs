@@ -19,8 +19,9 @@ const MAX_SCAN_LEASES: usize = 128;
 const MAX_IDLE: Duration = Duration::from_secs(10);
 const KEPT_RUNTIMES: usize = 3;
 
-/// The most recently used last.
+/// The most recently used last. Leases take and return runtimes under the lock, and the watchdog ends them outside it.
 static IDLE: Mutex<Vec<(Workers, Instant)>> = Mutex::new(Vec::new());
+/// The lock is held while the runtime starts. If that fails, the next caller tries again.
 static SHARED: Mutex<Option<Arc<Threads>>> = Mutex::new(None);
 static LEASES: [AtomicUsize; 3] = [const { AtomicUsize::new(0) }; 3];
 static BEFORE_PARKING: OnceLock<fn()> = OnceLock::new();
@@ -53,7 +54,7 @@ pub struct Threads {
 struct Workers {
     runtime: Runtime,
     count: usize,
-    /// The kernel's ids of the threads that are alive.
+    /// The kernel's ids of the threads that are alive. Each takes the lock when it starts and ends, and the watchdog to signal them.
     ids: Arc<Mutex<Vec<u32>>>,
     /// Raising a priority again needs a privilege.
     is_demoted: AtomicBool,
@@ -138,7 +139,7 @@ impl Threads {
         }
     }
 
-    /// Has demoted threads sleep for most of a tick of the watchdog.
+    /// Asks demoted threads to sleep for most of a tick of the watchdog. Those that work for a stuck job do, where it is safe.
     pub(crate) fn pause(&self) {
         if let Some(workers) = self.workers.as_ref().filter(|workers| workers.is_demoted()) {
             workers.for_each_thread(kernel::pause);

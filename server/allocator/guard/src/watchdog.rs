@@ -4,7 +4,7 @@ use std::sync::{LazyLock, Mutex};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use crate::{account, guard, kernel, lock, threads};
+use crate::{account, guard, kernel, lock, pause, threads};
 
 const TICK: Duration = Duration::from_millis(25);
 /// It sleeps after so many ticks without a job. Until then, a new job need not wake it.
@@ -16,6 +16,7 @@ const RETURN_TIME: Duration = Duration::from_secs(2);
 
 type ResidentLimit = Box<dyn Fn() -> u64 + Send>;
 
+/// The watchdog holds the lock while it calls the function, which must not panic: that would end the watchdog.
 static RESIDENT_LIMIT: Mutex<Option<ResidentLimit>> = Mutex::new(None);
 static WATCHDOG: LazyLock<Option<Thread>> = LazyLock::new(|| {
     let started = thread::Builder::new().name("watchdog".to_owned()).spawn(watch);
@@ -31,7 +32,7 @@ pub fn limit_resident_bytes(limit: impl Fn() -> u64 + Send + 'static) {
 
 /// Has stuck jobs sleep nearly all the time. This takes the signal `SIGURG`, so it is for the program to call.
 pub fn throttle_stuck_jobs() {
-    kernel::install_pause();
+    kernel::install_pause(pause::on_signal);
 }
 
 pub(crate) fn wake() {
@@ -40,13 +41,14 @@ pub(crate) fn wake() {
 
 fn watch() {
     let mut idle_ticks = 0;
-    let mut next_stop_at = Instant::now();
+    let mut resident = ResidentGuard::default();
     loop {
         thread::sleep(TICK);
         let now = Instant::now();
-        if now >= next_stop_at && account::allocated_bytes() >= MIN_STOPPED_BYTES && stop_if_too_large() {
-            next_stop_at = now + RETURN_TIME;
-        }
+        resident.look(now, || {
+            let limit_bytes = lock(&RESIDENT_LIMIT).as_ref()?();
+            Some((resident_bytes()?, limit_bytes))
+        });
         let guards = guard::all();
         for guard in &guards {
             guard.watch(now);
@@ -59,14 +61,25 @@ fn watch() {
     }
 }
 
-fn stop_if_too_large() -> bool {
-    let Some(limit_bytes) = lock(&RESIDENT_LIMIT).as_ref().map(|limit| limit()) else { return false };
-    let Some(resident_bytes) = resident_bytes().filter(|&bytes| bytes > limit_bytes) else { return false };
-    let has_stopped = account::stop_largest(MIN_STOPPED_BYTES);
-    if has_stopped {
-        tracing::warn!(resident_bytes, limit_bytes, "the process takes too much memory: stopping the largest statement");
+/// The last guard: it stops one job at a time while the process is too large.
+#[derive(Default)]
+pub(crate) struct ResidentGuard {
+    next_stop_at: Option<Instant>,
+}
+
+impl ResidentGuard {
+    /// `read` returns the resident bytes and their limit. It is called only if a job could be stopped.
+    pub(crate) fn look(&mut self, now: Instant, read: impl FnOnce() -> Option<(u64, u64)>) {
+        if self.next_stop_at.is_none_or(|at| now >= at)
+            && account::allocated_bytes() >= MIN_STOPPED_BYTES
+            && let Some((resident_bytes, limit_bytes)) = read()
+            && resident_bytes > limit_bytes
+            && account::stop_largest(MIN_STOPPED_BYTES)
+        {
+            tracing::warn!(resident_bytes, limit_bytes, "the process takes too much memory: stopping the largest statement");
+            self.next_stop_at = Some(now + RETURN_TIME);
+        }
     }
-    has_stopped
 }
 
 fn resident_bytes() -> Option<u64> {

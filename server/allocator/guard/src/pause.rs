@@ -1,0 +1,60 @@
+//! Where the thread of a stuck job sleeps. It must not hold a lock that others need, and no library says when it holds one.
+//!
+//! The watchdog signals the thread at each tick. The thread then sleeps at the first of these places:
+//!
+//! 1. Where the signal finds it, if it is armed and has computed for [`QUIET`] without allocating or freeing. Code that works on shared state
+//!    is exempt, or brief, or calls the allocator: so do destructors that return memory to a cache, loggers and initializers.
+//! 2. Before its next armed allocation outside an initializer. A refusal could unwind from there, so no shared lock may be held there anyway.
+//!
+//! The state is the thread's own, and there is no lock. The signal's handler reads and writes it, so it is atomic.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use crate::armed::with_armed;
+use crate::initializer;
+use crate::kernel::{self, ThreadClock};
+
+/// Processor time. It is far longer than a lock is held.
+pub(crate) const QUIET: Duration = Duration::from_millis(5);
+/// A little less than a tick of the watchdog.
+const PAUSE: Duration = Duration::from_micros(24_500);
+
+thread_local! {
+    /// Since the last signal.
+    static HAS_CALLED_ALLOCATOR: AtomicBool = const { AtomicBool::new(true) };
+    /// The thread's processor time at the last signal that followed such a call.
+    static QUIET_SINCE_US: AtomicU64 = const { AtomicU64::new(0) };
+    static IS_DUE: AtomicBool = const { AtomicBool::new(false) };
+}
+
+#[inline]
+pub(crate) fn note_allocator_call() {
+    HAS_CALLED_ALLOCATOR.with(|has_called| has_called.store(true, Relaxed));
+}
+
+/// Runs in the signal's handler, so it must not allocate, lock or panic.
+pub(crate) fn on_signal() {
+    if sleeps_at_signal(ThreadClock::current().read()) {
+        kernel::sleep(PAUSE);
+    }
+}
+
+/// Runs in the allocator, for a stuck job. The caller is exempt.
+pub(crate) fn before_allocation() {
+    if IS_DUE.with(|is_due| is_due.swap(false, Relaxed)) && !std::thread::panicking() && !initializer::is_running() {
+        kernel::sleep(PAUSE);
+    }
+}
+
+fn sleeps_at_signal(processor_time: Duration) -> bool {
+    if HAS_CALLED_ALLOCATOR.with(|has_called| has_called.swap(false, Relaxed)) {
+        QUIET_SINCE_US.with(|since| since.store(processor_time.as_micros().try_into().unwrap_or(u64::MAX), Relaxed));
+    }
+    let quiet_since = Duration::from_micros(QUIET_SINCE_US.with(|since| since.load(Relaxed)));
+    let sleeps =
+        processor_time.saturating_sub(quiet_since) >= QUIET && with_armed(|guard| guard.account.is_stuck()) == Some(true);
+    IS_DUE.with(|is_due| is_due.store(!sleeps, Relaxed));
+    sleeps
+}
