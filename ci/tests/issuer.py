@@ -38,7 +38,7 @@ class Issuer:
         root = f"http://127.0.0.1:{self.http.server_port}"
         self.url = f"{root}/pool"
         documents["/pool/.well-known/openid-configuration"] = {"issuer": self.url, "jwks_uri": f"{root}/keys"}
-        threading.Thread(target=self.http.serve_forever, daemon=True).start()
+        threading.Thread(target=self.http.serve_forever, args=[0.05], daemon=True).start()
 
     def token(self, claims):
         """A valid token with these claims. None removes a claim."""

@@ -25,7 +25,7 @@ class Proxy(socketserver.ThreadingTCPServer):
         self.endpoint = "http://127.0.0.1:%d" % self.server_address[1]
         self.lock = threading.Lock()
         self.requests, self.fate, self.failed = [], lambda *_: None, 0
-        threading.Thread(target=self.serve_forever, daemon=True).start()
+        threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
     def take(self):
         """Requests since the last call: (method, path, range or None)."""

@@ -18,6 +18,7 @@ EXPRESS = "fast--use1-az4--x-s3"
 
 
 @pytest.mark.parametrize("redirect", [301, 307, 400, "body"])
+@pytest.mark.quick("301", "body")
 def test_buckets_in_two_regions_need_no_setting(cloud, redirect):
     regions = {"paris": "eu-west-3", "tokyo": "ap-northeast-1"}
     cloud.s3.buckets = {name: bucket([len(region)], region=region, redirect=redirect) for name, region in regions.items()}

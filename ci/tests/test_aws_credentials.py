@@ -46,6 +46,7 @@ def test_released_keys_in_variables(cloud, token_variable):
 
 @pytest.mark.parametrize("given_as", ["variables", "options"])
 @pytest.mark.parametrize("principal", ["pod", "container", "instance"])
+@pytest.mark.quick("*-variables", "pod-options")
 def test_released_roles(cloud, principal, given_as):
     env = {}
     if principal == "pod":
@@ -135,6 +136,7 @@ def test_a_credential_process_that_fails_after_it_has_worked_is_an_outage(cloud)
 
 
 @pytest.mark.slow
+@pytest.mark.seconds(25)
 def test_a_credential_process_that_hangs_is_waited_for_and_not_started_again(cloud):
     released, starts = cloud.home / "released", cloud.home / "starts"
     cloud.callback(released.touch)
@@ -291,6 +293,7 @@ def test_credentials_are_renewed_by_their_expiry_without_a_refusal(cloud):
 
 
 @pytest.mark.slow
+@pytest.mark.seconds(25)
 @pytest.mark.parametrize("fault", ["hangs", "fails"])
 def test_renewal_begins_before_expiry_and_holds_up_no_request(cloud, fault):
     cloud.iam.lifetime = 30

@@ -84,6 +84,7 @@ PROVIDERS = ["assume-role", "web-identity", "container", "sso", "sso-refresh"]
 
 @pytest.mark.parametrize(("status", "place"), [(403, "message"), (200, "body")])
 @pytest.mark.parametrize("name", PROVIDERS)
+@pytest.mark.quick(every=2)
 def test_a_credential_service_that_echoes(cloud, name, status, place):
     mock, env, section = provider(cloud, name)
     echoing(mock, status, place)

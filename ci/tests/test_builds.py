@@ -44,6 +44,8 @@ def small_checkout(root):
     return root / "python"
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(2)
 def test_pip_optimises_unless_the_same_checkout_has_a_dev_build(backend, tmp_path):
     built = small_checkout(tmp_path / "a checkout")
     other = small_checkout(tmp_path / "checkout")
@@ -65,6 +67,8 @@ def test_pip_refuses_an_unknown_profile(backend, profile):
 
 
 @pytest.mark.parametrize(("profile", "label"), [("dev", "+unoptimised"), ("release", "")])
+@pytest.mark.slow
+@pytest.mark.seconds(6)
 def test_the_version_says_whether_the_package_is_unoptimised(backend, tmp_path, monkeypatch, profile, label):
     module = tmp_path / "module.so"
     subprocess.run(["cc", "-shared", "-x", "c", "-", "-o", module], input=b"int native;", check=True)

@@ -65,7 +65,7 @@ def rest(tmp_path_factory):
         yield rest
 
 
-@pytest.fixture(scope="module", params=[1, 3], ids="{}-nodes".format)
+@pytest.fixture(scope="module", params=[1, pytest.param(3, marks=pytest.mark.slow)], ids="{}-nodes".format)
 def prod(request, rest, tmp_path_factory):
     """Its servers have no keys of their own: the catalog vends them."""
     flags = configured(tmp_path_factory.mktemp("prod"), rest.section("prod"), rest.section("by_token", token=rest.new_token()))

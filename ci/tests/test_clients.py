@@ -153,6 +153,8 @@ def test_rust(cache, lake, tmp_path):
         assert run(variables).returncode != 0, variables.keys()
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(20)
 def test_jdbc(cache, lake):
     place = re.sub(r"^grpc\+\w+", "jdbc:arrow-flight-sql", cache.uri)
     private = f"useEncryption=true&tlsRootCerts={cache.ca}" if cache.ca else "useEncryption=false"

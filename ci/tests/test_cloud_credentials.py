@@ -180,6 +180,7 @@ def all_output(login, server, errors):
 
 
 @logins(*ISSUED, *OF_THE_SOURCE, *OF_THE_SERVER)
+@pytest.mark.quick("gcs: metadata server", "gcs: service account file", "azure: client secret", "azure: account key", "azure: SAS")
 def test_it_reads_and_a_store_that_echoes_reveals_no_secret(login):
     server = login.start("--store-retries", "0")
     assert read(login, server) == read(login, server, "/a.parquet") == [1]
@@ -215,6 +216,7 @@ def test_the_printed_configuration_has_no_secret(login):
 
 
 @logins(*ISSUED)
+@pytest.mark.quick("gcs: *", "azure: workload identity")
 def test_a_token_is_renewed_before_it_expires(login):
     # Less than the margin before expiry.
     login.issuer.lifetime_s = 120
@@ -228,6 +230,7 @@ def test_a_token_is_renewed_before_it_expires(login):
 
 
 @logins(*ISSUED)
+@pytest.mark.quick("gcs: *", "azure: managed identity")
 def test_a_refusal_of_a_token_is_denied_and_passes(login):
     login.issuer.refusal = 400
     server = login.start()

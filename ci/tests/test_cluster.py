@@ -120,6 +120,8 @@ def test_a_killed_node_is_gone_and_comes_back(pair, s3, tmp_path):
     again.stop()
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(12)
 def test_requests_give_up_a_node_that_stands_still(pair, s3):
     first, second = pair
     for at in range(4):

@@ -141,6 +141,8 @@ def test_statistics_are_bounded_and_metrics_count_writes(start):
     assert metrics(server).items() >= {'writes_total{operation="delete",status="ok"}': 1, 'scratch_datasets{health="healthy"}': 0}.items()
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(12)
 def test_metrics_follow_a_lost_node_and_its_repair(start):
     port = free_ports(4)
     seeds = f"127.0.0.1:{port},127.0.0.1:{port + 1}"

@@ -24,6 +24,8 @@ def measure(s3, directory, parts):
     ]
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(30)
 def test_healthy_servers(s3, tmp_path):
     storage, put, small, memory, codes = measure(s3, tmp_path, "storage,put,small,memory,codes")
     assert 0.49 < storage["10000 rows, 2+1"]["shards / 3 copies"] <= 0.52
@@ -34,6 +36,7 @@ def test_healthy_servers(s3, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.seconds(40)
 def test_killed_nodes(s3, tmp_path):
     degraded, repair = measure(s3, tmp_path, "degraded,repair")
     assert degraded["2+1"]["just killed ms"] > 0 and repair["2+1"]["lost MB"] > 0

@@ -9,7 +9,7 @@ import pytest
 from conftest import BIN, ROOT
 from deltalake import DeltaTable, write_deltalake
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 PAYERS = ["card", "cash", "on account: Möbius 100%"]
 

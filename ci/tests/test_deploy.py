@@ -108,6 +108,7 @@ def test_plain_manifests_are_the_chart_with_its_defaults(tmp_path):
 
 
 @pytest.mark.parametrize("values", [{}, EVERYTHING, MESH, OPEN], ids=["defaults", "everything", "mesh", "open"])
+@pytest.mark.quick("everything")
 def test_manifests_fit_kubernetes_schemas(values):
     manifests = render(values)
     for (kind, _), manifest in manifests.items():

@@ -166,6 +166,8 @@ def test_results_and_names_are_those_of_duckdb(clients, duck, lake):
     check(clients.doors.execute, duck, lake, SAME)
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(5)
 def test_so_they_are_over_wide_tables(tmp_path):
     """Select lists of 64 columns or more take another way through the planner."""
     for name in ("t", "u"):

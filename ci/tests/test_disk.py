@@ -8,6 +8,7 @@ import time
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
+import pytest
 from conftest import Server
 from conftest import seed as varied
 
@@ -31,6 +32,8 @@ def until(condition, seconds=180):
         time.sleep(0.2)
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(35)
 def test_a_killed_server_finds_again_what_two_requests_used(s3, tmp_path):
     tables = {s3.put(f"disk/{seed}.parquet", data): table for seed in range(4) for table, data in [parquet(seed)]}
     server = start(s3, tmp_path, "--capacity", "256MiB", "--freshness", "immutable")

@@ -219,6 +219,8 @@ def sqlalchemy_path():
     return directory
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(12)
 def test_sqlalchemy_and_superset(cache, sqlalchemy_path):
     command = [sys.executable, ROOT / "ci/tests/with_sqlalchemy.py", cache.uri.rsplit(":", 1)[1]]
     done = subprocess.run(command, env=os.environ | {"PYTHONPATH": str(sqlalchemy_path)}, capture_output=True, text=True, check=False)

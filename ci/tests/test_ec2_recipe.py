@@ -94,6 +94,8 @@ esac
     assert verbs and not [verb for verb in verbs if not verb.startswith(("describe-", "list-", "get-"))]
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(20)
 def test_the_aws_cli_takes_the_commands(tmp_path, monkeypatch):
     """The real one checks each, and would send it; nobody listens where it is told to."""
     commands, _ = dry_run("all", cwd=tmp_path)
@@ -167,6 +169,8 @@ mkfs.ext4() {{ :; }}; install() {{ :; }}; mount() {{ :; }}
     assert "CacheDirectory=flightcache\n" in script and f"ExecStartPre=/bin/rm -rf {config['sql_spill_directory']}\n" in script
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(12)
 def test_a_client_leaves_its_report(s3, tmp_path):
     """Its user data as it would boot with, but for the server's address, the place of programs, and smaller files."""
     text = dry_run("up", "--servers", "1", "--clients", "1", "--replay", "--trace 1m --speed 20", cwd=tmp_path)[1]

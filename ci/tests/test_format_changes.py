@@ -145,6 +145,8 @@ class Reader:
 @live_writers
 @pytest.mark.parametrize("nodes", ["one", "three"])
 @pytest.mark.parametrize("rounds", [1, pytest.param(6, marks=pytest.mark.slow)])
+@pytest.mark.quick("1-one-DeltaLake")
+@pytest.mark.seconds(20)
 def test_every_response_is_one_committed_snapshot(request, s3, kind, nodes, rounds):
     writer = kind(s3, directory("always"))
     history, is_done = [writer.rows], threading.Event()
@@ -221,6 +223,7 @@ def test_a_commit_is_seen_after_the_time_to_live(s3, one, kind):
 
 @live_writers
 @pytest.mark.parametrize("door", ["scan", "select"])
+@pytest.mark.quick("scan-PyIceberg", "select-DeltaLake")
 def test_a_cached_snapshot_whose_files_are_gone_is_replaced(s3, one, kind, door):
     writer = kind(s3, directory("hour"))
     writer.append()
@@ -260,6 +263,7 @@ def clients(request, store, configuration):
 
 @hand_writers
 @pytest.mark.parametrize("commits", [1, 2, 3], ids=["fewer-commits", "as-many-commits", "more-commits"])
+@pytest.mark.quick(every=4)
 def test_a_new_table_with_the_same_file_names_and_sizes_is_noticed(clients, store, kind, commits):
     url = f"s3://lake/{directory('always')}"
 

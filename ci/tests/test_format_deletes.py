@@ -66,6 +66,7 @@ def check_limits(clients, table, ids):
 
 
 @pytest.mark.parametrize("name", SPARKS)
+@pytest.mark.quick("*iceberg/equality_deletes", "*delta/deletion_vectors")
 def test_aggregates_and_limits_of_sparks_tables(clients, name):
     table, expected = LATEST[name].table, LATEST[name].expected
     ids, parts = expected["id"].to_pylist(), expected["part"].to_pylist()
@@ -76,6 +77,7 @@ def test_aggregates_and_limits_of_sparks_tables(clients, name):
     assert clients.plan(table, filter="part = 'p1'").total_records in (parts.count("p1"), -1)
 
 
+@pytest.mark.quick("*-Iceberg")
 def test_aggregates(clients, writer):
     writer.delete(writer.file, DELETED)
     for _ in cold_and_warm(clients, writer.table):
@@ -86,12 +88,14 @@ def test_aggregates(clients, writer):
         clients.expect_ids(writer.table, [], filter="n IS NULL")
 
 
+@pytest.mark.quick("*-Delta")
 def test_limits(clients, writer):
     writer.delete(writer.file, DELETED)
     check_limits(clients, writer.table, LIVE)
     clients.expect_ids(writer.table, LIVE[:2], filter=f"id <= {LIVE[1]}", limit=2)
 
 
+@pytest.mark.quick("*-IcebergV3")
 def test_the_command_line_takes_chunks_without_deleted_rows(clients, writer):
     writer.delete(writer.file, DELETED)
     for _ in cold_and_warm(clients, writer.table):
@@ -114,6 +118,7 @@ def test_a_file_without_live_rows(clients, writer):
     assert clients.sql(f"SELECT count(*), min(id), max(id) FROM {writer.table.sql}") == [(0, None, None)]
 
 
+@pytest.mark.quick("*-Delta")
 def test_cached_plans_follow_commits_that_only_delete(clients, writer):
     table = writer.table
     with clients.doors.connection.cursor() as prepared:

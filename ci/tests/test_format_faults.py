@@ -175,6 +175,7 @@ def format_of(write):
 
 
 @pytest.mark.parametrize(("write", "damage"), DAMAGES)
+@pytest.mark.quick(every=3)
 def test_damaged_metadata_is_data_loss_until_it_is_repaired(clients, store, url, write, damage):
     damaged, ids = write(store, url)
     table, intact = Reference(f"{url}/"), store.objects[key_of(damaged)]
@@ -218,6 +219,7 @@ def test_a_current_snapshot_that_is_not_listed_is_data_loss(clients, store, url)
 
 
 @pytest.mark.slow
+@pytest.mark.seconds(15)
 def test_metadata_that_inflates_to_gigabytes_is_refused(clients, store, url):
     gzipped, _ = iceberg_gzipped_metadata(store, url)
     compressor = zlib.compressobj(wbits=31)

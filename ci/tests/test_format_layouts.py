@@ -182,6 +182,7 @@ def test_an_inline_deletion_vector(clients, store, url):
 
 
 @pytest.mark.parametrize("kind", [Iceberg, IcebergV3, Delta])
+@pytest.mark.quick("*-IcebergV3")
 def test_positions_beyond_one_piece_and_one_roaring_container(clients, store, url, kind):
     writer = kind(store, url, COLUMNS)
     deleted = {*range(0, 60_000, 3), 65_535, 65_536, 139_999}
@@ -238,6 +239,7 @@ def test_the_last_checkpoint_file_is_only_a_hint(clients, store, url, hint):
 
 
 @pytest.mark.parametrize("name", ["delta/deletion_vectors", "delta/partitions", "delta/checkpoint_v2"])
+@pytest.mark.quick("*/deletion_vectors")
 def test_sparks_delta_tables_as_local_files(clients, directory, name):
     url = write(directory, spark.files_of(name))
     for result, door in itertools.product([LATEST[name], *earlier(name)], clients.over_flight):

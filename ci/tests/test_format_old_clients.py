@@ -114,6 +114,7 @@ def check_statistics(statistics, rows):
 
 
 @every_table
+@pytest.mark.quick("*/deletion_vectors@*", every=8)
 def test_a_datafusion_table(clients, result):
     clients.evict(result.table.url)
     table = DescribedTable(clients, result.table.url)
@@ -129,6 +130,7 @@ def test_a_datafusion_table(clients, result):
 
 
 @every_table
+@pytest.mark.quick("*_deletes@*", "*/deletion_vectors@*")
 def test_chunk_sets_have_no_deleted_rows(clients, result):
     clients.evict(result.table.url)
     # Columns of the files alone, which need no conversion, are the likeliest to travel as chunks.

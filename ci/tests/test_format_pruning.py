@@ -59,6 +59,8 @@ def check_opens_only(clients, store, writer, where, ids, files, doors):
 
 @both_formats
 @pytest.mark.parametrize(("partitions", "files"), [(50, 4), pytest.param(500, 20, marks=pytest.mark.slow)], ids=["200-files", "10000-files"])
+@pytest.mark.quick("*-Iceberg")
+@pytest.mark.seconds(25)
 def test_one_partition_of_many(clients, store, url, kind, partitions, files):
     writer = kind(store, url, {"id": "long", "k": "long"}, ["k"])
     written = [[writer.data_file({"id": [number], "k": [k]}, has_bounds=False) for number in range(files)] for k in range(partitions)]
@@ -126,6 +128,8 @@ TRANSFORMS = [
 
 
 @pytest.mark.parametrize(("transform", "column_type"), TRANSFORMS)
+@pytest.mark.quick("*-day-timestamptz", "*-bucket*-long", "*-truncate*-string")
+@pytest.mark.seconds(2)
 def test_hidden_partitioning(clients, store, url, transform, column_type):
     """Each row has a file of its own, without bounds: only its partition can exclude it."""
     arrow_type, values = COLUMNS[column_type]

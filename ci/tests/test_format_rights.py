@@ -167,6 +167,7 @@ def test_a_caller_needs_the_tables_location(store, users, kind):
 
 
 @every_kind_of_file
+@pytest.mark.quick(every=2)
 def test_a_file_outside_the_callers_prefixes(store, users, write):
     number = next(NUMBERS)
     url = f"s3://lake/risk/{number}"
@@ -204,6 +205,7 @@ def test_a_file_outside_the_callers_prefixes(store, users, write):
     ],
     ids=["other-prefix", "longer-prefix", "dot-segments", "other-bucket", "local-file", "presigned-http", "presigned-https"],
 )
+@pytest.mark.quick(every=4)
 def test_a_file_outside_the_sources(store, users, bystander, tmp_path, write, place):
     number = next(NUMBERS)
     url = f"s3://lake/risk/{number}"

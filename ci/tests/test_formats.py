@@ -85,11 +85,18 @@ def test_all_results_are_there():
 
 
 @every_result
+def test_one_client(one, result):
+    check_cold_and_encoded(one, result, [one.scan], [one.scan])
+
+
+@every_result
+@pytest.mark.quick("iceberg/equality_deletes@latest", "delta/types@latest")
 def test_one_node(one, result):
     check_cold_and_encoded(one, result, one.over_flight, [*one.over_flight, one.get])
 
 
 @every_result
+@pytest.mark.quick("iceberg/position_deletes@latest", "delta/deletion_vectors@latest")
 def test_three_nodes(three, result):
     check_cold_and_encoded(three, result, [three.shares, three.select], [three.shares, three.select])
 
@@ -97,12 +104,15 @@ def test_three_nodes(three, result):
 @pytest.mark.slow
 @pytest.mark.parametrize("nodes", ["one", "three"])
 @every_result
+@pytest.mark.seconds(2)
 def test_every_client_cold_and_encoded(request, nodes, result):
     clients = request.getfixturevalue(nodes)
     doors = [*clients.over_flight, clients.get, clients.cli_select]
     check_cold_and_encoded(clients, result, doors, doors)
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(15)
 def test_from_disk_after_a_restart(store, tmp_path):
     def start():
         return serving(1, "--source", "s3://lake/", "--disk", tmp_path, "--disk-capacity", "256MiB", env=store.env)
@@ -135,11 +145,13 @@ def check_filters(door, result, filters):
 
 
 @every_result
+@pytest.mark.quick(every=13)
 def test_filters_of_scans(one, result):
     check_filters(one.scan, result, filters_of(result))
 
 
 @pytest.mark.parametrize("name", ["iceberg/partition_evolution", "iceberg/widening", "iceberg/defaults", "delta/partitions", "delta/renames_by_name"])
+@pytest.mark.quick("delta/renames_by_name")
 def test_filters_of_statements(one, name):
     check_filters(one.select, LATEST[name], filters_of(LATEST[name], 2))
 
@@ -147,12 +159,14 @@ def test_filters_of_statements(one, name):
 @pytest.mark.slow
 @pytest.mark.parametrize(("door", "values_per_column"), [("scan", 25), ("select", 5)])
 @every_result
+@pytest.mark.seconds(5)
 def test_all_comparisons_at_many_values(one, result, door, values_per_column):
     check_filters(getattr(one, door), result, filters_of(result, values_per_column, COMPARISONS))
 
 
 @pytest.mark.slow
 @every_result
+@pytest.mark.seconds(5)
 def test_filters_on_three_nodes(three, result):
     for door in (three.shares, three.select):
         check_filters(door, result, filters_of(result))
@@ -287,6 +301,7 @@ def summary_of(clients, table):
 
 
 @every_result
+@pytest.mark.quick(every=4)
 def test_info_describes_the_snapshot(one, result):
     objects = one.server.act("info", {"url": result.table.text})
     summary = objects[0]["table"]

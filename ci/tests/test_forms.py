@@ -58,6 +58,7 @@ NOT_ENCODED = {"only-nulls.parquet": 1, "only-nulls-v2.parquet": 1}
 
 
 @pytest.mark.parametrize("sample", [*WRITTEN, *(file for file in apache() if file.id not in {*REFUSED, HUGE})])
+@pytest.mark.quick("*-dictionary", every=8)
 def test_every_file_is_the_same_once_it_is_encoded(cache, files, sample):
     path = place(sample, files)
     url = f"file://{path}"

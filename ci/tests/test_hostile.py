@@ -44,6 +44,8 @@ def outcome_beside_others(server, sql):
 
 # One call of `repeat` fills 370 MB. On a busy host that takes over a second, so the server throttles it, and it may not end for minutes.
 @pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.slow] * (name == "repeat")) for name in MEMORY_HOGS])
+@pytest.mark.quick("window")
+@pytest.mark.seconds(5)
 def test_what_needs_too_much_memory_is_refused(patient, name):
     error, _ = outcome_beside_others(patient, MEMORY_HOGS[name])
     patient.check_health(name)
@@ -74,6 +76,8 @@ def test_a_busy_statement_ends_with_its_client(patient, name):
 
 
 @pytest.mark.parametrize("name", ENDLESS)
+@pytest.mark.quick("regexp")
+@pytest.mark.seconds(2)
 def test_a_busy_statement_times_out(impatient, name):
     error = impatient.start(CPU_HOGS[name]).result()
     assert error and error.status == EXHAUSTED and "took longer than" in str(error), error
@@ -89,6 +93,7 @@ def test_exponential_planning_ends_and_blocks_nobody(impatient):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [*MEMORY_HOGS, *CPU_HOGS])
+@pytest.mark.seconds(5)
 def test_another_user_is_answered_within_a_second(impatient, name):
     _, longest = outcome_beside_others(impatient, (MEMORY_HOGS | CPU_HOGS)[name])
     impatient.check_health(name)
@@ -136,6 +141,8 @@ def check_survival(directories, statements):
                     break
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(8)
 def test_hostile_calls_of_some_functions(patient, tmp_path_factory):
     chosen = random.Random(seed(32)).sample(functions(patient), 3) + [("generate_series", "TABLE"), ("array_agg", "AGGREGATE")]
     check_survival(tmp_path_factory, hostile_calls(patient, chosen, 1))
@@ -146,5 +153,6 @@ PARTS = 32
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.long
 def test_hostile_calls_of_all_functions(patient, tmp_path_factory, part):
     check_survival(tmp_path_factory, hostile_calls(patient, functions(patient)[part::PARTS], 4))

@@ -17,7 +17,7 @@ import pytest
 from conftest import BIN, ROOT
 from programs import ALLOCATOR_SETTINGS, PROGRAMS, allocator_settings, is_dev_build
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(4 * 3600)]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(4 * 3600)]
 
 GIT_URL = ROOT.as_uri()
 ROWS = [{"id": at, "name": f"trip {at}"} for at in range(1000)]

@@ -12,7 +12,7 @@ from conftest import BIN, seed
 from lab.cluster import Asker, Cluster, Store, until
 from lab.hosts import CLIENTS, Hosts, missing
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(1800)]
 
 SERVERS = ("s1", "s2", "s3")
 # Within this a crash is seen (`--detection-bound`); and what the rest of an answer may take beyond it, on a machine that is busy with other things:

@@ -16,7 +16,7 @@ from conftest import BIN, seed
 from lab.cluster import Cluster, Store, until
 from lab.hosts import SERVERS, Hosts, missing
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(1800)]
 
 NAMES = ("a", "b", "team/c")
 SETTINGS = ("--scratch-capacity", "256MiB", "--scratch-repair-delay", "2s", "--drain", "20s", "--log", "warn")

@@ -86,6 +86,7 @@ def test_a_table_that_is_gone_is_not_found(site, door, directory):
 
 @pytest.mark.parametrize("url", ["a.parquet", ""])
 @pytest.mark.parametrize("cached", ["id < 12000", "id % 1000 = 0 AND id >= 2000"])
+@pytest.mark.quick(every=5)
 def test_a_partly_cached_file_is_overwritten(site, door, directory, url, cached):
     lake = site.replace(directory, {"a.parquet": version(1)})
     assert site.server.scan(f"{lake}/{url}", filter=cached).num_rows

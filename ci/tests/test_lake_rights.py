@@ -53,6 +53,7 @@ def doors(user):
 
 
 @pytest.mark.parametrize(("way", "rows"), [("risk", 2), ("risk/", 2), ("risk/aa", 1), ("risk/a*/", 1), ("risk/[x].parquet", 1), ("risk/**", 2)])
+@pytest.mark.quick(every=5)
 def test_every_form_reads_the_own_prefix(user, root, way, rows):
     assert user.scan(f"{root}/{way}") == user.info(f"{root}/{way}").total_records == rows
     assert user.sql(f"SELECT count(*) FROM '{root}/{way}'") == [(rows,)]
@@ -83,6 +84,7 @@ def test_every_form_reads_the_own_prefix(user, root, way, rows):
         "risk//../hr/",
     ],
 )
+@pytest.mark.quick("s3a-*")
 def test_ways_out_are_denied(user, root, way):
     for door in doors(user):
         with pytest.raises((flight.FlightUnauthorizedError, SqlError)) as refusal:

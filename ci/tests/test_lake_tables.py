@@ -186,6 +186,7 @@ FILTERS = [
 
 @pytest.mark.parametrize("where", FILTERS)
 @pytest.mark.parametrize("way", ["statement", "configuration", "scan"])
+@pytest.mark.quick(every=5)
 def test_excluded_files_are_never_opened(store, doors, way, where):
     url = put(store, "configured", by_day(5, 2))
     if way == "scan":
@@ -199,6 +200,7 @@ def test_excluded_files_are_never_opened(store, doors, way, where):
 
 
 @pytest.mark.slow
+@pytest.mark.seconds(20)
 def test_one_partition_of_ten_thousand_files(store, doors):
     file = row(1)
     declare(doors, "large", put(store, "t", {f"k={k}/{number}.parquet": file for k in range(500) for number in range(20)}) + "/", "(id BIGINT)", "k INT")

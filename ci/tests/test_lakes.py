@@ -64,11 +64,13 @@ def check_cold_and_encoded(doors, name, cold_doors, encoded_doors):
 
 
 @pytest.mark.parametrize("name", MAKERS)
+@pytest.mark.quick("*int96", every=3)
 def test_cold_and_encoded(one, name):
     check_cold_and_encoded(one, name, [one.scan_or_sql], [one.flight_sql])
 
 
 @pytest.mark.parametrize("name", ACROSS_NODES)
+@pytest.mark.quick("percent_signs", "four_writers", "nested_int96")
 def test_three_nodes_on_s3(three, name):
     directory = three.place(name)
     check([three.endpoints, three.flight_sql], directory, asks_of(name)[:2])
@@ -77,6 +79,7 @@ def test_three_nodes_on_s3(three, name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MAKERS)
+@pytest.mark.seconds(2)
 def test_every_door_everywhere(doors, name):
     every = [doors.do_get, doors.endpoints, doors.flight_sql, doors.command_line]
     check_cold_and_encoded(doors, name, every, every)

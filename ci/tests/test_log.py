@@ -8,11 +8,14 @@ import subprocess
 import pyarrow as pa
 import pyarrow.flight as flight
 import pyarrow.parquet as pq
+import pytest
 from conftest import BIN
 
 REQUESTS = 2_000
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(8)
 def test_a_log_that_nobody_reads_stops_no_request(tmp_path):
     pq.write_table(pa.table({"a": range(10)}), tmp_path / "t.parquet")
     url = f"file://{tmp_path}/t.parquet"

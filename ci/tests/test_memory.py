@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 import numpy as np
 import pyarrow as pa
 import pyarrow.flight
+import pytest
 from conftest import EXACT_MEMORY, Server, seed
 from test_scans import parquet
 
@@ -20,6 +21,8 @@ def rss_bytes(pid):
     return int(status.split("RssAnon:")[1].split()[0]) * 1024
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(40)
 def test_rss_stays_bounded_under_churn(s3):
     """Twenty objects of 16 MiB decoded, a tenth of which fits."""
     capacity, reserve = 32 * MIB, 96 * MIB

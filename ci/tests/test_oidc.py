@@ -97,6 +97,7 @@ def test_a_long_token_with_adbc(server, long_token):
 
 
 @pytest.mark.slow
+@pytest.mark.seconds(30)
 def test_a_long_token_with_jdbc(server, long_token):
     place = server.uri.replace("grpc+tcp", "jdbc:arrow-flight-sql")
     urls = [f"{place}/?useEncryption=false&{sent}={long_token}" for sent in ("user=ann&password", "token")]

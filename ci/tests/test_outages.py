@@ -117,6 +117,8 @@ def behind_switch(s3, size, *flags):
 
 
 @pytest.mark.parametrize(("size", "outage"), [(1, "hanging"), (1, "503"), (3, "refused")])
+@pytest.mark.quick("1-503")
+@pytest.mark.seconds(10)
 def test_cached_tables_outlast_the_store_at_every_door(s3, size, outage):
     lake = Lake(s3)
     with behind_switch(s3, size, "--freshness", "always", *STALE, "--store-retries", "1") as (switch, clients):
@@ -181,6 +183,7 @@ def test_another_server_has_the_footer(s3):
 
 
 @pytest.mark.slow
+@pytest.mark.seconds(20)
 def test_a_table_outlasts_its_catalog_and_its_store(tmp_path):
     with rest_catalog(tmp_path) as rest, contextlib.closing(Switch(rest.uri)) as catalog, contextlib.closing(Switch(rest.endpoint)) as store:
         rows = pa.table({"id": [1, 2]})
@@ -210,6 +213,7 @@ def seconds_to_fail(clients, door, table):
 
 
 @pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("outage", OUTAGES)
 def test_two_minutes_of_outage_under_load(s3, outage):
     lake = Lake(s3)

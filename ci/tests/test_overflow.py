@@ -139,6 +139,8 @@ def test_duckdb_refuses_the_same(lake):
             print(statement, duckdb.sql(over(statement, lake)).fetchall()[:3])
 
 
+@pytest.mark.quick("one node")
+@pytest.mark.seconds(9)
 def test_cold_and_encoded_chunks(clients, lake):
     check(clients, lake, ROWS)
     until(lambda: clients.server.scan(f"file://{lake}/t.parquet") and clients.stat("chunks_encoded") >= 30, "chunks are encoded")

@@ -45,6 +45,7 @@ def url_of(request, s3):
 
 
 @pytest.mark.parametrize("sample", [*WRITTEN, *apache()])
+@pytest.mark.quick("file-*-dictionary", "file-codec-*", every=5)
 def test_file(server, files, url_of, sample):
     path = place(sample, files)
     url = url_of(path)
@@ -72,6 +73,7 @@ def test_file(server, files, url_of, sample):
 
 
 @pytest.mark.parametrize("name", damaged())
+@pytest.mark.quick("file-*", "s3-truncated")
 def test_a_damaged_file_is_refused(server, files, url_of, name):
     path = files / f"{name}.parquet"
     path.write_bytes(damaged()[name])

@@ -49,6 +49,8 @@ SHAPES = {
 
 
 @pytest.mark.parametrize("shape", SHAPES)
+@pytest.mark.quick("huge values")
+@pytest.mark.seconds(8)
 def test_memory_is_bounded(start, tmp_path, shape):
     server = start(env=conftest.EXACT_MEMORY)
     table, times = SHAPES[shape]()
@@ -98,6 +100,7 @@ def test_many_puts_share_one_connection(start, tmp_path, puts, mib):
 
 
 @pytest.mark.slow
+@pytest.mark.seconds(45)
 def test_a_put_beyond_the_limit_is_refused(start, tmp_path):
     server = start()
     admitted = [Put(server, f"file://{tmp_path}/t", ids().schema) for _ in range(64)]
@@ -110,6 +113,7 @@ def test_a_put_beyond_the_limit_is_refused(start, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.seconds(45)
 def test_five_gigabytes(start, s3):
     server = start("--source=s3://lake/", "--writable=s3://lake/huge/", "--capacity=4GiB", env=s3.env)
     table = noise(1).append_column("key", pa.array([b"k" * 32] * (1 << 17), pa.binary(32)))

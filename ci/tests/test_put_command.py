@@ -62,6 +62,8 @@ def test_an_input_that_is_not_whole_writes_nothing(cli):
 
 
 @pytest.mark.parametrize("form", ["arrow", "arrows"])
+@pytest.mark.slow
+@pytest.mark.seconds(5)
 def test_compressed_arrow_with_dictionaries_and_damage(cli, form):
     table = pa.table({"a": pa.array(["x", None, "y"]).dictionary_encode()})
     data = saved(form, table, options=pa.ipc.IpcWriteOptions(compression="lz4"))

@@ -402,6 +402,8 @@ def test_writing_is_off_by_default(lake: pathlib.Path) -> None:
         server.stop()
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(8)
 def test_jdbc(server: Server, db: adbc.Connection) -> None:
     jdbc = Jvm("18.3.0")
     try:

@@ -124,6 +124,8 @@ def commit_together(puts):
 
 
 @pytest.mark.parametrize("mib", [1, 25])
+@pytest.mark.quick("*-1", "s3-25")
+@pytest.mark.seconds(2)
 def test_one_put_makes_one_object_whose_first_read_needs_no_data(nodes, out, mib):
     table, name = noise(mib), "größe 100% a+b&c.parquet"
     before = store_bytes(nodes)
@@ -168,6 +170,8 @@ def test_after_racing_replaces_all_nodes_serve_what_the_store_has(nodes, out):
 
 @SIZES
 @on("s3", "gs", "file")
+@pytest.mark.quick("*-small")
+@pytest.mark.seconds(2)
 def test_one_of_racing_creates_wins(nodes, out, mib):
     tables = [noise(mib, seed) for seed in range(4)]
     results = commit_together([Put(nodes[at % 2], out / "t", table.schema, mode="create").write(table) for at, table in enumerate(tables)])
@@ -184,6 +188,8 @@ def is_commit(request):
 
 @SIZES
 @on("s3", "gs", AZURE)
+@pytest.mark.quick("*-small", "s3-larger*")
+@pytest.mark.seconds(1)
 def test_create_loses_to_an_object_that_appears_after_its_last_check(node, out, mib):
     def overtake(request):
         if is_commit(request):
@@ -197,6 +203,8 @@ def test_create_loses_to_an_object_that_appears_after_its_last_check(node, out, 
 
 @SIZES
 @on("s3", "gs", AZURE)
+@pytest.mark.quick("s3-small", "gs-small", "az-larger*")
+@pytest.mark.seconds(2)
 def test_create_survives_lost_responses(node, out, mib):
     seen = set()
 
@@ -233,12 +241,16 @@ def test_a_conditional_completion_tells_its_own_object_from_another(node, out, i
 
 
 @on("s3", "gs")
+@pytest.mark.quick("s3")
+@pytest.mark.seconds(4)
 def test_a_large_create_is_refused_where_it_would_be_unsound(node, out):
     with pytest.raises(pa.ArrowNotImplementedError, match="64 MiB"):
         put(node, out / "t", noise(65), mode="create")
     assert out.names() == out.unfinished() == []
 
 
+@pytest.mark.quick("s3", "file")
+@pytest.mark.seconds(2)
 def test_a_token_adds_one_object(nodes, out):
     results = [put(nodes[at % 2], out / "t/", ids(at), mode="append", token=token) for at, token in enumerate(["../a", "../a", "b", None, None])]
     assert [(result["rows"], result["duplicate"]) for result in results] == [(1, False), (0, True), *[(1, False)] * 3]
@@ -248,6 +260,8 @@ def test_a_token_adds_one_object(nodes, out):
 
 
 @on("s3", "gs", "file")
+@pytest.mark.quick("s3", "file")
+@pytest.mark.seconds(2)
 def test_a_writer_that_leaves_changes_nothing(node, out):
     put(node, out / "t", ids(1))
     unfinished = Put(node, out / "t", ids().schema).write(noise(20))
@@ -322,6 +336,7 @@ def test_refused_requests(node, out):
 
 
 @pytest.mark.parametrize(("kind", "key"), [("Delta", "_delta_log/00000000000000000007.json"), ("Iceberg", "metadata/v3.metadata.json")])
+@pytest.mark.quick("s3-Delta-*", "file-Iceberg-*")
 def test_tables_that_were_never_read_are_protected(node, out, kind, key):
     for name in [key, "data/k=1/a.parquet"]:
         out.store.put(f"{out.prefix}t/{name}", b"{}")

@@ -44,6 +44,7 @@ def typed(values):
 
 
 @pytest.mark.parametrize("form", FORMS)
+@pytest.mark.quick(every=3)
 def test_forms_of_one_table(cli, form):
     table, notes = cli.put(FORMS[form])
     assert (table.to_pydict(), notes) == ({"id": [1, 2], "name": ["Zoë €", "b"], "price": [1234.5, -0.25]}, "")
@@ -94,6 +95,7 @@ def test_forms_of_one_table(cli, form):
     ('{"a": [{"x": 1}, null]}\n{"a": []}\n{}\n{"a": [{"y": {}}]}', "", [[{"x": 1, "y": None}, None], [], None, [{"x": None, "y": "{}"}]], ""),
     ('{"a": 1.0}\n{"a": "x"}\n{"a": {"b": ["\\""]}}', "--type a=text", ["1.0", "x", '{"b":["\\""]}'], ""),
 ])
+@pytest.mark.quick(every=3)
 def test_the_first_column(cli, text, flags, values, warning):
     table, notes = cli.put(text, *flags.split())
     assert typed(table[0].to_pylist()) == typed(values)
@@ -132,11 +134,14 @@ def test_the_first_column(cli, text, flags, values, warning):
     pytest.param('{"a":' * 100 + "1" + "}" * 100, "", 1, "nested", id="deep"),
     pytest.param("a\n" + "x" * (17 << 20), "", 2, "16 MiB", id="long"),
 ])
+@pytest.mark.quick(every=3)
 def test_refusals(cli, text, flags, line, cause):
     error = cli.refusal(text, *flags.split())
     assert cause in error and (line is None or f"line {line}: " in error)
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(4)
 def test_the_last_row_counts_for_the_types(cli):
     rows = 90_000
     table, notes = cli.put("a;b;c\n" + "1;1.000;7\n" * rows + "x;0,5;07\n")
@@ -145,6 +150,7 @@ def test_the_last_row_counts_for_the_types(cli):
 
 
 @pytest.mark.parametrize("delimiter", ",;\t|")
+@pytest.mark.quick(",")
 def test_random_text_from_pythons_writer(cli, delimiter):
     rng = random.Random(seed(5))
     rows = [["".join(rng.choices(',;\t|"\r\n \\é😀', k=rng.randint(1, 9))) for _ in range(3)] + ["x"] for _ in range(3000)]

@@ -90,6 +90,7 @@ def table_url(request, tmp_path):
 
 
 @pytest.mark.parametrize(("array", "stored"), [(array, array.type) for array in UNCHANGED] + RETYPED, ids=lambda value: str(getattr(value, "type", ""))[:40])
+@pytest.mark.quick(every=2)
 def test_a_type_reads_back(node, tmp_path, array, stored):
     path = tmp_path / "t.parquet"
     for chunks in [[array], [array, array.slice(1), array]]:

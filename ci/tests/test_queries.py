@@ -50,10 +50,13 @@ def ask(suite, data, *options):
 # A cache of everything, and of about a tenth of it.
 @pytest.mark.slow
 @pytest.mark.parametrize("capacity", ["1GiB", "16MiB"])
+@pytest.mark.long
 def test_tpch(tpch, capacity):
     ask("tpch", tpch, *DOORS, "--capacity", capacity)
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(30)
 def test_tpch_through_each_door(small_tpch, tmp_path):
     figures = tmp_path / "figures.json"
     ask("tpch", small_tpch, *DOORS, "--json", figures)
@@ -66,10 +69,13 @@ def test_tpch_through_each_door(small_tpch, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("capacity", ["1GiB", "2MiB"])
+@pytest.mark.long
 def test_web_analytics(clickbench, capacity):
     ask("clickbench", clickbench, *DOORS, "--capacity", capacity)
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(10)
 def test_our_own_queries_are_named_as_such(clickbench, tmp_path):
     figures, page = tmp_path / "figures.json", tmp_path / "report.html"
     told = ask("clickbench", clickbench, *DOORS, "--capacity", "2MiB", "--queries", "1,10,24,31,42", "--json", figures, "--html", page)
@@ -78,6 +84,8 @@ def test_our_own_queries_are_named_as_such(clickbench, tmp_path):
         assert "own queries, not ClickBench" in output
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(5)
 def test_a_query_file_takes_their_place(clickbench, tmp_path):
     file = tmp_path / "mine.sql"
     file.write_bytes(b'\xef\xbb\xbf-- Mine.\r\nSELECT max("Age") FROM hits;\r\n\r\nSELECT "OS"\r\nFROM hits LIMIT 3;\r\n')
@@ -89,17 +97,21 @@ def test_a_query_file_takes_their_place(clickbench, tmp_path):
     "suite, data, options, least",
     [
         ("tpch", "small_tpch", ("--queries", "1,3,5,10,13,18"), 5),
-        pytest.param("tpch", "tpch", (), 20, marks=pytest.mark.slow),
-        pytest.param("clickbench", "clickbench", (), 20, marks=pytest.mark.slow),
+        pytest.param("tpch", "tpch", (), 20, marks=pytest.mark.long),
+        pytest.param("clickbench", "clickbench", (), 20, marks=pytest.mark.long),
     ],
     ids=["some", "tpch", "web_analytics"],
 )
+@pytest.mark.slow
+@pytest.mark.seconds(40)
 def test_three_servers(suite, data, options, least, request):
     told = ask(suite, request.getfixturevalue(data), *THREE_SERVERS, *options)
     [parts] = re.findall(r"its servers ran (\[.*\]) parts", told)
     assert min(json.loads(parts)) > least and "a server was killed" in told, told
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(10)
 def test_server_programs_against_duckdb(small_tpch, tmp_path):
     figures = tmp_path / "figures.json"
     programs = ("--server-program", f"serve={BIN / 'flightcache'}", "--server-program", f"server={BIN / 'flightcache-server'}")
@@ -115,6 +127,8 @@ def test_server_programs_against_duckdb(small_tpch, tmp_path):
     assert [line.startswith("Warm, serve takes ") for line in report["headlines"]] == [True] * 3
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(3)
 def test_a_query_that_a_peer_cannot_run_is_shown_as_such(small_tpch, tmp_path):
     file = tmp_path / "queries.sql"
     file.write_text("SELECT count(*) AS n FROM nation; SELECT arrow_typeof(max(n_nationkey)) AS t FROM nation")
@@ -122,6 +136,8 @@ def test_a_query_that_a_peer_cannot_run_is_shown_as_such(small_tpch, tmp_path):
     assert "Query 2, DuckDB, local Parquet: " in told and "over the 1 queries that both ran" in told
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(15)
 def test_the_dashboard_has_the_results_of_duckdb(tmp_path):
     small = ("--rows", "40000", "--refreshes", "1", "--viewers", "0", "--unrepeated-rounds", "0", "--latency", "0s", "--freshness", "always")
     command = [BIN / "flightcache-bench", "dashboard", "--data", tmp_path, "--sides", "duckdb-tables,reuse-on", *small]

@@ -145,6 +145,7 @@ def site(request, files):
 
 
 @pytest.mark.parametrize("number", [*range(8), *(pytest.param(number, marks=pytest.mark.slow) for number in range(8, 200))])
+@pytest.mark.quick(every=2)
 def test_a_random_lake_reads_as_it_was_written(site, number):
     chance = random.Random(f"{conftest.seed(0)} {number}")
     files, rows = random_lake(chance)

@@ -85,6 +85,8 @@ def test_line_tables_lie_beside_stripped_programs(packed, tmp_path):
     assert debug.name.encode() in program.read_bytes()
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(9)
 def test_the_same_programs_make_the_same_bytes(built, packed, tmp_path):
     # Copies are newer, and readable by their owner only.
     shutil.copytree(built, tmp_path / "copies", copy_function=shutil.copyfile)

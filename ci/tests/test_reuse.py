@@ -95,6 +95,8 @@ def test_iceberg_swaps_two_names_over_the_same_file(on, store):
 
 
 @every_writer
+@pytest.mark.quick("Delta")
+@pytest.mark.seconds(6)
 def test_on_equals_off_over_random_appends_and_deletes(on, off, store, kind):
     chance = random.Random(seed(0))
     writer, file = new_table(kind, store)

@@ -88,6 +88,8 @@ def test_a_dataset_survives_one_loss_between_repairs(nodes):
         nodes.read_shards("scratch://t")
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(15)
 def test_nodes_that_stop_hand_their_shards_over(nodes):
     nodes.start(0, 1, 2)
     table = noise(1)

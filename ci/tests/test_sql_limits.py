@@ -77,6 +77,8 @@ LISTS = {
 
 @pytest.mark.parametrize("length", LENGTHS)
 @pytest.mark.parametrize("kind", LISTS)
+@pytest.mark.quick("strings-4000")
+@pytest.mark.seconds(10)
 def test_long_lists(connection, kind, length):
     column, value = LISTS[kind]
     values = ", ".join(value(3 * n) for n in range(length))
@@ -85,6 +87,8 @@ def test_long_lists(connection, kind, length):
         assert ask(connection, f"SELECT a FROM t WHERE {column} {operator} ({values}) ORDER BY a DESC") == expected
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(5)
 def test_pyarrow_takes_the_flight_of_a_long_text(server):
     info = server.client.get_flight_info(descriptor(f"SELECT length('{'x' * (2 << 20)}') AS n"))
     assert server.client.do_get(info.endpoints[0].ticket).read_all().to_pylist() == [{"n": 2 << 20}]
@@ -111,6 +115,8 @@ def test_long_lists_of_parameters(connection, length):
 
 
 @pytest.mark.parametrize("length", LENGTHS)
+@pytest.mark.slow
+@pytest.mark.seconds(15)
 def test_long_values(connection, length):
     # Only the last row says that the fourth column has fractions, and what type the fifth has.
     rows = [(-n, f"it's ({n}), ü", day(n), n, None, n % 2 == 0) for n in range(length - 1)] + [(None, "", day(0), 0.5, "last", None)]
@@ -126,6 +132,8 @@ def test_long_values(connection, length):
     assert ask(connection, sql, (7,)) == [(ROWS // 2,)]
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(10)
 def test_long_values_mean_what_short_ones_do(connection):
     def outcome(row, last, count):
         try:
@@ -171,6 +179,7 @@ def test_long_chains(connection, oracle):
 
 
 @pytest.mark.slow
+@pytest.mark.seconds(30)
 @pytest.mark.parametrize("chain", range(6))
 def test_the_longest_chains_overflow_no_stack(connection, chain):
     size = 2_040
@@ -251,5 +260,7 @@ def test_wide_tables(connection, oracle, sql):
         "SELECT * FROM (SELECT * FROM wide EXCEPT ALL SELECT * FROM wide WHERE col0 > 3) ORDER BY col0",
     ],
 )
+@pytest.mark.quick("SELECT col3, *")
+@pytest.mark.seconds(4)
 def test_wide_tables_in_other_statements(connection, oracle, sql):
     assert ask(connection, sql) == oracle.execute(sql).fetchall()

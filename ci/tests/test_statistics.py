@@ -79,11 +79,13 @@ def check_file(doors, path, most_columns, most_values):
 
 
 @pytest.mark.parametrize("sample", [*DEFAULT, *APACHE])
+@pytest.mark.quick("*-dictionary", "int96", every=8)
 def test_extremes_and_some_values_are_found(doors, files, sample):
     check_file(doors, place(sample, files), 3, 1)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sample", [*WRITTEN, *APACHE])
+@pytest.mark.seconds(5)
 def test_every_value_is_found(doors, files, sample):
     check_file(doors, place(sample, files), 100, 25)

@@ -125,6 +125,8 @@ def test_a_store_that_stays_down_is_unavailable(start, proxy, url, table):
 
 # Three attempts take 6 s. With the default timeout they would take 90 s.
 @pytest.mark.timeout(80, func_only=True)
+@pytest.mark.slow
+@pytest.mark.seconds(9)
 def test_a_store_that_stalls_is_given_up(start, proxy, url, table):
     server = start("--store-timeout", "2s", "--store-retries", "2")
     proxy.fate = lambda number, *_: "stall" if number == 2 else None

@@ -203,6 +203,7 @@ def test_the_blob_of_a_directory_is_no_file(store, server):
 
 @pytest.mark.parametrize("freshness", ["always", "expired"])
 @pytest.mark.parametrize("end", ["/a.parquet", "/"], ids=["object", "prefix"])
+@pytest.mark.quick("*-object-always", "*-prefix-expired")
 def test_an_overwrite_and_a_deletion_are_seen(store, server, freshness, end):
     directory = f"{freshness}/changes{len(end)}"
     url = put(store, directory, {"a.parquet": ids(1)}) + end
@@ -323,6 +324,7 @@ def test_one_statement_joins_all_stores(stores, doors):
 
 
 @pytest.mark.parametrize("kind", [Iceberg, IcebergV3, Delta])
+@pytest.mark.quick("s3-Iceberg", "gs-Delta", "az-IcebergV3", "abfss-Delta")
 def test_a_table_whose_metadata_names_the_clouds_urls(store, server, kind):
     directory = f"always/{kind.__name__}"
     written = types.SimpleNamespace(objects={})
@@ -386,6 +388,7 @@ def test_a_restarted_server_reads_from_its_disk(stores, serving, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.seconds(15)
 def test_a_cluster_shares_the_objects_of_all_stores(stores, serving):
     urls = [put(store, "cluster", {f"{number}.parquet": ids(number) for number in range(12)}) for store in stores.values()]
     with serving("".join(source(f"{store.root}/", store.options) for store in stores.values()), size=3) as nodes:

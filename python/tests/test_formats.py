@@ -51,6 +51,8 @@ def rows_of(session, query):
 
 
 @every_result
+@pytest.mark.quick("*/deletion_vectors@*", every=12)
+@pytest.mark.seconds(1)
 def test_scans_statements_and_tables(cache, result):
     table = result.table
     reads = {
@@ -68,6 +70,7 @@ def test_scans_statements_and_tables(cache, result):
 
 
 @pytest.mark.parametrize("result", [result for result in spark.RESULTS if result.name in WITH_DELETES], ids=str)
+@pytest.mark.quick("*delta/*")
 def test_every_scan_of_a_dataset_or_a_lazy_frame_has_its_version(cache, result):
     dataset = cache.dataset(result.table.url, **result.table.snapshot)
     frame = cache.scan_polars(result.table.url, **result.table.snapshot)
@@ -85,6 +88,8 @@ def test_every_scan_of_a_dataset_or_a_lazy_frame_has_its_version(cache, result):
     ],
     ids=str,
 )
+@pytest.mark.quick("*delta/*")
+@pytest.mark.seconds(3)
 def test_filters_in_datafusion(cache, result):
     """DataFusion has its own rules for literals, so it filters the expected rows too."""
     session = session_with(cache, t=result.table)
@@ -95,6 +100,7 @@ def test_filters_in_datafusion(cache, result):
 
 
 @pytest.mark.parametrize("name", WITH_DELETES)
+@pytest.mark.quick("*/position_deletes")
 def test_datafusion_does_not_count_deleted_rows(cache, name):
     result = spark.LATEST[name]
     ids = result.expected["id"].to_pylist()
@@ -106,6 +112,7 @@ def test_datafusion_does_not_count_deleted_rows(cache, name):
 
 
 @pytest.mark.parametrize("name", WITH_DELETES)
+@pytest.mark.quick("*/deletion_vectors")
 def test_self_joins(cache, name):
     now, [before] = spark.LATEST[name], spark.earlier(name)
     ids, earlier_ids = (set(result.expected["id"].to_pylist()) for result in (now, before))

@@ -55,6 +55,7 @@ parts = pytest.mark.parametrize("part", [slice(2), pytest.param(slice(2, None), 
 
 @parts
 @pytest.mark.parametrize("name", lakes.MAKERS)
+@pytest.mark.quick(every=6)
 def test_scans_and_statements(site, name, part):
     cache, place = site
 
@@ -69,6 +70,7 @@ def test_scans_and_statements(site, name, part):
 
 @parts
 @pytest.mark.parametrize("name", [name for name in lakes.MAKERS if asks_for_datafusion(name)])
+@pytest.mark.quick(every=6)
 def test_tables_for_datafusion(site, name, part):
     cache, place = site
     session = datafusion.SessionContext()
@@ -113,6 +115,7 @@ def test_errors_have_their_kind(site):
 
 @pytest.mark.parametrize("change", ["compaction", "overwrite"])
 @pytest.mark.parametrize("door", ["scan", "sql", "table"])
+@pytest.mark.quick("scan-compaction", "sql-overwrite", "table-compaction")
 def test_a_lake_changes_between_two_requests(files, change, door):
     def file(version):
         return writers.by_pyarrow({"id": range(20_000), "v": [f"{version} {at:050}" for at in range(20_000)]}, row_group_size=2_000, compression="none")

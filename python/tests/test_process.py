@@ -49,6 +49,8 @@ READERS = {
 
 
 @pytest.mark.parametrize("reader", READERS)
+@pytest.mark.quick("iterating", "sql", "stream")
+@pytest.mark.seconds(3)
 def test_ctrl_c_stops_the_work_on_the_server_too(stalled, reader):
     server, store = stalled
     script = "import datafusion, flightcache, pyarrow, sys\ncache = flightcache.connect(sys.argv[1])\nurl = 's3://lake/python/stalled.parquet'\n"
@@ -137,6 +139,8 @@ def test_a_forked_process_connects_anew(server, url):
     assert out.strip() == "10", errors
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(40)
 def test_stubs_say_what_is_there():
     config = ROOT / "python/pyproject.toml"
     done = subprocess.run([sys.executable, "-m", "mypy.stubtest", "flightcache._native", "--mypy-config-file", config], capture_output=True, text=True)

@@ -205,6 +205,7 @@ def test_duckdb_gets_its_own_results(cache, edges):
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_duckdb_1_5(tmp_path):
     """It passes other filters than 2.0, and expects NaN to be the greatest number in them."""
     subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--target", tmp_path, "duckdb==1.5.5"], check=True)

@@ -36,6 +36,7 @@ assert load(filter="id < 0").collect() == []
 
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("java"), reason="Spark needs Java")
+@pytest.mark.long
 def test_spark_reads_a_partition_for_each_share(table, tmp_path):
     environment = {**os.environ, "PYSPARK_PYTHON": sys.executable, "SPARK_LOCAL_IP": "127.0.0.1"}
     if not importlib.util.find_spec("pyspark"):

@@ -50,6 +50,7 @@ def plan(ctx, query):
 
 
 @pytest.mark.parametrize("query", QUERIES)
+@pytest.mark.quick(every=2)
 def test_same_rows(cache, url, plain, ours, query):
     answer = plain.sql(query).to_arrow_table()
     expected = values(answer)

@@ -95,6 +95,7 @@ def check(suite, count, files, server, urls):
 
 
 @pytest.mark.slow
+@pytest.mark.seconds(45)
 def test_tpch(s3, server, tmp_path):
     subprocess.run([pathlib.Path(sys.executable).parent / "tpchgen-cli", "parquet", "-s", os.environ.get("FLIGHTCACHE_TEST_SCALE", "0.01"), "-o", tmp_path], check=True, capture_output=True)
     files = {path.stem: path for path in sorted(tmp_path.glob("*.parquet"))}
@@ -102,6 +103,8 @@ def test_tpch(s3, server, tmp_path):
     check("tpch", 22, files, server, urls)
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(45)
 def test_web_analytics(s3, server, tmp_path):
     path = pathlib.Path(os.environ.get("FLIGHTCACHE_TEST_HITS", tmp_path / "hits.parquet"))
     if not path.exists():
@@ -110,6 +113,8 @@ def test_web_analytics(s3, server, tmp_path):
     check("web_analytics", 43, {"hits": path}, server, urls)
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(8)
 def test_the_bench_asks_through_this_package(tmp_path):
     hits.write(tmp_path / "hits.parquet")
     command = [servers.BIN / "flightcache-bench", "sql", "--suite", "clickbench", "--data", tmp_path, "--doors", "python", "--queries", "4,8,20,34"]
