@@ -1,30 +1,31 @@
 //! A statement fails if it uses a column whose files have no common type, even if the optimiser would fold that use away.
 
 use arrow::datatypes::Field;
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, LogicalPlan};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use crate::{schema, to_datafusion};
 
 /// Checks a plan that is not optimised yet. A subquery may pass such a column on, as `SELECT *` does, if nothing reads it from there.
 pub(crate) fn check(plan: &LogicalPlan) -> Result<()> {
     let mut has_conflict = false;
-    plan.apply_with_subqueries(|node| {
+    plan.apply_with_subqueries_dyn(|node| {
         has_conflict |= matches!(node, LogicalPlan::TableScan(_)) && check_all(node.schema()).is_err();
         Ok(TreeNodeRecursion::Continue)
     })?;
     if !has_conflict {
         return Ok(());
     }
-    plan.apply_with_subqueries(|node| {
+    plan.apply_with_subqueries_dyn(|node| {
         let inputs = merge_schema(&node.inputs());
-        node.apply_expressions(|expr| {
+        node.apply_expressions_dyn(|expr| {
             if matches!(node, LogicalPlan::Projection(_)) && matches!(expr.clone().unalias(), Expr::Column(_)) {
                 return Ok(TreeNodeRecursion::Continue);
             }
-            expr.apply(|expr| {
+            expr.apply_dyn(|expr| {
                 match expr {
                     Expr::Column(column) => {
                         inputs.qualified_field_from_column(column).map_or(Ok(()), |(_, field)| check_one(field))

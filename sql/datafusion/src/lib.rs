@@ -31,6 +31,7 @@ mod placeholders;
 pub mod predicate;
 mod prune;
 pub mod rules;
+mod scalars;
 pub mod schema;
 mod single_pass;
 mod snapshot;
@@ -47,6 +48,7 @@ pub use cache::{Cache, SharedScanStats, to_datafusion};
 pub use literals::{exact_literals, keep_digits, with_exact_literals};
 pub use names::answer_schema;
 pub use placeholders::number_placeholders;
+pub use scalars::scalars_to_array;
 pub use single_pass::single_pass;
 #[doc(hidden)]
 pub use snapshot::TableSnapshot;

@@ -7,6 +7,7 @@ use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
 use flightcache_dialect::repeated_name;
+use flightcache_dialect::walk::PlanWalks as _;
 
 /// The schema of a plan's answer, whose names leave out tables where that is clear: names that were given stay, and those that would no
 /// longer differ. Columns that were asked for under one name have it again.
@@ -39,7 +40,7 @@ pub fn answer_schema(plan: &LogicalPlan) -> SchemaRef {
 /// What tables are called in a plan, the longest first.
 fn tables(plan: &LogicalPlan) -> Vec<String> {
     let mut tables = Vec::new();
-    let seen = plan.apply_with_subqueries(|node| {
+    let seen = plan.apply_with_subqueries_dyn(|node| {
         match node {
             LogicalPlan::TableScan(scan) => tables.push(format!("{}.", scan.table_name)),
             LogicalPlan::SubqueryAlias(named) => tables.push(format!("{}.", named.alias)),

@@ -12,6 +12,8 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_optimizer::pruning::build_pruning_predicate;
 use datafusion::physical_plan::metrics::Count;
 
+use crate::scalars::scalars_to_array;
+
 /// Of each object, whether it may have rows that pass. Goes by what is exactly known alone.
 pub(crate) fn may_pass(filter: Arc<dyn PhysicalExpr>, schema: &SchemaRef, objects: &[Arc<Statistics>]) -> Vec<bool> {
     let predicate = build_pruning_predicate(filter, schema, &Count::new());
@@ -37,7 +39,7 @@ impl ObjectStatistics<'_> {
             Precision::Exact(value) => value.clone(),
             _ => unknown.clone(),
         });
-        ScalarValue::iter_to_array(values).ok()
+        scalars_to_array(values).ok()
     }
 }
 

@@ -13,6 +13,8 @@ use arrow::ipc::writer::StreamWriter;
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, DataFusionError, Result, ScalarValue, Statistics, internal_err};
 
+use crate::scalars::scalars_to_array;
+
 pub(crate) use self::distinct::merge_distinct_counts;
 pub use self::distinct::{DistinctCount, values_between};
 
@@ -66,7 +68,7 @@ fn bounds<'a>(values: impl Iterator<Item = &'a Precision<ScalarValue>> + Clone, 
         return Ok(Arc::new(NullArray::new(values.count())));
     }
     let null = ScalarValue::try_from(data_type)?;
-    ScalarValue::iter_to_array(values.map(|value| known(value).unwrap_or_else(|| null.clone())))
+    scalars_to_array(values.map(|value| known(value).unwrap_or_else(|| null.clone())))
 }
 
 pub fn write_bounds(least: ArrayRef, greatest: ArrayRef) -> Result<Vec<u8>> {

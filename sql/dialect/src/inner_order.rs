@@ -13,20 +13,22 @@ use datafusion::logical_expr::{
     WindowFunctionDefinition,
 };
 
+use crate::walk::PlanWalks as _;
+
 const ORDERED_AGGREGATES: [&str; 5] = ["array_agg", "string_agg", "first_value", "last_value", "nth_value"];
 /// For these, rows that `ORDER BY` does not tell apart are peers. Another order would change which are.
 const RANKS: [&str; 4] = ["rank", "dense_rank", "percent_rank", "cume_dist"];
 
 /// Gives the order of a sorted subquery to the aggregates and window functions that read it, if they depend on an order and name none.
 pub fn keep_inner_order(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let found = plan.apply_with_subqueries(|node| {
+    let found = plan.apply_with_subqueries_dyn(|node| {
         Ok(if needs_order(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
     if found != TreeNodeRecursion::Stop {
         return Ok(plan);
     }
     let mut sorts = 0;
-    plan.transform_up_with_subqueries(|node| {
+    plan.transform_up_with_subqueries_dyn(|node| {
         if !needs_order(&node) {
             return Ok(Transformed::no(node));
         }

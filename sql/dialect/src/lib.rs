@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Reading order: [`standard_tokens`] (`FROM t`, `SUMMARIZE`, `USING SAMPLE`), [`rewrite`], `syntax/` (every clause of the parser), `relations/`
-//! (what needs the columns of its inputs), [`Headings`], [`parameters`].
+//! (what needs the columns of its inputs), [`Headings`], [`parameters`]. All SQL crates traverse syntax trees and plans with [`walk`].
 
 mod headings;
 mod inner_order;
@@ -18,6 +18,7 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 mod tokens;
+pub mod walk;
 
 use std::fmt::Display;
 use std::sync::Arc;

@@ -6,8 +6,10 @@ use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, GroupByExpr, Ident, ObjectName,
     OrderByExpr, OrderByOptions, Query, Select, SelectFlavor, SelectItem, SetExpr, TableFactor, TableWithJoins, Value, Values,
-    VisitMut, VisitorMut, WildcardAdditionalOptions,
+    VisitorMut, WildcardAdditionalOptions,
 };
+
+use crate::walk::{SyntaxNode, visit_mut};
 
 /// `SELECT * FROM table`
 pub(crate) fn select_all(table: TableFactor) -> Select {
@@ -122,13 +124,13 @@ pub(crate) fn is_wildcard(item: &SelectItem) -> bool {
 }
 
 /// Calls `visit` for each expression within a node, inner ones first. It leaves out subqueries, which have their own columns.
-pub(crate) fn for_own_expressions(node: &mut impl VisitMut, visit: impl FnMut(&mut Expr)) {
-    struct OwnExpressions<F> {
+pub(crate) fn for_own_expressions(node: &mut impl SyntaxNode, mut visit: impl FnMut(&mut Expr)) {
+    struct OwnExpressions<'a> {
         depth: usize,
-        visit: F,
+        visit: &'a mut dyn FnMut(&mut Expr),
     }
 
-    impl<F: FnMut(&mut Expr)> VisitorMut for OwnExpressions<F> {
+    impl VisitorMut for OwnExpressions<'_> {
         type Break = ();
 
         fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
@@ -149,5 +151,5 @@ pub(crate) fn for_own_expressions(node: &mut impl VisitMut, visit: impl FnMut(&m
         }
     }
 
-    let _ = node.visit(&mut OwnExpressions { depth: 0, visit });
+    let _ = visit_mut(node, &mut OwnExpressions { depth: 0, visit: &mut visit });
 }

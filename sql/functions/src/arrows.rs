@@ -13,8 +13,9 @@ use datafusion::execution::SessionStateDefaults;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident,
-    LambdaFunction, LambdaFunctionParameter, LambdaSyntax, OneOrManyWithParens, Value, VisitMut, VisitorMut,
+    LambdaFunction, LambdaFunctionParameter, LambdaSyntax, OneOrManyWithParens, Value, VisitorMut,
 };
+use flightcache_dialect::walk::{SyntaxNode, visit_mut};
 
 /// Precedences, from the loosest.
 const COMPARISON: u8 = 0;
@@ -26,8 +27,8 @@ const POWER: u8 = 5;
 
 /// Makes JSON's arrows bind more tightly than comparisons and `||`, makes lambdas of arrows in calls of functions that take one, and
 /// makes `^` the power. A cast to JSON becomes one to text.
-pub fn bind_arrows(node: &mut impl VisitMut) {
-    let _ = node.visit(&mut Arrows);
+pub fn bind_arrows(node: &mut impl SyntaxNode) {
+    let _ = visit_mut(node, &mut Arrows);
 }
 
 /// [`bind_arrows`] for a whole statement.
@@ -202,9 +203,9 @@ fn take_parameters(expr: &mut Expr) -> Option<Vec<Ident>> {
 
 #[cfg(test)]
 mod tests {
-    use datafusion::sql::sqlparser::ast::visit_expressions_mut;
     use datafusion::sql::sqlparser::dialect::GenericDialect;
     use datafusion::sql::sqlparser::parser::Parser;
+    use flightcache_dialect::walk::visit_expressions_mut;
 
     use super::*;
 

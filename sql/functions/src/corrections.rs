@@ -4,7 +4,7 @@
 
 use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
 use datafusion::functions::expr_fn::date_part;
 use datafusion::functions_nested::expr_fn::array_length;
@@ -13,6 +13,7 @@ use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, binary_expr, cast, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
+use flightcache_dialect::walk::ExprWalks as _;
 
 use crate::format::functions::PARSE_TIME;
 use crate::forms::{INTERVAL, TIMESTAMP};
@@ -63,7 +64,7 @@ fn may_have_time(expr: &Expr, schema: &DFSchema) -> bool {
 }
 
 fn is_whole_days(interval: &Expr) -> bool {
-    let may_have_time = interval.exists(|part| {
+    let may_have_time = interval.exists_dyn(|part| {
         Ok(match part {
             Expr::Literal(value, _) => {
                 !matches!(value.cast_to(&INTERVAL), Ok(ScalarValue::IntervalMonthDayNano(value)) if value.is_none_or(|value| value.nanoseconds == 0))

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, Result, not_impl_err};
 use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison, SetQuantifier};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -22,6 +22,7 @@ use datafusion::logical_expr::{
     binary_expr, lit, scalar_subquery, when,
 };
 use datafusion::optimizer::AnalyzerRule;
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 /// Runs after types are coerced.
 #[derive(Debug)]
@@ -33,20 +34,20 @@ impl AnalyzerRule for CorrelatedAggregates {
     }
 
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
-        Ok(plan.transform_up_with_subqueries(rewrite_node)?.data)
+        Ok(plan.transform_up_with_subqueries_dyn(rewrite_node)?.data)
     }
 }
 
 fn rewrite_node(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    if node.apply_subqueries(|_| Ok(TreeNodeRecursion::Stop))? != TreeNodeRecursion::Stop {
+    if node.apply_subqueries_dyn(|_| Ok(TreeNodeRecursion::Stop))? != TreeNodeRecursion::Stop {
         return Ok(Transformed::no(node));
     }
     let schema = merge_schema(&node.inputs());
     let names = NamePreserver::new(&node);
     let is_projection = matches!(node, LogicalPlan::Projection(_));
-    let node = node.map_expressions(|expr| {
+    let node = node.map_expressions_dyn(|expr| {
         let name = names.save(&expr);
-        let expr = expr.transform_up(|expr| match corrected(&expr, &schema)? {
+        let expr = expr.transform_up_dyn(|expr| match corrected(&expr, &schema)? {
             Some(corrected) => Ok(Transformed::yes(corrected)),
             // The optimizer would fail one of its own assertions.
             None if is_projection && matches!(expr, Expr::SetComparison(_)) => {
@@ -68,7 +69,7 @@ fn with_filters_outside(mut join: Join) -> Result<LogicalPlan> {
     let mut above = Vec::new();
     for condition in join.filter.take().map(split_conjunction_owned).unwrap_or_default() {
         let mut columns: Vec<Column> = Vec::new();
-        condition.apply(|expr| {
+        condition.apply_dyn(|expr| {
             if let Expr::ScalarSubquery(subquery) = expr {
                 columns.extend(subquery.outer_ref_columns.iter().filter_map(|outer| match outer {
                     Expr::OuterReferenceColumn(_, column) => Some(column.clone()),
@@ -138,7 +139,7 @@ fn is_correlated_total(aggregate: &Aggregate) -> bool {
 
 /// Refuses what the join would drop: the row of an aggregate that [`Row::of`] does not reach, that of a grand total, and `OFFSET`.
 fn refuse_other_forms(plan: &LogicalPlan) -> Result<()> {
-    let walk = plan.apply(|node| match node {
+    let walk = plan.apply_dyn(|node| match node {
         // What a lateral join refers to is its own.
         LogicalPlan::Subquery(_) => Ok(TreeNodeRecursion::Jump),
         LogicalPlan::Aggregate(aggregate) if is_correlated_total(aggregate) => not_impl_err!(
@@ -179,13 +180,13 @@ impl Row {
             _ => return Ok(None),
         };
         // The columns that another correlated subquery refers to would be gone.
-        let has_correlated = plan.apply_subqueries(|subquery| {
+        let has_correlated = plan.apply_subqueries_dyn(|subquery| {
             let is_free = matches!(subquery, LogicalPlan::Subquery(subquery) if subquery.outer_ref_columns.is_empty());
             Ok(if is_free { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
         })? == TreeNodeRecursion::Stop;
         let Some(mut row) = Self::of(input, outer)?.filter(|_| !has_correlated) else { return Ok(None) };
         let inlined = |expr: &Expr| {
-            let inlined = expr.clone().unalias().transform_up(|expr| match expr {
+            let inlined = expr.clone().unalias().transform_up_dyn(|expr| match expr {
                 Expr::Column(column) => Ok(Transformed::yes(row.values[input.schema().index_of_column(&column)?].clone())),
                 Expr::OuterReferenceColumn(_, column) if outer.has_column(&column) => Ok(Transformed::yes(Expr::Column(column))),
                 other => Ok(Transformed::no(other)),

@@ -4,8 +4,9 @@
 
 use arrow::datatypes::DataType;
 use datafusion::common::DFSchema;
-use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable as _, Operator, lit};
+use flightcache_dialect::walk::ExprWalks as _;
 
 use super::rewrite::is_call;
 
@@ -40,7 +41,7 @@ fn is_boolean(case: &Case, schema: &DFSchema) -> bool {
 
 fn may_fail(expr: &Expr) -> bool {
     // The walk fails only where the question does.
-    expr.exists(|expr| Ok(is_call(expr))).unwrap_or(true)
+    expr.exists_dyn(|expr| Ok(is_call(expr))).unwrap_or(true)
 }
 
 /// Turns a condition's `AND` and `OR` into `CASE` where the right operand may fail. It stays true for the same rows. Returns whether it changed.

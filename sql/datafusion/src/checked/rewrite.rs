@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNodeRecursion};
 use datafusion::common::{DFSchema, DFSchemaRef, Result};
 use datafusion::logical_expr::binary::BinaryTypeCoercer;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -15,6 +15,7 @@ use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable as _, LogicalPlan
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::sql::sqlparser::ast::BinaryOperator;
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use super::bounds::{Bounds, MAX_DEPTH};
 use super::lazy::keep_lazy;
@@ -25,7 +26,7 @@ const MAX_NESTED_CALLS: usize = 8;
 
 /// Rewrites an expression whose types are coerced, as [`register`](super::register) has it done in statements.
 pub fn rewrite(expr: Expr, schema: &DFSchema) -> Result<Expr> {
-    check_operators(expr, schema)?.data.transform_up(|expr| Ok(keep_lazy(expr, schema))).data()
+    check_operators(expr, schema)?.data.transform_up_dyn(|expr| Ok(keep_lazy(expr, schema))).data()
 }
 
 /// The analyzer rule. It follows type coercion.
@@ -40,13 +41,13 @@ impl AnalyzerRule for CheckArithmetic {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         // A rewritten `CASE` may count as nullable where the original did not.
         let mut are_schemas_stale = false;
-        plan.transform_up_with_subqueries(|node| {
+        plan.transform_up_with_subqueries_dyn(|node| {
             let inputs: Vec<_> = node.inputs().into_iter().map(|input| Arc::clone(input.schema())).collect();
             let schema = LazyCell::new(|| merged(&inputs));
             let names = NamePreserver::new(&node);
             let is_limit = matches!(node, LogicalPlan::Limit(_));
-            let node = node.map_expressions(|expr| {
-                if !expr.exists(|expr| Ok(is_operator(expr) || is_call(expr)))? {
+            let node = node.map_expressions_dyn(|expr| {
+                if !expr.exists_dyn(|expr| Ok(is_operator(expr) || is_call(expr)))? {
                     return Ok(Transformed::no(expr));
                 }
                 let name = names.save(&expr);
@@ -56,7 +57,7 @@ impl AnalyzerRule for CheckArithmetic {
                 }
                 // The keys of a grouping set have no aliases that could keep their names.
                 if !matches!(expr, Expr::GroupingSet(_)) {
-                    let lazy = expr.transform_up(|expr| Ok(keep_lazy(expr, &schema)))?;
+                    let lazy = expr.transform_up_dyn(|expr| Ok(keep_lazy(expr, &schema)))?;
                     are_schemas_stale |= lazy.transformed;
                     expr = lazy.data;
                 }
@@ -71,7 +72,7 @@ impl AnalyzerRule for CheckArithmetic {
 /// Returns the error of a constant. `DataFusion` leaves one that fails to the execution, and would refuse it in `LIMIT` as unsupported.
 fn report_failure(constant: &Expr) -> Result<()> {
     let folded = ExprSimplifier::new(SimplifyContext::builder().build()).simplify(constant.clone())?;
-    folded.apply(|expr| {
+    folded.apply_dyn(|expr| {
         if let Expr::ScalarFunction(call) = expr
             && let Some(operation) = Operation::of_function(&call.func)
             && let [Expr::Literal(left, _), Expr::Literal(right, _)] = &call.args[..]
@@ -150,7 +151,7 @@ pub(super) fn is_call(expr: &Expr) -> bool {
 }
 
 fn check_operators(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
-    expr.transform_up(|expr| Ok(check_operator(expr, schema)))
+    expr.transform_up_dyn(|expr| Ok(check_operator(expr, schema)))
 }
 
 fn check_operator(expr: Expr, schema: &DFSchema) -> Transformed<Expr> {

@@ -1,10 +1,11 @@
 //! One attempt at planning a statement: its syntax tree is rewritten, and then planned.
 
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, TableReference};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement;
+use flightcache_dialect::walk::PlanWalks as _;
 use flightcache_dialect::{ColumnNames, is_about_repeated_name, keep_inner_order};
 
 use crate::table::with_file_names;
@@ -48,11 +49,11 @@ async fn plan_with(state: &SessionState, mut statement: Statement, names: Column
 
 /// The planner does not check a key such as `t.fare`. It would fail when the plan runs, too late for another spelling.
 fn check_sort_keys(plan: &LogicalPlan) -> Result<()> {
-    let checked = plan.apply_with_subqueries(|node| {
+    let checked = plan.apply_with_subqueries_dyn(|node| {
         if let LogicalPlan::Sort(sort) = node {
             for column in sort.expr.iter().flat_map(|key| key.expr.column_refs()) {
                 // Beside an unknown key, the planner does not add the known ones to the sort's input either.
-                if !sort.input.exists(|below| Ok(below.schema().has_column(column)))? {
+                if !sort.input.exists_dyn(|below| Ok(below.schema().has_column(column)))? {
                     sort.input.schema().index_of_column(column)?;
                 }
             }

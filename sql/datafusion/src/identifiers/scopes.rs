@@ -4,11 +4,12 @@
 
 use std::collections::BTreeSet;
 
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Column, Result, plan_err};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::sqlparser::tokenizer::TokenWithSpan;
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use super::{is_name, missing_columns, plan_tokens, qualifier, quoted};
 
@@ -17,9 +18,9 @@ const NO_COLUMN: &str = "\0";
 /// The names that subqueries take from an outer query, while a column is spelled in another case. That one may be nearer.
 pub(super) fn doubtful_outer_names(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
     let (mut outer, mut doubtful) = (BTreeSet::new(), BTreeSet::new());
-    plan.apply_with_subqueries(|node| {
-        node.apply_expressions(|expr| {
-            expr.apply(|expr| {
+    plan.apply_with_subqueries_dyn(|node| {
+        node.apply_expressions_dyn(|expr| {
+            expr.apply_dyn(|expr| {
                 if let Expr::OuterReferenceColumn(_, column) = expr {
                     outer.insert(column.name.clone());
                 }
@@ -28,7 +29,7 @@ pub(super) fn doubtful_outer_names(plan: &LogicalPlan) -> Result<BTreeSet<String
         })
     })?;
     if !outer.is_empty() {
-        plan.apply_with_subqueries(|node| {
+        plan.apply_with_subqueries_dyn(|node| {
             let names = node.schema().fields().iter().map(|field| field.name());
             doubtful.extend(
                 names.filter(|name| name.chars().any(char::is_uppercase)).filter_map(|name| outer.take(&name.to_lowercase())),

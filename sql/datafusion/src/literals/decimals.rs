@@ -11,9 +11,8 @@ use datafusion::common::ScalarValue;
 use datafusion::logical_expr::expr::{BinaryExpr, Cast};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, lit};
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{
-    self, BinaryOperator, CastKind, ExactNumberInfo, UnaryOperator, Value, VisitMut, visit_expressions_mut,
-};
+use datafusion::sql::sqlparser::ast::{self, BinaryOperator, CastKind, ExactNumberInfo, UnaryOperator, Value};
+use flightcache_dialect::walk::{SyntaxNode, visit_expressions_mut};
 
 use super::{Rewriter, is_comparison};
 
@@ -34,7 +33,7 @@ pub(crate) fn keep_digits_of_statement(statement: &mut Statement) {
 }
 
 /// Keeps the digits of numbers that no double holds, where they are compared or cast to a decimal. Call it on parsed SQL, before planning.
-pub fn keep_digits(sql: &mut impl VisitMut) {
+pub fn keep_digits(sql: &mut impl SyntaxNode) {
     use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq, Spaceship};
     let text = |digits| ast::Expr::value(Value::SingleQuotedString(digits));
     let keep = |operand: &mut ast::Expr| {

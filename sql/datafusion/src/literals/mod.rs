@@ -20,12 +20,13 @@ mod units;
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::{BinaryExpr, Cast, TryCast};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, Operator, Volatility};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
+use flightcache_dialect::walk::ExprWalks as _;
 
 pub(crate) use counts::nanos_of_unit;
 pub use decimals::keep_digits;
@@ -36,7 +37,7 @@ pub use plan::with_exact_literals;
 /// Rewrites an expression whose types are not coerced yet, as [`with_exact_literals`] does in statements.
 pub fn exact_literals(expr: Expr, schema: &DFSchema, config: &ConfigOptions) -> Result<Expr> {
     let rewriter = Rewriter { schema, config, keeps_units: units::shows_unit(&expr, || schema) };
-    Ok(expr.transform_up(|expr| rewriter.rewrite(expr))?.data)
+    Ok(expr.transform_up_dyn(|expr| rewriter.rewrite(expr))?.data)
 }
 
 struct Rewriter<'a> {
@@ -108,5 +109,5 @@ fn is_constant(expr: &Expr) -> bool {
 
 fn contains(expr: &Expr, mut is_it: impl FnMut(&Expr) -> bool) -> bool {
     // The walk fails only where the question does.
-    expr.exists(|expr| Ok(is_it(expr))).unwrap_or(true)
+    expr.exists_dyn(|expr| Ok(is_it(expr))).unwrap_or(true)
 }

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::expr_rewriter::{NamePreserver, coerce_plan_expr_for_schema};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Union};
 use datafusion::optimizer::AnalyzerRule;
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use super::Rewriter;
 use super::units::{Need, common_timestamp, shows_unit};
@@ -39,9 +40,9 @@ impl AnalyzerRule for ExactLiterals {
 /// Whether values must keep their units: a number counts them, or a recursive query has fixed its types.
 fn depends_on_units(plan: &LogicalPlan) -> Result<bool> {
     let stop_if = |is_found| Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    let end = plan.apply_with_subqueries(|node| match node {
+    let end = plan.apply_with_subqueries_dyn(|node| match node {
         LogicalPlan::RecursiveQuery(_) => stop_if(true),
-        _ => node.apply_expressions(|expr| stop_if(shows_unit(expr, || visible_columns(node)))),
+        _ => node.apply_expressions_dyn(|expr| stop_if(shows_unit(expr, || visible_columns(node)))),
     })?;
     Ok(end == TreeNodeRecursion::Stop)
 }
@@ -66,9 +67,9 @@ struct Pass<'a> {
 
 impl Pass<'_> {
     fn plan(&mut self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-        plan.transform_up(|node| {
+        plan.transform_up_dyn(|node| {
             let before = Arc::clone(node.schema());
-            let node = node.map_subqueries(|subquery| self.plan(subquery))?.transform_data(|node| self.node(node))?;
+            let node = node.map_subqueries_dyn(|subquery| self.plan(subquery))?.transform_data(|node| self.node(node))?;
             if !self.has_new_types {
                 return Ok(node);
             }
@@ -87,17 +88,18 @@ impl Pass<'_> {
             return self.union(union);
         }
         let is_column = |expr: &Expr| matches!(expr, Expr::Column(_));
-        let walk = node
-            .apply_expressions(|expr| Ok(if is_column(expr) { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop }));
+        let walk = node.apply_expressions_dyn(|expr| {
+            Ok(if is_column(expr) { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
+        });
         if walk? == TreeNodeRecursion::Continue {
             return Ok(Transformed::no(node));
         }
         let schema = visible_columns(&node);
         let rewriter = Rewriter { schema: &schema, config: self.config, keeps_units: self.keeps_units };
         let names = NamePreserver::new(&node);
-        let node = node.map_expressions(|expr| {
+        let node = node.map_expressions_dyn(|expr| {
             let name = names.save(&expr);
-            let expr = expr.transform_up(|expr| match expr {
+            let expr = expr.transform_up_dyn(|expr| match expr {
                 Expr::OuterReferenceColumn(field, column) => {
                     let new = self.retyped.get(&(column.clone(), field.data_type().clone()));
                     Ok(Transformed::new_transformed(

@@ -20,6 +20,7 @@ use flightcache_proto::predicate::{
 use super::{InBloom, OPERATORS, bloom, values};
 use crate::calendar;
 use crate::checked::{self, Operation};
+use crate::scalars::scalars_to_array;
 
 /// Lists longer than this go as Bloom filters, where a wider filter will do: an eighth of the bytes of 64-bit integers or less.
 const LONG_LIST: usize = 1_024;
@@ -350,7 +351,7 @@ pub(super) fn items(list: &InListExpr) -> Option<ArrayRef> {
     if values.is_empty() {
         return None;
     }
-    let items = ScalarValue::iter_to_array(values).ok()?;
+    let items = scalars_to_array(values).ok()?;
     values::is_sendable(items.data_type()).then_some(items)
 }
 

@@ -4,7 +4,8 @@ use std::ops::ControlFlow;
 
 use datafusion::common::Result;
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{Expr, TableFactor, Visit as _, Visitor};
+use datafusion::sql::sqlparser::ast::{Expr, TableFactor, Visitor};
+use flightcache_dialect::walk::visit;
 
 use super::invalid;
 
@@ -14,8 +15,8 @@ const MAX_DEPTH: usize = 2_048;
 pub(super) fn check(statement: &Statement) -> Result<()> {
     let walked = match statement {
         Statement::Explain(explain) => return check(&explain.statement),
-        Statement::Statement(sql) => sql.visit(&mut Depth(0)),
-        Statement::CreateExternalTable(create) => create.columns.visit(&mut Depth(0)),
+        Statement::Statement(sql) => visit(sql, &mut Depth(0)),
+        Statement::CreateExternalTable(create) => visit(&create.columns, &mut Depth(0)),
         _ => ControlFlow::Continue(()),
     };
     if walked.is_continue() {

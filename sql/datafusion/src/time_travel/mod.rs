@@ -19,10 +19,11 @@ use std::ops::ControlFlow;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::sql::parser::{DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::ast::{
-    Ident, ObjectName, ObjectNamePart, Query, Statement as Sql, TableAlias, TableFactor, VisitMut as _, VisitorMut,
+    Ident, ObjectName, ObjectNamePart, Query, Statement as Sql, TableAlias, TableFactor, VisitorMut,
 };
 use datafusion::sql::sqlparser::dialect::Dialect;
 use datafusion::sql::sqlparser::tokenizer::{Span, TokenWithSpan};
+use flightcache_dialect::walk::visit_mut;
 use flightcache_proto::Error;
 use flightcache_proto::table::{at_timestamp, at_version};
 
@@ -109,7 +110,7 @@ impl TableRenamer {
     fn rename_in(&mut self, statement: &mut Statement) -> Result<()> {
         match statement {
             Statement::Explain(explain) => self.rename_in(&mut explain.statement),
-            Statement::Statement(sql) => sql.visit(self).break_value().map_or(Ok(()), Err),
+            Statement::Statement(sql) => visit_mut(sql, self).break_value().map_or(Ok(()), Err),
             _ => Ok(()),
         }
     }

@@ -9,9 +9,9 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::planner::object_name_to_table_reference;
 use datafusion::sql::sqlparser::ast::{
     Expr, GroupByExpr, Ident, ObjectName, OrderBy, OrderByExpr, OrderByKind, Query, Select, SelectItem,
-    SelectItemQualifiedWildcardKind, SetExpr, Statement as Sql, Value, VisitMut as _, VisitorMut, WildcardAdditionalOptions,
-    visit_expressions,
+    SelectItemQualifiedWildcardKind, SetExpr, Statement as Sql, Value, VisitorMut, WildcardAdditionalOptions,
 };
+use flightcache_dialect::walk::{visit_expressions, visit_mut};
 
 use super::{MARKER, POSITION};
 
@@ -91,7 +91,7 @@ fn for_each_query(query: &mut Query, visit: impl FnMut(&mut Query)) {
         }
     }
 
-    let _ = query.visit(&mut Queries(visit));
+    let _ = visit_mut(query, &mut Queries(visit));
 }
 
 /// A query's `SELECT` and `ORDER BY`, unless it groups its rows or is more than that.

@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arrow::datatypes::{Field, FieldRef};
 use datafusion::common::display::{PlanType, ToStringifiedPlan as _};
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Column, DFSchema, DataFusionError, Result, TableReference, plan_datafusion_err};
 use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
 use datafusion::logical_expr::utils::{expand_qualified_wildcard, expand_wildcard};
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, SubqueryAlias};
 use datafusion::sql::sqlparser::ast::TableFactor;
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use super::narrow::{PlainItem, Run, narrow};
 use super::{MARKER, POSITION};
@@ -76,8 +77,10 @@ impl Widener {
             let name = expr.try_as_col().map(Column::name);
             Ok(name.or_else(|| text(expr)).is_some_and(|text| text.starts_with(MARKER)))
         };
-        plan.apply_with_subqueries(|node| {
-            node.apply_expressions(|expr| if expr.exists(is_marker)? { Err(unfit()) } else { Ok(TreeNodeRecursion::Continue) })
+        plan.apply_with_subqueries_dyn(|node| {
+            node.apply_expressions_dyn(
+                |expr| if expr.exists_dyn(is_marker)? { Err(unfit()) } else { Ok(TreeNodeRecursion::Continue) },
+            )
         })?;
         Ok(plan)
     }

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::logical_expr::expr::{Between, BinaryExpr, Case, Cast, InSubquery, SetComparison, TryCast};
 use datafusion::logical_expr::type_coercion::functions::UDFCoercionExt;
@@ -20,6 +20,7 @@ use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan, 
 use super::arguments::{self, Role};
 use super::operands::{KnownOperand, wider};
 use super::parameter::{Parameter, item_type};
+use crate::walk::{ExprWalks as _, PlanWalks as _};
 
 /// Expressions nest as deep as statements may. The stack grows by a segment when less than this is left.
 const STACK_MARGIN_BYTES: usize = 256 << 10;
@@ -103,7 +104,7 @@ impl Inference {
             LogicalPlan::Limit(_) => Some(DataType::Int64.into()),
             _ => None,
         };
-        node.apply_expressions(|expr| self.expr(expr, wanted.as_ref(), &schema).map(|()| TreeNodeRecursion::Continue))?;
+        node.apply_expressions_dyn(|expr| self.expr(expr, wanted.as_ref(), &schema).map(|()| TreeNodeRecursion::Continue))?;
         Ok(())
     }
 
@@ -201,14 +202,14 @@ impl Inference {
     }
 
     fn children(&mut self, expr: &Expr, wanted: Wanted<'_>, schema: &DFSchema) -> Result<()> {
-        expr.apply_children(|child| self.expr(child, wanted, schema).map(|()| TreeNodeRecursion::Continue))?;
+        expr.apply_children_dyn(|child| self.expr(child, wanted, schema).map(|()| TreeNodeRecursion::Continue))?;
         Ok(())
     }
 
     /// What follows the arguments of an aggregate or a window function: `FILTER`, `PARTITION BY` and `ORDER BY`.
     fn clauses(&mut self, call: &Expr, arguments: usize, filter: Option<&Expr>, schema: &DFSchema) -> Result<()> {
         let mut at = 0;
-        call.apply_children(|child| {
+        call.apply_children_dyn(|child| {
             at += 1;
             if at > arguments {
                 let is_filter = filter.is_some_and(|filter| std::ptr::eq(filter, child));
@@ -338,7 +339,7 @@ fn settled(data_type: DataType) -> Option<DataType> {
 
 /// Whether a parameter may stand in an expression: itself, in a subquery, or behind a column.
 fn has_open_place(expr: &Expr, schema: &DFSchema) -> Result<bool> {
-    expr.exists(|expr| {
+    expr.exists_dyn(|expr| {
         Ok(match expr {
             Expr::Placeholder(_) | Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::SetComparison(_) | Expr::Exists(_) => {
                 true

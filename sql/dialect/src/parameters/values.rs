@@ -9,9 +9,11 @@ use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
+use crate::walk::PlanWalks as _;
+
 /// Refuses a value that such a cast would change. `constants` are by name, without the `$`.
 pub(super) fn check(plan: &LogicalPlan, constants: &HashMap<String, ScalarAndMetadata>) -> Result<()> {
-    plan.apply_with_subqueries(|node| {
+    plan.apply_with_subqueries_dyn(|node| {
         let LogicalPlan::Values(values) = node else { return Ok(TreeNodeRecursion::Continue) };
         for at in 0..values.schema.fields().len() {
             let casts: Vec<_> = values.values.iter().filter_map(|row| cast_parameter(row.get(at)?)).collect();

@@ -6,10 +6,11 @@ use arrow::array::StringArray;
 use arrow::compute::kernels::comparison::ilike;
 use datafusion::common::{Column, DataFusionError, Result, SchemaError, plan_err};
 use datafusion::sql::sqlparser::ast::{
-    ExcludeSelectItem, Expr, Ident, ObjectNamePart, RenameSelectItem, SelectItem, VisitMut, WildcardAdditionalOptions,
+    ExcludeSelectItem, Expr, Ident, ObjectNamePart, RenameSelectItem, SelectItem, WildcardAdditionalOptions,
 };
 
 use crate::nodes::{for_own_expressions, normalized, quoted};
+use crate::walk::SyntaxNode;
 
 #[derive(Clone)]
 pub(super) struct VisibleColumn {
@@ -75,7 +76,7 @@ impl<'a> VisibleColumns<'a> {
     }
 
     /// Replaces the names of merged columns by what they stand for.
-    pub(super) fn write_out_merged(&self, node: &mut impl VisitMut) {
+    pub(super) fn write_out_merged(&self, node: &mut impl SyntaxNode) {
         if self.columns.iter().any(|column| column.is_merged) {
             for_own_expressions(node, |expr| {
                 if let Some(column) = self.merged(expr) {

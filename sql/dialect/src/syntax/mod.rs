@@ -16,13 +16,12 @@ use std::ops::ControlFlow;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{
-    Expr, Function, Query, Select, SetExpr, Statement as Sql, TableFactor, VisitMut as _, VisitorMut,
-};
+use datafusion::sql::sqlparser::ast::{Expr, Function, Query, Select, SetExpr, Statement as Sql, TableFactor, VisitorMut};
 
 pub use self::tables::is_own_table_function;
 use self::windows::NamedWindows;
 use crate::relations::Operations;
+use crate::walk::visit_mut;
 use crate::{ColumnNames, refuse, refuse_any};
 
 /// What the planner has to know about a rewritten statement.
@@ -67,7 +66,7 @@ pub(crate) fn rewrite(statement: &mut Statement, state: &SessionState, names: Co
     let answer = answer.map(std::ptr::from_ref);
     let mut rewriter =
         Rewriter { state, names, answer, scopes: Vec::new(), depth: 0, is_reassociated: false, rewritten: Rewritten::default() };
-    sql.visit(&mut rewriter).break_value().map_or(Ok(rewriter.rewritten), Err)
+    visit_mut(sql, &mut rewriter).break_value().map_or(Ok(rewriter.rewritten), Err)
 }
 
 /// The `SELECT` that names the columns of a query's body.

@@ -5,12 +5,13 @@ use std::ops::ControlFlow;
 use datafusion::common::{Result, plan_err};
 use datafusion::sql::sqlparser::ast::{
     Cte, Expr, ExprWithAliasAndOrderBy, Fetch, LimitClause, Offset, OrderBy, OrderByExpr, OrderByKind, OrderByOptions,
-    PipeOperator, Query, Select, SetExpr, SetOperator, SetQuantifier, Values, With, visit_relations,
+    PipeOperator, Query, Select, SetExpr, SetOperator, SetQuantifier, Values, With,
 };
 
 use super::{Rewriter, repeated_names, selects, tables};
 use crate::nodes::{self, by_positions, derived, is_wildcard, normalized, number, select_all, take_body};
 use crate::relations::{Operation, has_using};
+use crate::walk::visit_relations;
 use crate::{ColumnNames, refuse, refuse_any};
 
 /// A chain of set operations nests as deep as it is long. The stack grows by the second size when less than the first is left.

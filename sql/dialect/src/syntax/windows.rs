@@ -5,11 +5,10 @@ use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 use datafusion::common::{Result, plan_datafusion_err, plan_err};
-use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, NamedWindowDefinition, NamedWindowExpr, WindowFrame, WindowSpec, WindowType, visit_expressions,
-};
+use datafusion::sql::sqlparser::ast::{Expr, Ident, NamedWindowDefinition, NamedWindowExpr, WindowFrame, WindowSpec, WindowType};
 
 use crate::nodes::normalized;
+use crate::walk::visit_expressions;
 
 /// The windows of one `SELECT`. None of them names another.
 #[derive(Default)]

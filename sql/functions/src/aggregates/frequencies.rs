@@ -14,6 +14,7 @@ use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::format_state_name;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl};
 use datafusion::physical_expr::expressions::Literal;
+use flightcache_datafusion::scalars_to_array;
 
 use super::{Description, described};
 
@@ -119,11 +120,8 @@ impl Frequencies {
     }
 
     fn arrays(&self) -> Result<(ArrayRef, Int64Array)> {
-        let values = if self.counts.is_empty() {
-            self.null.to_array_of_size(0)?
-        } else {
-            ScalarValue::iter_to_array(self.counts.keys().cloned())?
-        };
+        let values =
+            if self.counts.is_empty() { self.null.to_array_of_size(0)? } else { scalars_to_array(self.counts.keys().cloned())? };
         Ok((values, self.counts.values().map(|count| if self.is_distinct { 1 } else { *count }).collect()))
     }
 }
