@@ -20,7 +20,7 @@ from conftest import Server
 MIB = 1 << 20
 ROWS = 200_000
 CAPACITY, RESERVE, SQL_MEMORY = 64 * MIB, 64 * MIB, 512 * MIB
-# What docs/operations.md promises. The server is killed a little above, before it harms the host.
+# What docs/reference/limits.md promises. The server is killed a little above, before it harms the host.
 PROMISED = CAPACITY + RESERVE + SQL_MEMORY + 1024 * MIB
 KILLED_AT = PROMISED + 512 * MIB
 # Ends a hang and measures nothing.

@@ -1,4 +1,4 @@
-"""The Helm chart, the manifests made of it, and docs/operations.md: rendered, checked against Kubernetes' schemas, and against the programs."""
+"""The Helm chart, the manifests made of it, and the operators' guides: rendered, checked against Kubernetes' schemas, and against the programs."""
 
 import base64
 import json
@@ -16,7 +16,7 @@ import yaml
 from conftest import BIN, ROOT, free_ports
 
 CHART = ROOT / "deploy/helm/flightcache"
-OPERATIONS = ROOT / "docs/operations.md"
+GUIDES = "".join((ROOT / f"docs/guides/{name}.md").read_text() for name in ("cluster", "kubernetes", "monitor", "size"))
 VENV_BIN = os.path.dirname(sys.executable)
 KUBERNETES = "1.35"
 EVERYTHING = {
@@ -285,10 +285,10 @@ def test_every_value_is_described_and_checked():
         assert set(values[group]) == set(schema[group]["properties"]), group
 
 
-# docs/operations.md
+# The operators' guides
 
 def operations(language):
-    return re.findall(rf"```{language}\n(.*?)```", OPERATIONS.read_text(), re.S)
+    return re.findall(rf"```{language}\n(.*?)```", GUIDES, re.S)
 
 
 def test_three_nodes_on_one_host(s3, tmp_path):
@@ -320,7 +320,7 @@ def test_the_pages_values_fit_the_chart():
 
 def test_the_page_and_the_autoscaler_name_metrics_that_there_are():
     there = set(re.findall(r'"(flightcache_\w+)"', (ROOT / "server/src/telemetry/metrics.rs").read_text()))
-    text = OPERATIONS.read_text() + (ROOT / "deploy/kubernetes/autoscaler.yaml").read_text()
+    text = GUIDES + (ROOT / "deploy/kubernetes/autoscaler.yaml").read_text()
     named = {name.removesuffix("_bucket") for name in re.findall(r"\bflightcache_[a-z_]+", text)}
     assert "flightcache_recommended_nodes" in named and len(named) > 15
     assert named - there == set()

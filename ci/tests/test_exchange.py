@@ -1,4 +1,4 @@
-"""Plain pyarrow over DoExchange, and the example of docs/exchange.md as it stands there."""
+"""Plain pyarrow over DoExchange, and the example of docs/reference/exchange.md as it stands there."""
 
 import json
 import pathlib
@@ -10,7 +10,7 @@ import pyarrow.flight as flight
 import pytest
 from test_scans import parquet
 
-DOCS = pathlib.Path(__file__).parents[2] / "docs" / "exchange.md"
+DOCS = pathlib.Path(__file__).parents[2] / "docs/reference/exchange.md"
 COMMAND = flight.FlightDescriptor.for_command(b"flightcache.exchange.v1+json")
 
 

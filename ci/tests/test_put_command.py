@@ -142,7 +142,7 @@ def test_a_refusal_does_not_wait_for_the_pipe(cli):
 
 
 def test_the_commands_of_the_page(cli, tmp_path):
-    [block] = re.findall(r"```text\n(flightcache put .*?)```", (ROOT / "docs/use.md").read_text(), re.DOTALL)
+    [block] = re.findall(r"```text\n(flightcache put .*?)```", (ROOT / "docs/guides/writing.md").read_text(), re.DOTALL)
     (tmp_path / "zones.csv").write_bytes(saved("csv"))
     (tmp_path / "events.jsonl.gz").write_bytes(gzip.compress(saved("jsonl")))
     env = {**os.environ, "PATH": f"{BIN}:{os.environ['PATH']}", "FLIGHTCACHE_SERVER": cli.server.uri}

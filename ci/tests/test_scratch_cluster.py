@@ -165,7 +165,7 @@ def test_readers_on_all_nodes_see_whole_versions_and_every_append(nodes):
 
 def test_the_manual_puts_with_plain_flight(nodes, capsys):
     nodes.live[0] = Server("--scratch-capacity", "1MiB", env={})
-    [lines] = re.findall(r"```python\n(.*?)```", (ROOT / "docs/writing.md").read_text(), re.DOTALL)
+    [lines] = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/writing.md").read_text(), re.DOTALL)
     exec(lines.replace("grpc://127.0.0.1:50051", nodes.any().uri), {})
     assert "Harbour" in capsys.readouterr().out
     assert nodes.total("stored_bytes") == 0

@@ -16,6 +16,7 @@ pub mod accept;
 pub mod action;
 pub mod aggregation;
 mod base64_bytes;
+mod byte_segments;
 pub mod chunks;
 pub mod error;
 pub mod exchange;
@@ -36,6 +37,7 @@ pub mod ticket;
 mod versioned;
 pub mod write;
 
+pub use byte_segments::ByteSegments;
 pub use error::{Error, ErrorKind, Result};
 pub use node::{Node, NodeState};
 pub use object::{ObjectId, Version};

@@ -68,8 +68,8 @@ pub fn run(flags: &Flags) -> ExitCode {
     if let Err(error) = rlimit::increase_nofile_limit(u64::MAX) {
         tracing::warn!(%error, "the limit of open files stays as it is");
     }
-    crate::cores::limit(settings.cores);
-    let runtime = match crate::cores::runtime().enable_all().build() {
+    flightcache_base::cores::limit(settings.cores);
+    let runtime = match flightcache_base::cores::runtime().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return fail(&error.to_string(), 1),
     };
@@ -91,7 +91,7 @@ async fn serve(settings: &Settings, lines: &LogWriter) -> ExitCode {
     };
     let memory = std::sync::Arc::clone(server.engine().store().memory());
     let scratch_bytes = settings.scratch_memory_bytes();
-    crate::guard::limit_process(move || {
+    flightcache_engine::guard::limit_process(move || {
         memory.capacity_bytes().saturating_add(memory.reserve_bytes()).saturating_add(scratch_bytes)
     });
     lines.count_dropped(server.engine().metrics().log_lines_dropped.clone());

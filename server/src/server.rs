@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use arrow_flight::flight_service_server::FlightServiceServer;
 use flightcache::{ConnectOptions, Credentials};
+use flightcache_engine::write::WriteConfig;
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, FILE_DESCRIPTOR_SET, Node, NodeState, Result, SlotMap};
 use flightcache_scratch::Scratch;
@@ -30,11 +31,10 @@ use crate::readiness::Readiness;
 use crate::reload::Reloader;
 use crate::scratch::ClusterHost;
 use crate::settings::{Settings, host_of};
-use crate::sql::Sql;
+use crate::span_export::SpanExporter;
+use crate::sql::{PLAN_VERSION, Sql};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::record::Recorder;
-use crate::telemetry::spans::SpanExporter;
-use crate::write::WriteConfig;
 
 /// Requests are not larger.
 const MAX_REQUEST_BYTES: usize = 16 << 20;
@@ -77,7 +77,7 @@ impl Server {
         let sources = open_sources(settings, &metrics)?;
         let server = Self::start_with(settings, sources, metrics).await?;
         // In the background, and bounded in time: a store that is down keeps no server from starting.
-        tokio::spawn(crate::check::warn_of_failing_sources(server.engine.catalog().sources().clone()));
+        tokio::spawn(server.engine.catalog().sources().clone().warn_of_failing());
         Ok(server)
     }
 
@@ -398,7 +398,7 @@ async fn cluster_config(settings: &Settings, name: &str, uri: Option<String>, ke
         uri,
         weight: settings.weight_or_capacity(),
         replicas: settings.replicas,
-        profile: Arc::new(Profile::new(shared_settings(settings))),
+        profile: Arc::new(Profile::new(shared_settings(settings)).with_version(&PLAN_VERSION)),
         timing: GossipTiming { interval: settings.gossip_interval, detection_bound: settings.detection_bound },
         keys,
     })
@@ -477,7 +477,7 @@ async fn keep_keys_current(access: &Access, keys: Option<GossipKeys>) {
 
 /// Keeps the gauge of the nodes that the cluster should have up to date, for as long as it is polled.
 async fn recommend_nodes(engine: Arc<Engine>) {
-    let cores = crate::cores::count() as f64;
+    let cores = flightcache_base::cores::count() as f64;
     let mut scaling = ScalingAdvisor::new(NodeResources { cores, network: scaling::network() });
     let mut looks = tokio::time::interval(scaling::INTERVAL);
     loop {

@@ -2,6 +2,7 @@
 //!
 //! Only the program and the server read them. Each room is handed what it needs to know.
 
+mod access;
 mod default_host;
 mod deserializer;
 mod document;
@@ -11,7 +12,6 @@ mod flags;
 mod keys;
 mod lists;
 mod masks;
-mod memory_limit;
 mod paths;
 mod sources;
 #[cfg(test)]
@@ -32,14 +32,16 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use clap::{ArgAction, Args};
 use flightcache::ConnectOptions;
+use flightcache_base::memory_limit::memory_limit_bytes;
+use flightcache_base::url::is_trusted_url;
 use flightcache_proto::{Error, Result};
 use serde::{Deserialize, Serialize};
 
+pub use self::access::AccessSettings;
+pub(crate) use self::access::DIGEST_PREFIX;
 pub(crate) use self::file::{access_in, tables_in};
 pub use self::flags::Flags;
 use self::masks::MASK;
-pub(crate) use self::memory_limit::memory_limit_bytes;
-use crate::access::{AccessSettings, is_trusted_url};
 use crate::admin::Prices;
 use crate::cluster::GossipTiming;
 use crate::cluster::view::{MAX_REPLICAS, MAX_WEIGHT};
@@ -346,6 +348,7 @@ pub enum LogFormat {
 
 impl Default for Settings {
     fn default() -> Self {
+        let engine = EngineConfig::default();
         Self {
             listen: SocketAddr::from(([127, 0, 0, 1], 50_051)),
             listen_unix: None,
@@ -356,25 +359,25 @@ impl Default for Settings {
             admin: SocketAddr::from(([127, 0, 0, 1], 50_052)),
             default_host: None,
             advertise: None,
-            capacity: ByteSize::gib(1),
+            capacity: ByteSize(engine.capacity_bytes),
             reserve: None,
             disk: Vec::new(),
-            disk_capacity: ByteSize::gib(64),
-            disk_write_limit: WriteLimit::default(),
+            disk_capacity: ByteSize(engine.disk.capacity_bytes),
+            disk_write_limit: engine.disk.write_limit,
             cores: 0,
-            partitions: 16,
-            protected_share: 0.8,
-            reuse: true,
+            partitions: engine.partitions,
+            protected_share: engine.protected_share,
+            reuse: engine.reuse,
             freshness: Freshness::default(),
-            store_requests: 64,
+            store_requests: engine.store_requests,
             store_timeout: Duration::from_secs(30),
             store_retries: 10,
             stale_if_error: Duration::ZERO,
-            read_ahead: ByteSize::mib(64),
-            memory_wait: Duration::from_secs(30),
+            read_ahead: ByteSize(engine.read_ahead_bytes),
+            memory_wait: engine.memory_wait,
             sql_statements: 128,
             sql_timeout: Duration::from_hours(1),
-            sql_memory: sql_memory::default_beside(ByteSize::gib(1).as_u64() + (256 << 20)),
+            sql_memory: sql_memory::default_beside(engine.capacity_bytes + engine.reserve_bytes),
             sql_one_node: ByteSize::mib(128),
             sql_spill: ByteSize::gib(8),
             sql_spill_directory: None,

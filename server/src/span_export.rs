@@ -22,9 +22,9 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-use super::SpanQueue;
-use super::otlp::{ExportResponse, KeyValue, PartialSuccess, Resource, ResourceSpans, ScopeSpans, Span};
 use crate::telemetry::log::excerpt;
+use crate::telemetry::spans::SpanQueue;
+use crate::telemetry::spans::otlp::{ExportResponse, KeyValue, PartialSuccess, Resource, ResourceSpans, ScopeSpans, Span};
 
 /// Operators filter the log by this name, so it does not follow the module's path.
 const LOG_TARGET: &str = "flightcache_server::spans::export";
@@ -75,7 +75,7 @@ impl SpanExporter {
                 KeyValue::text("service.instance.id", instance),
             ],
         };
-        let queue = Arc::new(SpanQueue { spans: sender, dropped: dropped.clone(), ratio });
+        let queue = Arc::new(SpanQueue::new(sender, dropped.clone(), ratio));
         let stop = CancellationToken::new();
         let export = Export { collector, headers, resource, dropped, is_failing: false };
         let task = AbortOnDropHandle::new(tokio::spawn(export.run(spans, stop.clone())));

@@ -17,7 +17,6 @@
 
 mod assembly;
 mod bits;
-mod byte_segments;
 mod chunk;
 mod decoder;
 mod encoded;
@@ -37,9 +36,9 @@ mod size;
 mod wire;
 
 pub use bits::expand_mask;
-pub use byte_segments::ByteSegments;
 pub use chunk::{Chunk, ColumnReader, Encoding, PIECE_ROWS, Piece, PieceList};
 pub use encoded::{Comparison, EncodedArray};
+pub use flightcache_proto::ByteSegments;
 pub use form::{Form, Integers, Offsets};
 pub use instructions::{instruction_set, use_baseline_instructions, vectorized};
 pub use key_set::{KeySet, KeySetBuilder};

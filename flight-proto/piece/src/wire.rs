@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flightcache_proto::chunks::{ALIGNMENT_BYTES, BufferHead, ChunkSetHead, PieceFormat, PieceHead};
 use flightcache_proto::{Error, Result};
 
-use crate::byte_segments::ByteSegments;
+use crate::ByteSegments;
 use crate::chunk::{Chunk, Piece, PieceList};
 use crate::encoded::EncodedArray;
 use crate::parquet::ParquetChunk;

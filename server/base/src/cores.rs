@@ -11,20 +11,20 @@ use tokio::runtime::Builder;
 static LIMIT: OnceLock<NonZero<usize>> = OnceLock::new();
 
 /// Limits the count for the rest of the process; 0 is no limit. The program calls this once, before it starts a runtime.
-pub(crate) fn limit(cores: usize) {
+pub fn limit(cores: usize) {
     if let Some(cores) = NonZero::new(cores) {
         LIMIT.get_or_init(|| cores);
     }
 }
 
 /// The cores that the system offers, or the limit if that is lower. At least 1.
-pub(crate) fn count() -> usize {
+pub fn count() -> usize {
     let offered = std::thread::available_parallelism().map_or(2, NonZero::get);
     LIMIT.get().map_or(offered, |limit| limit.get().min(offered))
 }
 
 /// A runtime with one worker thread for each core. Without a limit Tokio decides, and heeds `TOKIO_WORKER_THREADS`.
-pub(crate) fn runtime() -> Builder {
+pub fn runtime() -> Builder {
     let mut builder = Builder::new_multi_thread();
     if LIMIT.get().is_some() {
         builder.worker_threads(count());

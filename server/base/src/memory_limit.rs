@@ -4,7 +4,7 @@ use std::fs::read_to_string;
 use std::path::Path;
 
 /// The lowest memory limit of this process's cgroup and of those above it, or the host's memory if that is less. `None` without `/proc`.
-pub(crate) fn memory_limit_bytes() -> Option<u64> {
+pub fn memory_limit_bytes() -> Option<u64> {
     limit_below(Path::new("/"))
 }
 

@@ -8,13 +8,13 @@ use std::ops::Deref;
 ///
 /// Wherever the compiler has to know whether something may go to another thread, it looks at the types of all that it holds: for a quarter of a
 /// minute each time, with those. Here it sees at once that this may.
-pub(crate) struct Opaque<T> {
+pub struct Opaque<T> {
     value: Box<dyn Any + Send + Sync>,
     of: PhantomData<fn() -> T>,
 }
 
 impl<T: Any + Send + Sync> Opaque<T> {
-    pub(crate) fn new(value: T) -> Self {
+    pub fn new(value: T) -> Self {
         Self { value: Box::new(value), of: PhantomData }
     }
 }

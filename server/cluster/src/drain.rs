@@ -6,7 +6,7 @@ use flightcache_proto::{Error, ErrorKind, Node, NodeState, Result, SlotMap};
 use super::Cluster;
 
 #[derive(Debug)]
-pub(crate) enum DrainedNode {
+pub enum DrainedNode {
     /// This one; as it will be.
     Own(Node),
     /// Another, which has to be told.
@@ -15,13 +15,13 @@ pub(crate) enum DrainedNode {
 
 impl Cluster {
     /// Has a node of the cluster own nothing any more, if it is this one.
-    pub(crate) fn drain_node(&self, request: &DrainRequest) -> Result<DrainedNode> {
+    pub fn drain_node(&self, request: &DrainRequest) -> Result<DrainedNode> {
         if self.gossip.is_none() {
             return Err(Error::invalid("this server is in no cluster: there is nobody to take over"));
         }
         let node = named(&self.slot_map(), &request.node)?;
         if node.id == self.id {
-            tracing::info!("drain");
+            flightcache_base::log!(info, "drain");
             self.drain();
             return Ok(DrainedNode::Own(Node { state: NodeState::Draining, ..node }));
         }

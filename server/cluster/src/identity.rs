@@ -53,7 +53,7 @@ impl Identity {
     }
 
     /// Fails if a directory keeps an identity that cannot be read. Takes no lock and writes nothing.
-    pub(crate) fn check(directory: &Path) -> Result<()> {
+    pub fn check(directory: &Path) -> Result<()> {
         read(&directory.join(NODE_FILE)).map(drop)
     }
 

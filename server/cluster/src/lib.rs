@@ -36,15 +36,17 @@ pub mod view;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use chitchat::transport::{Transport, UdpTransport};
+pub use flightcache_base::clock::now_ms;
+use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::{Error, Node, NodeState, Result, Slot, SlotMap};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-pub(crate) use self::drain::DrainedNode;
+pub use self::drain::DrainedNode;
 use self::heat::Heat;
 pub use self::identity::Identity;
 pub use self::membership::GossipTiming;
@@ -53,7 +55,9 @@ pub use self::profile::Profile;
 pub use self::seal::GossipKeys;
 use self::seeds::Resolver;
 use self::view::{ExtraOwners, Member};
-use crate::telemetry::metrics::Metrics;
+
+/// The public path of this crate, for [`flightcache_base::log!`].
+const LOG_PATH: &str = "flightcache_server::cluster";
 
 /// Rounds of gossip until the others have heard what a node says, as a rule.
 const ROUNDS_TO_HEAR: u32 = 3;
@@ -95,10 +99,6 @@ impl Default for Environment {
     fn default() -> Self {
         Self { transport: Arc::new(UdpTransport), clock: Arc::new(now_ms), resolve: seeds::system_resolver() }
     }
-}
-
-pub fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 /// This node's place in its cluster. Dropping it ends its part without a word, as a crash does.
@@ -158,7 +158,7 @@ impl Cluster {
         let (targets, shared) = (target.subscribe(), (Arc::clone(&status), Arc::clone(metrics), Arc::clone(&heat)));
         let node = ThisNode::join(config, me, identity, environment, socket, gossip, seeds, targets, shared).await?;
         let running = AbortOnDropHandle::new(tokio::spawn(node.run()));
-        tracing::info!(node = id, %gossip, "joining");
+        flightcache_base::log!(info, node = id, %gossip, "joining");
         Ok(Self { id, target, status, heat, gossip: Some(gossip), interval, _tasks: vec![following, running] })
     }
 
@@ -167,7 +167,7 @@ impl Cluster {
     }
 
     /// Counts a request for chunks of a slot, of so many bytes. Of a node alone nobody wants to know.
-    pub(crate) fn touched(&self, slot: impl FnOnce() -> Slot, bytes: impl FnOnce() -> u64) {
+    pub fn touched(&self, slot: impl FnOnce() -> Slot, bytes: impl FnOnce() -> u64) {
         if self.gossip.is_some() {
             self.heat.add(slot(), bytes());
         }
@@ -179,12 +179,12 @@ impl Cluster {
     }
 
     /// The time between rounds of gossip; zero for a node alone.
-    pub(crate) fn gossip_interval(&self) -> Duration {
+    pub fn gossip_interval(&self) -> Duration {
         self.interval
     }
 
     /// Whether gossip has told of another node, which the slot map may not have yet.
-    pub(crate) fn has_heard_of_others(&self) -> bool {
+    pub fn has_heard_of_others(&self) -> bool {
         self.status.has_heard.load(Ordering::Relaxed)
     }
 
@@ -193,35 +193,35 @@ impl Cluster {
     }
 
     /// What a node tells of itself, this one included.
-    pub(crate) fn profile(&self, node: &str) -> Option<Arc<Profile>> {
+    pub fn profile(&self, node: &str) -> Option<Arc<Profile>> {
         self.status.profiles.borrow().get(node).cloned()
     }
 
     /// Replaces the settings and the digest of roles that this node publishes.
-    pub(crate) fn update_profile(&self, settings: Vec<(String, String)>, roles: Option<String>) {
+    pub fn update_profile(&self, settings: Vec<(String, String)>, roles: Option<String>) {
         self.status.own_profile.send_modify(|own| *own = own.as_ref().map(|own| Arc::new(own.reloaded(settings, roles))));
     }
 
     /// Whether a URL that lies in no source of this node may lie in one of another's.
-    pub(crate) fn is_source_elsewhere(&self, url: &str) -> bool {
+    pub fn is_source_elsewhere(&self, url: &str) -> bool {
         let profiles = self.status.profiles.borrow();
         let Some(own) = profiles.get(&self.id) else { return false };
         profiles.iter().any(|(node, profile)| *node != self.id && profile.covers(url, own))
     }
 
     /// Whether some node is of a release that reads INT96 as nanoseconds only.
-    pub(crate) fn has_older_nodes(&self) -> bool {
-        self.status.profiles.borrow().values().any(|profile| crate::plan_version::is_first_release(&profile.version))
+    pub fn has_older_nodes(&self) -> bool {
+        self.status.profiles.borrow().values().any(|profile| profile.is_first_release())
     }
 
     /// Whether some node has another version than this one, and may not read its predicates and aggregations.
-    pub(crate) fn has_other_versions(&self) -> bool {
+    pub fn has_other_versions(&self) -> bool {
         let profiles = self.status.profiles.borrow();
         profiles.get(&self.id).is_some_and(|own| profiles.values().any(|profile| profile.version != own.version))
     }
 
     /// Whether a node has all sources of this one, as far as is known.
-    pub(crate) fn has_own_sources(&self, node: &str) -> bool {
+    pub fn has_own_sources(&self, node: &str) -> bool {
         let profiles = self.status.profiles.borrow();
         profiles.get(&self.id).zip(profiles.get(node)).is_none_or(|(own, other)| other.has_sources_of(own))
     }
@@ -242,7 +242,7 @@ impl Cluster {
     }
 
     /// Returns the first of some nodes that the slot map loses. One that drains is not lost: it answers what it was asked before it leaves.
-    pub(crate) async fn lost_node(&self, nodes: &[String]) -> String {
+    pub async fn lost_node(&self, nodes: &[String]) -> String {
         let state = |map: &SlotMap, id: &str| map.nodes().iter().find(|node| node.id == id).map(|node| node.state);
         let mut awaited: Vec<&str> = nodes.iter().map(String::as_str).collect();
         loop {
@@ -313,7 +313,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn publish_gauges(&self, metrics: &Metrics) {
+    pub fn publish_gauges(&self, metrics: &Metrics) {
         let map = self.slot_map();
         for state in NodeState::ALL {
             let count = map.nodes().iter().filter(|node| node.state == state).count();

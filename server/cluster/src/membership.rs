@@ -164,7 +164,7 @@ impl Membership {
 
     pub(super) async fn stop(self) {
         if let Err(error) = self.handle.shutdown().await {
-            tracing::debug!(%error, "gossip ended before");
+            flightcache_base::log!(debug, %error, "gossip ended before");
         }
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use chitchat::ChitchatId;
 use chitchat::transport::Socket;
+use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::{Error, ErrorKind, NodeState, Result, Slot, SlotMap};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -20,7 +21,6 @@ use super::profile::Profile;
 use super::socket::{GossipSocket, OpenTransport, SealedSocket};
 use super::view::{Member, PublishedEpoch, View};
 use super::{ClusterConfig, Environment};
-use crate::telemetry::metrics::Metrics;
 
 /// Rounds of gossip after which a node that found nobody takes itself for the first.
 const ROUNDS_ALONE: u32 = 10;
@@ -246,7 +246,7 @@ impl ThisNode {
     async fn update_view(&mut self) {
         let state = self.state();
         if state != self.me.state {
-            tracing::info!(node = %self.me.uuid, state = state.as_str(), "state");
+            flightcache_base::log!(info, node = %self.me.uuid, state = state.as_str(), "state");
             self.me.state = state;
         }
         self.me.profile.clone_from(&self.status.own_profile.borrow());
@@ -281,11 +281,11 @@ impl ThisNode {
             }
             let mut others = view.members().iter().filter(|member| member.uuid != self.me.uuid);
             if others.any(|member| member.uri == self.me.uri && member.uuid.to_string() == *node) {
-                tracing::warn!(node, location = self.me.uri, "another node has the same --advertise");
+                flightcache_base::log!(warn, node, location = self.me.uri, "another node has the same --advertise");
             }
             for difference in differences {
                 let (here, there) = (difference.here.as_deref(), difference.there.as_deref());
-                tracing::warn!(node, setting = difference.setting, here, there, "nodes of the cluster differ");
+                flightcache_base::log!(warn, node, setting = difference.setting, here, there, "nodes of the cluster differ");
             }
         }
         self.metrics.cluster_nodes_differing.set(differing);
@@ -311,11 +311,11 @@ impl ThisNode {
         let is_same = |map: &SlotMap| map.epoch() == epoch && map.nodes() == nodes;
         if !is_same(&self.status.current.borrow().map) {
             if let Err(error) = self.replace_map(&view, epoch).await {
-                tracing::error!(%error, "no slot map can be made");
+                flightcache_base::log!(error, %error, "no slot map can be made");
                 return;
             }
             self.metrics.cluster_view_changes.inc();
-            tracing::info!(epoch, nodes = nodes.len(), owners = view.owners().count(), "slot map");
+            flightcache_base::log!(info, epoch, nodes = nodes.len(), owners = view.owners().count(), "slot map");
         }
         // Once the map is there that it is of.
         self.me.published = may_begin.then_some(PublishedEpoch { epoch, fingerprint });
@@ -339,7 +339,7 @@ impl ThisNode {
             map.ranges();
             let is_newer = map.epoch() > current.map.epoch();
             if let Err(error) = is_newer.then(|| identity.keep_epoch(epoch)).transpose() {
-                tracing::warn!(%error, "the slot map's epoch was not kept");
+                flightcache_base::log!(warn, %error, "the slot map's epoch was not kept");
             }
             current.next(map, me, now)
         });
@@ -364,7 +364,7 @@ impl ThisNode {
 
     /// Begins gossip anew, as a later incarnation.
     async fn restart(&mut self, why: &str) {
-        tracing::error!(why, "gossip begins anew");
+        flightcache_base::log!(error, why, "gossip begins anew");
         self.membership.abort();
         loop {
             tokio::time::sleep(PAUSE).await;
@@ -374,7 +374,7 @@ impl ThisNode {
                     self.membership = membership;
                     return;
                 }
-                Err(error) => tracing::warn!(%error, "gossip does not begin"),
+                Err(error) => flightcache_base::log!(warn, %error, "gossip does not begin"),
             }
         }
     }

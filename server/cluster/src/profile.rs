@@ -8,8 +8,8 @@ use subtle::ConstantTimeEq as _;
 use uuid::Uuid;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::plan_version::PLAN_VERSION;
-
+/// The version of a node that has stated none.
+const NO_PLANS: &str = concat!(env!("CARGO_PKG_VERSION"), "+plans.none");
 /// Bytes of settings that are told one by one: gossip passes on what fits a datagram. Of the others a digest is told.
 const MAX_SETTINGS_BYTES: usize = 8 << 10;
 /// Names of settings that are sources: this, and the source's root without its last `/`.
@@ -62,7 +62,18 @@ impl Profile {
         settings.extend(sources.map(|digest| (OTHER_SOURCES.to_owned(), digest)));
         let others = digest(others.iter().flat_map(|(name, value)| [name, value]));
         settings.extend(others.map(|digest| (OTHER_SETTINGS.to_owned(), digest)));
-        Self { version: PLAN_VERSION.clone(), settings, key: Uuid::new_v4().to_string(), roles: None }
+        Self { version: NO_PLANS.to_owned(), settings, key: Uuid::new_v4().to_string(), roles: None }
+    }
+
+    /// Sets the version that two nodes must share to run parts of each other's SQL plans.
+    #[must_use]
+    pub fn with_version(self, version: &str) -> Self {
+        Self { version: version.to_owned(), ..self }
+    }
+
+    /// Whether the node runs the first release, whose version states no plan encoding.
+    pub(crate) fn is_first_release(&self) -> bool {
+        !self.version.contains('+')
     }
 
     /// The profile after a reload. It keeps its key, which running statements use.
@@ -71,23 +82,23 @@ impl Profile {
     }
 
     /// What to show to the node.
-    pub(crate) fn key(&self) -> &str {
+    pub fn key(&self) -> &str {
         &self.key
     }
 
     /// Whether this is what to show to the node.
-    pub(crate) fn is_key(&self, shown: &[u8]) -> bool {
+    pub fn is_key(&self, shown: &[u8]) -> bool {
         self.key().as_bytes().ct_eq(shown).into()
     }
 
     /// Whether a URL lies in one of the node's sources, or may do so: in one that is not told by name, and that `other` lacks.
-    pub(crate) fn covers(&self, url: &str, other: &Self) -> bool {
+    pub fn covers(&self, url: &str, other: &Self) -> bool {
         let mut roots = self.settings.keys().filter_map(|name| name.strip_prefix(SOURCE_PREFIX));
         roots.any(|root| url.strip_prefix(root).is_some_and(|rest| rest.starts_with('/'))) || !other.has_unnamed_sources_of(self)
     }
 
     /// Whether the node has the source with this root, or has sources that it does not name.
-    pub(crate) fn may_have_source(&self, root: &str) -> bool {
+    pub fn may_have_source(&self, root: &str) -> bool {
         self.settings.contains_key(&source_setting(root)) || self.settings.contains_key(OTHER_SOURCES)
     }
 
@@ -126,7 +137,7 @@ impl Profile {
 }
 
 /// The name of the setting for the source with this root.
-pub(crate) fn source_setting(root: &str) -> String {
+pub fn source_setting(root: &str) -> String {
     format!("{SOURCE_PREFIX}{}", root.strip_suffix('/').unwrap_or(root))
 }
 
@@ -182,7 +193,7 @@ mod tests {
         let released: Profile = serde_json::from_str(r#"{"version": "0.1.0", "settings": {}, "key": "k"}"#).unwrap();
         let [difference] = &profile(&[]).differences(&released)[..] else { panic!("only the version differs") };
         assert_eq!(difference.setting, "version");
-        assert!(difference.here.as_ref().unwrap().contains(datafusion::DATAFUSION_VERSION));
+        assert!(released.is_first_release() && !profile(&[]).is_first_release());
     }
 
     #[test]

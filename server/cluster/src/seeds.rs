@@ -33,8 +33,8 @@ pub(super) fn follow(seeds: Vec<String>, resolve: Resolver) -> (watch::Receiver<
                         found.truncate(MAX_ADDRESSES);
                         *known = found;
                     }
-                    Ok(Err(error)) => tracing::info!(seed, %error, "a seed cannot be resolved"),
-                    Err(_) => tracing::info!(seed, "a seed is not resolved in time"),
+                    Ok(Err(error)) => flightcache_base::log!(info, seed, %error, "a seed cannot be resolved"),
+                    Err(_) => flightcache_base::log!(info, seed, "a seed is not resolved in time"),
                 }
             }
             let mut all: Vec<_> = known.iter().flatten().copied().collect();

@@ -60,7 +60,7 @@ impl Socket for GossipSocket {
     async fn send(&mut self, to: SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
         self.peers.put(to, ());
         Ok(self.socket.send(to, envelope).await.unwrap_or_else(|error| {
-            tracing::debug!(%to, %error, "gossip was not sent");
+            flightcache_base::log!(debug, %to, %error, "gossip was not sent");
             SendOutcome { num_bytes_sent: 0 }
         }))
     }
@@ -71,10 +71,10 @@ impl Socket for GossipSocket {
                 Ok(received) if self.admits(received.from_addr, &received.envelope) => return Ok(received),
                 Ok(received) => {
                     self.refused.inc();
-                    tracing::debug!(from = %received.from_addr, "gossip refused");
+                    flightcache_base::log!(debug, from = %received.from_addr, "gossip refused");
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "gossip cannot be received");
+                    flightcache_base::log!(warn, %error, "gossip cannot be received");
                     tokio::time::sleep(PAUSE).await;
                 }
             }
@@ -108,11 +108,11 @@ impl SealedSocket {
 
     fn refuse(&mut self, from: SocketAddr, refusal: Refusal) {
         self.refused.inc();
-        tracing::debug!(%from, ?refusal, "gossip refused");
+        flightcache_base::log!(debug, %from, ?refusal, "gossip refused");
         let Refusal::ClockDifference(difference) = refusal else { return };
         if self.warned.is_none_or(|warned| warned.elapsed() >= BETWEEN_WARNINGS) {
             self.warned = Some(Instant::now());
-            tracing::warn!(%from, ?difference, "gossip refused: the clocks of the two nodes differ, or it is an old message sent again");
+            flightcache_base::log!(warn, %from, ?difference, "gossip refused: the clocks of the two nodes differ, or it is an old message sent again");
         }
     }
 }

@@ -141,7 +141,7 @@ pub(super) mod tests {
     use super::*;
 
     /// An active member of weight 1.
-    pub(in crate::cluster) fn member(uuid: u128) -> Member {
+    pub(crate) fn member(uuid: u128) -> Member {
         Member {
             uuid: Uuid::from_u128(uuid),
             incarnation: 1,

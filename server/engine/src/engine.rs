@@ -15,32 +15,32 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use flightcache::ConnectOptions;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::telemetry::metrics::Metrics;
+use flightcache_base::telemetry::record::Recorder;
+use flightcache_base::telemetry::slow_requests::SlowRequests;
+use flightcache_cluster::scaling::{self, NodeCounts};
+use flightcache_cluster::{Cluster, DrainedNode};
+use flightcache_object::{FetchLimits, SourceRegistry};
 use flightcache_piece::{Chunk, Piece};
 use flightcache_proto::action::{
     self, DrainRequest, Evicted, FooterRequest, MAX_RENEWED, RenewedRequest, Stats, UrlRequest, WarmProgress,
 };
 use flightcache_proto::{Error, ErrorKind, Node, ObjectId, PeerRequestKind, Result, ScanRequest, SlotMap, Ticket};
 use flightcache_scratch::Scratch;
+use flightcache_tiers::disk::{DiskCache, DiskConfig, WriteLimit};
+use flightcache_tiers::memory::{Memory, MemoryConfig, SegmentedLru};
 use futures::{Stream, StreamExt as _};
 use serde::Serialize;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::access::Caller;
-use crate::catalog::{Catalog, CatalogConfig, ObjectPlan, PackedFooter, Purpose, task_panicked};
-use crate::cluster::scaling::{self, NodeCounts};
-use crate::cluster::{Cluster, DrainedNode};
-use crate::disk::{DiskCache, DiskConfig};
-use crate::memory::{Memory, MemoryConfig, SegmentedLru};
-use crate::object::{FetchLimits, SourceRegistry};
+use crate::plan::{Catalog, CatalogConfig, ObjectPlan, PackedFooter, Purpose, task_panicked};
 use crate::reuse::{ResultCache, ResultKind};
 use crate::scan::Scanner;
 use crate::store::peers::{FooterAnswer, PeerAnswer, PeerPool, STALL, resident_footer};
 use crate::store::{RowGroupRef, Store};
-use crate::telemetry::meter::ScanMeter;
-use crate::telemetry::metrics::Metrics;
-use crate::telemetry::record::Recorder;
-use crate::telemetry::slow_requests::SlowRequests;
 use crate::write::Writer;
 
 /// How long another node may take to say that it drains.
@@ -75,6 +75,25 @@ pub struct EngineConfig {
     pub peer_bytes_per_second: Option<u64>,
     /// How other servers are reached, and told who asks.
     pub connect: ConnectOptions,
+}
+
+/// The defaults of the server's settings.
+impl Default for EngineConfig {
+    fn default() -> Self {
+        Self {
+            capacity_bytes: 1 << 30,
+            reserve_bytes: 256 << 20,
+            partitions: 16,
+            disk: DiskConfig { directories: Vec::new(), capacity_bytes: 64 << 30, write_limit: WriteLimit::default() },
+            protected_share: 0.8,
+            reuse: true,
+            memory_wait: Duration::from_secs(30),
+            store_requests: 64,
+            read_ahead_bytes: 64 << 20,
+            peer_bytes_per_second: None,
+            connect: ConnectOptions::default(),
+        }
+    }
 }
 
 /// Column chunks by the tier that had them, and what that saved. All since the server began.
@@ -187,22 +206,22 @@ impl Engine {
     }
 
     /// Results that can be reused.
-    pub(crate) fn results(&self) -> &Arc<ResultCache> {
+    pub fn results(&self) -> &Arc<ResultCache> {
         &self.results
     }
 
     /// The store of scratch datasets; `None` without `--scratch-capacity`.
-    pub(crate) fn scratch(&self) -> Option<&Arc<Scratch>> {
+    pub fn scratch(&self) -> Option<&Arc<Scratch>> {
         self.catalog.sources().scratch()
     }
 
     /// Runs puts and deletes.
-    pub(crate) fn writer(&self) -> &Arc<Writer> {
+    pub fn writer(&self) -> &Arc<Writer> {
         &self.writer
     }
 
     /// Other servers.
-    pub(crate) fn peers(&self) -> &Arc<PeerPool> {
+    pub fn peers(&self) -> &Arc<PeerPool> {
         &self.peers
     }
 
@@ -212,7 +231,7 @@ impl Engine {
     }
 
     /// The slowest requests of late.
-    pub(crate) fn slow_requests(&self) -> &Arc<SlowRequests> {
+    pub fn slow_requests(&self) -> &Arc<SlowRequests> {
         &self.slow_requests
     }
 
@@ -237,7 +256,7 @@ impl Engine {
     }
 
     /// What another server asks for: column chunks as they rest.
-    pub(crate) async fn answer_peer(
+    pub async fn answer_peer(
         &self,
         ticket: &Ticket,
         kind: PeerRequestKind,
@@ -248,12 +267,12 @@ impl Engine {
     }
 
     /// The chunks of such an answer.
-    pub(crate) fn store(&self) -> &Arc<Store> {
+    pub fn store(&self) -> &Arc<Store> {
         &self.store
     }
 
     /// The footer that another server asks for, if it is resident.
-    pub(crate) fn peer_footer(&self, request: &FooterRequest, caller: &Caller) -> Result<FooterAnswer> {
+    pub fn peer_footer(&self, request: &FooterRequest, caller: &Caller) -> Result<FooterAnswer> {
         caller.check_server()?;
         resident_footer(self.catalog.footers(), request).ok_or_else(|| {
             Error::new(
@@ -265,7 +284,7 @@ impl Engine {
 
     /// Has the owners of the slots that were this server's own `before` it drains load what is resident of them. Once; whoever asks waits
     /// for it.
-    pub(crate) async fn hand_over(&self, before: &SlotMap) {
+    pub async fn hand_over(&self, before: &SlotMap) {
         self.handed_over.get_or_init(|| self.store.hand_over(before)).await;
     }
 
@@ -280,7 +299,7 @@ impl Engine {
     }
 
     /// The objects and the columns whose resident chunks are used most, so many of each, as far as the caller may read them.
-    pub(crate) fn hottest(&self, most: usize, caller: &Caller) -> Hottest {
+    pub fn hottest(&self, most: usize, caller: &Caller) -> Hottest {
         let readable = self.store.uses().into_iter().filter(|((object, _), _)| caller.may_read(&object.url));
         let columns: Vec<_> = readable.map(|((object, column), figures)| ((Arc::clone(&object.url), column), figures)).collect();
         let mut objects: HashMap<Arc<str>, (u64, u64)> = HashMap::new();
@@ -391,19 +410,19 @@ impl Engine {
     }
 
     /// Writes what is in memory to disk, the hottest first, until the deadline.
-    pub(crate) async fn persist(&self, deadline: tokio::time::Instant) {
+    pub async fn persist(&self, deadline: tokio::time::Instant) {
         // What is not written by then is read from the store again.
         let _ = tokio::time::timeout_at(deadline, self.store.persist()).await;
     }
 
     /// Lets another server have the disks.
-    pub(crate) async fn close_disks(&self) {
+    pub async fn close_disks(&self) {
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.store.disk().close()).await;
     }
 
     /// Forgets a URL here and, unless that was done already, on all other servers; how much that was. An error names the servers that
     /// could not be reached; the others have forgotten it.
-    pub(crate) async fn evict_everywhere(&self, request: &UrlRequest, caller: &Caller) -> Result<Evicted> {
+    pub async fn evict_everywhere(&self, request: &UrlRequest, caller: &Caller) -> Result<Evicted> {
         let mut failed = Vec::new();
         let mut evicted = match self.evict(&request.url, caller).await {
             // A disk of this server's: the others are told all the same.
@@ -447,7 +466,7 @@ impl Engine {
     }
 
     /// Forgets objects that another server saw overwritten.
-    pub(crate) async fn invalidate_overwritten(&self, renewed: &RenewedRequest, caller: &Caller) -> Result<()> {
+    pub async fn invalidate_overwritten(&self, renewed: &RenewedRequest, caller: &Caller) -> Result<()> {
         caller.check_server()?;
         if renewed.objects.len() > MAX_RENEWED {
             return Err(Error::invalid(format!("{} objects; at most {MAX_RENEWED} at a time", renewed.objects.len())));
@@ -467,13 +486,13 @@ impl Engine {
         let urls: Vec<&str> = current.keys().copied().collect();
         self.catalog.invalidate_bloom_filters(is_old);
         if let (_, Err(error)) = self.invalidate_if(Some(&urls), is_old, |url| current.contains_key(url)).await {
-            tracing::warn!(%error, "overwritten versions are forgotten in memory only");
+            flightcache_base::log!(warn, %error, "overwritten versions are forgotten in memory only");
         }
     }
 
     /// Has overwritten versions leave memory, and tells all other servers of them, for as long as it is polled. A server validates for
     /// itself whatever it is told, or not told: this has it see sooner what it would see in the end.
-    pub(crate) async fn follow_renewals(self: Arc<Self>) {
+    pub async fn follow_renewals(self: Arc<Self>) {
         let Some(mut renewed) = self.catalog.take_renewed() else { return };
         // Whoever drops the engine ends this.
         let engine: Weak<Self> = Arc::downgrade(&self);
@@ -489,14 +508,14 @@ impl Engine {
             let Ok(body) = serde_json::to_vec(&seen) else { continue };
             for (node, answer) in engine.peers.act_on_all(action::RENEWED, &body, STALL).await {
                 if let Err(error) = answer {
-                    tracing::debug!(node = node.id, cause = %error, "not told of overwritten objects");
+                    flightcache_base::log!(debug, node = node.id, cause = %error, "not told of overwritten objects");
                 }
             }
         }
     }
 
     /// Has a node of the cluster own nothing any more; returns it as it will be.
-    pub(crate) async fn drain(&self, request: &DrainRequest, caller: &Caller) -> Result<Node> {
+    pub async fn drain(&self, request: &DrainRequest, caller: &Caller) -> Result<Node> {
         caller.check_manage()?;
         caller.audit(&format!("drain {}", request.node), "", 0, 0, "ok");
         let node = match self.cluster().drain_node(request)? {
@@ -582,7 +601,7 @@ impl Engine {
     }
 
     /// Where chunks came from. Cheap, whatever is resident.
-    pub(crate) fn tier_counts(&self) -> TierCounts {
+    pub fn tier_counts(&self) -> TierCounts {
         let (chunks, metrics) = (self.store.stats(), &self.metrics);
         let (disk, servers) = (metrics.disk_chunks.get(), metrics.peer_chunks.get());
         TierCounts {
@@ -596,7 +615,7 @@ impl Engine {
     }
 
     /// What the number of nodes is recommended by.
-    pub(crate) fn counts(&self) -> NodeCounts {
+    pub fn counts(&self) -> NodeCounts {
         let memory = self.store.memory();
         NodeCounts {
             hit_bytes: self.metrics.hit_bytes.get(),

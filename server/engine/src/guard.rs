@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use datafusion::common::runtime::{JoinSetTracer, set_join_set_tracer};
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_guard::{Guard, Job, Purpose, Stop, Threads, owner_limit_bytes, stuck_bytes};
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::runtime::{Handle, RuntimeFlavor};
-
-use crate::telemetry::meter::ScanMeter;
 
 /// The memory beyond `sql_memory` is at least this.
 const MIN_HEADROOM_BYTES: u64 = 512 << 20;
@@ -41,11 +40,11 @@ const TOO_LARGE: [&str; 8] = [
 ];
 
 /// Asking the system reads files.
-static CORES: LazyLock<usize> = LazyLock::new(crate::cores::count);
+static CORES: LazyLock<usize> = LazyLock::new(flightcache_base::cores::count);
 
 /// Bytes that all jobs may allocate. Operators reserve up to `sql_memory` for what they keep. The headroom is for plans, for what expressions
 /// make of a batch, and for copies. It is half of `sql_memory`, as far as the host or container has that beside the cache.
-pub(crate) fn limit_bytes(sql_memory_bytes: u64, cache_bytes: u64, host_bytes: Option<u64>) -> u64 {
+pub fn limit_bytes(sql_memory_bytes: u64, cache_bytes: u64, host_bytes: Option<u64>) -> u64 {
     let spare_bytes =
         [cache_bytes, sql_memory_bytes, OTHER_BYTES].into_iter().fold(host_bytes.unwrap_or(u64::MAX), u64::saturating_sub);
     sql_memory_bytes.saturating_add((sql_memory_bytes / 2).min(spare_bytes).max(MIN_HEADROOM_BYTES))
@@ -53,7 +52,7 @@ pub(crate) fn limit_bytes(sql_memory_bytes: u64, cache_bytes: u64, host_bytes: O
 
 /// What only a program may do, since it owns its process: has the largest job stopped before the process takes more than it promises, and
 /// throttles stuck jobs. `cache_bytes` returns the capacity and the reserve.
-pub(crate) fn limit_process(cache_bytes: impl Fn() -> u64 + Send + 'static) {
+pub fn limit_process(cache_bytes: impl Fn() -> u64 + Send + 'static) {
     flightcache_guard::throttle_stuck_jobs();
     flightcache_guard::limit_resident_bytes(move || {
         cache_bytes().saturating_add(flightcache_guard::limit_bytes() as u64 + OTHER_BYTES - LAST_BYTES)
@@ -75,23 +74,29 @@ impl JoinSetTracer for InheritJob {
 }
 
 /// Prepares the process, once. Tasks that `DataFusion` spawns outside a job stay as they are.
-pub(crate) fn install() {
+pub fn install() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
         if set_join_set_tracer(&InheritJob).is_err() {
-            tracing::warn!("this program traces DataFusion's tasks itself: only the first task of a statement is guarded");
+            flightcache_base::log!(
+                warn,
+                "this program traces DataFusion's tasks itself: only the first task of a statement is guarded"
+            );
         }
         if !flightcache_guard::is_enforced() {
-            tracing::warn!("this build's allocator cannot refuse memory: one step of a statement may take any memory and time");
+            flightcache_base::log!(
+                warn,
+                "this build's allocator cannot refuse memory: one step of a statement may take any memory and time"
+            );
         }
     });
 }
 
-pub(crate) fn threads(purpose: Purpose) -> Result<Arc<Threads>> {
+pub fn threads(purpose: Purpose) -> Result<Arc<Threads>> {
     Threads::lease(purpose, *CORES).map_err(|error| no_threads(&error))
 }
 
-pub(crate) fn shared_threads() -> Result<Arc<Threads>> {
+pub fn shared_threads() -> Result<Arc<Threads>> {
     Threads::shared(*CORES).map_err(|error| no_threads(&error))
 }
 
@@ -100,7 +105,7 @@ fn no_threads(error: &std::io::Error) -> Error {
 }
 
 /// The error of `what`, such as "the statement", whose job was stopped.
-pub(crate) fn stopped(what: &str, cause: Stop) -> Error {
+pub fn stopped(what: &str, cause: Stop) -> Error {
     match cause {
         Stop::Memory => {
             let [limit, of_one, stuck] =
@@ -119,12 +124,12 @@ pub(crate) fn stopped(what: &str, cause: Stop) -> Error {
 }
 
 /// Whether a job was stopped for its memory, on any node.
-pub(crate) fn is_over_limit(error: &Error) -> bool {
+pub fn is_over_limit(error: &Error) -> bool {
     error.kind == ErrorKind::ResourceExhausted && error.message.contains(OVER_LIMIT)
 }
 
 /// Whether an error of `DataFusion` or Arrow says that a result would be too large to exist. They report that as they do a wrong argument.
-pub(crate) fn is_too_large(message: &str) -> bool {
+pub fn is_too_large(message: &str) -> bool {
     TOO_LARGE.iter().any(|words| message.contains(words))
 }
 

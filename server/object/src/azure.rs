@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use flightcache_base::telemetry::metrics::Metrics;
 use object_store::azure::{AzureConfigKey as Key, MicrosoftAzure, MicrosoftAzureBuilder};
 use object_store::{ClientConfigKey, RetryConfig};
 
@@ -10,7 +11,6 @@ use super::options::{Options, check_endpoint, variables};
 use super::registry::SourceConfig;
 use super::transport::{BoundedCredentials, TokenService, Transport, describe};
 use super::url::Cloud;
-use crate::telemetry::metrics::Metrics;
 
 const CONNECTION_STRING: &str = "connection_string";
 /// Each of these decides how the source logs in. Without any, it asks the metadata service for a managed identity.
@@ -148,7 +148,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::object::Freshness;
+    use crate::Freshness;
 
     /// Account, key, signature and endpoint.
     fn resolved(authority: &str, own: &[(&str, &str)], variables: &[(&str, &str)]) -> Result<String, String> {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flightcache_base::telemetry::metrics::Metrics;
 use object_store::ObjectStore;
 use object_store::list::PaginatedListStore;
 
@@ -12,7 +13,6 @@ use super::registry::SourceConfig;
 use super::transport::Transport;
 use super::url::Cloud;
 use super::{azure, gcs};
-use crate::telemetry::metrics::Metrics;
 
 /// What a kind of store offers beyond [`ObjectStore`].
 #[derive(Clone)]

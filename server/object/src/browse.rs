@@ -8,6 +8,8 @@ mod datasets;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use flightcache_base::caller::Caller;
+use flightcache_base::url::canonical;
 use flightcache_proto::listing::{EntryKind, ListEntry, MAX_PAGE_ENTRIES};
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -24,22 +26,21 @@ use super::odd_keys::unreadable_key;
 use super::pattern::Pattern;
 use super::registry::{SourceRegistry, UrlTarget};
 use super::source::{ObjectRef, Source};
-use super::url::{GLOB_CHARS, canonical};
-use crate::access::Caller;
+use super::url::GLOB_CHARS;
 
 /// Entries in pages, which have the store's sizes. A page may be empty.
-pub(crate) type EntryPages = BoxStream<'static, Result<Vec<ListEntry>>>;
+pub type EntryPages = BoxStream<'static, Result<Vec<ListEntry>>>;
 
 impl SourceRegistry {
     /// The sources of which the caller may read something. No I/O.
-    pub(crate) fn entries(&self, caller: &Caller) -> Vec<ListEntry> {
+    pub fn entries(&self, caller: &Caller) -> Vec<ListEntry> {
         let roots = self.iter().map(|source| source.root()).filter(|root| !caller.readable_within(root).is_empty());
         roots.collect::<BTreeSet<_>>().into_iter().map(|root| ListEntry::new(EntryKind::Source, root)).collect()
     }
 
     /// The entries of a directory, an object's own entry, or the objects that a glob matches. Denied, without any I/O, unless the caller may
     /// read the URL or something below it.
-    pub(crate) fn browse(&self, url: &str, caller: &Caller) -> Result<EntryPages> {
+    pub fn browse(&self, url: &str, caller: &Caller) -> Result<EntryPages> {
         if let Some(scratch) = self.scratch().filter(|_| url.starts_with(SCRATCH_ROOT)) {
             return datasets::browse(Arc::clone(scratch), url.to_owned(), caller.clone());
         }

@@ -13,7 +13,7 @@ use super::registry::SourceRegistry;
 
 impl SourceRegistry {
     /// The URLs and sizes of at most `limit` objects in and below a directory, hidden ones too. The caller checks rights.
-    pub(crate) async fn objects_below(&self, directory: &str, limit: usize) -> Result<Vec<(String, u64)>> {
+    pub async fn objects_below(&self, directory: &str, limit: usize) -> Result<Vec<(String, u64)>> {
         let pattern = Pattern::new(self.source_of_directory(directory)?.clone(), directory.to_owned());
         let mut listed = list(&pattern).boxed();
         let mut objects = Vec::new();
@@ -28,7 +28,7 @@ impl SourceRegistry {
     }
 
     /// Deletes objects at or below the URL `top`. One that is gone already is no error. The caller checks rights.
-    pub(crate) async fn delete(&self, top: &str, urls: &[String]) -> Result<()> {
+    pub async fn delete(&self, top: &str, urls: &[String]) -> Result<()> {
         let source = self.source_of_directory(top)?;
         let path_of = |url: &str| Path::parse(&url[source.base.len()..]).map_err(|e| Error::invalid(format!("{url:?}: {e}")));
         let paths = urls.iter().map(|url| path_of(url)).collect::<Result<Vec<_>>>()?;

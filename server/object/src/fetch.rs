@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-use flightcache_piece::ByteSegments;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::telemetry::metrics::Metrics;
+use flightcache_proto::ByteSegments;
 use flightcache_proto::{Error, ErrorKind, Result, Version};
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::{GetOptions, GetRange, GetResult, GetResultPayload, ObjectMeta, ObjectStoreExt as _};
@@ -20,8 +22,6 @@ use super::backend::{Backend, Remote};
 use super::source::ObjectRef;
 use super::transport::{Failure, Progress, describe};
 use super::url::Cloud;
-use crate::telemetry::meter::ScanMeter;
-use crate::telemetry::metrics::Metrics;
 
 /// Ranges closer than this are read in one request: at 100 MB/s the gap costs 2.6 ms, a request some 30 ms and money.
 const COALESCE_GAP_BYTES: u64 = 256 << 10;
@@ -361,16 +361,16 @@ impl ObjectRef {
         let figures = [("flightcache.bytes", bytes), ("flightcache.retries", progress.retried())];
         meter.store_request("read object", started, &self.url, what, &figures);
         limits.metrics.fetch_seconds.observe(started.elapsed().as_secs_f64());
-        tracing::debug!(url = %self.url, what, bytes, elapsed_us = started.elapsed().as_micros() as u64, ok = answer.is_ok(), "store read");
+        flightcache_base::log!(debug, url = %self.url, what, bytes, elapsed_us = started.elapsed().as_micros() as u64, ok = answer.is_ok(), "store read");
         answer.map(|(meta, read, _)| (meta, read))
     }
 
-    pub(crate) async fn is_empty(&self) -> bool {
+    pub async fn is_empty(&self) -> bool {
         self.size().await == Some(0)
     }
 
     /// The size of the current version, if the store tells it.
-    pub(crate) async fn size(&self) -> Option<u64> {
+    pub async fn size(&self) -> Option<u64> {
         self.source.store.head(&self.path).await.ok().map(|meta| meta.size)
     }
 }
@@ -476,6 +476,7 @@ mod tests {
     use std::slice::from_ref;
     use std::sync::LazyLock;
 
+    use flightcache_base::caller::Caller;
     use futures::executor::block_on;
     use object_store::chunked::ChunkedStore;
     use object_store::local::LocalFileSystem;
@@ -485,8 +486,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::access::Caller;
-    use crate::object::{Freshness, SourceRegistry};
+    use crate::{Freshness, SourceRegistry};
 
     /// The object `t` of a source.
     fn object_of(root: &str, store: Arc<dyn ObjectStore>) -> ObjectRef {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flightcache_base::telemetry::metrics::Metrics;
 use object_store::StaticCredentialProvider;
 use object_store::gcp::{GcpCredential, GoogleCloudStorage, GoogleCloudStorageBuilder, GoogleConfigKey as Key};
 use object_store::{ClientConfigKey, RetryConfig};
@@ -10,7 +11,6 @@ use super::options::{Options, check_endpoint, variables};
 use super::registry::SourceConfig;
 use super::transport::{BoundedCredentials, TokenService, Transport, describe};
 use super::url::Cloud;
-use crate::telemetry::metrics::Metrics;
 
 const CREDENTIALS: [Key; 4] = [Key::ServiceAccount, Key::ServiceAccountKey, Key::ApplicationCredentials, Key::SkipSignature];
 /// Where `gcloud auth application-default login` saves credentials, below the home directory.

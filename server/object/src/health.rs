@@ -5,21 +5,25 @@ use std::time::Duration;
 
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::TryStreamExt as _;
+use futures::future::join_all;
 use object_store::list::PaginatedListOptions;
 
 use super::backend::Backend;
 use super::fetch::store_error;
 use super::listing::metas_beginning;
+use super::registry::SourceRegistry;
 use super::source::Source;
 use super::transport::{Admission, Progress};
 
+/// Between two listings of a source that fails.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Less, so that the request's own failure is reported.
 const CHECK_DEADLINE: Duration = Duration::from_secs(9);
 const CHECK_RETRIES: usize = 1;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) enum SourceStatus {
+pub enum SourceStatus {
     /// The source has been neither checked nor read.
     #[default]
     Unknown,
@@ -52,7 +56,7 @@ impl Health {
 
 impl Source {
     /// No I/O.
-    pub(crate) fn status(&self) -> SourceStatus {
+    pub fn status(&self) -> SourceStatus {
         match self.health.admission.as_ref().and_then(|admission| admission.outage()) {
             Some(failure) => SourceStatus::Failing(Error::new(failure.kind, format!("{}: {failure}", self.root))),
             None => self.health.status().clone(),
@@ -60,7 +64,7 @@ impl Source {
     }
 
     /// Lists one key, within ten seconds.
-    pub(crate) async fn check(&self) -> Result<()> {
+    pub async fn check(&self) -> Result<()> {
         let silent = |_| {
             Error::new(ErrorKind::Unavailable, format!("{} listing: no response in {} s", self.root, CHECK_TIMEOUT.as_secs()))
         };
@@ -85,5 +89,72 @@ impl Source {
             }
             Backend::Other => metas_beginning(self, prefix, None).try_next().await.map(drop),
         }
+    }
+}
+
+impl SourceRegistry {
+    /// Lists each source once, concurrently, and logs a warning for each that fails. The sources remember the result as their status.
+    ///
+    /// A source is listed again while it fails, so that an idle server notices its recovery. Ends when the sources have been dropped.
+    pub async fn warn_of_failing(self) {
+        let watches: Vec<_> = self.iter().map(Arc::clone).map(watch).collect();
+        drop(self);
+        join_all(watches).await;
+    }
+}
+
+async fn watch(source: Arc<Source>) {
+    if let Err(error) = source.check().await {
+        flightcache_base::log!(warn, source = source.root(), %error, "the source cannot be listed");
+    }
+    let watched = Arc::downgrade(&source);
+    drop(source);
+    loop {
+        tokio::time::sleep(RECHECK_INTERVAL).await;
+        let Some(source) = watched.upgrade() else { return };
+        if matches!(source.status(), SourceStatus::Failing(_)) && source.check().await.is_ok() {
+            flightcache_base::log!(info, source = source.root(), "the source can be listed again");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use flightcache_base::telemetry::metrics::Metrics;
+
+    use super::*;
+    use crate::{Freshness, SourceConfig};
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_failing_source_is_listed_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let url = format!("file://{}/", directory.path().display());
+        let config = SourceConfig {
+            url: &url,
+            freshness: Freshness::default(),
+            options: &BTreeMap::new(),
+            timeout: CHECK_TIMEOUT,
+            retries: 0,
+            follows_links: true,
+        };
+        let sources = SourceRegistry::default().with_source(&config, &Metrics::new().unwrap()).unwrap();
+        let source = Arc::clone(sources.iter().next().unwrap());
+        std::fs::remove_dir(directory.path()).unwrap();
+        let watching = tokio::spawn(sources.warn_of_failing());
+        tokio::time::sleep(RECHECK_INTERVAL / 2).await;
+        assert!(matches!(source.status(), SourceStatus::Failing(_)));
+
+        std::fs::create_dir(directory.path()).unwrap();
+        tokio::time::sleep(RECHECK_INTERVAL).await;
+        assert!(matches!(source.status(), SourceStatus::Up));
+
+        std::fs::remove_dir(directory.path()).unwrap();
+        tokio::time::sleep(RECHECK_INTERVAL * 3).await;
+        assert!(matches!(source.status(), SourceStatus::Up));
+
+        drop(source);
+        tokio::time::timeout(RECHECK_INTERVAL, watching).await.unwrap().unwrap();
     }
 }

@@ -25,7 +25,7 @@ struct Readings {
 }
 
 /// The `key=value` directories of a key (its last segment, the file, aside). A value `None` is NULL.
-pub(crate) fn directories(key: &str) -> impl Iterator<Item = (String, Option<String>)> {
+pub fn directories(key: &str) -> impl Iterator<Item = (String, Option<String>)> {
     let (directories, _file) = key.rsplit_once('/').unwrap_or(("", key));
     directories.split('/').filter_map(|segment| {
         let (name, value) = segment.split_once('=').filter(|(name, _)| !name.is_empty())?;

@@ -8,7 +8,7 @@
 //! `transport/`. `revalidation.rs` decides what is served while a store is down. `browse.rs` lists one directory for `flightcache ls`.
 //! `upload.rs` and `delete.rs` change a store, for `write/`.
 
-pub(crate) mod aws;
+pub mod aws;
 mod azure;
 mod backend;
 mod browse;
@@ -31,22 +31,26 @@ mod upload;
 mod url;
 mod whole;
 
-pub(crate) use browse::EntryPages;
+pub use flightcache_proto::ByteSegments;
+
+pub use browse::EntryPages;
 pub use fetch::{FetchLimits, Suffix, read_bytes};
-pub use flightcache_piece::ByteSegments;
 pub use freshness::Freshness;
-pub(crate) use health::SourceStatus;
+pub use health::SourceStatus;
 pub use hive::HiveColumns;
-pub(crate) use hive::directories as hive_directories;
+pub use hive::directories as hive_directories;
 pub use listing::Listing;
-pub(crate) use listing::{ListedObject, MAX_OBJECTS, list};
-pub(crate) use odd_keys::unreadable_key;
-pub(crate) use options::{INT96_OPTION, STALE_IF_ERROR_OPTION};
+pub use listing::{ListedObject, MAX_OBJECTS, list};
+pub use odd_keys::unreadable_key;
+pub use options::{INT96_OPTION, STALE_IF_ERROR_OPTION};
 pub use pattern::Pattern;
-pub(crate) use pattern::{KeyMatch, fixed_beginning};
+pub use pattern::{KeyMatch, fixed_beginning};
 pub use registry::{SourceConfig, SourceRegistry, UrlTarget};
-pub(crate) use revalidation::{Origin, Outcome, Revalidation, Subject};
+pub use revalidation::{Origin, Outcome, Revalidation, Subject};
 pub use source::{Int96Unit, ObjectRef, Source};
-pub(crate) use upload::{IfExists, Upload};
-pub(crate) use url::{RequestUrl, canonical};
-pub(crate) use whole::{ListedName, NameRange};
+pub use upload::{IfExists, Upload};
+pub use url::RequestUrl;
+pub use whole::{ListedName, NameRange};
+
+/// The public path of this crate, for [`flightcache_base::log!`].
+const LOG_PATH: &str = "flightcache_server::object";

@@ -17,7 +17,7 @@ use super::source::{ObjectRef, Source};
 use super::url::Cloud;
 
 /// Objects one prefix or glob may stand for.
-pub(crate) const MAX_OBJECTS: usize = 100_000;
+pub const MAX_OBJECTS: usize = 100_000;
 /// Bytes that a text takes beside its own, about.
 const TEXT_OVERHEAD_BYTES: usize = 24;
 
@@ -33,19 +33,19 @@ pub struct Listing {
 
 /// There may be very many, so none has its URL, which follows from the source.
 #[derive(Debug)]
-pub(crate) struct ListedObject {
+pub struct ListedObject {
     path: Path,
     /// The version the listing stated.
-    pub(crate) version: Option<Version>,
-    pub(crate) size: u64,
+    pub version: Option<Version>,
+    pub size: u64,
 }
 
 impl ListedObject {
-    pub(crate) fn key(&self) -> &str {
+    pub fn key(&self) -> &str {
         self.path.as_ref()
     }
 
-    pub(crate) fn weight_bytes(&self) -> u64 {
+    pub fn weight_bytes(&self) -> u64 {
         let version = match &self.version {
             Some(Version::ETag(text) | Version::Id(text)) => text.len() + TEXT_OVERHEAD_BYTES,
             None => 0,
@@ -55,7 +55,7 @@ impl ListedObject {
 }
 
 impl Listing {
-    pub(crate) fn new(pattern: &Pattern, mut objects: Vec<ListedObject>, asked_at: Instant) -> Self {
+    pub fn new(pattern: &Pattern, mut objects: Vec<ListedObject>, asked_at: Instant) -> Self {
         objects.sort_by(|a, b| a.path.as_ref().cmp(b.path.as_ref()));
         objects.shrink_to_fit();
         Self { source: Arc::clone(&pattern.source), objects, asked_at }
@@ -72,16 +72,16 @@ impl Listing {
         (self.source.object(path.clone()), version.clone())
     }
 
-    pub(crate) fn find(&self, object: &ObjectRef) -> Option<&ListedObject> {
+    pub fn find(&self, object: &ObjectRef) -> Option<&ListedObject> {
         self.objects.binary_search_by(|listed| listed.path.as_ref().cmp(object.key())).ok().map(|at| &self.objects[at])
     }
 
-    pub(crate) fn listed(&self) -> &[ListedObject] {
+    pub fn listed(&self) -> &[ListedObject] {
         &self.objects
     }
 
     /// As [`ObjectRef::path_in_source`], without making the object.
-    pub(crate) fn path_in_source(&self, at: usize) -> &str {
+    pub fn path_in_source(&self, at: usize) -> &str {
         &self.objects[at].path.as_ref()[self.source.root().len() - self.source.base.len()..]
     }
 
@@ -92,7 +92,7 @@ impl Listing {
 }
 
 /// All objects whose URLs start with a pattern's fixed beginning, each with its URL, in any order.
-pub(crate) fn list(pattern: &Pattern) -> impl Stream<Item = Result<(String, ListedObject)>> + Send {
+pub fn list(pattern: &Pattern) -> impl Stream<Item = Result<(String, ListedObject)>> + Send {
     let source = &pattern.source;
     let beginning = &pattern.fixed_beginning()[source.base.len()..];
     let metas = metas_beginning(source, beginning, None);

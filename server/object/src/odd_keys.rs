@@ -9,7 +9,7 @@ use std::borrow::Cow;
 const MARK: char = '\u{fdd0}';
 
 /// The key as the store has it, if it was marked. Control characters stay replaced.
-pub(crate) fn unreadable_key(url: &str) -> Option<String> {
+pub fn unreadable_key(url: &str) -> Option<String> {
     url.contains(MARK).then(|| url.replace(MARK, ""))
 }
 

@@ -10,9 +10,9 @@ use object_store::{Certificate, ClientConfigKey, ClientOptions};
 use super::url::Cloud;
 
 /// The option that chooses a source's [`Int96Unit`](super::Int96Unit).
-pub(crate) const INT96_OPTION: &str = "int96";
+pub const INT96_OPTION: &str = "int96";
 /// The option that says how long a source is served from the cache while its store is down.
-pub(crate) const STALE_IF_ERROR_OPTION: &str = "stale_if_error";
+pub const STALE_IF_ERROR_OPTION: &str = "stale_if_error";
 /// The option that names a PEM file of further certificate authorities.
 pub(super) const CA_BUNDLE: &str = "ca_bundle";
 
@@ -55,7 +55,7 @@ impl<K: Copy + Eq + Hash + FromStr> Options<K> {
             if let Some(name) = extra.iter().chain([&CA_BUNDLE]).find(|name| **name == bare.trim_start_matches("storage_")) {
                 read.extra.insert(name, value.clone());
             } else {
-                let key = lower.parse().map_err(|_| format!("unknown {cloud} option `{name}`; see docs/stores.md"))?;
+                let key = lower.parse().map_err(|_| format!("unknown {cloud} option `{name}`; see docs/reference/stores.md"))?;
                 read.own.insert(key, value.clone());
             }
         }

@@ -28,7 +28,7 @@ struct Glob {
 
 /// How a key belongs to a pattern. Of all keys, only those of the first kind that occurs are the pattern's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum KeyMatch {
+pub enum KeyMatch {
     /// The key is the pattern's text, wildcard characters included.
     Exact,
     /// The key lies in the directory that the pattern's text names.
@@ -70,28 +70,28 @@ impl Pattern {
     }
 
     /// What the URLs of all its objects begin with: its text up to the first wildcard.
-    pub(crate) fn fixed_beginning(&self) -> &str {
+    pub fn fixed_beginning(&self) -> &str {
         fixed_beginning(&self.url)
     }
 
     /// The directory that all its objects lie in.
-    pub(crate) fn scope(&self) -> &str {
+    pub fn scope(&self) -> &str {
         scope_of(&self.url)
     }
 
     /// The object of this name in its directory; `None` if it is a glob.
-    pub(crate) fn below(&self, name: &str) -> Option<ObjectRef> {
+    pub fn below(&self, name: &str) -> Option<ObjectRef> {
         let path = Path::parse(format!("{}{name}", &self.url[self.source.base.len()..])).ok()?;
         self.glob.is_none().then(|| self.source.object(path))
     }
 
     /// Why its text is no valid glob, if it is none.
-    pub(crate) fn glob_error(&self) -> Option<&Error> {
+    pub fn glob_error(&self) -> Option<&Error> {
         self.glob.as_ref()?.as_ref().err()
     }
 
     /// How an object belongs to it, and the part of the object's URL below the directory that was named or matched.
-    pub(crate) fn key_match<'a>(&self, url: &'a str) -> Option<(KeyMatch, &'a str)> {
+    pub fn key_match<'a>(&self, url: &'a str) -> Option<(KeyMatch, &'a str)> {
         let is_directory = self.url.ends_with('/');
         match url.strip_prefix(&self.url) {
             Some(below) if is_directory => return Some((KeyMatch::InDirectory, below)),
@@ -108,19 +108,19 @@ impl Pattern {
     }
 
     /// Whether the glob spells out a hidden name, so that a wildcard is not what matched it.
-    pub(crate) fn spells_out(&self, hidden: &str) -> bool {
+    pub fn spells_out(&self, hidden: &str) -> bool {
         matches!(&self.glob, Some(Ok(glob)) if glob.hidden.iter().any(|segment| segment.is_match(hidden)))
     }
 
     /// Whether the glob ends in a name or an extension without wildcards, such as `*.dat`.
-    pub(crate) fn names_its_extension(&self) -> bool {
+    pub fn names_its_extension(&self) -> bool {
         let last = self.url.rsplit(['/', '.']).next().unwrap_or_default();
         !last.contains(['*', '?'])
     }
 }
 
 /// A URL's text up to its first wildcard.
-pub(crate) fn fixed_beginning(url: &str) -> &str {
+pub fn fixed_beginning(url: &str) -> &str {
     &url[..url.find(GLOB_CHARS).unwrap_or(url.len())]
 }
 

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::metrics::Metrics;
+use flightcache_base::url::canonical;
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_scratch::Scratch;
@@ -18,9 +21,7 @@ use super::options::{INT96_OPTION, STALE_IF_ERROR_OPTION};
 use super::pattern::Pattern;
 use super::revalidation::Revalidation;
 use super::source::{Int96Unit, ObjectRef, Source};
-use super::url::{RequestUrl, UrlKind, canonical, scope_of};
-use crate::access::Caller;
-use crate::telemetry::metrics::Metrics;
+use super::url::{RequestUrl, UrlKind, scope_of};
 
 /// An error names so many of the sources.
 const MAX_NAMED_SOURCES: usize = 8;
@@ -63,7 +64,7 @@ pub struct SourceRegistry {
 
 impl ObjectRef {
     /// The directory of the same name. Rights to an object's URL cover all below it.
-    pub(crate) fn as_directory(&self) -> Pattern {
+    pub fn as_directory(&self) -> Pattern {
         Pattern::new(Arc::clone(&self.source), format!("{}/", self.url))
     }
 }
@@ -105,14 +106,14 @@ impl SourceRegistry {
     }
 
     /// Adds the root `scratch://`. Revalidating it is a look-up in memory, so it is always fresh.
-    pub(crate) fn with_scratch(mut self, scratch: Arc<Scratch>) -> Self {
+    pub fn with_scratch(mut self, scratch: Arc<Scratch>) -> Self {
         let store = OpenStore { store: scratch.object_store(), backend: Backend::Other, health: Health::default() };
         self.scratch = Some(scratch);
         self.with_root(SCRATCH_ROOT.to_owned(), store, Freshness::Always, Int96Unit::default(), Some(Duration::ZERO))
     }
 
     /// The store behind `scratch://`, if this server has one.
-    pub(crate) fn scratch(&self) -> Option<&Arc<Scratch>> {
+    pub fn scratch(&self) -> Option<&Arc<Scratch>> {
         self.scratch.as_ref()
     }
 
@@ -159,7 +160,7 @@ impl SourceRegistry {
     }
 
     /// The same among other servers. `is_elsewhere` tells whether a URL lies in a source of one of them.
-    pub(crate) fn among(self, is_elsewhere: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
+    pub fn among(self, is_elsewhere: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
         Self { is_elsewhere: Some(Arc::new(is_elsewhere)), ..self }
     }
 
@@ -198,14 +199,14 @@ impl SourceRegistry {
     }
 
     /// The innermost source of a canonical URL that ends in `/` and is taken literally. The caller of this checks rights.
-    pub(crate) fn source_of_directory(&self, url: &str) -> Result<&Arc<Source>> {
+    pub fn source_of_directory(&self, url: &str) -> Result<&Arc<Source>> {
         RequestUrl::parse_literal(url)?;
         self.source_of(url, &Caller::everybody())
     }
 
     /// Reads the objects below a directory with a catalog's credentials from now on, through all clones of this registry. The directory has
     /// to lie in a source. Stores other than S3 keep their own credentials.
-    pub(crate) fn vend(&self, directory: &str, credentials: &ExpiringKeys, renewer: &Renewer) -> Result<()> {
+    pub fn vend(&self, directory: &str, credentials: &ExpiringKeys, renewer: &Renewer) -> Result<()> {
         let around = self.source_of_directory(directory)?;
         let within =
             self.sources.iter().filter(|source| source.root.len() > directory.len() && source.root.starts_with(directory));

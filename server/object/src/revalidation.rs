@@ -15,22 +15,22 @@ mod tests;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use prometheus::IntCounter;
 use tokio::time::Instant;
 
-pub(crate) use self::origin::{Origin, Outcome, Subject};
+pub use self::origin::{Origin, Outcome, Subject};
 use super::freshness::Freshness;
 use super::pattern::Pattern;
-use crate::telemetry::meter::ScanMeter;
 
 /// A source counts as serving stale for this long after its last stale response, unless a revalidation succeeds.
 const SHOWN_FOR: Duration = Duration::from_mins(1);
 
 /// How the cached values of one source are revalidated.
 #[derive(Debug)]
-pub(crate) struct Revalidation {
+pub struct Revalidation {
     /// How long after its freshness bound a value may be served. Zero is off.
     window: Duration,
     store: Arc<Origin>,
@@ -40,31 +40,31 @@ pub(crate) struct Revalidation {
 }
 
 impl Revalidation {
-    pub(crate) fn new(window: Duration) -> Self {
+    pub fn new(window: Duration) -> Self {
         Self { window, store: Arc::default(), served_at: Mutex::default(), stale_responses: OnceLock::new() }
     }
 
     /// Has stale responses counted. Only the first call counts.
-    pub(crate) fn count_in(&self, stale_responses: &IntCounter) {
+    pub fn count_in(&self, stale_responses: &IntCounter) {
         let _ = self.stale_responses.set(stale_responses.clone());
     }
 
-    pub(crate) fn is_on(&self) -> bool {
+    pub fn is_on(&self) -> bool {
         !self.window.is_zero()
     }
 
     /// Whether a stale value was served in the last minute, and no revalidation has succeeded since.
-    pub(crate) fn is_serving_stale(&self) -> bool {
+    pub fn is_serving_stale(&self) -> bool {
         self.served_at().is_some_and(|at| at.elapsed() < SHOWN_FOR)
     }
 
     /// The source's object store.
-    pub(crate) fn store(&self) -> &Arc<Origin> {
+    pub fn store(&self) -> &Arc<Origin> {
         &self.store
     }
 
     /// The bound on the age of a value that is served during an outage.
-    pub(crate) fn extend(&self, freshness: Freshness) -> Freshness {
+    pub fn extend(&self, freshness: Freshness) -> Freshness {
         match freshness {
             Freshness::Ttl(ttl) => Freshness::Ttl(ttl.saturating_add(self.window)),
             Freshness::Always if self.is_on() => Freshness::Ttl(self.window),
@@ -73,12 +73,12 @@ impl Revalidation {
     }
 
     /// Whether a value with this TTL and age may be served during an outage.
-    pub(crate) fn covers(&self, ttl: Duration, age: Duration) -> bool {
+    pub fn covers(&self, ttl: Duration, age: Duration) -> bool {
         self.is_on() && age < ttl.saturating_add(self.window)
     }
 
     /// Whether a failed revalidation has to invalidate the cached value, so that a later outage does not serve it.
-    pub(crate) fn is_invalidated_by(&self, error: &Error) -> bool {
+    pub fn is_invalidated_by(&self, error: &Error) -> bool {
         self.is_on() && error.kind != ErrorKind::Unavailable
     }
 
@@ -86,7 +86,7 @@ impl Revalidation {
     ///
     /// `revalidate` has to ask the origin and update the cache. `cached` is called after the wait, so a value that was invalidated meanwhile
     /// is not served: without one, the request waits for the origin after all.
-    pub(crate) async fn serve<T: Send + 'static>(
+    pub async fn serve<T: Send + 'static>(
         self: &Arc<Self>,
         origin: &Arc<Origin>,
         subject: Subject,
@@ -120,7 +120,7 @@ impl Revalidation {
 }
 
 impl Pattern {
-    pub(crate) fn revalidation(&self) -> &Arc<Revalidation> {
+    pub fn revalidation(&self) -> &Arc<Revalidation> {
         self.source.revalidation()
     }
 }

@@ -72,7 +72,7 @@ impl Source {
     }
 
     /// Decides what is served from the cache while the store is down.
-    pub(crate) fn revalidation(&self) -> &Arc<Revalidation> {
+    pub fn revalidation(&self) -> &Arc<Revalidation> {
         &self.revalidation
     }
 

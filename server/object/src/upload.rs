@@ -40,7 +40,7 @@ const PUT_ID: &str = "flightcacheput";
 
 /// What a commit does if the key has an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum IfExists {
+pub enum IfExists {
     Overwrite,
     /// It fails with `Changed`.
     Fail,
@@ -49,13 +49,13 @@ pub(crate) enum IfExists {
 }
 
 /// The current version of an object.
-pub(crate) struct ObjectHead {
+pub struct ObjectHead {
     pub(crate) version: Option<Version>,
     pub(crate) size: u64,
     put_id: Option<String>,
 }
 
-pub(crate) struct Upload {
+pub struct Upload {
     object: ObjectRef,
     if_exists: IfExists,
     id: String,
@@ -75,7 +75,7 @@ pub(crate) struct Upload {
 
 impl ObjectRef {
     /// Asks the store for the current version; `None` if there is no such object.
-    pub(crate) async fn head(&self) -> Result<Option<ObjectHead>> {
+    pub async fn head(&self) -> Result<Option<ObjectHead>> {
         let response = self.source.store.get_opts(&self.path, GetOptions { head: true, ..GetOptions::default() }).await;
         match response.map_err(|error| store_error(&self.url, "look-up", &error)) {
             Ok(found) => Ok(Some(ObjectHead {
@@ -90,7 +90,7 @@ impl ObjectRef {
 }
 
 impl Upload {
-    pub(crate) async fn begin(object: ObjectRef, if_exists: IfExists, shared_bytes: Arc<Semaphore>) -> Result<Self> {
+    pub async fn begin(object: ObjectRef, if_exists: IfExists, shared_bytes: Arc<Semaphore>) -> Result<Self> {
         let file = match &object.source.backend {
             Backend::Files(files) => Some(files.stage(&object.path).await?),
             _ => None,
@@ -117,7 +117,7 @@ impl Upload {
         })
     }
 
-    pub(crate) async fn write(&mut self, mut bytes: Bytes) -> Result<()> {
+    pub async fn write(&mut self, mut bytes: Bytes) -> Result<()> {
         if let Some(file) = &self.file {
             return file.write(bytes).await;
         }
@@ -136,7 +136,7 @@ impl Upload {
     }
 
     /// Sends all that can be sent before the commit.
-    pub(crate) async fn flush(&mut self) -> Result<()> {
+    pub async fn flush(&mut self) -> Result<()> {
         if self.multipart.is_some() {
             self.send_part().await?;
         }
@@ -144,7 +144,7 @@ impl Upload {
     }
 
     /// Makes the flushed object visible, and returns its version.
-    pub(crate) async fn commit(&mut self) -> Result<Option<Version>> {
+    pub async fn commit(&mut self) -> Result<Option<Version>> {
         let must_be_new = self.if_exists != IfExists::Overwrite;
         if let Some(file) = &self.file {
             return file.commit(must_be_new).await;
@@ -191,7 +191,7 @@ impl Upload {
     }
 
     /// Removes from the store whatever was sent and not committed.
-    pub(crate) async fn close(mut self) {
+    pub async fn close(mut self) {
         if let Some(file) = self.file.take() {
             let _ = tokio::task::spawn_blocking(move || file.discard()).await;
         }
@@ -204,7 +204,7 @@ impl Upload {
         if let Err(error) = multipart.abort().await.map_err(|error| store_error(&self.object.url, "abort", &error))
             && error.kind != ErrorKind::NotFound
         {
-            tracing::warn!(%error, "the parts of an unfinished upload stay in the store until a lifecycle rule removes them");
+            flightcache_base::log!(warn, %error, "the parts of an unfinished upload stay in the store until a lifecycle rule removes them");
         }
     }
 

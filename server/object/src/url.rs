@@ -3,12 +3,10 @@
 //! Keys are taken literally, as the store has them: nothing is percent-decoded. What another layer could decode into a
 //! way out of a source (`..`, `%2e%2e`) is therefore refused instead of interpreted.
 
-use std::borrow::Cow;
 use std::fmt;
 
+use flightcache_base::url::has_way_out;
 use flightcache_proto::{Error, ErrorKind, Result};
-
-use crate::access::has_way_out;
 
 /// The kinds of remote stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +49,7 @@ impl fmt::Display for Cloud {
 
 /// A checked request URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RequestUrl<'a> {
+pub struct RequestUrl<'a> {
     /// The whole URL.
     pub(crate) text: &'a str,
     pub(crate) kind: UrlKind,
@@ -71,7 +69,7 @@ pub(super) const GLOB_CHARS: [char; 4] = ['*', '?', '[', '{'];
 
 impl<'a> RequestUrl<'a> {
     /// Checks the shape; which source it belongs to is decided by [`super::SourceRegistry::resolve`].
-    pub(crate) fn parse(text: &'a str) -> Result<Self> {
+    pub fn parse(text: &'a str) -> Result<Self> {
         if text.len() <= MAX_URL_BYTES && text.contains('\\') {
             return Err(Error::new(ErrorKind::Denied, format!("{text:?}: backslashes are not allowed")));
         }
@@ -117,33 +115,6 @@ impl<'a> RequestUrl<'a> {
     }
 }
 
-/// The one spelling of a URL. A bucket alone, or a dataset's name of one segment, ends in `/`.
-///
-/// | spellings | canonical |
-/// |---|---|
-/// | `s3a://`, `s3n://` | `s3://` |
-/// | `gcs://` | `gs://` |
-/// | `abfs://`, `wasb(s)://`, `az://` or `azure://` with `container@account.blob.…` or `….dfs.…` | `abfss://container@account.dfs.…` |
-/// | any of these with a container alone | `az://` |
-pub(crate) fn canonical(url: &str) -> Cow<'_, str> {
-    let Some((scheme, rest)) = url.split_once("://") else { return url.into() };
-    let (authority, key) = rest.split_once('/').map_or((rest, None), |(authority, key)| (authority, Some(key)));
-    let canonical = match scheme {
-        "scratch" if !authority.is_empty() => "scratch",
-        "s3" | "s3a" | "s3n" => "s3",
-        "gs" | "gcs" => "gs",
-        "az" | "azure" | "abfs" | "abfss" | "wasb" | "wasbs" if authority.contains('@') => "abfss",
-        "az" | "azure" | "abfs" | "abfss" | "wasb" | "wasbs" => "az",
-        _ => return url.into(),
-    };
-    let is_blob_host = canonical == "abfss" && authority.contains(".blob.");
-    if canonical == scheme && key.is_some() && !is_blob_host {
-        return url.into();
-    }
-    let authority = if is_blob_host { authority.replace(".blob.", ".dfs.") } else { authority.to_owned() };
-    format!("{canonical}://{authority}/{}", key.unwrap_or_default()).into()
-}
-
 /// What all objects of a URL begin with, so that whoever may read that may read them: the URL itself; of a glob, the longest part that
 /// ends in `/` before the first wildcard.
 pub(super) fn scope_of(url: &str) -> &str {
@@ -154,6 +125,7 @@ pub(super) fn scope_of(url: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use flightcache_base::url::canonical;
     use proptest::prelude::*;
 
     use super::*;

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::{Error, ErrorKind, Result, Version};
 use futures::TryStreamExt as _;
 use object_store::{GetOptions, GetResult};
@@ -10,22 +11,21 @@ use object_store::{GetOptions, GetResult};
 use super::fetch::{FetchLimits, store_error};
 use super::listing::metas_beginning;
 use super::source::ObjectRef;
-use crate::telemetry::meter::ScanMeter;
 
 /// An object, as a listing states it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct ListedName {
+pub struct ListedName {
     /// Its key below the directory that was listed.
-    pub(crate) name: String,
-    pub(crate) version: Option<Version>,
-    pub(crate) size: u64,
+    pub name: String,
+    pub version: Option<Version>,
+    pub size: u64,
     /// When it was written, in milliseconds since 1970.
-    pub(crate) modified_ms: i64,
+    pub modified_ms: i64,
 }
 
 /// Which objects of a directory are listed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct NameRange<'a> {
+pub struct NameRange<'a> {
     /// Their names begin with this.
     pub(crate) beginning: &'a str,
     /// Their names sort after this.
@@ -36,7 +36,7 @@ pub(crate) struct NameRange<'a> {
 
 impl ObjectRef {
     /// All bytes of the current version, and that version. One request.
-    pub(crate) async fn whole(
+    pub async fn whole(
         &self,
         max_bytes: u64,
         limits: &FetchLimits,
@@ -56,7 +56,7 @@ impl ObjectRef {
     }
 
     /// The objects in the directory of the same name, sorted by name. The directory's key is taken literally.
-    pub(crate) async fn list_names(&self, range: NameRange<'_>, meter: &ScanMeter) -> Result<Vec<ListedName>> {
+    pub async fn list_names(&self, range: NameRange<'_>, meter: &ScanMeter) -> Result<Vec<ListedName>> {
         let started = Instant::now();
         let directory = format!("{}/", self.key());
         let beginning = format!("{directory}{}", range.beginning);

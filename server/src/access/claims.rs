@@ -1,14 +1,11 @@
 //! Matches the claims of a JSON Web Token against the values that roles name.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde::de::Error as _;
-use serde::{Deserialize as _, Deserializer};
+use flightcache_base::caller::Role;
 use serde_json::Value;
 use xxhash_rust::xxh3::Xxh3;
-
-use super::settings::Role;
 
 const GROUPS: &str = "groups";
 
@@ -80,32 +77,6 @@ fn fingerprint(name: &str, value: &str) -> u64 {
     hash.update(name.as_bytes());
     hash.update(value.as_bytes());
     hash.digest()
-}
-
-/// Reads a role's `claims`. A single value needs no list, and TOML's `a.b = …` means the same as `"a.b" = …`.
-pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, Vec<String>>, D::Error> {
-    let mut claims = BTreeMap::new();
-    let mut pending: Vec<_> = BTreeMap::<String, Value>::deserialize(deserializer)?.into_iter().collect();
-    while let Some((name, value)) = pending.pop() {
-        let values = match value {
-            Value::Object(members) if !members.is_empty() => {
-                pending.extend(members.into_iter().map(|(key, member)| (format!("{name}.{key}"), member)));
-                continue;
-            }
-            Value::Array(values) => values,
-            single => vec![single],
-        };
-        let text = |value: Value| match value {
-            Value::String(text) => Ok(text),
-            Value::Bool(_) | Value::Number(_) => Ok(value.to_string()),
-            _ => Err(D::Error::custom(format!("claim {name:?} needs a value or a list of values"))),
-        };
-        let values = values.into_iter().map(text).collect::<Result<Vec<_>, _>>()?;
-        if claims.insert(name.clone(), values).is_some() {
-            return Err(D::Error::custom(format!("claim {name:?} is given twice")));
-        }
-    }
-    Ok(claims)
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use flightcache_proto::{Error, Result};
 use ring::hmac;
 
-use super::caller::Identity;
 use super::credentials::{digest_of, unauthenticated};
+use super::identity::Identity;
 
 const PREFIX: &str = "fcserver.";
 const LIFETIME_SECONDS: u64 = 60;

@@ -1,5 +1,6 @@
 //! What callers send, and what is kept of API tokens: `sha256:` and the digest of the secret's text.
 
+use crate::settings::DIGEST_PREFIX;
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
@@ -11,7 +12,6 @@ use ring::digest::{SHA256, digest};
 /// Some clients leave the padding out.
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent));
-const DIGEST_PREFIX: &str = "sha256:";
 
 pub(super) fn unauthenticated(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::Unauthenticated, message)
@@ -46,11 +46,6 @@ pub fn digest_of(secret: &str) -> String {
         text.extend([byte >> 4, byte & 15].map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])));
     }
     text
-}
-
-pub(super) fn is_digest(text: &str) -> bool {
-    let digits = text.strip_prefix(DIGEST_PREFIX).unwrap_or_default();
-    digits.len() == 64 && digits.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 #[cfg(test)]
@@ -105,6 +100,5 @@ mod tests {
     #[test]
     fn tokens_are_known_by_their_digests() {
         assert_eq!(digest_of("abc"), "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
-        assert!(is_digest(&digest_of("abc")) && !is_digest("sha256:abc") && !is_digest("abc"));
     }
 }

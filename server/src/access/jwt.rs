@@ -194,19 +194,6 @@ impl Issuer {
     }
 }
 
-/// Whether nobody can read or change what is sent to a URL, nor what it answers: HTTPS, or this host.
-pub(crate) fn is_trusted_url(url: &str) -> bool {
-    Url::parse(url).is_ok_and(|url| match url.host() {
-        Some(_) if url.scheme() == "https" => true,
-        Some(host) if url.scheme() == "http" => match host {
-            Host::Domain(name) => name == "localhost",
-            Host::Ipv4(ip) => ip.is_loopback(),
-            Host::Ipv6(ip) => ip.is_loopback(),
-        },
-        _ => false,
-    })
-}
-
 /// In words that tell nothing of the token's contents.
 fn refusal(kind: &JwtErrorKind) -> Error {
     unauthenticated(match kind {

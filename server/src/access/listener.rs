@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::serve::Listener;
+use flightcache_base::caller::Transactions;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
@@ -20,7 +21,6 @@ use tokio_util::either::Either;
 
 use super::Access;
 use super::tls::{ClientCertificate, Port};
-use super::transaction::Transactions;
 
 const MAX_HANDSHAKES: usize = 1_024;
 

@@ -1,4 +1,4 @@
-//! Who asks, and what they may.
+//! Authentication: turns a connection and its headers into a [`Caller`].
 //!
 //! ```text
 //!  TCP --listener.rs, tls.rs--> ConnectionInfo --+
@@ -8,24 +8,21 @@
 //! A secret is one of an API token, another server's bearer (`cluster_token.rs`), or a JSON Web Token (`jwt.rs`). A client certificate does
 //! as well. Whoever it names has the roles that list them (`claims.rs`). A long secret can be exchanged for a short one (`short_bearer.rs`).
 //!
-//! Reading order: `settings.rs` (what an operator says), `prefix.rs` and `caller.rs` (what follows from it), [`Access`], and then how each kind
+//! Reading order: [`AccessSettings`] (what an operator says), [`Caller`] (what follows from it), [`Access`], and then how each kind
 //! of credential is checked. `rules.rs` holds all that is read from files, so that it changes at once or not at all.
 
-mod caller;
 mod claims;
 mod cluster_token;
 mod credentials;
+mod identity;
 mod jwt;
 mod listener;
-mod prefix;
 mod reload;
 mod rules;
-mod settings;
 mod short_bearer;
 #[cfg(test)]
 mod tests;
 mod tls;
-mod transaction;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -33,25 +30,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+pub use flightcache_base::caller::{AUDIT_TARGET, Caller, Role};
 use flightcache_proto::{Error, Result};
 use http::HeaderMap;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use uuid::Uuid;
 
-pub use self::caller::Caller;
-use self::caller::Identity;
 use self::credentials::unauthenticated;
 pub use self::credentials::{bearer_of, digest_of};
-pub(crate) use self::jwt::is_trusted_url;
+use self::identity::Identity;
 pub use self::listener::{ConnectionInfo, SecureListener, SecureStream};
-pub(crate) use self::prefix::{canonical_prefix, has_way_out};
 pub(crate) use self::reload::{LastFailure, Trigger, Triggers};
 use self::rules::Rules;
-pub use self::settings::{AccessSettings, Role};
 pub use self::tls::{ClientCertificate, Port};
+pub use crate::settings::AccessSettings;
 
-pub const AUDIT_TARGET: &str = "audit";
 /// Refusals of unknown callers that have a line each in the audit log, per [`REFUSALS_INTERVAL`]. The others are counted: whoever reaches the
 /// port can cause any number of them, and their lines would displace those of known callers.
 const MAX_AUDITED_REFUSALS: u64 = 10;
@@ -102,16 +96,16 @@ impl Access {
 
     pub async fn authenticate(&self, headers: &HeaderMap, connection: &ConnectionInfo) -> Result<Caller> {
         let caller = self.caller_of(headers, connection).await;
-        caller.map(|caller| caller.on(connection)).inspect_err(|error| {
+        caller.map(|caller| caller.on(&connection.transactions)).inspect_err(|error| {
             if self.refusals.fetch_add(1, Ordering::Relaxed) < MAX_AUDITED_REFUSALS {
-                let unknown = Caller::new(Identity::Nobody, &connection.address, Vec::new());
+                let unknown = Identity::Nobody.into_caller(&connection.address, Vec::new());
                 unknown.audit("refused", "", 0, 0, &error.message);
             }
         })
     }
 
     async fn caller_of(&self, headers: &HeaderMap, connection: &ConnectionInfo) -> Result<Caller> {
-        let Some(rules) = self.rules() else { return Ok(Caller::new(Identity::Everybody, &connection.address, Vec::new())) };
+        let Some(rules) = self.rules() else { return Ok(Identity::Everybody.into_caller(&connection.address, Vec::new())) };
         let identity = match bearer_of(headers)? {
             Some(_) if !self.takes_credentials(connection) => {
                 return Err(unauthenticated(
@@ -164,7 +158,9 @@ impl Access {
         }
         let Some(rules) = self.rules() else { return "unchecked".to_owned() };
         let signing_secret = self.signing_secrets(&rules).first();
-        signing_secret.and_then(|signing_secret| short_bearer::sign(caller.identity(), &rules, signing_secret)).unwrap_or(secret)
+        signing_secret
+            .and_then(|signing_secret| short_bearer::sign(Identity::of(caller), &rules, signing_secret))
+            .unwrap_or(secret)
     }
 
     /// The secrets of short bearers: the first signs, all are accepted.
@@ -176,7 +172,7 @@ impl Access {
     /// The same caller by the rights of now. Unauthenticated once they have none: revoked, or expired.
     pub fn renew(&self, caller: &Caller) -> Result<Caller> {
         match self.rules() {
-            Some(rules) => rules.admit(caller.identity().clone(), caller.address()),
+            Some(rules) => rules.admit(Identity::of(caller).clone(), caller.address()),
             None => Ok(caller.clone()),
         }
     }

@@ -4,18 +4,20 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use flightcache_base::caller::Caller;
+use flightcache_base::caller::Role;
+use flightcache_base::caller::canonical_prefix;
 use flightcache_proto::{Error, Result};
 use serde_json::json;
 use subtle::ConstantTimeEq as _;
 
-use super::caller::{Caller, Identity};
 use super::cluster_token::ClusterSecrets;
 use super::credentials::{digest_of, unauthenticated};
+use super::identity::Identity;
 use super::jwt::Issuer;
-use super::prefix::canonical_prefix;
-use super::settings::{AccessSettings, Role};
 use super::tls::TlsAcceptors;
 use super::unix_time;
+use crate::settings::AccessSettings;
 use crate::settings::access_in;
 
 /// The section, and the contents of the files that it names.
@@ -145,7 +147,7 @@ impl Rules {
                 !roles.is_empty() && self.tls.as_ref().is_some_and(|tls| tls.vouch_for(certificate))
             }
         };
-        let caller = Caller::new(identity, address, roles);
+        let caller = identity.into_caller(address, roles);
         if is_admitted { Ok(caller) } else { Err(unauthenticated(format!("{} has no role on this server", caller.name()))) }
     }
 }

@@ -14,9 +14,9 @@ use flightcache_proto::Result;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
-use super::caller::Identity;
 use super::claims::Claims;
 use super::credentials::unauthenticated;
+use super::identity::Identity;
 use super::jwt::{SigningKey, User};
 use super::rules::Rules;
 

@@ -246,8 +246,8 @@ async fn users_of_the_login_service_have_the_roles_of_their_groups() {
     assert!(caller.may_read("s3://lake/risk/a") && caller.name() == "user:ann" && access.renew(&caller).is_ok());
     assert!(authenticate(json!({"groups": "hr"})).await.unwrap_err().message.contains("no role"));
 
-    let Identity::User(user) = caller.identity().clone() else { panic!("{caller:?}") };
-    let expired = Caller::new(Identity::User(User { expires_at: unix_time(), ..user }), "", Vec::new());
+    let Identity::User(user) = Identity::of(&caller).clone() else { panic!("{caller:?}") };
+    let expired = Identity::User(User { expires_at: unix_time(), ..user }).into_caller("", Vec::new());
     assert!(access.renew(&expired).unwrap_err().message.contains("expired"));
 }
 
@@ -329,7 +329,7 @@ async fn a_connection_is_refused_once_its_certificate_has_expired() {
     let error = access.authenticate(&HeaderMap::new(), &connection).await.unwrap_err();
     assert!(error.kind == ErrorKind::Unauthenticated && error.message.contains("expired"), "{error}");
     assert!(access.renew(&caller).is_ok());
-    let expired = Caller::new(Identity::Certificate(connection.certificate.unwrap()), "", Vec::new());
+    let expired = Identity::Certificate(connection.certificate.unwrap()).into_caller("", Vec::new());
     assert_eq!(access.renew(&expired).unwrap_err(), error, "nor over a stream that is open");
 }
 

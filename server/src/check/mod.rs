@@ -24,12 +24,12 @@ use std::time::Duration;
 
 use flightcache::ConnectOptions;
 use flightcache::peer::Peer;
+use flightcache_base::memory_limit::memory_limit_bytes;
 use flightcache_proto::text::printable;
 use flightcache_proto::{Error, ErrorKind, Result};
 use tracing_subscriber::EnvFilter;
 
-pub(crate) use self::sources::warn_of_failing_sources;
-use crate::settings::{Flags, Settings, memory_limit_bytes};
+use crate::settings::{Flags, Settings};
 use crate::telemetry::metrics::Metrics;
 
 /// What a part of the check found.

@@ -1,19 +1,14 @@
-//! One listing of each source: for `flightcache check`, and when a server starts.
+//! One listing of each source.
 
-use std::sync::Arc;
-use std::time::Duration;
-
+use flightcache_base::url::canonical;
 use flightcache_proto::Result;
 use futures::future::join_all;
 
 use super::Findings;
-use crate::object::{Source, SourceRegistry, SourceStatus, canonical};
+use crate::object::SourceRegistry;
 use crate::server::open_sources;
 use crate::settings::{Settings, SourceSettings};
 use crate::telemetry::metrics::Metrics;
-
-/// Between two listings of a source that fails.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The sources after their check.
 pub(super) struct CheckedSources {
@@ -71,57 +66,4 @@ pub(super) async fn check(settings: &Settings, metrics: &Metrics) -> Result<(Che
 fn problem(url: &str, cause: &str) -> String {
     let cause = cause.strip_prefix("source ").unwrap_or(cause);
     if cause.starts_with(url) { format!("source {cause}") } else { format!("source {url}: {cause}") }
-}
-
-/// Lists each source once, concurrently, and logs a warning for each that fails. The sources remember the result as their status.
-///
-/// A source is listed again while it fails, so that an idle server notices its recovery. Ends when the sources have been dropped.
-pub(crate) async fn warn_of_failing_sources(sources: SourceRegistry) {
-    let watches: Vec<_> = sources.iter().map(Arc::clone).map(watch).collect();
-    drop(sources);
-    join_all(watches).await;
-}
-
-async fn watch(source: Arc<Source>) {
-    if let Err(error) = source.check().await {
-        tracing::warn!(source = source.root(), %error, "the source cannot be listed");
-    }
-    let watched = Arc::downgrade(&source);
-    drop(source);
-    loop {
-        tokio::time::sleep(RECHECK_INTERVAL).await;
-        let Some(source) = watched.upgrade() else { return };
-        if matches!(source.status(), SourceStatus::Failing(_)) && source.check().await.is_ok() {
-            tracing::info!(source = source.root(), "the source can be listed again");
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn only_a_failing_source_is_listed_again() {
-        let directory = tempfile::tempdir().unwrap();
-        let url = format!("file://{}/", directory.path().display());
-        let settings = Settings { sources: vec![url.as_str().into()], ..Settings::default() };
-        let sources = open_sources(&settings, &Metrics::new().unwrap()).unwrap();
-        let source = Arc::clone(sources.iter().next().unwrap());
-        std::fs::remove_dir(directory.path()).unwrap();
-        let watching = tokio::spawn(warn_of_failing_sources(sources));
-        tokio::time::sleep(RECHECK_INTERVAL / 2).await;
-        assert!(matches!(source.status(), SourceStatus::Failing(_)));
-
-        std::fs::create_dir(directory.path()).unwrap();
-        tokio::time::sleep(RECHECK_INTERVAL).await;
-        assert!(matches!(source.status(), SourceStatus::Up));
-
-        std::fs::remove_dir(directory.path()).unwrap();
-        tokio::time::sleep(RECHECK_INTERVAL * 3).await;
-        assert!(matches!(source.status(), SourceStatus::Up));
-
-        drop(source);
-        tokio::time::timeout(RECHECK_INTERVAL, watching).await.unwrap().unwrap();
-    }
 }

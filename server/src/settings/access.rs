@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use flightcache_base::caller::{Role, literal_part};
+use flightcache_base::url::is_trusted_url;
 use flightcache_proto::{Error, Result};
 use serde::{Deserialize, Serialize};
 
-use super::credentials::is_digest;
-use super::jwt::is_trusted_url;
-use super::prefix::literal_part;
+pub(crate) const DIGEST_PREFIX: &str = "sha256:";
 
 /// Who may do what, and by which credentials they are known.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,29 +31,6 @@ pub struct AccessSettings {
     /// What may be done, and by whom. Who has several roles may do what any of them allows.
     #[serde(rename = "role", skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<Role>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Role {
-    /// For people.
-    pub name: String,
-    /// URLs that may be read: all below one that ends in `/`; else the object of that name, or all below the directory of that name.
-    pub read: Vec<String>,
-    /// URLs that may be written and deleted, in the same form, as far as the server has writing turned on. It does not imply `read`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub write: Vec<String>,
-    /// May evict, resize, drain, and, who may read all sources, create tables.
-    pub manage: bool,
-    /// API tokens by their names: `sha256:` and the digest of the secret, in lowercase hexadecimal digits.
-    pub tokens: BTreeMap<String, String>,
-    /// Values of the claim `groups` of JSON Web Tokens.
-    pub groups: Vec<String>,
-    /// Claims of JSON Web Tokens, such as `sub` or `realm_access.roles`, and their accepted values. A token needs one value of each claim.
-    #[serde(deserialize_with = "super::claims::deserialize", skip_serializing_if = "BTreeMap::is_empty")]
-    pub claims: BTreeMap<String, Vec<String>>,
-    /// Names in client certificates: a URI or a DNS name; of those that have neither, the common name.
-    pub certificates: Vec<String>,
 }
 
 impl AccessSettings {
@@ -103,6 +80,11 @@ impl AccessSettings {
     }
 }
 
+fn is_digest(text: &str) -> bool {
+    let digits = text.strip_prefix(DIGEST_PREFIX).unwrap_or_default();
+    digits.len() == 64 && digits.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -138,6 +120,11 @@ mod tests {
         settings.check().unwrap();
         assert_eq!(toml::from_str::<AccessSettings>(&toml::to_string_pretty(&settings).unwrap()).unwrap(), settings);
         assert!(toml::from_str::<AccessSettings>("isuer = 'https://login.example/'").is_err());
+    }
+
+    #[test]
+    fn digests_are_recognised() {
+        assert!(is_digest(&crate::access::digest_of("abc")) && !is_digest("sha256:abc") && !is_digest("abc"));
     }
 
     #[test]

@@ -9,11 +9,11 @@ use std::path::Path;
 use flightcache_proto::{Error, Result};
 use serde::Deserialize as _;
 
+use super::access::AccessSettings;
 use super::document::Node;
 use super::file_error::FileError;
 use super::paths::BaseDirectory;
 use super::{Settings, lists, tables};
-use crate::access::AccessSettings;
 use crate::table::CatalogSettings;
 
 const MAX_FILE_BYTES: u64 = 64 << 20;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 use super::Settings;
+use super::access::AccessSettings;
 use super::masks::is_file_option;
-use crate::access::AccessSettings;
 
 /// The directory of the configuration file. The default, for flags and variables, has none.
 #[derive(Default)]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use flightcache_base::url::canonical;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, DeserializeSeed, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -11,7 +12,7 @@ use super::file_error::{MISPLACED, is_setting};
 use super::keys::{self, Scalar};
 use super::masks::is_secret_option;
 use super::{SourceSettings, values};
-use crate::object::{Freshness, INT96_OPTION, STALE_IF_ERROR_OPTION, canonical};
+use crate::object::{Freshness, INT96_OPTION, STALE_IF_ERROR_OPTION};
 
 /// The fields of [`SourceEntry`].
 const KEYS: &[&str] = &["url", "freshness", "stale_if_error", "int96", "options"];

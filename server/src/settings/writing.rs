@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use flightcache_base::url::canonical;
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, Result};
 
 use super::Settings;
 use super::keys::duration_text;
 use super::paths::{BaseDirectory, as_url};
-use crate::object::canonical;
 
 /// Deadlines this far ahead fit every clock.
 const MAX_SCRATCH_TIME: Duration = Duration::from_hours(24 * 3_660);

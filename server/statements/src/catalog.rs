@@ -12,6 +12,7 @@ use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, 
 use datafusion::common::{ResolvedTableReference, Result as PlanResult, TableReference};
 use flightcache_datafusion::{CachedTable, time_travel, to_datafusion};
 use flightcache_proto::Result;
+use flightcache_table::{NameKind, NamedDefinition, TableDefinition, TableRegistry, ViewDefinition};
 
 use super::external_catalogs::ExternalCatalogs;
 use super::information_schema::{InformationSchema, ListingScope};
@@ -19,7 +20,6 @@ use super::local::LocalCache;
 use super::state::SessionStates;
 use super::views::NameResolver;
 use super::{CATALOG, SCHEMA};
-use crate::table::{NameKind, NamedDefinition, TableDefinition, TableRegistry, ViewDefinition};
 
 /// The views that a statement reads, at any depth, by their names as the queries spell them.
 pub(super) type UsedViews = BTreeMap<String, NamedDefinition>;

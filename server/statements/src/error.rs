@@ -3,9 +3,8 @@
 use std::error::Error as StdError;
 
 use datafusion::common::{DataFusionError, SchemaError};
+use flightcache_engine::guard;
 use flightcache_proto::{Error, ErrorKind};
-
-use crate::guard;
 
 /// Begins the text of an error whose kind is in it.
 const KIND: &str = "flightcache error, ";

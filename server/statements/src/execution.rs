@@ -12,6 +12,9 @@ use datafusion::common::tree_node::TreeNode as _;
 use datafusion::execution::SendableRecordBatchStream;
 use datafusion::physical_plan::execute_stream;
 use datafusion::physical_plan::joins::HashJoinExec;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_engine::guard;
+use flightcache_engine::reuse::Reuse;
 use flightcache_guard::{Guard, exempt, exempt_future};
 use flightcache_piece::copied_bytes;
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -26,9 +29,6 @@ use super::plan::PlannedStatement;
 use super::session::Sql;
 use super::stages::{ReadyPlan, analyze};
 use super::state::Spilling;
-use crate::guard;
-use crate::reuse::Reuse;
-use crate::telemetry::meter::ScanMeter;
 
 /// Rows that the reader is given at a time, and about their bytes. What waits for a paused reader cannot be taken back.
 const SLICE_ROWS: usize = 8_192;

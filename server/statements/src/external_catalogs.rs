@@ -4,19 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flightcache_base::caller::Caller;
+use flightcache_engine::engine::Engine;
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::{CatalogListing, CatalogTable, CatalogTableName};
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::access::Caller;
-use crate::engine::Engine;
-use crate::table::{CatalogListing, CatalogTable, CatalogTableName};
 
 /// How long a request waits for a listing of the catalogs, at most.
 const MAX_LISTING_WAIT: Duration = Duration::from_secs(30);
 
 /// Names of tables, by catalog and schema.
-pub(crate) type TableNames = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
+pub type TableNames = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
 
 #[derive(Clone)]
 pub(crate) struct ExternalCatalogs {

@@ -16,7 +16,7 @@ pub(crate) struct FunctionNames {
 }
 
 impl Sql {
-    pub(crate) fn function_names(&self) -> FunctionNames {
+    pub fn function_names(&self) -> FunctionNames {
         let mut functions: Vec<_> = self.states.base().scalar_functions().iter().collect();
         functions.sort_by_key(|(name, _)| *name);
         let mut names = FunctionNames::default();

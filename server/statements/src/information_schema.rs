@@ -20,14 +20,14 @@ use datafusion::logical_expr::{Expr, LogicalPlan, TableProviderFilterPushDown, T
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
+use flightcache_base::telemetry::log::excerpt;
+use flightcache_table::ViewDefinition;
 use futures::StreamExt as _;
 
 use super::catalog::StatementSchema;
 use super::external_catalogs::TableNames;
 use super::views::{NameResolver, ResolvedNames};
 use super::{CATALOG, SCHEMA, show};
-use crate::table::ViewDefinition;
-use crate::telemetry::log::excerpt;
 
 /// Tells `DataFusion`'s settings, which are the operator's business: directories, for instance.
 const SETTINGS_TABLE: &str = "df_settings";
@@ -111,7 +111,14 @@ impl InformationSchema {
 
     async fn readable(&self, [catalog, schema, name]: &[String; 3]) -> Option<Arc<dyn TableProvider>> {
         NameResolver::new(Arc::clone(&self.names)).table(catalog, schema, name).await.unwrap_or_else(|error| {
-            tracing::warn!(catalog, schema, name, cause = excerpt(&error.strip_backtrace()), "a table cannot be read");
+            flightcache_base::log!(
+                warn,
+                catalog,
+                schema,
+                name,
+                cause = excerpt(&error.strip_backtrace()),
+                "a table cannot be read"
+            );
             None
         })
     }

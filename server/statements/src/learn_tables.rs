@@ -9,6 +9,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use flightcache_base::caller::Caller;
 use flightcache_proto::action::{self, SourcesInfo};
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, Node, NodeState, Result, SlotMap};
@@ -16,7 +17,6 @@ use tokio::time::{sleep, timeout};
 
 use super::replicate_tables::{NodeRun, PATIENCE, is_refusal, node_run};
 use super::session::Sql;
-use crate::access::Caller;
 
 /// Running nodes greet their seeds every five rounds, so even a node without seeds hears of them within this many.
 const ROUNDS_ALONE: u32 = 10;
@@ -26,7 +26,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Sql {
     /// Returns once this node of a cluster knows the tables of the others, or has waited for them as long as it may.
-    pub(crate) async fn learn_tables(&self) {
+    pub async fn learn_tables(&self) {
         let alone = self.engine.cluster().gossip_interval() * ROUNDS_ALONE;
         let mut learned = HashSet::new();
         let learning = async {
@@ -36,7 +36,11 @@ impl Sql {
         if timeout(alone + FETCH_BOUND, learning).await.is_err() {
             let map = self.engine.slot_map();
             let nodes: Vec<&str> = self.unlearned(&map, &learned).into_iter().map(|node| node.id.as_str()).collect();
-            tracing::warn!(nodes = nodes.join(" "), "ready without the tables of some nodes; they follow when those are reached");
+            flightcache_base::log!(
+                warn,
+                nodes = nodes.join(" "),
+                "ready without the tables of some nodes; they follow when those are reached"
+            );
         }
     }
 

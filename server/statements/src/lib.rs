@@ -38,6 +38,7 @@ mod memory;
 mod not_in;
 mod parameters;
 mod plan;
+mod plan_version;
 mod replicate_tables;
 mod rules;
 mod run;
@@ -65,17 +66,21 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use external_catalogs::TableNames;
+pub use flightcache_table::MAX_NAME_BYTES;
+
+pub use external_catalogs::TableNames;
 pub use handle::Handle;
 pub use parameters::Parameters;
+pub use plan_version::PLAN_VERSION;
 pub use run::StatementStream;
 pub use session::{PreparedStatement, Sql};
-pub(crate) use settings::check_setting;
-pub(crate) use stages::PATH as TASKS_PATH;
+pub use settings::check_setting;
+pub use stages::PATH as TASKS_PATH;
 pub use statement_limits::MAX_SQL_BYTES;
-pub(crate) use write::Destination;
+pub use write::Destination;
 
-pub use crate::table::MAX_NAME_BYTES;
+/// The public path of this crate, for [`flightcache_base::log!`].
+const LOG_PATH: &str = "flightcache_server::sql";
 
 /// The server's own catalog.
 pub const CATALOG: &str = "flightcache";
@@ -84,7 +89,7 @@ pub const SCHEMA: &str = "public";
 
 #[derive(Clone, Debug)]
 pub struct SqlConfig {
-    /// Tables: names, and the URLs they stand for, or the texts of their [`TableDefinition`](crate::table::TableDefinition)s.
+    /// Tables: names, and the URLs they stand for, or the texts of their [`TableDefinition`](flightcache_table::TableDefinition)s.
     pub tables: BTreeMap<String, String>,
     /// Memory for all running statements together, beyond the cache.
     pub memory_bytes: u64,

@@ -7,7 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use arrow::array::RecordBatch;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::{Cache, SharedScanStats, TableSnapshot};
+use flightcache_engine::engine::Engine;
+use flightcache_engine::plan::{Described, OpenTable, Purpose, ScanPlan, TableDescription};
+use flightcache_engine::scan::{Batch, ReadAt};
 use flightcache_proto::action::{Bounds, TableInfo, TablePart};
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, ScanStats, Share, Ticket};
 use futures::future::BoxFuture;
@@ -17,11 +22,6 @@ use tokio::runtime::Handle;
 
 use super::error::with_kind_in_text;
 use super::table_lookups::TableLookups;
-use crate::access::Caller;
-use crate::catalog::{Described, OpenTable, Purpose, ScanPlan, TableDescription};
-use crate::engine::Engine;
-use crate::scan::{Batch, ReadAt};
-use crate::telemetry::meter::ScanMeter;
 
 /// Rows that operators are given at a time.
 const SLICE_ROWS: usize = 8_192;

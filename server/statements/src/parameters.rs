@@ -15,9 +15,8 @@ use bytes::Bytes;
 use datafusion::common::metadata::{FieldMetadata, ScalarAndMetadata};
 use datafusion::common::{ParamValues, ScalarValue};
 use flightcache_datafusion::schema;
+use flightcache_engine::plan::{announced_schema, check_widths, sql_schema};
 use flightcache_proto::{Error, ErrorKind, Result};
-
-use crate::catalog::{announced_schema, check_widths, sql_schema};
 
 /// Enough for 100,000 parameters, each of which is a column.
 const MAX_PARAMETER_BYTES: usize = 16 << 20;
@@ -145,7 +144,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub(in crate::sql) fn of(columns: Vec<(&str, ArrayRef)>) -> Parameters {
+    pub(crate) fn of(columns: Vec<(&str, ArrayRef)>) -> Parameters {
         with_options(columns, &IpcWriteOptions::default())
     }
 

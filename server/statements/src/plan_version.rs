@@ -18,16 +18,11 @@ const CODEC: &str = "bee003a0";
 const DISTRIBUTED_VERSION: &str = "4.0.0";
 
 /// The program's version, with the plan encoding as its build metadata.
-pub(crate) static PLAN_VERSION: LazyLock<String> = LazyLock::new(|| {
+pub static PLAN_VERSION: LazyLock<String> = LazyLock::new(|| {
     let program = env!("CARGO_PKG_VERSION");
     let libraries = format!("datafusion-{DATAFUSION_VERSION}.distributed-{DISTRIBUTED_VERSION}.arrow-{ARROW_VERSION}");
     format!("{program}+plans.{CODEC}.{libraries}.hash-{:08x}", partition_hash())
 });
-
-/// Whether a node's version is that of the first release, which states no plan encoding.
-pub(crate) fn is_first_release(version: &str) -> bool {
-    !version.contains('+')
-}
 
 /// A sample of the hash that sends equal keys to the same task. It comes from a dependency of `DataFusion` that promises no stable output.
 fn partition_hash() -> u32 {
@@ -52,14 +47,14 @@ mod tests {
 
     #[test]
     fn the_version_follows_our_codec() {
-        let actions = include_str!("../../flight-proto/src/action.rs");
+        let actions = include_str!("../../../flight-proto/src/action.rs");
         let sources = [
-            include_str!("sql/stages/codec.rs"),
-            include_str!("../../sql/datafusion/src/codec.rs"),
-            include_str!("../../sql/datafusion/src/schema.rs"),
+            include_str!("stages/codec.rs"),
+            include_str!("../../../sql/datafusion/src/codec.rs"),
+            include_str!("../../../sql/datafusion/src/schema.rs"),
             // Plans name these functions, and `sum` has other states than `DataFusion`'s.
-            include_str!("../../sql/datafusion/src/checked/aggregate.rs"),
-            include_str!("../../sql/datafusion/src/checked/operation.rs"),
+            include_str!("../../../sql/datafusion/src/checked/aggregate.rs"),
+            include_str!("../../../sql/datafusion/src/checked/operation.rs"),
             definition(actions, "TableObject"),
             definition(actions, "SortedBy"),
         ];
@@ -71,8 +66,9 @@ mod tests {
 
     #[test]
     fn the_version_follows_the_pinned_library() {
-        let manifest: toml::Table = toml::from_str(include_str!("../../Cargo.toml")).unwrap();
+        let manifest: toml::Table = toml::from_str(include_str!("../../../Cargo.toml")).unwrap();
         let required = manifest["workspace"]["dependencies"]["datafusion-distributed"].as_str().unwrap();
         assert_eq!(required, format!("={DISTRIBUTED_VERSION}"));
+        assert!(PLAN_VERSION.contains(DATAFUSION_VERSION));
     }
 }

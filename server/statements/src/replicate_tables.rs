@@ -11,14 +11,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flightcache_base::caller::Caller;
 use flightcache_proto::action::{self, NamedTable, TablesRequest};
 use flightcache_proto::{Error, ErrorKind, Node, Result, SlotMap};
+use flightcache_table::History;
 use futures::StreamExt as _;
 use tokio::time::{sleep, timeout};
 
 use super::session::Sql;
-use crate::access::Caller;
-use crate::table::History;
 
 /// How long a node may take to respond.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ pub(super) fn node_run(node: &Node) -> NodeRun {
 
 impl Sql {
     /// Replicates created and dropped tables, for as long as it is polled.
-    pub(crate) async fn replicate_tables(self: Arc<Self>) {
+    pub async fn replicate_tables(self: Arc<Self>) {
         let cluster = self.engine.cluster();
         let mut version = self.tables.version();
         // The version that each node has received.
@@ -62,12 +62,12 @@ impl Sql {
             for (node, result) in results {
                 match result {
                     Err(error) if !is_refusal(&error) => {
-                        tracing::debug!(node = node.0, cause = %error, "not told of tables");
+                        flightcache_base::log!(debug, node = node.0, cause = %error, "not told of tables");
                         is_replicated = false;
                     }
                     // It does not take them: one of another version. Its tables are its own.
                     Err(error) => {
-                        tracing::warn!(node = node.0, cause = %error, "a server refuses the tables made on others");
+                        flightcache_base::log!(warn, node = node.0, cause = %error, "a server refuses the tables made on others");
                         known.insert(node, now);
                     }
                     Ok(()) => _ = known.insert(node, now),
@@ -122,7 +122,7 @@ impl Sql {
 
     /// Answers another node. Records are stored, and the one result is `None`. A request without records asks for this node's history, whose
     /// parts are the results.
-    pub(crate) async fn exchange_tables(&self, request: &TablesRequest, caller: &Caller) -> Result<Vec<Option<History>>> {
+    pub async fn exchange_tables(&self, request: &TablesRequest, caller: &Caller) -> Result<Vec<Option<History>>> {
         caller.check_server()?;
         if !request.tables.is_empty() {
             self.tables.take(&request.tables).await?;
@@ -145,7 +145,7 @@ impl Sql {
         let version = *self.tables.version().borrow();
         let mut replicated = self.tables.replicated();
         if timeout(PATIENCE + PAUSE, replicated.wait_for(|replicated| *replicated >= version)).await.is_err() {
-            tracing::warn!("some servers have not been told yet which tables were made and dropped");
+            flightcache_base::log!(warn, "some servers have not been told yet which tables were made and dropped");
         }
     }
 }

@@ -9,6 +9,13 @@ use std::time::{Duration, Instant};
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
+use flightcache_base::caller::Caller;
+use flightcache_base::eager_task::{self, EagerTask};
+use flightcache_base::telemetry::log::excerpt;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_engine::guard;
+use flightcache_engine::plan::restart_on_change;
+use flightcache_engine::reuse::{Kept, Reuse};
 use flightcache_guard::{Purpose, Stop, exempt};
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::future::{MaybeDone, maybe_done};
@@ -25,13 +32,6 @@ use super::session::Sql;
 use super::state::Spilling;
 use super::statement::Statement;
 use super::supervisor::run_on;
-use crate::access::Caller;
-use crate::catalog::restart_on_change;
-use crate::eager_task::{self, EagerTask};
-use crate::guard;
-use crate::reuse::{Kept, Reuse};
-use crate::telemetry::log::excerpt;
-use crate::telemetry::meter::ScanMeter;
 
 /// Batches that wait for the connection.
 const BATCHES_AHEAD: usize = 2;
@@ -244,7 +244,7 @@ impl Sql {
 
     async fn prepare_to_spill(&self, error: &Error) {
         self.engine.metrics().statement_retries.inc();
-        exempt(|| tracing::info!(cause = excerpt(&error.message), "planning a statement again so that it spills"));
+        exempt(|| flightcache_base::log!(info, cause = excerpt(&error.message), "planning a statement again so that it spills"));
         self.memory_freed().await;
     }
 
@@ -303,7 +303,7 @@ impl Sql {
                         && self.may_be_of_owner(&error) =>
                 {
                     restarts += 1;
-                    tracing::info!(cause = excerpt(&error.message), "an owner failed: starting the statement over");
+                    flightcache_base::log!(info, cause = excerpt(&error.message), "an owner failed: starting the statement over");
                 }
                 Err(error) if !run.nodes.is_empty() && is_between_nodes(&error) => {
                     let gone = match &self.stages {
@@ -315,7 +315,8 @@ impl Sql {
                         return Err(Error::new(ErrorKind::Unavailable, format!("{node}{}", error.message)));
                     }
                     restarts += 1;
-                    tracing::info!(
+                    flightcache_base::log!(
+                        info,
                         ?gone,
                         cause = excerpt(&error.message),
                         "nodes failed each other: starting the statement over"

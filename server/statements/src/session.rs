@@ -7,7 +7,12 @@ use std::time::Duration;
 
 use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::execution::runtime_env::RuntimeEnv;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_engine::engine::Engine;
+use flightcache_engine::plan::{restart_on_change, sql_schema};
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::{TableRegistry, ViewDefinition};
 use futures::FutureExt as _;
 use http::{Request, Response};
 use tokio::runtime::Handle as IoHandle;
@@ -27,11 +32,6 @@ use super::supervisor::Supervisor;
 use super::views::NameResolver;
 use super::write::RedeemedTickets;
 use super::{CATALOG, SCHEMA, SqlConfig, long_values, memory};
-use crate::access::Caller;
-use crate::catalog::{restart_on_change, sql_schema};
-use crate::engine::Engine;
-use crate::table::{TableRegistry, ViewDefinition};
-use crate::telemetry::meter::ScanMeter;
 
 /// Answers SQL from an [`Engine`].
 pub struct Sql {
@@ -99,22 +99,22 @@ impl Sql {
     }
 
     /// Restores the created tables from the data directory, and stores all later changes there.
-    pub(crate) async fn keep_tables_in(&self, directory: &Path) -> Result<()> {
+    pub async fn keep_tables_in(&self, directory: &Path) -> Result<()> {
         self.tables.keep_in(directory).await
     }
 
     /// Replaces the tables of `[tables]`. Requests that have resolved their names are not affected. Returns whether the tables changed.
-    pub(crate) fn set_configured_tables(&self, tables: BTreeMap<String, String>) -> bool {
+    pub fn set_configured_tables(&self, tables: BTreeMap<String, String>) -> bool {
         let count = tables.len();
         let is_changed = self.tables.configure(tables);
         if is_changed {
             self.engine.catalog().invalidate_plans();
-            tracing::info!(tables = count, "the configured tables have changed");
+            flightcache_base::log!(info, tables = count, "the configured tables have changed");
         }
         is_changed
     }
 
-    pub(crate) fn timeout(&self) -> Duration {
+    pub fn timeout(&self) -> Duration {
         self.config.timeout
     }
 
@@ -124,7 +124,7 @@ impl Sql {
     }
 
     /// Waits until this node knows the datasets that other nodes have acknowledged.
-    pub(crate) async fn catch_up(&self) {
+    pub async fn catch_up(&self) {
         self.tables.catch_up().await;
     }
 
@@ -149,7 +149,7 @@ impl Sql {
     }
 
     /// The columns of a view, or of a table of any catalog.
-    pub(crate) async fn table_schema_in(&self, catalog: &str, schema: &str, name: &str, caller: &Caller) -> Result<SchemaRef> {
+    pub async fn table_schema_in(&self, catalog: &str, schema: &str, name: &str, caller: &Caller) -> Result<SchemaRef> {
         let resolver = NameResolver::new(Arc::new(self.names(&Handle::default(), None, caller, &Arc::default())));
         let [catalog, schema, owned] = [catalog, schema, name].map(str::to_owned);
         // A view is planned, like any statement.
@@ -162,19 +162,19 @@ impl Sql {
     }
 
     /// The server's Iceberg REST and Glue catalogs, as the caller sees them.
-    pub(crate) fn external_catalogs(&self, caller: &Caller) -> ExternalCatalogs {
+    pub fn external_catalogs(&self, caller: &Caller) -> ExternalCatalogs {
         ExternalCatalogs::new(Arc::clone(&self.engine), caller.clone(), self.io.clone())
     }
 
     /// Looks whether this node is where it tells the others.
-    pub(crate) async fn check_location(&self) {
+    pub async fn check_location(&self) {
         if let Some(stages) = &self.stages {
             stages.check_location().await;
         }
     }
 
     /// Answers what another node asks for a statement of its own.
-    pub(crate) async fn answer_node<B>(&self, request: Request<B>, caller: &Caller) -> Result<Response<tonic::body::Body>>
+    pub async fn answer_node<B>(&self, request: Request<B>, caller: &Caller) -> Result<Response<tonic::body::Body>>
     where
         B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
         B::Error: Into<tower::BoxError>,

@@ -1,9 +1,9 @@
 //! The settings that drivers set and ask for. The server keeps no sessions, so a value is accepted only if it holds anyway.
 
+use flightcache_base::telemetry::log::excerpt;
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::{CATALOG, SCHEMA};
-use crate::telemetry::log::excerpt;
 
 /// The one setting that SQL can change, for its connection (`access/transaction.rs`).
 pub(super) const READ_ONLY: &str = "default_transaction_read_only";
@@ -106,7 +106,7 @@ static SETTINGS: [Setting; 14] = [
 ];
 
 /// Fails with `Unsupported` for an unknown setting, and with `InvalidRequest` for a value that does not hold.
-pub(crate) fn check_setting(name: &str, value: &str) -> Result<()> {
+pub fn check_setting(name: &str, value: &str) -> Result<()> {
     let Setting { name, value: fixed, also_holds, advice, .. } = find(name)?;
     if value.eq_ignore_ascii_case(fixed) || also_holds(&value.trim().to_ascii_lowercase()) {
         return Ok(());

@@ -5,13 +5,13 @@ use std::fmt::Write as _;
 use datafusion::common::ResolvedTableReference;
 use datafusion::sql::sqlparser::keywords::ALL_KEYWORDS;
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::{NameKind, TableDefinition, ViewDefinition};
 
 use super::catalog::StatementSchema;
 use super::error::from_datafusion;
 use super::settings::READ_ONLY;
 use super::statement::{Listed, Show};
 use super::{CATALOG, SCHEMA};
-use crate::table::{NameKind, TableDefinition, ViewDefinition};
 
 /// The text of the query that answers a `SHOW`.
 pub(super) async fn query(show: &Show, names: &StatementSchema) -> Result<String> {

@@ -7,16 +7,16 @@ use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::prelude::SessionConfig;
+use flightcache_base::opaque::Opaque;
 use flightcache_datafusion::identifiers::SyntaxRewrites;
 use flightcache_datafusion::rules::without_aggregate_dynamic_filters;
 use flightcache_datafusion::with_exact_literals;
 use flightcache_dialect::parameters::OperandPlanner;
+use flightcache_engine::plan::StepBound;
 use flightcache_proto::{Error, Result};
 
 use super::memory::OperatorMemory;
 use super::{CATALOG, SCHEMA, SqlConfig, rules};
-use crate::catalog::StepBound;
-use crate::opaque::Opaque;
 
 /// Memory that a sort keeps for merging what it spilled, at most: as by default.
 const MAX_SPILL_RESERVATION_BYTES: usize = 10 << 20;
@@ -99,7 +99,7 @@ fn options(config: &SqlConfig) -> SessionConfig {
         // The catalog has one of its own.
         .with_information_schema(false)
         // Only what has several partitions runs on several nodes.
-        .with_target_partitions(crate::cores::count().max(if is_cluster { 2 } else { 1 }))
+        .with_target_partitions(flightcache_base::cores::count().max(if is_cluster { 2 } else { 1 }))
         .set_u64(
             "datafusion.optimizer.repartition_file_min_size",
             if is_cluster { MIN_SPLIT_BYTES } else { DEFAULT_MIN_SPLIT_BYTES },

@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
+use flightcache_base::caller::Caller;
 use flightcache_proto::action::{self, PassedOn, StatementInfo, StatementsRequest};
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::handle::Handle;
 use super::session::Sql;
-use crate::access::Caller;
 
 /// How long another node may take to list its statements. The page asks every few seconds.
 const STATEMENTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Sql {
     /// What runs on all nodes, as far as the caller may see it; or the one that was ended.
-    pub(crate) async fn statements(&self, request: StatementsRequest, caller: &Caller) -> Result<Vec<StatementInfo>> {
+    pub async fn statements(&self, request: StatementsRequest, caller: &Caller) -> Result<Vec<StatementInfo>> {
         let whose = match &request.passed_on {
             Some(passed_on) => {
                 caller.check_server()?;

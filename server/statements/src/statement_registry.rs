@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use flightcache_base::caller::Caller;
 use flightcache_proto::action::StatementInfo;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::handle::Handle;
-use crate::access::Caller;
 
 /// Of a statement's text, what is told to who asks what runs.
 const TOLD_CHARS: usize = 1_000;

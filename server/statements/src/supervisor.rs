@@ -3,6 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flightcache_base::caller::Caller;
+use flightcache_base::memory_limit::memory_limit_bytes;
+use flightcache_base::telemetry::metrics::Metrics;
+use flightcache_engine::engine::Engine;
+use flightcache_engine::guard;
 use flightcache_guard::{Allowance, Job, Purpose};
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
@@ -15,11 +20,6 @@ use super::error::cancelled;
 use super::handle::Handle;
 use super::session::Sql;
 use super::turns::{Turn, Turns};
-use crate::access::Caller;
-use crate::engine::Engine;
-use crate::guard;
-use crate::settings::memory_limit_bytes;
-use crate::telemetry::metrics::Metrics;
 
 /// A user with so many stopped statements that still compute gets no further one.
 const MAX_STUCK_STATEMENTS: usize = 64;

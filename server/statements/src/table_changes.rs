@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::log::excerpt;
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, Result};
+use flightcache_table::NameKind;
 
 use super::error::from_datafusion;
 use super::handle::Handle;
 use super::session::Sql;
 use super::statement::{Definition, NameChange, SessionStatement, Statement};
 use super::views::NameResolver;
-use crate::access::Caller;
-use crate::table::NameKind;
-use crate::telemetry::log::excerpt;
 
 impl Sql {
     /// Whether a change could be made; without I/O. Names are the same for all, so that whoever makes and drops them learns which there are.
@@ -94,12 +94,12 @@ impl Sql {
                 };
                 self.tables.create(&name, &text, if_not_exists, or_replace).await?;
                 if let Some(other) = self.tables.spellings(&name, caller).into_iter().find(|other| *other != name) {
-                    tracing::warn!(name, other, "the names of two tables differ only in letter case");
+                    flightcache_base::log!(warn, name, other, "the names of two tables differ only in letter case");
                 }
                 let kind = NameKind::of(&text);
                 match kind {
-                    NameKind::Table => tracing::info!(name, url = excerpt(&text), "create external table"),
-                    NameKind::View => tracing::info!(name, "create view"),
+                    NameKind::Table => flightcache_base::log!(info, name, url = excerpt(&text), "create external table"),
+                    NameKind::View => flightcache_base::log!(info, name, "create view"),
                 }
                 caller.audit(&format!("create {kind} {name}"), &text, 0, 0, "ok");
             }
@@ -119,7 +119,7 @@ impl Sql {
                 // The name may have been a dataset's when the statement was checked.
                 self.check_naming(caller)?;
                 self.tables.remove(&name, kind, if_exists, caller).await?;
-                tracing::info!(name, "drop {kind}");
+                flightcache_base::log!(info, name, "drop {kind}");
                 caller.audit(&format!("drop {kind} {name}"), "", 0, 0, "ok");
             }
         }

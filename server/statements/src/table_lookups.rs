@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use arrow::datatypes::Schema;
 use flightcache_datafusion::schema;
+use flightcache_engine::plan::{OpenTable, ScanPlan, TableDescription};
 use flightcache_proto::{ScanRequest, Share};
-
-use crate::catalog::{OpenTable, ScanPlan, TableDescription};
 
 /// Bound requests that a statement keeps. A top-k's filter changes with each request, so there may be any number.
 const MAX_BOUND: usize = 32;

@@ -19,7 +19,9 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
 use flightcache_datafusion::{answer_schema, time_travel, to_datafusion};
+use flightcache_engine::plan::sql_schema;
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::{NamedDefinition, ViewDefinition};
 
 use super::catalog::{StatementCatalogs, StatementSchema};
 use super::error::from_datafusion;
@@ -28,8 +30,6 @@ use super::plan::logical_plan;
 use super::state::Spilling;
 use super::statement::Statement;
 use super::{CATALOG, SCHEMA};
-use crate::catalog::sql_schema;
-use crate::table::{NamedDefinition, ViewDefinition};
 
 /// Views over views are planned by recursion, to this depth.
 const MAX_DEPTH: usize = 32;

@@ -12,7 +12,6 @@ use flightcache_proto::{Error, Result};
 
 use super::common_type::{common_type, digits, is_bytes, is_list};
 use super::rules::{MappingRules, absent_value};
-use crate::reuse::KeyWriter;
 
 /// How the values of a column in a file become those of the table.
 #[derive(Debug)]
@@ -108,36 +107,35 @@ impl Conversion {
         self.from.is_string() && self.to.is_string()
     }
 
-    /// Writes what tells it from other conversions between the same two types; `None` if a constant cannot be written.
-    pub(crate) fn write_steps(&self, key: &mut KeyWriter) -> Option<()> {
+    /// Lists what tells it from other conversions between the same two types: numbers, and the constants that some of them announce.
+    pub fn describe_steps<'a>(&'a self, numbers: &mut Vec<u64>, constants: &mut Vec<&'a ScalarValue>) {
         match &self.step {
-            Step::Keep => key.number(0),
-            Step::Nulls => key.number(1),
+            Step::Keep => numbers.push(0),
+            Step::Nulls => numbers.push(1),
             Step::Cast(loss) => {
-                key.number(2);
-                key.number(*loss as u64);
+                numbers.push(2);
+                numbers.push(*loss as u64);
             }
             Step::Fields(_, sources) => {
-                key.number(3);
+                numbers.push(3);
                 for source in sources {
                     match source {
                         FieldSource::File(at, conversion) => {
-                            key.number(*at as u64 + 1);
-                            conversion.write_steps(key)?;
+                            numbers.push(*at as u64 + 1);
+                            conversion.describe_steps(numbers, constants);
                         }
                         FieldSource::Constant(value) => {
-                            key.number(0);
-                            key.scalar(value)?;
+                            numbers.push(0);
+                            constants.push(value);
                         }
                     }
                 }
             }
             Step::Items(items) => {
-                key.number(4);
-                items.write_steps(key)?;
+                numbers.push(4);
+                items.describe_steps(numbers, constants);
             }
         }
-        Some(())
     }
 
     fn convert(&self, array: &ArrayRef) -> Result<ArrayRef, ArrowError> {

@@ -12,15 +12,15 @@ use chrono::Utc;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::Token;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::log::excerpt;
+use flightcache_base::url::canonical;
 use flightcache_proto::table::deserialize_version;
 use flightcache_proto::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
 use super::sql_types;
 use super::versioned::PinnedState;
-use crate::access::Caller;
-use crate::object::canonical;
-use crate::telemetry::log::excerpt;
 
 /// Longer definitions are refused: 3,000 columns with names of 10 letters fit.
 pub(super) const MAX_DEFINITION_BYTES: usize = 64 << 10;
@@ -110,7 +110,7 @@ impl TableDefinition {
 
     /// The declared columns, and the names of the partition columns, as `CREATE EXTERNAL TABLE` takes them. It takes no list in which only
     /// some partition columns have types, so their types go among the columns.
-    pub(crate) fn declared_in_sql(&self) -> Result<(Vec<String>, Vec<String>)> {
+    pub fn declared_in_sql(&self) -> Result<(Vec<String>, Vec<String>)> {
         let mut columns = self.columns.clone();
         let declared = self.columns.iter().map(|text| column(text)).collect::<Result<Vec<_>>>()?;
         let mut partitions = Vec::new();
@@ -129,13 +129,13 @@ impl TableDefinition {
     }
 
     /// The keyword and the value of its time travel clause, if it names an earlier state.
-    pub(crate) fn as_of(&self) -> Option<(&'static str, &str)> {
+    pub fn as_of(&self) -> Option<(&'static str, &str)> {
         let version = self.version.as_deref().map(|version| ("VERSION", version));
         version.or_else(|| self.timestamp.as_deref().map(|timestamp| ("TIMESTAMP", timestamp)))
     }
 
     /// The same columns at another URL.
-    pub(crate) fn at(self, url: &str) -> Self {
+    pub fn at(self, url: &str) -> Self {
         Self { url: url.to_owned(), ..self }
     }
 
@@ -211,7 +211,7 @@ impl fmt::Display for TableDefinition {
 }
 
 /// A name and a type as in SQL; of type `Null` without one. The name keeps its letter case.
-pub(crate) fn column(text: &str) -> Result<Field> {
+pub fn column(text: &str) -> Result<Field> {
     if text.matches(['(', '[', '<']).count() > MAX_TYPE_BRACKETS {
         return Err(Error::invalid(format!("a column's type has more than {MAX_TYPE_BRACKETS} brackets")));
     }

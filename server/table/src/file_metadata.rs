@@ -35,7 +35,7 @@ pub(super) fn common(heads: &[&Arc<FileHead>]) -> Metadata {
 }
 
 /// What is still true where only some columns are kept (`None`: all), or where the rows are not all of them in their order.
-pub(crate) fn of_part(mut metadata: Metadata, columns: Option<&Fields>, keeps_rows: bool) -> Metadata {
+pub fn of_part(mut metadata: Metadata, columns: Option<&Fields>, keeps_rows: bool) -> Metadata {
     if columns.is_none() && keeps_rows {
         return metadata;
     }

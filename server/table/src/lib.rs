@@ -37,33 +37,37 @@ use arrow::array::RecordBatch;
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::SchemaRef;
 use datafusion::physical_expr::PhysicalExpr;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::schema::{self, SnapshotHeader};
+use flightcache_object::{FetchLimits, ObjectRef, SourceRegistry, UrlTarget, fixed_beginning};
 use flightcache_proto::{Error, ErrorKind, Result, Share};
+use flightcache_tiers::memory::Memory;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tokio::time::Instant;
 
 pub use self::catalogs::{CatalogKind, CatalogSettings};
-pub(crate) use self::catalogs::{CatalogListing, CatalogTable, CatalogTableName, Catalogs};
+pub use self::catalogs::{CatalogListing, CatalogTable, CatalogTableName, Catalogs};
 pub use self::conversion::Conversion;
 pub use self::definition::TableDefinition;
-pub(crate) use self::definition::column as declared_column;
+pub use self::definition::column as declared_column;
 pub use self::deleted_rows::{DeletedRows, DeletedRowsSource};
+pub(crate) use self::directory::ListedVersions;
 use self::directory::{Directory, ListingCache};
-pub(crate) use self::directory::{FEW_FILES, FOOTERS_AT_A_TIME, ListedVersions};
-pub(crate) use self::field_names::position as column_position;
-pub(crate) use self::file_metadata::of_part as metadata_of_part;
+pub use self::directory::{FEW_FILES, FOOTERS_AT_A_TIME};
+pub use self::field_names::position as column_position;
+pub use self::file_metadata::of_part as metadata_of_part;
 pub use self::mapping::{ColumnMapper, ColumnSource};
 pub use self::names::MAX_NAME_BYTES;
-pub(crate) use self::names::{History, NameKind, NamedDefinition, TableRegistry, is_table_name};
+pub use self::names::{History, NameKind, NamedDefinition, TableRegistry, is_table_name};
 pub use self::rules::{FieldNames, MappingRules};
 pub use self::snapshot::{DataFile, FileHead, FileOrigin, LeftOut, PartitionValues, Snapshot, TimestampNeed};
 use self::versioned::{MetadataCache, PinnedAt, VersionedTable};
-pub(crate) use self::view::ViewDefinition;
-use crate::access::Caller;
-use crate::memory::Memory;
-use crate::object::{FetchLimits, ObjectRef, SourceRegistry, UrlTarget, fixed_beginning};
-use crate::telemetry::meter::ScanMeter;
+pub use self::view::ViewDefinition;
+
+/// The public path of this crate, for [`flightcache_base::log!`].
+const LOG_PATH: &str = "flightcache_server::table";
 
 /// Reads what a table's format needs to know of its files.
 pub trait FooterReader: Sync {
@@ -178,7 +182,7 @@ impl Tables {
         }
     }
 
-    pub(crate) fn catalogs(&self) -> &Catalogs {
+    pub fn catalogs(&self) -> &Catalogs {
         &self.catalogs
     }
 
@@ -186,7 +190,7 @@ impl Tables {
         &self.sources
     }
 
-    pub(crate) fn names(&self) -> &Arc<TableRegistry> {
+    pub fn names(&self) -> &Arc<TableRegistry> {
         &self.names
     }
 
@@ -225,7 +229,7 @@ impl Tables {
     }
 
     /// The URL of a table. That of a catalog's table is its location, for which the catalog may be asked.
-    pub(crate) async fn locate(&self, table: &str, caller: &Caller) -> Result<(String, UrlTarget)> {
+    pub async fn locate(&self, table: &str, caller: &Caller) -> Result<(String, UrlTarget)> {
         self.catch_up_for(table).await;
         let definition = self.definition(table, caller)?;
         let url = match self.catalogs.parse(definition.url()) {
@@ -240,12 +244,12 @@ impl Tables {
     }
 
     /// Fails unless the caller may read a table.
-    pub(crate) async fn check(&self, table: &str, caller: &Caller) -> Result<()> {
+    pub async fn check(&self, table: &str, caller: &Caller) -> Result<()> {
         self.locate(table, caller).await.map(drop)
     }
 
     /// Whether a URL is known to be that of an Iceberg or Delta table. No I/O.
-    pub(crate) fn is_versioned(&self, url: &str) -> bool {
+    pub fn is_versioned(&self, url: &str) -> bool {
         iceberg::is_metadata_file(url) || self.metadata.has_table_at(&format!("{}/", url.trim_end_matches('/')))
     }
 
@@ -284,7 +288,7 @@ impl Tables {
     }
 
     /// The versions of a directory's objects, as a listing has them that was requested no earlier than `since`.
-    pub(crate) async fn versions_since(
+    pub async fn versions_since(
         &self,
         url: &str,
         since: Instant,
@@ -299,21 +303,21 @@ impl Tables {
     }
 
     /// Invalidates the listings that a URL may be in, or be of, and what is known of the newest state of a table there.
-    pub(crate) fn invalidate(&self, url: &str) {
+    pub fn invalidate(&self, url: &str) {
         self.listings.invalidate_around(&HashSet::from([url]));
         let directory = format!("{url}/");
         self.invalidate_heads(|location| directory.starts_with(location));
     }
 
     /// Invalidates the listings and states that may name objects which reads found changed.
-    pub(crate) fn invalidate_around(&self, urls: &HashSet<&str>) {
+    pub fn invalidate_around(&self, urls: &HashSet<&str>) {
         self.listings.invalidate_resident_around(urls);
         self.invalidate_heads(|location| urls.iter().any(|url| url.starts_with(location)));
     }
 
     /// Invalidates at least the listings and states that may have an object whose URL begins with one of these. If any source has a
     /// stale-if-error window, all others stay: an outage may need them.
-    pub(crate) fn invalidate_overlapping<'a>(&self, beginnings: impl Iterator<Item = &'a str>) {
+    pub fn invalidate_overlapping<'a>(&self, beginnings: impl Iterator<Item = &'a str>) {
         if !self.sources.iter().any(|source| source.revalidation().is_on()) {
             self.listings.clear();
             return self.invalidate_heads(|_| true);
@@ -330,7 +334,7 @@ impl Tables {
     }
 
     /// Evicts the metadata that was read from URLs that match.
-    pub(crate) fn evict_metadata(&self, matches: impl Fn(&str) -> bool) {
+    pub fn evict_metadata(&self, matches: impl Fn(&str) -> bool) {
         self.metadata.evict_if(matches);
     }
 }
@@ -347,14 +351,14 @@ impl Table {
     }
 
     /// Its format as `STORED AS` names it, and the URL of its directory or object.
-    pub(crate) fn format_and_location(&self) -> (&'static str, &str) {
+    pub fn format_and_location(&self) -> (&'static str, &str) {
         let TableFiles::Versioned(table) = &self.files else { return ("PARQUET", self.definition.url()) };
         let pinned = &table.state.header().pinned;
         (if matches!(pinned.at, PinnedAt::Delta { .. }) { "DELTA" } else { "ICEBERG" }, &pinned.location)
     }
 
     /// Identifies the listing of a directory, if that states the version of every file. No file needs revalidation while it is fresh.
-    pub(crate) fn versioned_listing(&self) -> Option<(u64, Instant)> {
+    pub fn versioned_listing(&self) -> Option<(u64, Instant)> {
         match &self.files {
             TableFiles::Directory(directory) => directory.versioned_listing(),
             TableFiles::Versioned(_) => None,

@@ -75,12 +75,12 @@ impl ColumnMapper {
         Self { table, rules, last: Mutex::default() }
     }
 
-    pub(crate) fn schema(&self) -> &SchemaRef {
+    pub fn schema(&self) -> &SchemaRef {
         &self.table
     }
 
     /// The name of a column of the table that a file does not have.
-    pub(crate) fn first_missing(&self, head: &FileHead) -> Option<&str> {
+    pub fn first_missing(&self, head: &FileHead) -> Option<&str> {
         let found = self.rules.find(self.table.fields(), head.schema.fields());
         self.table.fields().iter().zip(found).find(|(_, column)| column.is_none()).map(|(field, _)| field.name().as_str())
     }

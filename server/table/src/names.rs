@@ -15,6 +15,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
+use flightcache_base::caller::Caller;
 use flightcache_datafusion::identifiers::table_spelling;
 use flightcache_proto::action::NamedTable;
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -22,21 +23,20 @@ use flightcache_scratch::Scratch;
 use tokio::sync::{Mutex, watch};
 
 use self::datasets::Datasets;
-pub(crate) use self::datasets::is_table_name;
+pub use self::datasets::is_table_name;
 use self::file::TableFile;
-pub(crate) use self::records::History;
+pub use self::records::History;
 pub use self::records::MAX_NAME_BYTES;
 use self::records::{MAX_CREATED, Records, check_lengths};
 use super::definition::TableDefinition;
 use super::view::ViewDefinition;
-use crate::access::Caller;
 
 /// The names that a server knows. A configured name hides a created one. Both hide a dataset of that name in any letter case.
 ///
 /// Readers take an immutable state from a `watch` channel, and never wait for the disk. The lock of `file` orders changes: it is held from
 /// copying the state until the changed copy is stored and published.
 #[derive(Debug, Default)]
-pub(crate) struct TableRegistry {
+pub struct TableRegistry {
     configured: watch::Sender<Arc<BTreeMap<String, String>>>,
     created: watch::Sender<Arc<Records>>,
     datasets: Datasets,
@@ -50,7 +50,7 @@ pub(crate) struct TableRegistry {
 
 /// What a name stands for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NamedDefinition {
+pub struct NamedDefinition {
     /// The name, as it was configured or created.
     pub(crate) name: String,
     /// The definition's text.
@@ -61,18 +61,18 @@ pub(crate) struct NamedDefinition {
 
 /// Tables and views share their names. No statement about one kind changes the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NameKind {
+pub enum NameKind {
     Table,
     View,
 }
 
 impl NameKind {
     /// The kind of a definition's text.
-    pub(crate) fn of(text: &str) -> Self {
+    pub fn of(text: &str) -> Self {
         if ViewDefinition::is_view(text) { Self::View } else { Self::Table }
     }
 
-    pub(crate) fn keyword(self) -> &'static str {
+    pub fn keyword(self) -> &'static str {
         match self {
             Self::Table => "TABLE",
             Self::View => "VIEW",
@@ -101,18 +101,18 @@ impl TableRegistry {
     }
 
     /// Waits until this node knows the datasets that other nodes have acknowledged, for a moment at most.
-    pub(crate) async fn catch_up(&self) {
+    pub async fn catch_up(&self) {
         self.datasets.catch_up().await;
     }
 
     /// Replaces the configured names. Returns whether they changed.
-    pub(crate) fn configure(&self, configured: BTreeMap<String, String>) -> bool {
+    pub fn configure(&self, configured: BTreeMap<String, String>) -> bool {
         let configured = Arc::new(configured);
         self.configured.send_replace(Arc::clone(&configured)) != configured
     }
 
     /// Restores the created names from a directory, and stores all later changes there. Call it before any change, with the directory locked.
-    pub(crate) async fn keep_in(&self, directory: &Path) -> Result<()> {
+    pub async fn keep_in(&self, directory: &Path) -> Result<()> {
         let mut file = self.file.lock().await;
         let directory = directory.to_owned();
         let (opened, records) = blocking(move || TableFile::open(&directory)).await?;
@@ -121,12 +121,12 @@ impl TableRegistry {
         Ok(())
     }
 
-    pub(crate) fn is_configured(&self, name: &str) -> bool {
+    pub fn is_configured(&self, name: &str) -> bool {
         self.configured().contains_key(name)
     }
 
     /// Whether a table or view was configured or created with this name, in any letter case.
-    pub(crate) fn is_defined(&self, name: &str) -> bool {
+    pub fn is_defined(&self, name: &str) -> bool {
         self.defined_names().contains(&name.to_lowercase())
     }
 
@@ -138,7 +138,7 @@ impl TableRegistry {
     }
 
     /// What exactly this name stands for, if the caller may read that.
-    pub(crate) fn get(&self, name: &str, caller: &Caller) -> Option<NamedDefinition> {
+    pub fn get(&self, name: &str, caller: &Caller) -> Option<NamedDefinition> {
         let (text, is_created) = match (self.configured().get(name), self.created().text(name)) {
             (Some(text), _) => (text.clone(), false),
             (None, Some(text)) => (text.to_owned(), true),
@@ -158,7 +158,7 @@ impl TableRegistry {
 
     /// The URLs that a definition reads, through views at any depth. A name that is gone counts with the URLs that it had, so a broken view
     /// keeps its readers and gains none. No I/O.
-    pub(crate) fn urls_of(&self, text: &str) -> Result<BTreeSet<String>> {
+    pub fn urls_of(&self, text: &str) -> Result<BTreeSet<String>> {
         let configured = self.configured();
         let created = self.created();
         let mut urls = BTreeSet::new();
@@ -182,20 +182,20 @@ impl TableRegistry {
     }
 
     /// A view that names this table or view in its query.
-    pub(crate) fn view_of(&self, name: &str) -> Option<String> {
+    pub fn view_of(&self, name: &str) -> Option<String> {
         let created = self.created();
         let reads = |text: &str| ViewDefinition::parse(text).is_ok_and(|view| view.names.contains_key(name));
         created.tables().find(|(_, text)| reads(text)).map(|(view, _)| view.clone())
     }
 
     /// The names that were created or dropped, as far as this node knows, in lower case.
-    pub(crate) fn recorded_names(&self) -> HashSet<String> {
+    pub fn recorded_names(&self) -> HashSet<String> {
         self.created().names().map(|name| name.to_lowercase()).collect()
     }
 
     /// What a name stands for in this spelling, or else in another letter case. Only tables that the caller may read count. Fails if several
     /// other spellings match.
-    pub(crate) fn find(&self, name: &str, caller: &Caller) -> Result<Option<NamedDefinition>> {
+    pub fn find(&self, name: &str, caller: &Caller) -> Result<Option<NamedDefinition>> {
         if let Some(named) = self.get(name, caller) {
             return Ok(Some(named));
         }
@@ -204,18 +204,18 @@ impl TableRegistry {
     }
 
     /// The names that equal this one in any letter case, of tables that the caller may read.
-    pub(crate) fn spellings(&self, name: &str, caller: &Caller) -> Vec<String> {
+    pub fn spellings(&self, name: &str, caller: &Caller) -> Vec<String> {
         let folded = name.to_lowercase();
         self.names_where(caller, |name, _| name.to_lowercase() == folded)
     }
 
     /// Names of the tables and views that the caller may read, ascending.
-    pub(crate) fn names(&self, caller: &Caller) -> Vec<String> {
+    pub fn names(&self, caller: &Caller) -> Vec<String> {
         self.names_where(caller, |_, _| true)
     }
 
     /// Names of the views that the caller may read, ascending.
-    pub(crate) fn view_names(&self, caller: &Caller) -> Vec<String> {
+    pub fn view_names(&self, caller: &Caller) -> Vec<String> {
         self.names_where(caller, |_, text| ViewDefinition::is_view(text))
     }
 
@@ -236,7 +236,7 @@ impl TableRegistry {
     }
 
     /// Names a definition. The same name for the same definition is no error: a request may come twice.
-    pub(crate) async fn create(self: &Arc<Self>, name: &str, text: &str, if_not_exists: bool, or_replace: bool) -> Result<()> {
+    pub async fn create(self: &Arc<Self>, name: &str, text: &str, if_not_exists: bool, or_replace: bool) -> Result<()> {
         check_lengths(name, Some(text))?;
         let exists = |known: &str| {
             Err(Error::invalid(match (NameKind::of(known), NameKind::of(text)) {
@@ -273,7 +273,7 @@ impl TableRegistry {
     }
 
     /// Drops a created name. It never drops another spelling: a request that came twice would drop two tables.
-    pub(crate) async fn remove(self: &Arc<Self>, name: &str, kind: NameKind, if_exists: bool, caller: &Caller) -> Result<()> {
+    pub async fn remove(self: &Arc<Self>, name: &str, kind: NameKind, if_exists: bool, caller: &Caller) -> Result<()> {
         if self.is_configured(name) {
             return Err(not_droppable(name));
         }
@@ -294,7 +294,7 @@ impl TableRegistry {
     }
 
     /// The error of dropping a name that does not exist in this spelling.
-    pub(crate) fn unknown(&self, name: &str, kind: NameKind, caller: &Caller) -> Error {
+    pub fn unknown(&self, name: &str, kind: NameKind, caller: &Caller) -> Error {
         match self.spellings(name, caller).first() {
             Some(other) if self.is_configured(other) => not_droppable(other),
             Some(other) => {
@@ -306,35 +306,35 @@ impl TableRegistry {
     }
 
     /// Applies changes that another node sent.
-    pub(crate) async fn take(self: &Arc<Self>, tables: &[NamedTable]) -> Result<()> {
+    pub async fn take(self: &Arc<Self>, tables: &[NamedTable]) -> Result<()> {
         self.change(Origin::Peer, |records| records.take(tables)).await
     }
 
     /// Merges the whole history of another node.
-    pub(crate) async fn merge(self: &Arc<Self>, history: &History) -> Result<()> {
+    pub async fn merge(self: &Arc<Self>, history: &History) -> Result<()> {
         self.change(Origin::Peer, |records| records.merge(history)).await
     }
 
-    pub(crate) fn history(&self) -> History {
+    pub fn history(&self) -> History {
         self.created().history()
     }
 
     /// The changes after a version, for other nodes.
-    pub(crate) fn since(&self, version: u64) -> Vec<NamedTable> {
+    pub fn since(&self, version: u64) -> Vec<NamedTable> {
         self.created().since(version)
     }
 
     /// Rises with each change of the created names.
-    pub(crate) fn version(&self) -> watch::Receiver<u64> {
+    pub fn version(&self) -> watch::Receiver<u64> {
         self.version.subscribe()
     }
 
     /// The version that all other nodes have received.
-    pub(crate) fn replicated(&self) -> watch::Receiver<u64> {
+    pub fn replicated(&self) -> watch::Receiver<u64> {
         self.replicated.subscribe()
     }
 
-    pub(crate) fn set_replicated(&self, version: u64) {
+    pub fn set_replicated(&self, version: u64) {
         self.replicated.send_replace(version);
     }
 

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use flightcache_base::caller::Caller;
+use flightcache_object::{ObjectRef, UrlTarget};
 use flightcache_proto::{Error, ErrorKind, Result};
 use tokio::time::Instant;
 
@@ -10,8 +12,6 @@ use super::definition::{TableDefinition, TimeTravel};
 use super::directory::{Directory, Found};
 use super::versioned::{Format, MetadataReader, PinnedAt, PinnedState, ReadContext, VersionedTable};
 use super::{FooterReader, Table, TableFiles, Tables, delta, iceberg};
-use crate::access::Caller;
-use crate::object::{ObjectRef, UrlTarget};
 
 /// Where the metadata of a table is found.
 enum Metadata<'a> {
@@ -170,7 +170,7 @@ impl Tables {
         if let Some(name) = name.filter(|name| !self.catalogs.was_loaded(name))
             && self.catalogs.load(&name, caller).await.is_err()
         {
-            tracing::debug!(table = %name, "the catalog does not answer for a ticket's table");
+            flightcache_base::log!(debug, table = %name, "the catalog does not answer for a ticket's table");
         }
         let opened = match pinned.format() {
             Format::Iceberg => iceberg::open_pinned(&reader, pinned).await,

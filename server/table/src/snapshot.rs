@@ -6,13 +6,13 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use arrow::datatypes::SchemaRef;
 use datafusion::common::ScalarValue;
 use flightcache_datafusion::schema::SnapshotHeader;
+use flightcache_object::{ObjectRef, hive_directories};
 use flightcache_proto::table::TableSummary;
 use flightcache_proto::{ObjectId, Version};
 use tokio::time::Instant;
 
 use super::deleted_rows::DeletedRowsSource;
 use super::rules::MappingRules;
-use crate::object::{ObjectRef, hive_directories};
 
 /// One state of a table: an id, a schema and files.
 pub struct Snapshot {

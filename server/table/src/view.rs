@@ -17,7 +17,7 @@ const PREFIX: &str = r#"{"view":"#;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ViewDefinition {
+pub struct ViewDefinition {
     #[serde(rename = "view")]
     version: u64,
     /// As it was written.
@@ -35,17 +35,17 @@ pub(crate) struct ViewDefinition {
 
 impl ViewDefinition {
     /// A definition that does not say yet what it reads.
-    pub(crate) fn new(query: String, columns: Vec<String>) -> Result<Self> {
+    pub fn new(query: String, columns: Vec<String>) -> Result<Self> {
         check_length(&query)?;
         Ok(Self { version: VERSION, query, columns, urls: BTreeSet::new(), names: BTreeMap::new() })
     }
 
     /// Whether a definition's text is that of a view, of any version.
-    pub(crate) fn is_view(text: &str) -> bool {
+    pub fn is_view(text: &str) -> bool {
         text.starts_with(PREFIX)
     }
 
-    pub(crate) fn parse(text: &str) -> Result<Self> {
+    pub fn parse(text: &str) -> Result<Self> {
         check_length(text)?;
         let view: Self = serde_json::from_str(text).map_err(|e| Error::invalid(format!("a view's definition: {e}")))?;
         if view.version != VERSION {
@@ -55,7 +55,7 @@ impl ViewDefinition {
         Ok(view)
     }
 
-    pub(crate) fn to_text(&self) -> Result<String> {
+    pub fn to_text(&self) -> Result<String> {
         let text = serde_json::to_string(self).map_err(|e| Error::internal(format!("a view's definition: {e}")))?;
         check_length(&text)?;
         Ok(text)

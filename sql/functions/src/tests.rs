@@ -200,7 +200,7 @@ async fn show_functions_has_all() {
 /// Each function is in the reference under one of its names, and each word in code in its tables is a function.
 #[test]
 fn the_reference_lists_all_functions() {
-    let (_, section) = include_str!("../../../docs/sql.md").split_once("\n## Functions\n").unwrap();
+    let (_, section) = include_str!("../../../docs/reference/sql.md").split_once("\n## Functions\n").unwrap();
     let (section, _) = section.split_once("\n### Times as text\n").unwrap();
     let code = section.lines().filter(|line| line.starts_with('|')).flat_map(|line| line.split('`').skip(1).step_by(2));
     let listed: BTreeSet<&str> = code.filter_map(|code| code.split('(').next()).collect();
@@ -215,8 +215,8 @@ fn the_reference_lists_all_functions() {
     };
     let is_listed = |function: &&(&str, &[String])| names(function).iter().any(|name| listed.contains(name.as_str()));
     let missing: BTreeSet<_> = functions.iter().filter(|function| !is_listed(function)).map(|(name, _)| name).collect();
-    assert!(missing.is_empty(), "docs/sql.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/reference/sql.md lacks {missing:?}");
     let known: BTreeSet<String> = functions.iter().flat_map(names).collect();
     let unknown: Vec<_> = listed.iter().filter(|name| !known.contains(**name)).collect();
-    assert!(unknown.is_empty(), "docs/sql.md has {unknown:?}");
+    assert!(unknown.is_empty(), "docs/reference/sql.md has {unknown:?}");
 }

@@ -1,18 +1,22 @@
-//! Who asks, and what they may.
+//! Who sent a request, and what they may do. The server's `access/` makes a [`Caller`] from credentials.
 
+mod prefix;
+mod role;
+mod transaction;
+
+use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
 
 use flightcache_proto::{Error, ErrorKind, Result};
 
-use super::AUDIT_TARGET;
-use super::jwt::User;
-use super::listener::ConnectionInfo;
-use super::prefix::{covers, literal_part};
-use super::settings::Role;
-use super::tls::ClientCertificate;
-use super::transaction::{Transaction, Transactions};
+use self::prefix::covers;
+pub use self::prefix::{canonical_prefix, literal_part};
+pub use self::role::Role;
+pub use self::transaction::{Transaction, Transactions};
 
+/// The target of the audit log's lines.
+pub const AUDIT_TARGET: &str = "audit";
 /// Characters of a statement or of URLs that the audit log shows: far more than anybody writes by hand.
 const MAX_AUDITED_CHARS: usize = 64 << 10;
 
@@ -21,91 +25,55 @@ const MAX_AUDITED_CHARS: usize = 64 << 10;
 pub struct Caller(Arc<CallerRights>, Option<Arc<Transactions>>);
 
 struct CallerRights {
-    identity: Identity,
+    kind: CallerKind,
+    /// What the credentials have proved. Only the code that checked them knows its type.
+    proof: Box<dyn Any + Send + Sync>,
     name: String,
     address: String,
     roles: Vec<Arc<Role>>,
 }
 
-/// Who somebody is, whatever they may. Holds no secret.
-#[derive(Clone)]
-pub(super) enum Identity {
+/// Where a caller's rights come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CallerKind {
+    /// The server asks nobody for credentials, and allows everything.
     Everybody,
-    Nobody,
-    Server {
-        location: String,
-        /// Digest of the secret it signed with.
-        secret: String,
-    },
-    Token {
-        name: String,
-        digest: String,
-    },
-    Certificate(Arc<ClientCertificate>),
-    /// Somebody with a JSON Web Token.
-    User(User),
-}
-
-impl Identity {
-    /// Tells callers apart: the kind, and the name that this kind has.
-    fn name(&self) -> String {
-        match self {
-            Self::Everybody => "everybody".to_owned(),
-            Self::Nobody => "nobody".to_owned(),
-            Self::Server { location, .. } => format!("server:{location}"),
-            Self::Token { name, .. } => format!("token:{name}"),
-            Self::Certificate(certificate) => format!("certificate:{}", certificate.names.first().map_or("", String::as_str)),
-            Self::User(user) => format!("user:{}", user.name),
-        }
-    }
-
-    pub(super) fn has(&self, role: &Role) -> bool {
-        match self {
-            Self::Token { digest, .. } => role.tokens.values().any(|token| token == digest),
-            Self::Certificate(certificate) => role.certificates.iter().any(|name| certificate.names.contains(name)),
-            Self::User(user) => user.claims.grant(role),
-            Self::Everybody | Self::Nobody | Self::Server { .. } => false,
-        }
-    }
-
-    /// When their credentials expire, in seconds since 1970, if those say so.
-    pub(super) fn expires_at(&self) -> Option<u64> {
-        match self {
-            Self::Certificate(certificate) => Some(certificate.expires_at),
-            Self::User(user) => Some(user.expires_at),
-            Self::Everybody | Self::Nobody | Self::Server { .. } | Self::Token { .. } => None,
-        }
-    }
+    /// Another server of the cluster.
+    Server,
+    /// The caller has the rights of its roles.
+    Client,
 }
 
 impl Caller {
-    pub(super) fn new(identity: Identity, address: &str, roles: Vec<Arc<Role>>) -> Self {
-        Self(Arc::new(CallerRights { name: identity.name(), identity, address: address.to_owned(), roles }), None)
+    pub fn new(kind: CallerKind, name: String, address: &str, roles: Vec<Arc<Role>>, proof: impl Any + Send + Sync) -> Self {
+        Self(Arc::new(CallerRights { kind, proof: Box::new(proof), name, address: address.to_owned(), roles }), None)
     }
 
-    /// The caller of a request that came over this connection.
-    pub(super) fn on(self, connection: &ConnectionInfo) -> Self {
-        Self(self.0, Some(Arc::clone(&connection.transactions)))
+    /// The caller of a request that came over a connection with these transactions.
+    #[must_use]
+    pub fn on(self, connection: &Arc<Transactions>) -> Self {
+        Self(self.0, Some(Arc::clone(connection)))
     }
 
     /// The caller's state on the request's connection.
-    pub(crate) fn transaction(&self) -> Transaction<'_> {
+    pub fn transaction(&self) -> Transaction<'_> {
         Transaction { connection: self.1.as_deref(), user: self.name() }
     }
 
     /// Whoever asks a server that asks nobody who they are. May everything.
     pub fn everybody() -> Self {
-        Self::new(Identity::Everybody, "", Vec::new())
+        Self::new(CallerKind::Everybody, "everybody".to_owned(), "", Vec::new(), ())
     }
 
     /// Somebody who was not asked, and may nothing.
     pub fn nobody() -> Self {
-        Self::new(Identity::Nobody, "", Vec::new())
+        Self::new(CallerKind::Client, "nobody".to_owned(), "", Vec::new(), ())
     }
 
     /// The server itself, where it reads no more than one directory for a caller whose right to that was checked.
-    pub(crate) fn within(directory: &str) -> Self {
-        Self::new(Identity::Nobody, "", vec![Arc::new(Role { read: vec![directory.to_owned()], ..Role::default() })])
+    pub fn within(directory: &str) -> Self {
+        let role = Role { read: vec![directory.to_owned()], ..Role::default() };
+        Self::new(CallerKind::Client, "nobody".to_owned(), "", vec![Arc::new(role)], ())
     }
 
     /// Name for the audit log, such as `token:etl`.
@@ -117,8 +85,13 @@ impl Caller {
         &self.0.address
     }
 
-    pub(super) fn identity(&self) -> &Identity {
-        &self.0.identity
+    pub fn kind(&self) -> CallerKind {
+        self.0.kind
+    }
+
+    /// The proof that [`Caller::new`] was given, if it is of this type.
+    pub fn proof<T: Any>(&self) -> Option<&T> {
+        self.0.proof.downcast_ref()
     }
 
     /// Whether they may read all that a URL stands for: an object, a prefix (ends in `/`), or a glob.
@@ -175,7 +148,7 @@ impl Caller {
 
     /// Whether this is a server of the cluster. Never so where nobody is asked who they are.
     pub fn is_server(&self) -> bool {
-        matches!(self.0.identity, Identity::Server { .. })
+        self.0.kind == CallerKind::Server
     }
 
     pub fn check_server(&self) -> Result<()> {
@@ -211,7 +184,7 @@ impl Caller {
     }
 
     fn is_everybody(&self) -> bool {
-        matches!(self.0.identity, Identity::Everybody)
+        self.0.kind == CallerKind::Everybody
     }
 }
 
@@ -233,8 +206,7 @@ mod tests {
         let role = |(read, manage): &(&[&str], bool)| {
             Arc::new(Role { read: read.iter().map(ToString::to_string).collect(), manage: *manage, ..Role::default() })
         };
-        let identity = Identity::Token { name: "etl".to_owned(), digest: String::new() };
-        Caller::new(identity, "10.0.0.1:5", roles.iter().map(role).collect())
+        Caller::new(CallerKind::Client, "token:etl".to_owned(), "10.0.0.1:5", roles.iter().map(role).collect(), ())
     }
 
     #[test]
@@ -252,8 +224,9 @@ mod tests {
 
     #[test]
     fn who_has_no_roles() {
-        let server = Identity::Server { location: "cache-0:50051".to_owned(), secret: String::new() };
-        let (everybody, server, nobody) = (Caller::everybody(), Caller::new(server, "", Vec::new()), Caller::nobody());
+        let server = Caller::new(CallerKind::Server, "server:cache-0:50051".to_owned(), "", Vec::new(), ());
+        let everybody = Caller::everybody();
+        let nobody = Caller::nobody();
         let rights = |caller: &Caller| {
             let checks = [caller.check_read("s3://lake/a"), caller.check_manage(), caller.check_server()];
             (checks.map(|check| check.is_ok()), caller.is_server())

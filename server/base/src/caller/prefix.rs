@@ -4,33 +4,15 @@
 //! or resolved. What another layer could read as a way out (`..`, `%2e%2e`, `a%2F..`, empty segments, backslashes) is therefore covered by
 //! nothing.
 
-use std::borrow::Cow;
-
 use flightcache_proto::write::SCRATCH_ROOT;
-use percent_encoding::percent_decode;
+
+use crate::url::{canonical, has_way_out};
 
 const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
 
-/// Whether a path has a segment `.` or `..`, or a NUL, as it stands or after any number of percent-decodings. `k=Asia%2FTokyo` has none.
-pub(crate) fn has_way_out(path: &str) -> bool {
-    /// No layer decodes as often. A path that still changes then is refused, which bounds the work.
-    const MAX_DECODINGS: usize = 4;
-    let mut bytes = Cow::Borrowed(path.as_bytes());
-    for _ in 0..=MAX_DECODINGS {
-        if bytes.contains(&0) || bytes.split(|byte| matches!(byte, b'/' | b'\\')).any(|segment| matches!(segment, b"." | b"..")) {
-            return true;
-        }
-        match Cow::from(percent_decode(&bytes)) {
-            Cow::Borrowed(_) => return false,
-            Cow::Owned(decoded) => bytes = Cow::Owned(decoded),
-        }
-    }
-    true
-}
-
 /// What everything that a URL stands for begins with: the URL itself; of a glob, its part before the first wildcard, up to the last `/`.
 /// None where the URL is ambiguous.
-pub(super) fn literal_part(url: &str) -> Option<&str> {
+pub fn literal_part(url: &str) -> Option<&str> {
     let (scheme, rest) = url.split_once("://")?;
     // Files have no host.
     let path = if scheme == "file" { rest.strip_prefix('/')? } else { rest };
@@ -45,11 +27,11 @@ pub(super) fn literal_part(url: &str) -> Option<&str> {
 }
 
 /// A role's URL in the spelling that requests are checked in. A scheme alone, such as `s3://`, stands for all of its buckets.
-pub(crate) fn canonical_prefix(url: &str) -> String {
+pub fn canonical_prefix(url: &str) -> String {
     if url.starts_with(SCRATCH_ROOT) && !url.ends_with('/') {
         return format!("{url}/");
     }
-    if url.ends_with("://") { url.to_owned() } else { crate::object::canonical(url).into_owned() }
+    if url.ends_with("://") { url.to_owned() } else { canonical(url).into_owned() }
 }
 
 /// Whether all that begins with `part` is `allowed`, or lies below it. A dataset is the same with and without a closing slash.

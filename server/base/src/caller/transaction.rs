@@ -25,41 +25,41 @@ struct State {
 
 /// One user's state on one connection.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Transaction<'a> {
+pub struct Transaction<'a> {
     /// `None` for callers within the process.
     pub(super) connection: Option<&'a Transactions>,
     pub(super) user: &'a str,
 }
 
 impl Transaction<'_> {
-    pub(crate) fn begin(self) {
+    pub fn begin(self) {
         self.update(|state| {
             state.has_begun = true;
             state.last_change = None;
         });
     }
 
-    pub(crate) fn commit(self) {
+    pub fn commit(self) {
         self.end();
     }
 
     /// Fails if there is a change that it cannot undo. The transaction ends in either case.
-    pub(crate) fn roll_back(self) -> Result<()> {
+    pub fn roll_back(self) -> Result<()> {
         let Some(change) = self.end() else { return Ok(()) };
         let message = format!("ROLLBACK has undone nothing: there are no transactions, and {change} took effect at once");
         Err(Error::new(ErrorKind::Unsupported, message))
     }
 
-    pub(crate) fn is_read_only(self) -> bool {
+    pub fn is_read_only(self) -> bool {
         self.update(|state| state.is_read_only)
     }
 
-    pub(crate) fn set_read_only(self, is_read_only: bool) {
+    pub fn set_read_only(self, is_read_only: bool) {
         self.update(|state| state.is_read_only = is_read_only);
     }
 
     /// Refuses a change, such as `DROP VIEW "v"`, that its sender may expect to be atomic or forbidden.
-    pub(crate) fn check_change(self, change: &str) -> Result<()> {
+    pub fn check_change(self, change: &str) -> Result<()> {
         let reason = match self.update(|state| (state.has_begun, state.is_read_only)) {
             (true, _) => "after BEGIN: there are no transactions, so ROLLBACK could not undo it. Send COMMIT or ROLLBACK first",
             (_, true) => "on a read-only connection. Send SET default_transaction_read_only = off first",
@@ -68,7 +68,7 @@ impl Transaction<'_> {
         Err(Error::new(ErrorKind::Unsupported, format!("{change} is refused {reason}")))
     }
 
-    pub(crate) fn record_change(self, change: String) {
+    pub fn record_change(self, change: String) {
         self.update(|state| state.last_change = Some(change));
     }
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use flightcache_proto::ErrorKind;
 
-use crate::access::Caller;
+use crate::caller::Caller;
 use crate::telemetry::log::excerpt;
 use crate::telemetry::meter::ScanMeter;
 use crate::telemetry::metrics::Metrics;
@@ -14,13 +14,13 @@ use crate::telemetry::slow_requests::SlowRequests;
 /// Operators filter the log by this name, so it does not follow the module's path.
 const LOG_TARGET: &str = "flightcache_server::answer_report";
 
-pub(crate) enum Question {
+pub enum Question {
     Scan { url: String, filter: Option<String>, columns: usize },
     Statement { text: String, urls: Vec<String> },
 }
 
 /// Says how an answer ended when it is dropped, so that no way to end is missed.
-pub(crate) struct AnswerReport {
+pub struct AnswerReport {
     question: Question,
     caller: Caller,
     meter: Arc<ScanMeter>,
@@ -33,7 +33,7 @@ pub(crate) struct AnswerReport {
 
 impl AnswerReport {
     /// Of an answer that is about to be read.
-    pub(crate) fn new(
+    pub fn new(
         question: Question,
         metrics: &Arc<Metrics>,
         slow_requests: &Arc<SlowRequests>,
@@ -57,7 +57,7 @@ impl AnswerReport {
     }
 
     /// It was read to its end, or failed.
-    pub(crate) fn ended(&mut self, error: Option<ErrorKind>) {
+    pub fn ended(&mut self, error: Option<ErrorKind>) {
         self.outcome = error;
     }
 }

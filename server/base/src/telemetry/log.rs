@@ -125,7 +125,7 @@ fn on_one_line(event: &[u8], has_colours: bool) -> Vec<u8> {
 }
 
 /// The beginning of a text that clients or files determine, short enough for a line.
-pub(crate) fn excerpt(text: &str) -> &str {
+pub fn excerpt(text: &str) -> &str {
     text.char_indices().nth(MAX_EXCERPT_CHARS).map_or(text, |(end, _)| &text[..end])
 }
 

@@ -37,7 +37,7 @@ impl Waits {
 }
 
 /// One wait for a revalidation. It ends when this is dropped.
-pub(crate) struct RevalidationWait<'a>(&'a ScanMeter);
+pub struct RevalidationWait<'a>(&'a ScanMeter);
 
 impl Drop for RevalidationWait<'_> {
     fn drop(&mut self) {
@@ -71,7 +71,7 @@ macro_rules! meter {
 
         impl ScanMeter {
             /// Tells one request from another.
-            pub(crate) fn number(&self) -> u64 {
+            pub fn number(&self) -> u64 {
                 self.number.0
             }
 
@@ -132,7 +132,7 @@ impl ScanMeter {
     }
 
     /// Of a look-up that its request repeats with its own meter. It is no response of its own.
-    pub(crate) fn preliminary() -> Self {
+    pub fn preliminary() -> Self {
         Self { is_counted_stale: AtomicBool::new(true), ..Self::default() }
     }
 
@@ -148,13 +148,13 @@ impl ScanMeter {
     }
 
     /// Notes that the response is stale. Returns whether this is the first time for the request.
-    pub(crate) fn mark_stale(&self) -> bool {
+    pub fn mark_stale(&self) -> bool {
         self.is_stale.store(true, Ordering::Relaxed);
         self.whole.as_deref().map_or_else(|| !self.is_counted_stale.swap(true, Ordering::Relaxed), Self::mark_stale)
     }
 
     /// Begins a wait for a revalidation. Also returns how long the request has waited so far.
-    pub(crate) fn wait_for_revalidation(&self) -> (RevalidationWait<'_>, Duration) {
+    pub fn wait_for_revalidation(&self) -> (RevalidationWait<'_>, Duration) {
         let mut waits = self.waits();
         let waited = waits.total();
         waits.open += 1;
@@ -199,7 +199,7 @@ impl ScanMeter {
     }
 
     /// See [`RequestTrace::store_request`].
-    pub(crate) fn store_request(&self, name: &str, from: Instant, url: &str, part: &str, figures: &[(&str, u64)]) {
+    pub fn store_request(&self, name: &str, from: Instant, url: &str, part: &str, figures: &[(&str, u64)]) {
         if let Some(trace) = self.sampled() {
             trace.store_request(name, from, url, part, figures);
         }
@@ -219,6 +219,6 @@ impl ScanMeter {
 }
 
 /// Adds a duration to a counter of microseconds.
-pub(crate) fn add_time(counter: &AtomicU64, elapsed: Duration) {
+pub fn add_time(counter: &AtomicU64, elapsed: Duration) {
     counter.fetch_add(elapsed.as_micros() as u64, Ordering::Relaxed);
 }

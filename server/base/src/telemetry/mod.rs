@@ -1,10 +1,13 @@
 //! What observes the server: [`metrics`] of the process, a [`meter`] for each request, [`spans`], the [`log`], access traces ([`record`]),
 //! slow requests, and the report that ends an answer.
 
-pub(crate) mod answer_report;
+pub mod answer_report;
 pub mod log;
 pub mod meter;
 pub mod metrics;
 pub mod record;
-pub(crate) mod slow_requests;
+pub mod slow_requests;
 pub mod spans;
+mod target;
+
+pub use target::Target;

@@ -33,7 +33,7 @@ use flightcache_proto::{Error, Result};
 use prometheus::IntCounter;
 use tokio::sync::oneshot;
 
-pub(crate) use self::request::{ColumnLookup, RequestRecord, RowGroupRecord, TracedRowGroup};
+pub use self::request::{ColumnLookup, RequestRecord, RowGroupRecord, TracedRowGroup};
 use self::request::{LineBatch, RequestLines};
 use self::writer::{Output, TraceWriter, WriterCommand};
 
@@ -121,7 +121,7 @@ impl Recorder {
 
     /// A request that begins; its number is its own. Dropping what this returns, and every row group's record made of it,
     /// ends it.
-    pub(crate) fn request(self: &Arc<Self>, number: u64) -> Arc<RequestRecord> {
+    pub fn request(self: &Arc<Self>, number: u64) -> Arc<RequestRecord> {
         let lines = Arc::new(Mutex::new(RequestLines::new(number)));
         lock(&self.live).insert(number, Arc::clone(&lines));
         Arc::new(RequestRecord::new(Arc::clone(self), lines))

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use flightcache_proto::ScanStats;
 use serde::Serialize;
 
-use crate::access::Caller;
+use crate::caller::Caller;
 use crate::telemetry::log::excerpt;
 
 const KEPT: usize = 50;
@@ -15,7 +15,7 @@ const KEPT_FOR: Duration = Duration::from_hours(1);
 
 /// The slowest requests of the last hour. Requests that are faster than all of them only read a number.
 #[derive(Debug, Default)]
-pub(crate) struct SlowRequests {
+pub struct SlowRequests {
     requests: Mutex<Vec<(Instant, Caller, SlowRequest)>>,
     /// Faster ones are not kept. Zero while there is room.
     floor_ms: AtomicU64,
@@ -23,7 +23,7 @@ pub(crate) struct SlowRequests {
 
 /// A request that has ended.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct SlowRequest {
+pub struct SlowRequest {
     /// Who asked.
     pub caller: String,
     /// The beginning of a statement, or a scan's URL and filter.
@@ -40,7 +40,7 @@ pub(crate) struct SlowRequest {
 
 impl SlowRequests {
     /// Keeps a request that has just ended, if it is among the slowest. Not those of other servers: these have told their users'.
-    pub(crate) fn add(&self, text: &str, caller: &Caller, status: &'static str, elapsed: Duration, stats: ScanStats) {
+    pub fn add(&self, text: &str, caller: &Caller, status: &'static str, elapsed: Duration, stats: ScanStats) {
         let elapsed_ms = elapsed.as_millis() as u64;
         if elapsed_ms < self.floor_ms.load(Ordering::Relaxed) || caller.is_server() {
             return;
@@ -53,7 +53,7 @@ impl SlowRequests {
     }
 
     /// Those that a caller may see, the slowest first: their own, or all if they may manage.
-    pub(crate) fn of(&self, caller: &Caller) -> Vec<SlowRequest> {
+    pub fn of(&self, caller: &Caller) -> Vec<SlowRequest> {
         self.forget();
         let requests = self.lock();
         let seen = requests.iter().filter(|(_, owner, _)| caller.may_manage() || caller.is_same(owner));
@@ -61,7 +61,7 @@ impl SlowRequests {
     }
 
     /// Forgets those that are too old or too fast.
-    pub(crate) fn forget(&self) {
+    pub fn forget(&self) {
         let mut requests = self.lock();
         requests.retain(|(ended, _, _)| ended.elapsed() < KEPT_FOR);
         requests.sort_by_key(|(_, _, request)| std::cmp::Reverse(request.elapsed_ms));

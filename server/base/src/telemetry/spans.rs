@@ -3,14 +3,13 @@
 //! ```text
 //!  flight/port.rs: a request, with its traceparent --> RequestTrace, which its ScanMeter carries wherever somebody works for it
 //!                                                          |
-//!                              spans of its stages, and its own when the answer ends --> SpanQueue --export.rs--> a collector
+//!                              spans of its stages, and its own when the answer ends --> SpanQueue --span_export.rs--> a collector
 //! ```
 //!
 //! - **Without `otlp`** there is no [`SpanQueue`], and meters carry nothing.
 //! - **Serving never waits.** The queue is bounded. Spans that find it full are dropped, and counted.
 //! - **Of what is asked**, spans hold as much as the log does: URLs, filters and statements, cut as there.
 
-mod export;
 pub mod otlp;
 
 use std::num::NonZeroU64;
@@ -24,7 +23,6 @@ use http::HeaderMap;
 use prometheus::IntCounter;
 use tokio::sync::mpsc;
 
-pub(crate) use self::export::SpanExporter;
 use self::otlp::{KeyValue, Span, Status};
 use crate::telemetry::log::excerpt;
 
@@ -45,7 +43,7 @@ pub struct SpanQueue {
 
 /// A request's place in its trace. Shared by all who work for the request.
 #[derive(Debug)]
-pub(crate) struct RequestTrace {
+pub struct RequestTrace {
     /// The span of the request itself.
     pub(crate) context: SpanContext,
     /// The span of whoever asks.
@@ -61,8 +59,13 @@ pub(crate) struct RequestTrace {
 }
 
 impl SpanQueue {
+    /// A queue that sends to `spans`, and counts what finds no room there. It traces `ratio` of the requests without a `traceparent`.
+    pub fn new(spans: mpsc::Sender<Span>, dropped: IntCounter, ratio: f64) -> Self {
+        Self { spans, dropped, ratio }
+    }
+
     /// The trace of a request that begins: that of its `traceparent`, or else a new one.
-    pub(crate) fn begin(self: &Arc<Self>, headers: &HeaderMap) -> Arc<RequestTrace> {
+    pub fn begin(self: &Arc<Self>, headers: &HeaderMap) -> Arc<RequestTrace> {
         let parent = headers.get(TRACEPARENT_HEADER).and_then(|parent| parent.to_str().ok()?.parse::<SpanContext>().ok());
         let context = SpanContext {
             trace_id: parent.map_or_else(rand::random, |parent| parent.trace_id),
@@ -84,7 +87,7 @@ impl SpanQueue {
 
 impl RequestTrace {
     /// Has the request's span say what is asked. Of several texts by the same key, the first counts.
-    pub(crate) fn describe(&self, key: &str, text: &str) {
+    pub fn describe(&self, key: &str, text: &str) {
         let mut described = self.described();
         if !described.iter().any(|known| known.key == key) {
             described.push(KeyValue::text(key, excerpt(text)));
@@ -92,12 +95,12 @@ impl RequestTrace {
     }
 
     /// Adds a span for a stage that began at `from` and has just ended.
-    pub(crate) fn stage(&self, name: &str, from: Instant, figures: &[(&str, u64)]) {
+    pub fn stage(&self, name: &str, from: Instant, figures: &[(&str, u64)]) {
         self.add_stage(otlp::INTERNAL, name, from, &[], figures);
     }
 
     /// The same for a request to the object store: for an object or a prefix, and for which part of it.
-    pub(crate) fn store_request(&self, name: &str, from: Instant, url: &str, part: &str, figures: &[(&str, u64)]) {
+    pub fn store_request(&self, name: &str, from: Instant, url: &str, part: &str, figures: &[(&str, u64)]) {
         self.add_stage(otlp::CLIENT, name, from, &[("flightcache.url", url), ("flightcache.part", part)], figures);
     }
 
@@ -119,7 +122,7 @@ impl RequestTrace {
 
     /// Adds the request's own span, which ends now. `path` is the method's: `/arrow.flight.protocol.FlightService/DoGet`. `code` is the status
     /// of gRPC, and `status` how the log calls it.
-    pub(crate) fn end(&self, path: &str, code: u64, status: &str, stats: &ScanStats) {
+    pub fn end(&self, path: &str, code: u64, status: &str, stats: &ScanStats) {
         let (service, method) = path.rsplit_once('/').unwrap_or_default();
         let mut attributes = vec![
             KeyValue::text("rpc.system", "grpc"),

@@ -10,6 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use chitchat::ChitchatEnvelope;
 use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport};
+use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::{NodeState, SlotMap};
 use futures::FutureExt as _;
 use tokio::sync::{mpsc, watch};
@@ -17,7 +18,6 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::super::{Cluster, ClusterConfig, Environment, GossipTiming, Identity, Profile};
-use crate::telemetry::metrics::Metrics;
 
 pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 /// The default, which is what is promised.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::transport::Socket as _;
+use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::NodeState;
 use prometheus::IntCounter;
 use tokio::net::UdpSocket;
@@ -13,7 +14,6 @@ use super::super::codec::tests::greeting;
 use super::super::socket::SealedSocket;
 use super::super::{Cluster, ClusterConfig, Environment, GossipKeys, GossipTiming, Identity, Profile, now_ms};
 use super::network::until;
-use crate::telemetry::metrics::Metrics;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);

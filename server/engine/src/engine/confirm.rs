@@ -9,25 +9,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_object::{Outcome, Subject};
 use flightcache_proto::action::{self, CachedRequest, ObjectChunks, TableInfo, TablePart, TableRequest};
 use flightcache_proto::{Error, ErrorKind, Node, Part, Result, ScanRequest, Slot, Ticket};
 use futures::FutureExt as _;
 use tokio::time::Instant;
 
 use super::Engine;
-use crate::access::Caller;
-use crate::catalog::{Described, Purpose, RowGroupPlan, ScanPlan, TableParts, restart_on_change};
-use crate::object::{Outcome, Subject};
+use crate::plan::{Described, Purpose, RowGroupPlan, ScanPlan, TableParts, restart_on_change};
 use crate::scan::PlannedUnit;
 use crate::store::ChunkKey;
-use crate::telemetry::meter::ScanMeter;
 
 /// How long an owner may take to say what it has. The store confirms a version sooner.
 const CACHED_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Engine {
     /// Plans a scan whose rows are about to be read. A share's versions were confirmed when its scan was planned.
-    pub(crate) async fn plan_to_read(
+    pub async fn plan_to_read(
         &self,
         purpose: Purpose,
         ticket: &Ticket,
@@ -57,7 +57,7 @@ impl Engine {
     }
 
     /// Describes a table to a client's planner. Its statements cannot start over, so a scan's versions are confirmed here.
-    pub(crate) async fn describe(
+    pub async fn describe(
         &self,
         request: TableRequest,
         caller: &Caller,
@@ -95,7 +95,7 @@ impl Engine {
     ///
     /// A filter leaves chunks unread for good: those of other columns, in row groups without a match. They count only the first time that a plan
     /// is used, or each repeat would ask the store. If the scan `may_skip` row groups by filters that the plan lacks, that holds for all chunks.
-    pub(crate) async fn confirm(
+    pub async fn confirm(
         &self,
         plan: &Arc<ScanPlan>,
         may_skip: bool,
@@ -203,7 +203,7 @@ impl Engine {
     }
 
     /// Whether this server has all the chunks that another one asks about.
-    pub(crate) fn has_cached(&self, request: &CachedRequest, caller: &Caller) -> Result<bool> {
+    pub fn has_cached(&self, request: &CachedRequest, caller: &Caller) -> Result<bool> {
         caller.check_server()?;
         Ok(request.objects.iter().all(|chunks| self.uncached_row_groups(chunks).is_empty()))
     }

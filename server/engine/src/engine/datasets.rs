@@ -2,11 +2,11 @@
 
 use std::cmp::Reverse;
 
+use flightcache_base::caller::Caller;
 use flightcache_proto::action::Stats;
 use flightcache_proto::write::{DatasetHealth, ScratchStats};
 
 use super::Engine;
-use crate::access::Caller;
 
 impl Engine {
     /// [`Engine::stats`], with this node's scratch space and the datasets that the caller may read.

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::datatypes::Field;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_piece::map_children;
 use flightcache_proto::action::{ColumnInfo, ObjectInfo, RowGroupInfo};
 use flightcache_proto::table::TableSummary;
@@ -11,9 +13,7 @@ use flightcache_proto::{ObjectId, Part, Result, ScanRequest, Slot, Ticket};
 use futures::Stream;
 
 use super::{Engine, ResidentChunks};
-use crate::access::Caller;
-use crate::catalog::{Footer, ObjectPlan, Purpose, ScanPlan};
-use crate::telemetry::meter::ScanMeter;
+use crate::plan::{Footer, ObjectPlan, Purpose, ScanPlan};
 
 impl Engine {
     /// What is known of each object of a table, and what of it is resident: one after the other, as they are asked for.

@@ -6,6 +6,7 @@ use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
 use arrow::datatypes::Int64Type;
 use async_trait::async_trait;
 use bytesize::ByteSize;
+use flightcache_object::Freshness;
 use futures::TryStreamExt as _;
 use futures::stream::BoxStream;
 use object_store::memory::InMemory;
@@ -21,9 +22,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, advance, sleep};
 
 use super::*;
-use crate::object::Freshness;
 use crate::scan::ReadAt;
-use crate::settings::Settings;
 
 const TTL: Duration = Duration::from_mins(1);
 const WINDOW: Duration = Duration::from_hours(1);
@@ -132,12 +131,12 @@ type Scanned = Result<(Vec<i64>, bool), ErrorKind>;
 
 impl Lake {
     /// All [`URLS`] are cached.
-    async fn warm(freshness: Freshness, window: Duration, settings: &Settings) -> Self {
+    async fn warm(freshness: Freshness, window: Duration, config: &EngineConfig) -> Self {
         let store = Flaky { objects: Arc::default(), mode: watch::Sender::new(Mode::Up) };
         let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(store.clone()), freshness).unwrap();
         let sources = sources.with_stale_if_error(window);
         let cluster = Arc::new(Cluster::fixed(SlotMap::single(1, Node::default())));
-        let engine = Engine::new(&settings.engine(), sources, Arc::new(Metrics::new().unwrap()), cluster, None).unwrap();
+        let engine = Engine::new(config, sources, Arc::new(Metrics::new().unwrap()), cluster, None).unwrap();
         engine.store.disk().restored().await;
         let lake = Self { store, engine };
         let field = |name: &str| json!({"name": name, "type": "long", "nullable": true, "metadata": {}});
@@ -157,7 +156,7 @@ impl Lake {
     }
 
     async fn new() -> Self {
-        Self::warm(Freshness::Ttl(TTL), WINDOW, &Settings::default()).await
+        Self::warm(Freshness::Ttl(TTL), WINDOW, &EngineConfig::default()).await
     }
 
     async fn put(&self, key: &str, bytes: Vec<u8>) {
@@ -192,7 +191,7 @@ impl Lake {
 #[tokio::test(start_paused = true)]
 async fn what_is_cached_is_served_until_the_window_ends() {
     for (freshness, bound) in [(Freshness::Ttl(TTL), TTL), (Freshness::Always, Duration::ZERO)] {
-        let lake = Lake::warm(freshness, WINDOW, &Settings::default()).await;
+        let lake = Lake::warm(freshness, WINDOW, &EngineConfig::default()).await;
         let cached_at = Instant::now();
         lake.after_ttl(Mode::Refuses).await;
         lake.expect_all(&Ok((vec![1], true))).await;
@@ -209,14 +208,14 @@ async fn what_is_cached_is_served_until_the_window_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn without_a_window_nothing_is_stale() {
-    let lake = Lake::warm(Freshness::Ttl(TTL), Duration::ZERO, &Settings::default()).await;
+    let lake = Lake::warm(Freshness::Ttl(TTL), Duration::ZERO, &EngineConfig::default()).await;
     lake.after_ttl(Mode::Refuses).await;
     lake.expect_all(&Err(ErrorKind::Unavailable)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn of_an_immutable_source_only_listings_and_heads_go_stale() {
-    let lake = Lake::warm(Freshness::Immutable, WINDOW, &Settings::default()).await;
+    let lake = Lake::warm(Freshness::Immutable, WINDOW, &EngineConfig::default()).await;
     lake.after_ttl(Mode::Refuses).await;
     for url in URLS {
         assert_eq!(lake.scan(url).await, Ok((vec![1], url != OBJECT)), "{url}");
@@ -303,8 +302,10 @@ async fn a_footer_on_disk_is_served_with_its_true_age() {
     let (_end, ended) = std::sync::mpsc::channel::<()>();
     tokio::task::spawn_blocking(move || ended.recv());
     let directory = tempfile::TempDir::new().unwrap();
-    let settings = Settings { disk: vec![directory.path().to_owned()], disk_capacity: ByteSize::mib(64), ..Settings::default() };
-    let lake = Lake::warm(Freshness::Ttl(TTL), WINDOW, &settings).await;
+    let disk =
+        DiskConfig { directories: vec![directory.path().to_owned()], capacity_bytes: 64 << 20, ..EngineConfig::default().disk };
+    let config = EngineConfig { disk, ..EngineConfig::default() };
+    let lake = Lake::warm(Freshness::Ttl(TTL), WINDOW, &config).await;
     let memory = lake.engine.store.memory();
     let empty_memory = async || {
         lake.engine.store.disk().flush().await;

@@ -12,7 +12,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 impl Engine {
     /// Runs for as long as it is polled. It only frees space: each read of a dataset revalidates its parts.
-    pub(crate) async fn evict_removed_parts(&self, mut removed: mpsc::Receiver<String>) {
+    pub async fn evict_removed_parts(&self, mut removed: mpsc::Receiver<String>) {
         let mut urls = Vec::new();
         while removed.recv_many(&mut urls, MAX_RENEWED).await > 0 {
             let gone = RenewedRequest { objects: urls.drain(..).map(|url| OverwrittenObject { url, version: None }).collect() };

@@ -6,7 +6,10 @@ use std::sync::{Mutex, mpsc};
 use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
 use arrow::datatypes::Int64Type;
 use bytesize::ByteSize;
+use flightcache_object::Freshness;
 use flightcache_proto::Populate;
+use flightcache_tiers::disk::DiskConfig;
+use flightcache_tiers::disk::{RecordKey, RecordPart};
 use futures::{FutureExt as _, TryStreamExt as _};
 use object_store::memory::InMemory;
 use object_store::path::Path;
@@ -16,10 +19,7 @@ use parquet::file::properties::WriterProperties;
 use tempfile::TempDir;
 
 use super::*;
-use crate::disk::{RecordKey, RecordPart};
-use crate::object::Freshness;
 use crate::scan::{Batch, ReadAt, RowReader};
-use crate::settings::Settings;
 use crate::store::PinnedChunk;
 
 const URL: &str = "s3://lake/t.parquet";
@@ -51,10 +51,10 @@ fn file_of_groups(rows: i64, group_rows: usize) -> PutPayload {
 }
 
 /// An engine over a store at `s3://lake/`.
-fn engine_over(store: InMemory, settings: &Settings) -> Arc<Engine> {
+fn engine_over(store: InMemory, config: &EngineConfig) -> Arc<Engine> {
     let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(store), Freshness::Immutable).unwrap();
     let cluster = Arc::new(Cluster::fixed(SlotMap::single(1, Node::default())));
-    Engine::new(&settings.engine(), sources, Arc::new(Metrics::new().unwrap()), cluster, None).unwrap()
+    Engine::new(config, sources, Arc::new(Metrics::new().unwrap()), cluster, None).unwrap()
 }
 
 impl TieredEngine {
@@ -63,9 +63,14 @@ impl TieredEngine {
         let store = InMemory::new();
         store.put(&Path::from("t.parquet"), file(rows)).await.unwrap();
         let directory = TempDir::new().unwrap();
-        let (disk, disk_capacity) = (vec![directory.path().to_owned()], ByteSize::mib(64));
-        let settings = Settings { capacity, reserve: Some(capacity), disk, disk_capacity, ..Settings::default() };
-        let engine = engine_over(store, &settings);
+        let disk = DiskConfig {
+            directories: vec![directory.path().to_owned()],
+            capacity_bytes: 64 << 20,
+            ..EngineConfig::default().disk
+        };
+        let config =
+            EngineConfig { capacity_bytes: capacity.as_u64(), reserve_bytes: capacity.as_u64(), disk, ..EngineConfig::default() };
+        let engine = engine_over(store, &config);
         engine.store.disk().restored().await;
 
         let meter = Arc::default();
@@ -256,7 +261,7 @@ async fn a_plan_of_many_objects_holds_none_of_their_footers() {
     for at in 0..100 {
         store.put(&Path::from(format!("many/{at}.parquet")), file(10)).await.unwrap();
     }
-    let engine = engine_over(store, &Settings::default());
+    let engine = engine_over(store, &EngineConfig::default());
     let (memory, meter) = (engine.store.memory(), Arc::<ScanMeter>::default());
     let ticket = Ticket::Scan(ScanRequest::new("s3://lake/many/"));
     let plan = engine.catalog.plan(&ticket, &Caller::everybody(), &meter).await.unwrap();
@@ -277,8 +282,8 @@ async fn single_rows_go_on_where_they_were_when_memory_is_taken_from_their_reade
     const GROUPS: i64 = 16;
     let store = InMemory::new();
     store.put(&Path::from("t.parquet"), file_of_groups(GROUPS * GROUP_ROWS, GROUP_ROWS as usize)).await.unwrap();
-    let settings = Settings { capacity: ByteSize::mib(4), reserve: Some(ByteSize::mib(4)), ..Settings::default() };
-    let engine = engine_over(store, &settings);
+    let config = EngineConfig { capacity_bytes: 4 << 20, reserve_bytes: 4 << 20, ..EngineConfig::default() };
+    let engine = engine_over(store, &config);
     let (memory, meter) = (engine.store.memory(), Arc::<ScanMeter>::default());
     let request = ScanRequest { rows: Some((0..(GROUPS * GROUP_ROWS) as u64).collect()), ..ScanRequest::new(URL) };
     let plan = engine.catalog.plan(&Ticket::Scan(request), &Caller::everybody(), &meter).await.unwrap();

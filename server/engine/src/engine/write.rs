@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
+use flightcache_base::caller::Caller;
 use flightcache_proto::action::{OverwrittenObject, RenewedRequest};
 use flightcache_proto::write::{DeleteRequest, Deleted, PutRequest, Written};
 use flightcache_proto::{Error, Result};
@@ -11,12 +12,11 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 use super::Engine;
-use crate::access::Caller;
 use crate::write::{Batches, Change, Notice, PutCall};
 
 impl Engine {
     /// Writes batches, and commits when their stream ends without an error. Dropping the future before that aborts the put.
-    pub(crate) fn put(
+    pub fn put(
         self: &Arc<Self>,
         request: PutRequest,
         schema: SchemaRef,
@@ -32,7 +32,7 @@ impl Engine {
     }
 
     /// Deletes an object, a dataset or a prefix. Once begun, it goes on if the future is dropped.
-    pub(crate) fn delete(self: &Arc<Self>, request: DeleteRequest, caller: &Caller) -> BoxFuture<'static, Result<Deleted>> {
+    pub fn delete(self: &Arc<Self>, request: DeleteRequest, caller: &Caller) -> BoxFuture<'static, Result<Deleted>> {
         let engine = Arc::clone(self);
         let writer = Arc::clone(self.writer());
         let caller = caller.clone();
@@ -42,13 +42,13 @@ impl Engine {
     }
 
     /// Responds to another node's notice of a write.
-    pub(crate) async fn answer_written(self: &Arc<Self>, body: &[u8], caller: &Caller) -> Result<Vec<Bytes>> {
+    pub async fn answer_written(self: &Arc<Self>, body: &[u8], caller: &Caller) -> Result<Vec<Bytes>> {
         caller.check_server()?;
         let notice: Notice =
             serde_json::from_slice(body).map_err(|e| Error::invalid(format!("the notice of a write cannot be read: {e}")))?;
         match notice {
             Notice::Changed { url, version } => {
-                crate::object::RequestUrl::parse(&url)?;
+                flightcache_object::RequestUrl::parse(&url)?;
                 self.invalidate_written(&url, version).await;
             }
             Notice::Offered(offer) => self.writer().accept(&offer).await,
@@ -100,7 +100,7 @@ impl Engine {
         self.catalog.footers().invalidate_if(is_below);
         self.catalog.invalidate_bloom_filters(|object| is_below(&object.url));
         if let (_, Err(error)) = self.invalidate_if(None, |object| is_below(&object.url), is_below).await {
-            tracing::warn!(url, %error, "deleted objects are invalidated in memory only");
+            flightcache_base::log!(warn, url, %error, "deleted objects are invalidated in memory only");
         }
     }
 }

@@ -4,13 +4,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_object::FetchLimits;
 use flightcache_proto::{Error, ErrorKind, ObjectId, Part, Result, Slot};
+use flightcache_tiers::memory::{Cache, CacheKey, LoadError, LoadGroup, Lookup, Memory, Permit};
 use parquet::bloom_filter::Sbbf;
 
 use super::footer::Footer;
-use crate::memory::{Cache, CacheKey, LoadError, LoadGroup, Lookup, Memory, Permit};
-use crate::object::FetchLimits;
-use crate::telemetry::meter::ScanMeter;
 
 /// Filters larger than this are not worth reading.
 const MAX_BYTES: u64 = 16 << 20;

@@ -8,11 +8,11 @@ use std::sync::{Arc, OnceLock};
 
 use arrow::array::{Array, ArrayRef, UInt64Array, new_null_array};
 use arrow::compute::concat;
+use flightcache_table::ColumnSource;
 use parquet::file::metadata::RowGroupMetaData;
 
 use super::footer::Footer;
 use super::statistics::{self, ColumnBounds};
-use crate::table::ColumnSource;
 
 /// One column's statistics, with a value for each row group. NULL where one is unknown.
 #[derive(Clone)]

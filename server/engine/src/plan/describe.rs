@@ -9,22 +9,22 @@ use std::sync::Arc;
 use arrow::array::{Array as _, ArrayRef, UInt64Array};
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, ScalarValue, Statistics};
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::schema;
 use flightcache_datafusion::statistics::{DistinctCount, values_between};
+use flightcache_object::UrlTarget;
 use flightcache_proto::action::{Bounds, SortedBy, SourcesInfo, TableInfo, TableInfoPart, TableObject, TablePart};
 use flightcache_proto::{Error, Result, ScanRequest, Ticket};
+use flightcache_table::ColumnSource;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use parquet::basic::SortOrder;
 use parquet::file::metadata::{RowGroupMetaData, SortingColumn};
 
 use super::footer::Footer;
-use super::plan::{ObjectPlan, OpenTable, Purpose, ScanPlan};
+use super::scan_plan::{ObjectPlan, OpenTable, Purpose, ScanPlan};
 use super::{Catalog, statistics};
-use crate::access::Caller;
-use crate::object::UrlTarget;
-use crate::table::ColumnSource;
-use crate::telemetry::meter::ScanMeter;
 
 /// Estimated bytes of a part's objects, and a bound on its statistics. Together they stay well below 4 MiB, which is the longest message that
 /// plain clients take.
@@ -34,7 +34,7 @@ const MAX_KEPT_PARTS: usize = 4;
 
 /// How much of a table is described.
 #[derive(Clone, Debug)]
-pub(crate) enum Described {
+pub enum Described {
     /// Its schema, and no objects.
     Schema,
     /// Its objects: all, or as many as so many rows take.
@@ -45,7 +45,7 @@ pub(crate) enum Described {
 
 impl Described {
     /// What a planner's request asks for. If any so many rows answer its statement, that is its `limit`.
-    pub(crate) fn of(part: Option<TablePart>, limit: Option<u64>, open: &OpenTable) -> Self {
+    pub fn of(part: Option<TablePart>, limit: Option<u64>, open: &OpenTable) -> Self {
         match part {
             Some(TablePart::Open) if open.table().is_versioned() => Self::Schema,
             Some(TablePart::Schema) => Self::Schema,
@@ -96,7 +96,7 @@ impl Catalog {
     }
 
     /// Describes a table that is open.
-    pub(crate) async fn describe(
+    pub async fn describe(
         self: &Arc<Self>,
         open: &OpenTable,
         what: Described,

@@ -8,13 +8,12 @@
 
 use arrow::datatypes::{DataType, Field, IntervalUnit, Schema, TimeUnit};
 use flightcache_datafusion::schema::{EXTENSION_NAME, JSON, UUID};
+use flightcache_object::Int96Unit;
 use flightcache_piece::map_leaves;
 use parquet::arrow::ARROW_SCHEMA_META_KEY;
 use parquet::basic::{ConvertedType, LogicalType, Type as PhysicalType};
 use parquet::file::metadata::FileMetaData;
 use parquet::schema::types::ColumnDescriptor;
-
-use crate::object::Int96Unit;
 
 /// How a column is decoded. It is part of a chunk's key, in memory and on disk: a chunk of one reading is never taken for another.
 ///

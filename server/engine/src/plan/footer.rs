@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::schema::check_widths;
+use flightcache_object::{ByteSegments, FetchLimits, ObjectRef, Suffix};
 use flightcache_proto::{Error, ErrorKind, ObjectId, Result, Version, thrift};
 use parquet::DecodeResult;
 use parquet::arrow::parquet_to_arrow_schema;
@@ -17,8 +19,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::file_types::{Reading, retyped};
 use super::schema::{FileSchema, announced_schema};
-use crate::object::{ByteSegments, FetchLimits, ObjectRef, Suffix};
-use crate::telemetry::meter::ScanMeter;
 
 /// Metadata larger than this is refused.
 pub(super) const MAX_METADATA_BYTES: u64 = 256 << 20;

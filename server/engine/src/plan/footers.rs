@@ -14,8 +14,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_object::{ByteSegments, FetchLimits, Freshness, MAX_OBJECTS, ObjectRef};
 use flightcache_proto::action::OverwrittenObject;
 use flightcache_proto::{Error, ObjectId, Result, Version};
+use flightcache_tiers::disk::{DiskCache, RecordKey, RecordPart, WriteReason};
+use flightcache_tiers::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory, Permit, Pinned};
 use futures::future::BoxFuture;
 use lru::LruCache;
 use tokio::sync::mpsc;
@@ -25,10 +29,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::footer::{Footer, FooterRead};
 use super::packed::PackedFooter;
 use super::schema::SchemaInterner;
-use crate::disk::{DiskCache, RecordKey, RecordPart, WriteReason};
-use crate::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory, Permit, Pinned};
-use crate::object::{ByteSegments, FetchLimits, Freshness, MAX_OBJECTS, ObjectRef};
-use crate::telemetry::meter::ScanMeter;
 
 /// First guess for the suffix read: the footers, page index included, of most files.
 const DEFAULT_HINT_BYTES: u64 = 64 << 10;
@@ -643,7 +643,7 @@ impl PeerFooterRead {
         match read.await {
             Ok(footer) => Some(ConfirmedFooter { footer: Arc::new(footer), confirmed_at }),
             Err(error) => {
-                tracing::warn!(url = object.url(), cause = %error, "a footer that another server told is not used");
+                tracing::warn!(target: "flightcache_server::catalog::footers", url = object.url(), cause = %error, "a footer that another server told is not used");
                 None
             }
         }

@@ -3,11 +3,11 @@
 //! ```text
 //!  URL --table/--> Snapshot --footers.rs--> Footer --statistics.rs, prune.rs, bloom.rs--> row groups
 //!  filter --predicate.rs--> Predicate         |
-//!                                             +--plan/--> ScanPlan
+//!                                             +--scan_plan/--> ScanPlan
 //!                                             +--describe.rs--> schema and statistics, for query planners
 //! ```
 //!
-//! Reading order: [`footer`](Footer), `file_types`, `footers`, `predicate`, `plan`.
+//! Reading order: [`footer`](Footer), `file_types`, `footers`, `predicate`, `scan_plan`.
 
 mod aggregate;
 mod bloom;
@@ -19,10 +19,10 @@ mod footers;
 mod open_ended;
 mod packed;
 mod partition_filter;
-mod plan;
 mod plan_cache;
 mod predicate;
 mod prune;
+mod scan_plan;
 mod schema;
 mod statistics;
 mod step_bound;
@@ -30,37 +30,36 @@ mod versions;
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::telemetry::metrics::Metrics;
+pub use flightcache_datafusion::schema::{check_widths, fixed_bytes};
+use flightcache_object::{FetchLimits, ObjectRef, SourceRegistry, UrlTarget};
 use flightcache_proto::action::OverwrittenObject;
 use flightcache_proto::{ObjectId, ObjectShare, Result, SpanContext};
+use flightcache_table::Tables;
+use flightcache_tiers::disk::DiskCache;
+use flightcache_tiers::memory::Memory;
 use tokio::sync::mpsc;
 
 pub(crate) use self::aggregate::Aggregate;
 use self::bloom::BloomFilterCache;
-pub(crate) use self::describe::{Described, TableParts};
+pub use self::describe::Described;
+pub(crate) use self::describe::TableParts;
 pub use self::file_types::Reading;
 pub use self::footer::Footer;
 pub(crate) use self::footer::{panicked, task_panicked};
 pub use self::footers::{FooterCache, PeerFooter, PeerFooterFuture, PeerFooterQuery};
 pub use self::packed::{FooterSummary, PackedFooter};
-use self::plan::DescriptionCache;
-pub use self::plan::ScanPlan;
-pub(crate) use self::plan::{
-    ColumnDecoder, MAX_SHARE_OBJECTS, ObjectPlan, OpenTable, Purpose, RowGroupPlan, TableDescription, Unit, restart_on_change,
-    schema_hash, versions,
-};
 use self::plan_cache::PlanCache;
 use self::predicate::Planner;
 pub(crate) use self::predicate::{Conjunct, Shape, on_deep_stack};
+use self::scan_plan::DescriptionCache;
+pub use self::scan_plan::ScanPlan;
+pub(crate) use self::scan_plan::{ColumnDecoder, MAX_SHARE_OBJECTS, ObjectPlan, RowGroupPlan, Unit, schema_hash, versions};
+pub use self::scan_plan::{OpenTable, Purpose, TableDescription, restart_on_change};
 pub use self::schema::{FileSchema, announced_schema, sql_schema};
-pub(crate) use self::step_bound::StepBound;
-use crate::access::Caller;
-use crate::disk::DiskCache;
-use crate::memory::Memory;
-use crate::object::{FetchLimits, ObjectRef, SourceRegistry, UrlTarget};
-use crate::table::Tables;
-use crate::telemetry::meter::ScanMeter;
-use crate::telemetry::metrics::Metrics;
-pub use flightcache_datafusion::schema::{check_widths, fixed_bytes};
+pub use self::step_bound::StepBound;
 
 pub struct CatalogConfig {
     pub sources: SourceRegistry,
@@ -185,14 +184,14 @@ impl Catalog {
     }
 
     /// Evicts the footers of objects of which another server saw another version.
-    pub(crate) fn invalidate_overwritten(&self, objects: &[OverwrittenObject]) {
+    pub fn invalidate_overwritten(&self, objects: &[OverwrittenObject]) {
         if self.footers.invalidate_overwritten(objects) > 0 {
             self.tables.invalidate_overlapping(objects.iter().map(|object| object.url.as_str()));
         }
     }
 
     /// Invalidates all cached plans and descriptions.
-    pub(crate) fn invalidate_plans(&self) {
+    pub fn invalidate_plans(&self) {
         self.plans.clear();
         self.descriptions.clear();
     }

@@ -5,15 +5,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use arrow::buffer::Buffer;
 use bytes::Bytes;
+use flightcache_base::telemetry::record::TracedRowGroup;
+use flightcache_object::{ByteSegments, ObjectRef};
 use flightcache_proto::{Error, ObjectId, Result, Version};
+use flightcache_table::FileHead;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataOptions, ParquetMetaDataReader};
 
 use super::footer::{Footer, MAX_METADATA_BYTES, panicked, parquet_error, repaired, row_group_starts};
 use super::schema::{FileSchema, SchemaInterner};
 use super::statistics;
-use crate::object::{ByteSegments, ObjectRef};
-use crate::table::FileHead;
-use crate::telemetry::record::TracedRowGroup;
 
 /// Longer footers are packed and opened on blocking threads.
 const MAX_INLINE_BYTES: usize = 128 << 10;

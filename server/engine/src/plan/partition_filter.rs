@@ -10,9 +10,9 @@ use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::SchemaRef;
 use datafusion::physical_expr::PhysicalExpr;
 use flightcache_proto::{Result, ScanRequest};
+use flightcache_table::{FileMatches, PartitionFilter};
 
 use super::predicate::{Planner, Predicate};
-use crate::table::{FileMatches, PartitionFilter};
 
 pub(super) struct RequestFilter<'a> {
     pub(super) planner: &'a Arc<Planner>,

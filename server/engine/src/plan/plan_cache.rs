@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use flightcache_proto::{Error, ScanRequest, Ticket};
+use flightcache_tiers::memory::{Cache, CacheKey, Memory};
 
-use super::plan::{FooterRef, ObjectPlan, Purpose, ScanPlan};
-use crate::memory::{Cache, CacheKey, Memory};
+use super::scan_plan::{FooterRef, ObjectPlan, Purpose, ScanPlan};
 
 /// Plans take this part of the capacity at most, unless one alone takes more. A plan is made again much sooner than a chunk is read again.
 const CAPACITY_SHARE: u64 = 16;

@@ -12,16 +12,16 @@ use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, Column as ColumnExpr, InListExpr, Literal};
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_piece::Integers;
 use flightcache_proto::{ErrorKind, Result};
+use flightcache_table::ColumnSource;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::bloom::BloomFilterCache;
 use super::candidates::{Candidates, FileCandidates};
 use super::footer::Footer;
 use super::predicate::{Predicate, Shape};
-use crate::table::ColumnSource;
-use crate::telemetry::meter::ScanMeter;
 
 /// Row groups whose Bloom filters are read at a time.
 const ROW_GROUPS_AT_A_TIME: usize = 16;
@@ -227,7 +227,7 @@ async fn may_contain(
         Err(error) if error.kind == ErrorKind::Changed => return Err(error),
         // Without Bloom filters, the scan only reads more.
         Err(error) => {
-            tracing::warn!(cause = %error, "Bloom filters cannot be read");
+            tracing::warn!(target: "flightcache_server::catalog::prune", cause = %error, "Bloom filters cannot be read");
             return Ok(true);
         }
     };

@@ -6,15 +6,15 @@ use arrow::array::{Array as _, ArrayRef, BooleanArray, UInt64Array, make_compara
 use arrow::compute::{SortOptions, nullif};
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::ScalarValue;
+use flightcache_object::hive_directories;
 use flightcache_piece::leaf_types;
+use flightcache_table::{ColumnSource, FileHead, TimestampNeed, column_position};
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use parquet::basic::{ColumnOrder, ConvertedType, SortOrder, Type as PhysicalType};
 use parquet::file::metadata::{FileMetaData, RowGroupMetaData};
 use parquet::file::statistics::Statistics;
 
 use super::footer::Footer;
-use crate::object::hive_directories;
-use crate::table::{ColumnSource, FileHead, TimestampNeed, column_position};
 
 /// The least and the greatest value of a column in some row groups, in the table's type. NULL where they are unknown.
 ///

@@ -22,11 +22,11 @@ const SLICE_STEPS: i64 = 1 << 24;
 
 /// Rewrites calls of `levenshtein` to the sliced function, which has the same name.
 #[derive(Debug)]
-pub(crate) struct StepBound;
+pub struct StepBound;
 
 impl StepBound {
     /// The function that a rewritten plan means by this one's name.
-    pub(crate) fn function(function: &Arc<ScalarUDF>) -> Arc<ScalarUDF> {
+    pub fn function(function: &Arc<ScalarUDF>) -> Arc<ScalarUDF> {
         if !is_unbounded(function) {
             return Arc::clone(function);
         }

@@ -5,14 +5,14 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::ObjectId;
+use flightcache_tiers::memory::{Cache, LoadGroup, Lookup, Memory, Permit, Pinned, SharedLoad};
 use prometheus::IntCounter;
 
 use super::key::{ResultKey, ResultKind, Urls};
 use super::sightings::Sightings;
-use crate::memory::{Cache, LoadGroup, Lookup, Memory, Permit, Pinned, SharedLoad};
-use crate::telemetry::meter::ScanMeter;
-use crate::telemetry::metrics::Metrics;
 
 /// Results take at most the capacity divided by this, so they cannot flush the chunks.
 const SHARE_DIVISOR: u64 = 8;
@@ -28,7 +28,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 512;
 const PARTITIONS: usize = 8;
 
 /// What a look-up came to.
-pub(crate) enum Reuse<T, P> {
+pub enum Reuse<T, P> {
     Hit(T),
     /// The caller computes the result, and gives it to this publisher.
     Compute(P),
@@ -46,7 +46,7 @@ enum Stored {
 }
 
 /// A result from the cache. Its bytes stay accounted while this is held.
-pub(crate) struct Kept<T> {
+pub struct Kept<T> {
     value: Arc<T>,
     entry: Pinned<Stored>,
 }
@@ -227,7 +227,7 @@ type ResultPermit = Permit<ResultKey, Stored, Infallible>;
 /// The right to publish one result. Dropping it publishes nothing.
 ///
 /// Other requests may wait for it, so its holder must go on whether or not a reader polls it.
-pub(crate) struct Publisher(Option<Leader>);
+pub struct Publisher(Option<Leader>);
 
 struct Leader {
     permit: ResultPermit,
@@ -239,16 +239,16 @@ struct Leader {
 
 impl Publisher {
     /// A publisher that discards what it is given.
-    pub(crate) fn unwanted() -> Self {
+    pub fn unwanted() -> Self {
         Self(None)
     }
 
-    pub(crate) fn is_wanted(&self) -> bool {
+    pub fn is_wanted(&self) -> bool {
         self.0.is_some()
     }
 
     /// Publishes a complete result, or bypasses it if it is too heavy.
-    pub(crate) fn publish<T: Any + Send + Sync>(self, value: T, weight_bytes: u64) {
+    pub fn publish<T: Any + Send + Sync>(self, value: T, weight_bytes: u64) {
         let Some(leader) = self.0 else { return };
         let urls = leader.urls.iter().flat_map(|urls| urls.iter());
         let url_bytes: usize = urls.map(|url| url.len() + 2 * size_of::<Arc<str>>()).sum();
@@ -263,7 +263,7 @@ impl Publisher {
     }
 
     /// Records that the result is not worth keeping. Waiters and later requests then compute it for themselves.
-    pub(crate) fn bypass(self) {
+    pub fn bypass(self) {
         if let Some(leader) = self.0 {
             leader.bypass();
         }

@@ -7,7 +7,7 @@ use flightcache_piece::{copy, held_bytes};
 const ARRAY_OVERHEAD_BYTES: usize = 256;
 
 /// A copy that shares no buffer with `batch`, and the bytes that it takes; `None` if a column cannot be copied.
-pub(crate) fn compacted(batch: &RecordBatch) -> Option<(RecordBatch, u64)> {
+pub fn compacted(batch: &RecordBatch) -> Option<(RecordBatch, u64)> {
     let mut columns = Vec::with_capacity(batch.num_columns());
     let mut arrays = 0;
     for column in batch.columns() {

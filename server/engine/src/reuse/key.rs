@@ -5,10 +5,9 @@ use std::sync::{Arc, Weak};
 
 use datafusion::common::ScalarValue;
 use flightcache_proto::ObjectId;
+use flightcache_tiers::memory::CacheKey;
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-use crate::memory::CacheKey;
 
 /// SHA-256 (FIPS 180-4).
 pub(crate) type Digest = [u8; 32];

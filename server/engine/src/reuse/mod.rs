@@ -24,7 +24,8 @@ mod sightings;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::cache::{Kept, Publisher, ResultCache, Reuse};
-pub(crate) use self::compact::compacted;
+pub(crate) use self::cache::ResultCache;
+pub use self::cache::{Kept, Publisher, Reuse};
+pub use self::compact::compacted;
 pub(crate) use self::key::{Digest, KeyWriter, PlanDigests, ResultKey, ResultKind};
 pub(crate) use self::mask::Mask;

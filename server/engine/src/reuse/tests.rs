@@ -4,14 +4,14 @@ use std::time::Duration;
 use arrow::array::{ArrayRef, AsArray as _, RecordBatch, StringViewArray};
 use arrow::buffer::BooleanBuffer;
 use datafusion::common::ScalarValue;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::{ObjectId, Version};
+use flightcache_tiers::memory::{Cache, CacheKey, Memory, MemoryConfig, SegmentedLru};
 use futures::FutureExt as _;
 use proptest::prelude::*;
 
 use super::*;
-use crate::memory::{Cache, CacheKey, Memory, MemoryConfig, SegmentedLru};
-use crate::telemetry::meter::ScanMeter;
-use crate::telemetry::metrics::Metrics;
 
 const CAPACITY_BYTES: u64 = 8 << 20;
 const SHARE_BYTES: u64 = 1 << 20;

@@ -17,6 +17,7 @@ use std::time::Instant;
 use arrow::array::RecordBatch;
 use datafusion::common::DataFusionError;
 use flightcache_aggregate::{Aggregator, Merger};
+use flightcache_base::telemetry::meter::{ScanMeter, add_time};
 use flightcache_piece::held_bytes;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::stream::SelectAll;
@@ -28,8 +29,7 @@ use self::unit::{Progress, Run};
 use super::owners::{OwnerRead, by_owner};
 use super::unit_reader::UnitReader;
 use super::{Batch, ReadAt, Scanner};
-use crate::catalog::{Aggregate, MAX_SHARE_OBJECTS, ScanPlan, Unit, task_panicked};
-use crate::telemetry::meter::{ScanMeter, add_time};
+use crate::plan::{Aggregate, MAX_SHARE_OBJECTS, ScanPlan, Unit, task_panicked};
 
 /// Rows of a batch of the response.
 const BATCH_ROWS: usize = 8 << 10;

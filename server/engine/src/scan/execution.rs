@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::Result;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 
 use super::{AnswerPart, Delivery, ReadAt, Scanner};
-use crate::catalog::{ObjectPlan, ScanPlan, restart_on_change, versions};
-use crate::telemetry::meter::ScanMeter;
+use crate::plan::{ObjectPlan, ScanPlan, restart_on_change, versions};
 
 /// The parts of an answer, each with the index of its object. That is 0 where rows do not come object by object.
 pub(super) type Parts = BoxStream<'static, (usize, Result<AnswerPart>)>;

@@ -19,15 +19,15 @@ use std::time::Instant;
 
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::DataType;
+use flightcache_base::telemetry::meter::add_time;
 use flightcache_piece::{Chunk, Selection};
 use flightcache_proto::{Error, Result};
+use flightcache_table::ColumnSource;
 
 use super::Scanner;
-use crate::catalog::{Conjunct, panicked};
 use crate::guard;
+use crate::plan::{Conjunct, panicked};
 use crate::store::{PinnedChunk, RowGroupRef};
-use crate::table::ColumnSource;
-use crate::telemetry::meter::add_time;
 
 /// Filters whose chunks take no more than this are evaluated on the async thread.
 const MAX_INLINE_BYTES: usize = 256 << 10;

@@ -29,17 +29,17 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::telemetry::metrics::Metrics;
+use flightcache_base::telemetry::record::{Recorder, RequestRecord};
 use flightcache_proto::{Error, Result};
 use futures::{Stream, StreamExt as _};
 
 pub(crate) use self::reuse_keys::PlannedUnit;
 pub use self::rows::{PickedRows, RowReader};
-use crate::catalog::{Catalog, ScanPlan};
+use crate::plan::{Catalog, ScanPlan};
 use crate::reuse::ResultCache;
 use crate::store::{ChunkSet, Store};
-use crate::telemetry::meter::ScanMeter;
-use crate::telemetry::metrics::Metrics;
-use crate::telemetry::record::{Recorder, RequestRecord};
 
 /// A batch of an answer.
 pub struct Batch {
@@ -90,7 +90,7 @@ pub struct Scanner {
 
 impl Scanner {
     /// Reads up to `read_ahead_bytes` of compressed row groups ahead of each reader.
-    pub(crate) fn new(
+    pub fn new(
         catalog: &Arc<Catalog>,
         store: &Arc<Store>,
         results: &Arc<ResultCache>,
@@ -111,7 +111,7 @@ impl Scanner {
     }
 
     /// What writes the access trace, if anything does.
-    pub(crate) fn recorder(&self) -> Option<&Arc<Recorder>> {
+    pub fn recorder(&self) -> Option<&Arc<Recorder>> {
         self.recorder.as_ref()
     }
 

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_piece::held_bytes;
 use flightcache_proto::{Error, ErrorKind, Part, Result, Slot};
+use flightcache_tiers::memory::Lease;
 use futures::StreamExt as _;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::execution::Parts;
 use super::{Batch, Delivery, ReadAt, Scanner};
-use crate::catalog::{ObjectPlan, ScanPlan};
-use crate::memory::Lease;
+use crate::plan::{ObjectPlan, ScanPlan};
 use crate::store::peers::OwnerAnswer;
-use crate::telemetry::meter::ScanMeter;
 
 /// Another server that owns a unit, and the unit's slot.
 pub(super) type Owner = (String, Slot);
@@ -104,7 +104,7 @@ impl OwnerRead {
             }
             return Err(error);
         }
-        tracing::debug!(url = self.part.request.url, cause = %error, "read here instead of at its owner");
+        flightcache_base::log!(debug, url = self.part.request.url, cause = %error, "read here instead of at its owner");
         self.rows_to_skip = self.delivered_rows;
         Ok(Source::Here(self.scanner.parts(&self.part, &self.meter, Delivery::default(), ReadAt::Here)))
     }

@@ -5,8 +5,7 @@
 
 use arrow::array::ArrayRef;
 use flightcache_piece::{Chunk, PIECE_ROWS, Piece, Selection};
-
-use crate::memory::Memory;
+use flightcache_tiers::memory::Memory;
 
 /// The slices of one batch keep at most so many bytes in memory.
 const MAX_HELD_BYTES: u64 = 32 << 20;
@@ -52,9 +51,9 @@ mod tests {
 
     use arrow::array::{AsArray as _, Int64Array};
     use arrow::datatypes::Int64Type;
+    use flightcache_tiers::memory::{MemoryConfig, SegmentedLru};
 
     use super::*;
-    use crate::memory::{MemoryConfig, SegmentedLru};
 
     /// Two pieces of 1,000 rows and 8,000 bytes each, which hold their row numbers.
     fn chunk() -> Chunk {

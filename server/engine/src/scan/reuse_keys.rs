@@ -14,10 +14,10 @@
 use std::sync::Arc;
 
 use arrow::buffer::BooleanBuffer;
+use flightcache_table::ColumnSource;
 
-use crate::catalog::{Conjunct, ObjectPlan, RowGroupPlan, ScanPlan};
+use crate::plan::{Conjunct, ObjectPlan, RowGroupPlan, ScanPlan};
 use crate::reuse::{Digest, KeyWriter, PlanDigests, ResultKey, ResultKind};
-use crate::table::ColumnSource;
 
 /// A row group of a plan. None of its methods needs the footer.
 #[derive(Clone, Copy)]
@@ -99,7 +99,13 @@ impl<'a> PlannedUnit<'a> {
                 ColumnSource::File(_) => key.number(0),
                 ColumnSource::Converted(_, conversion) => {
                     key.number(1);
-                    conversion.write_steps(&mut key)?;
+                    let mut numbers = Vec::new();
+                    let mut constants = Vec::new();
+                    conversion.describe_steps(&mut numbers, &mut constants);
+                    for number in numbers {
+                        key.number(number);
+                    }
+                    constants.into_iter().try_for_each(|constant| key.scalar(constant))?;
                 }
                 ColumnSource::Constant(value) => {
                     key.number(2);

@@ -13,15 +13,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use arrow::array::RecordBatch;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_piece::{Selection, copied_bytes};
 use flightcache_proto::{Populate, Result};
 
 use super::reuse_keys::PlannedUnit;
 use super::{Scanner, record_batch};
-use crate::catalog::ScanPlan;
+use crate::plan::ScanPlan;
 use crate::reuse::{Kept, Publisher, ResultCache, ResultKey, ResultKind, Reuse, compacted};
 use crate::store::RowGroupRef;
-use crate::telemetry::meter::ScanMeter;
 
 /// States are kept if there is at most one for so many rows of the row group: merging more takes about as long as computing them, …
 const ROWS_PER_STATE: usize = 8;

@@ -12,19 +12,19 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use arrow::array::ArrayRef;
+use flightcache_base::telemetry::meter::add_time;
 use flightcache_piece::{Chunk, ColumnReader, PIECE_ROWS, Selection, held_bytes};
 use flightcache_proto::chunks::MAX_MEAN_ROW_BYTES;
 use flightcache_proto::{Error, Result};
+use flightcache_table::ColumnSource;
+use flightcache_tiers::memory::Lease;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::owners::OwnerRead;
 use super::piece_slices::{aligned_batch_rows, piece_slices};
 use super::{Batch, Delivery, Scanner, record_batch};
-use crate::catalog::{ScanPlan, panicked};
-use crate::memory::Lease;
+use crate::plan::{ScanPlan, panicked};
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
-use crate::table::ColumnSource;
-use crate::telemetry::meter::add_time;
 
 /// Batches have about so many bytes as Arrow. Measured to be the fastest on the wire.
 const TARGET_BATCH_BYTES: u64 = 1 << 20;

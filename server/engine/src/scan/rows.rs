@@ -15,21 +15,21 @@ use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch, UInt32Array,
 use arrow::compute::{concat_batches, filter_record_batch, take_record_batch};
 use arrow::datatypes::{DataType, SchemaRef};
 use arrow::error::ArrowError;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::telemetry::record::RequestRecord;
+use flightcache_object::UrlTarget;
 use flightcache_piece::{compact, copied_bytes, held_bytes};
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Ticket};
+use flightcache_table::ColumnSource;
+use flightcache_tiers::memory::Charge;
 use futures::future::try_join_all;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
 use super::owners::{OwnerRead, by_owner};
 use super::{Batch, ReadAt, Scanner, record_batch as batch};
-use crate::access::Caller;
-use crate::catalog::{Footer, ScanPlan, fixed_bytes, panicked};
-use crate::memory::Charge;
-use crate::object::UrlTarget;
+use crate::plan::{Footer, ScanPlan, fixed_bytes, panicked};
 use crate::store::RowGroupRef;
-use crate::table::ColumnSource;
-use crate::telemetry::meter::ScanMeter;
-use crate::telemetry::record::RequestRecord;
 
 /// Row groups that rows are picked from at a time.
 const ROW_GROUPS_AT_A_TIME: usize = 4;

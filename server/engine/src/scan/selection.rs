@@ -12,15 +12,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use arrow::buffer::BooleanBuffer;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_piece::Selection;
 use flightcache_proto::{Error, ErrorKind, Populate, Result};
 
 use super::Scanner;
 use super::reuse_keys::PlannedUnit;
-use crate::catalog::{Conjunct, ScanPlan};
+use crate::plan::{Conjunct, ScanPlan};
 use crate::reuse::{Kept, Mask, Publisher, ResultKind, Reuse};
 use crate::store::RowGroupRef;
-use crate::telemetry::meter::ScanMeter;
 
 impl<'a> PlannedUnit<'a> {
     /// The unit that `group` is, of the plan's object with this index.

@@ -6,6 +6,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use flightcache_base::eager_task::{self, EagerTask};
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::telemetry::record::RowGroupRecord;
 use flightcache_proto::Result;
 use futures::{FutureExt as _, Stream, TryFutureExt as _};
 
@@ -13,10 +16,7 @@ use super::owners::OwnerRead;
 use super::row_group::OpenRowGroup;
 use super::unit_reader::UnitReader;
 use super::{AnswerPart, Delivery, ReadAt, Scanner};
-use crate::catalog::{ScanPlan, Unit, task_panicked};
-use crate::eager_task::{self, EagerTask};
-use crate::telemetry::meter::ScanMeter;
-use crate::telemetry::record::RowGroupRecord;
+use crate::plan::{ScanPlan, Unit, task_panicked};
 
 /// A unit that is being opened. Dropping it stops that; a load goes on if other requests wait for it.
 struct UnitTask {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::telemetry::record::{RequestRecord, RowGroupRecord};
 use flightcache_proto::{Error, Result};
 
 use super::Scanner;
 use super::reuse_keys::PlannedUnit;
-use crate::catalog::{ScanPlan, Unit};
+use crate::plan::{ScanPlan, Unit};
 use crate::store::RowGroupRef;
-use crate::telemetry::meter::ScanMeter;
-use crate::telemetry::record::{RequestRecord, RowGroupRecord};
 
 /// Units that one scan opens ahead of its reader.
 const MAX_AHEAD: usize = 8;

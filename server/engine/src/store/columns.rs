@@ -8,7 +8,7 @@ use flightcache_proto::{Error, Populate, Result};
 use futures::{Stream, StreamExt as _};
 
 use super::{PinnedChunk, RowGroupRef, Store};
-use crate::catalog::ColumnDecoder;
+use crate::plan::ColumnDecoder;
 
 /// Rows that are decoded between two yields to the runtime.
 const BATCH_ROWS: usize = 8_192;

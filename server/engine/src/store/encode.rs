@@ -8,12 +8,12 @@ use std::time::Duration;
 use arrow::datatypes::{DataType, Schema};
 use flightcache_piece::{Chunk, Encoding, ParquetChunk, PieceList};
 use flightcache_proto::Result;
+use flightcache_tiers::disk::WriteReason;
+use flightcache_tiers::memory::{Pinned, Reservation};
 use tokio::time::Instant;
 
 use super::{ChunkKey, ResidentChunk, RowGroupRef, Store};
-use crate::catalog::{FooterSummary, panicked};
-use crate::disk::WriteReason;
-use crate::memory::{Pinned, Reservation};
+use crate::plan::{FooterSummary, panicked};
 
 /// What is encoded may take so many times the bytes of its Parquet pages: it is faster, but what does not fit is slowest.
 const MAX_GROWTH: u64 = 4;
@@ -101,7 +101,9 @@ impl Store {
                     entry.is_settled.store(false, Ordering::Relaxed);
                 }
                 // Whoever reads it is told.
-                Err(error) => tracing::debug!(url = &*key.object.url, row_group = key.row_group, cause = %error, "not encoded"),
+                Err(error) => {
+                    flightcache_base::log!(debug, url = &*key.object.url, row_group = key.row_group, cause = %error, "not encoded")
+                }
             }
         });
     }

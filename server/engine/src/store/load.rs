@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use flightcache_object::ByteSegments;
 use flightcache_piece::{Chunk, ParquetChunk};
 use flightcache_proto::{Error, ErrorKind, Populate, Result};
+use flightcache_tiers::disk::WriteReason;
+use flightcache_tiers::memory::{LoadGroup, Lookup, Permit, Pinned, Reservation, ReserveError, SharedLoad};
 
 use super::peers::PulledChunk;
 use super::{CHUNK_OVERHEAD_BYTES, ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store};
-use crate::disk::WriteReason;
-use crate::memory::{LoadGroup, Lookup, Permit, Pinned, Reservation, ReserveError, SharedLoad};
-use crate::object::ByteSegments;
 
 /// So often a request looks for chunks while the loads that it joins find no memory. Then it reads them for itself.
 const MAX_LOOKUPS: usize = 2;
@@ -48,7 +48,7 @@ impl ResidentChunk {
 impl Store {
     /// The chunks of file columns `columns`, in that order. What is missing is loaded together, by one task that goes on as long as
     /// anybody waits for any of it. What is resident waits for nothing.
-    pub(crate) async fn chunks(self: &Arc<Self>, group: &RowGroupRef, columns: &[usize]) -> Result<Vec<PinnedChunk>> {
+    pub async fn chunks(self: &Arc<Self>, group: &RowGroupRef, columns: &[usize]) -> Result<Vec<PinnedChunk>> {
         self.found_or_loaded(group, columns, false).await
     }
 
@@ -347,7 +347,7 @@ impl Store {
     }
 
     /// The chunks of file columns that are resident. Counts as no use.
-    pub(crate) fn resident(&self, group: &RowGroupRef, columns: &[usize]) -> Vec<Option<PinnedChunk>> {
+    pub fn resident(&self, group: &RowGroupRef, columns: &[usize]) -> Vec<Option<PinnedChunk>> {
         let Some(object) = &group.footer.id else { return vec![None; columns.len()] };
         columns.iter().map(|&column| self.chunks.peek(&group.key(object, column)).map(PinnedChunk)).collect()
     }

@@ -11,7 +11,7 @@ mod columns;
 mod encode;
 mod load;
 mod on_disk;
-pub(crate) mod peers;
+pub mod peers;
 mod preview;
 mod tier_times;
 mod whole_objects;
@@ -21,8 +21,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::telemetry::metrics::Metrics;
+use flightcache_base::telemetry::record::{ColumnLookup, RowGroupRecord};
+use flightcache_cluster::Cluster;
+use flightcache_object::{FetchLimits, read_bytes};
 use flightcache_piece::Chunk;
 use flightcache_proto::{Error, ErrorKind, ObjectId, Part, Populate, Result, Slot};
+use flightcache_tiers::disk::DiskCache;
+use flightcache_tiers::memory::{Cache, CacheKey, Entry, Memory, Pinned, ReserveError};
 use tokio::sync::Semaphore;
 
 pub use self::chunk_set::ChunkSet;
@@ -30,14 +37,7 @@ use self::peers::PeerPool;
 use self::tier_times::TierTimes;
 use self::whole_objects::WholeObjects;
 pub(crate) use self::written::Tier;
-use crate::catalog::{Catalog, Footer, Reading};
-use crate::cluster::Cluster;
-use crate::disk::DiskCache;
-use crate::memory::{Cache, CacheKey, Entry, Memory, Pinned, ReserveError};
-use crate::object::{FetchLimits, read_bytes};
-use crate::telemetry::meter::ScanMeter;
-use crate::telemetry::metrics::Metrics;
-use crate::telemetry::record::{ColumnLookup, RowGroupRecord};
+use crate::plan::{Catalog, Footer, Reading};
 
 /// What a resident chunk takes beside its data: keys, list links and headers, roughly.
 const CHUNK_OVERHEAD_BYTES: u64 = 512;
@@ -58,7 +58,7 @@ pub struct ChunkKey {
 impl ChunkKey {
     const READING_BIT: u32 = 30;
 
-    pub(crate) fn new(object: &Arc<ObjectId>, row_group: u32, column: usize, reading: Reading) -> Self {
+    pub fn new(object: &Arc<ObjectId>, row_group: u32, column: usize, reading: Reading) -> Self {
         let column = column as u32 | (reading as u32) << Self::READING_BIT;
         Self { object: Arc::clone(object), row_group, column, is_preview: false }
     }
@@ -194,7 +194,7 @@ impl RowGroupRef {
 
 impl Store {
     /// A store whose memory holds no chunks yet.
-    pub(crate) fn new(
+    pub fn new(
         memory: &Arc<Memory>,
         partitions: usize,
         catalog: &Arc<Catalog>,
@@ -203,7 +203,7 @@ impl Store {
         peers: Arc<PeerPool>,
         metrics: Arc<Metrics>,
     ) -> Arc<Self> {
-        let cores = crate::cores::count();
+        let cores = flightcache_base::cores::count();
         let chunks = Cache::new(memory, partitions);
         disk.keep_in_use(on_disk::is_resident(&chunks, catalog.footers()));
         let whole_objects = WholeObjects::new(memory);
@@ -229,27 +229,27 @@ impl Store {
     }
 
     /// The memory that chunks rest in.
-    pub(crate) fn memory(&self) -> &Arc<Memory> {
+    pub fn memory(&self) -> &Arc<Memory> {
         &self.memory
     }
 
     /// The other servers.
-    pub(crate) fn peers(&self) -> &Arc<PeerPool> {
+    pub fn peers(&self) -> &Arc<PeerPool> {
         &self.peers
     }
 
     /// Permits for work that keeps a core busy.
-    pub(crate) fn cpu(&self) -> &Arc<Semaphore> {
+    pub fn cpu(&self) -> &Arc<Semaphore> {
         &self.cpu
     }
 
     /// The server's metrics.
-    pub(crate) fn metrics(&self) -> &Arc<Metrics> {
+    pub fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
     }
 
     /// What its memory counts.
-    pub(crate) fn stats(&self) -> crate::memory::CacheStats {
+    pub fn stats(&self) -> flightcache_tiers::memory::CacheStats {
         self.chunks.stats()
     }
 

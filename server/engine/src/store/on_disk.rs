@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use arrow::buffer::Buffer;
 use flightcache_piece::{Chunk, read_chunks, write_chunks};
 use flightcache_proto::Error;
+use flightcache_tiers::disk::{RecordKey, RecordPart, WriteReason};
+use flightcache_tiers::memory::{Pinned, Reservation};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
 use super::load::ChunkPermit;
 use super::{ChunkCache, ChunkKey, ResidentChunk, RowGroupRef, Store};
-use crate::catalog::FooterCache;
-use crate::disk::{RecordKey, RecordPart, WriteReason};
-use crate::memory::{Pinned, Reservation};
+use crate::plan::FooterCache;
 
 /// How long writing what is in memory may wait for one batch of it.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -144,7 +144,7 @@ impl Store {
     }
 
     /// Whether a chunk is in memory or on disk.
-    pub(crate) fn has(&self, key: &ChunkKey) -> bool {
+    pub fn has(&self, key: &ChunkKey) -> bool {
         self.chunks.peek(key).is_some() || self.disk.record_bytes(&key.to_record()).is_some()
     }
 
@@ -181,7 +181,7 @@ impl Store {
     }
 
     /// Makes up for what the disk has refused or lost, for as long as it is polled: it may have been busy, full, or out of write tokens.
-    pub(crate) async fn catch_up_disk(&self) {
+    pub async fn catch_up_disk(&self) {
         while self.disk.is_enabled() {
             tokio::time::sleep(CATCH_UP_INTERVAL).await;
             self.disk.retry_tombstones().await;
@@ -217,7 +217,7 @@ impl Store {
     }
 
     /// Writes what is in memory and not on disk yet, the hottest first, for as long as it is polled.
-    pub(crate) async fn persist(&self) {
+    pub async fn persist(&self) {
         if !self.disk.is_enabled() {
             return;
         }
@@ -233,6 +233,6 @@ impl Store {
             written += u64::from(self.write_to_disk(&key, &entry, WriteReason::Leaving, None));
         }
         self.disk.flush().await;
-        tracing::info!(chunks = written, elapsed_ms = started.elapsed().as_millis() as u64, "written to disk");
+        flightcache_base::log!(info, chunks = written, elapsed_ms = started.elapsed().as_millis() as u64, "written to disk");
     }
 }

@@ -29,19 +29,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use flightcache::ConnectOptions;
 use flightcache::peer::{OwnerReader, Peer, PeerChannel};
+use flightcache_base::telemetry::metrics::Metrics;
+use flightcache_cluster::Cluster;
 use flightcache_proto::{Error, ErrorKind, Node, ObjectShare, Part, PeerRequestKind, Result, Slot, SlotMap, SpanContext, Ticket};
+use flightcache_tiers::memory::Memory;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 pub(crate) use self::answer::PeerAnswer;
-pub(crate) use self::footers::{FooterAnswer, resident_footer};
+pub use self::footers::FooterAnswer;
+pub(crate) use self::footers::resident_footer;
 pub(crate) use self::owners::OwnerAnswer;
 pub(super) use self::pull::PulledChunk;
 use self::rate::Rate;
-use crate::cluster::Cluster;
-use crate::memory::Memory;
-use crate::telemetry::metrics::Metrics;
 
 /// Row groups asked of one server at a time.
 const PULLS: usize = 16;
@@ -51,7 +52,7 @@ pub(crate) const STALL: Duration = Duration::from_secs(10);
 const ACTIONS_AT_A_TIME: usize = 16;
 
 /// The other servers of the cluster, and how much may come from all of them.
-pub(crate) struct PeerPool {
+pub struct PeerPool {
     cluster: Arc<Cluster>,
     connect: ConnectOptions,
     connections: Mutex<HashMap<String, PeerConnection>>,
@@ -75,7 +76,7 @@ struct PeerConnection {
 
 impl PeerPool {
     /// Nobody is connected yet. At most `bytes_per_second` may come, if that is said.
-    pub(crate) fn new(
+    pub fn new(
         cluster: Arc<Cluster>,
         connect: ConnectOptions,
         bytes_per_second: Option<u64>,
@@ -95,7 +96,7 @@ impl PeerPool {
     }
 
     /// The cluster they are of.
-    pub(crate) fn cluster(&self) -> &Arc<Cluster> {
+    pub fn cluster(&self) -> &Arc<Cluster> {
         &self.cluster
     }
 
@@ -118,7 +119,7 @@ impl PeerPool {
     }
 
     /// The way to another node's tasks of SQL statements, for calls that are a part of `span`.
-    pub(crate) fn task_channel(&self, node: &str, span: Option<SpanContext>) -> Result<PeerChannel> {
+    pub fn task_channel(&self, node: &str, span: Option<SpanContext>) -> Result<PeerChannel> {
         let map = self.cluster.slot_map();
         let gone = || Error::new(ErrorKind::Unavailable, format!("node {node} is gone"));
         let node = map.nodes().iter().find(|other| other.id == node).ok_or_else(gone)?;
@@ -126,7 +127,7 @@ impl PeerPool {
     }
 
     /// Refuses what was sent here by an older map, if by the newer one here it is others'.
-    pub(crate) fn check_route(&self, ticket: &Ticket, epoch: u64) -> Result<()> {
+    pub fn check_route(&self, ticket: &Ticket, epoch: u64) -> Result<()> {
         let Ticket::Share(share) = ticket else { return Ok(()) };
         let (map, me) = (self.cluster.slot_map(), self.cluster.node_id());
         let Some(slot) = share.objects.first().and_then(slot_of).filter(|_| map.epoch() > epoch) else { return Ok(()) };
@@ -158,7 +159,7 @@ impl PeerPool {
     }
 
     /// Sends an action to all other servers; what each answered.
-    pub(crate) async fn act_on_all(&self, action: &str, body: &[u8], within: Duration) -> Vec<(Node, Result<Vec<Bytes>>)> {
+    pub async fn act_on_all(&self, action: &str, body: &[u8], within: Duration) -> Vec<(Node, Result<Vec<Bytes>>)> {
         let (map, me) = (self.cluster.slot_map(), self.cluster.node_id());
         let others: Vec<Node> = map.nodes().iter().filter(|node| node.id != me).cloned().collect();
         let answers = others.into_iter().map(|node| {
@@ -172,7 +173,7 @@ impl PeerPool {
     }
 
     /// Sends an action to another server, once, which has so long to answer.
-    pub(crate) async fn act_on(
+    pub async fn act_on(
         &self,
         node: &Node,
         map: &SlotMap,

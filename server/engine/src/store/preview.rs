@@ -8,13 +8,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use flightcache_object::{ByteSegments, read_bytes};
 use flightcache_piece::{Chunk, ParquetChunk};
 use flightcache_proto::{ErrorKind, Result};
 
 use super::load::ChunkPermit;
 use super::{PinnedChunk, ResidentChunk, RowGroupRef, Store};
-use crate::catalog::panicked;
-use crate::object::{ByteSegments, read_bytes};
+use crate::plan::panicked;
 
 /// A preview has between `MIN_ROWS` and `MAX_ROWS` rows, …
 const MAX_ROWS: u64 = 8_192;

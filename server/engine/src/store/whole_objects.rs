@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use flightcache_proto::{Error, ObjectId};
+use flightcache_tiers::memory::{Cache, CacheKey, Memory};
 
-use crate::catalog::Footer;
-use crate::memory::{Cache, CacheKey, Memory};
+use crate::plan::Footer;
 
 #[derive(Clone)]
 pub(super) struct WholeObjects(Arc<Cache<Arc<ObjectId>, WholeObject, Error>>);

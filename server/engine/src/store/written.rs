@@ -3,13 +3,13 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use flightcache_object::ByteSegments;
 use flightcache_piece::{Chunk, ParquetChunk};
 use flightcache_proto::{Error, Result};
+use flightcache_tiers::disk::WriteReason;
 
 use super::{ChunkKey, ResidentChunk, Store};
-use crate::catalog::Footer;
-use crate::disk::WriteReason;
-use crate::object::ByteSegments;
+use crate::plan::Footer;
 
 /// One put takes no more than this of a node's memory, nor more than half of its capacity.
 const MAX_MEMORY_BYTES: u64 = 256 << 20;

@@ -7,15 +7,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
+use flightcache_base::caller::Caller;
 use flightcache_datafusion::schema::conflict;
 use flightcache_piece::children;
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::column_position;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Writer;
 use super::layout::{Column, Layout, representative, with_children};
-use crate::access::Caller;
-use crate::table::column_position;
 
 /// Times that a table's schema is read again because its files changed meanwhile.
 const MAX_RESTARTS: usize = 3;

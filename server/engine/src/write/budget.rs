@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::about;
-use crate::catalog::task_panicked;
+use crate::plan::task_panicked;
 
 const MAX_PUTS: usize = 64;
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,7 +71,7 @@ impl Budget {
             active_puts,
             gatherers: Arc::default(),
             row_group_bytes: shared(ROW_GROUP_BYTES),
-            cores: shared(crate::cores::count()),
+            cores: shared(flightcache_base::cores::count()),
             upload_bytes: shared(UPLOAD_BYTES),
             spool_memory_bytes: shared(SPOOL_MEMORY_BYTES),
             spool_file_bytes: shared(SPOOL_FILE_BYTES),

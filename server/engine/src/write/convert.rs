@@ -16,10 +16,10 @@ use arrow::error::ArrowError;
 use flightcache_datafusion::schema::fixed_bytes;
 use flightcache_proto::Error;
 use flightcache_proto::scan::MAX_ROW_BYTES;
+use flightcache_table::column_position;
 
 use super::layout::{Column, representative};
 use super::size::{span, viewed};
-use crate::table::column_position;
 
 type Result<T, E = ArrowError> = std::result::Result<T, E>;
 

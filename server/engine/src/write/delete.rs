@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use flightcache_object::{Freshness, MAX_OBJECTS, unreadable_key};
 use flightcache_proto::write::{DeleteRequest, Deleted, SCRATCH_ROOT};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_scratch::{DatasetName, Scratch};
 
 use super::formats::check_not_metadata;
 use super::{Change, Writer, as_directory};
-use crate::object::{Freshness, MAX_OBJECTS, unreadable_key};
 
 impl Writer {
     pub(super) async fn delete_in_store(&self, url: &str, is_recursive: bool, change: &mut Option<Change>) -> Result<Deleted> {

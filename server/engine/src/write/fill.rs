@@ -12,6 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_object::ByteSegments;
 use flightcache_proto::action;
 use flightcache_proto::{Error, ErrorKind, Node, Part, Result, Slot, SlotMap};
 use futures::future::{join, join_all};
@@ -20,10 +22,8 @@ use tokio::time::timeout;
 
 use super::Writer;
 use super::spool::Spool;
-use crate::object::ByteSegments;
 use crate::store::Tier;
 use crate::store::peers::STALL;
-use crate::telemetry::meter::ScanMeter;
 
 const FILL_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_READ_BYTES: u64 = 8 << 20;
@@ -109,7 +109,7 @@ impl Writer {
             (told, _) => told,
         };
         if let Err(error) = told {
-            tracing::warn!(url, node = node.id, %error, "a node may have missed a write, and finds it within the source's freshness");
+            flightcache_base::log!(warn, url, node = node.id, %error, "a node may have missed a write, and finds it within the source's freshness");
         }
     }
 
@@ -122,7 +122,7 @@ impl Writer {
     pub(crate) async fn accept(&self, offer: &Offer) {
         let late = |_| Err(Error::new(ErrorKind::Unavailable, format!("it took more than {FILL_TIMEOUT:?}")));
         if let Err(error) = timeout(FILL_TIMEOUT, Box::pin(self.fill(offer))).await.unwrap_or_else(late) {
-            tracing::info!(url = offer.url, %error, "a written object is not cached completely");
+            flightcache_base::log!(info, url = offer.url, %error, "a written object is not cached completely");
         }
     }
 

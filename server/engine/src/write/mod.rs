@@ -32,6 +32,10 @@ use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::metrics::Metrics;
+use flightcache_base::url::canonical;
+use flightcache_object::fixed_beginning;
 use flightcache_proto::write::{DeleteRequest, Deleted, MAX_TOKEN_BYTES, PutMode, PutRequest, SCRATCH_ROOT, Written};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_scratch::{DatasetName, Scratch};
@@ -44,13 +48,10 @@ use self::budget::Budget;
 use self::fill::Offers;
 pub(crate) use self::fill::{Change, Notice};
 use self::layout::Layout;
-pub(crate) use self::to_store::OTHER_EXTENSIONS;
-use crate::access::Caller;
-use crate::catalog::{Catalog, task_panicked};
-use crate::object::{canonical, fixed_beginning};
+pub use self::to_store::OTHER_EXTENSIONS;
+use crate::plan::{Catalog, task_panicked};
 use crate::store::Store;
 use crate::store::peers::PeerPool;
-use crate::telemetry::metrics::Metrics;
 
 /// How long a server that stops waits for commits and aborts.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,7 +59,7 @@ const COMMIT_LOCKS: usize = 256;
 
 pub(crate) type Batches = BoxStream<'static, Result<RecordBatch>>;
 
-pub(crate) struct WriteConfig {
+pub struct WriteConfig {
     /// Prefixes of the sources that may be written.
     pub(crate) writable: Vec<String>,
     /// Where written bytes wait for the caches. Without it, the system's temporary directory.
@@ -133,7 +134,7 @@ impl Writer {
         self.stopping.cancel();
         self.tasks.close();
         if tokio::time::timeout(CLOSE_TIMEOUT, self.tasks.wait()).await.is_err() {
-            tracing::warn!(writes = self.tasks.len(), "the server stops before all writes have ended");
+            flightcache_base::log!(warn, writes = self.tasks.len(), "the server stops before all writes have ended");
         }
     }
 
@@ -212,7 +213,7 @@ impl Writer {
             return Err(Error::invalid(format!("{url:?} is not a URL; for a dataset in the cluster, write {SCRATCH_ROOT}{url}")));
         }
         let url = canonical(url).into_owned();
-        crate::object::RequestUrl::parse(&url)?;
+        flightcache_object::RequestUrl::parse(&url)?;
         if is_glob(&url) {
             return Err(Error::invalid(format!("{url}: a glob cannot be written or deleted; name an object or a prefix")));
         }

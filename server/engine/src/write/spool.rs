@@ -76,7 +76,7 @@ impl Spool {
         let write = move || match self.write(&block, offset) {
             Ok(()) => Some(self),
             Err(error) => {
-                tracing::warn!(directory = %self.directory.display(), %error, "a written object is not cached: its spool file failed");
+                flightcache_base::log!(warn, directory = %self.directory.display(), %error, "a written object is not cached: its spool file failed");
                 None
             }
         };

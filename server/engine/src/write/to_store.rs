@@ -9,6 +9,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flightcache_base::caller::Caller;
+use flightcache_object::{Freshness, IfExists, ObjectRef, Upload, hive_directories};
 use flightcache_proto::write::{PutMode, Written};
 use flightcache_proto::{Error, ErrorKind, Result, Version};
 use futures::TryStreamExt as _;
@@ -20,13 +22,11 @@ use super::layout::Layout;
 use super::pipeline::Sink;
 use super::spool::Spool;
 use super::{Batches, COMMIT_LOCKS, Change, PutCall, Writer, about, as_directory};
-use crate::access::Caller;
-use crate::object::{Freshness, IfExists, ObjectRef, Upload, hive_directories};
 
 /// Keys that are listed to tell whether a prefix has data. Markers of directories may come first.
 const PROBED_KEYS: usize = 100;
 /// Other engines choose the format by these.
-pub(crate) const OTHER_EXTENSIONS: [&str; 13] =
+pub const OTHER_EXTENSIONS: [&str; 13] =
     ["csv", "tsv", "txt", "json", "jsonl", "ndjson", "arrow", "feather", "avro", "orc", "xlsx", "gz", "zst"];
 
 /// The object that a put writes.

@@ -7,7 +7,7 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Aws
 use super::express::{SessionAtEndpoint, is_directory_bucket, region_of_zone};
 use super::renewal::RenewedKeys;
 use super::settings::AwsSettings;
-use crate::object::transport::{Failure, Transport};
+use crate::transport::{Failure, Transport};
 
 /// Every bucket of AWS's main partition tells its region to a request here.
 pub(super) const DEFAULT_REGION: &str = "us-east-1";
@@ -117,7 +117,7 @@ impl Client {
             if let Some(named) = failure.region.filter(|named| may_move && *named != region) {
                 may_move = false;
                 if std::mem::replace(&mut *self.bucket.region(), named.clone()) != named {
-                    tracing::info!(from = region, to = named, "a bucket is in another region");
+                    flightcache_base::log!(info, from = region, to = named, "a bucket is in another region");
                 }
                 continue;
             }

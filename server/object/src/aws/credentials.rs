@@ -24,9 +24,9 @@ use super::bucket::DEFAULT_REGION;
 use super::http_client::{CONTAINER_STAND_IN, CredentialClient, Outcome, SSO_ADVICE};
 use super::renewal::{ExpiringKeys, RenewedKeys, are_well_formed};
 use super::settings::{AwsSettings, EXTERNAL_ID, KEYS, PROFILE, profiles};
-use crate::object::options::Variables;
-use crate::object::transport::{CREDENTIALS_TIMEOUT, Failure, TokenService, describe};
-use crate::object::url::Cloud;
+use crate::options::Variables;
+use crate::transport::{CREDENTIALS_TIMEOUT, Failure, TokenService, describe};
+use crate::url::Cloud;
 
 const SESSION_NAME: &str = "flightcache";
 /// A search that outlasts its renewal goes on for this long, for the next renewals to wait for. The SDK never kills a `credential_process`.

@@ -7,14 +7,14 @@ use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, Ht
 use object_store::{ClientOptions, CredentialProvider as _};
 
 use super::renewal::RenewedKeys;
-use crate::object::transport::{Failure, Transport};
+use crate::transport::{Failure, Transport};
 
 fn zone_of(bucket: &str) -> Option<&str> {
     let base = bucket.strip_suffix("--x-s3").or_else(|| bucket.strip_suffix("--xa-s3"))?;
     Some(base.rsplit_once("--")?.1)
 }
 
-pub(in crate::object) fn is_directory_bucket(bucket: &str) -> bool {
+pub(crate) fn is_directory_bucket(bucket: &str) -> bool {
     zone_of(bucket).is_some()
 }
 

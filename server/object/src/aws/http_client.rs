@@ -13,7 +13,7 @@ use bytes::Bytes;
 use flightcache_proto::ErrorKind;
 use http::{HeaderValue, StatusCode, Uri};
 
-use crate::object::transport::{Failure, TokenService};
+use crate::transport::{Failure, TokenService};
 
 const IMDS_TOKEN_PATH: &str = "/latest/api/token";
 const IMDS_TOKEN_HEADER: &str = "x-aws-ec2-metadata-token";

@@ -20,19 +20,19 @@ mod store;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::Error;
 use object_store::aws::AwsCredentialProvider;
 
 use self::bucket::Bucket;
 pub(super) use self::express::is_directory_bucket;
-pub(crate) use self::renewal::{ExpiringKeys, Renewer, are_well_formed, fits_a_header};
+pub use self::renewal::{ExpiringKeys, Renewer, are_well_formed, fits_a_header};
 use self::settings::AwsSettings;
 pub(super) use self::store::S3Store;
 use super::options::{check_endpoint, variables};
 use super::registry::SourceConfig;
 use super::transport::{Failure, Transport, describe};
 use super::url::Cloud;
-use crate::telemetry::metrics::Metrics;
 
 /// Makes no request.
 pub(super) fn open(source: &SourceConfig<'_>, bucket: &str, metrics: &Metrics) -> Result<(S3Store, Transport), String> {
@@ -44,16 +44,16 @@ pub(super) fn open(source: &SourceConfig<'_>, bucket: &str, metrics: &Metrics) -
 }
 
 /// The credentials of this process, for AWS services other than S3. Makes no request.
-pub(crate) fn default_credentials() -> Result<AwsCredentialProvider, String> {
+pub fn default_credentials() -> Result<AwsCredentialProvider, String> {
     Ok(Arc::new(credentials::find(&AwsSettings::read(&BTreeMap::new(), variables())?)?))
 }
 
 /// The region of this process, by its variables or its profile.
-pub(crate) fn default_region() -> Option<String> {
+pub fn default_region() -> Option<String> {
     AwsSettings::read(&BTreeMap::new(), variables()).ok()?.region
 }
 
 /// Why [`default_credentials`] has none.
-pub(crate) fn credentials_error(error: &object_store::Error) -> Error {
+pub fn credentials_error(error: &object_store::Error) -> Error {
     Failure::find(error).map_or_else(|| Error::internal(describe(error)), |failure| failure.clone().into())
 }

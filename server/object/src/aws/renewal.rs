@@ -13,7 +13,7 @@ use object_store::aws::AwsCredential;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
-use crate::object::transport::Failure;
+use crate::transport::Failure;
 
 /// The lifetime of credentials that state none: the shortest that AWS STS grants.
 const ASSUMED_LIFETIME: Duration = Duration::from_mins(15);
@@ -26,20 +26,20 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(30);
 pub(super) const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
-pub(crate) struct ExpiringKeys {
-    pub(crate) keys: Arc<AwsCredential>,
+pub struct ExpiringKeys {
+    pub keys: Arc<AwsCredential>,
     pub(crate) expires_at: Option<SystemTime>,
 }
 
 /// Gets new credentials. `None` says that a catalog vends none any more, so the source's own apply again.
-pub(crate) type Renewer = Arc<dyn Fn() -> BoxFuture<'static, Result<Option<ExpiringKeys>>> + Send + Sync>;
+pub type Renewer = Arc<dyn Fn() -> BoxFuture<'static, Result<Option<ExpiringKeys>>> + Send + Sync>;
 
 /// Whether the library can sign with these keys. It panics on characters that a header cannot have.
-pub(crate) fn are_well_formed(keys: &AwsCredential) -> bool {
+pub fn are_well_formed(keys: &AwsCredential) -> bool {
     fits_a_header(&keys.key_id) && keys.token.as_deref().is_none_or(fits_a_header)
 }
 
-pub(crate) fn fits_a_header(text: &str) -> bool {
+pub fn fits_a_header(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
@@ -158,7 +158,7 @@ impl RenewedKeys {
             Err(error) => {
                 // Otherwise the request that waits reports it.
                 if state.keys.is_some() && state.failure.is_none() {
-                    tracing::warn!(%error, "credentials were not renewed");
+                    flightcache_base::log!(warn, %error, "credentials were not renewed");
                 }
                 state.failure = Some(error);
             }

@@ -8,8 +8,8 @@ use aws_runtime::env_config::property::PropertiesKey;
 use aws_types::os_shim_internal::{Env, Fs};
 use object_store::aws::AmazonS3ConfigKey as Key;
 
-use crate::object::options::{CA_BUNDLE, ClientSettings, Options, Variables};
-use crate::object::url::Cloud;
+use crate::options::{CA_BUNDLE, ClientSettings, Options, Variables};
+use crate::url::Cloud;
 
 pub(super) const PROFILE: &str = "profile";
 pub(super) const EXTERNAL_ID: &str = "external_id";
@@ -73,7 +73,7 @@ pub(super) fn profiles(variables: &Variables, selected: Option<String>) -> Resul
     let load = aws_config::profile::load(&fs, &env, &files, selected.map(Into::into));
     let loaded = tracing::dispatcher::with_default(&tracing::Dispatch::none(), || futures::FutureExt::now_or_never(load));
     let loaded = loaded.ok_or("the AWS profile files could not be read at once")?;
-    loaded.map_err(|error| crate::object::transport::describe(&error))
+    loaded.map_err(|error| crate::transport::describe(&error))
 }
 
 /// The `endpoint_url` of `s3` in the `[services NAME]` section that the selected profile names.
@@ -87,7 +87,7 @@ fn s3_endpoint_of_services(profiles: &ProfileSet) -> Option<&str> {
 pub(super) mod tests {
     use super::*;
 
-    pub(in crate::object::aws) fn settings(options: &[(&str, &str)], variables: &[(&str, &str)]) -> AwsSettings {
+    pub(in crate::aws) fn settings(options: &[(&str, &str)], variables: &[(&str, &str)]) -> AwsSettings {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         AwsSettings::read(&options.iter().map(owned).collect(), variables.iter().map(owned).collect()).unwrap()
     }

@@ -21,13 +21,13 @@ use object_store::{
 
 use super::bucket::{Bucket, Client};
 use super::renewal::{ExpiringKeys, RenewedKeys, Renewer};
-use crate::object::transport::{Failure, describe};
+use crate::transport::{Failure, describe};
 
 /// Prefixes of one source that have credentials. The least recently used one loses them, until its table is loaded again.
 const MAX_PREFIXES: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
 
 #[derive(Clone)]
-pub(in crate::object) struct S3Store {
+pub(crate) struct S3Store {
     own: Arc<Client>,
     /// By key prefix, which is empty or ends in `/`. The lock guards map operations only.
     vended: Arc<Mutex<LruCache<String, Arc<Client>>>>,
@@ -41,18 +41,18 @@ impl S3Store {
     }
 
     /// Reads the keys below a prefix with these credentials from now on.
-    pub(in crate::object) fn vend(&self, prefix: &str, credentials: &ExpiringKeys, renewer: Renewer) {
+    pub(crate) fn vend(&self, prefix: &str, credentials: &ExpiringKeys, renewer: Renewer) {
         let client = Client::new(self.own.bucket(), RenewedKeys::new(Some(credentials.clone()), renewer), true);
         self.vended.lock().unwrap_or_else(PoisonError::into_inner).put(prefix.to_owned(), Arc::new(client));
     }
 
     /// False if the source's options say that its store has no conditional writes.
-    pub(in crate::object) fn has_conditional_put(&self) -> bool {
+    pub(crate) fn has_conditional_put(&self) -> bool {
         self.own.bucket().has_conditional_put()
     }
 
     /// Only AWS is trusted to check the condition of a multipart upload atomically. With `SeaweedFS`, two racing completions may both succeed.
-    pub(in crate::object) fn has_atomic_completion(&self) -> bool {
+    pub(crate) fn has_atomic_completion(&self) -> bool {
         !self.own.bucket().has_endpoint
     }
 
@@ -166,6 +166,7 @@ mod tests {
     use std::collections::VecDeque;
     use std::time::{Duration, SystemTime};
 
+    use flightcache_base::telemetry::metrics::Metrics;
     use flightcache_proto::{Error, ErrorKind, Result};
     use futures::FutureExt as _;
     use object_store::aws::AwsCredential;
@@ -176,9 +177,8 @@ mod tests {
     use super::super::renewal::RENEWAL_PAUSE;
     use super::super::settings::tests::settings;
     use super::*;
-    use crate::object::transport::Transport;
-    use crate::object::url::Cloud;
-    use crate::telemetry::metrics::Metrics;
+    use crate::transport::Transport;
+    use crate::url::Cloud;
 
     const HOUR: Duration = Duration::from_hours(1);
 

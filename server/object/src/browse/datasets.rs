@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flightcache_base::caller::Caller;
 use flightcache_proto::listing::{EntryKind, ListEntry};
 use flightcache_proto::write::{DatasetInfo, SCRATCH_ROOT};
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -9,8 +10,7 @@ use flightcache_scratch::Scratch;
 use futures::StreamExt as _;
 
 use super::EntryPages;
-use crate::access::Caller;
-use crate::object::url::{RequestUrl, UrlKind};
+use crate::url::{RequestUrl, UrlKind};
 
 /// The datasets at or below a URL that the caller may read. Denied, before any look-up, if the caller's rights cover nothing there.
 pub(super) fn browse(scratch: Arc<Scratch>, url: String, caller: Caller) -> Result<EntryPages> {

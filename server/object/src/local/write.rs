@@ -15,9 +15,9 @@ use object_store::path::Path;
 
 use super::{LocalFiles, SourceDirectory, file_path, location_of};
 
-pub(in crate::object) const STAGED_PREFIX: &str = ".flightcache-put-";
+pub(crate) const STAGED_PREFIX: &str = ".flightcache-put-";
 
-pub(in crate::object) struct StagedFile {
+pub(crate) struct StagedFile {
     files: LocalFiles,
     file: File,
     staged: PathBuf,
@@ -34,7 +34,7 @@ impl SourceDirectory {
 }
 
 impl LocalFiles {
-    pub(in crate::object) async fn stage(&self, location: &Path) -> Result<Arc<StagedFile>> {
+    pub(crate) async fn stage(&self, location: &Path) -> Result<Arc<StagedFile>> {
         // The library reads no file with a name such as `a#1`.
         self.files.path_to_filesystem(location).map_err(|e| Error::invalid(format!("file:///{location}: {e}")))?;
         let files = self.clone();
@@ -51,7 +51,7 @@ impl LocalFiles {
     }
 
     /// Deletes files, and the directories that this empties from `top` down. Directories that are `kept` stay.
-    pub(in crate::object) async fn remove(&self, locations: &[Path], top: &Path, kept: Vec<PathBuf>) -> Result<()> {
+    pub(crate) async fn remove(&self, locations: &[Path], top: &Path, kept: Vec<PathBuf>) -> Result<()> {
         let root = Arc::clone(&self.root);
         let paths: Vec<PathBuf> = locations.iter().map(file_path).collect();
         let top = file_path(top);
@@ -72,13 +72,13 @@ impl LocalFiles {
 }
 
 impl StagedFile {
-    pub(in crate::object) async fn write(self: &Arc<Self>, bytes: Bytes) -> Result<()> {
+    pub(crate) async fn write(self: &Arc<Self>, bytes: Bytes) -> Result<()> {
         let this = Arc::clone(self);
         on_file(&self.target, move || (&this.file).write_all(&bytes)).await
     }
 
     /// Gives the file its name. Fails with `Changed` if it has to be new and the name is taken.
-    pub(in crate::object) async fn commit(self: &Arc<Self>, must_be_new: bool) -> Result<Option<Version>> {
+    pub(crate) async fn commit(self: &Arc<Self>, must_be_new: bool) -> Result<Option<Version>> {
         let this = Arc::clone(self);
         on_file(&self.target, move || {
             // The time is part of the version, and the kernel's own is coarse. Not every file system lets it be set.
@@ -107,7 +107,7 @@ impl StagedFile {
         Ok(meta.ok().and_then(|meta| Version::new(meta.e_tag.as_deref(), None)))
     }
 
-    pub(in crate::object) fn discard(&self) {
+    pub(crate) fn discard(&self) {
         // It is gone already after a rename.
         let _ = fs::remove_file(&self.staged);
     }

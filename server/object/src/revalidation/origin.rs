@@ -8,12 +8,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use tokio::time::Instant;
-
-use crate::telemetry::meter::ScanMeter;
 
 /// How long one request waits for all its revalidations together.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
@@ -26,7 +25,7 @@ pub(super) const MAX_BACKGROUND: usize = 64;
 
 /// What is revalidated, by its URL or name. One subject has one background revalidation at most.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Subject {
+pub enum Subject {
     Footer(Arc<str>),
     Listing(Arc<str>),
     /// A key of the cache of Iceberg and Delta metadata.
@@ -38,7 +37,7 @@ pub(crate) enum Subject {
 }
 
 /// How a request's wait for a revalidation ended.
-pub(crate) enum Outcome<T> {
+pub enum Outcome<T> {
     /// The origin responded: with a value, or with an error other than `Unavailable`.
     Responded(Result<T>),
     /// It failed, is late, or is known to be down. The future gives the result to a request that cannot do without.
@@ -47,7 +46,7 @@ pub(crate) enum Outcome<T> {
 
 /// An object store or a catalog. The lock is never held across an await, and no other is taken under it.
 #[derive(Debug, Default)]
-pub(crate) struct Origin(Mutex<State>);
+pub struct Origin(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -79,7 +78,7 @@ struct Attempt {
 
 impl Origin {
     /// Runs a revalidation, and waits for it as long as the request of `meter` has patience left.
-    pub(crate) async fn ask<T: Send + 'static>(
+    pub async fn ask<T: Send + 'static>(
         self: &Arc<Self>,
         subject: Subject,
         revalidate: BoxFuture<'static, Result<T>>,
@@ -162,7 +161,7 @@ impl Attempt {
         let is_first = state.responses == self.responses && state.failed_at.replace(Instant::now()).is_none();
         drop(state);
         if is_first {
-            tracing::warn!(cause = %error, "revalidation fails: cached data is served stale");
+            flightcache_base::log!(warn, cause = %error, "revalidation fails: cached data is served stale");
         }
     }
 }

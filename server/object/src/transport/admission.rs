@@ -31,7 +31,7 @@ const LONG_OUTAGE_WAIT: Duration = Duration::from_secs(3);
 const THROTTLING_MEMORY: Duration = Duration::from_mins(1);
 
 #[derive(Debug)]
-pub(in crate::object) struct Admission {
+pub(crate) struct Admission {
     /// Never held across an await.
     state: Mutex<State>,
     changed: Notify,
@@ -96,7 +96,7 @@ impl Admission {
     }
 
     /// The latest failure, while the store is down.
-    pub(in crate::object) fn outage(&self) -> Option<Failure> {
+    pub(crate) fn outage(&self) -> Option<Failure> {
         self.state().outage.as_ref().map(|outage| outage.failure.clone())
     }
 

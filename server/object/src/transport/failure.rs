@@ -11,7 +11,7 @@ use quick_xml::events::Event;
 use serde_json::Value;
 
 use super::redact::Secrets;
-use crate::object::url::Cloud;
+use crate::url::Cloud;
 
 /// Of an error's body, so much is read, and for so long.
 const MAX_BODY_BYTES: usize = 64 << 10;
@@ -21,16 +21,16 @@ const MAX_REGION_BYTES: usize = 32;
 /// Travels through the errors of `object_store` as their innermost source. Its message has no secret, and does not name the object.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
-pub(in crate::object) struct Failure {
-    pub(in crate::object) kind: ErrorKind,
-    pub(in crate::object) message: String,
+pub(crate) struct Failure {
+    pub(crate) kind: ErrorKind,
+    pub(crate) message: String,
     /// The same request may succeed later.
     pub(super) is_transient: bool,
-    pub(in crate::object) status: Option<StatusCode>,
+    pub(crate) status: Option<StatusCode>,
     /// The region that S3 says the bucket is in.
-    pub(in crate::object) region: Option<String>,
+    pub(crate) region: Option<String>,
     /// Renewed credentials may succeed.
-    pub(in crate::object) has_expired_credentials: bool,
+    pub(crate) has_expired_credentials: bool,
 }
 
 impl From<Error> for Failure {
@@ -59,11 +59,11 @@ impl From<Failure> for object_store::Error {
 }
 
 impl Failure {
-    pub(in crate::object) fn new(kind: ErrorKind, message: String) -> Self {
+    pub(crate) fn new(kind: ErrorKind, message: String) -> Self {
         Self { kind, message, is_transient: false, status: None, region: None, has_expired_credentials: false }
     }
 
-    pub(in crate::object) fn find<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Self> {
+    pub(crate) fn find<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Self> {
         causes(error).find_map(|cause| cause.downcast_ref())
     }
 
@@ -316,7 +316,7 @@ fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (
 }
 
 /// An error of a library with its causes, each said once, as one bounded line.
-pub(in crate::object) fn describe(error: &(dyn StdError + 'static)) -> String {
+pub(crate) fn describe(error: &(dyn StdError + 'static)) -> String {
     let mut text = String::new();
     for cause in causes(error).map(ToString::to_string) {
         if !text.contains(&cause) {

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use flightcache_base::telemetry::metrics::Metrics;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -41,7 +42,6 @@ pub(super) use self::token_service::{BoundedCredentials, CREDENTIALS_TIMEOUT, To
 pub(super) use self::write::complete_if_absent;
 use super::options::ClientSettings;
 use super::url::Cloud;
-use crate::telemetry::metrics::Metrics;
 
 /// The defaults of `--store-timeout` and `--store-retries`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// The lock guards field accesses only.
 #[derive(Clone, Debug)]
-pub(in crate::object) struct Progress(Arc<Mutex<State>>);
+pub(crate) struct Progress(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
@@ -22,7 +22,7 @@ struct State {
 }
 
 /// Releases a read's permit when the read ends, even if a probe of it goes on.
-pub(in crate::object) struct PermitGuard(Progress);
+pub(crate) struct PermitGuard(Progress);
 
 impl Drop for PermitGuard {
     fn drop(&mut self) {
@@ -41,13 +41,13 @@ impl Progress {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(in crate::object) fn bounded(retries: usize, time: Duration) -> Self {
+    pub(crate) fn bounded(retries: usize, time: Duration) -> Self {
         let progress = Self::default();
         progress.state().bounds = Some((retries, time));
         progress
     }
 
-    pub(in crate::object) fn hold(&self, permit: Option<OwnedSemaphorePermit>) -> PermitGuard {
+    pub(crate) fn hold(&self, permit: Option<OwnedSemaphorePermit>) -> PermitGuard {
         self.state().permit = permit;
         PermitGuard(self.clone())
     }
@@ -79,7 +79,7 @@ impl Progress {
     }
 
     /// HTTP requests after the first.
-    pub(in crate::object) fn retried(&self) -> u64 {
+    pub(crate) fn retried(&self) -> u64 {
         self.state().attempts.saturating_sub(1)
     }
 }

@@ -16,8 +16,8 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::RetryPolicy;
 use super::failure::Failure;
 use super::progress::Progress;
-use crate::object::odd_keys::mark_keys;
-use crate::object::url::Cloud;
+use crate::odd_keys::mark_keys;
+use crate::url::Cloud;
 
 /// A page of a listing has 5,000 keys of 1,024 bytes at most.
 const MAX_PAGE_BYTES: usize = 64 << 20;

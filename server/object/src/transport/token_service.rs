@@ -15,10 +15,10 @@ use object_store::{ClientOptions, CredentialProvider};
 
 use super::failure::{Failure, describe};
 use super::redact::Secrets;
-use crate::object::url::Cloud;
+use crate::url::Cloud;
 
 /// Finding credentials takes at most this long, with all its requests.
-pub(in crate::object) const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(15);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// A metadata service is on the same host. Without one, its address may swallow packets.
 const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Most sources never ask such a service, so the clients are made on first use.
 #[derive(Clone)]
-pub(in crate::object) struct TokenService {
+pub(crate) struct TokenService {
     options: Arc<ClientOptions>,
     /// For `https://`, with the source's proxy and certificate authorities.
     remote: Arc<OnceLock<HttpClient>>,
@@ -41,7 +41,7 @@ impl fmt::Debug for TokenService {
 }
 
 impl TokenService {
-    pub(in crate::object) fn new(options: &ClientOptions) -> Self {
+    pub(crate) fn new(options: &ClientOptions) -> Self {
         Self { options: Arc::new(options.clone()), remote: Arc::default(), direct: Arc::default() }
     }
 
@@ -61,10 +61,7 @@ impl TokenService {
     }
 
     /// A whole response, and what it means if it is an error.
-    pub(in crate::object) async fn exchange(
-        &self,
-        request: HttpRequest,
-    ) -> Result<(http::Response<Bytes>, Option<Failure>), Failure> {
+    pub(crate) async fn exchange(&self, request: HttpRequest) -> Result<(http::Response<Bytes>, Option<Failure>), Failure> {
         const SERVICE: &str = "the credential service";
         let uri = request.uri().clone();
         let client = self.client(uri.scheme_str() == Some("http")).map_err(|e| Failure::new(ErrorKind::InvalidRequest, e))?;
@@ -105,7 +102,7 @@ impl HttpConnector for TokenService {
 }
 
 /// A provider of `object_store` with a bound on time, and with errors that say what to check.
-pub(in crate::object) struct BoundedCredentials<T> {
+pub(crate) struct BoundedCredentials<T> {
     provider: Arc<dyn CredentialProvider<Credential = T>>,
     cloud: Cloud,
     /// Whether anything but the metadata service is configured, or that has issued credentials before.
@@ -113,11 +110,7 @@ pub(in crate::object) struct BoundedCredentials<T> {
 }
 
 impl<T> BoundedCredentials<T> {
-    pub(in crate::object) fn new(
-        provider: &Arc<dyn CredentialProvider<Credential = T>>,
-        cloud: Cloud,
-        is_configured: bool,
-    ) -> Self {
+    pub(crate) fn new(provider: &Arc<dyn CredentialProvider<Credential = T>>, cloud: Cloud, is_configured: bool) -> Self {
         Self { provider: Arc::clone(provider), cloud, has_issuer: is_configured.into() }
     }
 }
@@ -150,12 +143,12 @@ impl<T: Send + Sync> CredentialProvider for BoundedCredentials<T> {
 
 impl Cloud {
     /// Why a source has no credentials. Without an issuer, a metadata service that does not respond is no outage: this is no instance.
-    pub(in crate::object) fn without_credentials(self, cause: Failure, has_issuer: bool) -> Failure {
+    pub(crate) fn without_credentials(self, cause: Failure, has_issuer: bool) -> Failure {
         let Failure { kind, message, .. } = cause;
         // Glue and other catalogs use the credentials of AWS too.
         let provider = if self == Self::S3 { "AWS".to_owned() } else { self.to_string() };
         if has_issuer {
-            return Failure::new(kind, format!("the server got no credentials for {provider}: {message}; see docs/stores.md"));
+            return Failure::new(kind, format!("the server got no credentials for {provider}: {message}; see docs/reference/stores.md"));
         }
         let variables = match self {
             Self::S3 => "AWS_PROFILE, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
@@ -164,7 +157,7 @@ impl Cloud {
         };
         let cause = message.split("; check").next().unwrap_or_default();
         let message =
-            format!("the server has no credentials for {provider}: start it with {variables}, or see docs/stores.md ({cause})");
+            format!("the server has no credentials for {provider}: start it with {variables}, or see docs/reference/stores.md ({cause})");
         Failure::new(ErrorKind::Denied, message)
     }
 }

@@ -21,7 +21,7 @@ tokio::task_local! {
 }
 
 /// Completes a multipart upload to S3 only if its key has no object. The library has no option for that, and passes no extensions on.
-pub(in crate::object) async fn complete_if_absent<T>(completion: impl Future<Output = T>) -> T {
+pub(crate) async fn complete_if_absent<T>(completion: impl Future<Output = T>) -> T {
     IF_ABSENT.scope((), completion).await
 }
 

@@ -89,7 +89,7 @@ async fn a_short_bearer_has_the_rights_of_its_token_on_every_node() {
     let caller = authenticate(&bearer).await.unwrap();
     assert!(caller.may_read("s3://lake/risk/a") && !caller.may_read("s3://lake/hr/a"));
     let original = authenticate(&long).await.unwrap();
-    assert!(caller.is_same(&original) && caller.identity().expires_at() == original.identity().expires_at());
+    assert!(caller.is_same(&original) && Identity::of(&caller).expires_at() == Identity::of(&original).expires_at());
     let parts: Vec<_> = bearer.split('.').collect();
     let truncated = [parts[0], parts[1], &parts[2][32..], parts[3]].join(".");
     assert!(authenticate(&truncated).await.unwrap_err().message.contains("authenticate again"));

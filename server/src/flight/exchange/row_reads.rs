@@ -5,6 +5,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use flightcache_base::eager_task::{self, EagerTask};
 use flightcache_proto::exchange::RowReads;
 use flightcache_proto::{Error, Result, ScanRequest};
 use futures::stream::FuturesUnordered;
@@ -12,7 +13,6 @@ use futures::{FutureExt as _, StreamExt as _};
 
 use super::super::request_memory::{RequestBudget, RequestBytes, parsed_bytes};
 use crate::access::Caller;
-use crate::eager_task::{self, EagerTask};
 use crate::engine::Engine;
 use crate::scan::{PickedRows, RowReader};
 use crate::telemetry::meter::ScanMeter;

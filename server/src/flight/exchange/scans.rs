@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use arrow::datatypes::SchemaRef;
+use flightcache_base::eager_task;
 use flightcache_proto::{Error, Result, ScanRequest, Ticket};
 use futures::stream::{AbortHandle, BoxStream, SelectAll, abortable};
 use futures::{Stream, StreamExt as _};
@@ -14,7 +15,6 @@ use futures::{Stream, StreamExt as _};
 use super::super::request_memory::{RequestBytes, parsed_bytes};
 use super::row_reads::Template;
 use crate::access::Caller;
-use crate::eager_task;
 use crate::engine::Engine;
 use crate::scan::{Batch, ReadAt};
 use crate::telemetry::meter::ScanMeter;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use arrow_flight::{FlightData, FlightDescriptor};
 use bytes::Bytes;
+use flightcache_base::memory_limit::memory_limit_bytes;
 use flightcache_proto::write::COMMIT_METADATA;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::stream::{BoxStream, try_unfold};
@@ -18,7 +19,6 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::request_memory::{RequestBudget, RequestBytes};
-use crate::settings::memory_limit_bytes;
 
 /// What gRPC puts before a message: whether it is compressed, and its length.
 const HEAD_BYTES: usize = 5;

@@ -4,14 +4,13 @@
 //! not taken yet waits here.
 
 use arrow::array::RecordBatch;
-
-use crate::reuse::{Publisher, compacted};
+use flightcache_engine::reuse::{Publisher, compacted};
 
 /// Larger answers are not kept, whatever the capacity.
 const MAX_ANSWER_BYTES: u64 = 1 << 20;
 
 /// Dropping it publishes nothing, and lets one of the waiting statements compute the answer.
-pub(in crate::sql) struct AnswerCollector {
+pub(crate) struct AnswerCollector {
     publisher: Publisher,
     batches: Vec<RecordBatch>,
     /// So many of the first batches went to the reader.
@@ -22,13 +21,13 @@ pub(in crate::sql) struct AnswerCollector {
 
 impl AnswerCollector {
     /// `None` if nobody wants the answer kept. `max_bytes` is the cache's own bound.
-    pub(in crate::sql) fn new(publisher: Publisher, max_bytes: u64) -> Option<Self> {
+    pub(crate) fn new(publisher: Publisher, max_bytes: u64) -> Option<Self> {
         let max_bytes = max_bytes.min(MAX_ANSWER_BYTES);
         publisher.is_wanted().then_some(Self { publisher, batches: Vec::new(), sent: 0, bytes: 0, max_bytes })
     }
 
     /// Adds a copy of a batch. Returns false, and adds nothing, if the answer cannot be kept with it.
-    pub(in crate::sql) fn push(&mut self, batch: &RecordBatch) -> bool {
+    pub(crate) fn push(&mut self, batch: &RecordBatch) -> bool {
         let Some((copy, bytes)) = compacted(batch).filter(|(_, bytes)| self.bytes + bytes <= self.max_bytes) else {
             return false;
         };
@@ -38,16 +37,16 @@ impl AnswerCollector {
     }
 
     /// The next batch that the reader has not got.
-    pub(in crate::sql) fn unsent(&self) -> Option<&RecordBatch> {
+    pub(crate) fn unsent(&self) -> Option<&RecordBatch> {
         self.batches.get(self.sent)
     }
 
-    pub(in crate::sql) fn mark_sent(&mut self) {
+    pub(crate) fn mark_sent(&mut self) {
         self.sent += 1;
     }
 
     /// The answer is complete, and is published if it `may_be_kept`. Returns the batches that the reader has not got.
-    pub(in crate::sql) fn finish(self, may_be_kept: bool) -> Vec<RecordBatch> {
+    pub(crate) fn finish(self, may_be_kept: bool) -> Vec<RecordBatch> {
         let unsent = self.batches[self.sent..].to_vec();
         if may_be_kept {
             self.publisher.publish(self.batches, self.bytes);
@@ -56,7 +55,7 @@ impl AnswerCollector {
     }
 
     /// The answer is too large. Returns the batches that the reader has not got.
-    pub(in crate::sql) fn give_up(mut self) -> Vec<RecordBatch> {
+    pub(crate) fn give_up(mut self) -> Vec<RecordBatch> {
         self.publisher.bypass();
         self.batches.split_off(self.sent)
     }

@@ -40,7 +40,7 @@ impl Hasher for KeyWriter<'_> {
     }
 }
 
-pub(in crate::sql) struct StatementKey {
+pub(crate) struct StatementKey {
     text_and_parameters: Vec<u8>,
     /// The largest constants that call `now()` or the like.
     time_constants: Vec<Expr>,
@@ -48,7 +48,7 @@ pub(in crate::sql) struct StatementKey {
 
 impl StatementKey {
     /// `None` if two runs at the same time may differ.
-    pub(in crate::sql) fn new(handle: &Handle, plan: &LogicalPlan) -> Result<Option<Self>> {
+    pub(crate) fn new(handle: &Handle, plan: &LogicalPlan) -> Result<Option<Self>> {
         let Some(time_constants) = time_constants(plan)? else { return Ok(None) };
         let Ok(tokens) = Tokenizer::new(&GenericDialect {}, &handle.sql).tokenize() else { return Ok(None) };
         // Whether two tokens are apart can matter to the parser, so they stay in groups. Comments count as whitespace.

@@ -13,14 +13,14 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use datafusion::common::DataFusionError;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_engine::reuse::{Kept, Publisher, Reuse};
 
 pub(super) use self::collector::AnswerCollector;
 pub(super) use self::key::StatementKey;
 use super::plan::{PhysicalPlan, PlannedStatement};
 use super::session::Sql;
 use super::state::Spilling;
-use crate::reuse::{Kept, Publisher, Reuse};
-use crate::telemetry::meter::ScanMeter;
 
 /// A cached answer, or the right to publish it.
 pub(super) type AnswerLookup = Reuse<Kept<Vec<RecordBatch>>, Publisher>;

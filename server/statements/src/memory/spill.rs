@@ -15,23 +15,23 @@ use datafusion::prelude::SessionConfig;
 const HASH_ENTRY_BYTES: f64 = 32.0;
 
 /// What a hash join holds of a build side of so many rows and bytes.
-pub(in crate::sql) fn hash_table_bytes(rows: f64, bytes: f64) -> f64 {
+pub(crate) fn hash_table_bytes(rows: f64, bytes: f64) -> f64 {
     bytes + rows * HASH_ENTRY_BYTES
 }
 
 /// The bytes that operators which cannot spill may hold in one statement. A session without this extension plans nothing to spill.
 #[derive(Debug)]
-pub(in crate::sql) struct OperatorMemory(pub(in crate::sql) f64);
+pub(crate) struct OperatorMemory(pub(crate) f64);
 
 /// The size above which a statement's joins spill.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::sql) struct JoinBudget {
+pub(crate) struct JoinBudget {
     max_build_bytes: f64,
 }
 
 impl JoinBudget {
     /// The smallest build sides stay in memory, as many as fit together. Of 1, 2, 3 and 9 MB with 7 MB of memory, only the last spills.
-    pub(in crate::sql) fn new(config: &SessionConfig, build_bytes: impl IntoIterator<Item = f64>) -> Self {
+    pub(crate) fn new(config: &SessionConfig, build_bytes: impl IntoIterator<Item = f64>) -> Self {
         let mut left_bytes = config.get_extension::<OperatorMemory>().map_or(f64::INFINITY, |memory| memory.0);
         let mut builds: Vec<f64> = build_bytes.into_iter().collect();
         builds.sort_by(f64::total_cmp);
@@ -45,13 +45,13 @@ impl JoinBudget {
     }
 
     /// Whether a join with so large a build side has to spill.
-    pub(in crate::sql) fn spills(self, build_bytes: f64) -> bool {
+    pub(crate) fn spills(self, build_bytes: f64) -> bool {
         build_bytes > self.max_build_bytes
     }
 }
 
 /// A join with the same rows and columns whose inputs are sorted, and so can spill. `None` if there is no such join.
-pub(in crate::sql) fn sort_merge_join(join: &HashJoinExec) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+pub(crate) fn sort_merge_join(join: &HashJoinExec) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     if join.null_aware || join.fetch().is_some() || *join.join_type() == JoinType::RightMark {
         return Ok(None);
     }

@@ -16,6 +16,7 @@ use datafusion::sql::parser::Statement as Parsed;
 use flightcache_datafusion::{CachedTable, answer_schema, identifiers};
 use flightcache_dialect::Headings;
 use flightcache_dialect::parameters::{self, Bound};
+use flightcache_engine::plan::sql_schema;
 use flightcache_proto::{Error, Result};
 
 use super::super::answers::StatementKey;
@@ -24,13 +25,12 @@ use super::super::error::from_datafusion;
 use super::super::handle::Handle;
 use super::super::statement::refused_plan;
 use super::super::{file_metadata, size};
-use crate::catalog::sql_schema;
 
 /// Estimated bytes of a plan's node or expression, and of each column of a node.
 const NODE_BYTES: usize = 512;
 const COLUMN_BYTES: usize = 192;
 
-pub(in crate::sql) struct AnalysedStatement {
+pub(crate) struct AnalysedStatement {
     /// If it has `tables`, its scans have only their schemas.
     plan: LogicalPlan,
     /// The names that it resolved, with their schemas. `None` if the plan belongs to one request.
@@ -38,10 +38,10 @@ pub(in crate::sql) struct AnalysedStatement {
     /// The columns of its answer.
     pub(super) fields: Fields,
     /// One field a parameter, in order.
-    pub(in crate::sql) parameters: SchemaRef,
+    pub(crate) parameters: SchemaRef,
     is_bound: bool,
     /// `None` if its answer is never reused.
-    pub(in crate::sql) key: Option<StatementKey>,
+    pub(crate) key: Option<StatementKey>,
 }
 
 impl AnalysedStatement {
@@ -105,7 +105,7 @@ impl AnalysedStatement {
         file_metadata::table_of(&self.plan)
     }
 
-    pub(in crate::sql) fn check_bound(&self) -> Result<()> {
+    pub(crate) fn check_bound(&self) -> Result<()> {
         if self.is_bound {
             return Ok(());
         }
@@ -131,7 +131,7 @@ impl AnalysedStatement {
 }
 
 /// Plans a statement or a view's query, which was parsed from `sql`. The plan is bounded and changes nothing. It is not analysed.
-pub(in crate::sql) async fn logical_plan(state: &SessionState, parsed: Parsed, sql: &str) -> Result<LogicalPlan> {
+pub(crate) async fn logical_plan(state: &SessionState, parsed: Parsed, sql: &str) -> Result<LogicalPlan> {
     let failed = |error: DataFusionError| from_datafusion(&error);
     let plan = identifiers::plan_statement(state, parsed, sql).await.map_err(failed)?;
     size::check(&plan).map_err(failed)?;

@@ -2,13 +2,13 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use flightcache_base::opaque::Opaque;
 use lru::LruCache;
 use prost::Message as _;
 
 use super::super::catalog::UsedViews;
 use super::super::handle::Handle;
 use super::AnalysedStatement;
-use crate::opaque::Opaque;
 
 /// Estimated bytes of all statements, and of one.
 const MAX_BYTES: usize = 8 << 20;
@@ -21,13 +21,13 @@ type Key = (String, Option<Vec<u8>>);
 
 /// A statement, and the views that are inlined in it.
 #[derive(Clone)]
-pub(in crate::sql) struct CachedStatement {
+pub(crate) struct CachedStatement {
     pub(super) analysed: Arc<AnalysedStatement>,
     pub(super) views: Arc<UsedViews>,
 }
 
 /// The lock guards map operations only.
-pub(in crate::sql) struct PlanCache(Opaque<Mutex<Entries>>);
+pub(crate) struct PlanCache(Opaque<Mutex<Entries>>);
 
 struct Entries {
     statements: LruCache<Key, (CachedStatement, usize)>,

@@ -19,7 +19,10 @@ use std::time::Instant;
 use arrow::datatypes::{Schema, SchemaRef};
 use chrono::{DateTime, Utc};
 use datafusion::sql::parser::Statement as Parsed;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::{ErrorKind, Result};
+use flightcache_table::metadata_of_part;
 
 pub(super) use self::analysed::{AnalysedStatement, logical_plan};
 use self::cache::CachedStatement;
@@ -35,9 +38,6 @@ use super::show;
 use super::state::Spilling;
 use super::statement::{Show, Statement};
 use super::views::NameResolver;
-use crate::access::Caller;
-use crate::table::metadata_of_part;
-use crate::telemetry::meter::ScanMeter;
 
 /// What a handle's text asks for.
 pub(super) enum StatementRequest {

@@ -22,7 +22,7 @@ use super::super::{not_in, rules, subqueries};
 use super::PlannedStatement;
 
 /// A statement's operators. Planning them has described the objects of all its scans, and read no rows.
-pub(in crate::sql) struct PhysicalPlan {
+pub(crate) struct PhysicalPlan {
     plan: Arc<dyn ExecutionPlan>,
     state: SessionState,
     /// Of `EXPLAIN`: the optimised plan that it explains.
@@ -30,7 +30,7 @@ pub(in crate::sql) struct PhysicalPlan {
 }
 
 impl PlannedStatement {
-    pub(in crate::sql) async fn physical(&self, sql: &Sql, spilling: Spilling) -> Result<PhysicalPlan> {
+    pub(crate) async fn physical(&self, sql: &Sql, spilling: Spilling) -> Result<PhysicalPlan> {
         let plan = self.analysed.plan(&self.names)?;
         let nodes = if sql.stages.is_some() { sql.engine.slot_map().nodes().len().max(1) } else { 1 };
         let mut state = sql.states.of_statement(spilling, self.now, nodes);
@@ -51,7 +51,7 @@ impl PlannedStatement {
     }
 
     /// What is executed, and where: not on the nodes that are lost.
-    pub(in crate::sql) async fn ready(
+    pub(crate) async fn ready(
         &self,
         physical: PhysicalPlan,
         sql: &Sql,

@@ -22,7 +22,7 @@ use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, Phy
 use super::estimate::Estimate;
 use super::join_order::build_cost;
 use super::repeated::RepeatedPlans;
-use crate::sql::memory::{JoinBudget, hash_table_bytes, sort_merge_join};
+use crate::memory::{JoinBudget, hash_table_bytes, sort_merge_join};
 
 /// `ReorderJoins` has chosen an inner join's build side with key filters in mind. That stands unless the other side is this much cheaper.
 const INNER_SWAP_FACTOR: f64 = 3.0;

@@ -17,7 +17,10 @@ use datafusion_distributed::{
     ChannelResolver, CoordinatorToWorkerMsg, ExecuteTaskRequest, GetWorkerInfoRequest, GetWorkerInfoResponse, SetPlanRequest,
     WorkerChannel, WorkerToCoordinatorMsg,
 };
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_cluster::Cluster;
 use flightcache_datafusion::to_datafusion;
+use flightcache_engine::engine::Engine;
 use flightcache_guard::{Guard, exempt};
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
 use flightcache_proto::{Error, ErrorKind, NodeState, Result, SlotMap};
@@ -32,9 +35,6 @@ use tower::util::ServiceExt as _;
 use url::Url;
 
 use super::jobs::STATEMENT_HEADER;
-use crate::cluster::Cluster;
-use crate::engine::Engine;
-use crate::telemetry::meter::ScanMeter;
 
 /// A node's key, in the headers of calls to it.
 pub(super) const KEY_HEADER: &str = "flightcache-node-key";

@@ -70,7 +70,7 @@ pub(super) async fn sweep(plans: Arc<TaskPlans>, worker: Weak<Worker>, stopped: 
             tokio::time::sleep(PAUSE).await;
             // A task count of 0 keeps it out of the metrics and of `plans`. A plan that panics when it is dropped does not end the sweep.
             if let Ok(Err(error)) = AssertUnwindSafe(run_empty_task(&worker, 0)).catch_unwind().await {
-                tracing::debug!(%error, "plans of tasks are freed later");
+                flightcache_base::log!(debug, %error, "plans of tasks are freed later");
             }
         }
     }

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
+use flightcache_engine::guard;
 use flightcache_guard::{Job, Purpose, Stop};
 use flightcache_proto::{Error, Result};
 use futures::future::BoxFuture;
@@ -18,7 +19,6 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::super::error::with_kind_in_text;
-use crate::guard;
 
 /// The id of a statement's job, in the headers of calls for its tasks.
 pub(super) const STATEMENT_HEADER: &str = "flightcache-statement";

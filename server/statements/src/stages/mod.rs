@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The node that a user speaks to has checked what they may read, and the others do not ask again. So they take tasks from nodes only: from who
-//! shows the key that they tell by gossip ([`Profile`](crate::cluster::Profile)).
+//! shows the key that they tell by gossip ([`Profile`](flightcache_cluster::Profile)).
 //!
 //! Nobody keeps a task for another: what is dropped here ends its streams, and with them the tasks of all nodes.
 
@@ -44,8 +44,12 @@ use datafusion_distributed::{
     DistributedExec, DistributedExt as _, GetWorkerInfoRequest, MaybeEncoded, SessionStateBuilderExt as _, Worker,
     display_plan_ascii,
 };
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::log::excerpt;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::join_filters::JoinFilters;
 use flightcache_datafusion::spread;
+use flightcache_engine::engine::Engine;
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
 use flightcache_proto::{Result, ScanStats};
 use futures::FutureExt as _;
@@ -70,14 +74,10 @@ use self::one_node::{garbles_rows, needs_one_node};
 use self::placement::Placement;
 use self::worker::{CALL, TaskCall, TaskSessions};
 use super::error::from_datafusion;
-use crate::access::Caller;
-use crate::engine::Engine;
 use crate::plan_version::PLAN_VERSION;
-use crate::telemetry::log::excerpt;
-use crate::telemetry::meter::ScanMeter;
 
 /// Where other nodes' calls arrive.
-pub(crate) const PATH: &str = "/worker.WorkerService/";
+pub const PATH: &str = "/worker.WorkerService/";
 /// The call that asks a task for its rows.
 const READ_PATH: &str = "/worker.WorkerService/ExecuteTask";
 /// A node that does not answer within this time is lost.
@@ -182,7 +182,11 @@ impl Stages {
             Err(error) => Some(error.strip_backtrace()),
         };
         if let Some(cause) = untold {
-            tracing::info!(cause = excerpt(&cause), "a statement runs on one node: the others cannot be told of it");
+            flightcache_base::log!(
+                info,
+                cause = excerpt(&cause),
+                "a statement runs on one node: the others cannot be told of it"
+            );
             return here(plan);
         }
         let spread = of_all.query_planner().create_physical_plan(&LogicalPlan::default(), &of_all).await?;
@@ -283,12 +287,17 @@ impl Stages {
                 Err(_) => "nobody answers".to_owned(),
             };
             if look == 0 {
-                tracing::warn!(location, cause, "this node does not reach itself at its --advertise yet");
+                flightcache_base::log!(warn, location, cause, "this node does not reach itself at its --advertise yet");
             }
             // Names of new hosts take a while to be known.
             tokio::time::sleep(LOCATION_PAUSE).await;
         }
-        tracing::error!(location, cause, "this node is not where it says: give it an --advertise of its own that others reach");
+        flightcache_base::log!(
+            error,
+            location,
+            cause,
+            "this node is not where it says: give it an --advertise of its own that others reach"
+        );
     }
 
     /// Refuses calls of others than nodes.

@@ -10,11 +10,10 @@ use datafusion_distributed::{
     DesiredTaskCountEvent, DesiredTaskCountEventResponse, DistributedExt as _, DistributedLeafExec, RouteTasksEvent,
     RouteTasksEventResponse, ScaleUpLeafNodeEvent, ScaleUpLeafNodeEventResponse, WorkerResolver,
 };
+use flightcache_cluster::Cluster;
 use flightcache_datafusion::spread;
 use flightcache_proto::{NodeState, Part, Slot, SlotMap};
 use url::Url;
-
-use crate::cluster::Cluster;
 
 /// The nodes that run a statement, and the slot map that says what each reads. It stays the same for the whole statement.
 pub(super) struct Placement {

@@ -12,6 +12,10 @@ use datafusion_distributed::{
     ChannelResolver as _, DistributedExt as _, DistributedTaskContext, WorkerChannel, WorkerPlanRewriteEvent,
     WorkerPlanRewriteEventResponse, WorkerQueryContext, WorkerSessionBuilder,
 };
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_engine::engine::Engine;
+use flightcache_engine::plan::StepBound;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use url::Url;
@@ -21,10 +25,6 @@ use super::super::local::LocalCache;
 use super::channels::NodeChannels;
 use super::codec::PlanCodec;
 use super::free::TaskPlans;
-use crate::access::Caller;
-use crate::catalog::StepBound;
-use crate::engine::Engine;
-use crate::telemetry::meter::ScanMeter;
 
 /// A task groups so many rows of a partition before it may find that of no use, and send rows as they are. That is ten times `DataFusion`'s own
 /// number, whose rows cross no network.

@@ -7,17 +7,17 @@ use datafusion::sql::sqlparser::ast::{ColumnDef, ColumnOption};
 use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_datafusion::time_travel;
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::{NameKind, TableDefinition, ViewDefinition};
 
 use super::super::error::from_datafusion;
 use super::super::{CATALOG, SCHEMA};
 use super::words::{Words, expected};
-use crate::table::{NameKind, TableDefinition, ViewDefinition};
 
 /// What `STORED AS` may say. The files at the location decide the format.
 const FORMATS: [&str; 4] = ["parquet", "iceberg", "delta", "deltatable"];
 
 #[derive(Debug)]
-pub(in crate::sql) enum NameChange {
+pub(crate) enum NameChange {
     Create {
         name: String,
         definition: Definition,
@@ -34,7 +34,7 @@ pub(in crate::sql) enum NameChange {
 }
 
 #[derive(Debug)]
-pub(in crate::sql) enum Definition {
+pub(crate) enum Definition {
     /// The text of a [`TableDefinition`].
     Table(String),
     /// It is not planned yet.
@@ -43,7 +43,7 @@ pub(in crate::sql) enum Definition {
 
 impl NameChange {
     /// The statement in short, for messages.
-    pub(in crate::sql) fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         match self {
             Self::Create { name, definition: Definition::Table(_), .. } => format!("CREATE EXTERNAL TABLE {name:?}"),
             Self::Create { name, definition: Definition::View(_), .. } => format!("CREATE VIEW {name:?}"),

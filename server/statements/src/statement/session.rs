@@ -7,7 +7,7 @@ use super::super::settings::{self, READ_ONLY, check_setting};
 use super::words::{Words, expected};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::sql) enum SessionStatement {
+pub(crate) enum SessionStatement {
     /// Asks for what holds anyway.
     AlreadyHolds,
     /// Whether the connection refuses to change names.

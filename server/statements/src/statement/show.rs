@@ -3,14 +3,14 @@
 use datafusion::common::TableReference;
 use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_proto::Result;
+use flightcache_table::NameKind;
 
 use super::super::settings::{self, Setting};
 use super::session::setting_name;
 use super::words::{Words, expected};
-use crate::table::NameKind;
 
 #[derive(Debug)]
-pub(in crate::sql) enum Show {
+pub(crate) enum Show {
     Setting(&'static Setting),
     Create(NameKind, TableReference),
     /// Names, perhaps of one catalog or schema only, and like a pattern.
@@ -23,7 +23,7 @@ pub(in crate::sql) enum Show {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::sql) enum Listed {
+pub(crate) enum Listed {
     Catalogs,
     Schemas,
     Tables,

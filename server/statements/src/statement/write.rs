@@ -10,16 +10,16 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::Token;
+use flightcache_engine::write::OTHER_EXTENSIONS;
 use flightcache_proto::write::{PutMode, SCRATCH_ROOT};
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::declared_column;
 
 use super::super::token_stream::EXECUTABLE_COMMENT;
 use super::super::write::Destination;
 use super::names::own_name;
 use super::tokenize;
 use super::words::{Words, expected};
-use crate::table::declared_column;
-use crate::write::OTHER_EXTENSIONS;
 
 const CREATE_FORM: &str = "CREATE [OR REPLACE] TABLE [IF NOT EXISTS] name [WITH (ttl = '…', redundancy = '…')] AS query, or CREATE TABLE name \
                            (column type [NOT NULL], …) [WITH (…)], without keys, defaults or other constraints";
@@ -27,12 +27,12 @@ const INSERT_FORM: &str = "INSERT INTO name [(column, …)] followed by VALUES o
 const COPY_FORM: &str =
     "COPY table or COPY (query), then TO 'URL' [(FORMAT parquet, MODE replace | create | append, TTL '…', REDUNDANCY '…')]";
 
-pub(in crate::sql) struct WriteStatement {
-    pub(in crate::sql) destination: Destination,
-    pub(in crate::sql) input: Input,
+pub(crate) struct WriteStatement {
+    pub(crate) destination: Destination,
+    pub(crate) input: Input,
 }
 
-pub(in crate::sql) enum Input {
+pub(crate) enum Input {
     /// No rows.
     Columns(Vec<Field>),
     /// A query's rows, with its own columns.
@@ -46,7 +46,7 @@ pub(super) fn is_write(mut words: Words<'_>) -> bool {
 }
 
 impl WriteStatement {
-    pub(in crate::sql) fn parse(sql: &str) -> Result<Self> {
+    pub(crate) fn parse(sql: &str) -> Result<Self> {
         let tokens = tokenize(sql)?;
         let mut words = Words::of_one_statement(&tokens)?;
         if words.take("CREATE TABLE") {

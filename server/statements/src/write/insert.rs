@@ -8,7 +8,9 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::logical_expr::{LogicalPlanBuilder, cast, placeholder};
 use flightcache_datafusion::schema::fixed_bytes;
 use flightcache_dialect::parameters::bind;
+use flightcache_engine::plan::announced_schema;
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::column_position;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::super::error::from_datafusion;
@@ -17,8 +19,6 @@ use super::super::parameters::Parameters;
 use super::assign::assign;
 use super::values::{Cell, ValueRows};
 use super::{Batches, InnerQuery};
-use crate::catalog::announced_schema;
-use crate::table::column_position;
 
 /// What the fixed widths and the constants of one converted batch may come to. A NULL of no bytes may become a wide value.
 const MAX_FIXED_BYTES: u64 = 16 << 20;

@@ -21,6 +21,8 @@ use std::time::Instant;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, Schema, SchemaRef};
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_dialect::HEADING;
 use flightcache_proto::write::{PutMode, PutRequest};
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -30,7 +32,7 @@ use uuid::Uuid;
 
 use self::insert::Insert;
 pub(super) use self::redeemed::RedeemedTickets;
-pub(crate) use self::target::Destination;
+pub use self::target::Destination;
 use self::target::Target;
 use self::values::ValueRows;
 use super::handle::Handle;
@@ -40,8 +42,6 @@ use super::run::{Started, StatementStream};
 use super::session::{PreparedStatement, Sql};
 use super::statement::{Input, WriteStatement};
 use super::statement_registry::listed_text;
-use crate::access::Caller;
-use crate::telemetry::meter::ScanMeter;
 
 type Batches = BoxStream<'static, Result<RecordBatch>>;
 
@@ -85,7 +85,7 @@ impl PlannedWrite {
 }
 
 impl Sql {
-    pub(crate) async fn plan_write(
+    pub async fn plan_write(
         self: &Arc<Self>,
         mut handle: Handle,
         caller: &Caller,
@@ -163,7 +163,7 @@ impl Sql {
     }
 
     /// Makes one put, for all rows of `parameters`, or else for those in the handle. Returns the rows written, and the URLs read.
-    pub(crate) async fn write(
+    pub async fn write(
         &self,
         planned: PlannedWrite,
         parameters: Option<Batches>,
@@ -210,7 +210,7 @@ impl Sql {
     }
 
     /// Writes batches as a change of the caller's connection, which no rollback undoes. Returns their rows.
-    pub(crate) async fn put(&self, target: Target, schema: SchemaRef, batches: Batches, caller: &Caller) -> Result<u64> {
+    pub async fn put(&self, target: Target, schema: SchemaRef, batches: Batches, caller: &Caller) -> Result<u64> {
         caller.transaction().check_change(&target.summary)?;
         match self.engine.put(target.request, schema, batches, caller).await {
             Ok(written) => {

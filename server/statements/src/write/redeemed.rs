@@ -3,11 +3,11 @@
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use flightcache_base::caller::Caller;
 use lru::LruCache;
 use tokio::sync::OnceCell;
 
 use super::super::handle::Handle;
-use crate::access::Caller;
 
 const MAX_TICKETS: NonZeroUsize = NonZeroUsize::new(4_096).expect("it is not zero");
 
@@ -15,7 +15,7 @@ const MAX_TICKETS: NonZeroUsize = NonZeroUsize::new(4_096).expect("it is not zer
 type Redemption = Arc<OnceCell<()>>;
 
 /// By caller and flight. The lock guards map operations only.
-pub(in crate::sql) struct RedeemedTickets(Mutex<LruCache<(String, Vec<u8>), Redemption>>);
+pub(crate) struct RedeemedTickets(Mutex<LruCache<(String, Vec<u8>), Redemption>>);
 
 impl Default for RedeemedTickets {
     fn default() -> Self {

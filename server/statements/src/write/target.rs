@@ -5,28 +5,28 @@
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::log::excerpt;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::identifiers::table_spelling;
 use flightcache_datafusion::schema::conflict;
+use flightcache_engine::plan::{announced_schema, restart_on_change};
 use flightcache_proto::write::{DeleteRequest, PutMode, PutRequest, SCRATCH_ROOT, parse_ttl};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_scratch::DatasetName;
+use flightcache_table::{NameKind, TableDefinition, is_table_name};
 use futures::FutureExt as _;
 
 use super::super::session::Sql;
-use crate::access::Caller;
-use crate::catalog::{announced_schema, restart_on_change};
-use crate::table::{NameKind, TableDefinition, is_table_name};
-use crate::telemetry::log::excerpt;
-use crate::telemetry::meter::ScanMeter;
 
 /// What a statement or an ingestion says of its table.
-pub(crate) struct Destination {
+pub struct Destination {
     /// The write in short, for messages.
     summary: String,
     /// Its URL may still be a table's name.
-    pub(in crate::sql) request: PutRequest,
+    pub(crate) request: PutRequest,
     pub(crate) must_exist: bool,
-    pub(in crate::sql) if_not_exists: bool,
+    pub(crate) if_not_exists: bool,
 }
 
 /// A destination that the caller may write.
@@ -42,14 +42,14 @@ pub(crate) struct Target {
 
 impl Destination {
     /// `table` is a name or a URL.
-    pub(crate) fn new(verb: &str, table: String, mode: PutMode) -> Self {
+    pub fn new(verb: &str, table: String, mode: PutMode) -> Self {
         let summary = format!("{verb} {:?}", excerpt(&table));
         let mut request = PutRequest::new(table);
         request.mode = mode;
         Self { summary, request, must_exist: false, if_not_exists: false }
     }
 
-    pub(crate) fn set_option(&mut self, name: &str, value: &str) -> Result<()> {
+    pub fn set_option(&mut self, name: &str, value: &str) -> Result<()> {
         match name.to_ascii_lowercase().as_str() {
             "ttl" => self.request.ttl = Some(parse_ttl(value)?),
             "redundancy" => self.request.redundancy = Some(value.parse()?),
@@ -64,13 +64,13 @@ impl Destination {
 
 impl Sql {
     /// Fails on a server that writes nothing, whatever the request says.
-    pub(crate) fn check_writing(&self) -> Result<()> {
+    pub fn check_writing(&self) -> Result<()> {
         let message =
             "this server is read only; --writable turns on writing to a store, and --scratch-capacity datasets and SQL tables";
         if self.engine.writer().is_enabled() { Ok(()) } else { Err(Error::new(ErrorKind::Unsupported, message)) }
     }
 
-    pub(crate) async fn target(&self, destination: Destination, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Target> {
+    pub async fn target(&self, destination: Destination, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Target> {
         if let Some(scratch) = self.engine.scratch().filter(|_| !destination.request.url.contains("://")) {
             scratch.catch_up().await;
         }
@@ -161,7 +161,7 @@ impl Sql {
     }
 
     /// The dataset that `DROP TABLE name` is about, whether or not it exists. `None` if the statement is one for the registry of names.
-    pub(in crate::sql) fn dataset_to_drop(&self, name: &str, caller: &Caller) -> Option<String> {
+    pub(crate) fn dataset_to_drop(&self, name: &str, caller: &Caller) -> Option<String> {
         self.engine.scratch()?;
         if name.starts_with(SCRATCH_ROOT) {
             return Some(name.to_owned());
@@ -178,7 +178,7 @@ impl Sql {
     }
 
     /// Returns whether there was such a dataset.
-    pub(in crate::sql) async fn drop_dataset(&self, name: &str, url: String, if_exists: bool, caller: &Caller) -> Result<bool> {
+    pub(crate) async fn drop_dataset(&self, name: &str, url: String, if_exists: bool, caller: &Caller) -> Result<bool> {
         let dataset = DatasetName::from_url(&url)?;
         let scratch = self.engine.scratch().ok_or_else(|| Error::internal("there are no datasets"))?;
         scratch.catch_up().await;

@@ -1,13 +1,13 @@
 //! What a table of Glue is: Iceberg, Delta, a directory of Parquet files, or something that is refused by name.
 
+use flightcache_object::hive_directories;
 use flightcache_proto::Result;
 use serde::Deserialize;
 
 use super::hive_types::sql_type;
 use super::name::{is_same_ignoring_case, quoted};
 use super::protocol::{CatalogTable, Properties, directory_of, unsupported, url_of};
-use crate::object::hive_directories;
-use crate::table::TableDefinition;
+use crate::TableDefinition;
 
 /// The parameter in which Spark names the format of a table that it manages itself.
 const PROVIDER: &str = "spark.sql.sources.provider";

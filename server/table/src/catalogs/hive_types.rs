@@ -98,7 +98,7 @@ mod tests {
     use arrow::datatypes::{DataType, TimeUnit};
 
     use super::*;
-    use crate::table::TableDefinition;
+    use crate::TableDefinition;
 
     fn arrow_type(hive: &str) -> DataType {
         let definition = TableDefinition::new("s3://lake/t/", vec![format!("c {}", sql_type(hive).unwrap())], Vec::new());

@@ -30,6 +30,9 @@ use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_object::{Freshness, Origin, Revalidation, SourceRegistry, Subject};
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -38,15 +41,12 @@ use tokio::time::Instant;
 
 use self::glue::GlueCatalog;
 use self::latest::Latest;
-pub(crate) use self::name::CatalogTableName;
-pub(crate) use self::protocol::CatalogTable;
+pub use self::name::CatalogTableName;
+pub use self::protocol::CatalogTable;
 use self::protocol::{Entry, Protocol};
 use self::rest::RestCatalog;
 pub use self::settings::{CatalogKind, CatalogSettings};
 use self::walk::Contents;
-use crate::access::Caller;
-use crate::object::{Freshness, Origin, Revalidation, SourceRegistry, Subject};
-use crate::telemetry::meter::ScanMeter;
 
 /// Names of one catalog whose tables are cached.
 const MAX_CACHED_TABLES: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
@@ -58,11 +58,11 @@ const DEADLINE: Duration = Duration::from_mins(5);
 
 /// The catalogs of a server. There are none until they are configured.
 #[derive(Default)]
-pub(crate) struct Catalogs(OnceLock<Vec<Arc<Catalog>>>);
+pub struct Catalogs(OnceLock<Vec<Arc<Catalog>>>);
 
 /// What one caller may read of a catalog. Sorted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct CatalogListing {
+pub struct CatalogListing {
     pub catalog: String,
     pub namespaces: Vec<Vec<String>>,
     /// Each with its location.
@@ -94,12 +94,12 @@ struct Found {
 
 impl Catalogs {
     /// Lists the top namespaces of a catalog, which tries its address and its credentials. The error does not name the catalog.
-    pub(crate) async fn check(settings: &CatalogSettings, timeout: Duration) -> Result<()> {
+    pub async fn check(settings: &CatalogSettings, timeout: Duration) -> Result<()> {
         connect(settings, timeout)?.namespaces(&[]).await.map(drop)
     }
 
     /// Sets the catalogs, once. Makes no request. `freshness` is the server's default, and `timeout` bounds each request.
-    pub(crate) fn configure(
+    pub fn configure(
         &self,
         settings: &[CatalogSettings],
         sources: &SourceRegistry,
@@ -124,12 +124,12 @@ impl Catalogs {
     }
 
     /// The configured catalogs. No I/O.
-    pub(crate) fn names(&self) -> Vec<String> {
+    pub fn names(&self) -> Vec<String> {
         self.all().iter().map(|catalog| catalog.name.clone()).collect()
     }
 
     /// The name that a text is, if it has three or more parts and the first is a configured catalog in any letter case. No I/O.
-    pub(crate) fn parse(&self, text: &str) -> Option<CatalogTableName> {
+    pub fn parse(&self, text: &str) -> Option<CatalogTableName> {
         let catalog = self.named(text.split_once('.')?.0.trim_matches('"'))?;
         let name = CatalogTableName::parse(text).filter(|name| name.catalog.eq_ignore_ascii_case(&catalog.name))?;
         Some(CatalogTableName { catalog: catalog.name.clone(), ..name })
@@ -137,7 +137,7 @@ impl Catalogs {
 
     /// A table, as fresh as the source of its location asks, and when the catalog was asked for it. From then on this server reads the
     /// location with the credentials that the catalog vends. A table that the caller may not read is as unknown as any other name.
-    pub(crate) async fn load(&self, name: &CatalogTableName, caller: &Caller) -> Result<(CatalogTable, Instant)> {
+    pub async fn load(&self, name: &CatalogTableName, caller: &Caller) -> Result<(CatalogTable, Instant)> {
         self.load_for(name, caller, &ScanMeter::preliminary()).await
     }
 
@@ -171,13 +171,13 @@ impl Catalogs {
     }
 
     /// What the caller may read of each catalog. A catalog that fails, or takes longer than `wait`, is logged and listed as empty.
-    pub(crate) async fn list(&self, caller: &Caller, wait: Duration) -> Vec<CatalogListing> {
+    pub async fn list(&self, caller: &Caller, wait: Duration) -> Vec<CatalogListing> {
         let listings: Vec<_> = self.all().iter().map(|catalog| catalog.list(caller, wait)).collect();
         futures::future::join_all(listings).await
     }
 
     /// Invalidates the tables at outdated locations, and the listings that have one. The catalog is asked for them again.
-    pub(crate) fn invalidate(&self, is_outdated: impl Fn(&str) -> bool) {
+    pub fn invalidate(&self, is_outdated: impl Fn(&str) -> bool) {
         for catalog in self.all() {
             let tables: Vec<_> = catalog.tables().iter().map(|(_, latest)| Arc::clone(latest)).collect();
             for latest in tables {
@@ -278,7 +278,7 @@ impl Catalog {
         let contents = match tokio::time::timeout(wait, self.contents()).await.unwrap_or_else(late) {
             Ok(contents) => contents,
             Err(error) => {
-                tracing::warn!(catalog = self.name, %error, "the catalog cannot be listed");
+                flightcache_base::log!(warn, catalog = self.name, %error, "the catalog cannot be listed");
                 return listing;
             }
         };

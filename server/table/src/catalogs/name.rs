@@ -3,7 +3,7 @@
 use std::fmt;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct CatalogTableName {
+pub struct CatalogTableName {
     pub catalog: String,
     /// One part for each level.
     pub namespace: Vec<String>,
@@ -28,7 +28,7 @@ impl CatalogTableName {
     }
 
     /// Whether a text has the form of such a name, whichever catalogs there are.
-    pub(in crate::table) fn is_name(text: &str) -> bool {
+    pub(crate) fn is_name(text: &str) -> bool {
         text.contains('.') && Self::parse(text).is_some()
     }
 

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use flightcache_base::url::canonical;
+use flightcache_object::aws::{ExpiringKeys, Renewer};
 use flightcache_proto::{Error, ErrorKind, Result};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::object::aws::{ExpiringKeys, Renewer};
-use crate::object::canonical;
-use crate::table::TableDefinition;
+use crate::TableDefinition;
 
 /// Namespaces of a catalog, tables of a catalog, and partitions of a table.
 pub(super) const MAX_ENTRIES: usize = 100_000;
@@ -18,7 +18,7 @@ const MAX_PAGES: usize = 10_000;
 
 /// A table as its catalog describes it. URLs are canonical, and a location ends in `/`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum CatalogTable {
+pub enum CatalogTable {
     Iceberg { location: String, metadata_url: String },
     Delta { location: String },
     Parquet(TableDefinition),

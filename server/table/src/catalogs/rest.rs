@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use flightcache_object::aws::{ExpiringKeys, Renewer};
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use http::header::AUTHORIZATION;
@@ -20,7 +21,6 @@ use super::rest_table::LoadedTable;
 use super::settings::CatalogSettings;
 use super::sigv4::Signer;
 use super::transport::{Failure, Request, Transport};
-use crate::object::aws::{ExpiringKeys, Renewer};
 
 /// All but the unreserved characters of RFC 3986.
 const NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -164,7 +164,7 @@ impl RestCatalog {
         match self.get::<LoadedTable>(&table_url, true).await {
             Ok(loaded) => loaded.credentials_for(&directory),
             Err(Failure { error, .. }) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Denied) => {
-                tracing::info!(catalog = self.settings.name, directory, %error, "the catalog vends no credentials any more");
+                flightcache_base::log!(info, catalog = self.settings.name, directory, %error, "the catalog vends no credentials any more");
                 Ok(None)
             }
             Err(Failure { error, .. }) => Err(Error::new(error.kind, format!("catalog {}: {error}", self.settings.name))),

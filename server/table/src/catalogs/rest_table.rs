@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use flightcache_object::aws::{ExpiringKeys, are_well_formed};
 use flightcache_proto::{Error, ErrorKind, Result};
 use object_store::aws::AwsCredential;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::protocol::{CatalogTable, Properties, directory_of, unsupported, url_of};
-use crate::object::aws::{ExpiringKeys, are_well_formed};
 
 /// Directories of one table that get credentials of their own.
 const MAX_DIRECTORIES: usize = 64;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
+use flightcache_base::url::is_trusted_url;
 use flightcache_proto::{Error, Result};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,6 @@ use serde_json::Value;
 use url::Url;
 
 use super::secret::Secret;
-use crate::access::is_trusted_url;
 
 /// The catalog of SQL that has the server's own table names.
 const RESERVED_NAME: &str = "flightcache";
@@ -36,7 +36,7 @@ impl fmt::Display for CatalogKind {
     }
 }
 
-/// One catalog, as docs/catalogs.md describes it. It is made by deserializing, which checks it. Serializing masks its secrets.
+/// One catalog, as docs/reference/catalogs.md describes it. It is made by deserializing, which checks it. Serializing masks its secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "BTreeMap<String, Value>")]
 pub struct CatalogSettings {
@@ -79,14 +79,14 @@ impl CatalogSettings {
     }
 
     /// What tells this catalog from others, for nodes to compare. Has no secret.
-    pub(crate) fn summary(&self) -> String {
+    pub fn summary(&self) -> String {
         let kind = self.kind.to_string();
         let places = [&self.uri, &self.warehouse, &self.prefix, &self.region, &self.catalog_id].into_iter().flatten();
         [&kind].into_iter().chain(places).map(String::as_str).collect::<Vec<_>>().join(" ")
     }
 
     /// Fails if two catalogs have one name, in any letter case.
-    pub(crate) fn check_names(catalogs: &[Self]) -> Result<()> {
+    pub fn check_names(catalogs: &[Self]) -> Result<()> {
         for (at, catalog) in catalogs.iter().enumerate() {
             if catalogs[..at].iter().any(|other| other.name.eq_ignore_ascii_case(&catalog.name)) {
                 return Err(Error::invalid(format!("catalog {:?} is declared twice", catalog.name)));
@@ -96,7 +96,7 @@ impl CatalogSettings {
     }
 
     /// The files that have its secrets.
-    pub(crate) fn files_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
+    pub fn files_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
         [&mut self.token_file, &mut self.client_secret_file, &mut self.secret_access_key_file].into_iter().flatten()
     }
 
@@ -178,7 +178,7 @@ impl CatalogSettings {
             CatalogKind::Glue => catalog.catalog_id = keys.text(&["catalog_id", "glue.id"])?,
         }
         match keys.0.first() {
-            Some((key, _)) => Err(Error::invalid(format!("unknown key `{key}` for the kind {kind}; see docs/catalogs.md"))),
+            Some((key, _)) => Err(Error::invalid(format!("unknown key `{key}` for the kind {kind}; see docs/reference/catalogs.md"))),
             None => catalog.check().map(|()| catalog),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flightcache_object::aws::{are_well_formed, credentials_error, default_credentials, default_region, fits_a_header};
 use flightcache_proto::{Error, ErrorKind, Result};
 use http::header::AUTHORIZATION;
 use object_store::aws::{AwsAuthorizer, AwsCredential, AwsCredentialProvider};
@@ -11,7 +12,6 @@ use url::Url;
 use super::secret::SecretSource;
 use super::settings::CatalogSettings;
 use super::transport::Request;
-use crate::object::aws::{are_well_formed, credentials_error, default_credentials, default_region, fits_a_header};
 
 /// Where Iceberg's clients put a bearer token when the signature takes its header.
 const RELOCATED_AUTHORIZATION: &str = "original-authorization";

@@ -43,7 +43,7 @@ pub(super) async fn contents(catalog: &str, protocol: &Arc<dyn Protocol>) -> Res
         }
     }
     if let Some(error) = walk.failure {
-        tracing::warn!(catalog, failures = walk.failures, %error, "some namespaces or tables are left out of the listing");
+        flightcache_base::log!(warn, catalog, failures = walk.failures, %error, "some namespaces or tables are left out of the listing");
     }
     tables.sort_unstable();
     tables.dedup();

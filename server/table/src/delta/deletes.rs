@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use delta_kernel::Engine as _;
 use delta_kernel::actions::deletion_vector::DeletionVectorDescriptor;
+use flightcache_object::ObjectRef;
 use flightcache_proto::Result;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -12,9 +13,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::engine::LogEngine;
 use super::{FORMAT, paths};
-use crate::object::ObjectRef;
-use crate::table::versioned::{MetadataReader, read_deletion_vector};
-use crate::table::{DeletedRows, DeletedRowsSource};
+use crate::versioned::{MetadataReader, read_deletion_vector};
+use crate::{DeletedRows, DeletedRowsSource};
 
 /// A stored vector has its length before it, and its checksum after it.
 const FRAME_BYTES: u64 = 8;

@@ -15,6 +15,7 @@ use delta_kernel::{
     KernelError, KernelResult, KernelResultIterator, KernelResultIteratorStatic, ParquetFooter, ParquetHandler, PredicateRef,
     Snapshot, SnapshotRef, StorageHandler,
 };
+use flightcache_object::ListedName;
 use flightcache_proto::{Error, ErrorKind, Result, thrift};
 use futures::StreamExt as _;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ParquetRecordBatchReaderBuilder};
@@ -25,8 +26,7 @@ use url::Url;
 
 use super::FORMAT;
 use super::paths::{self, ROOT};
-use crate::object::ListedName;
-use crate::table::versioned::MetadataReader;
+use crate::versioned::MetadataReader;
 
 const LOG: &str = "_delta_log";
 const FILES_AT_A_TIME: usize = 16;

@@ -15,6 +15,7 @@ mod state;
 use std::sync::Arc;
 
 use delta_kernel::history_manager::{HistoryCommitType, latest_version_as_of};
+use flightcache_base::telemetry::log::excerpt;
 use flightcache_proto::{Error, ErrorKind, Result};
 use tokio::time::Instant;
 
@@ -22,7 +23,6 @@ use self::engine::{LogEngine, LogListing};
 use self::state::DeltaState;
 use super::definition::TimeTravel;
 use super::versioned::{Cached, Format, MetadataReader, PinnedAt, PinnedState, TableState, VersionedTable};
-use crate::telemetry::log::excerpt;
 
 const FORMAT: Format = Format::Delta;
 

@@ -3,7 +3,7 @@
 use percent_encoding::percent_decode_str;
 use url::Url;
 
-use crate::table::versioned::absolute_url;
+use crate::versioned::absolute_url;
 
 /// What the kernel is told that the table's location is. A real one may have characters that URLs read otherwise, such as `%` and `#`.
 pub(super) const ROOT: &str = "flightcache://table/";

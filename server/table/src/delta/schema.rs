@@ -10,8 +10,8 @@ use flightcache_datafusion::schema::check_widths;
 use flightcache_proto::Result;
 
 use super::FORMAT;
-use crate::table::rules::with_field_id;
-use crate::table::{FieldNames, MappingRules, extension_types};
+use crate::rules::with_field_id;
+use crate::{FieldNames, MappingRules, extension_types};
 
 struct Conversion<'a> {
     location: &'a str,

@@ -21,11 +21,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::deletes::DeletionVector;
 use super::engine::LogEngine;
 use super::{FORMAT, paths, schema};
-use crate::table::versioned::{
+use crate::versioned::{
     Containers, MetadataReader, Nulls, PinnedAt, PinnedState, Pruner, Selection, StateHeader, TableState, ValueRange,
     above_prefix, path_hash,
 };
-use crate::table::{DataFile, PartitionValues};
+use crate::{DataFile, PartitionValues};
 
 /// Estimated bytes of a field of the schema, and of a file beside its URL and its statistics.
 const FIELD_BYTES: usize = 512;

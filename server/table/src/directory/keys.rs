@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use flightcache_object::{KeyMatch, ListedObject, MAX_OBJECTS, Pattern, unreadable_key};
 use flightcache_proto::{Error, ErrorKind, Result};
 
-use crate::object::{KeyMatch, ListedObject, MAX_OBJECTS, Pattern, unreadable_key};
-use crate::table::LeftOut;
-use crate::table::iceberg::is_metadata_file;
-use crate::table::versioned::Format;
+use crate::LeftOut;
+use crate::iceberg::is_metadata_file;
+use crate::versioned::Format;
 
 const PARQUET_EXTENSIONS: [&str; 3] = ["parquet", "parq", "pq"];
 const CODEC_SUFFIXES: [&str; 11] = ["br", "brotli", "gz", "gzip", "lz4", "lz4_raw", "lzo", "snappy", "sz", "zst", "zstd"];

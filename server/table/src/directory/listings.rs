@@ -9,19 +9,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arrow::datatypes::Field;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_object::{HiveColumns, ListedName, Listing, NameRange, ObjectRef, Pattern, fixed_beginning, list};
 use flightcache_proto::{Error, ErrorKind, Result, Version};
+use flightcache_tiers::memory::{Cache, Charge, LoadGroup, Lookup, Memory, Pinned};
 use futures::TryStreamExt as _;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::keys::{KeySorter, SortedKeys};
 use super::partitions::{REMEMBERED, Selections};
-use crate::memory::{Cache, Charge, LoadGroup, Lookup, Memory, Pinned};
-use crate::object::{HiveColumns, ListedName, Listing, NameRange, ObjectRef, Pattern, fixed_beginning, list};
-use crate::table::LeftOut;
-use crate::table::iceberg::is_metadata_file;
-use crate::table::versioned::Format;
-use crate::telemetry::meter::ScanMeter;
+use crate::LeftOut;
+use crate::iceberg::is_metadata_file;
+use crate::versioned::Format;
 
 /// The part of capacity and reserve that listings in flight may take.
 const IN_FLIGHT_SHARE: u64 = 8;
@@ -31,7 +31,7 @@ const PARTITIONS: usize = 4;
 
 /// The files of a prefix or a glob.
 #[derive(Debug)]
-pub(in crate::table) struct ListedFiles {
+pub(crate) struct ListedFiles {
     /// The canonical URL.
     pub(super) url: String,
     pub(super) listing: Listing,
@@ -49,7 +49,7 @@ pub(in crate::table) struct ListedFiles {
 }
 
 /// The versions that a listing states.
-pub(crate) struct ListedVersions(pub(in crate::table) Pinned<ListedFiles>);
+pub(crate) struct ListedVersions(pub(crate) Pinned<ListedFiles>);
 
 impl ListedVersions {
     /// What the listing says of an object; an error of the kind `Changed` if it lacks the object.
@@ -64,18 +64,18 @@ impl ListedVersions {
 
 /// Listings by the URL that requests name. Clones share them.
 #[derive(Clone)]
-pub(in crate::table) struct ListingCache {
+pub(crate) struct ListingCache {
     resident: Arc<Cache<Arc<str>, ListedFiles, Error>>,
     in_flight_bytes: Arc<AtomicU64>,
 }
 
 impl ListingCache {
-    pub(in crate::table) fn new(memory: &Arc<Memory>) -> Self {
+    pub(crate) fn new(memory: &Arc<Memory>) -> Self {
         Self { resident: Cache::new(memory, PARTITIONS), in_flight_bytes: Arc::default() }
     }
 
     /// The files of a pattern: as fresh as its source asks, or by a listing that was requested no earlier than `since`.
-    pub(in crate::table) async fn list(
+    pub(crate) async fn list(
         &self,
         key: Arc<str>,
         pattern: Pattern,
@@ -128,7 +128,7 @@ impl ListingCache {
     }
 
     /// Whether a listing of this URL is cached that is as fresh as its source asks.
-    pub(in crate::table) fn is_fresh(&self, key: &Arc<str>, pattern_ttl: std::time::Duration) -> bool {
+    pub(crate) fn is_fresh(&self, key: &Arc<str>, pattern_ttl: std::time::Duration) -> bool {
         self.resident.peek(key).is_some_and(|files| files.listing.asked_at.elapsed() < pattern_ttl)
     }
 
@@ -148,18 +148,18 @@ impl ListingCache {
     }
 
     /// Invalidates the listings of the URLs that match.
-    pub(in crate::table) fn invalidate_if(&self, matches: impl Fn(&str) -> bool) {
+    pub(crate) fn invalidate_if(&self, matches: impl Fn(&str) -> bool) {
         self.resident.remove_if(|key| matches(key));
     }
 
     /// Invalidates the listings that these URLs may be in, or be of.
-    pub(in crate::table) fn invalidate_around(&self, urls: &HashSet<&str>) {
+    pub(crate) fn invalidate_around(&self, urls: &HashSet<&str>) {
         self.resident.remove_if(|key| is_around(key, urls));
     }
 
     /// The same after reads found these objects changed. Many requests find that together, so a listing in flight stays: it is that of
     /// the first to start over. If it is outdated too, a read finds that as well.
-    pub(in crate::table) fn invalidate_resident_around(&self, urls: &HashSet<&str>) {
+    pub(crate) fn invalidate_resident_around(&self, urls: &HashSet<&str>) {
         let mut outdated = Vec::new();
         self.resident.for_each_resident(|key, _| outdated.extend(is_around(key, urls).then(|| Arc::clone(key))));
         for key in outdated {
@@ -167,7 +167,7 @@ impl ListingCache {
         }
     }
 
-    pub(in crate::table) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.resident.remove_if(|_| true);
     }
 }
@@ -284,14 +284,14 @@ impl Drop for GrowingListing {
 mod tests {
     use std::time::Duration;
 
+    use flightcache_base::caller::Caller;
+    use flightcache_object::{Freshness, SourceRegistry, UrlTarget};
+    use flightcache_tiers::memory::{MemoryConfig, SegmentedLru};
     use object_store::memory::InMemory;
     use object_store::path::Path;
     use object_store::{ObjectStoreExt as _, PutPayload};
 
     use super::*;
-    use crate::access::Caller;
-    use crate::memory::{MemoryConfig, SegmentedLru};
-    use crate::object::{Freshness, SourceRegistry, UrlTarget};
 
     const OBJECTS: usize = 1_000;
     /// A prefix of all objects, and one of a tenth of them.

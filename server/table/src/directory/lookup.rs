@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
+use flightcache_base::caller::Caller;
+use flightcache_object::{Freshness, ObjectRef, Pattern, Revalidation, Subject, UrlTarget};
 use flightcache_proto::{ErrorKind, Result};
 use tokio::time::Instant;
 
 use super::Directory;
 use super::keys::has_parquet_extension;
 use super::listings::ListingCache;
-use crate::access::Caller;
-use crate::object::{Freshness, ObjectRef, Pattern, Revalidation, Subject, UrlTarget};
-use crate::table::versioned::Format;
-use crate::table::{DataFile, FooterReader, Tables};
+use crate::versioned::Format;
+use crate::{DataFile, FooterReader, Tables};
 
 /// What is at a URL.
-pub(in crate::table) enum Found {
+pub(crate) enum Found {
     Directory(Directory),
     /// The store is down, and the directory had a table of this format. Its head bounds how stale that table may be.
     StaleFormat(Format),
@@ -29,7 +29,7 @@ enum Lookup {
 
 impl Directory {
     /// Looks a URL up, as fresh as its source asks. `location` is the URL with a closing slash.
-    pub(in crate::table) async fn open(
+    pub(crate) async fn open(
         target: UrlTarget,
         location: &str,
         tables: &Tables,

@@ -16,7 +16,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{Field, Schema};
+use flightcache_object::{HiveColumns, ObjectRef};
 use flightcache_proto::{ErrorKind, Result};
+use flightcache_tiers::memory::Pinned;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
@@ -31,12 +33,10 @@ use super::definition::{Declaration, TableDefinition};
 use super::snapshot::{DataFile, FileHead, Snapshot};
 use super::versioned::Format;
 use super::{FooterReader, MappingRules, Wanted};
-use crate::memory::Pinned;
-use crate::object::{HiveColumns, ObjectRef};
 
 /// A scan of no more files than this keeps their footers in memory. A scan of more files with a limit reads at least so many footers.
-pub(crate) const FEW_FILES: usize = 64;
-pub(crate) const FOOTERS_AT_A_TIME: usize = 32;
+pub const FEW_FILES: usize = 64;
+pub const FOOTERS_AT_A_TIME: usize = 32;
 
 /// The files that a URL stands for.
 pub(super) enum Directory {

@@ -7,12 +7,12 @@ use arrow::array::{Array as _, ArrayRef, RecordBatch, StringArray};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Schema};
+use flightcache_object::{Listing, hive_directories};
 use lru::LruCache;
 
 use super::super::field_names::position;
 use super::super::{FileMatches, PartitionFilter};
 use super::schema::OpenedFile;
-use crate::object::{Listing, hive_directories};
 
 /// Selections that are remembered of one listing.
 pub(super) const REMEMBERED: NonZeroUsize = NonZeroUsize::new(32).unwrap();

@@ -26,9 +26,9 @@ use super::metadata::TableMetadata;
 use super::state::MANIFESTS_AT_A_TIME;
 use super::transform::{PartitionField, Transform};
 use super::{FORMAT, equality, values};
-use crate::table::rules::with_field_id;
-use crate::table::versioned::{Cached, MetadataReader, absolute_url, read_deletion_vector};
-use crate::table::{ColumnMapper, DataFile, DeletedRows, DeletedRowsSource, MappingRules, PartitionValues};
+use crate::rules::with_field_id;
+use crate::versioned::{Cached, MetadataReader, absolute_url, read_deletion_vector};
+use crate::{ColumnMapper, DataFile, DeletedRows, DeletedRowsSource, MappingRules, PartitionValues};
 
 /// The field id of `pos` in position delete files.
 const POSITION_ID: i32 = 2_147_483_545;

@@ -19,8 +19,8 @@ use xxhash_rust::xxh3::Xxh3Default;
 use super::FORMAT;
 use super::deletes::{DeleteFile, FILES_AT_A_TIME};
 use super::metadata::TableMetadata;
-use crate::table::versioned::MetadataReader;
-use crate::table::{ColumnMapper, DataFile, FileRole, PartitionValues};
+use crate::versioned::MetadataReader;
+use crate::{ColumnMapper, DataFile, FileRole, PartitionValues};
 
 /// Bytes that a key takes in the map, beside its own.
 const KEY_BYTES: usize = 56;

@@ -10,7 +10,7 @@ use super::avro::{self, Record};
 use super::manifest_list::{ListedManifest, PartitionBounds, bucket_hashes, column_id, lacks_buckets, partition_range};
 use super::transform::PartitionField;
 use super::{FORMAT, values};
-use crate::table::versioned::{Cached, Containers, MetadataReader, Nulls, ValueRange, absolute_url};
+use crate::versioned::{Cached, Containers, MetadataReader, Nulls, ValueRange, absolute_url};
 
 /// The field id of `file_path` in position delete files.
 pub(super) const FILE_PATH_ID: i32 = 2_147_483_546;

@@ -10,8 +10,8 @@ use super::avro::{self, Record};
 use super::metadata::SnapshotEntry;
 use super::transform::{PartitionField, Transform, bucket_hash};
 use super::{FORMAT, values};
-use crate::table::rules::field_id;
-use crate::table::versioned::{Containers, MetadataReader, Nulls, ValueRange, absolute_url};
+use crate::rules::field_id;
+use crate::versioned::{Containers, MetadataReader, Nulls, ValueRange, absolute_url};
 
 /// A manifest, as a list states it.
 #[derive(Clone, Debug, Default)]

@@ -4,6 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::io::Read as _;
 use std::sync::Arc;
 
+use flightcache_base::telemetry::log::excerpt;
+use flightcache_object::ObjectRef;
 use flightcache_proto::{Error, ErrorKind, Result, Version};
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -12,10 +14,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::FORMAT;
 use super::schema::TableSchema;
 use super::transform::PartitionField;
-use crate::object::ObjectRef;
-use crate::table::definition::TimeTravel;
-use crate::table::versioned::{Cached, MetadataReader, absolute_url};
-use crate::telemetry::log::excerpt;
+use crate::definition::TimeTravel;
+use crate::versioned::{Cached, MetadataReader, absolute_url};
 
 /// The word for a metadata file in the keys of the cache.
 const CACHED_AS: &str = "metadata";

@@ -23,6 +23,7 @@ mod values;
 
 use std::sync::Arc;
 
+use flightcache_object::ObjectRef;
 use flightcache_proto::{Error, ErrorKind, Result};
 use tokio::time::Instant;
 
@@ -30,7 +31,6 @@ use self::metadata::MetadataFile;
 use self::state::IcebergState;
 use super::definition::TimeTravel;
 use super::versioned::{Cached, Format, MetadataReader, PinnedAt, PinnedState, ReadContext, TableState, VersionedTable};
-use crate::object::ObjectRef;
 
 const FORMAT: Format = Format::Iceberg;
 

@@ -4,13 +4,13 @@
 //!   after their commit, and may fail to.
 //! - Without, it is the file with the highest number, unless other files cast doubt on that.
 
+use flightcache_object::{ListedName, ObjectRef};
 use flightcache_proto::{Error, Result};
 use tokio::time::Instant;
 
 use super::metadata::{MetadataFile, TableMetadata};
 use super::{FORMAT, is_metadata_file};
-use crate::object::{ListedName, ObjectRef};
-use crate::table::versioned::{Cached, MetadataReader};
+use crate::versioned::{Cached, MetadataReader};
 
 const HINT: &str = "version-hint.text";
 /// Files outside the newest one's history that are read to see whether they are of another table or of a later commit.

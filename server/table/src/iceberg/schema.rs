@@ -12,8 +12,8 @@ use serde_json::Value;
 
 use super::metadata::TableMetadata;
 use super::{FORMAT, values};
-use crate::table::rules::with_field_id;
-use crate::table::{FieldNames, MappingRules, extension_types};
+use crate::rules::with_field_id;
+use crate::{FieldNames, MappingRules, extension_types};
 
 #[derive(Clone, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -17,10 +17,10 @@ use super::manifest_list::{self, ListedManifest, ManifestRanges, column_id};
 use super::metadata::TableMetadata;
 use super::transform::{PartitionField, Transform};
 use super::{FORMAT, values};
-use crate::table::versioned::{
+use crate::versioned::{
     Cached, MetadataReader, PinnedAt, PinnedState, Pruner, Selection, StateHeader, TableState, absolute_url, path_hash,
 };
-use crate::table::{DataFile, PartitionValues};
+use crate::{DataFile, PartitionValues};
 
 pub(super) const MANIFESTS_AT_A_TIME: usize = 16;
 /// Estimated bytes of a field of the schema, and of a file in the index.

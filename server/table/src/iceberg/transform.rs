@@ -6,7 +6,7 @@ use datafusion::common::ScalarValue;
 use serde::Deserialize;
 
 use super::values::{self, MICROS_PER_DAY};
-use crate::table::versioned::{Nulls, ValueRange, above_prefix};
+use crate::versioned::{Nulls, ValueRange, above_prefix};
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -9,7 +9,7 @@ use arrow::datatypes::{DataType, Field, TimeUnit};
 use datafusion::common::ScalarValue;
 use serde_json::Value;
 
-use crate::table::rules::field_id;
+use crate::rules::field_id;
 
 pub(super) const MICROS_PER_DAY: i64 = 86_400_000_000;
 

@@ -1,13 +1,13 @@
 use arrow::array::{Array as _, AsArray as _, Int32Array, Int64Array, RecordBatch, TimestampNanosecondArray};
 use arrow::datatypes::{DataType, Fields, Schema, TimeUnit};
+use flightcache_base::caller::Caller;
+use flightcache_object::{Freshness, SourceRegistry};
 use object_store::memory::InMemory;
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 
 use super::*;
-use crate::access::Caller;
-use crate::object::{Freshness, SourceRegistry};
-use crate::table::PartitionValues;
-use crate::table::field_names::by_name;
+use crate::PartitionValues;
+use crate::field_names::by_name;
 
 fn field(name: &str, data_type: &str) -> Field {
     Field::new(name, data_type.parse().unwrap(), true)

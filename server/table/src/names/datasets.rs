@@ -15,7 +15,7 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
 /// Whether the dataset of this name is a table. Others are read by their URL: a name that could mean a catalog's table, or a table's
 /// earlier state, must not hide that.
-pub(crate) fn is_table_name(name: &str) -> bool {
+pub fn is_table_name(name: &str) -> bool {
     !name.contains('/') && !CatalogTableName::is_name(name) && time_travel::split_name(name).1.is_none()
 }
 

@@ -69,7 +69,7 @@ impl TableFile {
         let error = write_error(&self.directory.join(FILE), &cause);
         // Other nodes retry each second.
         if was_working {
-            tracing::error!(%error, "the data directory cannot be written");
+            flightcache_base::log!(error, %error, "the data directory cannot be written");
         }
         Err(error)
     }

@@ -11,12 +11,12 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use flightcache_base::clock::now_ms;
 use flightcache_proto::action::NamedTable;
 use flightcache_proto::{Error, Result};
 use serde::{Deserialize, Serialize};
 
 use super::super::definition::MAX_DEFINITION_BYTES;
-use crate::cluster::now_ms;
 
 /// The most tables that statements may create.
 pub(super) const MAX_CREATED: usize = 1_000;
@@ -32,7 +32,7 @@ const MAX_URL_BYTES: usize = 4 << 10;
 
 /// All that a node knows of created and dropped tables, as it is stored and sent to other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct History {
+pub struct History {
     pub(crate) horizon: Option<u64>,
     pub(crate) tables: Vec<NamedTable>,
 }
@@ -110,7 +110,7 @@ impl Records {
             };
             let is_one_more = url.is_some() && self.text(name).is_none();
             if is_later && is_one_more && self.count >= MAX_REPLICATED {
-                tracing::warn!(name, "a table that was made on another server finds no room here");
+                flightcache_base::log!(warn, name, "a table that was made on another server finds no room here");
             } else if is_later {
                 self.set(name, url.as_deref(), *at);
             }
@@ -129,7 +129,12 @@ impl Records {
         self.by_name.retain(|name, record| {
             let is_kept = known.contains(name) || !is_before(record.at, other.horizon);
             if let Some(definition) = record.text.as_ref().filter(|_| !is_kept) {
-                tracing::warn!(name, definition, "dropping a table that is older than the tombstones of a node that lacks it");
+                flightcache_base::log!(
+                    warn,
+                    name,
+                    definition,
+                    "dropping a table that is older than the tombstones of a node that lacks it"
+                );
             }
             is_kept
         });

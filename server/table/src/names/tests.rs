@@ -1,9 +1,9 @@
+use flightcache_base::clock::now_ms;
 use proptest::prelude::*;
 
 use super::file::{FILE, NEXT_FILE, write_error};
 use super::records::{MAX_REPLICATED, MAX_TOMBSTONES};
 use super::*;
-use crate::cluster::now_ms;
 
 const A: &str = "s3://lake/a/";
 const B: &str = "s3://lake/b/";

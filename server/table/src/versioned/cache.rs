@@ -10,12 +10,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use flightcache_proto::{Error, Result};
+use flightcache_tiers::memory::{Cache, LoadGroup, Lookup, Memory, Pinned};
 use lru::LruCache;
 use tokio::time::Instant;
 
 use super::TableState;
 use super::format::Format;
-use crate::memory::{Cache, LoadGroup, Lookup, Memory, Pinned};
 
 const PARTITIONS: usize = 8;
 /// Locations whose format is remembered.
@@ -31,7 +31,7 @@ const HEAD: &str = "head";
 type AnyValue = Arc<dyn Any + Send + Sync>;
 
 /// The lock of `known` guards map operations only.
-pub(in crate::table) struct MetadataCache {
+pub(crate) struct MetadataCache {
     resident: Arc<Cache<Arc<str>, AnyValue, Error>>,
     known: Mutex<LruCache<String, KnownTable>>,
 }
@@ -54,7 +54,7 @@ impl KnownTable {
 }
 
 /// A value that stays charged to the memory while this is held.
-pub(in crate::table) struct Cached<T: ?Sized> {
+pub(crate) struct Cached<T: ?Sized> {
     value: Arc<T>,
     entry: Pinned<AnyValue>,
 }
@@ -73,19 +73,19 @@ impl<T: Send + Sync + 'static> Cached<T> {
     }
 
     /// The value, for a holder that accounts for it by itself.
-    pub(in crate::table) fn shared(&self) -> Arc<T> {
+    pub(crate) fn shared(&self) -> Arc<T> {
         Arc::clone(&self.value)
     }
 }
 
 impl<T: TableState + 'static> Cached<T> {
-    pub(in crate::table) fn into_state(self) -> Cached<dyn TableState> {
+    pub(crate) fn into_state(self) -> Cached<dyn TableState> {
         Cached { value: self.value, entry: self.entry }
     }
 }
 
 impl MetadataCache {
-    pub(in crate::table) fn new(memory: &Arc<Memory>) -> Self {
+    pub(crate) fn new(memory: &Arc<Memory>) -> Self {
         Self { resident: Cache::new(memory, PARTITIONS), known: Mutex::new(LruCache::new(MAX_KNOWN)) }
     }
 
@@ -161,28 +161,28 @@ impl MetadataCache {
     }
 
     /// The format in which the directory at a location was last read.
-    pub(in crate::table) fn format_at(&self, location: &str) -> Option<Format> {
+    pub(crate) fn format_at(&self, location: &str) -> Option<Format> {
         self.known().get(location)?.fresh_format().map(|(format, _)| format)
     }
 
     /// The format in which the directory at a location was last read, however long ago.
-    pub(in crate::table) fn last_format_at(&self, location: &str) -> Option<Format> {
+    pub(crate) fn last_format_at(&self, location: &str) -> Option<Format> {
         self.known().peek(location)?.format.map(|(format, _)| format)
     }
 
     /// Invalidates the format of a location, unless it is the one that the store has just shown.
-    pub(in crate::table) fn invalidate_format_unless(&self, location: &str, shown: Option<Format>) {
+    pub(crate) fn invalidate_format_unless(&self, location: &str, shown: Option<Format>) {
         if let Some(table) = self.known().peek_mut(location) {
             table.format = table.format.filter(|(format, _)| Some(*format) == shown);
         }
     }
 
-    pub(in crate::table) fn has_table_at(&self, location: &str) -> bool {
+    pub(crate) fn has_table_at(&self, location: &str) -> bool {
         self.known().contains(location)
     }
 
     /// Remembers the table at a location, and its format if its directory was read. Returns whether another table was there before.
-    pub(in crate::table) fn note(&self, location: &str, format: Format, identity: u64, is_of_directory: bool) -> bool {
+    pub(crate) fn note(&self, location: &str, format: Format, identity: u64, is_of_directory: bool) -> bool {
         let mut known = self.known();
         let table = known.get_or_insert_mut(location.to_owned(), KnownTable::default);
         table.format = table.fresh_format().or(is_of_directory.then(|| (format, Instant::now()))).or(table.format);
@@ -199,13 +199,13 @@ impl MetadataCache {
     }
 
     /// Notes that a location no longer has a table.
-    pub(in crate::table) fn note_dropped(&self, location: &str) {
+    pub(crate) fn note_dropped(&self, location: &str) {
         self.known().pop(location);
     }
 
     /// Has the next request ask the store for the newest metadata of these locations. A load in flight stays: it is that of the first
     /// request to start over.
-    pub(in crate::table) fn invalidate_heads(&self, is_outdated: impl Fn(&str) -> bool) {
+    pub(crate) fn invalidate_heads(&self, is_outdated: impl Fn(&str) -> bool) {
         let mut outdated = Vec::new();
         self.resident.for_each_resident(|key, _| {
             if key.split_once(SEPARATOR).is_some_and(|(location, what)| what == HEAD && is_outdated(location)) {
@@ -218,7 +218,7 @@ impl MetadataCache {
     }
 
     /// Evicts all that comes from URLs that match.
-    pub(in crate::table) fn evict_if(&self, matches: impl Fn(&str) -> bool) {
+    pub(crate) fn evict_if(&self, matches: impl Fn(&str) -> bool) {
         for (_, table) in self.known().iter_mut().filter(|(location, _)| matches(location)) {
             table.format = None;
         }
@@ -232,8 +232,9 @@ impl MetadataCache {
 
 #[cfg(test)]
 mod tests {
+    use flightcache_tiers::memory::{MemoryConfig, SegmentedLru};
+
     use super::*;
-    use crate::memory::{MemoryConfig, SegmentedLru};
 
     #[tokio::test(start_paused = true)]
     async fn a_format_expires_and_each_format_has_its_own_identity() {

@@ -12,7 +12,7 @@ use roaring::RoaringTreemap;
 const MAGIC: [u8; 4] = [0xD1, 0xD3, 0x39, 0x64];
 
 /// The deleted positions, which have to be as many as the metadata states.
-pub(in crate::table) fn read_deletion_vector(bytes: &[u8], cardinality: u64) -> Result<RoaringTreemap, String> {
+pub(crate) fn read_deletion_vector(bytes: &[u8], cardinality: u64) -> Result<RoaringTreemap, String> {
     let cut_off = || "the deletion vector is cut off".to_owned();
     let (length, rest) = bytes.split_first_chunk().ok_or_else(cut_off)?;
     let (vector, checksum) = rest.split_last_chunk().ok_or_else(cut_off)?;

@@ -2,35 +2,34 @@
 
 use std::fmt;
 
+use flightcache_base::telemetry::log::excerpt;
 use flightcache_proto::{Error, ErrorKind};
-
-use crate::telemetry::log::excerpt;
 
 /// Of two formats in one directory, the greater is read. Delta's `UniForm` writes Iceberg metadata too, which may lag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::table) enum Format {
+pub(crate) enum Format {
     Iceberg,
     Delta,
 }
 
 impl Format {
-    pub(in crate::table) fn damaged(self, url: &str, why: impl fmt::Display) -> Error {
+    pub(crate) fn damaged(self, url: &str, why: impl fmt::Display) -> Error {
         Error::new(ErrorKind::Corrupt, format!("{url}: damaged {self} metadata: {}", excerpt(&why.to_string())))
     }
 
     /// The error of a Parquet file of deletes, which names the format if the file is damaged.
-    pub(in crate::table) fn of_delete_file(self, error: Error) -> Error {
+    pub(crate) fn of_delete_file(self, error: Error) -> Error {
         if error.kind != ErrorKind::Corrupt {
             return error;
         }
         Error::new(ErrorKind::Corrupt, format!("a damaged {self} delete file: {}", error.message))
     }
 
-    pub(in crate::table) fn unsupported(self, url: &str, what: impl fmt::Display) -> Error {
+    pub(crate) fn unsupported(self, url: &str, what: impl fmt::Display) -> Error {
         Error::new(ErrorKind::Unsupported, format!("{url}: the {self} table is not supported: {}", excerpt(&what.to_string())))
     }
 
-    pub(in crate::table) fn too_large(self, url: &str, what: impl fmt::Display) -> Error {
+    pub(crate) fn too_large(self, url: &str, what: impl fmt::Display) -> Error {
         Error::new(ErrorKind::ResourceExhausted, format!("{url}: the {self} metadata is too large: {what}"))
     }
 }

@@ -13,14 +13,14 @@ use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicate
 
 /// What metadata says of a column's values in a manifest or a file. Bounds need not be values that occur.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in crate::table) struct ValueRange {
-    pub(in crate::table) least: Option<ScalarValue>,
-    pub(in crate::table) greatest: Option<ScalarValue>,
-    pub(in crate::table) nulls: Nulls,
+pub(crate) struct ValueRange {
+    pub(crate) least: Option<ScalarValue>,
+    pub(crate) greatest: Option<ScalarValue>,
+    pub(crate) nulls: Nulls,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::table) enum Nulls {
+pub(crate) enum Nulls {
     #[default]
     Unknown,
     None,
@@ -28,7 +28,7 @@ pub(in crate::table) enum Nulls {
 }
 
 /// Manifests or files.
-pub(in crate::table) trait Containers {
+pub(crate) trait Containers {
     fn count(&self) -> usize;
 
     /// The range of a root column in each container, in the column's type.
@@ -41,11 +41,11 @@ pub(in crate::table) trait Containers {
 }
 
 /// A filter, as a test of ranges.
-pub(in crate::table) struct Pruner(PruningPredicate);
+pub(crate) struct Pruner(PruningPredicate);
 
 impl ValueRange {
     /// The range of a column that has one value, or NULL, in all rows.
-    pub(in crate::table) fn of_constant(value: ScalarValue) -> Self {
+    pub(crate) fn of_constant(value: ScalarValue) -> Self {
         if value.is_null() {
             return Self { nulls: Nulls::All, ..Self::default() };
         }
@@ -53,7 +53,7 @@ impl ValueRange {
     }
 
     /// Fills in what this range does not know from another one of the same values.
-    pub(in crate::table) fn or(self, other: Self) -> Self {
+    pub(crate) fn or(self, other: Self) -> Self {
         let nulls = if self.nulls == Nulls::Unknown { other.nulls } else { self.nulls };
         Self { least: self.least.or(other.least), greatest: self.greatest.or(other.greatest), nulls }
     }
@@ -67,7 +67,7 @@ impl Pruner {
     }
 
     /// The places of the containers that may have matching rows, ascending. Without a pruner, those are all.
-    pub(in crate::table) fn kept(pruner: Option<&Self>, containers: &dyn Containers) -> Vec<usize> {
+    pub(crate) fn kept(pruner: Option<&Self>, containers: &dyn Containers) -> Vec<usize> {
         let may_match = pruner.filter(|_| containers.count() > 0).and_then(|Self(predicate)| {
             predicate.prune(&RangeArrays { containers, schema: predicate.schema(), columns: RefCell::default() }).ok()
         });
@@ -130,7 +130,7 @@ impl PruningStatistics for RangeArrays<'_> {
 }
 
 /// A text that is greater than all that begin with `prefix`, if there is one.
-pub(in crate::table) fn above_prefix(prefix: &str) -> Option<String> {
+pub(crate) fn above_prefix(prefix: &str) -> Option<String> {
     prefix.char_indices().rev().find_map(|(at, last)| Some(format!("{}{}", &prefix[..at], (last..=char::MAX).nth(1)?)))
 }
 

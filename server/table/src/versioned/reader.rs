@@ -8,17 +8,18 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::url::canonical;
+use flightcache_object::{FetchLimits, ListedName, NameRange, ObjectRef, Source, SourceRegistry, Subject};
 use flightcache_proto::{Error, ErrorKind, Result, Version};
+use flightcache_tiers::memory::Charge;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::cache::{Cached, MetadataCache};
 use super::format::Format;
-use crate::access::Caller;
-use crate::memory::Charge;
-use crate::object::{FetchLimits, ListedName, NameRange, ObjectRef, Source, SourceRegistry, Subject, canonical};
-use crate::table::{DataFile, DataFileReader, FileOrigin, FileRole, PartitionValues};
-use crate::telemetry::meter::ScanMeter;
+use crate::{DataFile, DataFileReader, FileOrigin, FileRole, PartitionValues};
 
 /// Larger metadata files are refused, and so are those that would take more than half of capacity and reserve.
 const MAX_FILE_BYTES: u64 = 1 << 30;
@@ -26,19 +27,19 @@ const MAX_FILE_BYTES: u64 = 1 << 30;
 const MAX_LISTED: usize = 200_000;
 
 /// What all reads of one request share.
-pub(in crate::table) struct ReadContext {
-    pub(in crate::table) sources: SourceRegistry,
-    pub(in crate::table) limits: FetchLimits,
-    pub(in crate::table) cache: Arc<MetadataCache>,
-    pub(in crate::table) files: Arc<dyn DataFileReader>,
-    pub(in crate::table) caller: Caller,
-    pub(in crate::table) meter: Arc<ScanMeter>,
-    pub(in crate::table) arrived_at: Instant,
+pub(crate) struct ReadContext {
+    pub(crate) sources: SourceRegistry,
+    pub(crate) limits: FetchLimits,
+    pub(crate) cache: Arc<MetadataCache>,
+    pub(crate) files: Arc<dyn DataFileReader>,
+    pub(crate) caller: Caller,
+    pub(crate) meter: Arc<ScanMeter>,
+    pub(crate) arrived_at: Instant,
 }
 
 /// Reads the metadata of one table for one request. Cheap to clone.
 #[derive(Clone)]
-pub(in crate::table) struct MetadataReader {
+pub(crate) struct MetadataReader {
     context: Arc<ReadContext>,
     format: Format,
     /// The table's directory, which the caller may read.
@@ -54,15 +55,15 @@ pub(in crate::table) struct MetadataReader {
 }
 
 /// The bytes of a metadata file, charged to the memory while they are parsed.
-pub(in crate::table) struct MetadataBytes {
-    pub(in crate::table) bytes: Bytes,
-    pub(in crate::table) version: Option<Version>,
+pub(crate) struct MetadataBytes {
+    pub(crate) bytes: Bytes,
+    pub(crate) version: Option<Version>,
     _charge: Charge,
 }
 
 impl MetadataReader {
     /// Denied unless the location lies in a source, and the caller may read all of it. With `now`, the store confirms the head.
-    pub(in crate::table) fn new(context: &Arc<ReadContext>, format: Format, location: &str, now: bool) -> Result<Self> {
+    pub(crate) fn new(context: &Arc<ReadContext>, format: Format, location: &str, now: bool) -> Result<Self> {
         let inside = context.sources.object(&format!("{location}metadata"), &context.caller)?;
         context.caller.check_read(location)?;
         let ttl = if now { std::time::Duration::ZERO } else { inside.source().freshness().listing_ttl() };
@@ -79,7 +80,7 @@ impl MetadataReader {
     }
 
     /// A reader of one metadata file that the caller may read, before the table's location is known.
-    pub(in crate::table) fn of_file(context: &Arc<ReadContext>, format: Format, file: &ObjectRef) -> Self {
+    pub(crate) fn of_file(context: &Arc<ReadContext>, format: Format, file: &ObjectRef) -> Self {
         let fresh_since = context.arrived_at.checked_sub(file.source().freshness().listing_ttl());
         Self {
             context: Arc::clone(context),
@@ -93,20 +94,20 @@ impl MetadataReader {
     }
 
     /// The same for a state whose head the store confirmed at this time.
-    pub(in crate::table) fn confirmed_at(self, at: Instant) -> Self {
+    pub(crate) fn confirmed_at(self, at: Instant) -> Self {
         Self { is_current: at >= self.context.arrived_at, ..self }
     }
 
-    pub(in crate::table) fn location(&self) -> &str {
+    pub(crate) fn location(&self) -> &str {
         &self.location
     }
 
-    pub(in crate::table) fn files(&self) -> &Arc<dyn DataFileReader> {
+    pub(crate) fn files(&self) -> &Arc<dyn DataFileReader> {
         &self.context.files
     }
 
     /// The role of this table's delete files.
-    pub(in crate::table) fn deletes_role(&self) -> FileRole {
+    pub(crate) fn deletes_role(&self) -> FileRole {
         FileRole::Deletes { table_known_since: self.context.cache.known_since(&self.location).unwrap_or(self.context.arrived_at) }
     }
 
@@ -116,7 +117,7 @@ impl MetadataReader {
     }
 
     /// The object at a URL that the table's metadata names. No I/O.
-    pub(in crate::table) fn object(&self, url: &str) -> Result<ObjectRef> {
+    pub(crate) fn object(&self, url: &str) -> Result<ObjectRef> {
         self.context.sources.object(url, &self.context.caller).map_err(|error| {
             let kind = if error.kind == ErrorKind::InvalidRequest { ErrorKind::Denied } else { error.kind };
             let Self { format, location, .. } = self;
@@ -125,27 +126,27 @@ impl MetadataReader {
     }
 
     /// A Parquet file that the table's metadata names.
-    pub(in crate::table) fn data_file(&self, url: &str, size: u64, partition_values: PartitionValues) -> Result<DataFile> {
+    pub(crate) fn data_file(&self, url: &str, size: u64, partition_values: PartitionValues) -> Result<DataFile> {
         let origin = FileOrigin::Metadata { is_current: self.is_current };
         Ok(DataFile { size: Some(size), partition_values, origin, ..DataFile::new(self.object(url)?) })
     }
 
     /// The URLs among these that the right to the table's location does not cover.
-    pub(in crate::table) fn outside<'a>(&self, urls: impl Iterator<Item = &'a str>) -> Vec<String> {
+    pub(crate) fn outside<'a>(&self, urls: impl Iterator<Item = &'a str>) -> Vec<String> {
         urls.filter(|url| !url.starts_with(&*self.location)).map(str::to_owned).collect()
     }
 
-    pub(in crate::table) fn check_all(&self, urls: &[String]) -> Result<()> {
+    pub(crate) fn check_all(&self, urls: &[String]) -> Result<()> {
         urls.iter().try_for_each(|url| self.object(url).map(drop))
     }
 
     /// The most bytes that one metadata file, or what is made of it, may take.
-    pub(in crate::table) fn max_bytes(&self) -> u64 {
+    pub(crate) fn max_bytes(&self) -> u64 {
         let memory = self.context.cache.memory();
         (memory.capacity_bytes().saturating_add(memory.reserve_bytes()) / 2).min(MAX_FILE_BYTES)
     }
 
-    pub(in crate::table) fn check_size(&self, url: &str, bytes: u64) -> Result<()> {
+    pub(crate) fn check_size(&self, url: &str, bytes: u64) -> Result<()> {
         let max_bytes = self.max_bytes();
         if bytes <= max_bytes {
             return Ok(());
@@ -153,14 +154,14 @@ impl MetadataReader {
         Err(self.format.too_large(url, format_args!("it takes more than {max_bytes} bytes of memory; raise --capacity")))
     }
 
-    pub(in crate::table) async fn read(&self, object: &ObjectRef) -> Result<MetadataBytes> {
+    pub(crate) async fn read(&self, object: &ObjectRef) -> Result<MetadataBytes> {
         let ReadContext { limits, meter, cache, .. } = &*self.context;
         let (bytes, version) =
             object.whole(self.max_bytes(), limits, meter).await.map_err(|error| self.read_error(object, error))?;
         Ok(MetadataBytes { _charge: cache.memory().charge(bytes.len() as u64), bytes, version })
     }
 
-    pub(in crate::table) async fn read_range(&self, object: &ObjectRef, range: Range<u64>) -> Result<Bytes> {
+    pub(crate) async fn read_range(&self, object: &ObjectRef, range: Range<u64>) -> Result<Bytes> {
         self.check_size(object.url(), range.end - range.start)?;
         let ReadContext { limits, meter, .. } = &*self.context;
         let bytes = match object.ranges(None, std::slice::from_ref(&range), limits, meter).await {
@@ -186,7 +187,7 @@ impl MetadataReader {
     }
 
     /// The files of a directory below the table's location.
-    pub(in crate::table) async fn list(&self, directory: &str, beginning: &str, after: &str) -> Result<Vec<ListedName>> {
+    pub(crate) async fn list(&self, directory: &str, beginning: &str, after: &str) -> Result<Vec<ListedName>> {
         let directory = self.object(&format!("{}{directory}", self.location))?;
         let names = directory.list_names(NameRange { beginning, after, limit: MAX_LISTED + 1 }, &self.context.meter).await?;
         if names.len() > MAX_LISTED {
@@ -196,7 +197,7 @@ impl MetadataReader {
     }
 
     /// Runs CPU-bound parsing on a blocking thread. A library's panic counts as damage.
-    pub(in crate::table) async fn parse<T: Send + 'static>(
+    pub(crate) async fn parse<T: Send + 'static>(
         &self,
         url: &str,
         work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -205,7 +206,7 @@ impl MetadataReader {
     }
 
     /// The table's head. See [`MetadataReader::cached_if`].
-    pub(in crate::table) async fn head<T, F>(
+    pub(crate) async fn head<T, F>(
         &self,
         asked_at: fn(&T) -> Instant,
         load: impl FnOnce(Self, Option<Cached<T>>) -> F + Send + 'static,
@@ -218,7 +219,7 @@ impl MetadataReader {
     }
 
     /// A value of `url` that can go stale: as fresh as the source asks, or asked for no earlier than `since`.
-    pub(in crate::table) async fn fresh<T, F>(
+    pub(crate) async fn fresh<T, F>(
         &self,
         url: &str,
         what: &str,
@@ -281,7 +282,7 @@ impl MetadataReader {
     }
 
     /// A value that `url` and `what` determine. `load` returns it with its bytes.
-    pub(in crate::table) async fn cached<T, F>(&self, url: &str, what: &str, load: impl FnOnce(Self) -> F) -> Result<Cached<T>>
+    pub(crate) async fn cached<T, F>(&self, url: &str, what: &str, load: impl FnOnce(Self) -> F) -> Result<Cached<T>>
     where
         T: Send + Sync + 'static,
         F: Future<Output = Result<(T, u64)>> + Send + 'static,
@@ -290,7 +291,7 @@ impl MetadataReader {
     }
 
     /// The same for a value that may be unusable. Then `load` gets it.
-    pub(in crate::table) async fn cached_if<T, F>(
+    pub(crate) async fn cached_if<T, F>(
         &self,
         url: &str,
         what: &str,
@@ -305,18 +306,18 @@ impl MetadataReader {
         self.context.cache.get(key, self.context.meter.number(), is_usable, |stale| load(self.clone(), stale)).await
     }
 
-    pub(in crate::table) fn put<T: Send + Sync + 'static>(&self, url: &str, what: &str, value: T, bytes: u64) {
+    pub(crate) fn put<T: Send + Sync + 'static>(&self, url: &str, what: &str, value: T, bytes: u64) {
         self.context.cache.put(&MetadataCache::key(url, what), self.context.meter.number(), value, bytes);
     }
 
     /// Evicts what was read from a directory below the table's location.
-    pub(in crate::table) fn evict(&self, directory: &str) {
+    pub(crate) fn evict(&self, directory: &str) {
         let prefix = format!("{}{directory}/", self.location);
         self.context.cache.evict_if(|url| url.starts_with(&prefix));
     }
 
     /// A missing file may have been removed after a later commit. Unless the state is the newest, the request starts over.
-    pub(in crate::table) fn outdated(&self, error: Error) -> Error {
+    pub(crate) fn outdated(&self, error: Error) -> Error {
         if error.kind != ErrorKind::NotFound || self.is_current {
             return error;
         }
@@ -326,7 +327,7 @@ impl MetadataReader {
 }
 
 /// The canonical URL of an absolute path, as writers spell it: `s3a://b/k`, `file:/a`, `file:///a` or `/a`.
-pub(in crate::table) fn absolute_url(path: &str) -> Cow<'_, str> {
+pub(crate) fn absolute_url(path: &str) -> Cow<'_, str> {
     let local = path.strip_prefix("file:").unwrap_or(path);
     let url = if local.starts_with('/') && !local.starts_with("//") { format!("file://{local}").into() } else { canonical(path) };
     // A location that ends in a slash leads to paths with two. Hadoop's file systems write their objects with one.

@@ -1,13 +1,13 @@
 //! The files of a state that a scan needs.
 
+use flightcache_object::MAX_OBJECTS;
 use flightcache_proto::{Error, ErrorKind, Result};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::object::MAX_OBJECTS;
-use crate::table::DataFile;
+use crate::DataFile;
 
 /// Collects the files of a scan.
-pub(in crate::table) struct Selection {
+pub(crate) struct Selection {
     files: Vec<DataFile>,
     /// How many more rows are needed, if any rows will do.
     missing_rows: Option<u64>,
@@ -19,7 +19,7 @@ impl Selection {
     }
 
     /// Adds a file that has at least `live_rows` rows that are not deleted.
-    pub(in crate::table) fn push(&mut self, file: DataFile, live_rows: u64) -> Result<()> {
+    pub(crate) fn push(&mut self, file: DataFile, live_rows: u64) -> Result<()> {
         if self.files.len() == MAX_OBJECTS {
             let message = format!("a scan of more than {MAX_OBJECTS} files of one table; filter by its partition columns");
             return Err(Error::new(ErrorKind::ResourceExhausted, message));
@@ -30,7 +30,7 @@ impl Selection {
     }
 
     /// Whether the files have all the rows that are wanted.
-    pub(in crate::table) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.missing_rows == Some(0)
     }
 
@@ -40,6 +40,6 @@ impl Selection {
 }
 
 /// Stands for a file's URL in indexes. It is long enough that no two collide.
-pub(in crate::table) fn path_hash(url: &str) -> [u8; 16] {
+pub(crate) fn path_hash(url: &str) -> [u8; 16] {
     xxh3_128(url.as_bytes()).to_le_bytes()
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
 
 use arrow::buffer::Buffer;
+use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::StreamExt as _;
 use tokio::runtime::Runtime;
@@ -26,7 +27,6 @@ use super::write_limit::WriteBudget;
 use super::writer::{Command, RecordParts, WriteRequest, Writer, WriterProgress};
 use super::{RecordKey, RecordPart};
 use crate::memory::Memory;
-use crate::telemetry::metrics::Metrics;
 
 /// Segments of a large directory.
 const MAX_SEGMENT_BYTES: u64 = 64 << 20;
@@ -109,7 +109,7 @@ impl Directory {
         let lock = lock.ok_or_else(|| Error::invalid(format!("disk: {path}: another server uses it")))?;
         let forgotten = match tombstones::read(&files) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                tracing::warn!(directory = path, %error, "it is not known what was evicted: all segments are removed");
+                flightcache_base::log!(warn, directory = path, %error, "it is not known what was evicted: all segments are removed");
                 remove_all(&files).map_err(failed)?;
                 ForgottenObjects::default()
             }
@@ -190,11 +190,11 @@ impl Directory {
                 Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => error,
                 // Another start may read it. Until then it takes its space, or makes room as the others do.
                 Err(error) => {
-                    tracing::warn!(directory = %self.path().display(), number, %error, "a segment cannot be read");
+                    flightcache_base::log!(warn, directory = %self.path().display(), number, %error, "a segment cannot be read");
                     continue;
                 }
             };
-            tracing::warn!(directory = %self.path().display(), number, %error, "a segment is removed");
+            flightcache_base::log!(warn, directory = %self.path().display(), number, %error, "a segment is removed");
             let state = Arc::clone(&self.state);
             let removed = self.threads.run(move || segment::remove(&state.files, number)).await;
             if matches!(removed, Ok(Ok(()))) {
@@ -203,7 +203,7 @@ impl Directory {
         }
         let records = self.state.index().records();
         let elapsed_ms = started.elapsed().as_millis() as u64;
-        tracing::info!(directory = %self.path().display(), segments = all, records, elapsed_ms, "disk cache restored");
+        flightcache_base::log!(info, directory = %self.path().display(), segments = all, records, elapsed_ms, "disk cache restored");
         self.restored.send_replace(true);
     }
 
@@ -269,7 +269,7 @@ impl Directory {
         let failure = match timeout(patience, read).await {
             Ok(Ok(Ok(value))) => {
                 if self.state.reads.succeeded() {
-                    tracing::info!(directory = %self.path().display(), "read from again");
+                    flightcache_base::log!(info, directory = %self.path().display(), "read from again");
                 }
                 self.state.metrics.disk_read_bytes.inc_by(location.bytes.into());
                 return Some(value);
@@ -290,13 +290,13 @@ impl Directory {
                     self.index().remove_at(key, location);
                 }
                 if let Some(pause) = self.state.reads.failed() {
-                    tracing::error!(%directory, %error, ?pause, "reads keep failing: the store is asked instead");
+                    flightcache_base::log!(error, %directory, %error, ?pause, "reads keep failing: the store is asked instead");
                 }
             }
             ReadFailure::Damaged(error) => {
                 self.state.metrics.disk_errors.with_label_values(&["damaged"]).inc();
                 self.index().remove_at(key, location);
-                tracing::warn!(%directory, url, error, "a damaged record is forgotten");
+                flightcache_base::log!(warn, %directory, url, error, "a damaged record is forgotten");
             }
         }
         None
@@ -311,7 +311,7 @@ impl Directory {
         if self.is_busy() && self.progress.since_last() > WRITE_TIMEOUT {
             let directory = self.path().display();
             if let Some(pause) = self.state.writes.failed() {
-                tracing::error!(%directory, ?pause, "nothing was written for long: nothing more is accepted for a while");
+                flightcache_base::log!(error, %directory, ?pause, "nothing was written for long: nothing more is accepted for a while");
             }
         }
         let share = if key.part == RecordPart::Footer { 2 } else { 1 };
@@ -365,7 +365,7 @@ impl Directory {
             let _ = finished.await;
         }
         if let Err(error) = self.state.lock.lock().unwrap_or_else(PoisonError::into_inner).unlock() {
-            tracing::warn!(directory = %self.path().display(), %error, "it stays locked until this process ends");
+            flightcache_base::log!(warn, directory = %self.path().display(), %error, "it stays locked until this process ends");
         }
     }
 

@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use arrow::buffer::{Buffer, MutableBuffer};
+use flightcache_base::telemetry::metrics::Metrics;
 
 use super::RecordKey;
 use super::files::Files;
@@ -15,7 +16,6 @@ use super::segment;
 use super::tombstones::{self, TombstoneFile};
 use super::write_limit::WriteBudget;
 use crate::memory::Memory;
-use crate::telemetry::metrics::Metrics;
 
 /// Whether a record is in use in memory.
 pub(super) type InUse = Box<dyn Fn(&RecordKey) -> bool + Send + Sync>;
@@ -63,7 +63,7 @@ impl DirectoryState {
         self.tombstones.close();
         self.index().clear();
         *lock = new_lock;
-        tracing::warn!(directory = %self.files.directory().display(), "it was removed, and begins empty");
+        flightcache_base::log!(warn, directory = %self.files.directory().display(), "it was removed, and begins empty");
         Ok(())
     }
 

@@ -39,6 +39,7 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
 use arrow::buffer::Buffer;
+use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::{Error, ErrorKind, ObjectId, Result};
 use tokio::runtime::Handle;
 use xxhash_rust::xxh3::xxh3_64;
@@ -48,10 +49,9 @@ use self::files::Files;
 use self::write_limit::WriteBudget;
 pub use self::write_limit::WriteLimit;
 use crate::memory::{DiskAdmission, Memory};
-use crate::telemetry::metrics::Metrics;
 
 /// The directory within the one that is configured, which may be the root of a device.
-pub(crate) const DIRECTORY: &str = "flightcache";
+pub const DIRECTORY: &str = "flightcache";
 
 /// A disk that a directory takes longer to be opened on hangs.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -139,7 +139,7 @@ impl DiskCache {
                 Ok(directory) => directories.push(directory),
                 // A broken disk keeps no server from starting.
                 Err(error) if error.kind == ErrorKind::Unavailable => {
-                    tracing::error!(%error, "this directory is not used until the next start");
+                    flightcache_base::log!(error, %error, "this directory is not used until the next start");
                     missing += 1;
                 }
                 Err(error) => return Err(error),

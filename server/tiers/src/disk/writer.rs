@@ -153,7 +153,7 @@ impl Writer {
         let parts = match parts.unwrap_or_else(|_| Err(Error::internal("making its record panicked"))) {
             Ok(parts) => parts,
             Err(error) => {
-                tracing::debug!(url = &*key.object.url, %error, "not written to disk");
+                flightcache_base::log!(debug, url = &*key.object.url, %error, "not written to disk");
                 return self.directory.index().abandon(&key, number);
             }
         };
@@ -217,7 +217,7 @@ impl Writer {
             (Ok(()), None) => index.remove_damaged_segment(number),
             (Err(error), _) => {
                 index.set_leaving(number, false);
-                tracing::warn!(directory = %self.directory.files.directory().display(), number, %error, "a segment cannot be removed");
+                flightcache_base::log!(warn, directory = %self.directory.files.directory().display(), number, %error, "a segment cannot be removed");
             }
         }
         removed
@@ -276,7 +276,7 @@ impl Writer {
                     let _stays = self.remove(number, Some(&records));
                 }
                 if self.directory.writes.succeeded() {
-                    tracing::info!(directory = %self.directory.files.directory().display(), "written to again");
+                    flightcache_base::log!(info, directory = %self.directory.files.directory().display(), "written to again");
                 }
             }
             Err(error) => {
@@ -303,9 +303,9 @@ impl Writer {
             let bytes = self.directory.index().segment_bytes();
             let _stays = self.remove_until(|index, _| index.segment_bytes() < bytes.max(1));
         }
-        tracing::warn!(%directory, %error, "a segment could not be written");
+        flightcache_base::log!(warn, %directory, %error, "a segment could not be written");
         if let Some(pause) = self.directory.writes.failed() {
-            tracing::error!(%directory, ?pause, "writes keep failing: nothing is written for a while");
+            flightcache_base::log!(error, %directory, ?pause, "writes keep failing: nothing is written for a while");
         }
     }
 }

@@ -14,7 +14,7 @@ const LINE_BYTES: usize = 160;
 const COLUMN_BYTES: usize = 32;
 
 /// A row group, as a trace names it.
-pub(crate) struct TracedRowGroup<'a> {
+pub struct TracedRowGroup<'a> {
     /// Canonical URL of its object.
     pub(crate) url: &'a str,
     pub(crate) row_group: u32,
@@ -24,7 +24,7 @@ pub(crate) struct TracedRowGroup<'a> {
 
 /// What a look-up found of one column.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ColumnLookup {
+pub struct ColumnLookup {
     /// Place among the file's columns.
     pub(crate) column: u32,
     /// What it weighs in the cache, or will by estimate.
@@ -101,7 +101,7 @@ impl RequestLines {
     }
 }
 
-pub(crate) struct RequestRecord {
+pub struct RequestRecord {
     recorder: Arc<Recorder>,
     lines: Arc<Mutex<RequestLines>>,
 }
@@ -112,7 +112,7 @@ impl RequestRecord {
     }
 
     /// A row group that may be read: it gets a line if something of it is looked up.
-    pub(crate) fn row_group(self: &Arc<Self>, place: &TracedRowGroup<'_>) -> Arc<RowGroupRecord> {
+    pub fn row_group(self: &Arc<Self>, place: &TracedRowGroup<'_>) -> Arc<RowGroupRecord> {
         let mut lines = lock(&self.lines);
         let number = lines.handed_on + lines.waiting.len() as u64;
         lines.waiting.push_back(TraceLine {
@@ -139,7 +139,7 @@ impl Drop for RequestRecord {
 }
 
 /// Where the reading of one row group is recorded. Its line is finished when the last of its holders drops it.
-pub(crate) struct RowGroupRecord {
+pub struct RowGroupRecord {
     request: Arc<RequestRecord>,
     /// Of its line.
     number: u64,
@@ -147,7 +147,7 @@ pub(crate) struct RowGroupRecord {
 
 impl RowGroupRecord {
     /// Columns were looked up. What was looked up here before stays as it is.
-    pub(crate) fn looked_up(&self, columns: impl Iterator<Item = ColumnLookup>) {
+    pub fn looked_up(&self, columns: impl Iterator<Item = ColumnLookup>) {
         self.update(|line| {
             line.is_looked_up = true;
             for ColumnLookup { column, bytes, hit } in columns {
@@ -157,7 +157,7 @@ impl RowGroupRecord {
     }
 
     /// Rows of the answer that came from here.
-    pub(crate) fn rows(&self, rows: u64) {
+    pub fn rows(&self, rows: u64) {
         self.update(|line| line.rows += rows);
     }
 

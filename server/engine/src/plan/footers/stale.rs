@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_object::{ObjectRef, Subject};
 use flightcache_proto::{Error, ErrorKind, Result, Version};
 use tokio::time::Instant;
 
 use super::{FooterCache, FooterLoad, PeerFooterRead, ResidentFooter};
-use crate::catalog::packed::PackedFooter;
-use crate::object::{ObjectRef, Subject};
-use crate::telemetry::meter::ScanMeter;
+use crate::plan::packed::PackedFooter;
 
 impl ResidentFooter {
     /// Notes if a later listing names another version. Then this one is not served stale, even if the other cannot be read.

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_object::{ByteSegments, ObjectRef};
 use flightcache_proto::{Error, ObjectId, Result, Version};
+use flightcache_tiers::memory::{LoadGroup, Lookup};
 use tokio::time::Instant;
 
 use super::{Footer, FooterCache, FooterLoad, PackedFooter, ResidentFooter};
-use crate::memory::{LoadGroup, Lookup};
-use crate::object::{ByteSegments, ObjectRef};
-use crate::telemetry::meter::ScanMeter;
 
 impl FooterCache {
     /// Uses an object's cached footer. Returns whether that is of this version.

@@ -12,15 +12,15 @@ use datafusion::logical_expr::{ColumnarValue, Expr};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion_proto::logical_plan::DefaultLogicalExtensionCodec;
 use datafusion_proto::logical_plan::to_proto::serialize_expr;
+use flightcache_base::opaque::Opaque;
 use flightcache_datafusion::checked;
 use flightcache_proto::{Error, ErrorKind, Result};
 use prost::Message as _;
 
 use super::shape::Shape;
 use super::{Binder, depends_on_time, on_stack};
-use crate::catalog::open_ended::is_open_ended;
 use crate::guard;
-use crate::opaque::Opaque;
+use crate::plan::open_ended::is_open_ended;
 
 /// Characters of a filter that an error shows.
 const MAX_EXCERPT_CHARS: usize = 1_000;

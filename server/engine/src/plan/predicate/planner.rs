@@ -17,11 +17,11 @@ use datafusion::sql::sqlparser::ast::{Expr as SqlExpr, ExprWithAlias, visit_expr
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use flightcache_base::opaque::Opaque;
 use flightcache_datafusion::{check_type_argument, exact_literals, keep_digits, to_datafusion};
 use flightcache_proto::{Error, Result};
 
-use crate::catalog::StepBound;
-use crate::opaque::Opaque;
+use crate::plan::StepBound;
 
 const MAX_FILTER_BYTES: usize = 1 << 20;
 /// Filters of more operators are refused. `a OR b OR c …` nests as deep as it is long, and recursion clones and drops it.

@@ -12,10 +12,10 @@ use arrow::buffer::BooleanBuffer;
 use arrow::compute::kernels::cmp;
 use arrow::error::ArrowError;
 use flightcache_piece::{Comparison, Integers};
+use flightcache_table::ColumnSource;
 
 use super::{Conjunct, Predicate, Shape};
-use crate::catalog::candidates::Candidates;
-use crate::table::ColumnSource;
+use crate::plan::candidates::Candidates;
 
 /// What the statistics of one column allow to prove.
 struct ColumnProof {
@@ -26,7 +26,7 @@ struct ColumnProof {
 
 impl Predicate {
     /// For each row group, a bit for each conjunct that is true for all of its rows.
-    pub(in crate::catalog) fn proven(&self, candidates: &Candidates<'_>) -> Vec<u64> {
+    pub(in crate::plan) fn proven(&self, candidates: &Candidates<'_>) -> Vec<u64> {
         let mut proven = vec![0; candidates.count];
         for (at, conjunct) in self.conjuncts.iter().enumerate() {
             let by_statistics = LazyCell::new(|| match conjunct.columns() {

@@ -7,7 +7,12 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::log::excerpt;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_object::{Freshness, ObjectRef};
 use flightcache_proto::{Error, ErrorKind, ObjectShare, Result, ScanRequest, Ticket};
+use flightcache_table::FOOTERS_AT_A_TIME;
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
@@ -15,17 +20,12 @@ use tokio::time::Instant;
 use super::super::Catalog;
 use super::super::packed::FooterSummary;
 use super::{ObjectPlan, ScanPlan};
-use crate::access::Caller;
-use crate::object::{Freshness, ObjectRef};
-use crate::table::FOOTERS_AT_A_TIME;
-use crate::telemetry::log::excerpt;
-use crate::telemetry::meter::ScanMeter;
 
 /// Times that one piece of work starts over before it fails.
 const MAX_RESTARTS: usize = 5;
 
 /// Runs `attempt`, and again while it fails with `Changed` and `may_restart`. Planning, scans and statements all start over here.
-pub(crate) async fn restart_on_change<S: Send, T>(
+pub async fn restart_on_change<S: Send, T>(
     state: &mut S,
     attempt: impl for<'a> Fn(&'a mut S) -> BoxFuture<'a, Result<T>>,
     may_restart: impl Fn(&S) -> bool,
@@ -33,7 +33,7 @@ pub(crate) async fn restart_on_change<S: Send, T>(
     for _ in 0..MAX_RESTARTS {
         match attempt(state).await {
             Err(error) if error.kind == ErrorKind::Changed && may_restart(state) => {
-                tracing::info!(cause = excerpt(&error.message), "an object changed while it was read: starting over");
+                tracing::info!(target: "flightcache_server::catalog::plan::changes", cause = excerpt(&error.message), "an object changed while it was read: starting over");
             }
             done => return done,
         }
@@ -75,7 +75,7 @@ impl Catalog {
 
     /// Invalidates objects on this server alone, and the listings that name them, when one of them has turned out outdated. The server that
     /// found that reports the one that changed.
-    pub(crate) fn invalidate_objects<'a>(&self, urls: impl Iterator<Item = &'a str>) {
+    pub fn invalidate_objects<'a>(&self, urls: impl Iterator<Item = &'a str>) {
         let urls: HashSet<&str> = urls.collect();
         self.footers.invalidate_urls(&urls);
         self.tables.invalidate_around(&urls);
@@ -140,7 +140,7 @@ impl Catalog {
 
     /// Fails with `Changed` unless the store has confirmed the planned versions no earlier than `since`. That takes one listing, or one
     /// conditional read for a single object.
-    pub(crate) async fn confirm(self: &Arc<Self>, plan: &ScanPlan, since: Instant, meter: &Arc<ScanMeter>) -> Result<()> {
+    pub async fn confirm(self: &Arc<Self>, plan: &ScanPlan, since: Instant, meter: &Arc<ScanMeter>) -> Result<()> {
         let objects: Vec<&FooterSummary> =
             plan.objects.iter().filter(|object| !object.row_groups.is_empty()).map(|object| &*object.footer).collect();
         let listing = match &plan.snapshot.definition {

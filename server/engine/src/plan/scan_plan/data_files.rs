@@ -4,15 +4,15 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::{ColumnMapper, ColumnSource, DataFile, DataFileReader, FileRole};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::super::Catalog;
 use super::super::footer::Footer;
 use super::footer_reads::FooterReads;
-use crate::table::{ColumnMapper, ColumnSource, DataFile, DataFileReader, FileRole};
-use crate::telemetry::meter::ScanMeter;
 
 /// Decodes root columns of a row group, given in ascending order. Each item has a number of rows, and an array for each column.
 pub(crate) type ColumnDecoder =

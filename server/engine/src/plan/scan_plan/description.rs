@@ -10,9 +10,11 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, Statistics};
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::TableSnapshot;
 use flightcache_proto::action::TableObject;
 use flightcache_proto::{Error, ObjectShare, Result, ScanRequest, Share, Ticket};
+use flightcache_table::{ColumnSource, FOOTERS_AT_A_TIME};
 use futures::{StreamExt as _, TryStreamExt as _};
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -21,8 +23,6 @@ use super::super::candidates::{FileCandidates, FileFacts};
 use super::super::footer::Footer;
 use super::super::plan_cache::plan_bytes;
 use super::{ObjectPlan, Purpose, ScanPlan};
-use crate::table::{ColumnSource, FOOTERS_AT_A_TIME};
-use crate::telemetry::meter::ScanMeter;
 
 /// Estimated bytes of a described object, apart from its URL, row groups and columns.
 const OBJECT_BYTES: usize = 512;
@@ -30,7 +30,7 @@ const OBJECT_BYTES: usize = 512;
 const FACTS_BYTES: usize = 4 << 10;
 
 /// Some or all objects of one snapshot.
-pub(crate) struct TableDescription {
+pub struct TableDescription {
     pub(super) plan: Arc<ScanPlan>,
     /// One for each object of the plan.
     pub(super) objects: Vec<Arc<DescribedObject>>,
@@ -103,32 +103,32 @@ impl TableDescription {
     }
 
     /// What the planner is told.
-    pub(crate) fn snapshot(&self) -> &TableSnapshot {
+    pub fn snapshot(&self) -> &TableSnapshot {
         &self.snapshot
     }
 
     /// With the metadata that its files have in common.
-    pub(crate) fn table_schema(&self) -> &SchemaRef {
+    pub fn table_schema(&self) -> &SchemaRef {
         &self.plan.table
     }
 
     /// A hash of the snapshot, its schema and the versions of its objects. `None` if an object has no version.
-    pub(crate) fn fingerprint(&self) -> Option<u128> {
+    pub fn fingerprint(&self) -> Option<u128> {
         self.fingerprint
     }
 
-    pub(crate) fn urls(&self) -> impl Iterator<Item = &Arc<str>> {
+    pub fn urls(&self) -> impl Iterator<Item = &Arc<str>> {
         self.positions.keys()
     }
 
     /// The URL of an object that both have, in different versions.
-    pub(crate) fn disagreement<'a>(&'a self, other: &Self) -> Option<&'a str> {
+    pub fn disagreement<'a>(&'a self, other: &Self) -> Option<&'a str> {
         let differs = |own: &&TableObject| other.object(&own.url).is_some_and(|other| other.object.version != own.version);
         self.objects.iter().map(|described| &*described.object).find(differs).map(|object| object.url.as_str())
     }
 
     /// Whether a share is of this snapshot, and names row groups of its objects only.
-    pub(crate) fn covers(&self, share: &Share) -> bool {
+    pub fn covers(&self, share: &Share) -> bool {
         let is_of_snapshot = match &share.schema {
             Some(schema) => schema == self.plan.ticket_schema(),
             None => self.plan.snapshot.is_one_object,
@@ -164,7 +164,7 @@ fn fingerprint(plan: &ScanPlan) -> Option<u128> {
 
 impl Catalog {
     /// Binds a request to a described table, once for all shares with the same columns, predicate and aggregation. The plan has no objects.
-    pub(crate) fn bind_to(&self, table: &TableDescription, request: ScanRequest) -> Result<ScanPlan> {
+    pub fn bind_to(&self, table: &TableDescription, request: ScanRequest) -> Result<ScanPlan> {
         let ScanPlan { table: schema, snapshot, .. } = &*table.plan;
         let asked_at_us = chrono::Utc::now().timestamp_micros();
         self.bind(&Ticket::Scan(request), Purpose::Read, Arc::clone(schema), Arc::clone(snapshot), asked_at_us)
@@ -172,7 +172,7 @@ impl Catalog {
 
     /// Plans a share that the table [covers](TableDescription::covers). `bound` is from [`Catalog::bind_to`]. The plan holds the
     /// footers, so the share should be of few objects.
-    pub(crate) async fn plan_described(
+    pub async fn plan_described(
         self: &Arc<Self>,
         table: &TableDescription,
         bound: &ScanPlan,

@@ -9,8 +9,10 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::TableSnapshot;
 use flightcache_proto::{Error, Result};
+use flightcache_tiers::memory::{Cache, Memory};
 use futures::TryStreamExt as _;
 use tokio::time::Instant;
 
@@ -18,8 +20,6 @@ use super::super::Catalog;
 use super::super::describe::Described;
 use super::description::{DescribedObject, TableDescription};
 use super::{ObjectPlan, OpenTable, ScanPlan};
-use crate::memory::{Cache, Memory};
-use crate::telemetry::meter::ScanMeter;
 
 /// Descriptions take this part of the capacity at most.
 const CAPACITY_SHARE: u64 = 16;
@@ -87,7 +87,7 @@ impl DescriptionCache {
 
 impl Catalog {
     /// Describes the objects of an open table.
-    pub(crate) async fn description(
+    pub async fn description(
         self: &Arc<Self>,
         open: &OpenTable,
         what: Described,

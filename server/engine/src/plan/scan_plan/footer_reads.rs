@@ -3,7 +3,10 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_object::ObjectRef;
 use flightcache_proto::{Error, ErrorKind, ObjectShare, Result, Share};
+use flightcache_table::{DataFile, DataFileReader, FileHead, FileOrigin, FooterReader};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -12,9 +15,6 @@ use super::super::Catalog;
 use super::super::packed::PackedFooter;
 use super::data_files::CachedDataFiles;
 use super::footer_ref::FooterRef;
-use crate::object::ObjectRef;
-use crate::table::{DataFile, DataFileReader, FileHead, FileOrigin, FooterReader};
-use crate::telemetry::meter::ScanMeter;
 
 const PARQUET_MAGIC: &[u8] = b"PAR1";
 

@@ -5,12 +5,12 @@
 
 use std::sync::{Arc, Weak};
 
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::super::Catalog;
 use super::super::footer::Footer;
 use super::super::packed::{FooterSummary, PackedFooter};
-use crate::telemetry::meter::ScanMeter;
 
 /// A footer, which the plan holds or finds again.
 #[derive(Clone)]
@@ -74,7 +74,7 @@ impl FooterRef {
 
 impl Catalog {
     /// The footer itself, of the version that the plan was made on.
-    pub(crate) async fn open(self: &Arc<Self>, footer: &FooterRef, meter: &Arc<ScanMeter>) -> Result<Arc<Footer>> {
+    pub async fn open(self: &Arc<Self>, footer: &FooterRef, meter: &Arc<ScanMeter>) -> Result<Arc<Footer>> {
         match &footer.held {
             Some(HeldFooter::Opened(footer)) => return Ok(Arc::clone(footer)),
             Some(HeldFooter::Packed(footer)) => return footer.open().await,

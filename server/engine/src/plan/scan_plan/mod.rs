@@ -30,19 +30,19 @@ use flightcache_datafusion::schema::{self, SnapshotHeader};
 use flightcache_proto::action::TableInfoPart;
 use flightcache_proto::table::TableSummary;
 use flightcache_proto::{Error, Result, ScanRequest};
+use flightcache_table::{ColumnSource, DeletedRows, LeftOut, TableDefinition};
 use xxhash_rust::xxh3::Xxh3Default;
 
-pub(crate) use self::changes::restart_on_change;
+pub use self::changes::restart_on_change;
 pub(crate) use self::data_files::ColumnDecoder;
-pub(crate) use self::description::TableDescription;
+pub use self::description::TableDescription;
 pub(super) use self::description_cache::DescriptionCache;
 pub(crate) use self::footer_ref::FooterRef;
-pub(crate) use self::objects::{OpenTable, Purpose};
+pub use self::objects::{OpenTable, Purpose};
 pub(crate) use self::shares::{MAX_SHARE_OBJECTS, schema_hash};
 use super::aggregate::Aggregate;
 use super::footer::Footer;
 use super::predicate::Predicate;
-use crate::table::{ColumnSource, DeletedRows, LeftOut, TableDefinition};
 
 /// Everything that is decided about a scan before its data is read.
 pub struct ScanPlan {
@@ -184,7 +184,7 @@ impl ScanPlan {
     }
 
     /// The plan of single rows that lie in these units, with all columns that this plan reads, and without its filter.
-    pub(crate) fn of_rows(&self, units: &[Unit], rows: Vec<u64>) -> Result<Self> {
+    pub fn of_rows(&self, units: &[Unit], rows: Vec<u64>) -> Result<Self> {
         let part = self.of_units(units).of_columns(self.read_columns())?;
         // Where all columns are read, two of them may have the same name.
         let columns = part.request.columns.clone().filter(|names| names.len() < self.table.fields().len());
@@ -234,7 +234,7 @@ impl ScanPlan {
         self.row_groups().map(|group| group.decoded_bytes).sum()
     }
 
-    pub(crate) fn row_groups(&self) -> impl Iterator<Item = &RowGroupPlan> {
+    pub fn row_groups(&self) -> impl Iterator<Item = &RowGroupPlan> {
         self.objects.iter().flat_map(|object| &object.row_groups)
     }
 

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::{Error, ErrorKind, ObjectShare, Result};
+use flightcache_table::ColumnMapper;
 
 use super::super::Catalog;
 use super::super::candidates::FileCandidates;
@@ -11,8 +13,6 @@ use super::super::predicate::Predicate;
 use super::super::prune::{prune_by_bloom_filters, prune_by_statistics};
 use super::objects::{Purpose, ScannedObject};
 use super::{ObjectPlan, RowGroupPlan, ScanPlan};
-use crate::table::ColumnMapper;
-use crate::telemetry::meter::ScanMeter;
 
 impl Catalog {
     pub(super) async fn plan_object(

@@ -3,20 +3,20 @@
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::schema::SnapshotHeader;
+use flightcache_object::UrlTarget;
 use flightcache_proto::{ErrorKind, ObjectShare, Result, ScanRequest};
+use flightcache_table::{DataFile, FEW_FILES, FOOTERS_AT_A_TIME, LeftOut, Table, Wanted};
 use futures::StreamExt as _;
 
 use super::super::Catalog;
 use super::footer_reads::FooterReads;
 use super::footer_ref::FooterRef;
-use crate::access::Caller;
-use crate::object::UrlTarget;
-use crate::table::{DataFile, FEW_FILES, FOOTERS_AT_A_TIME, LeftOut, Table, Wanted};
-use crate::telemetry::meter::ScanMeter;
 
 /// A table as one request sees it. All plans on it are of one listing, and of one version of each object.
-pub(crate) struct OpenTable {
+pub struct OpenTable {
     pub(super) table: Table,
     pub(super) footers: FooterReads,
 }
@@ -30,7 +30,7 @@ pub(super) struct ScannedObject {
 
 /// What a plan is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     /// Its rows are read.
     Read,
     /// Its chunks are loaded, or its objects described to a planner. Columns without a common type are no error.
@@ -40,12 +40,12 @@ pub(crate) enum Purpose {
 }
 
 impl OpenTable {
-    pub(crate) fn table(&self) -> &Table {
+    pub fn table(&self) -> &Table {
         &self.table
     }
 
     /// Its schema, and what tickets say with it. Files that cannot be read are no error.
-    pub(crate) async fn schema(&self) -> Result<(SnapshotHeader, SchemaRef)> {
+    pub async fn schema(&self) -> Result<(SnapshotHeader, SchemaRef)> {
         self.table.schema(&self.footers).await
     }
 }
@@ -88,7 +88,7 @@ pub(super) async fn with_footers(
 
 impl Catalog {
     /// Opens a table, as fresh as its source asks.
-    pub(crate) async fn open_table(self: &Arc<Self>, table: &str, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<OpenTable> {
+    pub async fn open_table(self: &Arc<Self>, table: &str, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<OpenTable> {
         let footers = FooterReads::new(self, meter);
         Ok(OpenTable { table: self.tables.open(table, caller, &footers).await?, footers })
     }

@@ -10,8 +10,14 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::{Fields, Schema, SchemaRef};
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::schema::conflict;
+use flightcache_object::ObjectRef;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Share, Ticket};
+use flightcache_table::{
+    ColumnSource, FOOTERS_AT_A_TIME, FooterReader as _, Snapshot, TableDefinition, Wanted, column_position, metadata_of_part,
+};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 
 use super::super::Catalog;
@@ -23,12 +29,6 @@ use super::footer_reads::FooterReads;
 use super::objects::{OpenTable, Purpose, ScannedObject, bare_limit, with_footers};
 use super::shares::answer_hash;
 use super::{PlannedSnapshot, ScanPlan, versions};
-use crate::access::Caller;
-use crate::object::ObjectRef;
-use crate::table::{
-    ColumnSource, FOOTERS_AT_A_TIME, FooterReader as _, Snapshot, TableDefinition, Wanted, column_position, metadata_of_part,
-};
-use crate::telemetry::meter::ScanMeter;
 
 const MAX_ROW_NUMBERS: usize = 1_000_000;
 /// An error about an unknown column lists no more columns than this.
@@ -126,7 +126,7 @@ impl Catalog {
     }
 
     /// Plans a scan of a table that is open.
-    pub(crate) async fn plan_table(
+    pub async fn plan_table(
         self: &Arc<Self>,
         open: &OpenTable,
         ticket: &Ticket,

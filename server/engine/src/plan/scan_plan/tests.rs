@@ -4,7 +4,12 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
 use arrow::datatypes::Int64Type;
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::metrics::Metrics;
+use flightcache_cluster::Cluster;
+use flightcache_object::{Freshness, SourceRegistry};
 use flightcache_proto::{Node, Result, ScanRequest, SlotMap, Ticket};
+use flightcache_table::{DataFile, DeletedRows, DeletedRowsSource, Snapshot};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryStreamExt as _};
 use object_store::memory::InMemory;
@@ -15,14 +20,8 @@ use parquet::file::properties::WriterProperties;
 use super::footer_reads::FooterReads;
 use super::planning::Planning;
 use super::{Purpose, ScanPlan};
-use crate::access::Caller;
-use crate::cluster::Cluster;
-use crate::engine::Engine;
-use crate::object::{Freshness, SourceRegistry};
+use crate::engine::{Engine, EngineConfig};
 use crate::scan::{AnswerPart, ReadAt};
-use crate::settings::Settings;
-use crate::table::{DataFile, DeletedRows, DeletedRowsSource, Snapshot};
-use crate::telemetry::metrics::Metrics;
 
 const URL: &str = "s3://lake/t.parquet";
 const GROUP_ROWS: i64 = 40_000;
@@ -51,7 +50,7 @@ async fn engine() -> (Arc<Engine>, RecordBatch) {
     store.put(&"t.parquet".into(), PutPayload::from(writer.into_inner().unwrap())).await.unwrap();
     let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(store), Freshness::Immutable).unwrap();
     let cluster = Arc::new(Cluster::fixed(SlotMap::single(1, Node::default())));
-    (Engine::new(&Settings::default().engine(), sources, Arc::new(Metrics::new().unwrap()), cluster, None).unwrap(), rows)
+    (Engine::new(&EngineConfig::default(), sources, Arc::new(Metrics::new().unwrap()), cluster, None).unwrap(), rows)
 }
 
 fn file(engine: &Engine, url: &str) -> DataFile {

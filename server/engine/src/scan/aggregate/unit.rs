@@ -10,21 +10,21 @@ use std::time::{Duration, Instant};
 use arrow::array::{ArrayRef, RecordBatch};
 use datafusion::common::DataFusionError;
 use flightcache_aggregate::{Aggregator, ChunkColumn, Column, Conversion, Cursor};
+use flightcache_base::telemetry::meter::add_time;
+use flightcache_base::telemetry::record::RowGroupRecord;
 use flightcache_piece::{Chunk, Selection, held_bytes};
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::ColumnSource;
+use flightcache_tiers::memory::Lease;
 use tokio::sync::Semaphore;
 
 use super::failed;
 use super::memory::{ResponseMemory, Share};
-use crate::catalog::{Aggregate, Unit, on_deep_stack, panicked};
-use crate::memory::Lease;
+use crate::plan::{Aggregate, Unit, on_deep_stack, panicked};
 use crate::reuse::Reuse;
 use crate::scan::reused_states::StatesPublisher;
 use crate::scan::unit_reader::UnitReader;
 use crate::store::{PinnedChunk, RowGroupRef};
-use crate::table::ColumnSource;
-use crate::telemetry::meter::add_time;
-use crate::telemetry::record::RowGroupRecord;
 
 /// Encoded chunks are aggregated on the async threads, which other tasks get after this time.
 const ASYNC_SLICE: Duration = Duration::from_millis(1);

@@ -9,11 +9,11 @@ use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use flightcache_piece::{ColumnReader, Selection, expand_mask};
 use flightcache_proto::{Error, Result};
+use flightcache_table::ColumnSource;
 
 use super::FilterColumn;
-use crate::catalog::Conjunct;
+use crate::plan::Conjunct;
 use crate::store::RowGroupRef;
-use crate::table::ColumnSource;
 
 /// Rows that are decoded and evaluated at a time, unless they are estimated to take more than [`TARGET_BYTES`].
 const STEP_ROWS: usize = 64 << 10;

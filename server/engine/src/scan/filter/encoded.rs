@@ -8,10 +8,10 @@ use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::DataType;
 use flightcache_piece::{Chunk, Comparison, PieceList};
 use flightcache_proto::Result;
+use flightcache_table::ColumnSource;
 
 use super::FilterColumn;
-use crate::catalog::{Conjunct, Shape};
-use crate::table::ColumnSource;
+use crate::plan::{Conjunct, Shape};
 
 /// A column whose chunk is pieces.
 struct EncodedColumn<'a> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use flightcache_piece::Comparison;
 
-use crate::catalog::{Conjunct, Shape};
+use crate::plan::{Conjunct, Shape};
 
 /// A hint that keeps a larger share of the rows costs more than it saves.
 const MAX_HINT_SELECTIVITY: f64 = 0.9;

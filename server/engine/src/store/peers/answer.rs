@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::chunks::MAX_SET_BYTES;
 use flightcache_proto::{Error, ErrorKind, PeerRequestKind, Result, ScanRequest, Share, Slot, Ticket};
 
 use super::{moved, slot_of};
-use crate::access::Caller;
-use crate::catalog::{Reading, ScanPlan};
+use crate::plan::{Reading, ScanPlan};
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
-use crate::telemetry::meter::ScanMeter;
 
 /// What another server is sent of a row group.
 pub(crate) struct PeerAnswer {
@@ -52,7 +52,7 @@ impl Store {
     /// What another server asks for: column chunks as they rest.
     ///
     /// The version in the ticket is one that the asking server has validated: here it is not validated again.
-    pub(crate) async fn answer_peer(
+    pub async fn answer_peer(
         self: &Arc<Self>,
         ticket: &Ticket,
         kind: PeerRequestKind,

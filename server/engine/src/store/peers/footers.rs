@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flightcache_object::ByteSegments;
 use flightcache_proto::action::{FooterAnswerHead, FooterRequest, MAX_FOOTER_ANSWER_BYTES};
 use flightcache_proto::{Error, Node, Part, Result, Slot, SlotMap, SpanContext};
 use futures::FutureExt as _;
 use tokio::time::{Instant, timeout};
 
 use super::{PeerConnection, PeerPool};
-use crate::catalog::{FooterCache, PeerFooter, PeerFooterFuture, PeerFooterQuery, PeerFooterSource};
-use crate::object::ByteSegments;
+use crate::plan::{FooterCache, PeerFooter, PeerFooterFuture, PeerFooterQuery, PeerFooterSource};
 
 /// How long servers may be asked for a footer, one after the other: a few are as a rule, none of which reads anything for it.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -24,7 +24,7 @@ const EXPECTED_BYTES: u64 = 64 << 10;
 const MESSAGE_BYTES: usize = 1 << 20;
 
 /// What another server is sent: the head, and the bytes that follow it.
-pub(crate) struct FooterAnswer {
+pub struct FooterAnswer {
     pub(crate) head: FooterAnswerHead,
     pub(crate) bytes: Vec<Bytes>,
 }
@@ -70,7 +70,7 @@ impl PeerPool {
             self.metrics.peer_pulls.with_label_values(&["footer", outcome]).inc();
             match footer {
                 Ok(footer) => return Some(footer),
-                Err(error) => tracing::debug!(url, node = node.id, cause = %error, "no footer from a peer"),
+                Err(error) => flightcache_base::log!(debug, url, node = node.id, cause = %error, "no footer from a peer"),
             }
         }
         None

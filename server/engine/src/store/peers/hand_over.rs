@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::moved;
 use super::pull::ticket;
-use crate::catalog::PackedFooter;
+use crate::plan::PackedFooter;
 use crate::store::{ChunkKey, RowGroupRef, Store};
 
 /// How long loading a row group may take elsewhere: it may wait for memory, and for who has it.
@@ -50,7 +50,7 @@ impl Store {
 
     /// Has the owners of the slots that were this server's own `before` it drains load, from here, what is resident of them, the hottest
     /// first: there may not be time for all.
-    pub(crate) async fn hand_over(self: &Arc<Self>, before: &SlotMap) {
+    pub async fn hand_over(self: &Arc<Self>, before: &SlotMap) {
         let me = self.cluster.node_id();
         if !self.cluster.slot_map().nodes().iter().any(|node| node.state == NodeState::Active && node.id != me) {
             return;
@@ -84,7 +84,7 @@ impl Store {
                     let attempts = if error.kind == ErrorKind::Moved { NOT_YET.len() } else { 2 };
                     if attempt >= attempts || !(error.kind == ErrorKind::Moved || error.kind.is_retryable()) {
                         let url = group.footer.object.url();
-                        tracing::debug!(url, row_group = group.row_group, cause = %error, "not handed over");
+                        flightcache_base::log!(debug, url, row_group = group.row_group, cause = %error, "not handed over");
                         return false;
                     }
                     tokio::time::sleep(Duration::from_millis(NOT_YET[attempt])).await;
@@ -95,7 +95,7 @@ impl Store {
             .filter(|taken| std::future::ready(*taken))
             .count()
             .await;
-        tracing::info!(row_groups = all, taken, elapsed_ms = started.elapsed().as_millis() as u64, "handed over");
+        flightcache_base::log!(info, row_groups = all, taken, elapsed_ms = started.elapsed().as_millis() as u64, "handed over");
     }
 }
 

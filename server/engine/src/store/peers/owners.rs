@@ -8,15 +8,15 @@ use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
 use flightcache::peer::OwnerReader;
 use flightcache::receive::{Frame, HeldBytes, Payload, ReceiveMemory, SETS_AHEAD};
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_piece::held_bytes;
 use flightcache_proto::{Error, ErrorKind, Result, ScanStats, Slot, Ticket};
+use flightcache_tiers::memory::{Charge, Memory};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::PeerPool;
-use crate::memory::{Charge, Memory};
-use crate::telemetry::meter::ScanMeter;
 
 /// Bytes of an answer that may be on their way here while nobody reads them.
 pub(super) const UNREAD_BYTES: u32 = 2 << 20;

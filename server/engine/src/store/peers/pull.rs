@@ -13,12 +13,12 @@ use flightcache_proto::chunks::{ChunkSetPart, MAX_SET_BYTES};
 use flightcache_proto::{
     Error, ErrorKind, Node, ObjectShare, PeerRequestKind, Populate, Result, ScanRequest, Share, SlotMap, Ticket,
 };
+use flightcache_tiers::memory::Reservation;
 use futures::FutureExt as _;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{PeerConnection, PeerPool, STALL};
-use crate::catalog::{Footer, schema_hash};
-use crate::memory::Reservation;
+use crate::plan::{Footer, schema_hash};
 use crate::store::{CHUNK_OVERHEAD_BYTES, RowGroupRef};
 
 /// How long a load may take to begin.
@@ -82,7 +82,7 @@ impl PeerPool {
                 }
                 Err(error) => {
                     let (url, row_group) = (group.footer.object.url(), group.row_group);
-                    tracing::debug!(url, row_group, node = node.id, cause = %error, "not from a peer");
+                    flightcache_base::log!(debug, url, row_group, node = node.id, cause = %error, "not from a peer");
                     failed = Some(error);
                 }
             }

@@ -21,7 +21,7 @@ const UNCOUNTED_EQUALITY: f64 = 0.01;
 
 impl Estimate {
     /// The fraction of the rows that a predicate is true for.
-    pub(in crate::sql) fn selectivity(&self, predicate: &Expr) -> f64 {
+    pub(crate) fn selectivity(&self, predicate: &Expr) -> f64 {
         self.clone().narrow(predicate)
     }
 

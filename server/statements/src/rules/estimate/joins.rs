@@ -13,18 +13,18 @@ const MIN_UNMATCHED: f64 = 0.1;
 /// A key with more values than this many times the shared domain was not filtered to that domain.
 const CONTAINMENT_SLACK: f64 = 1.5;
 /// A column with this many distinct values for each row of its table is taken as its key.
-pub(in crate::sql::rules) const UNIQUE: f64 = 0.95;
+pub(in crate::rules) const UNIQUE: f64 = 0.95;
 
 /// How two inputs are joined.
 #[derive(Clone, Copy)]
-pub(in crate::sql::rules) struct JoinClause<'a> {
-    pub(in crate::sql::rules) join_type: JoinType,
-    pub(in crate::sql::rules) on: &'a [(Expr, Expr)],
-    pub(in crate::sql::rules) filter: Option<&'a Expr>,
+pub(in crate::rules) struct JoinClause<'a> {
+    pub(in crate::rules) join_type: JoinType,
+    pub(in crate::rules) on: &'a [(Expr, Expr)],
+    pub(in crate::rules) filter: Option<&'a Expr>,
 }
 
 impl<'a> JoinClause<'a> {
-    pub(in crate::sql::rules) fn of(join: &'a Join) -> Self {
+    pub(in crate::rules) fn of(join: &'a Join) -> Self {
         Self { join_type: join.join_type, on: &join.on, filter: join.filter.as_ref() }
     }
 }
@@ -36,7 +36,7 @@ impl<'a> JoinClause<'a> {
 ///
 /// Example: a calendar has 200 years and sales have 5 of them, so the shared domain is 1,826 days. A filter on one year leaves 365 days. They fit,
 /// and match a fifth of the sales. A filter on one month of any year leaves 6,000 days of 73,000, and matches a twelfth.
-pub(in crate::sql::rules) fn key_domains(keys: &[Values]) -> Vec<f64> {
+pub(in crate::rules) fn key_domains(keys: &[Values]) -> Vec<f64> {
     let shared = shared_range(keys);
     let fraction = |key: &Values| shared.map_or(1.0, |(low, high)| key.fraction_within(low, high));
     let within = |key: &Values| key.domain * fraction(key);
@@ -62,14 +62,14 @@ fn shared_range(keys: &[Values]) -> Option<(f64, f64)> {
 ///
 /// The columns are seldom independent: together they are the key of one table, so the domain is that table's rows. Statistics do not tell which
 /// table that is. The geometric mean errs by the same factor either way.
-pub(in crate::sql::rules) fn composite_domain(columns: &[f64], table_rows: [f64; 2]) -> f64 {
+pub(in crate::rules) fn composite_domain(columns: &[f64], table_rows: [f64; 2]) -> f64 {
     let independent = columns.iter().product::<f64>();
     columns.iter().copied().fold(independent.min((table_rows[0] * table_rows[1]).sqrt()), f64::max)
 }
 
 impl Estimate {
     /// The domain of all keys of a join with `right`. 1 if there are none.
-    pub(in crate::sql::rules) fn join_domain(&self, right: &Self, on: &[(Expr, Expr)]) -> f64 {
+    pub(in crate::rules) fn join_domain(&self, right: &Self, on: &[(Expr, Expr)]) -> f64 {
         let mut by_tables = BTreeMap::new();
         for (left_key, right_key) in on {
             let keys = [self.values(left_key), right.values(right_key)];
@@ -81,7 +81,7 @@ impl Estimate {
     }
 
     /// The join's rows and columns. The caller names the columns.
-    pub(in crate::sql::rules) fn join(&self, right: &Self, clause: &JoinClause<'_>) -> Self {
+    pub(in crate::rules) fn join(&self, right: &Self, clause: &JoinClause<'_>) -> Self {
         let left = self;
         let domain = left.join_domain(right, clause.on);
         let (left_keys, right_keys): (Vec<Expr>, Vec<Expr>) = clause.on.iter().cloned().unzip();

@@ -31,11 +31,11 @@ const GROUPING_SETS_FACTOR: f64 = 2.0;
 
 /// The estimated output of a plan.
 #[derive(Clone, Debug)]
-pub(in crate::sql) struct Estimate {
+pub(crate) struct Estimate {
     /// At least 1.
-    pub(in crate::sql) rows: f64,
+    pub(crate) rows: f64,
     /// Every table below has a row count.
-    pub(in crate::sql) is_known: bool,
+    pub(crate) is_known: bool,
     /// Rows that the joins and aggregates below take in.
     pub(super) work: f64,
     schema: DFSchemaRef,
@@ -44,7 +44,7 @@ pub(in crate::sql) struct Estimate {
 }
 
 /// Estimates a plan's output, in time linear in its size.
-pub(in crate::sql) fn estimate(plan: &LogicalPlan) -> Estimate {
+pub(crate) fn estimate(plan: &LogicalPlan) -> Estimate {
     Estimate::of_node(plan, plan.inputs().into_iter().map(estimate).collect())
 }
 
@@ -85,12 +85,12 @@ impl Estimate {
     }
 
     /// The distinct values of an expression over the output's columns.
-    pub(in crate::sql) fn distinct(&self, expr: &Expr) -> f64 {
+    pub(crate) fn distinct(&self, expr: &Expr) -> f64 {
         self.values(expr).distinct.clamp(1.0, self.rows)
     }
 
     /// The rows that grouping by these expressions returns.
-    pub(in crate::sql) fn groups(&self, exprs: &[Expr]) -> f64 {
+    pub(crate) fn groups(&self, exprs: &[Expr]) -> f64 {
         match exprs {
             [expr] => self.distinct(expr),
             _ => self.combinations(&exprs.iter().map(|expr| self.values(expr)).collect::<Vec<_>>()),
@@ -98,7 +98,7 @@ impl Estimate {
     }
 
     /// The size of all rows, as Arrow.
-    pub(in crate::sql) fn bytes(&self) -> f64 {
+    pub(crate) fn bytes(&self) -> f64 {
         self.rows * self.row_bytes()
     }
 

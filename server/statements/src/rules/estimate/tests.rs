@@ -1,5 +1,5 @@
 use super::estimate;
-use crate::sql::rules::tests::{optimised, shop};
+use crate::rules::tests::{optimised, shop};
 
 /// Each statement's estimate is within 5 % of the rows that uniform, independent values would give.
 async fn check(cases: &[(&str, f64)]) {

@@ -16,9 +16,9 @@ const DAY_SECONDS: f64 = 86_400.0;
 const YEAR_DAYS: f64 = 365.25;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(in crate::sql::rules) struct Values {
+pub(in crate::rules) struct Values {
     /// Distinct values in the rows at hand.
-    pub(in crate::sql::rules) distinct: f64,
+    pub(in crate::rules) distinct: f64,
     /// Distinct values that they are drawn from. A filter on another column lowers `distinct`, and leaves this.
     pub(super) domain: f64,
     /// The counts come from statistics. Otherwise they are upper bounds.
@@ -26,13 +26,13 @@ pub(in crate::sql::rules) struct Values {
     /// The least and the greatest value of a number, or of a point in time in days.
     pub(super) range: Option<(f64, f64)>,
     /// The fraction of rows that are NULL.
-    pub(in crate::sql::rules) nulls: f64,
+    pub(in crate::rules) nulls: f64,
     /// The size of one value, as Arrow.
-    pub(in crate::sql::rules) bytes: f64,
+    pub(in crate::rules) bytes: f64,
     /// Within one [`Estimate`], columns of the same table or aggregate have the same number.
     pub(super) source: usize,
     /// The rows of that table before any filter.
-    pub(in crate::sql::rules) source_rows: f64,
+    pub(in crate::rules) source_rows: f64,
 }
 
 impl Values {
@@ -118,7 +118,7 @@ impl Values {
 
 impl Estimate {
     /// The values of an expression over the output's columns.
-    pub(in crate::sql::rules) fn values(&self, expr: &Expr) -> Values {
+    pub(in crate::rules) fn values(&self, expr: &Expr) -> Values {
         let known = match expr {
             Expr::Column(column) => self.schema.maybe_index_of_column(column).map(|at| self.columns[at]),
             Expr::Alias(alias) => Some(self.values(&alias.expr)),

@@ -21,7 +21,7 @@ const FILTERED_ROW: f64 = 0.05;
 const NESTED_LOOP_PAIR: f64 = 0.25;
 
 /// The cost of putting rows into a hash table.
-pub(in crate::sql::rules) fn build_cost(rows: f64, row_bytes: f64) -> f64 {
+pub(in crate::rules) fn build_cost(rows: f64, row_bytes: f64) -> f64 {
     rows * (3.0 + row_bytes / 16.0)
 }
 

@@ -6,7 +6,7 @@ use datafusion::common::Column;
 use datafusion::logical_expr::Expr;
 
 use super::graph::{JoinGraph, Key, Set, is_subset, members};
-use crate::sql::rules::estimate::{Estimate, JoinClause, MAX_ROWS, UNIQUE, composite_domain, estimate, key_domains};
+use crate::rules::estimate::{Estimate, JoinClause, MAX_ROWS, UNIQUE, composite_domain, estimate, key_domains};
 
 /// The least selectivity: its logarithm is finite.
 const MIN_FRACTION: f64 = 1e-30;

@@ -16,7 +16,7 @@ use flightcache_piece::held_bytes;
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt as _, TryStreamExt as _};
 
-use crate::sql::compact_batches::own;
+use crate::compact_batches::own;
 
 /// The rows of a repeated plan. The copy that is executed first computes them from its own input; the other inputs never run.
 ///

@@ -1,0 +1,20 @@
+//! The engine of the Flightcache server: a table's snapshot and a scan in, record batches out.
+//!
+//! ```text
+//!  ticket --> plan/ --units--> scan/ --row group, columns--> store/ --> memory | disk | peers | object store
+//!                                |
+//!                              reuse/: masks, states, answers             batches --> write/ --> Parquet
+//! ```
+//!
+//! Reading order: [`plan`] (footers, pruning), [`store`] (column chunks), [`scan`], then [`engine`], which puts them together.
+
+pub mod engine;
+pub mod guard;
+pub mod plan;
+pub mod reuse;
+pub mod scan;
+pub mod store;
+pub mod write;
+
+/// The public path of this crate, for [`flightcache_base::log!`].
+const LOG_PATH: &str = "flightcache_server";
