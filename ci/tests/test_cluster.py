@@ -105,7 +105,7 @@ def test_nodes_slots_drain(pair, s3):
 
 
 def test_a_killed_node_is_gone_and_comes_back(pair, s3, tmp_path):
-    """server/src/cluster/tests.rs checks the detection bound, on a simulated clock."""
+    """server/cluster/src/tests.rs checks the detection bound, on a simulated clock."""
     first, second = pair
     until(lambda: all(node["state"] == "active" for node in nodes(first).values()) and len(nodes(first)) == 2)
     name = nodes(first)[second.uri]["id"]

@@ -319,7 +319,7 @@ def test_the_pages_values_fit_the_chart():
 
 
 def test_the_page_and_the_autoscaler_name_metrics_that_there_are():
-    there = set(re.findall(r'"(flightcache_\w+)"', (ROOT / "server/src/telemetry/metrics.rs").read_text()))
+    there = set(re.findall(r'"(flightcache_\w+)"', (ROOT / "server/base/src/telemetry/metrics.rs").read_text()))
     text = GUIDES + (ROOT / "deploy/kubernetes/autoscaler.yaml").read_text()
     named = {name.removesuffix("_bucket") for name in re.findall(r"\bflightcache_[a-z_]+", text)}
     assert "flightcache_recommended_nodes" in named and len(named) > 15

@@ -19,8 +19,8 @@ OF_TARGET = {"namespace", "job", "instance"}
 
 
 def registered():
-    """Labels by time series, as server/src/telemetry/metrics.rs registers them."""
-    text = (ROOT / "server/src/telemetry/metrics.rs").read_text()
+    """Labels by time series, as server/base/src/telemetry/metrics.rs registers them."""
+    text = (ROOT / "server/base/src/telemetry/metrics.rs").read_text()
     registry = re.search(r"^metrics! \{\n(.*?)^\}", text, re.M | re.S)[1]
     series = {}
     for kind, metrics in re.findall(r"^    (\w+) \{\n(.*?)^    \}", registry, re.M | re.S):
@@ -32,7 +32,7 @@ def registered():
 
 
 SERIES = registered()
-CODE = "".join(path.read_text() for crate in ("server", "flight-proto") for path in (ROOT / crate / "src").rglob("*.rs"))
+CODE = "".join(path.read_text() for folder in ("server/**/src", "flight-proto/src") for path in ROOT.glob(f"{folder}/**/*.rs"))
 
 
 def labels_of(query):

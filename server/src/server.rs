@@ -137,6 +137,10 @@ impl Server {
             settings.freshness,
             settings.store_timeout,
         )?;
+        // It holds for the process, so one server's default must not undo another's choice.
+        if !settings.sql_unwind {
+            flightcache_guard::set_unwinding(false);
+        }
         let sql = Sql::new(settings.sql(), Arc::clone(&engine), tokio::runtime::Handle::current())?;
         if let Some(directory) = &settings.data_directory {
             sql.keep_tables_in(directory).await?;

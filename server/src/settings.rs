@@ -174,6 +174,10 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_SQL_TIMEOUT", value_name = "DURATION", value_parser = values::duration_or_off)]
     #[serde(with = "keys::duration_or_off")]
     pub sql_timeout: Duration,
+    /// End a stopped statement or filter within a call, by refusing it memory. If off, that call goes on and may take any memory.
+    #[arg(long, env = "FLIGHTCACHE_SQL_UNWIND", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
+    #[serde(with = "keys::switch")]
+    pub sql_unwind: bool,
     /// Memory for all running SQL statements together, beyond the cache: sorts, joins, aggregates. What needs more spills [default: half of
     /// what capacity, reserve and scratch datasets leave of the host's or cgroup's memory, at least 512 MiB].
     #[arg(long, env = "FLIGHTCACHE_SQL_MEMORY", value_name = "BYTES", value_parser = values::memory_size)]
@@ -376,6 +380,7 @@ impl Default for Settings {
             read_ahead: ByteSize(engine.read_ahead_bytes),
             memory_wait: engine.memory_wait,
             sql_statements: 128,
+            sql_unwind: true,
             sql_timeout: Duration::from_hours(1),
             sql_memory: sql_memory::default_beside(engine.capacity_bytes + engine.reserve_bytes),
             sql_one_node: ByteSize::mib(128),

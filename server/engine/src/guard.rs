@@ -86,7 +86,7 @@ pub fn install() {
         if !flightcache_guard::is_enforced() {
             flightcache_base::log!(
                 warn,
-                "this build's allocator cannot refuse memory: one step of a statement may take any memory and time"
+                "sql_unwind is off, or this build's allocator cannot refuse memory: one step of a statement may take any memory and time"
             );
         }
     });

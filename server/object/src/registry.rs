@@ -106,6 +106,7 @@ impl SourceRegistry {
     }
 
     /// Adds the root `scratch://`. Revalidating it is a look-up in memory, so it is always fresh.
+    #[must_use]
     pub fn with_scratch(mut self, scratch: Arc<Scratch>) -> Self {
         let store = OpenStore { store: scratch.object_store(), backend: Backend::Other, health: Health::default() };
         self.scratch = Some(scratch);
@@ -160,6 +161,7 @@ impl SourceRegistry {
     }
 
     /// The same among other servers. `is_elsewhere` tells whether a URL lies in a source of one of them.
+    #[must_use]
     pub fn among(self, is_elsewhere: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
         Self { is_elsewhere: Some(Arc::new(is_elsewhere)), ..self }
     }

@@ -50,8 +50,8 @@ pub enum IfExists {
 
 /// The current version of an object.
 pub struct ObjectHead {
-    pub(crate) version: Option<Version>,
-    pub(crate) size: u64,
+    pub version: Option<Version>,
+    pub size: u64,
     put_id: Option<String>,
 }
 

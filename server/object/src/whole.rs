@@ -27,21 +27,16 @@ pub struct ListedName {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NameRange<'a> {
     /// Their names begin with this.
-    pub(crate) beginning: &'a str,
+    pub beginning: &'a str,
     /// Their names sort after this.
-    pub(crate) after: &'a str,
+    pub after: &'a str,
     /// The listing stops at so many.
-    pub(crate) limit: usize,
+    pub limit: usize,
 }
 
 impl ObjectRef {
     /// All bytes of the current version, and that version. One request.
-    pub async fn whole(
-        &self,
-        max_bytes: u64,
-        limits: &FetchLimits,
-        meter: &ScanMeter,
-    ) -> Result<(Bytes, Option<Version>)> {
+    pub async fn whole(&self, max_bytes: u64, limits: &FetchLimits, meter: &ScanMeter) -> Result<(Bytes, Option<Version>)> {
         let read = |response: GetResult| async move {
             if response.meta.size > max_bytes { Ok(None) } else { response.bytes().await.map(Some) }
         };

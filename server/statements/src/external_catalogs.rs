@@ -18,7 +18,7 @@ const MAX_LISTING_WAIT: Duration = Duration::from_secs(30);
 pub type TableNames = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
 
 #[derive(Clone)]
-pub(crate) struct ExternalCatalogs {
+pub struct ExternalCatalogs {
     engine: Arc<Engine>,
     caller: Caller,
     /// Requests run there, and not on the threads that operators keep busy.
@@ -31,7 +31,7 @@ impl ExternalCatalogs {
     }
 
     /// The names of the configured catalogs. No I/O.
-    pub(crate) fn names(&self) -> Vec<String> {
+    pub fn names(&self) -> Vec<String> {
         self.engine.catalog().tables().catalogs().names()
     }
 
@@ -57,7 +57,7 @@ impl ExternalCatalogs {
     }
 
     /// The tables that the caller may read; none if listing them takes longer than `wait`. The catalogs go on listing for later requests.
-    pub(crate) async fn list(&self, wait: Duration) -> Vec<CatalogListing> {
+    pub async fn list(&self, wait: Duration) -> Vec<CatalogListing> {
         if wait.is_zero() || self.names().is_empty() {
             return Vec::new();
         }
@@ -67,7 +67,7 @@ impl ExternalCatalogs {
     }
 
     /// The SQL names of the catalogs, namespaces and tables that the caller may read.
-    pub(crate) async fn table_names(&self) -> TableNames {
+    pub async fn table_names(&self) -> TableNames {
         table_names(self.list(MAX_LISTING_WAIT).await)
     }
 }

@@ -8,11 +8,11 @@ use super::session::Sql;
 
 /// Each group is ascending, and includes aliases.
 #[derive(Debug, Default)]
-pub(crate) struct FunctionNames {
-    pub(crate) numeric: Vec<String>,
-    pub(crate) string: Vec<String>,
-    pub(crate) datetime: Vec<String>,
-    pub(crate) other: Vec<String>,
+pub struct FunctionNames {
+    pub numeric: Vec<String>,
+    pub string: Vec<String>,
+    pub datetime: Vec<String>,
+    pub other: Vec<String>,
 }
 
 impl Sql {

@@ -135,6 +135,7 @@ impl TableDefinition {
     }
 
     /// The same columns at another URL.
+    #[must_use]
     pub fn at(self, url: &str) -> Self {
         Self { url: url.to_owned(), ..self }
     }

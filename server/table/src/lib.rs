@@ -288,12 +288,7 @@ impl Tables {
     }
 
     /// The versions of a directory's objects, as a listing has them that was requested no earlier than `since`.
-    pub async fn versions_since(
-        &self,
-        url: &str,
-        since: Instant,
-        meter: &Arc<ScanMeter>,
-    ) -> Result<Option<ListedVersions>> {
+    pub async fn versions_since(&self, url: &str, since: Instant, meter: &Arc<ScanMeter>) -> Result<Option<ListedVersions>> {
         // The URL is that of a plan, whose caller's rights were checked.
         let UrlTarget::Many(pattern) = self.sources.resolve(url, &Caller::everybody())? else { return Ok(None) };
         match self.listings.list(pattern.url().into(), pattern, Some(since), meter).await {

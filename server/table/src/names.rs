@@ -52,11 +52,11 @@ pub struct TableRegistry {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedDefinition {
     /// The name, as it was configured or created.
-    pub(crate) name: String,
+    pub name: String,
     /// The definition's text.
-    pub(crate) text: String,
+    pub text: String,
     /// Made at run time: other servers may not know it.
-    pub(crate) is_created: bool,
+    pub is_created: bool,
 }
 
 /// Tables and views share their names. No statement about one kind changes the other.

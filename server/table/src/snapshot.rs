@@ -86,7 +86,7 @@ pub struct FileHead {
     /// Root columns that statistics show to have other values than a `key=value` directory of the same name states.
     pub unlike_directory: Box<[usize]>,
     /// See `file_metadata::pandas_hash`.
-    pub(crate) pandas_hash: OnceLock<u64>,
+    pub pandas_hash: OnceLock<u64>,
 }
 
 /// What a column's timestamps need of a unit. Nanoseconds span only the years 1677 to 2262. Among files, the greatest need decides.

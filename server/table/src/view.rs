@@ -21,16 +21,16 @@ pub struct ViewDefinition {
     #[serde(rename = "view")]
     version: u64,
     /// As it was written.
-    pub(crate) query: String,
+    pub query: String,
     /// A name for each of the query's columns, or none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) columns: Vec<String>,
+    pub columns: Vec<String>,
     /// The URLs in the query, and the locations of the external catalogs' tables in it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) urls: BTreeSet<String>,
+    pub urls: BTreeSet<String>,
     /// The tables and views that the query names, each with the URLs that it read when this view was created.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) names: BTreeMap<String, BTreeSet<String>>,
+    pub names: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl ViewDefinition {

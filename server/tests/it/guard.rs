@@ -64,6 +64,16 @@ async fn what_allocates_too_much_is_stopped_wherever_it_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn without_unwinding_a_statement_over_its_limit_still_fails() {
+    let lake = lake_with(Settings { sql_memory: ByteSize::mib(16), sql_unwind: false, ..settings() }).await;
+    assert!(!flightcache_guard::is_enforced());
+    let statement = "SELECT repeat('x', value * 600000000) FROM range(1, 2)";
+    assert_kind(&ask(&mut lake.client(), statement).await.unwrap_err(), ErrorKind::ResourceExhausted, statement);
+    assert_eq!(stopped(&lake, "memory"), 1);
+    all_ends(lake).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_stream_may_be_longer_than_the_limit() {
     let lake = lake_with(Settings { sql_memory: ByteSize::mib(16), ..settings() }).await;
     let mut client = lake.client();

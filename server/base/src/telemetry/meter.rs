@@ -54,7 +54,7 @@ macro_rules! meter {
         /// What one scan took, counted from whichever task works for it.
         #[derive(Debug, Default)]
         pub struct ScanMeter {
-            $(pub(crate) $field: AtomicU64,)*
+            $(pub $field: AtomicU64,)*
             number: MeterNumber,
             /// The trace that the scan belongs to.
             trace: Option<Arc<RequestTrace>>,
@@ -81,12 +81,12 @@ macro_rules! meter {
             }
 
             /// Counts what a scan took that is part of this, but for what is told of its own answer.
-            pub(crate) fn add(&self, part: &ScanStats) {
+            pub fn add(&self, part: &ScanStats) {
                 self.add_since(part, &ScanStats::default());
             }
 
             /// The same of what it took since an earlier look.
-            pub(crate) fn add_since(&self, part: &ScanStats, before: &ScanStats) {
+            pub fn add_since(&self, part: &ScanStats, before: &ScanStats) {
                 let part = ScanStats { rows: before.rows, bytes: before.bytes, versions: before.versions, ..*part };
                 $(self.$field.fetch_add(part.$field - before.$field, Ordering::Relaxed);)*
                 if part.stale {
@@ -122,12 +122,12 @@ meter!(
 
 impl ScanMeter {
     /// Of a request that belongs to a trace, if there is one.
-    pub(crate) fn within(trace: Option<Arc<RequestTrace>>) -> Self {
+    pub fn within(trace: Option<Arc<RequestTrace>>) -> Self {
         Self { trace, ..Self::default() }
     }
 
     /// Of a part of the same request, which is counted apart.
-    pub(crate) fn part(self: &Arc<Self>) -> Self {
+    pub fn part(self: &Arc<Self>) -> Self {
         Self { whole: Some(Arc::clone(self)), ..Self::within(self.trace.clone()) }
     }
 
@@ -137,7 +137,7 @@ impl ScanMeter {
     }
 
     /// The threads that all jobs of the request's scans share, which bounds how many cores they take.
-    pub(crate) fn threads(&self, lease: fn() -> Result<Arc<Threads>>) -> Result<Arc<Threads>> {
+    pub fn threads(&self, lease: fn() -> Result<Arc<Threads>>) -> Result<Arc<Threads>> {
         if let Some(whole) = &self.whole {
             return whole.threads(lease);
         }
@@ -163,7 +163,7 @@ impl ScanMeter {
     }
 
     /// Begins another request of an exchange, whose requests share one meter. It has not waited yet, and counts by itself if it is stale.
-    pub(crate) fn begin_request(&self) {
+    pub fn begin_request(&self) {
         self.is_counted_stale.store(false, Ordering::Relaxed);
         let mut waits = self.waits();
         waits.closed = Duration::ZERO;
@@ -175,24 +175,24 @@ impl ScanMeter {
     }
 
     /// The trace, if its spans are exported. Elsewhere, what is told of spans costs nothing.
-    pub(crate) fn sampled(&self) -> Option<&Arc<RequestTrace>> {
+    pub fn sampled(&self) -> Option<&Arc<RequestTrace>> {
         self.trace.as_ref().filter(|trace| trace.context.is_sampled)
     }
 
     /// The request's span: other servers that are asked for its sake are told.
-    pub(crate) fn span(&self) -> Option<SpanContext> {
+    pub fn span(&self) -> Option<SpanContext> {
         self.trace.as_ref().map(|trace| trace.context)
     }
 
     /// See [`RequestTrace::describe`].
-    pub(crate) fn describe(&self, key: &str, text: &str) {
+    pub fn describe(&self, key: &str, text: &str) {
         if let Some(trace) = self.sampled() {
             trace.describe(key, text);
         }
     }
 
     /// See [`RequestTrace::stage`].
-    pub(crate) fn stage(&self, name: &str, from: Instant, figures: &[(&str, u64)]) {
+    pub fn stage(&self, name: &str, from: Instant, figures: &[(&str, u64)]) {
         if let Some(trace) = self.sampled() {
             trace.stage(name, from, figures);
         }
@@ -206,7 +206,7 @@ impl ScanMeter {
     }
 
     /// Chunks that came from another server.
-    pub(crate) fn pulled(&self, chunks: u64) {
+    pub fn pulled(&self, chunks: u64) {
         self.chunks_pulled.fetch_add(chunks, Ordering::Relaxed);
     }
 

@@ -95,13 +95,7 @@ impl Engine {
     ///
     /// A filter leaves chunks unread for good: those of other columns, in row groups without a match. They count only the first time that a plan
     /// is used, or each repeat would ask the store. If the scan `may_skip` row groups by filters that the plan lacks, that holds for all chunks.
-    pub async fn confirm(
-        &self,
-        plan: &Arc<ScanPlan>,
-        may_skip: bool,
-        since: Instant,
-        meter: &Arc<ScanMeter>,
-    ) -> Result<()> {
+    pub async fn confirm(&self, plan: &Arc<ScanPlan>, may_skip: bool, since: Instant, meter: &Arc<ScanMeter>) -> Result<()> {
         let needs_output = match (plan.was_confirmed.load(Ordering::Relaxed), &plan.predicate) {
             (true, _) if may_skip || plan.request.limit.is_some() => return Ok(()),
             (was_confirmed, predicate) => !was_confirmed || predicate.is_none(),

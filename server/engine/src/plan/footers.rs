@@ -19,12 +19,11 @@ use flightcache_object::{ByteSegments, FetchLimits, Freshness, MAX_OBJECTS, Obje
 use flightcache_proto::action::OverwrittenObject;
 use flightcache_proto::{Error, ObjectId, Result, Version};
 use flightcache_tiers::disk::{DiskCache, RecordKey, RecordPart, WriteReason};
-use flightcache_tiers::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory, Permit, Pinned};
+use flightcache_tiers::memory::{Cache, LoadGroup, Lookup, Memory, Permit, Pinned};
 use futures::future::BoxFuture;
 use lru::LruCache;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::footer::{Footer, FooterRead};
 use super::packed::PackedFooter;
@@ -55,13 +54,6 @@ type FooterPermit = Permit<Arc<str>, ResidentFooter, Error>;
 
 /// Takes an object that came whole with its footer, for the request of this number.
 type WholeObjectSink = Box<dyn Fn(&Arc<ObjectId>, Bytes, u64) + Send + Sync>;
-
-/// By URL.
-impl CacheKey for Arc<str> {
-    fn partition_hash(&self) -> u64 {
-        xxh3_64(self.as_bytes())
-    }
-}
 
 /// A footer that somebody else has: the bytes it is parsed of, the version they are of, and since when that is known to be current.
 pub struct PeerFooter {

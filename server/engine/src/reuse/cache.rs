@@ -85,7 +85,7 @@ pub(crate) struct ResultCounters {
 }
 
 /// Masks, states and whole answers. See the module's documentation for its rules.
-pub(crate) struct ResultCache {
+pub struct ResultCache {
     entries: Arc<Cache<ResultKey, Stored, Infallible>>,
     is_on: bool,
     /// Held from making room in the share until the result is inserted.
@@ -95,7 +95,7 @@ pub(crate) struct ResultCache {
 }
 
 impl ResultCache {
-    pub(crate) fn new(memory: &Arc<Memory>, is_on: bool, metrics: &Metrics) -> Arc<Self> {
+    pub fn new(memory: &Arc<Memory>, is_on: bool, metrics: &Metrics) -> Arc<Self> {
         let counters = ResultKind::ALL.map(|kind| ResultCounters {
             reused: metrics.results_reused.with_label_values(&[kind.as_str()]),
             published: metrics.results_published.with_label_values(&[kind.as_str()]),
@@ -105,12 +105,12 @@ impl ResultCache {
         Arc::new(Self { entries, is_on, admission: Mutex::default(), sightings: Sightings::new(), counters })
     }
 
-    pub(crate) fn is_on(&self) -> bool {
+    pub fn is_on(&self) -> bool {
         self.is_on
     }
 
     /// The share of the capacity that results may take.
-    pub(crate) fn capacity_bytes(&self) -> u64 {
+    pub fn capacity_bytes(&self) -> u64 {
         if self.is_on { self.entries.memory().capacity_bytes() / SHARE_DIVISOR } else { 0 }
     }
 
@@ -119,7 +119,7 @@ impl ResultCache {
     }
 
     /// Heavier results are bypassed.
-    pub(crate) fn max_result_bytes(&self) -> u64 {
+    pub fn max_result_bytes(&self) -> u64 {
         (self.capacity_bytes() / RESULT_DIVISOR).min(MAX_RESULT_BYTES)
     }
 
@@ -143,21 +143,17 @@ impl ResultCache {
     }
 
     /// Whether a result is resident. Counts as no use.
-    pub(crate) fn contains(&self, key: &ResultKey) -> bool {
+    pub fn contains(&self, key: &ResultKey) -> bool {
         self.entries.peek(key).is_some_and(|entry| matches!(**entry, Stored::Result { .. }))
     }
 
     /// Uses a result, if it is resident.
-    pub(crate) fn get<T: Any + Send + Sync>(&self, key: &ResultKey, request: u64) -> Option<Kept<T>> {
+    pub fn get<T: Any + Send + Sync>(&self, key: &ResultKey, request: u64) -> Option<Kept<T>> {
         Kept::of(self.entries.get(key, request)?)
     }
 
     /// Finds a result, waits for the request that computes it, or has the caller compute it. Hold no chunks and no permits meanwhile.
-    pub(crate) async fn look_up<T: Any + Send + Sync>(
-        self: &Arc<Self>,
-        key: &ResultKey,
-        request: u64,
-    ) -> Reuse<Kept<T>, Publisher> {
+    pub async fn look_up<T: Any + Send + Sync>(self: &Arc<Self>, key: &ResultKey, request: u64) -> Reuse<Kept<T>, Publisher> {
         loop {
             let max_result_bytes = self.max_result_bytes();
             let is_usable = |stored: &Stored| !matches!(stored, Stored::Bypassed { max_bytes } if *max_bytes < max_result_bytes);
@@ -178,7 +174,7 @@ impl ResultCache {
 
     /// Looks up the whole result of a statement, and counts a hit. `key` has everything that determines the result. Invalidating one of
     /// `urls` removes it.
-    pub(crate) async fn answer<T: Any + Send + Sync>(
+    pub async fn answer<T: Any + Send + Sync>(
         self: &Arc<Self>,
         key: &[u8],
         urls: Vec<Arc<str>>,

@@ -86,7 +86,7 @@ fn sha256(bytes: &[u8]) -> Digest {
 
 /// Identifies a result, and tells what invalidates it.
 #[derive(Clone, Debug)]
-pub(crate) struct ResultKey {
+pub struct ResultKey {
     pub(super) kind: ResultKind,
     origin: Origin,
     digest: Digest,

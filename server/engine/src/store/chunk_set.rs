@@ -33,7 +33,7 @@ pub struct ChunkSet {
 impl RowGroupRef {
     /// The chunks of some of its columns as sets that follow each other: where all of them are in pieces, of few pieces each, so that a reader
     /// can begin with the first. `None` where a set would have more than `max_set_bytes`.
-    pub(crate) fn chunk_sets(&self, chunks: &Arc<Vec<PinnedChunk>>, max_set_bytes: u64) -> Option<Vec<ChunkSet>> {
+    pub fn chunk_sets(&self, chunks: &Arc<Vec<PinnedChunk>>, max_set_bytes: u64) -> Option<Vec<ChunkSet>> {
         let set = |chunks_of_set: Vec<Chunk>, rows: usize| {
             let bytes: usize = chunks_of_set.iter().map(Chunk::weight_bytes).sum();
             let set = ChunkSet {

@@ -102,7 +102,7 @@ impl Store {
                 }
                 // Whoever reads it is told.
                 Err(error) => {
-                    flightcache_base::log!(debug, url = &*key.object.url, row_group = key.row_group, cause = %error, "not encoded")
+                    flightcache_base::log!(debug, url = &*key.object.url, row_group = key.row_group, cause = %error, "not encoded");
                 }
             }
         });

@@ -89,7 +89,7 @@ pub(crate) struct ResidentChunk {
 
 /// A chunk that stays in memory while this is held.
 #[derive(Clone, Debug)]
-pub(crate) struct PinnedChunk(Pinned<ResidentChunk>);
+pub struct PinnedChunk(Pinned<ResidentChunk>);
 
 impl std::ops::Deref for PinnedChunk {
     type Target = Chunk;
@@ -122,13 +122,13 @@ pub struct Store {
 
 /// A row group of an object version, and for whom it is read.
 #[derive(Clone)]
-pub(crate) struct RowGroupRef {
+pub struct RowGroupRef {
     pub(crate) footer: Arc<Footer>,
-    pub(crate) row_group: u32,
-    pub(crate) request: u64,
+    pub row_group: u32,
+    pub request: u64,
     pub(crate) populate: Populate,
-    pub(crate) meter: Arc<ScanMeter>,
-    pub(crate) record: Option<Arc<RowGroupRecord>>,
+    pub meter: Arc<ScanMeter>,
+    pub record: Option<Arc<RowGroupRecord>>,
     /// It is read for another server of the cluster.
     pub(crate) is_for_peer: bool,
 }
@@ -139,7 +139,7 @@ impl RowGroupRef {
     }
 
     /// Its rows.
-    pub(crate) fn rows(&self) -> usize {
+    pub fn rows(&self) -> usize {
         self.footer.row_group_rows(self.row_group)
     }
 

@@ -173,14 +173,7 @@ impl PeerPool {
     }
 
     /// Sends an action to another server, once, which has so long to answer.
-    pub async fn act_on(
-        &self,
-        node: &Node,
-        map: &SlotMap,
-        action: &str,
-        body: Vec<u8>,
-        within: Duration,
-    ) -> Result<Vec<Bytes>> {
+    pub async fn act_on(&self, node: &Node, map: &SlotMap, action: &str, body: Vec<u8>, within: Duration) -> Result<Vec<Bytes>> {
         let stalled = |_| Error::new(ErrorKind::Unavailable, format!("node {} did not answer within {within:?}", node.id));
         let connection = self.connection(node, map)?;
         let answer = timeout(within, connection.peer.act(action, body)).map(|answer| answer.map_err(stalled).flatten());

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use flightcache_proto::{Error, ObjectId};
-use flightcache_tiers::memory::{Cache, CacheKey, Memory};
+use flightcache_tiers::memory::{Cache, Memory};
 
 use crate::plan::Footer;
 
@@ -16,12 +16,6 @@ struct WholeObject {
     bytes: Bytes,
     /// Row groups that were loaded from it.
     taken: AtomicUsize,
-}
-
-impl CacheKey for Arc<ObjectId> {
-    fn partition_hash(&self) -> u64 {
-        self.footer
-    }
 }
 
 impl WholeObjects {

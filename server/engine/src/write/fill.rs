@@ -31,7 +31,7 @@ const MAX_READ_BYTES: u64 = 8 << 20;
 const TRAILER_BYTES: u64 = 8;
 
 /// An object, or all below a prefix, that may have changed.
-pub(crate) struct Change {
+pub struct Change {
     pub(crate) url: String,
     /// The object's new version, if it is known to have one.
     pub(crate) version: Option<String>,
@@ -49,7 +49,7 @@ pub(crate) enum Notice {
 
 /// The bytes of one version of an object, which a node has in a spool.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Offer {
+pub struct Offer {
     node: String,
     id: u64,
     url: String,
@@ -75,7 +75,7 @@ impl Change {
 
 impl Writer {
     /// Publishes a change that this node has invalidated for itself.
-    pub(crate) async fn publish(&self, change: Change) {
+    pub async fn publish(&self, change: Change) {
         let Change { url, version, spool } = change;
         let cluster = self.peers.cluster();
         let map = cluster.slot_map();
@@ -119,7 +119,7 @@ impl Writer {
     }
 
     /// Caches this node's share of an offered object.
-    pub(crate) async fn accept(&self, offer: &Offer) {
+    pub async fn accept(&self, offer: &Offer) {
         let late = |_| Err(Error::new(ErrorKind::Unavailable, format!("it took more than {FILL_TIMEOUT:?}")));
         if let Err(error) = timeout(FILL_TIMEOUT, Box::pin(self.fill(offer))).await.unwrap_or_else(late) {
             flightcache_base::log!(info, url = offer.url, %error, "a written object is not cached completely");

@@ -61,12 +61,12 @@ pub(crate) type Batches = BoxStream<'static, Result<RecordBatch>>;
 
 pub struct WriteConfig {
     /// Prefixes of the sources that may be written.
-    pub(crate) writable: Vec<String>,
+    pub writable: Vec<String>,
     /// Where written bytes wait for the caches. Without it, the system's temporary directory.
-    pub(crate) data_directory: Option<PathBuf>,
+    pub data_directory: Option<PathBuf>,
 }
 
-pub(crate) struct Writer {
+pub struct Writer {
     catalog: Arc<Catalog>,
     store: Arc<Store>,
     peers: Arc<PeerPool>,
@@ -81,7 +81,7 @@ pub(crate) struct Writer {
 }
 
 /// A put, without its rows.
-pub(crate) struct PutCall {
+pub struct PutCall {
     pub(crate) request: PutRequest,
     pub(crate) schema: SchemaRef,
     pub(crate) caller: Caller,
@@ -95,7 +95,7 @@ enum Destination<'a> {
 }
 
 impl Writer {
-    pub(crate) fn new(catalog: &Arc<Catalog>, store: &Arc<Store>, peers: &Arc<PeerPool>, metrics: &Arc<Metrics>) -> Arc<Self> {
+    pub fn new(catalog: &Arc<Catalog>, store: &Arc<Store>, peers: &Arc<PeerPool>, metrics: &Arc<Metrics>) -> Arc<Self> {
         Arc::new(Self {
             catalog: Arc::clone(catalog),
             store: Arc::clone(store),
@@ -110,7 +110,7 @@ impl Writer {
     }
 
     /// Fails if a writable prefix lies in no source.
-    pub(crate) fn configure(&self, mut config: WriteConfig, runtime: Handle) -> Result<()> {
+    pub fn configure(&self, mut config: WriteConfig, runtime: Handle) -> Result<()> {
         for prefix in &mut config.writable {
             *prefix = as_directory(&canonical(prefix));
             let refused = |cause: &str| Error::invalid(format!("--writable {prefix}: {cause}"));
@@ -125,12 +125,12 @@ impl Writer {
         self.config.set((config, runtime)).map_err(|_| Error::internal("the writer is configured twice"))
     }
 
-    pub(crate) fn is_enabled(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         !self.writable().is_empty() || self.catalog.sources().scratch().is_some()
     }
 
     /// Cancels all puts, and waits for their aborts and for the commits that have begun.
-    pub(crate) async fn close(&self) {
+    pub async fn close(&self) {
         self.stopping.cancel();
         self.tasks.close();
         if tokio::time::timeout(CLOSE_TIMEOUT, self.tasks.wait()).await.is_err() {
@@ -139,7 +139,7 @@ impl Writer {
     }
 
     /// Fails unless writing is turned on for a valid URL, and the caller may write it. No I/O.
-    pub(crate) fn check(&self, url: &str, caller: &Caller) -> Result<()> {
+    pub fn check(&self, url: &str, caller: &Caller) -> Result<()> {
         match self.destination(url, caller)? {
             Destination::Scratch(_) => DatasetName::from_url(url).map(drop),
             Destination::Store(_) => Ok(()),
@@ -147,7 +147,7 @@ impl Writer {
     }
 
     /// Runs a write as a task of the server's runtime. Dropping the future cancels the task's token, and the task goes on.
-    pub(crate) async fn run<T, F>(&self, url: &str, write: impl FnOnce(CancellationToken) -> F) -> Result<T>
+    pub async fn run<T, F>(&self, url: &str, write: impl FnOnce(CancellationToken) -> F) -> Result<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
@@ -167,7 +167,7 @@ impl Writer {
     }
 
     /// Sets `change` if a store may have changed, even if the put then fails.
-    pub(crate) async fn put(&self, call: &PutCall, batches: Batches, change: &mut Option<Change>) -> Result<Written> {
+    pub async fn put(&self, call: &PutCall, batches: Batches, change: &mut Option<Change>) -> Result<Written> {
         let PutRequest { url, mode, token, .. } = &call.request;
         let destination = self.destination(url, &call.caller)?;
         if token.as_ref().is_some_and(|token| *mode != PutMode::Append || !(1..=MAX_TOKEN_BYTES).contains(&token.len())) {
@@ -182,7 +182,7 @@ impl Writer {
     }
 
     /// Sets `change` if a store may have changed, even if the delete then fails.
-    pub(crate) async fn delete(&self, request: &DeleteRequest, caller: &Caller, change: &mut Option<Change>) -> Result<Deleted> {
+    pub async fn delete(&self, request: &DeleteRequest, caller: &Caller, change: &mut Option<Change>) -> Result<Deleted> {
         match self.destination(&request.url, caller)? {
             Destination::Store(url) => self.delete_in_store(&url, request.recursive, change).await,
             Destination::Scratch(scratch) => delete::in_scratch(scratch, request).await,

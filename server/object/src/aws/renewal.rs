@@ -28,7 +28,7 @@ pub(super) const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct ExpiringKeys {
     pub keys: Arc<AwsCredential>,
-    pub(crate) expires_at: Option<SystemTime>,
+    pub expires_at: Option<SystemTime>,
 }
 
 /// Gets new credentials. `None` says that a catalog vends none any more, so the source's own apply again.

@@ -148,7 +148,10 @@ impl Cloud {
         // Glue and other catalogs use the credentials of AWS too.
         let provider = if self == Self::S3 { "AWS".to_owned() } else { self.to_string() };
         if has_issuer {
-            return Failure::new(kind, format!("the server got no credentials for {provider}: {message}; see docs/reference/stores.md"));
+            return Failure::new(
+                kind,
+                format!("the server got no credentials for {provider}: {message}; see docs/reference/stores.md"),
+            );
         }
         let variables = match self {
             Self::S3 => "AWS_PROFILE, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
@@ -156,8 +159,9 @@ impl Cloud {
             Self::Azure => "AZURE_STORAGE_ACCOUNT_KEY, AZURE_STORAGE_SAS_TOKEN or AZURE_STORAGE_CONNECTION_STRING",
         };
         let cause = message.split("; check").next().unwrap_or_default();
-        let message =
-            format!("the server has no credentials for {provider}: start it with {variables}, or see docs/reference/stores.md ({cause})");
+        let message = format!(
+            "the server has no credentials for {provider}: start it with {variables}, or see docs/reference/stores.md ({cause})"
+        );
         Failure::new(ErrorKind::Denied, message)
     }
 }

@@ -46,7 +46,7 @@ use super::statement_registry::listed_text;
 type Batches = BoxStream<'static, Result<RecordBatch>>;
 
 /// A write whose destination and rights were checked. Nothing is written before [`Sql::write`].
-pub(crate) struct PlannedWrite {
+pub struct PlannedWrite {
     /// Of the whole statement.
     handle: Handle,
     target: Target,
@@ -79,7 +79,7 @@ impl InnerQuery {
 }
 
 impl PlannedWrite {
-    pub(crate) fn request(&self) -> &PutRequest {
+    pub fn request(&self) -> &PutRequest {
         &self.target.request
     }
 }

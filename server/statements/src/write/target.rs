@@ -24,15 +24,15 @@ pub struct Destination {
     /// The write in short, for messages.
     summary: String,
     /// Its URL may still be a table's name.
-    pub(crate) request: PutRequest,
-    pub(crate) must_exist: bool,
+    pub request: PutRequest,
+    pub must_exist: bool,
     pub(crate) if_not_exists: bool,
 }
 
 /// A destination that the caller may write.
-pub(crate) struct Target {
+pub struct Target {
     pub(super) summary: String,
-    pub(crate) request: PutRequest,
+    pub request: PutRequest,
     /// The table's columns, if it had to exist.
     pub(super) schema: Option<SchemaRef>,
     pub(super) if_not_exists: bool,

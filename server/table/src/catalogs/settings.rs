@@ -178,7 +178,9 @@ impl CatalogSettings {
             CatalogKind::Glue => catalog.catalog_id = keys.text(&["catalog_id", "glue.id"])?,
         }
         match keys.0.first() {
-            Some((key, _)) => Err(Error::invalid(format!("unknown key `{key}` for the kind {kind}; see docs/reference/catalogs.md"))),
+            Some((key, _)) => {
+                Err(Error::invalid(format!("unknown key `{key}` for the kind {kind}; see docs/reference/catalogs.md")))
+            }
             None => catalog.check().map(|()| catalog),
         }
     }

@@ -49,11 +49,11 @@ pub(crate) struct ListedFiles {
 }
 
 /// The versions that a listing states.
-pub(crate) struct ListedVersions(pub(crate) Pinned<ListedFiles>);
+pub struct ListedVersions(pub(crate) Pinned<ListedFiles>);
 
 impl ListedVersions {
     /// What the listing says of an object; an error of the kind `Changed` if it lacks the object.
-    pub(crate) fn of(&self, object: &ObjectRef) -> Result<Option<(&Version, Instant)>> {
+    pub fn of(&self, object: &ObjectRef) -> Result<Option<(&Version, Instant)>> {
         let listing = &self.0.listing;
         let listed = listing
             .find(object)

@@ -33,8 +33,8 @@ const MAX_URL_BYTES: usize = 4 << 10;
 /// All that a node knows of created and dropped tables, as it is stored and sent to other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
-    pub(crate) horizon: Option<u64>,
-    pub(crate) tables: Vec<NamedTable>,
+    pub horizon: Option<u64>,
+    pub tables: Vec<NamedTable>,
 }
 
 #[derive(Clone, Debug, Default)]

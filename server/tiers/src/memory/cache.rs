@@ -5,6 +5,8 @@ use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use flightcache_proto::ObjectId;
+
 use super::entry::{Entry, Pinned};
 use super::evict::{Evict, Memory};
 use super::partition::{FoundEntry, OldestTicks, Partition, Use};
@@ -297,5 +299,18 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ev
 
     fn evict(&self, segment: Segment) -> bool {
         self.candidate(segment).is_some_and(|(_, segment)| self.evict_from(segment))
+    }
+}
+
+/// By URL.
+impl CacheKey for Arc<str> {
+    fn partition_hash(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(self.as_bytes())
+    }
+}
+
+impl CacheKey for Arc<ObjectId> {
+    fn partition_hash(&self) -> u64 {
+        self.footer
     }
 }

@@ -16,20 +16,20 @@ const COLUMN_BYTES: usize = 32;
 /// A row group, as a trace names it.
 pub struct TracedRowGroup<'a> {
     /// Canonical URL of its object.
-    pub(crate) url: &'a str,
-    pub(crate) row_group: u32,
+    pub url: &'a str,
+    pub row_group: u32,
     /// Names the file's columns.
-    pub(crate) schema: &'a SchemaRef,
+    pub schema: &'a SchemaRef,
 }
 
 /// What a look-up found of one column.
 #[derive(Clone, Copy, Debug)]
 pub struct ColumnLookup {
     /// Place among the file's columns.
-    pub(crate) column: u32,
+    pub column: u32,
     /// What it weighs in the cache, or will by estimate.
-    pub(crate) bytes: u64,
-    pub(crate) hit: bool,
+    pub bytes: u64,
+    pub hit: bool,
 }
 
 /// A line that may still grow.

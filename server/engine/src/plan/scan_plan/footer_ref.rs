@@ -14,7 +14,7 @@ use super::super::packed::{FooterSummary, PackedFooter};
 
 /// A footer, which the plan holds or finds again.
 #[derive(Clone)]
-pub(crate) struct FooterRef {
+pub struct FooterRef {
     summary: Arc<FooterSummary>,
     packed: Weak<PackedFooter>,
     held: Option<HeldFooter>,

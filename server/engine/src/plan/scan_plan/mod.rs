@@ -103,10 +103,10 @@ pub(crate) struct ObjectPlan {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RowGroupPlan {
-    pub(crate) number: u32,
+pub struct RowGroupPlan {
+    pub number: u32,
     /// Without the deleted ones.
-    pub(crate) rows: u64,
+    pub rows: u64,
     /// The number of its first row in the file.
     pub(crate) first_row: u64,
     /// With the deleted ones.
@@ -121,12 +121,12 @@ pub(crate) struct RowGroupPlan {
 
 /// One row group of one object of a plan: what is placed at an owner, and scanned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Unit {
+pub struct Unit {
     /// An index into the plan's objects.
-    pub(crate) object: usize,
+    pub object: usize,
     /// An index into that object's planned row groups.
     at: usize,
-    pub(crate) row_group: u32,
+    pub row_group: u32,
 }
 
 impl ObjectPlan {

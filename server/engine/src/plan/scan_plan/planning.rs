@@ -126,12 +126,7 @@ impl Catalog {
     }
 
     /// Plans a scan of a table that is open.
-    pub async fn plan_table(
-        self: &Arc<Self>,
-        open: &OpenTable,
-        ticket: &Ticket,
-        purpose: Purpose,
-    ) -> Result<Arc<ScanPlan>> {
+    pub async fn plan_table(self: &Arc<Self>, open: &OpenTable, ticket: &Ticket, purpose: Purpose) -> Result<Arc<ScanPlan>> {
         let OpenTable { table, footers } = open;
         let request = ticket.request();
         let asked_at_us = chrono::Utc::now().timestamp_micros();

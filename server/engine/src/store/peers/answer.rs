@@ -12,9 +12,9 @@ use crate::plan::{Reading, ScanPlan};
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
 
 /// What another server is sent of a row group.
-pub(crate) struct PeerAnswer {
+pub struct PeerAnswer {
     /// Of the columns that are sent.
-    pub(crate) plan: Arc<ScanPlan>,
+    pub plan: Arc<ScanPlan>,
     group: RowGroupRef,
     /// Of the file, in the same order.
     columns: Vec<usize>,
@@ -108,7 +108,7 @@ impl Store {
 
 impl PeerAnswer {
     /// The chunks of the answer.
-    pub(crate) async fn chunk_sets(self, store: &Arc<Store>) -> Result<Vec<ChunkSet>> {
+    pub async fn chunk_sets(self, store: &Arc<Store>) -> Result<Vec<ChunkSet>> {
         let chunks = match self.chunks {
             AnswerChunks::Nothing => return Ok(Vec::new()),
             AnswerChunks::Resident(chunks) => chunks,

@@ -25,8 +25,8 @@ const MESSAGE_BYTES: usize = 1 << 20;
 
 /// What another server is sent: the head, and the bytes that follow it.
 pub struct FooterAnswer {
-    pub(crate) head: FooterAnswerHead,
-    pub(crate) bytes: Vec<Bytes>,
+    pub head: FooterAnswerHead,
+    pub bytes: Vec<Bytes>,
 }
 
 impl PeerFooterSource for PeerPool {

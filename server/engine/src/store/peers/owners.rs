@@ -84,21 +84,26 @@ impl PeerPool {
         let cluster = Arc::downgrade(&self.cluster);
         let last = map.clone();
         let map = move || cluster.upgrade().map_or_else(|| Arc::clone(&last), |cluster| cluster.slot_map());
-        let (options, memory) = (self.connect.clone().unread_bytes(UNREAD_BYTES), Arc::clone(&self.memory));
+        let options = self.connect.clone().unread_bytes(UNREAD_BYTES);
+        let memory = Arc::new(Received(Arc::clone(&self.memory)));
         Ok(reader.insert(OwnerReader::new(location, &options, memory, map)?).clone())
     }
 }
 
-impl ReceiveMemory for Memory {
+/// Charges what is received from owners to the server's memory.
+#[derive(Debug)]
+struct Received(Arc<Memory>);
+
+impl ReceiveMemory for Received {
     /// All answers that are asked for ahead take at most half of the memory, and less where loads and readers hold much of it.
     fn max_set_bytes(&self) -> u64 {
-        let usage = self.usage();
-        let left = (self.limit_bytes() / 2).saturating_sub(usage.in_flight + usage.streaming);
+        let usage = self.0.usage();
+        let left = (self.0.limit_bytes() / 2).saturating_sub(usage.in_flight + usage.streaming);
         left / (ANSWERS_AHEAD * SETS_AHEAD) as u64
     }
 
     fn hold(&self, bytes: u64) -> HeldBytes {
-        Box::new(self.charge(bytes))
+        Box::new(self.0.charge(bytes))
     }
 }
 
