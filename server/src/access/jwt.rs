@@ -25,7 +25,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use url::{Host, Url};
 
 use self::discovery::{cause, differs_by_slash};
 use super::claims::Claims;

@@ -1,11 +1,12 @@
 //! The `[access]` section. Its parts are loaded one by one, as a server loads them, so that a mistake in one hides none in the others.
 
+use flightcache_base::caller::canonical_prefix;
 use flightcache_proto::Result;
 use flightcache_proto::write::SCRATCH_ROOT;
 
 use super::sources::root_of;
 use super::{Findings, certificate};
-use crate::access::{Access, AccessSettings, Caller, canonical_prefix};
+use crate::access::{Access, AccessSettings, Caller};
 use crate::cluster::GossipKeys;
 use crate::settings::Settings;
 

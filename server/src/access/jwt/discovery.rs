@@ -1,5 +1,6 @@
 //! Finds an issuer's public keys (`OpenID Connect` Discovery 1.0, section 4).
 
+use flightcache_base::url::is_trusted_url;
 use flightcache_proto::{Error, ErrorKind, Result};
 use http::StatusCode;
 use jsonwebtoken::jwk::Jwk;
@@ -7,7 +8,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{Issuer, is_trusted_url};
+use super::Issuer;
 
 pub(super) const MAX_DOCUMENT_BYTES: usize = 1 << 20;
 

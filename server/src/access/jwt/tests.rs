@@ -8,6 +8,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use flightcache_base::url::is_trusted_url;
 use futures::FutureExt as _;
 use ring::hmac;
 use ring::rand::SystemRandom;
