@@ -109,14 +109,24 @@ def test_a_killed_node_is_gone_and_comes_back(pair, s3, tmp_path):
     first, second = pair
     until(lambda: all(node["state"] == "active" for node in nodes(first).values()) and len(nodes(first)) == 2)
     name = nodes(first)[second.uri]["id"]
+    for at in range(16):
+        s3.put(f"killed/{at}.parquet", parquet(pa.table({"v": [at]})))
+
+    def check_rows():
+        assert sorted(map(int, cli(first, "get", "s3://lake/killed/", "--format", "csv").stdout.split()[1:])) == list(range(16))
+
+    check_rows()
     second.process.send_signal(signal.SIGKILL)
     second.process.wait()
+    # As a rule, the routes still name the dead node.
+    check_rows()
     until(lambda: set(nodes(first)) == {first.uri})
     [gossip] = free_udp(1)
     again = Server("--source", "s3://lake/", "--cluster", "test", "--gossip", gossip, "--seed", first.gossip,
                    "--data-directory", tmp_path / "1", env=s3.env)
     until(lambda: {node["id"] for node in nodes(first).values() if node["slots_owned"] > 0} >= {name} and len(nodes(first)) == 2)
     assert nodes(first)[again.uri]["id"] == name
+    check_rows()
     again.stop()
 
 

@@ -40,3 +40,15 @@ def test_a_log_that_nobody_reads_stops_no_request(tmp_path):
     assert len(answered) > 100
     assert all("INFO" in line and "\x1b" not in line and len(line) < 2_500 for line in lines[:-1]), lines[:5]
     assert 'filter="a <\\n3 ' in answered[0], answered[0]
+
+
+def test_a_released_filter_selects_the_events_of_an_inner_crate(tmp_path):
+    command = [BIN / "flightcache-server", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--source", f"file://{tmp_path}/"]
+    command += ["--disk", tmp_path / "disk", "--disk-capacity", "128MiB"]
+    env = {**os.environ, "FLIGHTCACHE_LOG": "flightcache_server::disk=info"}
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=env) as process:
+        process.stdout.readline()
+        process.send_signal(signal.SIGTERM)
+        log = process.stderr.read()
+    assert "flightcache_server::disk::directory: disk cache restored" in log
+    assert "draining" not in log
