@@ -13,6 +13,7 @@ mod keys;
 mod lists;
 mod masks;
 mod paths;
+mod prices;
 mod sources;
 #[cfg(test)]
 mod spelling_tests;
@@ -20,6 +21,7 @@ mod sql_memory;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod validate;
 mod values;
 mod warnings;
 mod writing;
@@ -42,7 +44,7 @@ pub(crate) use self::access::DIGEST_PREFIX;
 pub(crate) use self::file::{access_in, tables_in};
 pub use self::flags::Flags;
 use self::masks::MASK;
-use crate::admin::Prices;
+pub use self::prices::Prices;
 use crate::cluster::GossipTiming;
 use crate::cluster::view::{MAX_REPLICAS, MAX_WEIGHT};
 use crate::disk::{DiskConfig, WriteLimit};
@@ -53,14 +55,6 @@ use crate::table::CatalogSettings;
 
 /// Where gossip is, unless it is said.
 const GOSSIP_PORT: u16 = 50_053;
-const MAX_CLUSTER_NAME_BYTES: usize = 64;
-const MAX_SEEDS: usize = 64;
-/// With less, no row group would ever come.
-const MIN_PEER_BANDWIDTH: ByteSize = ByteSize::mib(1);
-
-/// With less, there would be no room for single chunks.
-const MIN_DISK_CAPACITY: ByteSize = ByteSize::mib(64);
-
 /// Stands for no limit, and can still be added to an `Instant`.
 const NO_SQL_TIMEOUT: Duration = Duration::from_hours(24 * 365 * 10);
 
@@ -499,134 +493,6 @@ impl Settings {
         }
         toml::to_string_pretty(&shown).map_err(|e| Error::internal(format!("settings: {e}")))
     }
-
-    fn check(&self) -> Result<()> {
-        if self.sources.is_empty() && !self.has_scratch() {
-            return Err(Error::invalid("no source is declared: pass --source s3://bucket/ or set [[source]] in the config file"));
-        }
-        if !(0.0..=1.0).contains(&self.protected_share) {
-            return Err(Error::invalid("protected_share must lie between 0 and 1"));
-        }
-        if !(0.0..=1.0).contains(&self.otlp_ratio) {
-            return Err(Error::invalid("otlp_ratio must lie between 0 and 1"));
-        }
-        if let Some(collector) = self.otlp.as_deref().filter(|url| !is_collector(url)) {
-            return Err(Error::invalid(format!("otlp: {collector:?} is no URL such as http://collector:4317")));
-        }
-        let is_exposed = |url: &String| !is_trusted_url(url) && !self.access.as_ref().is_some_and(|access| access.plaintext);
-        if self.otlp_headers.is_some() && self.otlp.as_ref().is_some_and(is_exposed) {
-            return Err(Error::invalid(
-                "otlp_headers, or OTEL_EXPORTER_OTLP_HEADERS, would be sent in clear text: use https://, or say `plaintext` in [access] \
-                 if something else encrypts on the way",
-            ));
-        }
-        tables::check(&self.tables)?;
-        if self.partitions == 0 || self.connections == 0 || self.store_requests == 0 || self.sql_statements == 0 {
-            return Err(Error::invalid("partitions, connections, store_requests and sql_statements must be at least 1"));
-        }
-        if !self.disk.is_empty() && self.disk_capacity.as_u64() / (self.disk.len() as u64) < MIN_DISK_CAPACITY.as_u64() {
-            let found = too_small(self.disk_capacity);
-            return Err(Error::invalid(format!("disk_capacity must be at least {MIN_DISK_CAPACITY} for each directory{found}")));
-        }
-        let directories = self.disk.iter().map(|disk| ("disk", Some(disk)));
-        let others = [("data_directory", &self.data_directory), ("sql_spill_directory", &self.sql_spill_directory)];
-        let is_url = |path: &PathBuf| path.to_str().and_then(paths::as_url).is_some();
-        if let Some((name, _)) =
-            directories.chain(others.map(|(name, path)| (name, path.as_ref()))).find(|(_, path)| path.is_some_and(is_url))
-        {
-            return Err(Error::invalid(format!("{name} is a directory of this host, not a URL")));
-        }
-        if [self.store_timeout, self.handshake_timeout, self.reader_timeout].contains(&Duration::ZERO) {
-            return Err(Error::invalid(
-                "store_timeout, handshake_timeout and reader_timeout cannot be 0: to wait longer, set a time such as 1h",
-            ));
-        }
-        CatalogSettings::check_names(&self.catalogs)?;
-        self.check_scratch()?;
-        self.check_access()?;
-        self.check_cluster()
-    }
-
-    fn check_access(&self) -> Result<()> {
-        if let Some(access) = &self.access {
-            if self.cluster.is_some() && access.cluster_secret.is_none() {
-                return Err(Error::invalid("access: in a cluster, servers know each other by a cluster_secret"));
-            }
-            let is_tls = |uri: &String| uri.starts_with("grpc+tls://");
-            if access.certificate.is_some() && !self.advertise.as_ref().is_none_or(is_tls) {
-                return Err(Error::invalid("advertise: the server has a certificate, so its location begins with grpc+tls://"));
-            }
-            return access.check();
-        }
-        let gossip = self.cluster.is_some().then(|| ("gossip", self.gossip_addr()));
-        let ports = [("listen", self.listen), ("admin", self.admin)].into_iter().chain(gossip);
-        match ports.into_iter().find(|(_, addr)| !self.open && !addr.ip().is_loopback()) {
-            Some((name, addr)) => Err(Error::invalid(format!(
-                "{name}: others reach {addr}, and nobody would be asked who they are: set [access] in the config file, or pass --open \
-                 to let everybody read, evict and drain"
-            ))),
-            None => Ok(()),
-        }
-    }
-
-    fn check_cluster(&self) -> Result<()> {
-        let Some(name) = &self.cluster else {
-            if self.seeds.is_empty() {
-                return Ok(());
-            }
-            return Err(Error::invalid("seeds lead to a cluster: --cluster has to name it"));
-        };
-        if name.is_empty() || name.len() > MAX_CLUSTER_NAME_BYTES {
-            return Err(Error::invalid(format!("cluster: a name has 1 to {MAX_CLUSTER_NAME_BYTES} bytes")));
-        }
-        if self.listen.ip().is_unspecified() && self.advertise.is_none() {
-            return Err(Error::invalid(
-                "the server listens on every address: in a cluster --advertise has to name one that others reach",
-            ));
-        }
-        if let Some(advertise) = self.advertise.as_deref().filter(|uri| host_of(uri).is_none()) {
-            return Err(Error::invalid(format!("advertise: {advertise:?} is no location such as grpc+tcp://host:50051")));
-        }
-        let is_seed = |seed: &str| {
-            seed.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse().is_ok_and(|port: u16| port > 0))
-        };
-        if let Some(seed) = self.seeds.iter().find(|seed| !is_seed(seed)) {
-            return Err(Error::invalid(format!("seed: {seed:?} is no host:port")));
-        }
-        if self.seeds.len() > MAX_SEEDS {
-            return Err(Error::invalid(format!("seed: {} are more than {MAX_SEEDS}", self.seeds.len())));
-        }
-        if self.weight.is_some_and(|weight| !(1..=MAX_WEIGHT).contains(&weight)) {
-            return Err(Error::invalid(format!("weight must lie between 1 and {MAX_WEIGHT}")));
-        }
-        if !(1..=MAX_REPLICAS).contains(&self.replicas) {
-            return Err(Error::invalid(format!("replicas must lie between 1 and {MAX_REPLICAS}")));
-        }
-        if let Some(found) = self.peer_bandwidth.filter(|bandwidth| *bandwidth < MIN_PEER_BANDWIDTH).map(too_small) {
-            return Err(Error::invalid(format!("peer_bandwidth must be at least {MIN_PEER_BANDWIDTH} a second{found}")));
-        }
-        if !(Duration::from_millis(10)..=Duration::from_mins(1)).contains(&self.gossip_interval) {
-            return Err(Error::invalid("gossip_interval must lie between 10ms and 1m"));
-        }
-        let shortest = GossipTiming::shortest_bound(self.gossip_interval);
-        if !(shortest..=Duration::from_hours(1)).contains(&self.detection_bound) {
-            let shortest = humantime::format_duration(shortest);
-            return Err(Error::invalid(format!("detection_bound must lie between {shortest} (21 gossip intervals) and 1h")));
-        }
-        Ok(())
-    }
-}
-
-/// The end of an error about a size below its minimum.
-fn too_small(size: ByteSize) -> String {
-    if size < ByteSize::mib(1) { format!(", and is {} bytes: is the unit missing?", size.as_u64()) } else { String::new() }
-}
-
-/// Whether a URL names a host that speaks gRPC, and no path of an HTTP server.
-fn is_collector(url: &str) -> bool {
-    let is_http =
-        |uri: &http::Uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.path() == "/" && uri.query().is_none();
-    url.parse().is_ok_and(|uri| is_http(&uri))
 }
 
 /// Host of a Flight location.

@@ -3,15 +3,17 @@
 mod confirm;
 mod datasets;
 mod info;
+mod invalidate;
 #[cfg(test)]
 mod outage_tests;
 mod removed_parts;
+mod statistics;
 #[cfg(test)]
 mod tests;
 mod write;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache::ConnectOptions;
@@ -20,26 +22,22 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_base::telemetry::record::Recorder;
 use flightcache_base::telemetry::slow_requests::SlowRequests;
-use flightcache_cluster::scaling::{self, NodeCounts};
 use flightcache_cluster::{Cluster, DrainedNode};
 use flightcache_object::{FetchLimits, SourceRegistry};
-use flightcache_piece::{Chunk, Piece};
-use flightcache_proto::action::{
-    self, DrainRequest, Evicted, FooterRequest, MAX_RENEWED, RenewedRequest, Stats, UrlRequest, WarmProgress,
-};
+use flightcache_proto::action::{self, DrainRequest, FooterRequest, WarmProgress};
 use flightcache_proto::{Error, ErrorKind, Node, ObjectId, PeerRequestKind, Result, ScanRequest, SlotMap, Ticket};
 use flightcache_scratch::Scratch;
 use flightcache_tiers::disk::{DiskCache, DiskConfig, WriteLimit};
 use flightcache_tiers::memory::{Memory, MemoryConfig, SegmentedLru};
 use futures::{Stream, StreamExt as _};
-use serde::Serialize;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
+pub use self::statistics::{HotColumn, HotObject, Hottest, TierCounts};
 use crate::plan::{Catalog, CatalogConfig, ObjectPlan, PackedFooter, Purpose, task_panicked};
-use crate::reuse::{ResultCache, ResultKind};
+use crate::reuse::ResultCache;
 use crate::scan::Scanner;
-use crate::store::peers::{FooterAnswer, PeerAnswer, PeerPool, STALL, resident_footer};
+use crate::store::peers::{FooterAnswer, PeerAnswer, PeerPool, resident_footer};
 use crate::store::{RowGroupRef, Store};
 use crate::write::Writer;
 
@@ -94,56 +92,6 @@ impl Default for EngineConfig {
             connect: ConnectOptions::default(),
         }
     }
-}
-
-/// Column chunks by the tier that had them, and what that saved. All since the server began.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct TierCounts {
-    /// Found in memory.
-    pub memory: u64,
-    /// Read from local disks.
-    pub disk: u64,
-    /// Taken from other servers.
-    pub servers: u64,
-    /// Read from the object store.
-    pub store: u64,
-    /// Requests that the store was not sent, at least.
-    pub saved_requests: u64,
-    /// Bytes that were not read from it, as they rest in the cache.
-    pub saved_bytes: u64,
-}
-
-/// What is used most of what is in memory, the most used first.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Hottest {
-    /// Objects, with all of their columns.
-    pub objects: Vec<HotObject>,
-    /// Single columns.
-    pub columns: Vec<HotColumn>,
-}
-
-/// An object, and how much it is used.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct HotObject {
-    /// The object.
-    pub url: String,
-    /// Uses of its resident chunks.
-    pub uses: u64,
-    /// What they take.
-    pub bytes: u64,
-}
-
-/// A column of an object, and how much it is used.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct HotColumn {
-    /// The object.
-    pub url: String,
-    /// The column.
-    pub column: String,
-    /// Uses of its resident chunks.
-    pub uses: u64,
-    /// What they take.
-    pub bytes: u64,
 }
 
 /// Resident chunks of one object: their bytes, by row group and column.
@@ -298,29 +246,6 @@ impl Engine {
         objects
     }
 
-    /// The objects and the columns whose resident chunks are used most, so many of each, as far as the caller may read them.
-    pub fn hottest(&self, most: usize, caller: &Caller) -> Hottest {
-        let readable = self.store.uses().into_iter().filter(|((object, _), _)| caller.may_read(&object.url));
-        let columns: Vec<_> = readable.map(|((object, column), figures)| ((Arc::clone(&object.url), column), figures)).collect();
-        let mut objects: HashMap<Arc<str>, (u64, u64)> = HashMap::new();
-        for ((url, _), (uses, bytes)) in &columns {
-            let sums = objects.entry(Arc::clone(url)).or_default();
-            sums.0 += uses;
-            sums.1 += bytes;
-        }
-        let object = |(url, (uses, bytes)): (Arc<str>, _)| HotObject { url: url.to_string(), uses, bytes };
-        let column = |((url, column), (uses, bytes)): ((Arc<str>, u32), _)| {
-            let footer = self.catalog.footers().resident_of(&url);
-            let name = footer.and_then(|(footer, _)| Some(footer.schema.arrow.fields().get(column as usize)?.name().clone()));
-            let column = name.unwrap_or_else(|| format!("column {column}"));
-            HotColumn { url: url.to_string(), column, uses, bytes }
-        };
-        Hottest {
-            objects: most_used(objects, most).into_iter().map(object).collect(),
-            columns: most_used(columns, most).into_iter().map(column).collect(),
-        }
-    }
-
     fn resident(&self) -> HashMap<Arc<ObjectId>, ResidentChunks> {
         let mut objects: HashMap<_, ResidentChunks> = HashMap::new();
         self.store.for_each_resident(|key, _, weight_bytes| {
@@ -378,37 +303,6 @@ impl Engine {
         }
     }
 
-    /// Forgets an object, a prefix or a glob: chunks, footers, listings and results, in memory and on disk. Loads under way keep their
-    /// readers, but what they load does not stay.
-    pub async fn evict(&self, url: &str, caller: &Caller) -> Result<Evicted> {
-        caller.check_manage()?;
-        let found = match self.catalog.evict(url, caller).await {
-            // Of a source that only other servers have, nothing is here.
-            Err(error) if error.kind == ErrorKind::Unavailable => None,
-            found => Some(found?),
-        };
-        caller.audit("evict", url, 0, 0, "ok");
-        let Some((targets, footers)) = found else { return Ok(Evicted::default()) };
-        let is_evicted = |url: &str| targets.iter().any(|target| target.matches(url));
-        let ((chunks, bytes), forgotten) = self.invalidate_if(None, |object| is_evicted(&object.url), is_evicted).await;
-        forgotten?;
-        Ok(Evicted { chunks, bytes, footers })
-    }
-
-    /// As [`Store::invalidate_if`], and removes the results that were computed from those objects. Whole answers know their objects by URL only.
-    async fn invalidate_if(
-        &self,
-        urls: Option<&[&str]>,
-        matches: impl Fn(&ObjectId) -> bool + Send + Sync,
-        matches_url: impl Fn(&str) -> bool + Send + Sync,
-    ) -> ((u64, u64), Result<()>) {
-        // Results go first, in case this future is dropped while a disk is slow. They go again last: until then, chunks could yield new ones.
-        self.results.invalidate_if(&matches, &matches_url);
-        let invalidated = self.store.invalidate_if(urls, &matches).await;
-        self.results.invalidate_if(&matches, &matches_url);
-        invalidated
-    }
-
     /// Writes what is in memory to disk, the hottest first, until the deadline.
     pub async fn persist(&self, deadline: tokio::time::Instant) {
         // What is not written by then is read from the store again.
@@ -418,100 +312,6 @@ impl Engine {
     /// Lets another server have the disks.
     pub async fn close_disks(&self) {
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.store.disk().close()).await;
-    }
-
-    /// Forgets a URL here and, unless that was done already, on all other servers; how much that was. An error names the servers that
-    /// could not be reached; the others have forgotten it.
-    pub async fn evict_everywhere(&self, request: &UrlRequest, caller: &Caller) -> Result<Evicted> {
-        let mut failed = Vec::new();
-        let mut evicted = match self.evict(&request.url, caller).await {
-            // A disk of this server's: the others are told all the same.
-            Err(error) if error.kind == ErrorKind::Unavailable && !request.passed_on => {
-                failed.push(format!("this server: {error}"));
-                Evicted::default()
-            }
-            evicted => evicted?,
-        };
-        if request.passed_on {
-            return Ok(evicted);
-        }
-        let passed_on = UrlRequest { passed_on: true, ..request.clone() };
-        let body = serde_json::to_vec(&passed_on).map_err(|e| Error::internal(e.to_string()))?;
-        let mut add = |more: Evicted| {
-            evicted.chunks += more.chunks;
-            evicted.bytes += more.bytes;
-            evicted.footers += more.footers;
-        };
-        for (node, answer) in self.peers.act_on_all(action::EVICT, &body, STALL).await {
-            let there = answer.and_then(|bodies| {
-                let body = bodies.first().ok_or_else(|| Error::internal("it answered nothing"))?;
-                serde_json::from_slice::<Evicted>(body).map_err(|e| Error::internal(e.to_string()))
-            });
-            match there {
-                Ok(there) => add(there),
-                Err(error) => failed.push(format!("{}: {error}", node.id)),
-            }
-        }
-        // Meanwhile chunks may have come from one that had not forgotten them yet.
-        match self.evict(&request.url, caller).await {
-            Ok(again) => add(again),
-            Err(error) if failed.is_empty() => failed.push(format!("this server: {error}")),
-            Err(_) => {}
-        }
-        if failed.is_empty() {
-            return Ok(evicted);
-        }
-        let message = format!("{}: forgotten, but not on {}", request.url, failed.join("; "));
-        Err(Error::new(ErrorKind::Unavailable, message))
-    }
-
-    /// Forgets objects that another server saw overwritten.
-    pub async fn invalidate_overwritten(&self, renewed: &RenewedRequest, caller: &Caller) -> Result<()> {
-        caller.check_server()?;
-        if renewed.objects.len() > MAX_RENEWED {
-            return Err(Error::invalid(format!("{} objects; at most {MAX_RENEWED} at a time", renewed.objects.len())));
-        }
-        self.catalog.invalidate_overwritten(&renewed.objects);
-        self.forget_overwritten(renewed).await;
-        Ok(())
-    }
-
-    /// Has overwritten versions leave memory and disk.
-    async fn forget_overwritten(&self, renewed: &RenewedRequest) {
-        let current: HashMap<&str, Option<&str>> =
-            renewed.objects.iter().map(|object| (object.url.as_str(), object.version.as_deref())).collect();
-        let is_old = |object: &ObjectId| {
-            current.get(&*object.url).is_some_and(|version| *version != Some(object.version.to_string().as_str()))
-        };
-        let urls: Vec<&str> = current.keys().copied().collect();
-        self.catalog.invalidate_bloom_filters(is_old);
-        if let (_, Err(error)) = self.invalidate_if(Some(&urls), is_old, |url| current.contains_key(url)).await {
-            flightcache_base::log!(warn, %error, "overwritten versions are forgotten in memory only");
-        }
-    }
-
-    /// Has overwritten versions leave memory, and tells all other servers of them, for as long as it is polled. A server validates for
-    /// itself whatever it is told, or not told: this has it see sooner what it would see in the end.
-    pub async fn follow_renewals(self: Arc<Self>) {
-        let Some(mut renewed) = self.catalog.take_renewed() else { return };
-        // Whoever drops the engine ends this.
-        let engine: Weak<Self> = Arc::downgrade(&self);
-        drop(self);
-        let mut objects = Vec::new();
-        while renewed.recv_many(&mut objects, MAX_RENEWED).await > 0 {
-            let Some(engine) = engine.upgrade() else { return };
-            let seen = RenewedRequest { objects: std::mem::take(&mut objects) };
-            engine.forget_overwritten(&seen).await;
-            if engine.slot_map().nodes().len() < 2 {
-                continue;
-            }
-            let Ok(body) = serde_json::to_vec(&seen) else { continue };
-            for (node, answer) in engine.peers.act_on_all(action::RENEWED, &body, STALL).await {
-                if let Err(error) = answer {
-                    flightcache_base::log!(debug, node = node.id, cause = %error, "not told of overwritten objects");
-                }
-            }
-        }
     }
 
     /// Has a node of the cluster own nothing any more; returns it as it will be.
@@ -537,139 +337,4 @@ impl Engine {
         self.results.shrink_to_share();
         Ok(())
     }
-
-    /// Server-wide figures.
-    pub fn stats(&self) -> Stats {
-        let (memory, chunks) = (self.store.memory(), self.store.stats());
-        let (usage, disk) = (memory.usage(), self.store.disk().usage());
-        let (resident_footers, footer_bytes) = self.catalog.footers().usage();
-        let (mut count, mut encoded_bytes, mut parquet_bytes, mut arrow_bytes) = (0, 0, 0, 0);
-        self.store.for_each_resident(|_, chunk, weight_bytes| {
-            count += 1;
-            match chunk {
-                Chunk::Parquet(_) => parquet_bytes += weight_bytes,
-                Chunk::Pieces(pieces) if pieces.as_slice().iter().any(|piece| matches!(piece, Piece::Encoded(_))) => {
-                    encoded_bytes += weight_bytes;
-                }
-                Chunk::Pieces(_) => arrow_bytes += weight_bytes,
-            }
-        });
-        Stats {
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            instruction_set: flightcache_piece::instruction_set().to_owned(),
-            uptime_s: self.started_at.elapsed().as_secs(),
-            capacity_bytes: memory.capacity_bytes(),
-            reserve_bytes: memory.reserve_bytes(),
-            resident_bytes: usage.resident,
-            in_flight_bytes: usage.in_flight,
-            streaming_bytes: usage.streaming,
-            resident_chunks: count,
-            resident_encoded_bytes: encoded_bytes,
-            resident_parquet_bytes: parquet_bytes,
-            resident_arrow_bytes: arrow_bytes,
-            resident_footers,
-            footer_bytes,
-            chunks_hit: chunks.hits,
-            chunks_missed: chunks.misses,
-            chunks_joined: chunks.joined,
-            chunks_decoded: self.metrics.decoded_chunks.get(),
-            chunks_encoded: self.metrics.encoded_chunks.get(),
-            evictions: chunks.evictions,
-            disk_capacity_bytes: disk.capacity_bytes,
-            disk_bytes: disk.bytes,
-            disk_records: disk.records,
-            disk_directories_off: disk.directories_off,
-            disk_read_bytes: self.metrics.disk_read_bytes.get(),
-            disk_written_bytes: self.metrics.disk_written_bytes.get(),
-            chunks_from_disk: self.metrics.disk_chunks.get(),
-            chunks_pulled: self.metrics.peer_chunks.get(),
-            pulled_bytes: self.metrics.peer_bytes.get(),
-            store_requests: self.metrics.store_requests.get(),
-            store_bytes: self.metrics.store_bytes.get(),
-            served_bytes: self.metrics.served_bytes.get(),
-            stale_responses: self.metrics.stale_responses.get(),
-            result_capacity_bytes: self.results.capacity_bytes(),
-            result_bytes: self.results.resident_bytes(),
-            masks_reused: self.results.counters(ResultKind::Mask).reused.get(),
-            states_reused: self.results.counters(ResultKind::States).reused.get(),
-            answers_reused: self.results.counters(ResultKind::Answer).reused.get(),
-            results_published: ResultKind::ALL.map(|kind| self.results.counters(kind).published.get()).iter().sum(),
-            results_bypassed: ResultKind::ALL.map(|kind| self.results.counters(kind).bypassed.get()).iter().sum(),
-            scans: self.metrics.scan_seconds.get_sample_count() + u64::try_from(self.metrics.active_scans.get()).unwrap_or(0),
-            scratch: None,
-        }
-    }
-
-    /// Where chunks came from. Cheap, whatever is resident.
-    pub fn tier_counts(&self) -> TierCounts {
-        let (chunks, metrics) = (self.store.stats(), &self.metrics);
-        let (disk, servers) = (metrics.disk_chunks.get(), metrics.peer_chunks.get());
-        TierCounts {
-            memory: chunks.hits,
-            disk,
-            servers,
-            store: chunks.misses.saturating_sub(chunks.joined + disk + servers),
-            saved_requests: metrics.saved_requests.get(),
-            saved_bytes: metrics.saved_bytes.get(),
-        }
-    }
-
-    /// What the number of nodes is recommended by.
-    pub fn counts(&self) -> NodeCounts {
-        let memory = self.store.memory();
-        NodeCounts {
-            hit_bytes: self.metrics.hit_bytes.get(),
-            miss_bytes: self.metrics.miss_bytes.get(),
-            evictions: self.store.stats().evictions,
-            sent_bytes: self.metrics.served_bytes.get(),
-            cpu: scaling::cpu_time(),
-            resident_bytes: memory.usage().resident,
-            capacity_bytes: memory.capacity_bytes(),
-        }
-    }
-
-    /// Brings the metrics that mirror counts of memory up to date.
-    pub fn publish_gauges(&self) {
-        self.metrics().statement_jobs.set(flightcache_guard::open_jobs() as i64);
-        self.metrics().statement_memory_bytes.set(flightcache_guard::allocated_bytes() as i64);
-        let (stats, chunks, metrics) = (self.stats(), self.store.stats(), &self.metrics);
-        let gauges = [
-            (&metrics.capacity_bytes, stats.capacity_bytes),
-            (&metrics.resident_bytes, stats.resident_bytes),
-            (&metrics.in_flight_bytes, stats.in_flight_bytes),
-            (&metrics.streaming_bytes, stats.streaming_bytes),
-            (&metrics.resident_chunks, stats.resident_chunks),
-            (&metrics.result_capacity_bytes, stats.result_capacity_bytes),
-            (&metrics.result_bytes, stats.result_bytes),
-            (&metrics.footer_bytes, stats.footer_bytes),
-            (&metrics.resident_footers, stats.resident_footers),
-            (&metrics.disk_capacity_bytes, stats.disk_capacity_bytes),
-            (&metrics.disk_bytes, stats.disk_bytes),
-            (&metrics.disk_records, stats.disk_records),
-            (&metrics.disk_directories_off, stats.disk_directories_off),
-        ];
-        for (gauge, value) in gauges {
-            gauge.set(value as i64);
-        }
-        self.cluster().publish_gauges(metrics);
-        self.publish_scratch_gauges();
-        let counters = [
-            (&metrics.chunk_hits, chunks.hits),
-            (&metrics.chunk_misses, chunks.misses),
-            (&metrics.chunk_joins, chunks.joined),
-            (&metrics.evictions, chunks.evictions),
-            (&metrics.rejections, chunks.rejected),
-        ];
-        for (counter, value) in counters {
-            counter.inc_by(value.saturating_sub(counter.get()));
-        }
-    }
-}
-
-/// Those with the most uses, the most used first; of equal ones the first by name. Each comes with its uses and bytes.
-fn most_used<K: Ord>(all: impl IntoIterator<Item = (K, (u64, u64))>, most: usize) -> Vec<(K, (u64, u64))> {
-    let mut all: Vec<_> = all.into_iter().collect();
-    all.sort_by(|(a, (a_uses, _)), (b, (b_uses, _))| b_uses.cmp(a_uses).then_with(|| a.cmp(b)));
-    all.truncate(most);
-    all
 }

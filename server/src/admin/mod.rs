@@ -28,6 +28,7 @@ use self::page::Page;
 use crate::access::{Access, ConnectionInfo, SecureListener, SecureStream};
 use crate::connections::{serve_connections, stop_requested};
 use crate::engine::Engine;
+pub use crate::settings::Prices;
 use crate::sql::Sql;
 
 #[derive(Clone, Debug)]
@@ -40,22 +41,6 @@ pub struct AdminConfig {
     /// Only this host reaches the port.
     pub is_loopback: bool,
     pub prices: Prices,
-}
-
-/// What an object store charges, in dollars.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Prices {
-    /// For a million reads.
-    pub million_requests: f64,
-    /// For 10⁹ bytes read: nothing within a region, as a rule.
-    pub gigabyte: f64,
-}
-
-impl Default for Prices {
-    fn default() -> Self {
-        Self { million_requests: 0.4, gigabyte: 0.0 }
-    }
 }
 
 #[derive(Clone)]

@@ -23,7 +23,7 @@ use super::error::from_datafusion;
 use super::external_catalogs::ExternalCatalogs;
 use super::handle::Handle;
 use super::local::LocalCache;
-use super::plan::{PlanCache, StatementRequest};
+use super::plan::{StatementCache, StatementRequest};
 use super::stages::Stages;
 use super::state::SessionStates;
 use super::statement::Statement;
@@ -38,7 +38,7 @@ pub struct Sql {
     pub(super) engine: Arc<Engine>,
     pub(super) tables: Arc<TableRegistry>,
     pub(super) states: Arc<SessionStates>,
-    pub(super) plans: PlanCache,
+    pub(super) plans: StatementCache,
     runtime_env: Arc<RuntimeEnv>,
     /// None where there is one node.
     pub(super) stages: Option<Stages>,
@@ -84,7 +84,7 @@ impl Sql {
             engine,
             tables,
             states,
-            plans: PlanCache::default(),
+            plans: StatementCache::default(),
             runtime_env,
             stages,
             io,

@@ -12,10 +12,11 @@ use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement as Parsed;
-use datafusion::sql::sqlparser::ast::{Expr, Query, TableFactor, Visit as _, Visitor, visit_relations};
+use datafusion::sql::sqlparser::ast::{Expr, Query, TableFactor, Visitor};
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_datafusion::check_type_argument;
+use flightcache_dialect::walk::{visit, visit_relations};
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::token_stream::{MAX_TOKENS, for_each_token};
@@ -53,8 +54,8 @@ pub(super) fn check_statement(statement: &Parsed) -> Result<()> {
     let mut shape = TreeShape::default();
     let checked = match statement {
         Parsed::Explain(explain) => return check_statement(&explain.statement),
-        Parsed::Statement(sql) => sql.visit(&mut shape),
-        Parsed::CreateExternalTable(create) => create.columns.visit(&mut shape),
+        Parsed::Statement(sql) => visit(&**sql, &mut shape),
+        Parsed::CreateExternalTable(create) => create.columns.iter().try_for_each(|column| visit(column, &mut shape)),
         // The others are refused. What they hold is printed at most, which grows its stack.
         _ => ControlFlow::Continue(()),
     };

@@ -4,6 +4,8 @@
 //! counts only if the store confirmed its version recently enough for what is asked here. Of the one on disk, nobody knows when that was:
 //! unless the source is immutable, or a listing names its version, the store is asked whether it changed.
 
+mod second_hand;
+mod size_hint;
 mod stale;
 mod written;
 
@@ -11,20 +13,21 @@ use std::collections::HashSet;
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_object::{ByteSegments, FetchLimits, Freshness, MAX_OBJECTS, ObjectRef};
+use flightcache_object::{FetchLimits, Freshness, MAX_OBJECTS, ObjectRef};
 use flightcache_proto::action::OverwrittenObject;
 use flightcache_proto::{Error, ObjectId, Result, Version};
 use flightcache_tiers::disk::{DiskCache, RecordKey, RecordPart, WriteReason};
 use flightcache_tiers::memory::{Cache, LoadGroup, Lookup, Memory, Permit, Pinned};
-use futures::future::BoxFuture;
 use lru::LruCache;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+pub use self::second_hand::{PeerFooter, PeerFooterFuture, PeerFooterQuery};
+use self::second_hand::{PeerFooterRead, confirmed_on_disk};
+use self::size_hint::SizeHint;
 use super::footer::{Footer, FooterRead};
 use super::packed::PackedFooter;
 use super::schema::SchemaInterner;
@@ -33,11 +36,6 @@ use super::schema::SchemaInterner;
 const DEFAULT_HINT_BYTES: u64 = 64 << 10;
 /// The largest guess a remembered size may lead to.
 const MAX_HINT_BYTES: u64 = 4 << 20;
-/// Objects that are not larger are read whole, footer and data in one request, once their directory is known to hold such: at
-/// 100 MB/s that costs less than another request.
-const MAX_WHOLE_BYTES: u64 = 2 << 20;
-/// After so many large objects in a row, a directory is no longer expected to hold small ones.
-const MAX_SMALL_LEAD: u8 = 6;
 /// Objects of which it is remembered when they were forgotten; for others it is the last time that any was.
 const MAX_FORGOTTEN: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
 /// Objects whose last confirmation is remembered beside their footers on disk.
@@ -45,52 +43,12 @@ const MAX_CONFIRMED: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
 /// Overwritten objects that wait to be told of: all of a prefix may be written anew at a time.
 const MAX_OVERWRITTEN: usize = MAX_OBJECTS;
 
-/// Longer ago than any bound on staleness.
-const LONG_AGO: Duration = Duration::from_hours(24 * 365 * 10);
-
 const PARTITIONS: usize = 8;
 
 type FooterPermit = Permit<Arc<str>, ResidentFooter, Error>;
 
 /// Takes an object that came whole with its footer, for the request of this number.
 type WholeObjectSink = Box<dyn Fn(&Arc<ObjectId>, Bytes, u64) + Send + Sync>;
-
-/// A footer that somebody else has: the bytes it is parsed of, the version they are of, and since when that is known to be current.
-pub struct PeerFooter {
-    pub version: Version,
-    pub size: u64,
-    pub tail: ByteSegments,
-    pub confirmed_at: Instant,
-}
-
-/// Which footer is of use.
-#[derive(Clone, Debug, Default)]
-pub struct PeerFooterQuery {
-    /// Of this version only, by its display form.
-    pub version: Option<String>,
-    /// Of a version that the store confirmed since.
-    pub since: Option<Instant>,
-}
-
-impl PeerFooterQuery {
-    fn accepts(&self, version: &Version, confirmed_at: Instant) -> bool {
-        self.version.as_ref().is_none_or(|wanted| *wanted == version.to_string())
-            && self.since.is_none_or(|since| confirmed_at >= since)
-    }
-}
-
-/// Asks others. Nothing begins before it is polled.
-pub type PeerFooterFuture = BoxFuture<'static, Option<PeerFooter>>;
-
-/// What is asked of others, and what they are believed.
-struct PeerFooterRead {
-    answer: PeerFooterFuture,
-    query: PeerFooterQuery,
-    /// The store confirmed the version that is wanted, whatever they know.
-    confirmed_at: Option<Instant>,
-    /// The object has only ever one version.
-    is_immutable: bool,
-}
 
 /// The footers that are known.
 ///
@@ -120,33 +78,6 @@ struct State {
 impl State {
     fn forgotten_at(&self, url: &str) -> Option<Instant> {
         self.forgotten.peek(url).map(|(at, _)| *at).max(self.any_forgotten_at)
-    }
-}
-
-#[derive(Clone, Copy)]
-struct SizeHint {
-    /// The longest metadata, in bytes from the end.
-    tail_bytes: u64,
-    /// Size of the last small object, in bytes.
-    small_size: u64,
-    /// By how many the recent small objects outnumber the large ones, up to [`MAX_SMALL_LEAD`].
-    small_lead: u8,
-}
-
-impl SizeHint {
-    /// The hint after an object of `size` bytes.
-    fn after(before: Option<Self>, tail_bytes: u64, size: u64) -> Self {
-        let Self { small_size, small_lead, .. } = before.unwrap_or(Self { tail_bytes, small_size: 0, small_lead: 0 });
-        if size <= MAX_WHOLE_BYTES {
-            Self { tail_bytes, small_size: size, small_lead: (small_lead + 1).min(MAX_SMALL_LEAD) }
-        } else {
-            Self { tail_bytes, small_size, small_lead: small_lead.saturating_sub(1) }
-        }
-    }
-
-    fn suffix_bytes(self, may_be_whole: bool) -> u64 {
-        let whole = if may_be_whole && self.small_lead > 0 { self.small_size + self.small_size / 4 } else { 0 };
-        self.tail_bytes.max(whole)
     }
 }
 
@@ -583,61 +514,5 @@ impl FooterCache {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// When the version of a footer on disk was last known to be current, if that is recently enough for who asks.
-fn confirmed_on_disk(footer: &PackedFooter, asked: Option<&PeerFooterRead>) -> Option<Instant> {
-    // By another process, nobody knows when: whoever needs to know has the store asked.
-    let long_ago = Instant::now().checked_sub(LONG_AGO)?;
-    // Under `always`, nobody but the store is asked.
-    let PeerFooterRead { query, confirmed_at, is_immutable, .. } = asked?;
-    match &query.version {
-        // Who asks knows that this version is current.
-        Some(version) => (*version == footer.version()?.to_string()).then(|| confirmed_at.unwrap_or(long_ago)),
-        None => is_immutable.then_some(long_ago),
-    }
-}
-
-impl PeerFooterRead {
-    /// What others may tell to whom it is asked of since `arrived_at`; `None` where only the store may.
-    fn new(
-        freshness: Freshness,
-        arrived_at: Instant,
-        forgotten_at: Option<Instant>,
-        listed: Option<(&Version, Instant)>,
-        of_peers: impl Fn(PeerFooterQuery) -> PeerFooterFuture,
-    ) -> Option<Self> {
-        let since = match freshness {
-            Freshness::Always => return None,
-            Freshness::Immutable => forgotten_at,
-            // An age of exactly the TTL is too much.
-            Freshness::Ttl(ttl) => forgotten_at.max(Some(arrived_at.checked_sub(ttl)? + Duration::from_nanos(1))),
-        };
-        let listed = listed.filter(|(_, asked_at)| since.is_none_or(|since| *asked_at >= since));
-        let query = match listed {
-            // It is current, however long ago others looked.
-            Some((version, _)) => PeerFooterQuery { version: Some(version.to_string()), since: None },
-            None => PeerFooterQuery { version: None, since },
-        };
-        let confirmed_at = listed.map(|(_, asked_at)| asked_at);
-        Some(Self { answer: of_peers(query.clone()), query, confirmed_at, is_immutable: freshness == Freshness::Immutable })
-    }
-
-    /// What others told, if it is what was asked for and can be read. Whatever is wrong with it, there is the store.
-    async fn read(self, object: &ObjectRef, schemas: &Arc<SchemaInterner>) -> Option<ConfirmedFooter> {
-        let answer = self.answer.await.filter(|answer| self.query.accepts(&answer.version, answer.confirmed_at))?;
-        let confirmed_at = self.confirmed_at.map_or(answer.confirmed_at, |at| at.max(answer.confirmed_at));
-        let read = async {
-            let (footer, own) = Footer::of_tail(object, answer.version, answer.size, answer.tail).await?;
-            PackedFooter::pack(footer, own, schemas).await
-        };
-        match read.await {
-            Ok(footer) => Some(ConfirmedFooter { footer: Arc::new(footer), confirmed_at }),
-            Err(error) => {
-                tracing::warn!(target: "flightcache_server::catalog::footers", url = object.url(), cause = %error, "a footer that another server told is not used");
-                None
-            }
-        }
     }
 }

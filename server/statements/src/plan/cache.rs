@@ -27,20 +27,20 @@ pub(crate) struct CachedStatement {
 }
 
 /// The lock guards map operations only.
-pub(crate) struct PlanCache(Opaque<Mutex<Entries>>);
+pub(crate) struct StatementCache(Opaque<Mutex<Entries>>);
 
 struct Entries {
     statements: LruCache<Key, (CachedStatement, usize)>,
     bytes: usize,
 }
 
-impl Default for PlanCache {
+impl Default for StatementCache {
     fn default() -> Self {
         Self(Opaque::new(Mutex::new(Entries { statements: LruCache::unbounded(), bytes: 0 })))
     }
 }
 
-impl PlanCache {
+impl StatementCache {
     pub(super) fn get(&self, handle: &Handle) -> Option<CachedStatement> {
         let key = key(handle)?;
         self.lock().statements.get(&key).map(|(statement, _)| statement.clone())

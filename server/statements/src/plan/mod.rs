@@ -26,7 +26,7 @@ use flightcache_table::metadata_of_part;
 
 pub(super) use self::analysed::{AnalysedStatement, logical_plan};
 use self::cache::CachedStatement;
-pub(super) use self::cache::PlanCache;
+pub(super) use self::cache::StatementCache;
 pub(super) use self::physical::PhysicalPlan;
 use super::bare_limit::bare_limit;
 use super::catalog::{StatementCatalogs, StatementSchema};

@@ -4,14 +4,15 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{
-    DataType as SqlType, Expr as SqlExpr, FunctionArg, FunctionArgExpr, TableFactor, UnaryOperator, Visit as _, Visitor,
+    DataType as SqlType, Expr as SqlExpr, FunctionArg, FunctionArgExpr, TableFactor, UnaryOperator, Visitor,
 };
+use flightcache_dialect::walk::visit;
 use flightcache_proto::{Error, ErrorKind, Result};
 
 pub(super) fn check(statement: &Parsed) -> Result<()> {
     match statement {
         Parsed::Explain(explain) => check(&explain.statement),
-        Parsed::Statement(sql) => sql.visit(&mut ConstantArguments).break_value().map_or(Ok(()), Err),
+        Parsed::Statement(sql) => visit(&**sql, &mut ConstantArguments).break_value().map_or(Ok(()), Err),
         _ => Ok(()),
     }
 }

@@ -1,0 +1,139 @@
+//! Invalidation on this node and on the others: by an eviction, or because an object was overwritten.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+use flightcache_base::caller::Caller;
+use flightcache_proto::action::{self, Evicted, MAX_RENEWED, RenewedRequest, UrlRequest};
+use flightcache_proto::{Error, ErrorKind, ObjectId, Result};
+use futures::StreamExt as _;
+
+use super::Engine;
+use crate::store::peers::STALL;
+
+impl Engine {
+    /// Forgets an object, a prefix or a glob: chunks, footers, listings and results, in memory and on disk. Loads under way keep their
+    /// readers, but what they load does not stay.
+    pub async fn evict(&self, url: &str, caller: &Caller) -> Result<Evicted> {
+        caller.check_manage()?;
+        let found = match self.catalog.evict(url, caller).await {
+            // Of a source that only other servers have, nothing is here.
+            Err(error) if error.kind == ErrorKind::Unavailable => None,
+            found => Some(found?),
+        };
+        caller.audit("evict", url, 0, 0, "ok");
+        let Some((targets, footers)) = found else { return Ok(Evicted::default()) };
+        let is_evicted = |url: &str| targets.iter().any(|target| target.matches(url));
+        let ((chunks, bytes), forgotten) = self.invalidate_if(None, |object| is_evicted(&object.url), is_evicted).await;
+        forgotten?;
+        Ok(Evicted { chunks, bytes, footers })
+    }
+
+    /// As [`Store::invalidate_if`], and removes the results that were computed from those objects. Whole answers know their objects by URL only.
+    pub(super) async fn invalidate_if(
+        &self,
+        urls: Option<&[&str]>,
+        matches: impl Fn(&ObjectId) -> bool + Send + Sync,
+        matches_url: impl Fn(&str) -> bool + Send + Sync,
+    ) -> ((u64, u64), Result<()>) {
+        // Results go first, in case this future is dropped while a disk is slow. They go again last: until then, chunks could yield new ones.
+        self.results.invalidate_if(&matches, &matches_url);
+        let invalidated = self.store.invalidate_if(urls, &matches).await;
+        self.results.invalidate_if(&matches, &matches_url);
+        invalidated
+    }
+
+    /// Forgets a URL here and, unless that was done already, on all other servers; how much that was. An error names the servers that
+    /// could not be reached; the others have forgotten it.
+    pub async fn evict_everywhere(&self, request: &UrlRequest, caller: &Caller) -> Result<Evicted> {
+        let mut failed = Vec::new();
+        let mut evicted = match self.evict(&request.url, caller).await {
+            // A disk of this server's: the others are told all the same.
+            Err(error) if error.kind == ErrorKind::Unavailable && !request.passed_on => {
+                failed.push(format!("this server: {error}"));
+                Evicted::default()
+            }
+            evicted => evicted?,
+        };
+        if request.passed_on {
+            return Ok(evicted);
+        }
+        let passed_on = UrlRequest { passed_on: true, ..request.clone() };
+        let body = serde_json::to_vec(&passed_on).map_err(|e| Error::internal(e.to_string()))?;
+        let mut add = |more: Evicted| {
+            evicted.chunks += more.chunks;
+            evicted.bytes += more.bytes;
+            evicted.footers += more.footers;
+        };
+        for (node, answer) in self.peers.act_on_all(action::EVICT, &body, STALL).await {
+            let there = answer.and_then(|bodies| {
+                let body = bodies.first().ok_or_else(|| Error::internal("it answered nothing"))?;
+                serde_json::from_slice::<Evicted>(body).map_err(|e| Error::internal(e.to_string()))
+            });
+            match there {
+                Ok(there) => add(there),
+                Err(error) => failed.push(format!("{}: {error}", node.id)),
+            }
+        }
+        // Meanwhile chunks may have come from one that had not forgotten them yet.
+        match self.evict(&request.url, caller).await {
+            Ok(again) => add(again),
+            Err(error) if failed.is_empty() => failed.push(format!("this server: {error}")),
+            Err(_) => {}
+        }
+        if failed.is_empty() {
+            return Ok(evicted);
+        }
+        let message = format!("{}: forgotten, but not on {}", request.url, failed.join("; "));
+        Err(Error::new(ErrorKind::Unavailable, message))
+    }
+
+    /// Forgets objects that another server saw overwritten.
+    pub async fn invalidate_overwritten(&self, renewed: &RenewedRequest, caller: &Caller) -> Result<()> {
+        caller.check_server()?;
+        if renewed.objects.len() > MAX_RENEWED {
+            return Err(Error::invalid(format!("{} objects; at most {MAX_RENEWED} at a time", renewed.objects.len())));
+        }
+        self.catalog.invalidate_overwritten(&renewed.objects);
+        self.forget_overwritten(renewed).await;
+        Ok(())
+    }
+
+    /// Has overwritten versions leave memory and disk.
+    pub(super) async fn forget_overwritten(&self, renewed: &RenewedRequest) {
+        let current: HashMap<&str, Option<&str>> =
+            renewed.objects.iter().map(|object| (object.url.as_str(), object.version.as_deref())).collect();
+        let is_old = |object: &ObjectId| {
+            current.get(&*object.url).is_some_and(|version| *version != Some(object.version.to_string().as_str()))
+        };
+        let urls: Vec<&str> = current.keys().copied().collect();
+        self.catalog.invalidate_bloom_filters(is_old);
+        if let (_, Err(error)) = self.invalidate_if(Some(&urls), is_old, |url| current.contains_key(url)).await {
+            flightcache_base::log!(warn, %error, "overwritten versions are forgotten in memory only");
+        }
+    }
+
+    /// Has overwritten versions leave memory, and tells all other servers of them, for as long as it is polled. A server validates for
+    /// itself whatever it is told, or not told: this has it see sooner what it would see in the end.
+    pub async fn follow_renewals(self: Arc<Self>) {
+        let Some(mut renewed) = self.catalog.take_renewed() else { return };
+        // Whoever drops the engine ends this.
+        let engine: Weak<Self> = Arc::downgrade(&self);
+        drop(self);
+        let mut objects = Vec::new();
+        while renewed.recv_many(&mut objects, MAX_RENEWED).await > 0 {
+            let Some(engine) = engine.upgrade() else { return };
+            let seen = RenewedRequest { objects: std::mem::take(&mut objects) };
+            engine.forget_overwritten(&seen).await;
+            if engine.slot_map().nodes().len() < 2 {
+                continue;
+            }
+            let Ok(body) = serde_json::to_vec(&seen) else { continue };
+            for (node, answer) in engine.peers.act_on_all(action::RENEWED, &body, STALL).await {
+                if let Err(error) = answer {
+                    flightcache_base::log!(debug, node = node.id, cause = %error, "not told of overwritten objects");
+                }
+            }
+        }
+    }
+}

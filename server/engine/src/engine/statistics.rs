@@ -1,0 +1,224 @@
+//! What the engine reports about itself: counts, gauges, and the objects and columns that are used most.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use flightcache_base::caller::Caller;
+use flightcache_cluster::scaling::{self, NodeCounts};
+use flightcache_piece::{Chunk, Piece};
+use flightcache_proto::action::Stats;
+use futures::StreamExt as _;
+use serde::Serialize;
+
+use super::Engine;
+use crate::reuse::ResultKind;
+
+/// Column chunks by the tier that had them, and what that saved. All since the server began.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct TierCounts {
+    /// Found in memory.
+    pub memory: u64,
+    /// Read from local disks.
+    pub disk: u64,
+    /// Taken from other servers.
+    pub servers: u64,
+    /// Read from the object store.
+    pub store: u64,
+    /// Requests that the store was not sent, at least.
+    pub saved_requests: u64,
+    /// Bytes that were not read from it, as they rest in the cache.
+    pub saved_bytes: u64,
+}
+
+/// What is used most of what is in memory, the most used first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Hottest {
+    /// Objects, with all of their columns.
+    pub objects: Vec<HotObject>,
+    /// Single columns.
+    pub columns: Vec<HotColumn>,
+}
+
+/// An object, and how much it is used.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct HotObject {
+    /// The object.
+    pub url: String,
+    /// Uses of its resident chunks.
+    pub uses: u64,
+    /// What they take.
+    pub bytes: u64,
+}
+
+/// A column of an object, and how much it is used.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct HotColumn {
+    /// The object.
+    pub url: String,
+    /// The column.
+    pub column: String,
+    /// Uses of its resident chunks.
+    pub uses: u64,
+    /// What they take.
+    pub bytes: u64,
+}
+
+impl Engine {
+    /// The objects and the columns whose resident chunks are used most, so many of each, as far as the caller may read them.
+    pub fn hottest(&self, most: usize, caller: &Caller) -> Hottest {
+        let readable = self.store.uses().into_iter().filter(|((object, _), _)| caller.may_read(&object.url));
+        let columns: Vec<_> = readable.map(|((object, column), figures)| ((Arc::clone(&object.url), column), figures)).collect();
+        let mut objects: HashMap<Arc<str>, (u64, u64)> = HashMap::new();
+        for ((url, _), (uses, bytes)) in &columns {
+            let sums = objects.entry(Arc::clone(url)).or_default();
+            sums.0 += uses;
+            sums.1 += bytes;
+        }
+        let object = |(url, (uses, bytes)): (Arc<str>, _)| HotObject { url: url.to_string(), uses, bytes };
+        let column = |((url, column), (uses, bytes)): ((Arc<str>, u32), _)| {
+            let footer = self.catalog.footers().resident_of(&url);
+            let name = footer.and_then(|(footer, _)| Some(footer.schema.arrow.fields().get(column as usize)?.name().clone()));
+            let column = name.unwrap_or_else(|| format!("column {column}"));
+            HotColumn { url: url.to_string(), column, uses, bytes }
+        };
+        Hottest {
+            objects: most_used(objects, most).into_iter().map(object).collect(),
+            columns: most_used(columns, most).into_iter().map(column).collect(),
+        }
+    }
+
+    /// Server-wide figures.
+    pub fn stats(&self) -> Stats {
+        let (memory, chunks) = (self.store.memory(), self.store.stats());
+        let (usage, disk) = (memory.usage(), self.store.disk().usage());
+        let (resident_footers, footer_bytes) = self.catalog.footers().usage();
+        let (mut count, mut encoded_bytes, mut parquet_bytes, mut arrow_bytes) = (0, 0, 0, 0);
+        self.store.for_each_resident(|_, chunk, weight_bytes| {
+            count += 1;
+            match chunk {
+                Chunk::Parquet(_) => parquet_bytes += weight_bytes,
+                Chunk::Pieces(pieces) if pieces.as_slice().iter().any(|piece| matches!(piece, Piece::Encoded(_))) => {
+                    encoded_bytes += weight_bytes;
+                }
+                Chunk::Pieces(_) => arrow_bytes += weight_bytes,
+            }
+        });
+        Stats {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            instruction_set: flightcache_piece::instruction_set().to_owned(),
+            uptime_s: self.started_at.elapsed().as_secs(),
+            capacity_bytes: memory.capacity_bytes(),
+            reserve_bytes: memory.reserve_bytes(),
+            resident_bytes: usage.resident,
+            in_flight_bytes: usage.in_flight,
+            streaming_bytes: usage.streaming,
+            resident_chunks: count,
+            resident_encoded_bytes: encoded_bytes,
+            resident_parquet_bytes: parquet_bytes,
+            resident_arrow_bytes: arrow_bytes,
+            resident_footers,
+            footer_bytes,
+            chunks_hit: chunks.hits,
+            chunks_missed: chunks.misses,
+            chunks_joined: chunks.joined,
+            chunks_decoded: self.metrics.decoded_chunks.get(),
+            chunks_encoded: self.metrics.encoded_chunks.get(),
+            evictions: chunks.evictions,
+            disk_capacity_bytes: disk.capacity_bytes,
+            disk_bytes: disk.bytes,
+            disk_records: disk.records,
+            disk_directories_off: disk.directories_off,
+            disk_read_bytes: self.metrics.disk_read_bytes.get(),
+            disk_written_bytes: self.metrics.disk_written_bytes.get(),
+            chunks_from_disk: self.metrics.disk_chunks.get(),
+            chunks_pulled: self.metrics.peer_chunks.get(),
+            pulled_bytes: self.metrics.peer_bytes.get(),
+            store_requests: self.metrics.store_requests.get(),
+            store_bytes: self.metrics.store_bytes.get(),
+            served_bytes: self.metrics.served_bytes.get(),
+            stale_responses: self.metrics.stale_responses.get(),
+            result_capacity_bytes: self.results.capacity_bytes(),
+            result_bytes: self.results.resident_bytes(),
+            masks_reused: self.results.counters(ResultKind::Mask).reused.get(),
+            states_reused: self.results.counters(ResultKind::States).reused.get(),
+            answers_reused: self.results.counters(ResultKind::Answer).reused.get(),
+            results_published: ResultKind::ALL.map(|kind| self.results.counters(kind).published.get()).iter().sum(),
+            results_bypassed: ResultKind::ALL.map(|kind| self.results.counters(kind).bypassed.get()).iter().sum(),
+            scans: self.metrics.scan_seconds.get_sample_count() + u64::try_from(self.metrics.active_scans.get()).unwrap_or(0),
+            scratch: None,
+        }
+    }
+
+    /// Where chunks came from. Cheap, whatever is resident.
+    pub fn tier_counts(&self) -> TierCounts {
+        let (chunks, metrics) = (self.store.stats(), &self.metrics);
+        let (disk, servers) = (metrics.disk_chunks.get(), metrics.peer_chunks.get());
+        TierCounts {
+            memory: chunks.hits,
+            disk,
+            servers,
+            store: chunks.misses.saturating_sub(chunks.joined + disk + servers),
+            saved_requests: metrics.saved_requests.get(),
+            saved_bytes: metrics.saved_bytes.get(),
+        }
+    }
+
+    /// What the number of nodes is recommended by.
+    pub fn counts(&self) -> NodeCounts {
+        let memory = self.store.memory();
+        NodeCounts {
+            hit_bytes: self.metrics.hit_bytes.get(),
+            miss_bytes: self.metrics.miss_bytes.get(),
+            evictions: self.store.stats().evictions,
+            sent_bytes: self.metrics.served_bytes.get(),
+            cpu: scaling::cpu_time(),
+            resident_bytes: memory.usage().resident,
+            capacity_bytes: memory.capacity_bytes(),
+        }
+    }
+
+    /// Brings the metrics that mirror counts of memory up to date.
+    pub fn publish_gauges(&self) {
+        self.metrics().statement_jobs.set(flightcache_guard::open_jobs() as i64);
+        self.metrics().statement_memory_bytes.set(flightcache_guard::allocated_bytes() as i64);
+        let (stats, chunks, metrics) = (self.stats(), self.store.stats(), &self.metrics);
+        let gauges = [
+            (&metrics.capacity_bytes, stats.capacity_bytes),
+            (&metrics.resident_bytes, stats.resident_bytes),
+            (&metrics.in_flight_bytes, stats.in_flight_bytes),
+            (&metrics.streaming_bytes, stats.streaming_bytes),
+            (&metrics.resident_chunks, stats.resident_chunks),
+            (&metrics.result_capacity_bytes, stats.result_capacity_bytes),
+            (&metrics.result_bytes, stats.result_bytes),
+            (&metrics.footer_bytes, stats.footer_bytes),
+            (&metrics.resident_footers, stats.resident_footers),
+            (&metrics.disk_capacity_bytes, stats.disk_capacity_bytes),
+            (&metrics.disk_bytes, stats.disk_bytes),
+            (&metrics.disk_records, stats.disk_records),
+            (&metrics.disk_directories_off, stats.disk_directories_off),
+        ];
+        for (gauge, value) in gauges {
+            gauge.set(value as i64);
+        }
+        self.cluster().publish_gauges(metrics);
+        self.publish_scratch_gauges();
+        let counters = [
+            (&metrics.chunk_hits, chunks.hits),
+            (&metrics.chunk_misses, chunks.misses),
+            (&metrics.chunk_joins, chunks.joined),
+            (&metrics.evictions, chunks.evictions),
+            (&metrics.rejections, chunks.rejected),
+        ];
+        for (counter, value) in counters {
+            counter.inc_by(value.saturating_sub(counter.get()));
+        }
+    }
+}
+
+/// Those with the most uses, the most used first; of equal ones the first by name. Each comes with its uses and bytes.
+fn most_used<K: Ord>(all: impl IntoIterator<Item = (K, (u64, u64))>, most: usize) -> Vec<(K, (u64, u64))> {
+    let mut all: Vec<_> = all.into_iter().collect();
+    all.sort_by(|(a, (a_uses, _)), (b, (b_uses, _))| b_uses.cmp(a_uses).then_with(|| a.cmp(b)));
+    all.truncate(most);
+    all
+}

@@ -1,0 +1,19 @@
+//! The prices by which the page estimates what the cache saves.
+
+use serde::{Deserialize, Serialize};
+
+/// What an object store charges, in dollars.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Prices {
+    /// For a million reads.
+    pub million_requests: f64,
+    /// For 10⁹ bytes read: nothing within a region, as a rule.
+    pub gigabyte: f64,
+}
+
+impl Default for Prices {
+    fn default() -> Self {
+        Self { million_requests: 0.4, gigabyte: 0.0 }
+    }
+}
