@@ -22,6 +22,7 @@ pub(super) struct ReaderTimeouts {
 }
 
 pub(super) struct WatchedMessages {
+    /// Locked while the next message is polled for. The check for idle readers skips a response that is locked.
     state: Arc<Mutex<ReaderState>>,
     readers: Arc<ReaderTimeouts>,
 }

@@ -30,6 +30,7 @@ const CONNECTION_SHARE: usize = 4;
 /// A bound on the bytes of requests that are kept at a time.
 #[derive(Debug)]
 pub(super) struct RequestBudget {
+    /// Locked while the count changes. The parent's lock is taken inside it, never the other way round.
     used: Mutex<usize>,
     capacity: usize,
     /// Bytes that are not taken from `parent`.

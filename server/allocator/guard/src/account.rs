@@ -175,6 +175,8 @@ impl Account {
     ///
     /// At a limit, the job with the most undeclared bytes is stopped. If that is another one, the thread waits for it to free them. The
     /// caller is exempt.
+    ///
+    /// After `MAX_WAIT` without room, the thread stops its own job.
     pub(crate) fn try_charge(self: &Arc<Self>, bytes: usize, freed_bytes: usize) -> Option<Charge> {
         let growth = bytes.saturating_sub(freed_bytes);
         let mut waits_since = None;

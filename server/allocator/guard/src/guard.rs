@@ -33,7 +33,7 @@ static GUARDS: Mutex<BTreeMap<usize, Weak<Guard>>> = Mutex::new(BTreeMap::new())
 #[derive(Debug)]
 pub struct Guard {
     pub(crate) account: Arc<Account>,
-    /// The job's tasks hold them.
+    /// The job's tasks hold them. They return to the pool with the last task.
     pub(crate) threads: Weak<Threads>,
     stopped: CancellationToken,
     /// The opening thread's clock, and the reading at which the job's time is over.

@@ -1,4 +1,7 @@
 //! Running work under a guard: as tasks on threads of its own, or as one call on the current thread.
+//!
+//! A task is part of a job only if it passes through `inherit` or `inherit_blocking`. The server has `DataFusion` do that in
+//! its `SpawnedTask` and `JoinSet`, so spawn with those: a task of `tokio::spawn` has no guard.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -52,6 +52,7 @@ pub struct RequestTrace {
     /// The same in nanoseconds since 1970.
     began_unix_ns: u64,
     /// What the request's span says beside figures.
+    /// The lock guards this list only.
     described: Mutex<Vec<KeyValue>>,
     /// How many have ended.
     stages: AtomicUsize,

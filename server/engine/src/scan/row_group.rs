@@ -321,6 +321,9 @@ fn read_all(readers: &mut [(usize, ColumnReader)], next: &Selection, group: &Row
 
 impl ColumnReaders {
     /// Decodes the next rows on blocking threads, as many as there are idle cores.
+    ///
+    /// If the scan is cancelled, those threads still finish their rows, and keep their permits until then. A panic there
+    /// becomes an error that names the object.
     async fn decode(self, store: Arc<Store>, group: RowGroupRef, next: Selection) -> Result<(Vec<ArrayRef>, Self)> {
         let Self { mut readers, held, is_slow } = self;
         let tasks = store.cpu().available_permits().clamp(1, readers.len().max(1));

@@ -1,6 +1,7 @@
 //! The units of a scan, in the order of its plan.
 //!
 //! Units are opened ahead of the reader. With a limit, that begins with one at a time and doubles, as the first ones may be enough.
+//! The tasks of its units belong to the scan: dropping the scan aborts them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

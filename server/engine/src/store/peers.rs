@@ -55,6 +55,7 @@ const ACTIONS_AT_A_TIME: usize = 16;
 pub struct PeerPool {
     cluster: Arc<Cluster>,
     connect: ConnectOptions,
+    /// By URI. The lock is held to look a connection up or to add one, never across an await.
     connections: Mutex<HashMap<String, PeerConnection>>,
     rate: Rate,
     /// Made when it is first needed.

@@ -67,6 +67,8 @@ pub(super) struct Directory {
     restored: watch::Sender<bool>,
     /// What was forgotten, and is not on the device yet. Whoever forgets writes all of it.
     unwritten: Mutex<Vec<Tombstone>>,
+    /// Held across an await, while a thread of the disk writes the tombstones. The guard moves to that thread, so a caller
+    /// that is cancelled or times out does not release it early.
     writing_tombstones: Arc<tokio::sync::Mutex<()>>,
 }
 

@@ -25,6 +25,8 @@ pub(super) struct DirectoryState {
     pub(super) files: Files,
     pub(super) capacity_bytes: u64,
     pub(super) segment_bytes: u64,
+    /// Locked to look up, add or invalidate records. An invalidation holds the indexes of all directories, in their order,
+    /// while it also invalidates memory.
     pub(super) index: Mutex<Index>,
     pub(super) tombstones: TombstoneFile,
     pub(super) reads: Health,

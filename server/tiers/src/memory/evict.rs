@@ -41,6 +41,8 @@ pub struct Memory {
     pub(super) admitted_bytes: AtomicU64,
     pub(super) protected_bytes: AtomicU64,
     pub(super) leases: LeaseRegistry,
+    /// The queue for memory: first come, first served. The first waiter holds it across its awaits, until it has its
+    /// reservation, times out or is cancelled.
     pub(super) turnstile: tokio::sync::Mutex<()>,
     pub(super) reserve_timeout: Duration,
 }

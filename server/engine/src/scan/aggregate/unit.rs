@@ -2,6 +2,8 @@
 //!
 //! If the row group's states may be reused, it has an aggregator to itself. Otherwise it borrows one that has the groups of earlier row groups,
 //! and gives it back. An error, a panic or an abort drops the aggregator, and the response fails or is gone.
+//!
+//! The task never waits for the reader. When it has states to send it ends, and leaves its chunks in a lease.
 
 use std::sync::atomic::{AtomicIsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
@@ -49,6 +51,7 @@ pub(super) struct Run {
     /// Locked only to push or pop.
     idle: Mutex<Vec<Table>>,
     /// Limits the tasks that compute, and so the number of aggregators, to the cores. A holder waits for nothing but a core.
+    /// A permit is held across awaits, and is acquired only after the row group's chunks are loaded.
     computing: Semaphore,
     excess_bypasses: AtomicIsize,
 }

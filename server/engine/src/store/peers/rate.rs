@@ -15,6 +15,7 @@ const BURST: Duration = Duration::from_secs(1);
 pub(super) struct Rate {
     /// `None`: as many as come.
     bytes_per_second: Option<u64>,
+    /// The lock guards this time only. A pull sleeps outside it.
     empty_at: Mutex<Instant>,
 }
 
