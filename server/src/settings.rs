@@ -35,7 +35,6 @@ use bytesize::ByteSize;
 use clap::{ArgAction, Args};
 use flightcache::ConnectOptions;
 use flightcache_base::memory_limit::memory_limit_bytes;
-use flightcache_base::url::is_trusted_url;
 use flightcache_proto::{Error, Result};
 use serde::{Deserialize, Serialize};
 
@@ -45,8 +44,7 @@ pub(crate) use self::file::{access_in, tables_in};
 pub use self::flags::Flags;
 use self::masks::MASK;
 pub use self::prices::Prices;
-use crate::cluster::GossipTiming;
-use crate::cluster::view::{MAX_REPLICAS, MAX_WEIGHT};
+use crate::cluster::view::MAX_WEIGHT;
 use crate::disk::{DiskConfig, WriteLimit};
 use crate::engine::EngineConfig;
 use crate::object::Freshness;

@@ -1,25 +1,15 @@
 //! Refuses settings that are out of range or contradict each other.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use clap::{ArgAction, Args};
-use flightcache::ConnectOptions;
-use flightcache_base::memory_limit::memory_limit_bytes;
 use flightcache_base::url::is_trusted_url;
 use flightcache_proto::{Error, Result};
-use serde::{Deserialize, Serialize};
 
-use super::{Settings, host_of};
+use super::{Settings, host_of, paths, tables};
 use crate::cluster::GossipTiming;
 use crate::cluster::view::{MAX_REPLICAS, MAX_WEIGHT};
-use crate::disk::{DiskConfig, WriteLimit};
-use crate::engine::EngineConfig;
-use crate::object::Freshness;
-use crate::sql::SqlConfig;
 use crate::table::CatalogSettings;
 
 const MAX_CLUSTER_NAME_BYTES: usize = 64;
