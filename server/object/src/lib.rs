@@ -6,7 +6,7 @@
 //!
 //! `backend.rs` opens a source's store: `aws/`, `gcs.rs`, `azure.rs`, or `local.rs` for `file://`. Remote stores are reached through
 //! `transport/`. `revalidation.rs` decides what is served while a store is down. `browse.rs` lists one directory for `flightcache ls`.
-//! `upload.rs` and `delete.rs` change a store, for `write/`.
+//! `upload.rs` and `delete.rs` change a store, for `write/`. Catalogs use the transport through [`api`].
 
 pub mod aws;
 mod azure;
@@ -48,6 +48,7 @@ pub use pattern::{KeyMatch, fixed_beginning};
 pub use registry::{SourceConfig, SourceRegistry, UrlTarget};
 pub use revalidation::{Origin, Outcome, Revalidation, Subject};
 pub use source::{Int96Unit, ObjectRef, Source};
+pub use transport::api;
 pub use upload::{IfExists, Upload};
 pub use url::RequestUrl;
 pub use whole::{ListedName, NameRange};

@@ -1,4 +1,4 @@
-//! Why a request to a store failed: a kind, the store's code and message, and what to check.
+//! Why a request failed: a kind, the service's code and message, and what to check.
 
 use std::error::Error as StdError;
 use std::time::Duration;
@@ -18,15 +18,20 @@ const MAX_BODY_BYTES: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_REGION_BYTES: usize = 32;
 
+/// Why a request failed.
+///
 /// Travels through the errors of `object_store` as their innermost source. Its message has no secret, and does not name the object.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct Failure {
-    pub(crate) kind: ErrorKind,
+pub struct Failure {
+    pub kind: ErrorKind,
     pub(crate) message: String,
     /// The same request may succeed later.
     pub(super) is_transient: bool,
-    pub(crate) status: Option<StatusCode>,
+    /// The least pause before that.
+    pub(super) retry_after: Duration,
+    /// The status of the response, if there was one.
+    pub status: Option<StatusCode>,
     /// The region that S3 says the bucket is in.
     pub(crate) region: Option<String>,
     /// Renewed credentials may succeed.
@@ -60,7 +65,15 @@ impl From<Failure> for object_store::Error {
 
 impl Failure {
     pub(crate) fn new(kind: ErrorKind, message: String) -> Self {
-        Self { kind, message, is_transient: false, status: None, region: None, has_expired_credentials: false }
+        Self {
+            kind,
+            message,
+            is_transient: false,
+            retry_after: Duration::ZERO,
+            status: None,
+            region: None,
+            has_expired_credentials: false,
+        }
     }
 
     pub(crate) fn find<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Self> {
@@ -103,7 +116,7 @@ impl Failure {
         if let Some(failure) = Self::find(error) {
             return failure.clone();
         }
-        let cause = Secrets::default().redact(&causes(error).last().map(ToString::to_string).unwrap_or_default());
+        let cause = root_cause(error);
         let is_certificate = cause.contains("certificate");
         // What TLS makes of a response in plain HTTP.
         let is_plain = cause.contains("InvalidContentType");
@@ -141,12 +154,11 @@ impl Failure {
             (_, advice) => format!("{says}; {advice}"),
         };
         Self {
-            kind,
-            message,
             is_transient: kind == ErrorKind::Unavailable && refusal.is_transient(),
             status: Some(head.status),
             has_expired_credentials: matches!(refusal.code.as_str(), "ExpiredToken" | "TokenRefreshRequired" | "InvalidToken"),
             region: refusal.region.filter(|_| matches!(head.status.as_u16(), 300..=403)),
+            ..Self::new(kind, message)
         }
     }
 
@@ -159,7 +171,7 @@ impl Failure {
 }
 
 /// The beginning of an error's body: what arrives in time.
-async fn error_body(mut body: object_store::client::HttpResponseBody) -> Vec<u8> {
+pub(super) async fn error_body(mut body: object_store::client::HttpResponseBody) -> Vec<u8> {
     let mut bytes = Vec::new();
     let read = async {
         while bytes.len() < MAX_BODY_BYTES
@@ -183,15 +195,7 @@ struct Refusal {
 
 impl Refusal {
     fn read(head: &http::response::Parts, body: &[u8], secrets: &Secrets) -> Self {
-        let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
-        let json: Value = serde_json::from_slice(body).unwrap_or_default();
-        let in_json = |pointers: &[&str]| pointers.iter().find_map(|pointer| Some(json.pointer(pointer)?.as_str()?.to_owned()));
-        let code = xml_field(body, "Code").or_else(|| in_json(&["/error", "/error/status", "/error/code", "/Code", "/code"]));
-        let code = code.or_else(|| header("x-ms-error-code")).or_else(|| header("x-amzn-errortype")).unwrap_or_default();
-        // GCS has the cause in `Details`.
-        let message = xml_field(body, "Details").or_else(|| xml_field(body, "Message"));
-        let message = message.or_else(|| in_json(&["/error_description", "/error/message", "/Message", "/message"]));
-        let message = message.unwrap_or_default();
+        let (code, message) = code_and_message(head, body);
         // The region becomes a part of a host name.
         let is_region = |region: &String| {
             (1..=MAX_REGION_BYTES).contains(&region.len())
@@ -199,10 +203,10 @@ impl Refusal {
         };
         Self {
             status: head.status,
-            code: secrets.redact(code.split(':').next().unwrap_or_default()),
+            code: secrets.redact(&code),
             // Azure adds the request's id and time on further lines.
-            message: secrets.redact(message.split("\nRequestId:").next().unwrap_or_default()).trim_end_matches('.').to_owned(),
-            region: header("x-amz-bucket-region").or_else(|| xml_field(body, "Region")).filter(is_region),
+            message: secrets.redact_before(&message, "\nRequestId:").trim_end_matches('.').to_owned(),
+            region: header(head, "x-amz-bucket-region").or_else(|| xml_field(body, "Region")).filter(is_region),
         }
     }
 
@@ -217,6 +221,25 @@ impl Refusal {
         let colon = if self.message.is_empty() { "" } else { ": " };
         format!("{service} says {code} ({}){colon}{}", self.status.as_u16(), self.message)
     }
+}
+
+/// What an error response states in XML, in JSON or in its headers. Either may be empty, and neither is masked yet.
+pub(super) fn code_and_message(head: &http::response::Parts, body: &[u8]) -> (String, String) {
+    let json: Value = serde_json::from_slice(body).unwrap_or_default();
+    let in_json = |pointers: &[&str]| pointers.iter().find_map(|pointer| Some(json.pointer(pointer)?.as_str()?.to_owned()));
+    let code = xml_field(body, "Code");
+    let code = code.or_else(|| in_json(&["/error", "/error/type", "/error/status", "/error/code", "/__type", "/Code", "/code"]));
+    let code = code.or_else(|| header(head, "x-ms-error-code")).or_else(|| header(head, "x-amzn-errortype"));
+    // AWS may put a namespace before the code, and a URL after it.
+    let code = code.as_deref().and_then(|code| code.split(':').next()?.rsplit('#').next());
+    // GCS has the cause in `Details`.
+    let message = xml_field(body, "Details").or_else(|| xml_field(body, "Message"));
+    let message = message.or_else(|| in_json(&["/error_description", "/error/message", "/Message", "/message"]));
+    (code.unwrap_or_default().to_owned(), message.unwrap_or_default())
+}
+
+fn header(head: &http::response::Parts, name: &str) -> Option<String> {
+    Some(head.headers.get(name)?.to_str().ok()?.to_owned())
 }
 
 /// The text of the first element of this name. The document may be cut off after it.
@@ -313,6 +336,11 @@ fn classify(cloud: Cloud, refusal: &Refusal) -> (ErrorKind, &'static str) {
 
 fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
     std::iter::successors(Some(error), |error| (*error).source())
+}
+
+/// The innermost cause of an error, as one bounded line.
+pub(super) fn root_cause(error: &(dyn StdError + 'static)) -> String {
+    Secrets::default().redact(&causes(error).last().map(ToString::to_string).unwrap_or_default())
 }
 
 /// An error of a library with its causes, each said once, as one bounded line.

@@ -8,12 +8,16 @@
 //!
 //! The library retries nothing itself. It only resumes a body that broke off, with a new request through this module.
 //! `token_service.rs` is the client for the services that issue credentials. `write.rs` sends the requests that change a store.
+//! `api.rs` is the client for catalogs.
 
 mod admission;
+pub mod api;
+mod client;
 mod failure;
 mod progress;
 mod redact;
 mod response;
+mod retry;
 #[cfg(test)]
 mod tests;
 mod token_service;
@@ -27,7 +31,7 @@ use flightcache_base::telemetry::metrics::Metrics;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector};
+use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService};
 use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 use prometheus::IntCounter;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -38,6 +42,7 @@ use self::admission::{MAX_PROBE_INTERVAL, Ticket, Turn};
 pub(super) use self::failure::{Failure, describe};
 pub(super) use self::progress::Progress;
 use self::redact::Secrets;
+use self::retry::{MAX_BACKOFF, backoff};
 pub(super) use self::token_service::{BoundedCredentials, CREDENTIALS_TIMEOUT, TokenService};
 pub(super) use self::write::complete_if_absent;
 use super::options::ClientSettings;
@@ -49,8 +54,6 @@ const DEFAULT_RETRIES: usize = 10;
 /// With the default settings, a request fails this long after its last progress. With the wait for a permit, that is less than 30 s.
 const DEFAULT_DEADLINE: Duration = Duration::from_secs(22);
 const MIN_SILENCE: Duration = Duration::from_secs(5);
-const FIRST_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// How long a request waits, and how often it is sent.
 #[derive(Clone, Copy, Debug)]
@@ -107,7 +110,7 @@ impl Transport {
         metrics: &Metrics,
     ) -> Result<Self, String> {
         let policy = RetryPolicy::new(client.timeout.unwrap_or(timeout), retries);
-        let http = ReqwestConnector::default().connect(&client.options).map_err(|error| describe(&error))?;
+        let http = client::of_source(&client.options)?;
         Ok(Self::over(http, cloud, client.allows_http, policy, metrics))
     }
 
@@ -208,12 +211,6 @@ fn detached(
 ) -> BoxFuture<'static, Result<HttpResponse, Failure>> {
     let task = tokio::spawn(attempt);
     async move { task.await.unwrap_or_else(|panic| Err(flightcache_proto::Error::internal(panic.to_string()).into())) }.boxed()
-}
-
-/// Exponential, with jitter.
-fn backoff(attempts: usize) -> Duration {
-    let longest = FIRST_BACKOFF * (1 << attempts.saturating_sub(1).min(8));
-    longest.min(MAX_BACKOFF).mul_f64(rand::random_range(0.5..=1.0))
 }
 
 impl Shared {

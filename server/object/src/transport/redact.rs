@@ -12,6 +12,7 @@ const RUN_BYTES: usize = 10;
 const MIN_SECRET_BYTES: usize = 4;
 const MAX_TEXT_CHARS: usize = 300;
 const MASK: &str = "********";
+const BEARER: &str = "Bearer ";
 
 #[derive(Default)]
 pub(super) struct Secrets(Vec<String>);
@@ -25,11 +26,12 @@ impl Secrets {
             if name == http::header::AUTHORIZATION && text.starts_with("AWS4-") {
                 let key_id = text.split_once("Credential=").and_then(|(_, scope)| scope.split('/').next());
                 secrets.extend(key_id.into_iter().chain(text.rsplit("Signature=").next()).map(str::to_owned));
-            } else if name == http::header::AUTHORIZATION {
-                // After `Bearer `, or after Azure's `SharedKey account:`.
+            } else if name == http::header::AUTHORIZATION && !text.starts_with(BEARER) {
+                // After the scheme, or after Azure's `SharedKey account:`.
                 secrets.extend(text.rsplit([' ', ':']).next().map(str::to_owned));
-            } else if value.is_sensitive() || is_secret(name.as_str()) {
-                secrets.push(text.to_owned());
+            }
+            if text.starts_with(BEARER) || value.is_sensitive() || is_secret(name.as_str()) {
+                secrets.push(text.trim_start_matches(BEARER).to_owned());
             }
         }
         let body = request.body().as_bytes().map_or(&[][..], |body| body);
@@ -49,11 +51,12 @@ impl Secrets {
 
     /// A text from outside as one bounded line, without control characters, and without the words that have a part of a secret.
     pub(super) fn redact(&self, text: &str) -> String {
+        let text = self.mask_phrases(text);
         let runs: HashSet<&[u8]> = self.0.iter().flat_map(|secret| secret.as_bytes().windows(RUN_BYTES)).collect();
         let is_revealing = |word: &str| {
             self.0.iter().any(|secret| word.contains(secret)) || word.as_bytes().windows(RUN_BYTES).any(|run| runs.contains(run))
         };
-        let words = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());
+        let words = text.split(ends_word).filter(|word| !word.is_empty());
         let words: Vec<&str> = words.take(MAX_TEXT_CHARS).map(|word| if is_revealing(word) { MASK } else { word }).collect();
         let mut line = words.join(" ");
         if let Some((end, _)) = line.char_indices().nth(MAX_TEXT_CHARS) {
@@ -62,6 +65,20 @@ impl Secrets {
         }
         line
     }
+
+    /// [`Secrets::redact`] for the text before the first `end`.
+    pub(super) fn redact_before(&self, text: &str, end: &str) -> String {
+        self.redact(self.mask_phrases(text).split(end).next().unwrap_or_default())
+    }
+
+    /// Masks the secrets of several words, which no single word contains.
+    fn mask_phrases(&self, text: &str) -> String {
+        self.0.iter().filter(|secret| secret.contains(ends_word)).fold(text.to_owned(), |text, secret| text.replace(secret, MASK))
+    }
+}
+
+fn ends_word(c: char) -> bool {
+    c.is_whitespace() || c.is_control()
 }
 
 /// Whether a header, a parameter or a field of this name holds a credential.

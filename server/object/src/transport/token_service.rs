@@ -8,11 +8,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use flightcache_proto::ErrorKind;
 use http_body_util::{BodyExt as _, Limited};
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
-};
+use object_store::client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService};
 use object_store::{ClientOptions, CredentialProvider};
 
+use super::client;
 use super::failure::{Failure, describe};
 use super::redact::Secrets;
 use crate::url::Cloud;
@@ -52,10 +51,9 @@ impl TokenService {
         }
         let client = if is_plain {
             let builder = reqwest::Client::builder().no_proxy().tls_built_in_root_certs(false);
-            let builder = builder.redirect(reqwest::redirect::Policy::none()).connect_timeout(METADATA_CONNECT_TIMEOUT);
-            HttpClient::new(builder.build().map_err(|error| describe(&error))?)
+            client::without_redirects(builder.connect_timeout(METADATA_CONNECT_TIMEOUT)).map_err(|error| describe(&error))?
         } else {
-            ReqwestConnector::default().connect(&self.options).map_err(|error| describe(&error))?
+            client::of_source(&self.options)?
         };
         Ok(slot.get_or_init(|| client))
     }

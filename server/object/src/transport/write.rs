@@ -7,9 +7,10 @@ use std::time::Duration;
 use http::header::IF_NONE_MATCH;
 use http::{HeaderValue, Method};
 use object_store::client::{HttpRequest, HttpResponse};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-use super::{Failure, Progress, RetryPolicy, Secrets, Shared, backoff, response};
+use super::retry::with_retries;
+use super::{Failure, Progress, RetryPolicy, Secrets, Shared, response};
 
 /// An attempt's timeout is extended by the time that its body takes at this rate.
 const SLOWEST_BYTES_PER_SECOND: u64 = 256 << 10;
@@ -35,29 +36,30 @@ impl Shared {
                 request.headers_mut().insert(IF_NONE_MATCH, HeaderValue::from_static("*"));
             }
         }
-        let patience = policy.timeout + Duration::from_secs(request.body().content_length() as u64 / SLOWEST_BYTES_PER_SECOND);
         let mut first_failed_at = None;
-        let mut attempts = 0;
-        loop {
-            attempts += 1;
-            self.requests.inc();
-            let failure = match timeout(patience, self.client.execute(request.clone())).await {
-                Ok(Ok(accepted)) if accepted.status().is_success() => {
-                    return Ok(response::with_idle_timeout(accepted, policy, Progress::default(), None));
-                }
-                Ok(Ok(refused)) => Failure::of_write(self.cloud, refused, &Secrets::of(&request)).await,
-                Ok(Err(error)) => Failure::unreached(&self.cloud.to_string(), request.uri(), &error),
-                Err(_) => Failure::silent(self.cloud, patience),
-            };
-            if failure.is_throttling() {
-                self.throttled.inc();
-            }
+        let may_retry = |attempts| {
             let is_late = first_failed_at.get_or_insert_with(Instant::now).elapsed() >= self.policy.deadline;
-            if !failure.is_transient || attempts > policy.retries || is_late {
-                return Err(failure);
+            let is_retried = attempts <= policy.retries && !is_late;
+            self.retried.inc_by(is_retried.into());
+            is_retried
+        };
+        with_retries(|| self.attempt_write(&request, policy), may_retry).await
+    }
+
+    async fn attempt_write(&self, request: &HttpRequest, policy: RetryPolicy) -> Result<HttpResponse, Failure> {
+        self.requests.inc();
+        let patience = policy.timeout + Duration::from_secs(request.body().content_length() as u64 / SLOWEST_BYTES_PER_SECOND);
+        let failure = match timeout(patience, self.client.execute(request.clone())).await {
+            Ok(Ok(accepted)) if accepted.status().is_success() => {
+                return Ok(response::with_idle_timeout(accepted, policy, Progress::default(), None));
             }
-            self.retried.inc();
-            sleep(backoff(attempts)).await;
+            Ok(Ok(refused)) => Failure::of_write(self.cloud, refused, &Secrets::of(request)).await,
+            Ok(Err(error)) => Failure::unreached(&self.cloud.to_string(), request.uri(), &error),
+            Err(_) => Failure::silent(self.cloud, patience),
+        };
+        if failure.is_throttling() {
+            self.throttled.inc();
         }
+        Err(failure)
     }
 }

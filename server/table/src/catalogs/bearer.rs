@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use flightcache_object::api::{self, ApiClient};
 use flightcache_proto::{Error, ErrorKind, Result};
 use http::{HeaderMap, HeaderValue};
 use serde::Deserialize;
@@ -12,7 +13,6 @@ use super::latest::Latest;
 use super::secret::SecretSource;
 use super::settings::CatalogSettings;
 use super::sigv4::Signer;
-use super::transport::{Request, Transport};
 
 /// The scope that the REST specification names.
 const DEFAULT_SCOPE: &str = "catalog";
@@ -74,34 +74,32 @@ impl Bearer {
     /// The value of `Authorization`. `rejected` is one that the catalog has just refused, and is replaced if that is possible.
     pub(super) async fn header(
         &self,
-        transport: &Transport,
+        client: &ApiClient,
         signer: Option<&Signer>,
         rejected: Option<&HeaderValue>,
     ) -> Result<HeaderValue> {
         match self {
             Self::Token(token) => header_of(&token.read().await?),
-            Self::OAuth(client) => {
+            Self::OAuth(oauth) => {
                 let is_fresh = |token: &AccessToken, age: Duration| age < token.refresh_after && Some(&token.header) != rejected;
-                Ok(client.token.get(is_fresh, client.fetch(transport, signer)).await?.0.header)
+                Ok(oauth.token.get(is_fresh, oauth.fetch(client, signer)).await?.0.header)
             }
         }
     }
 }
 
 impl OAuthClient {
-    async fn fetch(&self, transport: &Transport, signer: Option<&Signer>) -> Result<AccessToken> {
+    async fn fetch(&self, client: &ApiClient, signer: Option<&Signer>) -> Result<AccessToken> {
         let secret = self.secret.read().await?;
         let form = form_urlencoded::Serializer::new(String::new())
             .extend_pairs(&self.form)
             .append_pair("client_secret", &secret)
             .finish();
-        let mut request = Request::post(self.url.clone(), self.headers.clone(), "application/x-www-form-urlencoded", form);
-        request.secret = Some(secret);
-        let response: TokenResponse =
-            transport.send(&request, signer.filter(|_| self.is_at_catalog)).await.map_err(|failure| {
-                let kind = if failure.error.kind == ErrorKind::Unavailable { ErrorKind::Unavailable } else { ErrorKind::Denied };
-                Error::new(kind, format!("no OAuth token from {}: {}", self.url, failure.error))
-            })?;
+        let request = api::post(&self.url, self.headers.clone(), "application/x-www-form-urlencoded", form)?;
+        let response: TokenResponse = client.send(&request, signer.filter(|_| self.is_at_catalog)).await.map_err(|failure| {
+            let kind = if failure.kind == ErrorKind::Unavailable { ErrorKind::Unavailable } else { ErrorKind::Denied };
+            Error::new(kind, format!("no OAuth token from {}: {failure}", self.url))
+        })?;
         let seconds = response.expires_in.as_u64().or_else(|| response.expires_in.as_str()?.parse().ok());
         let lifetime = seconds.map_or(Duration::MAX, Duration::from_secs);
         let refresh_after = lifetime.saturating_sub(REFRESH_MARGIN.min(lifetime / 5));

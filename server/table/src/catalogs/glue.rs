@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use flightcache_object::api::{self, ApiClient};
 use flightcache_proto::{Error, ErrorKind, Result};
 use http::{HeaderMap, HeaderValue};
 use serde::Deserialize;
@@ -15,7 +16,6 @@ use super::glue_table::{GlueTable, Partition};
 use super::protocol::{CatalogTable, Entry, ListedLocation, ListedTable, Pages, Protocol};
 use super::settings::CatalogSettings;
 use super::sigv4::{Signer, region};
-use super::transport::{Request, Transport};
 
 /// The most that `GetPartitions` allows.
 const PARTITIONS_PER_PAGE: u32 = 1_000;
@@ -24,7 +24,7 @@ pub(super) struct GlueCatalog {
     url: Url,
     catalog_id: Option<String>,
     headers: HeaderMap,
-    transport: Transport,
+    client: ApiClient,
     signer: Signer,
 }
 
@@ -62,7 +62,7 @@ impl GlueCatalog {
             url: settings.endpoint("uri", &uri)?,
             catalog_id: settings.catalog_id.clone(),
             headers: settings.header_map()?,
-            transport: Transport::new(timeout)?,
+            client: ApiClient::new(timeout)?,
             signer: Signer::new(settings, "glue")?,
         })
     }
@@ -71,9 +71,9 @@ impl GlueCatalog {
         if let Some(id) = &self.catalog_id {
             input["CatalogId"] = json!(id);
         }
-        let mut request = Request::post(self.url.clone(), self.headers.clone(), "application/x-amz-json-1.1", input.to_string());
-        request.headers.insert("x-amz-target", HeaderValue::from_static(target));
-        Ok(self.transport.send(&request, Some(&self.signer)).await?)
+        let mut request = api::post(&self.url, self.headers.clone(), "application/x-amz-json-1.1", input.to_string())?;
+        request.headers_mut().insert("x-amz-target", HeaderValue::from_static(target));
+        Ok(self.client.send(&request, Some(&self.signer)).await?)
     }
 
     /// What `keep` makes of each entry of a listing. Entries are dropped page by page, as they have whole schemas.

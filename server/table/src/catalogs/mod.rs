@@ -1,7 +1,7 @@
 //! Catalogs: the name `prod.sales.orders` in, a table's format and location out.
 //!
 //! ```text
-//!  name.rs --> Catalogs: cache, rights --protocol.rs--+--> rest.rs, rest_table.rs, bearer.rs --+--> transport.rs, sigv4.rs
+//!  name.rs --> Catalogs: cache, rights --protocol.rs--+--> rest.rs, rest_table.rs, bearer.rs --+--> sigv4.rs, flightcache_object::api
 //!                 walk.rs: listings, letter case      +--> glue.rs, glue_table.rs -------------+
 //! ```
 //!
@@ -22,7 +22,6 @@ mod settings;
 mod sigv4;
 #[cfg(test)]
 mod tests;
-mod transport;
 mod walk;
 
 use std::collections::HashSet;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use flightcache_object::api::{self, ApiClient, Failure};
 use flightcache_object::aws::{ExpiringKeys, Renewer};
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
@@ -20,7 +21,6 @@ use super::protocol::{Entry, ListedLocation, ListedTable, Pages, Properties, Pro
 use super::rest_table::LoadedTable;
 use super::settings::CatalogSettings;
 use super::sigv4::Signer;
-use super::transport::{Failure, Request, Transport};
 
 /// All but the unreserved characters of RFC 3986.
 const NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -38,7 +38,7 @@ pub(super) struct RestCatalog {
     settings: CatalogSettings,
     uri: Url,
     headers: HeaderMap,
-    transport: Transport,
+    client: ApiClient,
     bearer: Option<Bearer>,
     signer: Option<Signer>,
     config: Latest<Arc<ServerConfig>>,
@@ -84,7 +84,7 @@ impl RestCatalog {
         Ok(Self {
             settings: settings.clone(),
             headers: settings.header_map()?,
-            transport: Transport::new(timeout)?,
+            client: ApiClient::new(timeout)?,
             bearer: Bearer::new(settings, &uri)?,
             signer: settings.is_signed().then(|| Signer::new(settings, service)).transpose()?,
             config: Latest::default(),
@@ -95,24 +95,24 @@ impl RestCatalog {
     /// If the catalog rejects the token, the request is sent once more with a new one.
     async fn get<T: DeserializeOwned + Send + 'static>(&self, url: &str, wants_credentials: bool) -> Result<T, Failure> {
         let url = url.parse().map_err(|e| Error::invalid(format!("the request's URL: {e}")))?;
-        let mut request = Request::get(url, self.headers.clone());
+        let mut request = api::get(&url, self.headers.clone())?;
         if wants_credentials {
-            request.headers.insert(ACCESS_DELEGATION, HeaderValue::from_static("vended-credentials"));
+            request.headers_mut().insert(ACCESS_DELEGATION, HeaderValue::from_static("vended-credentials"));
         }
         let signer = self.signer.as_ref();
-        let Some(bearer) = &self.bearer else { return self.transport.send(&request, signer).await };
-        let first = bearer.header(&self.transport, signer, None).await?;
-        request.headers.insert(AUTHORIZATION, first.clone());
-        let rejection = match self.transport.send(&request, signer).await {
+        let Some(bearer) = &self.bearer else { return self.client.send(&request, signer).await };
+        let first = bearer.header(&self.client, signer, None).await?;
+        request.headers_mut().insert(AUTHORIZATION, first.clone());
+        let rejection = match self.client.send(&request, signer).await {
             Err(failure) if failure.status.is_some_and(|status| matches!(status.as_u16(), 401 | 419)) => failure,
             result => return result,
         };
-        let second = bearer.header(&self.transport, signer, Some(&first)).await?;
+        let second = bearer.header(&self.client, signer, Some(&first)).await?;
         if second == first {
             return Err(rejection);
         }
-        request.headers.insert(AUTHORIZATION, second);
-        self.transport.send(&request, signer).await
+        request.headers_mut().insert(AUTHORIZATION, second);
+        self.client.send(&request, signer).await
     }
 
     async fn config(&self) -> Result<Arc<ServerConfig>> {
@@ -122,12 +122,11 @@ impl RestCatalog {
     async fn fetch_config(&self) -> Result<Arc<ServerConfig>> {
         let query = self.settings.warehouse.as_deref().map(|warehouse| format!("?warehouse={}", encoded(warehouse)));
         let url = format!("{}/v1/config{}", self.uri.as_str().trim_end_matches('/'), query.unwrap_or_default());
-        let ConfigResponse { defaults, overrides } =
-            self.get(&url, false).await.map_err(|Failure { error, .. }| match error.kind {
-                // It is the settings that are wrong, not the name of a table.
-                ErrorKind::NotFound => Error::invalid(format!("v1/config was not found, so check uri and warehouse: {error}")),
-                _ => error,
-            })?;
+        let ConfigResponse { defaults, overrides } = self.get(&url, false).await.map_err(|error| match error.kind {
+            // It is the settings that are wrong, not the name of a table.
+            ErrorKind::NotFound => Error::invalid(format!("v1/config was not found, so check uri and warehouse: {error}")),
+            _ => error.into(),
+        })?;
         let moved =
             overrides.get("uri").map(|uri| self.settings.endpoint("the uri that the catalog states", &uri)).transpose()?;
         let stated = |key: &str| overrides.get(key).or_else(|| defaults.get(key));
@@ -163,11 +162,11 @@ impl RestCatalog {
     async fn renew(self: Arc<Self>, table_url: String, directory: String) -> Result<Option<ExpiringKeys>> {
         match self.get::<LoadedTable>(&table_url, true).await {
             Ok(loaded) => loaded.credentials_for(&directory),
-            Err(Failure { error, .. }) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Denied) => {
+            Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Denied) => {
                 flightcache_base::log!(info, catalog = self.settings.name, directory, %error, "the catalog vends no credentials any more");
                 Ok(None)
             }
-            Err(Failure { error, .. }) => Err(Error::new(error.kind, format!("catalog {}: {error}", self.settings.name))),
+            Err(error) => Err(Error::new(error.kind, format!("catalog {}: {error}", self.settings.name))),
         }
     }
 
@@ -211,8 +210,8 @@ impl Protocol for RestCatalog {
         let wants_credentials = is_read && self.settings.vended_credentials != Some(false);
         let loaded: LoadedTable = match self.get(&url, wants_credentials).await {
             Ok(loaded) => loaded,
-            Err(failure) if failure.error.kind == ErrorKind::NotFound => return Ok(None),
-            Err(failure) => return Err(failure.error),
+            Err(failure) if failure.kind == ErrorKind::NotFound => return Ok(None),
+            Err(failure) => return Err(failure.into()),
         };
         let mut entry =
             Entry { location: Some(loaded.location()), table: loaded.table(config.plans_on_server), vended: Vec::new() };

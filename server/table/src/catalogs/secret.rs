@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use flightcache_proto::{Error, Result};
 use serde::{Serialize, Serializer};
 
-pub(super) const MASK: &str = "********";
+const MASK: &str = "********";
 
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Secret(pub(super) String);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flightcache_object::api::Sign;
 use flightcache_object::aws::{are_well_formed, credentials_error, default_credentials, default_region, fits_a_header};
 use flightcache_proto::{Error, ErrorKind, Result};
 use http::header::AUTHORIZATION;
@@ -11,7 +12,6 @@ use url::Url;
 
 use super::secret::SecretSource;
 use super::settings::CatalogSettings;
-use super::transport::Request;
 
 /// Where Iceberg's clients put a bearer token when the signature takes its header.
 const RELOCATED_AUTHORIZATION: &str = "original-authorization";
@@ -54,8 +54,10 @@ impl Signer {
         };
         Ok(Self { service: service.to_owned(), region: region(settings).unwrap_or_else(|| "us-east-1".to_owned()), keys })
     }
+}
 
-    pub(super) async fn sign(&self, request: &mut Request) -> Result<()> {
+impl Sign for Signer {
+    async fn sign(&self, request: &mut HttpRequest) -> Result<()> {
         let keys = match &self.keys {
             Keys::Configured { key_id, secret, token } => {
                 Arc::new(AwsCredential { key_id: key_id.clone(), secret_key: secret.read().await?, token: token.clone() })
@@ -65,18 +67,13 @@ impl Signer {
         if !are_well_formed(&keys) {
             return Err(Error::new(ErrorKind::Denied, "the AWS access key id or session token has a character that none has"));
         }
-        if let Some(bearer) = request.headers.remove(AUTHORIZATION) {
-            request.headers.insert(RELOCATED_AUTHORIZATION, bearer);
+        if let Some(bearer) = request.headers_mut().remove(AUTHORIZATION) {
+            request.headers_mut().insert(RELOCATED_AUTHORIZATION, bearer);
         }
-        let mut signed = HttpRequest::new(request.body.clone().into());
-        *signed.method_mut() = request.method.clone();
-        *signed.uri_mut() = request.url.as_str().parse().map_err(|e| Error::invalid(format!("the request's URL: {e}")))?;
-        *signed.headers_mut() = std::mem::take(&mut request.headers);
-        AwsAuthorizer::new(&keys, &self.service, &self.region).authorize(&mut signed, None);
-        request.headers = std::mem::take(signed.headers_mut());
+        AwsAuthorizer::new(&keys, &self.service, &self.region).authorize(request, None);
         // The client derives it from the URL. HTTP/2 has `:authority` in its place.
-        request.headers.remove(http::header::HOST);
-        if let Some(token) = request.headers.get_mut("x-amz-security-token") {
+        request.headers_mut().remove(http::header::HOST);
+        if let Some(token) = request.headers_mut().get_mut("x-amz-security-token") {
             token.set_sensitive(true);
         }
         Ok(())
