@@ -12,37 +12,23 @@
 //! A dataset is a set of immutable *parts*, one for each put. Every node has every dataset's *manifest*, which lists the parts and the
 //! holders of their shards. Manifests merge in any order to the same result, so there is no consensus.
 //!
-//! Reading order: `manifest.rs`, `stripe.rs`, `put.rs`, `commit.rs`, `read.rs`, `repair.rs`, `sweep.rs`.
+//! Reading order: `manifest.rs`, `stripe.rs`, `node.rs`, and then in `node/`: `put.rs`, `commit.rs`, `read.rs`, `repair.rs`, `sweep.rs`.
 //!
 //! No lock is held across an `await`. `names.rs` and `shards.rs` state the order of theirs; all others are leaves.
 
-mod change;
-mod commit;
 mod files;
 mod id;
-mod info;
 mod manifest;
 mod name;
 mod names;
 mod node;
-mod protocol;
-mod put;
-mod read;
-mod repair;
-mod scrub;
 mod shards;
-mod store;
 mod stripe;
-mod sweep;
-mod sync;
-mod upload;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use info::Usage;
 pub use name::DatasetName;
-pub use node::{Config, Host, Scratch};
-pub use put::{Put, PutOptions};
+pub use node::{Config, Host, Put, PutOptions, Scratch, Usage};
 
 /// Critical sections make single updates of collections, so the state stays usable after a panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -55,6 +55,11 @@ fn deadline(manifest: &Manifest) -> (u64, DatasetName) {
     (manifest.expires_ms().unwrap_or(manifest.keep_until_ms), manifest.name.clone())
 }
 
+/// One digest of all buckets.
+pub(crate) fn combined(digests: &[u64]) -> u64 {
+    digests.iter().fold(0, |all, digest| all ^ digest)
+}
+
 impl Index {
     fn remove(&mut self, name: &DatasetName) {
         let bucket = &mut self.buckets[bucket_of(name)];

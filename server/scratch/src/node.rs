@@ -1,4 +1,19 @@
-//! One node's part of the store: its state, and its background work.
+//! One node's part of the store: its state, and its background work. Each child module adds one job to [`Scratch`].
+//!
+//! Operators filter logs by target, so a child's `LOG_TARGET` leaves this module's name out.
+
+mod change;
+mod commit;
+mod info;
+mod protocol;
+mod put;
+mod read;
+mod repair;
+mod scrub;
+mod store;
+mod sweep;
+mod sync;
+mod upload;
 
 use std::collections::{BTreeSet, HashSet};
 use std::fmt;
@@ -14,20 +29,22 @@ use futures::future::BoxFuture;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
-use crate::change::Retired;
-use crate::commit::Claims;
+use self::change::Retired;
+use self::commit::Claims;
+use self::info::Counters;
+pub use self::info::Usage;
+pub use self::put::{Put, PutOptions};
+use self::repair::RepairState;
+use self::sync::SyncState;
 use crate::id::Id;
-use crate::info::Counters;
 use crate::lock;
 use crate::manifest::Placement;
 use crate::name::DatasetName;
 use crate::names::Names;
-use crate::repair::RepairState;
 use crate::shards::Shards;
-use crate::sync::SyncState;
 
 /// How often a node looks for expired datasets and for changes of the membership.
-pub(crate) const TICK: Duration = Duration::from_millis(250);
+const TICK: Duration = Duration::from_millis(250);
 /// How often it compares manifests with a peer, and looks at shards that no manifest lists.
 const ROUND: Duration = Duration::from_secs(1);
 
@@ -69,45 +86,45 @@ pub struct Config {
 
 /// A node of the store. It serves reads and writes once [`Scratch::join`] was called, while [`Scratch::run`] is polled.
 pub struct Scratch {
-    pub(crate) config: Config,
-    pub(crate) host: Arc<dyn Host>,
-    pub(crate) names: Names,
-    pub(crate) shards: Shards,
-    pub(crate) retired: Retired,
-    pub(crate) claims: Claims,
-    pub(crate) sync: SyncState,
-    pub(crate) repair: RepairState,
-    pub(crate) counters: Counters,
+    config: Config,
+    host: Arc<dyn Host>,
+    names: Names,
+    shards: Shards,
+    retired: Retired,
+    claims: Claims,
+    sync: SyncState,
+    repair: RepairState,
+    counters: Counters,
     /// The shards that this node is uploading or committing.
-    pub(crate) uploads: Mutex<HashSet<Id>>,
+    uploads: Mutex<HashSet<Id>>,
     /// Datasets whose manifests may place a shard here that is missing or damaged.
-    pub(crate) unreported_losses: Mutex<BTreeSet<DatasetName>>,
+    unreported_losses: Mutex<BTreeSet<DatasetName>>,
     random: Mutex<StdRng>,
 }
 
 /// The members at one moment.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct Members(pub(crate) Vec<Node>);
+struct Members(Vec<Node>);
 
 impl Members {
-    pub(crate) fn ids(&self) -> impl Iterator<Item = &str> {
+    fn ids(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(|node| node.id.as_str())
     }
 
-    pub(crate) fn contains(&self, node: &str) -> bool {
+    fn contains(&self, node: &str) -> bool {
         self.ids().any(|id| id == node)
     }
 
     /// The members that take new shards.
-    pub(crate) fn active(&self) -> impl Iterator<Item = &str> {
+    fn active(&self) -> impl Iterator<Item = &str> {
         self.0.iter().filter(|node| node.state != NodeState::Draining).map(|node| node.id.as_str())
     }
 
-    pub(crate) fn is_active(&self, node: &str) -> bool {
+    fn is_active(&self, node: &str) -> bool {
         self.active().any(|id| id == node)
     }
 
-    pub(crate) fn can_serve(&self, placement: &Placement) -> bool {
+    fn can_serve(&self, placement: &Placement) -> bool {
         !placement.is_lost && self.contains(&placement.holder)
     }
 }
@@ -157,19 +174,16 @@ impl Scratch {
         tokio::join!(repeat(Duration::ZERO, || self.meet_members().boxed()), upkeep);
     }
 
-    pub(crate) fn members(&self) -> Members {
+    fn members(&self) -> Members {
         Members(self.host.members())
     }
 
-    pub(crate) fn id_after(&self, earlier: Id) -> Id {
+    fn id_after(&self, earlier: Id) -> Id {
         earlier.successor(self.host.now_ms(), &mut *lock(&self.random))
     }
 
     /// Runs work that may touch the disk. It ends even if the caller is cancelled.
-    pub(crate) async fn blocking<T: Send + 'static>(
-        self: &Arc<Self>,
-        work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
+    async fn blocking<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self) -> Result<T> + Send + 'static) -> Result<T> {
         let scratch = Arc::clone(self);
         tokio::task::spawn_blocking(move || work(&scratch)).await.map_err(|e| Error::internal(format!("scratch storage: {e}")))?
     }

@@ -11,19 +11,20 @@ use flightcache_proto::Result;
 use flightcache_proto::write::SCRATCH_ROOT;
 use futures::StreamExt as _;
 
+use super::Scratch;
 use crate::id::Id;
 use crate::manifest::{Manifest, Part};
 use crate::name::DatasetName;
-use crate::node::Scratch;
 use crate::{files, lock};
 
+const LOG_TARGET: &str = "flightcache_scratch::change";
 /// How long a replaced part stays after its last read.
 const RETIRED_MS: u64 = 5_000;
 const EXPIRIES_AT_A_TIME: usize = 16;
 
 /// What becomes of a change that cannot be stored. The caller gets the error in both cases.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum IfUnstored {
+pub(super) enum IfUnstored {
     Discard,
     /// It holds on other nodes already, or it frees space.
     Apply,
@@ -31,7 +32,7 @@ pub(crate) enum IfUnstored {
 
 /// The replaced versions of each dataset, with the time at which each goes.
 #[derive(Default)]
-pub(crate) struct Retired(Mutex<HashMap<DatasetName, Vec<RetiredVersion>>>);
+pub(super) struct Retired(Mutex<HashMap<DatasetName, Vec<RetiredVersion>>>);
 
 struct RetiredVersion {
     parts: Vec<Part>,
@@ -40,7 +41,7 @@ struct RetiredVersion {
 
 impl Retired {
     /// Finds a part, and keeps its version for longer.
-    pub(crate) fn read(&self, name: &DatasetName, now_ms: u64, is_wanted: impl Fn(&Part) -> bool) -> Option<Part> {
+    pub(super) fn read(&self, name: &DatasetName, now_ms: u64, is_wanted: impl Fn(&Part) -> bool) -> Option<Part> {
         lock(&self.0).get_mut(name)?.iter_mut().find_map(|version| {
             let part = version.parts.iter().find(|part| is_wanted(part))?;
             version.until_ms = now_ms + RETIRED_MS;
@@ -55,7 +56,7 @@ impl Retired {
 
 impl Scratch {
     /// Edits a name's manifest, and then removes its expired parts. Nothing changes if `edit` fails.
-    pub(crate) async fn change<T: Send + 'static>(
+    pub(super) async fn change<T: Send + 'static>(
         self: &Arc<Self>,
         name: &DatasetName,
         if_unstored: IfUnstored,
@@ -83,7 +84,7 @@ impl Scratch {
         let record = files::record(&new)?;
         let stored = if is_obsolete { Ok(()) } else { self.names.store(name, &record) };
         if let Err(error) = &stored {
-            tracing::error!(%error, "cannot store a scratch manifest");
+            tracing::error!(target: LOG_TARGET, %error, "cannot store a scratch manifest");
             if if_unstored == IfUnstored::Discard {
                 return stored;
             }
@@ -107,7 +108,7 @@ impl Scratch {
     }
 
     /// Compares a name's shards with its manifest. Requires the name's lock.
-    pub(crate) fn reconcile_shards(&self, name: &DatasetName) {
+    pub(super) fn reconcile_shards(&self, name: &DatasetName) {
         let manifest = self.names.get(name);
         let parts = manifest.as_ref().map_or(&[][..], |(manifest, _)| &manifest.parts);
         let retired = self.retired.contents(name);
@@ -137,7 +138,7 @@ impl Scratch {
     }
 
     /// Removes the retired versions that go by this time. Blocks.
-    pub(crate) fn remove_retired(&self, by_ms: u64) {
+    pub(super) fn remove_retired(&self, by_ms: u64) {
         let mut due = Vec::new();
         lock(&self.retired.0).retain(|name, versions| {
             due.extend(versions.extract_if(.., |version| version.until_ms <= by_ms).map(|version| (name.clone(), version.parts)));
@@ -151,7 +152,7 @@ impl Scratch {
     }
 
     /// Removes the datasets, tombstones and retired versions whose time has come. Failures are logged where they happen.
-    pub(crate) async fn expire(self: &Arc<Self>) {
+    pub(super) async fn expire(self: &Arc<Self>) {
         // An outdated manifest may lack an append that extended the TTL.
         self.catch_up().await;
         let now_ms = self.host.now_ms();

@@ -19,15 +19,16 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::change::IfUnstored;
+use super::Scratch;
+use super::change::IfUnstored;
+use super::protocol::Request;
+use super::upload::Upload;
 use crate::id::Id;
 use crate::lock;
 use crate::manifest::Manifest;
 use crate::name::DatasetName;
-use crate::node::Scratch;
-use crate::protocol::Request;
-use crate::upload::Upload;
 
+const LOG_TARGET: &str = "flightcache_scratch::commit";
 /// How long a claim lasts that is not released.
 const CLAIM_TIME: Duration = Duration::from_secs(15);
 /// How long one call waits for a claim.
@@ -37,13 +38,13 @@ const CLAIM_ATTEMPTS: usize = 30;
 
 /// The claims that this node has granted, with the times at which they lapse.
 #[derive(Default)]
-pub(crate) struct Claims {
+pub(super) struct Claims {
     granted: Mutex<HashMap<DatasetName, (Id, Instant)>>,
     released: Notify,
 }
 
 impl Claims {
-    pub(crate) async fn acquire(&self, name: &DatasetName, claim: Id) -> bool {
+    pub(super) async fn acquire(&self, name: &DatasetName, claim: Id) -> bool {
         let deadline = Instant::now() + CLAIM_WAIT;
         loop {
             let released = self.released.notified();
@@ -63,7 +64,7 @@ impl Claims {
         granted.entry(name.clone()).or_insert((claim, now + CLAIM_TIME)).0 == claim
     }
 
-    pub(crate) fn release(&self, name: &DatasetName, claim: Id) {
+    pub(super) fn release(&self, name: &DatasetName, claim: Id) {
         lock(&self.granted).retain(|of, (granted, _)| of != name || *granted != claim);
         self.released.notify_waiters();
     }
@@ -79,7 +80,7 @@ struct Edited<T> {
 
 impl Scratch {
     /// Edits a manifest on all nodes. The upload's shards are discarded unless the edit adds their part.
-    pub(crate) async fn commit<T: Send + 'static>(
+    pub(super) async fn commit<T: Send + 'static>(
         self: &Arc<Self>,
         name: DatasetName,
         mut upload: Option<Upload>,
@@ -128,7 +129,7 @@ impl Scratch {
             match self.claim_at(&arbiter, name, claim).await {
                 Ok(true) => return Ok(arbiter),
                 Ok(false) => break,
-                Err(error) => tracing::debug!(%error, "trying the next arbiter of a scratch dataset"),
+                Err(error) => tracing::debug!(target: LOG_TARGET, %error, "trying the next arbiter of a scratch dataset"),
             }
         }
         Err(name.error(ErrorKind::ResourceExhausted, "too many writers commit to it at once; nothing was changed"))

@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use flightcache_proto::write::{DatasetHealth, DatasetInfo};
 
+use super::{Members, Scratch};
 use crate::manifest::{Layout, Manifest, Part};
 use crate::name::DatasetName;
-use crate::node::{Members, Scratch};
 
 /// The share of the quotas that datasets should fill at most. The rest is for puts and repairs.
 const TARGET_FILL: f64 = 0.7;
@@ -29,10 +29,10 @@ pub struct Usage {
 }
 
 #[derive(Default)]
-pub(crate) struct Counters {
-    pub(crate) repaired_bytes: AtomicU64,
-    pub(crate) damaged_shards: AtomicU64,
-    pub(crate) decoded_stripes: AtomicU64,
+pub(super) struct Counters {
+    pub(super) repaired_bytes: AtomicU64,
+    pub(super) damaged_shards: AtomicU64,
+    pub(super) decoded_stripes: AtomicU64,
 }
 
 impl Scratch {
@@ -109,7 +109,7 @@ fn describe(manifest: &Manifest, members: &Members) -> Option<DatasetInfo> {
     })
 }
 
-pub(crate) fn health(layout: &Layout, members: &Members) -> DatasetHealth {
+pub(super) fn health(layout: &Layout, members: &Members) -> DatasetHealth {
     let available = layout.shards.iter().filter(|placement| members.can_serve(placement)).count();
     if available < layout.redundancy.data() {
         DatasetHealth::Unavailable

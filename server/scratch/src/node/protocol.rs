@@ -9,11 +9,12 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::Scratch;
 use crate::id::Id;
 use crate::lock;
 use crate::manifest::Manifest;
 use crate::name::DatasetName;
-use crate::node::Scratch;
+use crate::names::combined;
 use crate::shards::{ShardHeader, ShardKey};
 use crate::stripe::{FRAME_BYTES, MAX_WINDOW_STRIPES};
 
@@ -25,7 +26,7 @@ const MAX_FRAMES_BYTES: usize = MAX_WINDOW_STRIPES * FRAME_BYTES;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Request {
+pub(super) enum Request {
     /// → the free bytes of the quota.
     FreeBytes,
     Write {
@@ -91,7 +92,7 @@ impl Scratch {
     }
 
     /// Calls a node, which may be this one. Errors name it.
-    pub(crate) async fn call_with(self: &Arc<Self>, node: &str, request: Request, frames: Bytes) -> Result<Bytes> {
+    pub(super) async fn call_with(self: &Arc<Self>, node: &str, request: Request, frames: Bytes) -> Result<Bytes> {
         let response = if node == self.config.node {
             self.handle(request, frames).await
         } else {
@@ -107,7 +108,7 @@ impl Scratch {
         })
     }
 
-    pub(crate) async fn call<T: DeserializeOwned>(self: &Arc<Self>, node: &str, request: Request) -> Result<T> {
+    pub(super) async fn call<T: DeserializeOwned>(self: &Arc<Self>, node: &str, request: Request) -> Result<T> {
         let response = self.call_with(node, request, Bytes::new()).await?;
         serde_json::from_slice(&response).map_err(|e| Error::internal(format!("node {node}: its response cannot be read: {e}")))
     }
@@ -138,7 +139,7 @@ impl Scratch {
                 to_json(&self.names.get(&name).filter(|(_, digest)| Some(*digest) != unless).map(|(manifest, _)| manifest))
             }
             Request::BucketDigests { unless } => {
-                to_json(&Some(self.names.bucket_digests()).filter(|digests| crate::sync::combined(digests) != unless))
+                to_json(&Some(self.names.bucket_digests()).filter(|digests| combined(digests) != unless))
             }
             Request::Bucket { bucket } => to_json(&self.names.digests_in(bucket)),
         }

@@ -9,13 +9,13 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use humantime::format_duration;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::change::IfUnstored;
+use super::Scratch;
+use super::change::IfUnstored;
+use super::info::health;
+use super::upload::{TINY_BYTES, Upload, default_redundancy};
 use crate::id::Id;
-use crate::info::health;
 use crate::manifest::{Manifest, Part};
 use crate::name::DatasetName;
-use crate::node::Scratch;
-use crate::upload::{TINY_BYTES, Upload, default_redundancy};
 
 /// Every node keeps all manifests in memory.
 const MAX_NAMES: usize = 500_000;
@@ -146,7 +146,7 @@ impl Scratch {
         Err(name.error(kind, cause))
     }
 
-    pub(crate) fn check_undamaged(&self, name: &DatasetName) -> Result<()> {
+    pub(super) fn check_undamaged(&self, name: &DatasetName) -> Result<()> {
         if self.names.is_damaged(name) {
             return Err(name.error(ErrorKind::Corrupt, "its manifest is damaged, and no other node has it; replace or delete it"));
         }
@@ -189,7 +189,7 @@ impl Scratch {
     }
 }
 
-pub(crate) fn missing(name: &DatasetName) -> Error {
+pub(super) fn missing(name: &DatasetName) -> Error {
     name.error(ErrorKind::NotFound, "no such dataset; it may have expired")
 }
 

@@ -15,15 +15,15 @@ use bytes::Bytes;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::future::join_all;
 
+use super::Scratch;
+use super::protocol::Request;
 use crate::id::Id;
 use crate::manifest::Part;
 use crate::name::DatasetName;
-use crate::node::Scratch;
-use crate::protocol::Request;
 use crate::stripe::{self, Framing};
 
 /// For each stripe, the blocks that are there, by the index of their shard.
-pub(crate) type Blocks = Vec<Vec<Option<Bytes>>>;
+pub(super) type Blocks = Vec<Vec<Option<Bytes>>>;
 
 struct WindowRead<'a> {
     scratch: &'a Arc<Scratch>,
@@ -43,7 +43,7 @@ fn span(mut stripes: impl Iterator<Item = u64>) -> Option<Range<u64>> {
 
 impl Scratch {
     /// A current or retired part. Another node may have planned a read of a part whose manifest is still on its way here.
-    pub(crate) async fn find_part(self: &Arc<Self>, name: &DatasetName, id: Id) -> Result<Part> {
+    pub(super) async fn find_part(self: &Arc<Self>, name: &DatasetName, id: Id) -> Result<Part> {
         if let Some(part) = self.known_part(name, id) {
             return Ok(part);
         }
@@ -59,7 +59,7 @@ impl Scratch {
     }
 
     /// Some bytes of a part, wherever its shards are by now.
-    pub(crate) async fn read_part(self: &Arc<Self>, name: &DatasetName, id: Id, range: Range<u64>) -> Result<Vec<Bytes>> {
+    pub(super) async fn read_part(self: &Arc<Self>, name: &DatasetName, id: Id, range: Range<u64>) -> Result<Vec<Bytes>> {
         let mut part = self.find_part(name, id).await?;
         loop {
             let error = match self.read_bytes(name, &part, range.clone()).await {
@@ -76,7 +76,7 @@ impl Scratch {
         }
     }
 
-    pub(crate) async fn read_bytes(self: &Arc<Self>, name: &DatasetName, part: &Part, range: Range<u64>) -> Result<Vec<Bytes>> {
+    pub(super) async fn read_bytes(self: &Arc<Self>, name: &DatasetName, part: &Part, range: Range<u64>) -> Result<Vec<Bytes>> {
         let geometry = part.geometry();
         // Where the range lies within a data block.
         let overlap = |stripe, index| {
@@ -100,7 +100,7 @@ impl Scratch {
     }
 
     /// At least the wanted blocks of a window, by stripe and shard.
-    pub(crate) async fn read_blocks(
+    pub(super) async fn read_blocks(
         self: &Arc<Self>,
         name: &DatasetName,
         part: &Part,

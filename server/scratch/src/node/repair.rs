@@ -16,14 +16,15 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use self::plan::{Need, Plan};
+use super::upload::Upload;
+use super::{Members, Scratch};
 use crate::id::Id;
 use crate::lock;
 use crate::manifest::Part;
 use crate::name::DatasetName;
-use crate::node::{Members, Scratch};
 use crate::stripe::Geometry;
-use crate::upload::Upload;
 
+const LOG_TARGET: &str = "flightcache_scratch::repair";
 const DATASETS_AT_A_TIME: usize = 4;
 /// A manifest is published whole, so the repairs of small parts are published together, after this long at the latest.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,7 +34,7 @@ const MAX_BACKOFF_EXPONENT: u32 = 6;
 const HAND_OVER_ATTEMPTS: u32 = 3;
 
 #[derive(Default)]
-pub(crate) struct RepairState {
+pub(super) struct RepairState {
     queue: Mutex<BTreeMap<DatasetName, Inspection>>,
     /// As of the last round.
     members: Mutex<Members>,
@@ -51,7 +52,7 @@ struct Inspection {
 }
 
 impl RepairState {
-    pub(crate) fn inspect(&self, name: DatasetName) {
+    pub(super) fn inspect(&self, name: DatasetName) {
         lock(&self.queue).insert(name, Inspection::default());
     }
 }
@@ -67,7 +68,7 @@ impl Scratch {
         self.repair.handed_over.subscribe().wait_for(Option::is_some).await.ok().and_then(|failed| *failed).unwrap_or(0)
     }
 
-    pub(crate) async fn repair_round(self: &Arc<Self>) {
+    pub(super) async fn repair_round(self: &Arc<Self>) {
         // After a partition, the other side may have repaired or deleted what looks damaged here.
         self.catch_up().await;
         let state = &self.repair;
@@ -85,7 +86,7 @@ impl Scratch {
                 Ok(true) => Inspection::default(),
                 Err(error) => {
                     if inspection.failures == 1 {
-                        tracing::warn!(%error, "cannot repair a scratch dataset; trying on");
+                        tracing::warn!(target: LOG_TARGET, %error, "cannot repair a scratch dataset; trying on");
                     }
                     let pause = Duration::from_secs(1 << inspection.failures.min(MAX_BACKOFF_EXPONENT));
                     Inspection { not_before: Some(Instant::now() + pause), failures: inspection.failures + 1 }
@@ -125,7 +126,7 @@ impl Scratch {
                         Ok(upload) => sealed.push((part.id, upload)),
                         // Only a change of the manifest or the members can help.
                         Err(error) if error.kind == ErrorKind::Corrupt => {
-                            tracing::error!(%error, "cannot repair a scratch dataset");
+                            tracing::error!(target: LOG_TARGET, %error, "cannot repair a scratch dataset");
                         }
                         Err(error) => outcome = Err(error),
                     }
@@ -212,7 +213,7 @@ impl Scratch {
     }
 
     /// Counts bytes against the rate, and waits until those that were counted before are within it.
-    pub(crate) async fn pace(&self, bytes: u64) {
+    pub(super) async fn pace(&self, bytes: u64) {
         let cost = Duration::from_secs_f64(bytes as f64 / self.config.repair_bytes_per_second.max(1) as f64);
         let start = {
             let mut paced_until = lock(&self.repair.paced_until);

@@ -8,26 +8,27 @@ use bytes::Bytes;
 use flightcache_proto::Result;
 use tokio::time::{Instant, sleep};
 
+use super::Scratch;
+use super::protocol::Request;
 use crate::lock;
 use crate::manifest::{Part, Placement};
 use crate::name::DatasetName;
-use crate::node::Scratch;
-use crate::protocol::Request;
 use crate::shards::Shard;
 use crate::stripe::shard_checksum;
 
+const LOG_TARGET: &str = "flightcache_scratch::scrub";
 /// The pause after a pass over all shards, as a multiple of the time that the pass took.
 const PAUSE_FACTOR: u32 = 50;
 const MIN_PAUSE: Duration = Duration::from_secs(10);
 
 impl Scratch {
     /// The shard stays until it has a replacement, as most of its blocks may be intact.
-    pub(crate) fn note_damage(&self, shard: &Shard) {
+    pub(super) fn note_damage(&self, shard: &Shard) {
         shard.mark_damaged();
         lock(&self.unreported_losses).insert(shard.header.name.clone());
     }
 
-    pub(crate) async fn report_losses(self: &Arc<Self>) {
+    pub(super) async fn report_losses(self: &Arc<Self>) {
         let names = std::mem::take(&mut *lock(&self.unreported_losses));
         for name in names {
             let Some(manifest) = self.names.live(&name, self.host.now_ms()) else { continue };
@@ -36,7 +37,7 @@ impl Scratch {
                 let mut layout = part.layout.clone();
                 for placement in layout.shards.iter_mut().filter(|placement| self.is_own_and_unreported(placement)) {
                     if !self.shards.holds_intact(&(name.clone(), placement.shard)) {
-                        tracing::warn!(dataset = name.url(), shard = %placement.shard, "a scratch shard is damaged or missing");
+                        tracing::warn!(target: LOG_TARGET, dataset = name.url(), shard = %placement.shard, "a scratch shard is damaged or missing");
                         self.counters.damaged_shards.fetch_add(1, Ordering::Relaxed);
                         placement.is_lost = true;
                     }
@@ -52,7 +53,7 @@ impl Scratch {
     }
 
     /// Reads all shards in files once, at the rate of repairs, and pauses.
-    pub(crate) async fn scrub(self: &Arc<Self>) {
+    pub(super) async fn scrub(self: &Arc<Self>) {
         if self.config.directory.is_none() {
             return;
         }
@@ -63,7 +64,7 @@ impl Scratch {
                     if self.is_own_and_unreported(placement)
                         && let Err(error) = self.scrub_shard(&manifest.name, part, placement).await
                     {
-                        tracing::warn!(%error, "cannot check a scratch shard");
+                        tracing::warn!(target: LOG_TARGET, %error, "cannot check a scratch shard");
                     }
                 }
             }

@@ -17,10 +17,10 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 
+use super::Scratch;
+use super::put::missing;
 use crate::manifest::Part;
 use crate::name::DatasetName;
-use crate::node::Scratch;
-use crate::put::missing;
 
 const STORE: &str = "scratch";
 const WINDOWS_AT_A_TIME: usize = 2;

@@ -14,11 +14,12 @@ use std::sync::atomic::Ordering;
 use flightcache_proto::Result;
 use futures::StreamExt as _;
 
+use super::Scratch;
+use super::protocol::Request;
 use crate::manifest::{Part, Placement};
-use crate::node::Scratch;
-use crate::protocol::Request;
 use crate::shards::{Shard, ShardHeader, ShardKey};
 
+const LOG_TARGET: &str = "flightcache_scratch::sweep";
 /// A writer that has sent nothing for so long is asked.
 const IDLE_MS: u64 = 1_000;
 const SILENT_WRITER_MS: u64 = 10_000;
@@ -34,7 +35,7 @@ enum Standing {
 }
 
 impl Scratch {
-    pub(crate) async fn sweep(self: &Arc<Self>) {
+    pub(super) async fn sweep(self: &Arc<Self>) {
         let sweep = |shard: Arc<Shard>| async move {
             let is_garbage = match self.standing(&shard) {
                 Standing::Listed | Standing::Retired => false,
@@ -42,13 +43,13 @@ impl Scratch {
                 Standing::Unpublished => self.is_abandoned(&shard).await,
             };
             if is_garbage && let Err(error) = self.remove_shard(shard.header.key()).await {
-                tracing::warn!(%error, "cannot remove a scratch shard");
+                tracing::warn!(target: LOG_TARGET, %error, "cannot remove a scratch shard");
             }
         };
         futures::stream::iter(self.shards.unlisted()).for_each_concurrent(SHARDS_AT_A_TIME, sweep).await;
     }
 
-    pub(crate) async fn remove_shard(self: &Arc<Self>, key: ShardKey) -> Result<()> {
+    pub(super) async fn remove_shard(self: &Arc<Self>, key: ShardKey) -> Result<()> {
         let Some(shard) = self.shards.get(&key) else { return Ok(()) };
         self.blocking(move |scratch| {
             scratch.shards.remove(&shard);

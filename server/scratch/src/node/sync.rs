@@ -16,13 +16,15 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::change::IfUnstored;
+use super::change::IfUnstored;
+use super::protocol::Request;
+use super::{Scratch, TICK};
 use crate::id::Id;
 use crate::manifest::{Layout, Manifest};
 use crate::name::DatasetName;
-use crate::node::{Scratch, TICK};
-use crate::protocol::Request;
+use crate::names::combined;
 
+const LOG_TARGET: &str = "flightcache_scratch::sync";
 /// How long a request waits for step 2.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node that has not looked at the members for so long was paused, and others may have written without it.
@@ -33,7 +35,7 @@ const BUCKETS_AT_A_TIME: usize = 16;
 type NodeRun = (String, u64);
 
 #[derive(Default)]
-pub(crate) struct SyncState {
+pub(super) struct SyncState {
     has_joined: AtomicBool,
     met: watch::Sender<Met>,
     /// A request waits for a member to be met.
@@ -63,10 +65,6 @@ fn run_of(node: &Node) -> NodeRun {
     (node.id.clone(), node.incarnation)
 }
 
-pub(crate) fn combined(digests: &[u64]) -> u64 {
-    digests.iter().fold(0, |all, digest| all ^ digest)
-}
-
 impl Scratch {
     /// Says that the host has found the other members, or that there are none.
     pub fn join(&self) {
@@ -80,7 +78,7 @@ impl Scratch {
         _ = self.caught_up().await;
     }
 
-    pub(crate) async fn caught_up(&self) -> Result<()> {
+    pub(super) async fn caught_up(&self) -> Result<()> {
         let has_met_all = |met: &Met| self.host.members().iter().all(|node| met.contains(&run_of(node)));
         if has_met_all(&self.sync.met.borrow()) {
             return Ok(());
@@ -91,7 +89,7 @@ impl Scratch {
         waited.map_err(|_| Error::new(ErrorKind::Unavailable, "this node is still fetching the cluster's scratch datasets"))
     }
 
-    pub(crate) async fn meet_members(self: &Arc<Self>) {
+    pub(super) async fn meet_members(self: &Arc<Self>) {
         _ = timeout(TICK, self.sync.wanted.notified()).await;
         if !self.sync.has_joined.load(Ordering::Relaxed) {
             return;
@@ -117,16 +115,16 @@ impl Scratch {
         tokio::time::sleep(TICK).await;
         self.sync_with(node)
             .await
-            .inspect_err(|error| tracing::info!(%error, "cannot fetch a node's scratch manifests yet"))
+            .inspect_err(|error| tracing::info!(target: LOG_TARGET, %error, "cannot fetch a node's scratch manifests yet"))
             .is_ok()
     }
 
-    pub(crate) async fn sync_with_next(self: &Arc<Self>) {
+    pub(super) async fn sync_with_next(self: &Arc<Self>) {
         let others = self.other_members();
         if let Some(at) = self.sync.rounds.fetch_add(1, Ordering::Relaxed).checked_rem(others.len())
             && let Err(error) = self.sync_with(&others[at]).await
         {
-            tracing::debug!(%error, "cannot compare scratch manifests");
+            tracing::debug!(target: LOG_TARGET, %error, "cannot compare scratch manifests");
         }
     }
 
@@ -147,7 +145,7 @@ impl Scratch {
     }
 
     /// Merges a node's manifest of a name.
-    pub(crate) async fn fetch_manifest(self: &Arc<Self>, node: &str, name: &DatasetName) -> Result<()> {
+    pub(super) async fn fetch_manifest(self: &Arc<Self>, node: &str, name: &DatasetName) -> Result<()> {
         let request = Request::Manifest { name: name.clone(), unless: self.names.digest(name) };
         if let Some(manifest) = self.call::<Option<Arc<Manifest>>>(node, request).await? {
             manifest.check()?;
@@ -158,12 +156,12 @@ impl Scratch {
     }
 
     /// Merges the manifests of a name from all members that respond.
-    pub(crate) async fn refresh(self: &Arc<Self>, name: &DatasetName) {
+    pub(super) async fn refresh(self: &Arc<Self>, name: &DatasetName) {
         let others = self.other_members();
         join_all(others.iter().map(|node| self.fetch_manifest(node, name))).await;
     }
 
-    pub(crate) async fn merge(self: &Arc<Self>, other: Arc<Manifest>) -> Result<()> {
+    pub(super) async fn merge(self: &Arc<Self>, other: Arc<Manifest>) -> Result<()> {
         other.check()?;
         self.change(&other.name.clone(), IfUnstored::Apply, move |_, manifest| {
             manifest.merge(&other);
@@ -172,7 +170,7 @@ impl Scratch {
         .await
     }
 
-    pub(crate) async fn send_manifest(self: &Arc<Self>, node: &str, name: &DatasetName) -> Result<()> {
+    pub(super) async fn send_manifest(self: &Arc<Self>, node: &str, name: &DatasetName) -> Result<()> {
         match self.names.get(name) {
             Some((manifest, _)) if node != self.config.node => self.call(node, Request::Merge { manifest }).await,
             _ => Ok(()),
@@ -180,7 +178,7 @@ impl Scratch {
     }
 
     /// Merges the layouts of some parts, here and on all members. Nodes that fail get them by step 3.
-    pub(crate) async fn publish_layouts(self: &Arc<Self>, name: &DatasetName, layouts: Vec<(Id, Layout)>) {
+    pub(super) async fn publish_layouts(self: &Arc<Self>, name: &DatasetName, layouts: Vec<(Id, Layout)>) {
         if layouts.is_empty() {
             return;
         }

@@ -8,32 +8,32 @@ use flightcache_proto::Result;
 use flightcache_proto::write::Redundancy;
 use futures::future::join_all;
 
+use super::Scratch;
+use super::protocol::Request;
 use crate::id::Id;
 use crate::lock;
 use crate::manifest::{Layout, Placement};
 use crate::name::DatasetName;
-use crate::node::Scratch;
-use crate::protocol::Request;
 use crate::shards::{ShardHeader, ShardKey};
 use crate::stripe::{self, BLOCK_BYTES, Geometry};
 
 /// Up to this size, the default is copies: a read then needs one node, and the bytes do not matter.
-pub(crate) const TINY_BYTES: u64 = BLOCK_BYTES as u64;
+pub(super) const TINY_BYTES: u64 = BLOCK_BYTES as u64;
 
 /// A member that can take a shard.
-pub(crate) struct Candidate {
-    pub(crate) node: String,
-    pub(crate) free_bytes: u64,
+pub(super) struct Candidate {
+    pub(super) node: String,
+    pub(super) free_bytes: u64,
 }
 
 /// Some shards of one layout on their way. Dropping it discards them, unless they were [kept](Upload::keep). If this node dies, the holders'
 /// sweep does that.
-pub(crate) struct Upload {
+pub(super) struct Upload {
     scratch: Arc<Scratch>,
     name: DatasetName,
-    pub(crate) content: Id,
+    pub(super) content: Id,
     /// With the new shards in their places.
-    pub(crate) layout: Layout,
+    pub(super) layout: Layout,
     /// The indexes of the new shards.
     indexes: Vec<usize>,
     next_stripe: u64,
@@ -43,7 +43,7 @@ pub(crate) struct Upload {
 }
 
 /// The widest code with one parity shard for which enough candidates have room. `None` if not even two copies fit.
-pub(crate) fn default_redundancy(size_bytes: u64, candidates: &[Candidate]) -> Option<Redundancy> {
+pub(super) fn default_redundancy(size_bytes: u64, candidates: &[Candidate]) -> Option<Redundancy> {
     let widest = candidates.len().min(if size_bytes <= TINY_BYTES { 2 } else { Redundancy::MAX_SHARDS });
     let fits = |&redundancy: &Redundancy| {
         candidates[redundancy.shards() - 1].free_bytes >= Geometry { redundancy, size_bytes }.shard_bytes()
@@ -53,7 +53,7 @@ pub(crate) fn default_redundancy(size_bytes: u64, candidates: &[Candidate]) -> O
 
 impl Scratch {
     /// The active members that respond, the emptiest first.
-    pub(crate) async fn candidates(self: &Arc<Self>) -> Vec<Candidate> {
+    pub(super) async fn candidates(self: &Arc<Self>) -> Vec<Candidate> {
         let nodes: Vec<String> = self.members().active().map(str::to_owned).collect();
         let ask = |node: String| async { Some(Candidate { free_bytes: self.call(&node, Request::FreeBytes).await.ok()?, node }) };
         let mut candidates: Vec<Candidate> = join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect();
@@ -76,7 +76,7 @@ impl Scratch {
 
 impl Upload {
     /// A whole new layout on the first candidates, of which there have to be enough. It wins against the layout `after`.
-    pub(crate) fn of_layout(
+    pub(super) fn of_layout(
         scratch: &Arc<Scratch>,
         name: &DatasetName,
         content: Id,
@@ -93,7 +93,7 @@ impl Upload {
     }
 
     /// New holders for the shards with some indexes.
-    pub(crate) fn of_shards(
+    pub(super) fn of_shards(
         scratch: &Arc<Scratch>,
         name: &DatasetName,
         content: Id,
@@ -121,7 +121,7 @@ impl Upload {
     }
 
     /// Takes the part's next bytes, and sends each window that they complete.
-    pub(crate) async fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
+    pub(super) async fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
         let window_bytes = stripe::window_stripes(self.layout.redundancy) * stripe::stripe_bytes(self.layout.redundancy);
         while let Some((head, rest)) = bytes.split_at_checked(window_bytes - self.pending.len()) {
             self.pending.extend_from_slice(head);
@@ -133,7 +133,7 @@ impl Upload {
     }
 
     /// Sends the rest, and returns once all holders have their shards durably.
-    pub(crate) async fn seal(&mut self) -> Result<()> {
+    pub(super) async fn seal(&mut self) -> Result<()> {
         self.flush(true).await
     }
 
@@ -146,7 +146,7 @@ impl Upload {
     }
 
     /// Sends the blocks of the next stripes. Each stripe has to have those of the new shards.
-    pub(crate) async fn send(&mut self, stripes: &[Vec<Option<Bytes>>], seal: bool) -> Result<()> {
+    pub(super) async fn send(&mut self, stripes: &[Vec<Option<Bytes>>], seal: bool) -> Result<()> {
         let first = self.next_stripe;
         self.next_stripe += stripes.len() as u64;
         let scratch = &self.scratch;
@@ -178,12 +178,12 @@ impl Upload {
     }
 
     /// The shards may be published from now on. Drop the upload once they are.
-    pub(crate) fn keep(&mut self) {
+    pub(super) fn keep(&mut self) {
         self.discards_on_drop = false;
     }
 
     /// Returns once the holders have freed the space.
-    pub(crate) async fn discard(mut self) {
+    pub(super) async fn discard(mut self) {
         Arc::clone(&self.scratch).discard(self.new_shards()).await;
         self.discards_on_drop = false;
     }

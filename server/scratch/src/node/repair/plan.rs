@@ -5,10 +5,10 @@
 
 use flightcache_proto::write::{DatasetHealth, Redundancy};
 
-use crate::info::health;
 use crate::manifest::Part;
 use crate::node::Members;
-use crate::upload::{Candidate, TINY_BYTES, default_redundancy};
+use crate::node::info::health;
+use crate::node::upload::{Candidate, TINY_BYTES, default_redundancy};
 
 pub(super) enum Need {
     /// Nothing, until the manifest or the membership changes.
