@@ -7,8 +7,7 @@ use flightcache_base::telemetry::metrics::Metrics;
 use object_store::azure::{AzureConfigKey as Key, MicrosoftAzure, MicrosoftAzureBuilder};
 use object_store::{ClientConfigKey, RetryConfig};
 
-use super::options::{Options, check_endpoint, variables};
-use super::registry::SourceConfig;
+use super::options::{Options, SourceConfig, check_endpoint, variables};
 use super::transport::{BoundedCredentials, TokenService, Transport, describe};
 use super::url::Cloud;
 

@@ -7,9 +7,9 @@ use object_store::ObjectStore;
 use object_store::list::PaginatedListStore;
 
 use super::aws::{self, S3Store};
-use super::health::Health;
 use super::local::LocalFiles;
-use super::registry::SourceConfig;
+use super::options::SourceConfig;
+use super::status::Health;
 use super::transport::Transport;
 use super::url::Cloud;
 use super::{azure, gcs};

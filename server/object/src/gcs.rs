@@ -7,8 +7,7 @@ use object_store::StaticCredentialProvider;
 use object_store::gcp::{GcpCredential, GoogleCloudStorage, GoogleCloudStorageBuilder, GoogleConfigKey as Key};
 use object_store::{ClientConfigKey, RetryConfig};
 
-use super::options::{Options, check_endpoint, variables};
-use super::registry::SourceConfig;
+use super::options::{Options, SourceConfig, check_endpoint, variables};
 use super::transport::{BoundedCredentials, TokenService, Transport, describe};
 use super::url::Cloud;
 

@@ -1,6 +1,6 @@
-//! Whether a source can be read, as far as this server knows.
+//! Checks whether sources can be listed, and reports their status.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -13,7 +13,8 @@ use super::fetch::store_error;
 use super::listing::metas_beginning;
 use super::registry::SourceRegistry;
 use super::source::Source;
-use super::transport::{Admission, Progress};
+use super::status::SourceStatus;
+use super::transport::Progress;
 
 /// Between two listings of a source that fails.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -21,38 +22,6 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Less, so that the request's own failure is reported.
 const CHECK_DEADLINE: Duration = Duration::from_secs(9);
 const CHECK_RETRIES: usize = 1;
-
-#[derive(Clone, Debug, Default)]
-pub enum SourceStatus {
-    /// The source has been neither checked nor read.
-    #[default]
-    Unknown,
-    Up,
-    /// The store is down, or the last check failed and nothing has been read since.
-    Failing(Error),
-}
-
-#[derive(Default)]
-pub(super) struct Health {
-    /// The lock guards reading and replacing only.
-    status: Mutex<SourceStatus>,
-    /// Knows of outages, where the store is reached by HTTP.
-    admission: Option<Arc<Admission>>,
-}
-
-impl Health {
-    pub(super) fn new(admission: Option<Arc<Admission>>) -> Self {
-        Self { admission, ..Self::default() }
-    }
-
-    fn status(&self) -> MutexGuard<'_, SourceStatus> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn note_read(&self) {
-        *self.status() = SourceStatus::Up;
-    }
-}
 
 impl Source {
     /// No I/O.

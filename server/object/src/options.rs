@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use object_store::{Certificate, ClientConfigKey, ClientOptions};
 
+use super::freshness::Freshness;
 use super::url::Cloud;
 
 /// The option that chooses a source's [`Int96Unit`](super::Int96Unit).
@@ -15,6 +16,22 @@ pub const INT96_OPTION: &str = "int96";
 pub const STALE_IF_ERROR_OPTION: &str = "stale_if_error";
 /// The option that names a PEM file of further certificate authorities.
 pub(super) const CA_BUNDLE: &str = "ca_bundle";
+
+/// How a declared root is reached.
+pub struct SourceConfig<'a> {
+    /// `s3://bucket/prefix/`, the same with `gs://`, `az://` or `abfss://`, or `file:///directory/`.
+    pub url: &'a str,
+    /// Bound on staleness.
+    pub freshness: Freshness,
+    /// Options by `object_store`'s names, over the cloud's variables; and `int96` and `stale_if_error`, for any store.
+    pub options: &'a BTreeMap<String, String>,
+    /// Time that one request may go without a response.
+    pub timeout: Duration,
+    /// Times that a failed request is sent again.
+    pub retries: usize,
+    /// Whether symbolic links are followed. They must not be where rights depend on paths.
+    pub follows_links: bool,
+}
 
 /// The process's variables. An empty one counts as unset.
 pub(super) type Variables = HashMap<String, String>;

@@ -7,6 +7,7 @@ use globset::{GlobBuilder, GlobMatcher};
 use object_store::path::Path;
 
 use super::freshness::Freshness;
+use super::revalidation::Revalidation;
 use super::source::{ObjectRef, Source};
 use super::url::{GLOB_CHARS, scope_of};
 
@@ -116,6 +117,10 @@ impl Pattern {
     pub fn names_its_extension(&self) -> bool {
         let last = self.url.rsplit(['/', '.']).next().unwrap_or_default();
         !last.contains(['*', '?'])
+    }
+
+    pub fn revalidation(&self) -> &Arc<Revalidation> {
+        self.source.revalidation()
     }
 }
 

@@ -1,6 +1,5 @@
 //! The object-store roots that the operator declared. Nothing outside them can be read.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,31 +15,15 @@ use object_store::path::Path;
 use super::aws::{ExpiringKeys, Renewer};
 use super::backend::{self, Backend, OpenStore, Remote};
 use super::freshness::Freshness;
-use super::health::Health;
-use super::options::{INT96_OPTION, STALE_IF_ERROR_OPTION};
+use super::options::{INT96_OPTION, STALE_IF_ERROR_OPTION, SourceConfig};
 use super::pattern::Pattern;
 use super::revalidation::Revalidation;
 use super::source::{Int96Unit, ObjectRef, Source};
+use super::status::Health;
 use super::url::{RequestUrl, UrlKind, scope_of};
 
 /// An error names so many of the sources.
 const MAX_NAMED_SOURCES: usize = 8;
-
-/// How a declared root is reached.
-pub struct SourceConfig<'a> {
-    /// `s3://bucket/prefix/`, the same with `gs://`, `az://` or `abfss://`, or `file:///directory/`.
-    pub url: &'a str,
-    /// Bound on staleness.
-    pub freshness: Freshness,
-    /// Options by `object_store`'s names, over the cloud's variables; and `int96` and `stale_if_error`, for any store.
-    pub options: &'a BTreeMap<String, String>,
-    /// Time that one request may go without a response.
-    pub timeout: Duration,
-    /// Times that a failed request is sent again.
-    pub retries: usize,
-    /// Whether symbolic links are followed. They must not be where rights depend on paths.
-    pub follows_links: bool,
-}
 
 /// What a request URL stands for.
 pub enum UrlTarget {

@@ -23,7 +23,6 @@ use tokio::time::Instant;
 
 pub use self::origin::{Origin, Outcome, Subject};
 use super::freshness::Freshness;
-use super::pattern::Pattern;
 
 /// A source counts as serving stale for this long after its last stale response, unless a revalidation succeeds.
 const SHOWN_FOR: Duration = Duration::from_mins(1);
@@ -116,11 +115,5 @@ impl Revalidation {
 
     fn served_at(&self) -> MutexGuard<'_, Option<Instant>> {
         self.served_at.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Pattern {
-    pub fn revalidation(&self) -> &Arc<Revalidation> {
-        self.source.revalidation()
     }
 }

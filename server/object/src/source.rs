@@ -8,8 +8,8 @@ use object_store::path::Path;
 
 use super::backend::Backend;
 use super::freshness::Freshness;
-use super::health::Health;
 use super::revalidation::Revalidation;
+use super::status::Health;
 
 /// One declared root.
 #[derive(Clone)]

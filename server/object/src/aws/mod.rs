@@ -29,8 +29,7 @@ pub(super) use self::express::is_directory_bucket;
 pub use self::renewal::{ExpiringKeys, Renewer, are_well_formed, fits_a_header};
 use self::settings::AwsSettings;
 pub(super) use self::store::S3Store;
-use super::options::{check_endpoint, variables};
-use super::registry::SourceConfig;
+use super::options::{SourceConfig, check_endpoint, variables};
 use super::transport::{Failure, Transport, describe};
 use super::url::Cloud;
 

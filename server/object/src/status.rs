@@ -1,0 +1,39 @@
+//! Whether a source can be read, as far as this server knows.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use flightcache_proto::Error;
+
+use super::transport::Admission;
+
+#[derive(Clone, Debug, Default)]
+pub enum SourceStatus {
+    /// The source has been neither checked nor read.
+    #[default]
+    Unknown,
+    Up,
+    /// The store is down, or the last check failed and nothing has been read since.
+    Failing(Error),
+}
+
+#[derive(Default)]
+pub(super) struct Health {
+    /// The lock guards reading and replacing only.
+    status: Mutex<SourceStatus>,
+    /// Knows of outages, where the store is reached by HTTP.
+    pub(super) admission: Option<Arc<Admission>>,
+}
+
+impl Health {
+    pub(super) fn new(admission: Option<Arc<Admission>>) -> Self {
+        Self { admission, ..Self::default() }
+    }
+
+    pub(super) fn status(&self) -> MutexGuard<'_, SourceStatus> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn note_read(&self) {
+        *self.status() = SourceStatus::Up;
+    }
+}
