@@ -20,7 +20,6 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
 use super::sql_types;
-use super::versioned::PinnedState;
 
 /// Longer definitions are refused: 3,000 columns with names of 10 letters fit.
 pub(super) const MAX_DEFINITION_BYTES: usize = 64 << 10;
@@ -46,6 +45,23 @@ pub struct TableDefinition {
     /// The state that a plan is of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pinned: Option<Box<PinnedState>>,
+}
+
+/// One state of a table, in a form from which any node loads the same. Tickets carry it, so it is untrusted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PinnedState {
+    /// The snapshot's id. What is loaded has to have the same.
+    pub(super) id: u64,
+    pub(super) location: String,
+    pub(super) at: PinnedAt,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "snake_case")]
+pub(super) enum PinnedAt {
+    Iceberg { metadata_url: String, metadata_hash: u64, snapshot: Option<i64>, schema: i32 },
+    Delta { version: u64 },
 }
 
 /// Which state of an Iceberg or Delta table is read.

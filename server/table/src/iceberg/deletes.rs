@@ -8,6 +8,8 @@
 //!
 //! A bitmap is cached by its data file and the deletes that apply, so snapshots share it until another delete applies.
 
+mod equality;
+
 use std::collections::HashMap;
 use std::hash::{Hash as _, Hasher as _};
 use std::sync::Arc;
@@ -20,19 +22,18 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use roaring::RoaringTreemap;
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::manifest::{DeleteKind, FILE_PATH_ID, Manifest, ManifestEntry};
+use super::manifest::{DeleteKind, FILE_PATH_ID, MANIFESTS_AT_A_TIME, Manifest, ManifestEntry};
 use super::manifest_list::{ListedManifest, PartitionBounds};
 use super::metadata::TableMetadata;
-use super::state::MANIFESTS_AT_A_TIME;
 use super::transform::{PartitionField, Transform};
-use super::{FORMAT, equality, values};
+use super::{FORMAT, values};
 use crate::rules::with_field_id;
 use crate::versioned::{Cached, MetadataReader, absolute_url, read_deletion_vector};
 use crate::{ColumnMapper, DataFile, DeletedRows, DeletedRowsSource, MappingRules, PartitionValues};
 
 /// The field id of `pos` in position delete files.
 const POSITION_ID: i32 = 2_147_483_545;
-pub(super) const FILES_AT_A_TIME: usize = 8;
+const FILES_AT_A_TIME: usize = 8;
 
 #[derive(Clone, Debug, Hash)]
 pub(super) struct DeleteFile {

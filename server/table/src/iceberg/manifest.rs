@@ -12,6 +12,7 @@ use super::transform::PartitionField;
 use super::{FORMAT, values};
 use crate::versioned::{Cached, Containers, MetadataReader, Nulls, ValueRange, absolute_url};
 
+pub(super) const MANIFESTS_AT_A_TIME: usize = 16;
 /// The field id of `file_path` in position delete files.
 pub(super) const FILE_PATH_ID: i32 = 2_147_483_546;
 const STATUS_DELETED: u64 = 2;

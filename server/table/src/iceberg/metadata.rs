@@ -1,5 +1,7 @@
 //! A table's metadata file: its schemas, partition specs and snapshots.
 
+mod schema;
+
 use std::collections::{HashMap, HashSet};
 use std::io::Read as _;
 use std::sync::Arc;
@@ -11,8 +13,8 @@ use serde::Deserialize;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::schema::TableSchema;
 use super::FORMAT;
-use super::schema::TableSchema;
 use super::transform::PartitionField;
 use crate::definition::TimeTravel;
 use crate::versioned::{Cached, MetadataReader, absolute_url};

@@ -1,9 +1,9 @@
 //! Apache Iceberg, format versions 1 to 3.
 //!
 //! ```text
-//!  directory --newest.rs--> metadata file --metadata.rs, schema.rs--> a snapshot and its schema
+//!  directory --newest.rs--> metadata file --metadata.rs--> a snapshot and its schema
 //!                                             --manifest_list.rs--> manifests --manifest.rs--> data files --state.rs--> DataFiles
-//!                                                                                 delete files --deletes.rs, equality.rs--> bitmaps
+//!                                                                                 delete files --deletes.rs--> bitmaps
 //! ```
 //!
 //! `values.rs` reads bounds and defaults, and `transform.rs` makes ranges of partition values. Manifests are cached one by one, so a commit
@@ -11,12 +11,10 @@
 
 mod avro;
 mod deletes;
-mod equality;
 mod manifest;
 mod manifest_list;
 mod metadata;
 mod newest;
-mod schema;
 mod state;
 mod transform;
 mod values;

@@ -12,7 +12,7 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::deletes::DeleteIndex;
-use super::manifest::{FileRanges, Manifest, ManifestEntry};
+use super::manifest::{FileRanges, MANIFESTS_AT_A_TIME, Manifest, ManifestEntry};
 use super::manifest_list::{self, ListedManifest, ManifestRanges, column_id};
 use super::metadata::TableMetadata;
 use super::transform::{PartitionField, Transform};
@@ -22,7 +22,6 @@ use crate::versioned::{
 };
 use crate::{DataFile, PartitionValues};
 
-pub(super) const MANIFESTS_AT_A_TIME: usize = 16;
 /// Estimated bytes of a field of the schema, and of a file in the index.
 const FIELD_BYTES: u64 = 512;
 const INDEXED_FILE_BYTES: u64 = 40;

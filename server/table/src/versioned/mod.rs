@@ -23,7 +23,6 @@ use datafusion::common::ScalarValue;
 use flightcache_proto::table::TableSummary;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::future::BoxFuture;
-use serde::{Deserialize, Serialize};
 
 pub(super) use self::cache::{Cached, MetadataCache};
 pub(super) use self::deletion_vector::read_deletion_vector;
@@ -32,24 +31,8 @@ pub(super) use self::pruning::{Containers, Nulls, Pruner, ValueRange, above_pref
 pub(super) use self::reader::{MetadataReader, ReadContext, absolute_url};
 pub(super) use self::selection::{Selection, path_hash};
 use super::definition::TableDefinition;
+pub(super) use super::definition::{PinnedAt, PinnedState};
 use super::{DataFile, MappingRules, PartitionFilter, PartitionValues, Snapshot, Wanted};
-
-/// One state of a table, in a form from which any node loads the same. Tickets carry it, so it is untrusted.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct PinnedState {
-    /// The snapshot's id. What is loaded has to have the same.
-    pub(super) id: u64,
-    pub(super) location: String,
-    pub(super) at: PinnedAt,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "snake_case")]
-pub(super) enum PinnedAt {
-    Iceberg { metadata_url: String, metadata_hash: u64, snapshot: Option<i64>, schema: i32 },
-    Delta { version: u64 },
-}
 
 /// What is known of a state without its files.
 pub(super) struct StateHeader {

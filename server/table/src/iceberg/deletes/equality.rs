@@ -16,9 +16,9 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use roaring::RoaringTreemap;
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::FORMAT;
-use super::deletes::{DeleteFile, FILES_AT_A_TIME};
-use super::metadata::TableMetadata;
+use super::{DeleteFile, FILES_AT_A_TIME};
+use crate::iceberg::FORMAT;
+use crate::iceberg::metadata::TableMetadata;
 use crate::versioned::MetadataReader;
 use crate::{ColumnMapper, DataFile, FileRole, PartitionValues};
 

@@ -10,24 +10,24 @@ use flightcache_proto::Result;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::metadata::TableMetadata;
-use super::{FORMAT, values};
+use super::TableMetadata;
+use crate::iceberg::{FORMAT, values};
 use crate::rules::with_field_id;
 use crate::{FieldNames, MappingRules, extension_types};
 
 #[derive(Clone, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) struct TableSchema {
+pub(crate) struct TableSchema {
     #[serde(default)]
-    pub(super) schema_id: i32,
-    pub(super) fields: Vec<NestedField>,
+    pub(crate) schema_id: i32,
+    pub(crate) fields: Vec<NestedField>,
 }
 
 #[derive(Clone, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) struct NestedField {
-    pub(super) id: i32,
-    pub(super) name: String,
+pub(crate) struct NestedField {
+    pub(crate) id: i32,
+    pub(crate) name: String,
     required: bool,
     #[serde(rename = "type")]
     kind: Type,
@@ -159,7 +159,7 @@ fn primitive(name: &str) -> Option<DataType> {
 
 impl TableMetadata {
     /// Fields of the table as an Arrow schema, and how they are found in its files.
-    pub(super) fn to_arrow(&self, fields: &[NestedField]) -> Result<(Schema, MappingRules)> {
+    pub(crate) fn to_arrow(&self, fields: &[NestedField]) -> Result<(Schema, MappingRules)> {
         let mut defaults = HashMap::new();
         let schema =
             Schema::new(fields.iter().map(|field| field.to_arrow(&self.url, &mut defaults)).collect::<Result<Fields>>()?);
@@ -170,7 +170,7 @@ impl TableMetadata {
     }
 
     /// The root field that leads to a key of equality deletes, from the newest schema that has it. The column may have been dropped since.
-    pub(super) fn key_field(&self, id: i32) -> Result<NestedField> {
+    pub(crate) fn key_field(&self, id: i32) -> Result<NestedField> {
         let found = self.schemas.iter().rev().flat_map(|schema| &schema.fields).find_map(|field| field.leading_to(id));
         found.ok_or_else(|| FORMAT.damaged(&self.url, format_args!("equality deletes name the field {id}, which no schema has")))
     }
