@@ -45,7 +45,7 @@ mod type_arguments;
 mod wide_selects;
 
 pub use cache::{Cache, SharedScanStats, to_datafusion};
-pub use literals::{exact_literals, keep_digits, with_exact_literals};
+pub use literals::{exact_literals, keep_digits, keep_digits_of_expr, with_exact_literals};
 pub use names::answer_schema;
 pub use placeholders::number_placeholders;
 pub use scalars::scalars_to_array;

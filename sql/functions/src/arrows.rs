@@ -13,9 +13,9 @@ use datafusion::execution::SessionStateDefaults;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident,
-    LambdaFunction, LambdaFunctionParameter, LambdaSyntax, OneOrManyWithParens, Value, VisitorMut,
+    LambdaFunction, LambdaFunctionParameter, LambdaSyntax, OneOrManyWithParens, Value, VisitMut, VisitorMut,
 };
-use flightcache_dialect::walk::{SyntaxNode, visit_mut};
+use flightcache_dialect::walk::visit_mut;
 
 /// Precedences, from the loosest.
 const COMPARISON: u8 = 0;
@@ -27,15 +27,20 @@ const POWER: u8 = 5;
 
 /// Makes JSON's arrows bind more tightly than comparisons and `||`, makes lambdas of arrows in calls of functions that take one, and
 /// makes `^` the power. A cast to JSON becomes one to text.
-pub fn bind_arrows(node: &mut impl SyntaxNode) {
-    let _ = visit_mut(node, &mut Arrows);
+pub fn bind_arrows(node: &mut impl VisitMut) {
+    let _ = node.visit(&mut Arrows);
+}
+
+/// [`bind_arrows`] for an expression. It compiles no walk into the caller's crate.
+pub fn bind_arrows_of_expr(expr: &mut Expr) {
+    let _ = visit_mut(expr, &mut Arrows);
 }
 
 /// [`bind_arrows`] for a whole statement.
 pub fn bind_arrows_of_statement(statement: &mut Statement) -> Result<()> {
     match statement {
         Statement::Explain(explain) => return bind_arrows_of_statement(&mut explain.statement),
-        Statement::Statement(sql) => bind_arrows(&mut **sql),
+        Statement::Statement(sql) => _ = visit_mut(sql, &mut Arrows),
         _ => {}
     }
     Ok(())

@@ -30,7 +30,7 @@ mod values;
 
 use std::sync::Arc;
 
-pub use arrows::{bind_arrows, bind_arrows_of_statement};
+pub use arrows::{bind_arrows, bind_arrows_of_expr, bind_arrows_of_statement};
 use datafusion::common::Result;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::functions_nested::min_max::array_min_udf;

@@ -11,8 +11,8 @@ use datafusion::common::ScalarValue;
 use datafusion::logical_expr::expr::{BinaryExpr, Cast};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, lit};
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{self, BinaryOperator, CastKind, ExactNumberInfo, UnaryOperator, Value};
-use flightcache_dialect::walk::{SyntaxNode, visit_expressions_mut};
+use datafusion::sql::sqlparser::ast::{self, BinaryOperator, CastKind, ExactNumberInfo, UnaryOperator, Value, VisitMut};
+use flightcache_dialect::walk::visit_expressions_mut;
 
 use super::{Rewriter, is_comparison};
 
@@ -26,14 +26,23 @@ pub(crate) fn may_have_long_number(sql: &str) -> bool {
 
 pub(crate) fn keep_digits_of_statement(statement: &mut Statement) {
     match statement {
-        Statement::Statement(statement) => keep_digits(statement),
+        Statement::Statement(statement) => _ = visit_expressions_mut(statement, keep_digits_of_operands),
         Statement::Explain(explain) => keep_digits_of_statement(&mut explain.statement),
         _ => {}
     }
 }
 
 /// Keeps the digits of numbers that no double holds, where they are compared or cast to a decimal. Call it on parsed SQL, before planning.
-pub fn keep_digits(sql: &mut impl SyntaxNode) {
+pub fn keep_digits(sql: &mut impl VisitMut) {
+    let _ = ast::visit_expressions_mut(sql, keep_digits_of_operands);
+}
+
+/// [`keep_digits`] for an expression. It compiles no walk into the caller's crate.
+pub fn keep_digits_of_expr(expr: &mut ast::Expr) {
+    let _ = visit_expressions_mut(expr, keep_digits_of_operands);
+}
+
+fn keep_digits_of_operands(expr: &mut ast::Expr) -> ControlFlow<()> {
     use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq, Spaceship};
     let text = |digits| ast::Expr::value(Value::SingleQuotedString(digits));
     let keep = |operand: &mut ast::Expr| {
@@ -43,22 +52,20 @@ pub fn keep_digits(sql: &mut impl SyntaxNode) {
                 ast::Expr::Cast { kind: CastKind::Cast, expr: Box::new(text(digits)), data_type, array: false, format: None };
         }
     };
-    let _ = visit_expressions_mut(sql, |expr| {
-        match expr {
-            ast::Expr::BinaryOp { left, op: Eq | NotEq | Lt | LtEq | Gt | GtEq | Spaceship, right }
-            | ast::Expr::IsDistinctFrom(left, right)
-            | ast::Expr::IsNotDistinctFrom(left, right) => [&mut **left, right].into_iter().for_each(keep),
-            ast::Expr::Between { expr, low, high, .. } => [&mut **expr, low, high].into_iter().for_each(keep),
-            ast::Expr::InList { expr, list, .. } => list.iter_mut().chain([&mut **expr]).for_each(keep),
-            ast::Expr::Cast { expr, data_type: ast::DataType::Decimal(_) | ast::DataType::Numeric(_), .. } => {
-                if let Some(digits) = long_number(expr) {
-                    **expr = text(digits);
-                }
+    match expr {
+        ast::Expr::BinaryOp { left, op: Eq | NotEq | Lt | LtEq | Gt | GtEq | Spaceship, right }
+        | ast::Expr::IsDistinctFrom(left, right)
+        | ast::Expr::IsNotDistinctFrom(left, right) => [&mut **left, right].into_iter().for_each(keep),
+        ast::Expr::Between { expr, low, high, .. } => [&mut **expr, low, high].into_iter().for_each(keep),
+        ast::Expr::InList { expr, list, .. } => list.iter_mut().chain([&mut **expr]).for_each(keep),
+        ast::Expr::Cast { expr, data_type: ast::DataType::Decimal(_) | ast::DataType::Numeric(_), .. } => {
+            if let Some(digits) = long_number(expr) {
+                **expr = text(digits);
             }
-            _ => {}
         }
-        ControlFlow::<()>::Continue(())
-    });
+        _ => {}
+    }
+    ControlFlow::Continue(())
 }
 
 /// The text of a number that would be read as a double which prints otherwise. A number with an exponent asks for a double.

@@ -29,7 +29,7 @@ use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use flightcache_dialect::walk::ExprWalks as _;
 
 pub(crate) use counts::nanos_of_unit;
-pub use decimals::keep_digits;
+pub use decimals::{keep_digits, keep_digits_of_expr};
 pub(crate) use decimals::{keep_digits_of_statement, may_have_long_number};
 pub(crate) use instants::is_utc;
 pub use plan::with_exact_literals;

@@ -18,7 +18,7 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use flightcache_base::opaque::Opaque;
-use flightcache_datafusion::{check_type_argument, exact_literals, keep_digits, to_datafusion};
+use flightcache_datafusion::{check_type_argument, exact_literals, keep_digits_of_expr, to_datafusion};
 use flightcache_dialect::walk::visit_expressions;
 use flightcache_proto::{Error, Result};
 
@@ -54,14 +54,14 @@ impl Planner {
 
     /// Resolves the names of a SQL expression. An unquoted name finds a column of any letter case, if there is only one.
     pub(super) fn logical(&self, mut expr: SqlExpr, schema: &DFSchema) -> Result<Expr, DataFusionError> {
-        flightcache_functions::bind_arrows(&mut expr);
+        flightcache_functions::bind_arrows_of_expr(&mut expr);
         let checked =
             visit_expressions(&expr, |expr| check_type_argument(expr).map_or_else(ControlFlow::Break, ControlFlow::Continue));
         if let ControlFlow::Break(error) = checked {
             return Err(to_datafusion(error));
         }
         flightcache_datafusion::identifiers::spell_as_in(&mut expr, schema.fields());
-        keep_digits(&mut expr);
+        keep_digits_of_expr(&mut expr);
         let mut expr = self.state.create_logical_expr_from_sql_expr(ExprWithAlias { expr, alias: None }, schema)?;
         for rewrite in self.state.analyzer().function_rewrites() {
             expr = expr.transform_up(|expr| rewrite.rewrite(expr, schema, self.state.config_options()))?.data;
