@@ -15,12 +15,10 @@ mod write;
 
 use datafusion::common::{Result, exec_err};
 
+use crate::time::{DAY_NAMES, MONTH_NAMES};
+
 /// The work for each row grows with the pattern, and cannot be interrupted.
 const MAX_PATTERN_BYTES: usize = 1_000;
-
-pub(crate) const DAY_NAMES: [&str; 7] = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
-pub(crate) const MONTH_NAMES: [&str; 12] =
-    ["January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November", "December"];
 
 /// Whose patterns.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -11,8 +11,8 @@ use datafusion::logical_expr::{Expr, cast, lit};
 
 use super::moments::{Moments, tick_ns};
 use super::unit::SECOND_NS;
+use super::{DAY_NAMES, MONTH_NAMES};
 use crate::arguments::Arguments;
-use crate::format::{DAY_NAMES, MONTH_NAMES};
 use crate::forms::Form::{self, Of};
 use crate::forms::Gives::{BigInt, Date, Double, Text, Timestamp};
 use crate::forms::Takes::{Integer, Interval, Moment, Time};
