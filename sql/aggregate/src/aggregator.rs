@@ -26,7 +26,7 @@ impl Aggregator {
     /// An aggregator that has seen no rows.
     pub fn new(plan: Arc<Plan>) -> Self {
         Self {
-            groups: Groups::new(&plan),
+            groups: Groups::new(plan.keys.clone(), Arc::clone(&plan.key_schema)),
             accumulators: Vec::new(),
             caches: Caches::new(&plan.graph),
             paths: Paths::default(),
@@ -42,7 +42,7 @@ impl Aggregator {
         self.create_accumulators()?;
         let (rows, columns) = cursor.next()?;
         let mut step = Step::new(&self.plan.graph, rows, columns, &mut self.caches, &mut self.paths);
-        let ids = self.groups.assign(&self.plan, &mut step)?;
+        let ids = self.groups.assign(&mut step)?;
         let mut targets = Targets::new(ids, self.groups.len(), rows);
         for (accumulator, plan) in self.accumulators.iter_mut().zip(&self.plan.accumulators) {
             accumulator.update(plan, &mut step, &mut targets)?;
@@ -86,7 +86,7 @@ impl Aggregator {
             return Ok(RecordBatch::new_empty(Arc::clone(self.plan.schema())));
         }
         self.create_accumulators()?;
-        let mut columns = self.groups.emit(&self.plan)?;
+        let mut columns = self.groups.emit()?;
         let mut accumulators = std::mem::take(&mut self.accumulators);
         for (accumulator, output) in &self.plan.outputs {
             columns.extend(accumulators[*accumulator].state(output, rows)?);

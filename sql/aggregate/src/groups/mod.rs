@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::concat;
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::Result;
 use datafusion::logical_expr::EmitTo;
 use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group_values};
@@ -23,9 +23,8 @@ use flightcache_piece::{Integers, compact, held_bytes};
 
 pub(crate) use self::codes::Domain;
 use self::slots::{MAX_DIRECT_SLOTS, SlotTable};
-use crate::expression::Step;
+use crate::expression::{NodeId, Step};
 use crate::path::Path;
-use crate::plan::Plan;
 use crate::vector::{Offset, Vector, array_of, nulls_of, with_offsets};
 
 /// Rows after which it is judged whether grouping pays. As in `DataFusion`'s partial aggregate.
@@ -46,6 +45,9 @@ pub(crate) enum GroupIds {
 }
 
 pub(crate) struct Groups {
+    /// The expressions of the keys.
+    nodes: Vec<NodeId>,
+    key_schema: SchemaRef,
     keys: Keys,
     domains: Vec<Domain>,
     slots: SlotTable,
@@ -73,10 +75,12 @@ enum Keys {
 }
 
 impl Groups {
-    pub(crate) fn new(plan: &Plan) -> Self {
+    pub(crate) fn new(nodes: Vec<NodeId>, key_schema: SchemaRef) -> Self {
         Self {
-            keys: if plan.has_keys() { Keys::Ascending(Vec::new()) } else { Keys::None },
-            domains: plan.keys.iter().map(|_| Domain::default()).collect(),
+            keys: if nodes.is_empty() { Keys::None } else { Keys::Ascending(Vec::new()) },
+            domains: nodes.iter().map(|_| Domain::default()).collect(),
+            nodes,
+            key_schema,
             slots: SlotTable::default(),
             rows: 0,
             emitted: 0,
@@ -112,18 +116,18 @@ impl Groups {
         self.domains.iter_mut().for_each(Domain::release);
     }
 
-    pub(crate) fn assign(&mut self, plan: &Plan, step: &mut Step<'_>) -> Result<GroupIds> {
-        if !plan.has_keys() {
+    pub(crate) fn assign(&mut self, step: &mut Step<'_>) -> Result<GroupIds> {
+        if self.nodes.is_empty() {
             return Ok(GroupIds::One(0));
         }
-        let ids = self.look_up(plan, step)?;
+        let ids = self.look_up(step)?;
         self.rows += step.rows;
-        self.stop_grouping_if_futile(plan)?;
+        self.stop_grouping_if_futile()?;
         Ok(ids)
     }
 
-    fn look_up(&mut self, plan: &Plan, step: &mut Step<'_>) -> Result<GroupIds> {
-        if let (Keys::Ascending(keys), &[key]) = (&mut self.keys, &plan.keys[..])
+    fn look_up(&mut self, step: &mut Step<'_>) -> Result<GroupIds> {
+        if let (Keys::Ascending(keys), &[key]) = (&mut self.keys, &self.nodes[..])
             && matches!(step.vector(key)?, Vector::Integers(_) | Vector::Array(_))
             && let Some(integers) = step.integers(key)?
             && let Some(ids) = ascending_ids(&integers, keys)
@@ -132,29 +136,30 @@ impl Groups {
             return Ok(ids);
         }
         let is_listed = matches!(self.keys, Keys::Listed { .. });
-        if !is_listed && let Some(ids) = self.by_codes(plan, step)? {
+        if !is_listed && let Some(ids) = self.by_codes(step)? {
             return Ok(ids);
         }
         // Domains may have changed without the table.
         self.slots.clear();
         step.paths.insert(if is_listed { Path::Ungrouped } else { Path::HashedKeys });
-        let keys = plan.keys.iter().map(|&key| step.array(key)).collect::<Result<_>>()?;
-        self.keys.look_up(plan, keys).map(GroupIds::Each)
+        let keys = self.nodes.iter().map(|&key| step.array(key)).collect::<Result<_>>()?;
+        self.keys.look_up(&self.key_schema, keys).map(GroupIds::Each)
     }
 
-    fn by_codes(&mut self, plan: &Plan, step: &mut Step<'_>) -> Result<Option<GroupIds>> {
-        let codes = self.domains.iter_mut().zip(&plan.keys).map(|(domain, &key)| domain.encode(step, key));
+    fn by_codes(&mut self, step: &mut Step<'_>) -> Result<Option<GroupIds>> {
+        let codes = self.domains.iter_mut().zip(&self.nodes).map(|(domain, &key)| domain.encode(step, key));
         let Some(codes) = codes.collect::<Result<Option<Vec<_>>>>()? else { return Ok(None) };
         let is_constant = codes.iter().all(|codes| codes.cardinality == 1);
         // For a single key, `DataFusion`'s table is a hash table of integers already.
         let may_pack = codes.len() > 1 && (self.packed_rows < PACKED_PROBE_ROWS || self.packed_misses < self.packed_rows / 2);
         let Some(slots) = self.slots.slots(&codes, if is_constant { 1 } else { step.rows }, may_pack) else { return Ok(None) };
+        let graph = step.graph;
         let mut misses = 0;
         let ids = self.slots.groups(&slots, |rows| {
             misses = rows.len();
             let rows = UInt32Array::from(rows);
-            let keys = plan.keys.iter().map(|&key| step.vector(key)?.take(&rows, plan.graph.data_type(key)));
-            self.keys.look_up(plan, keys.collect::<Result<_>>()?)
+            let keys = self.nodes.iter().map(|&key| step.vector(key)?.take(&rows, graph.data_type(key)));
+            self.keys.look_up(&self.key_schema, keys.collect::<Result<_>>()?)
         })?;
         if self.slots.is_direct() {
             step.paths.insert(Path::DirectTable);
@@ -166,7 +171,7 @@ impl Groups {
         Ok(Some(if is_constant { GroupIds::One(ids[0]) } else { GroupIds::Each(ids) }))
     }
 
-    fn stop_grouping_if_futile(&mut self, plan: &Plan) -> Result<()> {
+    fn stop_grouping_if_futile(&mut self) -> Result<()> {
         let Keys::Hashed(table) = &mut self.keys else { return Ok(()) };
         // Keys of a narrow range must repeat once there are more rows than values.
         let will_repeat = self.slots.is_direct() && self.rows < 2 * MAX_DIRECT_SLOTS as usize;
@@ -174,7 +179,7 @@ impl Groups {
         let is_flat = |data_type: &DataType| !data_type.is_nested() && !matches!(data_type, DataType::Dictionary(..));
         if will_repeat
             || is_worth_grouping(self.rows, self.emitted + table.len())
-            || !plan.key_schema.fields().iter().all(|key| is_flat(key.data_type()))
+            || !self.key_schema.fields().iter().all(|key| is_flat(key.data_type()))
         {
             return Ok(());
         }
@@ -186,14 +191,14 @@ impl Groups {
     }
 
     /// Takes the keys of all groups out.
-    pub(crate) fn emit(&mut self, plan: &Plan) -> Result<Vec<ArrayRef>> {
+    pub(crate) fn emit(&mut self) -> Result<Vec<ArrayRef>> {
         self.emitted += self.len();
         self.slots = SlotTable::default();
         match std::mem::replace(&mut self.keys, Keys::None) {
             Keys::None => Ok(Vec::new()),
             Keys::Ascending(keys) => {
                 self.keys = Keys::Ascending(Vec::new());
-                Ok(vec![array_of(keys.into_iter(), None, plan.key_schema.field(0).data_type())?])
+                Ok(vec![array_of(keys.into_iter(), None, self.key_schema.field(0).data_type())?])
             }
             Keys::Hashed(mut table) => {
                 self.keys = Keys::Ascending(Vec::new());
@@ -202,7 +207,7 @@ impl Groups {
             Keys::Listed { batches, .. } => {
                 self.keys = Keys::Listed { batches: Vec::new(), len: 0, bytes: 0 };
                 let column = |key: usize| Ok(concat(&batches.iter().map(|batch| batch[key].as_ref()).collect::<Vec<_>>())?);
-                (0..plan.keys.len()).map(column).collect()
+                (0..self.nodes.len()).map(column).collect()
             }
         }
     }
@@ -210,13 +215,13 @@ impl Groups {
 
 impl Keys {
     /// The group of each row of keys. New groups are added.
-    fn look_up(&mut self, plan: &Plan, keys: Vec<ArrayRef>) -> Result<Vec<u32>> {
+    fn look_up(&mut self, schema: &SchemaRef, keys: Vec<ArrayRef>) -> Result<Vec<u32>> {
         let mut ids = Vec::new();
         if let Self::Ascending(known) = self {
-            let mut table = new_group_values(Arc::clone(&plan.key_schema), &GroupOrdering::None)?;
+            let mut table = new_group_values(Arc::clone(schema), &GroupOrdering::None)?;
             if !known.is_empty() {
                 // Distinct values of one key are numbered in their order, so they keep their ids.
-                table.intern(&[array_of(known.iter().copied(), None, plan.key_schema.field(0).data_type())?], &mut ids)?;
+                table.intern(&[array_of(known.iter().copied(), None, schema.field(0).data_type())?], &mut ids)?;
             }
             *self = Self::Hashed(table);
         }
