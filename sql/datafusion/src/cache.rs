@@ -4,7 +4,6 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::RecordBatch;
-use datafusion::common::DataFusionError;
 use flightcache_proto::action::{Bounds, SourcesInfo, TableInfo, TablePart};
 use flightcache_proto::{Error, ErrorKind, Result, ScanStats, Share};
 use futures::future::BoxFuture;
@@ -65,9 +64,4 @@ impl SharedScanStats {
     pub fn get(&self) -> ScanStats {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// An error of the cache as one of `DataFusion`, which keeps its kind: it is the source.
-pub fn to_datafusion(error: Error) -> DataFusionError {
-    DataFusionError::External(Box::new(error))
 }

@@ -19,6 +19,7 @@ pub mod checked;
 #[cfg(feature = "codec")]
 pub mod codec;
 mod conflicts;
+mod error;
 pub mod identifiers;
 pub mod join_filters;
 mod literals;
@@ -44,7 +45,8 @@ pub mod time_travel;
 mod type_arguments;
 mod wide_selects;
 
-pub use cache::{Cache, SharedScanStats, to_datafusion};
+pub use cache::{Cache, SharedScanStats};
+pub use error::to_datafusion;
 pub use literals::{exact_literals, keep_digits, keep_digits_of_expr, with_exact_literals};
 pub use names::answer_schema;
 pub use placeholders::number_placeholders;

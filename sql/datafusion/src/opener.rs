@@ -18,7 +18,8 @@ use flightcache_proto::{Error, ObjectShare, ScanRequest, ScanStats, Share, aggre
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use crate::cache::{Cache, SharedScanStats, to_datafusion};
+use crate::cache::{Cache, SharedScanStats};
+use crate::error::to_datafusion;
 use crate::join_filters::{ScanFilter, conditions_for};
 use crate::object_runs::ObjectRun;
 use crate::order::ReadOrder;

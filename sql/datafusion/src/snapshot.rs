@@ -6,13 +6,12 @@ use std::sync::atomic::AtomicBool;
 use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::common::stats::Precision;
 use datafusion::common::{Result, Statistics, internal_err};
-use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, conjunction_opt};
-use flightcache_proto::action::{SourcesInfo, TableInfo, TableObject, TablePart};
-use flightcache_proto::{Error, ErrorKind};
+use flightcache_proto::Error;
+use flightcache_proto::action::{SourcesInfo, TableInfo, TableObject};
 
-use crate::cache::{Cache, to_datafusion};
-use crate::{predicate, prune, schema, statistics};
+use crate::error::to_datafusion;
+use crate::{prune, schema, statistics};
 
 /// A table as it was at one time.
 #[derive(Clone, Debug)]
@@ -39,54 +38,6 @@ pub struct TableSnapshot {
 }
 
 impl TableSnapshot {
-    /// What a table is opened with: all its objects, unless its columns may be stated without them or some object cannot be read.
-    pub(crate) async fn open(cache: &Arc<dyn Cache>, url: &str) -> Result<Self> {
-        let is_url = url.contains("://") && !url.starts_with('{');
-        let table = match Self::of_part(cache, url, if is_url { TablePart::Open } else { TablePart::Schema }).await {
-            Err(error) if is_url && matches!(error.kind, ErrorKind::Corrupt | ErrorKind::Denied | ErrorKind::Unsupported) => {
-                Self::of_part(cache, url, TablePart::Schema).await.map_err(|_| error)
-            }
-            table => table,
-        };
-        let table = table.map_err(to_datafusion)?;
-        Ok(if table.objects.is_empty() { Self { statistics: Statistics::new_unknown(&table.schema), ..table } } else { table })
-    }
-
-    /// The table as it is now, with at least the objects that a scan of these columns and filters reads. `pinned` names another state.
-    pub(crate) async fn for_scan(
-        &self,
-        cache: &Arc<dyn Cache>,
-        pinned: Option<&str>,
-        projection: Option<&Vec<usize>>,
-        filters: &[Arc<dyn PhysicalExpr>],
-    ) -> Result<Self> {
-        let fields: Vec<_> = match projection {
-            Some(columns) => columns.iter().map(|&column| self.schema.field(column)).collect(),
-            None => self.schema.fields().iter().map(AsRef::as_ref).collect(),
-        };
-        let filtered =
-            filters.iter().flat_map(collect_columns).filter_map(|column| self.schema.field_with_name(column.name()).ok());
-        if let Some(conflict) = fields.iter().copied().chain(filtered).find_map(schema::conflict) {
-            return Err(to_datafusion(conflict));
-        }
-        if !self.has_parts {
-            return Self::read(&self.url, cache.table(&self.url).await.map_err(to_datafusion)?);
-        }
-        let columns = fields.iter().map(|field| field.name().clone()).collect();
-        // As with dynamic filters, what cannot be said is left out.
-        let predicate = predicate::write([], filters, &self.schema).flatten().map(|predicate| predicate.to_bytes());
-        let table = Self::of_part(cache, pinned.unwrap_or(&self.url), TablePart::Scan { columns, predicate }).await;
-        Ok(Self { url: self.url.clone(), ..table.map_err(to_datafusion)? })
-    }
-
-    async fn of_part(cache: &Arc<dyn Cache>, url: &str, part: TablePart) -> Result<Self, Error> {
-        if let Some(parsed) = cache.snapshot(url, &part) {
-            return Ok(Self { url: url.to_owned(), is_read: Arc::default(), ..parsed.await? });
-        }
-        let info = cache.table_part(url, part).await?;
-        Self::read(url, info).map_err(|error| Error::internal(error.strip_backtrace()))
-    }
-
     /// The versions of predicates and of aggregations that its server reads.
     pub fn versions(&self) -> (u32, u32) {
         (self.predicate_version, self.aggregation_version)

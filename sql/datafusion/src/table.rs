@@ -1,6 +1,7 @@
 //! Tables: an object, a prefix or a glob, as `DataFusion` knows tables.
 
 mod file_names;
+mod lookup;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,7 +25,8 @@ use flightcache_proto::action::{SortedBy, TableObject};
 use flightcache_proto::{Error, ErrorKind};
 
 pub(crate) use self::file_names::with_file_names;
-use crate::cache::{Cache, to_datafusion};
+use crate::cache::Cache;
+use crate::error::to_datafusion;
 use crate::snapshot::{TableSnapshot, merged};
 use crate::source::CachedSource;
 use crate::statement_snapshots::StatementSnapshots;

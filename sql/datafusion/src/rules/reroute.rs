@@ -14,7 +14,8 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use flightcache_proto::action::SourcesInfo;
 
-use crate::cache::{Cache, to_datafusion};
+use crate::cache::Cache;
+use crate::error::to_datafusion;
 use crate::source::{CachedSource, file_url};
 
 /// Functions that only native scans can answer.

@@ -12,7 +12,8 @@ use flightcache_proto::{Error, ErrorKind};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 
-use crate::cache::{Cache, to_datafusion};
+use crate::cache::Cache;
+use crate::error::to_datafusion;
 use crate::snapshot::TableSnapshot;
 
 type ResolveFuture = Shared<BoxFuture<'static, Result<Arc<ResolvedFile>, Error>>>;

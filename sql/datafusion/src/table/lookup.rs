@@ -1,0 +1,64 @@
+//! Asks the cache for a table's snapshot.
+
+use std::sync::Arc;
+
+use datafusion::common::{Result, Statistics};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::utils::collect_columns;
+use flightcache_proto::action::TablePart;
+use flightcache_proto::{Error, ErrorKind};
+
+use crate::cache::Cache;
+use crate::error::to_datafusion;
+use crate::snapshot::TableSnapshot;
+use crate::{predicate, schema};
+
+impl TableSnapshot {
+    /// What a table is opened with: all its objects, unless its columns may be stated without them or some object cannot be read.
+    pub(super) async fn open(cache: &Arc<dyn Cache>, url: &str) -> Result<Self> {
+        let is_url = url.contains("://") && !url.starts_with('{');
+        let table = match Self::of_part(cache, url, if is_url { TablePart::Open } else { TablePart::Schema }).await {
+            Err(error) if is_url && matches!(error.kind, ErrorKind::Corrupt | ErrorKind::Denied | ErrorKind::Unsupported) => {
+                Self::of_part(cache, url, TablePart::Schema).await.map_err(|_| error)
+            }
+            table => table,
+        };
+        let table = table.map_err(to_datafusion)?;
+        Ok(if table.objects.is_empty() { Self { statistics: Statistics::new_unknown(&table.schema), ..table } } else { table })
+    }
+
+    /// The table as it is now, with at least the objects that a scan of these columns and filters reads. `pinned` names another state.
+    pub(super) async fn for_scan(
+        &self,
+        cache: &Arc<dyn Cache>,
+        pinned: Option<&str>,
+        projection: Option<&Vec<usize>>,
+        filters: &[Arc<dyn PhysicalExpr>],
+    ) -> Result<Self> {
+        let fields: Vec<_> = match projection {
+            Some(columns) => columns.iter().map(|&column| self.schema.field(column)).collect(),
+            None => self.schema.fields().iter().map(AsRef::as_ref).collect(),
+        };
+        let filtered =
+            filters.iter().flat_map(collect_columns).filter_map(|column| self.schema.field_with_name(column.name()).ok());
+        if let Some(conflict) = fields.iter().copied().chain(filtered).find_map(schema::conflict) {
+            return Err(to_datafusion(conflict));
+        }
+        if !self.has_parts {
+            return Self::read(&self.url, cache.table(&self.url).await.map_err(to_datafusion)?);
+        }
+        let columns = fields.iter().map(|field| field.name().clone()).collect();
+        // As with dynamic filters, what cannot be said is left out.
+        let predicate = predicate::write([], filters, &self.schema).flatten().map(|predicate| predicate.to_bytes());
+        let table = Self::of_part(cache, pinned.unwrap_or(&self.url), TablePart::Scan { columns, predicate }).await;
+        Ok(Self { url: self.url.clone(), ..table.map_err(to_datafusion)? })
+    }
+
+    async fn of_part(cache: &Arc<dyn Cache>, url: &str, part: TablePart) -> Result<Self, Error> {
+        if let Some(parsed) = cache.snapshot(url, &part) {
+            return Ok(Self { url: url.to_owned(), is_read: Arc::default(), ..parsed.await? });
+        }
+        let info = cache.table_part(url, part).await?;
+        Self::read(url, info).map_err(|error| Error::internal(error.strip_backtrace()))
+    }
+}
