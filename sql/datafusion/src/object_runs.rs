@@ -8,15 +8,13 @@ use std::sync::Arc;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::datasource::listing::PartitionedFile;
-use datafusion::datasource::physical_plan::{FileGroup, FileOpenFuture, FileScanConfig};
+use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::ExecutionPlan;
-use flightcache_proto::ObjectShare;
 use flightcache_proto::action::TableObject;
-use futures::StreamExt as _;
 
-use crate::opener::{Opener, ScanMetrics, row_groups_of};
+use crate::opener::{ObjectRun, row_groups_of};
 use crate::source::CachedSource;
 use crate::spread::cached_scan;
 
@@ -26,33 +24,6 @@ const MIN_FILES: usize = 8;
 const MAX_RUN_OBJECTS: usize = 64;
 /// A run ends once its objects have so many bytes. An idle partition can take over only whole runs.
 const MAX_RUN_BYTES: u64 = 128 << 20;
-
-/// The extension of a file that stands for several objects, each with the row groups to read.
-#[derive(Clone)]
-pub(crate) struct ObjectRun(Arc<[(Arc<TableObject>, Vec<u32>)]>);
-
-impl ObjectRun {
-    /// The batches of all its objects, in order.
-    pub(crate) fn open(&self, opener: &Opener) -> FileOpenFuture {
-        let run = Arc::clone(&self.0);
-        let opener = opener.clone();
-        Box::pin(async move {
-            let metrics = ScanMetrics::new(&opener.metrics, opener.partition);
-            let Some(join_conditions) = opener.join_conditions(None).await else {
-                metrics.row_groups_ruled_out.add(run.iter().map(|(_, groups)| groups.len()).sum());
-                return Ok(futures::stream::empty().boxed());
-            };
-            let rows =
-                run.iter().flat_map(|(object, groups)| groups.iter().map(|&group| object.row_groups[group as usize].0)).sum();
-            let objects = run.iter().map(|(object, groups)| ObjectShare {
-                url: object.url.clone(),
-                version: object.version.clone(),
-                row_groups: Some(groups.clone()),
-            });
-            opener.request(&opener.table.url, objects.collect(), rows, &join_conditions, &metrics)
-        })
-    }
-}
 
 /// Packs the files of a plan's scans into runs. Apply it last: the plan can be run, but neither optimised nor sent to another node.
 pub fn pack(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {

@@ -1,5 +1,7 @@
 //! What is asked of the cache, and when.
 
+mod run;
+
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,10 +20,10 @@ use flightcache_proto::{Error, ObjectShare, ScanRequest, ScanStats, Share, aggre
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
+pub(crate) use self::run::ObjectRun;
 use crate::cache::{Cache, SharedScanStats};
 use crate::error::to_datafusion;
 use crate::join_filters::{ScanFilter, conditions_for};
-use crate::object_runs::ObjectRun;
 use crate::order::ReadOrder;
 use crate::predicate::HintOptions;
 use crate::snapshot::TableSnapshot;
