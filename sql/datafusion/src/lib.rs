@@ -22,6 +22,7 @@ mod conflicts;
 mod error;
 pub mod identifiers;
 pub mod join_filters;
+mod join_keys;
 mod literals;
 mod names;
 #[doc(hidden)]

@@ -23,7 +23,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 pub(crate) use self::run::ObjectRun;
 use crate::cache::{Cache, SharedScanStats};
 use crate::error::to_datafusion;
-use crate::join_filters::{ScanFilter, conditions_for};
+use crate::join_keys::{ScanFilter, conditions_for};
 use crate::order::ReadOrder;
 use crate::predicate::HintOptions;
 use crate::snapshot::TableSnapshot;

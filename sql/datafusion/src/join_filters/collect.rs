@@ -31,8 +31,7 @@ use futures::future::Shared;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _};
 
-use super::JoinFilter;
-use super::keys::Keys;
+use crate::join_keys::{JoinFilter, Keys};
 
 /// One bitmap takes at most this part of the memory pool.
 const POOL_SHARE: usize = 32;

@@ -25,6 +25,8 @@ use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMerge
 use datafusion::physical_plan::union::{InterleaveExec, UnionExec};
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 
+use crate::join_keys::plain;
+
 /// A column of one of an operator's inputs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Origin {
@@ -149,14 +151,6 @@ pub(super) fn column_of(expr: &Arc<dyn PhysicalExpr>, input: &Schema) -> Option<
         return if keeps_values(plain(&from), plain(cast.cast_type())) { column_of(cast.expr(), input) } else { None };
     }
     expr.downcast_ref::<Column>().map(Column::index)
-}
-
-/// The type of the values, whether or not they are in a dictionary.
-pub(super) fn plain(data_type: &DataType) -> &DataType {
-    match data_type {
-        DataType::Dictionary(_, values) => plain(values),
-        data_type => data_type,
-    }
 }
 
 fn keeps_values(from: &DataType, to: &DataType) -> bool {

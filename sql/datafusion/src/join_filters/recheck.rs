@@ -17,8 +17,7 @@ use datafusion::physical_expr::{PhysicalExpr, conjunction, conjunction_opt};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::FilterExec;
 
-use super::JoinFilter;
-use super::keys::Members;
+use crate::join_keys::{JoinFilter, Members};
 
 /// `plan`, with only the rows whose columns pass these filters.
 pub(super) fn rechecked(

@@ -19,7 +19,7 @@ use flightcache_proto::predicate;
 use super::collect::{BuildKey, CollectKeysExec};
 use super::columns::{column_of, origins};
 use super::recheck::rechecked;
-use super::{JoinFilter, ScanFilter, keys};
+use crate::join_keys::{self, JoinFilter, ScanFilter};
 use crate::spread::cached_scan;
 
 /// Filters the cache's scans by the keys of the hash joins above them.
@@ -116,7 +116,7 @@ fn own_routes(join: &HashJoinExec) -> Vec<(Route, BuildKey)> {
     let replaces = join.dynamic_expressions_produced().first().and_then(|filter| filter.expression_id());
     let of_key = |(build, probe): &(Arc<dyn PhysicalExpr>, Arc<dyn PhysicalExpr>)| {
         let column = column_of(probe, &join.right().schema())?;
-        let data_type = build.data_type(&join.left().schema()).ok().filter(keys::is_supported)?;
+        let data_type = build.data_type(&join.left().schema()).ok().filter(join_keys::is_supported)?;
         if is_volatile(build) {
             return None;
         }

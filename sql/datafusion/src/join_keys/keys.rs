@@ -14,7 +14,6 @@ use datafusion::physical_expr::expressions::{BinaryExpr, Column, InListExpr, lit
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use flightcache_piece::{KeySet, compact, is_integer_like};
 
-use super::columns::plain;
 use crate::predicate::{InBloom, InKeySet};
 
 /// Up to so many rows are sent as a list. The server plans each item as an expression.
@@ -24,8 +23,16 @@ const MAX_BLOOM_ROWS: usize = 128 << 10;
 /// The bytes that a row is accounted with in a Bloom filter, which is held both parsed and encoded.
 const BLOOM_ROW_BYTES: usize = 6;
 
+/// The type of the values, whether or not they are in a dictionary.
+pub(crate) fn plain(data_type: &DataType) -> &DataType {
+    match data_type {
+        DataType::Dictionary(_, values) => plain(values),
+        data_type => data_type,
+    }
+}
+
 /// Whether keys of a type can filter. Floats cannot: a join and a comparison may disagree on zeros and NaN.
-pub(super) fn is_supported(data_type: &DataType) -> bool {
+pub(crate) fn is_supported(data_type: &DataType) -> bool {
     let data_type = plain(data_type);
     is_integer_like(data_type) || data_type.is_string() || is_binary(data_type)
 }
@@ -36,19 +43,19 @@ fn is_binary(data_type: &DataType) -> bool {
 
 /// The values of a key that are not NULL.
 #[derive(Debug)]
-pub(super) struct Keys {
+pub(crate) struct Keys {
     /// Never a dictionary.
-    pub(super) data_type: DataType,
+    pub(crate) data_type: DataType,
     /// Distinct values, or more.
-    pub(super) count: usize,
+    pub(crate) count: usize,
     /// The least and the greatest value. `None` if there are no values.
-    pub(super) bounds: Option<(ScalarValue, ScalarValue)>,
-    pub(super) members: Members,
+    pub(crate) bounds: Option<(ScalarValue, ScalarValue)>,
+    pub(crate) members: Members,
     _reservation: MemoryReservation,
 }
 
 #[derive(Debug)]
-pub(super) enum Members {
+pub(crate) enum Members {
     /// Integers whose range fits a bitmap, and the function that tests for them.
     Set(Arc<KeySet>, Arc<ScalarUDF>),
     List(ArrayRef),
@@ -59,7 +66,7 @@ pub(super) enum Members {
 
 impl Keys {
     /// Summarises the arrays of a key. A bitmap takes at most `max_bytes`.
-    pub(super) fn of(
+    pub(crate) fn of(
         arrays: &[ArrayRef],
         data_type: &DataType,
         max_bytes: usize,
@@ -83,7 +90,7 @@ impl Keys {
     }
 
     /// `column >= least` and `column <= greatest`, as far as the column's type has these values.
-    pub(super) fn bound_conditions(&self, column: &Column, table: &Schema) -> Vec<Arc<dyn PhysicalExpr>> {
+    pub(crate) fn bound_conditions(&self, column: &Column, table: &Schema) -> Vec<Arc<dyn PhysicalExpr>> {
         let Some((least, greatest)) = &self.bounds else { return Vec::new() };
         let data_type = plain(table.field(column.index()).data_type());
         let compare = |(operator, bound): (Operator, &ScalarValue)| -> Option<Arc<dyn PhysicalExpr>> {
@@ -94,7 +101,7 @@ impl Keys {
     }
 
     /// A condition that is true at least where a column has one of the keys. Its type may be wider or narrower than theirs.
-    pub(super) fn member_condition(&self, column: &Column, table: &Schema) -> Option<Arc<dyn PhysicalExpr>> {
+    pub(crate) fn member_condition(&self, column: &Column, table: &Schema) -> Option<Arc<dyn PhysicalExpr>> {
         let data_type = plain(table.field(column.index()).data_type());
         let column: Arc<dyn PhysicalExpr> = Arc::new(column.clone());
         let function = match &self.members {

@@ -24,8 +24,8 @@ const MANY_KEYS: usize = 4_096;
 /// A join's key as the filter of a table's column.
 #[derive(Clone, Debug)]
 pub(crate) struct ScanFilter {
-    pub(super) column: Column,
-    pub(super) filter: Arc<JoinFilter>,
+    pub(crate) column: Column,
+    pub(crate) filter: Arc<JoinFilter>,
 }
 
 impl fmt::Display for ScanFilter {

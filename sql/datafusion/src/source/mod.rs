@@ -34,7 +34,7 @@ use self::routed_opener::RoutedOpener;
 use crate::aggregate::PushedAggregate;
 use crate::cache::Cache;
 use crate::checked;
-use crate::join_filters::ScanFilter;
+use crate::join_keys::ScanFilter;
 use crate::opener::Opener;
 use crate::order::ReadOrder;
 use crate::predicate::write_for;

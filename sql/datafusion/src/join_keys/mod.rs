@@ -1,0 +1,54 @@
+//! The keys of a hash join's build side, on their way from the join to scans. [`join_filters`](crate::join_filters) connects the two.
+//!
+//! `keys.rs` has what a join publishes, and `scan.rs` what a scan sends.
+
+mod keys;
+mod scan;
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures::FutureExt as _;
+use futures::channel::oneshot;
+use futures::future::Shared;
+
+pub(crate) use self::keys::{Keys, Members, is_supported, plain};
+pub(crate) use self::scan::{ScanFilter, conditions_for};
+
+/// The values of one key of one join's build side, once they are known.
+pub(crate) struct JoinFilter {
+    /// The key's expression, for `EXPLAIN`.
+    pub(crate) name: String,
+    /// `None` before the build side has ended, and for good if it yields no filter. The lock is held for one read or write.
+    keys: Mutex<Option<Arc<Keys>>>,
+    /// Ends when its sender is dropped: after the keys were set, or on an error, a cancellation or a panic.
+    settled: Shared<oneshot::Receiver<()>>,
+}
+
+impl JoinFilter {
+    /// The filter, and the sender whose drop releases the scans that wait for it.
+    pub(crate) fn new(name: String) -> (Arc<Self>, oneshot::Sender<()>) {
+        let (sender, settled) = oneshot::channel();
+        (Arc::new(Self { name, keys: Mutex::default(), settled: settled.shared() }), sender)
+    }
+
+    pub(crate) fn keys(&self) -> Option<Arc<Keys>> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_keys(&self, keys: Option<Keys>) {
+        *self.keys.lock().unwrap_or_else(PoisonError::into_inner) = keys.map(Arc::new);
+    }
+
+    /// Waits for the end of the build side.
+    async fn settled_keys(&self) -> Option<Arc<Keys>> {
+        let _dropped = self.settled.clone().await;
+        self.keys()
+    }
+}
+
+impl fmt::Debug for JoinFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "JoinFilter({})", self.name)
+    }
+}
