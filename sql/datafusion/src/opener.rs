@@ -124,12 +124,12 @@ impl Opener {
     }
 
     /// Waits for the keys of the joins above, and returns their conditions on rows with these statistics. `None` if no such row can match.
-    pub(crate) async fn join_conditions(&self, statistics: Option<&Arc<Statistics>>) -> Option<Vec<Arc<dyn PhysicalExpr>>> {
+    async fn join_conditions(&self, statistics: Option<&Arc<Statistics>>) -> Option<Vec<Arc<dyn PhysicalExpr>>> {
         conditions_for(&self.join_filters, &self.table, statistics, self.aggregation.is_some(), self.cache.is_in_process()).await
     }
 
     /// The batches of one request for `objects`, whose named row groups have `rows` rows. It has the dynamic filters as they are now.
-    pub(crate) fn request(
+    fn request(
         &self,
         url: &str,
         objects: Vec<ObjectShare>,
@@ -274,17 +274,17 @@ impl Drop for RequestMetrics {
 
 /// The cache's figures as metrics of the plan.
 #[derive(Clone)]
-pub(crate) struct ScanMetrics {
+struct ScanMetrics {
     /// Rows that were asked for, and were not wanted where they lie.
     rows_pruned: Count,
     /// Row groups that were not asked for.
-    pub(crate) row_groups_ruled_out: Count,
+    row_groups_ruled_out: Count,
     counts: [(Count, StatField); 11],
     times: [(Time, StatField); 4],
 }
 
 impl ScanMetrics {
-    pub(crate) fn new(metrics: &ExecutionPlanMetricsSet, partition: usize) -> Self {
+    fn new(metrics: &ExecutionPlanMetricsSet, partition: usize) -> Self {
         let count = |name: &'static str| MetricBuilder::new(metrics).counter(name, partition);
         let time = |name: &'static str| MetricBuilder::new(metrics).subset_time(name, partition);
         Self {
