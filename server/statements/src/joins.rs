@@ -1,4 +1,10 @@
 //! Joins that let others run, can be cancelled, and answer the same when they spill.
+//!
+//! Each item works around a library. A test in `sql/datafusion/src/library_faults.rs` says when to delete it. Upstream:
+//!
+//! - [`YieldInJoins`] and [`end_joins_with`]: <https://github.com/apache/datafusion/issues/19358>.
+//! - [`CoalesceNestedLoopInput`]: <https://github.com/apache/datafusion/issues/22641>, <https://github.com/apache/datafusion/issues/24764>.
+//! - [`HideLimitsFromStages`]: <https://github.com/datafusion-contrib/datafusion-distributed/issues/708>.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};

@@ -1,6 +1,12 @@
 //! Operators that `DataFusion` lacks, and calls for which it silently returns what neither `DuckDB` nor `PostgreSQL` does.
 //!
 //! Its functions stay registered, as scans know them by identity. Only the calls that would go wrong are rewritten.
+//!
+//! A test in `sql/datafusion/src/library_faults.rs` fails once `DataFusion` no longer needs a correction. Upstream:
+//!
+//! - A date plus an interval: <https://github.com/apache/datafusion/issues/19527>.
+//! - Parts of intervals, which is related to those of durations: <https://github.com/apache/datafusion/issues/14817>.
+//! - No issue is known for the others.
 
 use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;

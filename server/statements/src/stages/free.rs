@@ -6,6 +6,9 @@
 //!   enough, so [`sweep`] runs an empty task again and again while any plan is alive.
 //! - When two calls race for one entry, it may leave a reference in the garbage of the losing thread, which no other thread can collect.
 //!   So the threads of jobs hand their garbage over before they park: [`share_garbage`].
+//!
+//! Upstream, <https://github.com/datafusion-contrib/datafusion-distributed/issues/551> asks for control over that cache.
+//! A test in `sql/datafusion/src/library_faults.rs` fails with a new version of the library: try that version without this module.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};

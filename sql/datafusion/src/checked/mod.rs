@@ -9,6 +9,13 @@
 //! reused result. A session without [`register`] keeps wrapping, at the scan too.
 //!
 //! Reading order: `operation`, `bounds`, `rewrite`, `kernels`, `guard`, `lazy`, then `aggregate` and the accumulators.
+//!
+//! A test in `library_faults.rs` fails once `DataFusion` no longer needs a part of this. The names of the functions are on the wire, and must
+//! stay readable. Upstream:
+//!
+//! - Overflow: <https://github.com/apache/datafusion/issues/17539>, <https://github.com/apache/datafusion/issues/3520>.
+//! - `guard.rs`: <https://github.com/apache/datafusion/issues/8927>.
+//! - `lazy.rs`: <https://github.com/apache/datafusion/pull/25143>.
 
 mod aggregate;
 mod bounds;
