@@ -18,6 +18,7 @@ pub mod aggregation;
 mod base64_bytes;
 mod byte_segments;
 pub mod chunks;
+mod column_info;
 pub mod error;
 pub mod exchange;
 pub mod listing;
@@ -34,7 +35,6 @@ pub mod table;
 pub mod text;
 pub mod thrift;
 pub mod ticket;
-mod versioned;
 pub mod write;
 
 pub use byte_segments::ByteSegments;

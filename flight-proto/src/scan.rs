@@ -1,11 +1,14 @@
 //! Scans: what to read, and what reading it took.
 
+mod json;
+
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
+use self::json::ScanJson;
 use crate::error::{Error, Result};
 use crate::pb;
-use crate::versioned::{ScanJson, table_text};
+use crate::table::table_text;
 
 /// Bytes that one row of a response may take as Arrow, uncompressed. Only the columns that are returned count.
 pub const MAX_ROW_BYTES: usize = 100 << 20;

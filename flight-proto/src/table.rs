@@ -6,7 +6,7 @@
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 
-use crate::action::ColumnInfo;
+use crate::column_info::ColumnInfo;
 
 /// The text of a table at a version: a Delta version, or an Iceberg snapshot id, tag or branch.
 ///
@@ -20,6 +20,17 @@ pub fn at_version(table: &str, version: &str) -> String {
 /// The text of a table as it was at a time, such as `2026-12-01 00:00:00`. A time without an offset is UTC.
 pub fn at_timestamp(table: &str, timestamp: &str) -> String {
     with_key(table, "timestamp", timestamp)
+}
+
+/// The text of a table with the keys that a request has beside it. The server refuses a text with both.
+pub(crate) fn table_text(mut url: String, version: Option<String>, timestamp: Option<String>) -> String {
+    if let Some(version) = version {
+        url = at_version(&url, &version);
+    }
+    if let Some(timestamp) = timestamp {
+        url = at_timestamp(&url, &timestamp);
+    }
+    url
 }
 
 fn with_key(table: &str, key: &str, value: &str) -> String {

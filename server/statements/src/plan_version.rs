@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn the_version_follows_our_codec() {
-        let actions = include_str!("../../../flight-proto/src/action.rs");
+        let actions = include_str!("../../../flight-proto/src/action/table.rs");
         let sources = [
             include_str!("stages/codec.rs"),
             include_str!("../../../sql/datafusion/src/codec.rs"),

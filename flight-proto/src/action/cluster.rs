@@ -1,0 +1,43 @@
+//! The slot map, and draining a node.
+
+use serde::{Deserialize, Serialize};
+
+use crate::slot_map::{SlotMap, SlotRange};
+
+/// Input of [`SLOT_MAP`](super::SLOT_MAP). It may be left out.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SlotMapRequest {
+    /// The owners of every slot are to be listed: hundreds of kilobytes in a cluster. Clients compute them.
+    #[serde(default)]
+    pub ranges: bool,
+}
+
+/// Output of [`SLOT_MAP`](super::SLOT_MAP). Who can rank nodes reads it as a [`SlotMap`].
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct SlotMapAnswer<'a> {
+    #[serde(flatten)]
+    map: &'a SlotMap,
+    /// The owners of every slot, if they were asked for. Where one node owns everything, they are always told.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    slots: Option<&'a [SlotRange]>,
+}
+
+impl<'a> SlotMapAnswer<'a> {
+    /// What a map answers to a request.
+    pub fn new(map: &'a SlotMap, request: SlotMapRequest) -> Self {
+        let has_ranges = request.ranges || map.sole_owner().is_some();
+        Self { map, slots: has_ranges.then(|| map.ranges()) }
+    }
+}
+
+/// Input of [`DRAIN`](super::DRAIN).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DrainRequest {
+    /// Its id, or the beginning of it that no other node shares.
+    pub node: String,
+    /// Another server passed it on: it is not to be passed on again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub passed_on: bool,
+}

@@ -1,0 +1,155 @@
+//! A server's statistics, and their sum over a cluster.
+
+use serde::{Deserialize, Serialize};
+
+/// Output of [`STATS`](super::STATS).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Stats {
+    /// Version of the server.
+    pub version: String,
+    /// The vector instructions that its kernels use: `avx2`, `sse2` or `neon`. Empty from older servers.
+    pub instruction_set: String,
+    /// Seconds since start.
+    pub uptime_s: u64,
+    /// Capacity of the chunk cache.
+    pub capacity_bytes: u64,
+    /// Bytes beyond the capacity that loads and evicted-but-streaming chunks may hold.
+    pub reserve_bytes: u64,
+    /// Bytes of resident chunks.
+    pub resident_bytes: u64,
+    /// Bytes reserved by loads under way.
+    pub in_flight_bytes: u64,
+    /// Bytes of evicted chunks that streams still hold.
+    pub streaming_bytes: u64,
+    /// Of them: encoded.
+    pub resident_encoded_bytes: u64,
+    /// Of them: bytes of Arrow arrays.
+    pub resident_arrow_bytes: u64,
+    /// Of them: Parquet bytes.
+    pub resident_parquet_bytes: u64,
+    /// Resident chunks.
+    pub resident_chunks: u64,
+    /// Resident footers.
+    pub resident_footers: u64,
+    /// Bytes of resident footers.
+    pub footer_bytes: u64,
+    /// Chunk look-ups that hit.
+    pub chunks_hit: u64,
+    /// Chunk look-ups that missed (joined loads included).
+    pub chunks_missed: u64,
+    /// Of the misses: those that joined a load already under way.
+    pub chunks_joined: u64,
+    /// Times a chunk was decoded from Parquet pages for the rows of a response.
+    pub chunks_decoded: u64,
+    /// Chunks that were encoded because a second request used them.
+    pub chunks_encoded: u64,
+    /// Chunks evicted for space.
+    pub evictions: u64,
+    /// Capacity of the disk cache; 0 where there is none.
+    pub disk_capacity_bytes: u64,
+    /// Bytes on disk.
+    pub disk_bytes: u64,
+    /// Chunks and footers on disk.
+    pub disk_records: u64,
+    /// Directories that are switched off, since reads or writes keep failing.
+    pub disk_directories_off: u64,
+    /// Bytes read from disk.
+    pub disk_read_bytes: u64,
+    /// Bytes written to disk.
+    pub disk_written_bytes: u64,
+    /// Of the misses: chunks that came from disk.
+    pub chunks_from_disk: u64,
+    /// Of the misses: chunks that came from other servers of the cluster.
+    pub chunks_pulled: u64,
+    /// Bytes that came from other servers, of arrays or of Parquet.
+    pub pulled_bytes: u64,
+    /// Requests sent to object stores, retries not counted.
+    pub store_requests: u64,
+    /// Bytes read from object stores.
+    pub store_bytes: u64,
+    /// Encoded bytes sent to clients.
+    pub served_bytes: u64,
+    /// Scans answered or under way.
+    pub scans: u64,
+    /// Requests served from the cache beyond their freshness bound, under `--stale-if-error`.
+    pub stale_responses: u64,
+    /// The share of the capacity that reusable results may take; 0 with `--reuse off`.
+    pub result_capacity_bytes: u64,
+    /// Of the resident bytes: reusable results.
+    pub result_bytes: u64,
+    /// Row groups whose matching rows were cached, so that their filter was not evaluated.
+    pub masks_reused: u64,
+    /// Row groups whose aggregate states were cached, so that none of their columns was read.
+    pub states_reused: u64,
+    /// Statements whose whole result was cached.
+    pub answers_reused: u64,
+    /// Masks, states and whole results that were computed and offered to the cache.
+    pub results_published: u64,
+    /// Those that were computed and were too large for it.
+    pub results_bypassed: u64,
+    /// Scratch datasets; `None` without `--scratch-capacity`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scratch: Option<crate::write::ScratchStats>,
+}
+
+macro_rules! sum_of_stats {
+    ($($field:ident),*) => {
+        /// Of several servers: figures are added; the version is the lowest, the time up the longest, and the instruction set the last by
+        /// name, which of `avx2` and `sse2` is the slower.
+        impl std::iter::Sum for Stats {
+            fn sum<I: Iterator<Item = Self>>(servers: I) -> Self {
+                servers
+                    .reduce(|a, b| Self {
+                        version: a.version.min(b.version),
+                        instruction_set: a.instruction_set.max(b.instruction_set),
+                        uptime_s: a.uptime_s.max(b.uptime_s),
+                        scratch: a.scratch.into_iter().chain(b.scratch).reduce(crate::write::ScratchStats::with_node),
+                        $($field: a.$field.saturating_add(b.$field),)*
+                    })
+                    .unwrap_or_default()
+            }
+        }
+    };
+}
+
+sum_of_stats!(
+    capacity_bytes,
+    reserve_bytes,
+    resident_bytes,
+    in_flight_bytes,
+    streaming_bytes,
+    resident_encoded_bytes,
+    resident_arrow_bytes,
+    resident_parquet_bytes,
+    resident_chunks,
+    resident_footers,
+    footer_bytes,
+    chunks_hit,
+    chunks_missed,
+    chunks_joined,
+    chunks_decoded,
+    chunks_encoded,
+    evictions,
+    disk_capacity_bytes,
+    disk_bytes,
+    disk_records,
+    disk_directories_off,
+    disk_read_bytes,
+    disk_written_bytes,
+    chunks_from_disk,
+    chunks_pulled,
+    pulled_bytes,
+    store_requests,
+    store_bytes,
+    served_bytes,
+    scans,
+    stale_responses,
+    result_capacity_bytes,
+    result_bytes,
+    masks_reused,
+    states_reused,
+    answers_reused,
+    results_published,
+    results_bypassed
+);
