@@ -16,12 +16,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::location::{Location, host};
-use super::tls::HANDSHAKE_FAILED;
+use super::tls::{HANDSHAKE_FAILED, USE_FLIGHT_PORT};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// With an empty SETTINGS frame (RFC 9113, 3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-pub(super) const USE_FLIGHT_PORT: &str = "use the Flight port, which is 50051 by default";
 
 /// What a probe found at a host and port.
 enum Listener {

@@ -19,7 +19,6 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tower::BoxError;
 
-use super::diagnosis::USE_FLIGHT_PORT;
 use super::files::FileCache;
 use super::location::host;
 
@@ -27,6 +26,8 @@ use super::location::host;
 const READ_BUFFER_BYTES: usize = 256 << 10;
 /// Begins the message of a handshake that failed.
 pub(super) const HANDSHAKE_FAILED: &str = "TLS: ";
+/// The fix for a connection to the admin port.
+pub(super) const USE_FLIGHT_PORT: &str = "use the Flight port, which is 50051 by default";
 
 /// Whom to trust, and what to show.
 #[derive(Debug, Default)]
