@@ -12,11 +12,11 @@ use arrow::compute::concat;
 use arrow::datatypes::{ArrowNativeType, DataType};
 use flightcache_proto::Result;
 
-use crate::encoded::failed;
-use crate::form::Offsets;
+use crate::error::failed;
 use crate::instructions::vectorized;
 use crate::keys::{is_integer_like, stored};
 use crate::lane::each_lane;
+use crate::offsets::Offsets;
 use crate::rows::Rows;
 
 /// Shorter strings are copied as if they had this length, which takes no call and no branch on the length.

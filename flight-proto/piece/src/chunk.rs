@@ -10,13 +10,13 @@ use arrow::datatypes::DataType;
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use crate::assembly::Assembly;
-use crate::decoder::{DecodedValues, Decoder, Layout};
-use crate::encoded::{Comparison, EncodedArray};
+use crate::decoder::DecodedValues;
+use crate::encoded::Comparison;
 use crate::parquet::{ParquetChunk, ParquetReader};
-use crate::reader::PieceReader;
+use crate::piece::Piece;
 use crate::rows::Rows;
 use crate::selection::Selection;
-use crate::size::{compact, copied_bytes, held_bytes};
+use crate::size::{compact, copied_bytes};
 
 /// Rows of a piece, unless they take more than `MAX_PIECE_BYTES`.
 pub const PIECE_ROWS: usize = 64 << 10;
@@ -28,15 +28,6 @@ const MIN_PIECE_ROWS: usize = 64;
 const MAX_KEPT_DICTIONARY_BYTES: usize = 64 << 10;
 /// First rows that take as many bytes as they may are decoded in about so many steps.
 const FIRST_ROWS_STEPS: u64 = 4;
-
-/// Some rows of a column chunk.
-#[derive(Clone, Debug)]
-pub enum Piece {
-    /// Encoded, which comparisons and single rows need not undo.
-    Encoded(EncodedArray),
-    /// As an array: few rows, or of a type that has no encoding.
-    Arrow(ArrayRef),
-}
 
 /// One root column of one row group.
 #[derive(Clone, Debug)]
@@ -53,41 +44,6 @@ pub struct PieceList {
     pieces: Arc<[Piece]>,
     /// The first row of each, and behind the last one their number.
     starts: Arc<[usize]>,
-}
-
-impl Piece {
-    /// Encodes an array, if that is of use. CPU-bound.
-    pub fn new(array: ArrayRef) -> Self {
-        EncodedArray::encode(&array).map_or_else(|| Self::Arrow(compact(array)), Self::Encoded)
-    }
-
-    /// Rows.
-    pub fn rows(&self) -> usize {
-        match self {
-            Self::Encoded(encoded) => encoded.rows(),
-            Self::Arrow(array) => array.len(),
-        }
-    }
-
-    /// Bytes of memory it takes.
-    pub fn weight_bytes(&self) -> usize {
-        match self {
-            Self::Encoded(encoded) => encoded.weight_bytes(),
-            Self::Arrow(array) => held_bytes([array]),
-        }
-    }
-
-    pub(crate) fn decoder(&self) -> Option<&Decoder> {
-        if let Self::Encoded(encoded) = self { Some(encoded.decoder()) } else { None }
-    }
-
-    pub(crate) fn layout(&self) -> Option<&Layout> {
-        self.decoder().map(|decoder| &decoder.layout)
-    }
-
-    fn take(&self, rows: Vec<u32>, data_type: &DataType) -> Result<ArrayRef> {
-        PieceReader::new(self, data_type).array(&Rows::Listed(rows))
-    }
 }
 
 impl FromIterator<Piece> for PieceList {

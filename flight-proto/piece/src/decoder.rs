@@ -30,8 +30,9 @@ use self::fsst::Fsst;
 pub(crate) use self::numbers::Numbers;
 pub(crate) use self::tree::Tree;
 use crate::assembly::{Assembly, bytes_type, is_text};
-use crate::encoded::{SESSION, failed};
+use crate::error::failed;
 use crate::rows::Rows;
+use crate::session::SESSION;
 
 /// Longer arrays stay with Vortex. No piece is as long, and positions fit 32 bits.
 const MAX_ROWS: usize = 1 << 20;

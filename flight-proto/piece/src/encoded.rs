@@ -6,25 +6,22 @@
 mod compress;
 
 use std::ops::Range;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, UInt32Array};
 use arrow::buffer::{BooleanBuffer, Buffer};
 use arrow::datatypes::{DataType, Field};
-use flightcache_proto::{Error, Result};
-use vortex_array::ArrayContext;
+use flightcache_proto::Result;
 use vortex_array::arrays::Dict;
 use vortex_array::serde::SerializedArray;
 use vortex_arrow::ArrowSessionExt as _;
 use vortex_buffer::{Alignment, ByteBuffer, ByteBufferMut};
-use vortex_edition::{EDITION_DECLARATIONS, EDITION_FAMILIES, EditionSessionExt as _};
-use vortex_session::VortexSession;
-use vortex_session::registry::{Id, ReadContext};
 
 use self::compress::compress;
-use crate::chunk::{Piece, PieceList};
 use crate::decoder::Decoder;
+use crate::error::failed;
 use crate::rows::Rows;
+use crate::session::{READ_CONTEXT, SESSION};
 use crate::size::copied_bytes;
 
 /// Smaller arrays are not worth it: an encoded one costs about as much to open.
@@ -37,58 +34,6 @@ const MIN_SAVED_SHARE: usize = 8;
 const SAMPLE_ROWS: [usize; 2] = [4 << 10, 1 << 10];
 /// Buffers begin at multiples of this.
 const ALIGNMENT: usize = 64;
-
-/// The encodings that may occur, by the numbers that stand for them in the bytes: new ones are added at the end.
-const ENCODINGS: &[&str] = &[
-    "vortex.null",
-    "vortex.bool",
-    "vortex.primitive",
-    "vortex.decimal",
-    "vortex.varbin",
-    "vortex.varbinview",
-    "vortex.constant",
-    "vortex.dict",
-    "vortex.ext",
-    "vortex.chunked",
-    "vortex.datetimeparts",
-    "vortex.decimal_byte_parts",
-    "vortex.alp",
-    "vortex.fsst",
-    "vortex.runend",
-    "vortex.zigzag",
-    "fastlanes.bitpacked",
-    "fastlanes.for",
-];
-
-pub(crate) static SESSION: LazyLock<VortexSession> = LazyLock::new(|| {
-    let session = vortex_array::array_session().with::<vortex_btrblocks::CompressionSession>();
-    vortex_arrow::initialize(&session);
-    // Without an edition that is enabled nothing is compressed.
-    let editions = session.editions();
-    for family in EDITION_FAMILIES {
-        editions.declare_family(family).expect("families are declared once");
-    }
-    for declaration in EDITION_DECLARATIONS {
-        session.register_edition(declaration).expect("editions are registered once");
-    }
-    session.enable_edition(vortex_edition::declarations::core::CORE_2026_08_3).expect("the edition is registered above");
-    vortex_fsst::initialize(&session);
-    vortex_zigzag::initialize(&session);
-    vortex_alp::initialize(&session);
-    vortex_datetime_parts::initialize(&session);
-    vortex_decimal_byte_parts::initialize(&session);
-    vortex_fastlanes::initialize(&session);
-    vortex_runend::initialize(&session);
-    session
-});
-
-static READ_CONTEXT: LazyLock<ReadContext> = LazyLock::new(|| ReadContext::new(encodings()));
-static WRITE_CONTEXT: LazyLock<ArrayContext> =
-    LazyLock::new(|| ArrayContext::new(encodings()).with_allowed_ids(encodings().into_iter().collect()));
-
-fn encodings() -> Vec<Id> {
-    ENCODINGS.iter().map(|id| Id::from(*id)).collect()
-}
 
 /// How a value is compared with each row's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -208,11 +153,6 @@ impl EncodedArray {
     pub fn take(&self, rows: &UInt32Array, data_type: &DataType) -> Result<ArrayRef> {
         self.decoder.read(&Rows::Listed(rows.values().to_vec()), data_type)
     }
-
-    /// The rows whose value compares so with that of `value`, an array of one row; none of them NULL.
-    pub fn compare(&self, comparison: Comparison, value: &ArrayRef) -> Result<BooleanBuffer> {
-        PieceList::from_iter([Piece::Encoded(self.clone())]).rows_comparing(comparison, value, None)
-    }
 }
 
 /// Types whose values come back as they were: seen for each by a test.
@@ -247,10 +187,6 @@ fn is_encodable(data_type: &DataType) -> bool {
             | LargeBinary
             | BinaryView
     )
-}
-
-pub(crate) fn failed(error: &dyn std::fmt::Display) -> Error {
-    Error::internal(format!("encoded rows: {error}"))
 }
 
 #[cfg(test)]

@@ -26,13 +26,22 @@ use self::list::SortedList;
 use self::values::{Test, by_rows};
 use crate::assembly::{Assembly, bytes_type, text_parts};
 use crate::bits;
-use crate::chunk::{Piece, PieceList};
+use crate::chunk::PieceList;
 use crate::decoder::Layout;
-use crate::encoded::{Comparison, failed};
+use crate::encoded::{Comparison, EncodedArray};
+use crate::error::failed;
 use crate::key_set::KeySet;
 use crate::keys::Keys;
+use crate::piece::Piece;
 use crate::reader::PieceReader;
 use crate::rows::Rows;
+
+impl EncodedArray {
+    /// The rows whose value compares so with that of `value`, an array of one row; none of them NULL.
+    pub fn compare(&self, comparison: Comparison, value: &ArrayRef) -> Result<BooleanBuffer> {
+        PieceList::from_iter([Piece::Encoded(self.clone())]).rows_comparing(comparison, value, None)
+    }
+}
 
 impl PieceList {
     /// The rows whose value compares so with that of `value`, an array of one row. NULL passes no comparison.

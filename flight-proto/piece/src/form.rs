@@ -8,9 +8,10 @@ use arrow::datatypes::DataType;
 use flightcache_proto::Result;
 
 use crate::assembly::{Assembly, Values};
-use crate::encoded::failed;
+use crate::error::failed;
 use crate::keys::{Keys, bounds_of, is_integer_like};
 use crate::lane::{Lane, each_lane};
+use crate::offsets::Offsets;
 
 /// Rows of a column, no further decoded than computing needs.
 #[derive(Clone, Debug)]
@@ -53,19 +54,6 @@ pub struct Integers {
     pub offsets: Offsets,
     /// The rows that are NULL.
     pub nulls: Option<NullBuffer>,
-}
-
-/// Offsets, in the narrowest type that holds `max - base`.
-#[derive(Clone, Debug)]
-pub enum Offsets {
-    /// Below 2<sup>8</sup>.
-    U8(Vec<u8>),
-    /// Below 2<sup>16</sup>.
-    U16(Vec<u16>),
-    /// Below 2<sup>32</sup>.
-    U32(Vec<u32>),
-    /// Adding the base wraps.
-    U64(Vec<u64>),
 }
 
 impl Form {
@@ -153,17 +141,5 @@ impl Integers {
             _ => return Err(failed(&format_args!("integers are read as {data_type}"))),
         }
         assembly.finish()
-    }
-}
-
-impl Offsets {
-    /// No offsets yet, with room for `rows` of them up to `span`.
-    pub(crate) fn for_span(span: u64, rows: usize) -> Self {
-        match span {
-            0..=0xff => Self::U8(Vec::with_capacity(rows)),
-            0x100..=0xffff => Self::U16(Vec::with_capacity(rows)),
-            0x1_0000..=0xffff_ffff => Self::U32(Vec::with_capacity(rows)),
-            _ => Self::U64(Vec::with_capacity(rows)),
-        }
     }
 }

@@ -9,11 +9,11 @@ use arrow::datatypes::DataType;
 use flightcache_proto::Result;
 
 use crate::assembly::{Assembly, is_number};
-use crate::chunk::Piece;
 use crate::decoder::{DecodedValues, Layout};
-use crate::encoded::failed;
+use crate::error::failed;
 use crate::form::{Form, Integers};
 use crate::keys::is_integer_like;
+use crate::piece::Piece;
 use crate::rows::Rows;
 use crate::size::compact;
 
@@ -113,6 +113,10 @@ impl PieceReader {
 }
 
 impl Piece {
+    pub(crate) fn take(&self, rows: Vec<u32>, data_type: &DataType) -> Result<ArrayRef> {
+        PieceReader::new(self, data_type).array(&Rows::Listed(rows))
+    }
+
     pub(crate) fn append(&self, rows: &Rows, decoded: &mut DecodedValues, assembly: &mut Assembly<'_>) -> Result<()> {
         let array = match self {
             Self::Encoded(encoded) => return encoded.decoder().append(rows, decoded, assembly),

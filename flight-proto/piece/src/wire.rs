@@ -13,9 +13,10 @@ use flightcache_proto::chunks::{ALIGNMENT_BYTES, BufferHead, ChunkSetHead, Piece
 use flightcache_proto::{Error, Result};
 
 use crate::ByteSegments;
-use crate::chunk::{Chunk, Piece, PieceList};
+use crate::chunk::{Chunk, PieceList};
 use crate::encoded::EncodedArray;
 use crate::parquet::ParquetChunk;
+use crate::piece::Piece;
 
 /// The bytes of a chunk set, in parts that share the chunks' memory.
 pub fn write_chunks(chunks: &[Chunk]) -> Result<Vec<Buffer>> {

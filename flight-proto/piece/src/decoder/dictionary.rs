@@ -12,7 +12,7 @@ use super::Decoder;
 use super::numbers::Numbers;
 use crate::assembly::{Assembly, COPY_BYTES, copy_ranges, is_number, is_text, text_parts};
 use crate::bits;
-use crate::encoded::failed;
+use crate::error::failed;
 use crate::rows::{Rows, nulls_at};
 
 /// With more than so many values for each wanted row, only the rows' values are decoded.

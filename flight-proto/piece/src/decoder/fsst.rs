@@ -9,7 +9,7 @@ use vortex_fsst::FSSTArray;
 use super::numbers::Numbers;
 use super::tree::Tree;
 use crate::assembly::{Assembly, copy_ranges};
-use crate::encoded::failed;
+use crate::error::failed;
 use crate::instructions::vectorized;
 use crate::rows::{Rows, Step};
 

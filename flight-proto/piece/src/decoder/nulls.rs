@@ -8,7 +8,8 @@ use vortex_array::VortexSessionExecute as _;
 use vortex_array::arrays::Bool;
 use vortex_array::validity::Validity;
 
-use crate::encoded::{SESSION, failed};
+use crate::error::failed;
+use crate::session::SESSION;
 
 pub(super) struct Nulls {
     validity: Validity,

@@ -9,10 +9,11 @@ use flightcache_proto::Result;
 use super::nulls::Nulls;
 use super::tree::Tree;
 use crate::assembly::{Assembly, Values};
-use crate::form::{Integers, Offsets};
+use crate::form::Integers;
 use crate::instructions::vectorized;
 use crate::keys::bounds_of;
 use crate::lane::each_lane;
+use crate::offsets::Offsets;
 use crate::rows::{Rows, STEP_ROWS};
 
 pub(crate) struct Numbers {
@@ -83,7 +84,7 @@ impl Numbers {
                     );
                 }
             }
-            Values::Texts(_) => return Err(crate::encoded::failed(&"numbers are read as text")),
+            Values::Texts(_) => return Err(crate::error::failed(&"numbers are read as text")),
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use vortex_btrblocks::schemes::{float, integer, string, temporal};
 use vortex_btrblocks::{BtrBlocksCompressor, BtrBlocksCompressorBuilder, SchemeExt as _};
 use vortex_buffer::ByteBuffer;
 
-use super::{SESSION, WRITE_CONTEXT};
+use crate::session::{SESSION, WRITE_CONTEXT};
 
 /// Strings are made a dictionary if there are so many rows for each value.
 const MIN_ROWS_PER_VALUE: usize = 4;

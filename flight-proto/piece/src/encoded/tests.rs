@@ -6,11 +6,13 @@ use arrow::compute::{cast, filter, like, nlike, take};
 use arrow::datatypes::TimeUnit;
 use proptest::prelude::*;
 
+use vortex_array::ArrayContext;
 use vortex_array::VortexSessionExecute as _;
 use vortex_array::serde::SerializeOptions;
 
 use super::compress::COMPRESSOR;
 use super::*;
+use crate::session::ENCODINGS;
 
 /// Arrays of each type that is encoded, with NULLs, of a length that ends within a block.
 fn arrays(rows: usize) -> Vec<ArrayRef> {

@@ -6,7 +6,7 @@ use arrow::compute::kernels::cmp;
 use arrow::compute::{SortOptions, sort};
 use flightcache_proto::Result;
 
-use crate::encoded::failed;
+use crate::error::failed;
 
 /// A longer list is searched for each row. A shorter one is compared with all rows, value by value.
 const MAX_COMPARED_VALUES: usize = 8;

@@ -8,10 +8,11 @@ use flightcache_proto::Result;
 
 use super::keys::KeyTest;
 use crate::bits;
-use crate::chunk::Piece;
 use crate::decoder::{DecodedValues, Dictionary, Layout, Numbers};
-use crate::encoded::failed;
-use crate::form::{Integers, Offsets};
+use crate::error::failed;
+use crate::form::Integers;
+use crate::offsets::Offsets;
+use crate::piece::Piece;
 use crate::reader::PieceReader;
 use crate::rows::Rows;
 
