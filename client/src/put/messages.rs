@@ -13,9 +13,9 @@ use arrow::datatypes::{DataType, Schema, SchemaRef, UInt64Type};
 use arrow::error::ArrowError;
 use arrow::ipc::writer::{DictionaryTracker, IpcDataGenerator, IpcWriteContext, IpcWriteOptions};
 use arrow_flight::{FlightData, FlightDescriptor};
-use flightcache_piece::{check_row_limit, copied_bytes, copy};
 use flightcache_proto::write::{COMMIT_METADATA, PutRequest};
 use flightcache_proto::{Error, Result};
+use flightcache_size::{check_row_limit, copied_bytes, copy};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 

@@ -1,32 +1,27 @@
 //! Rows that come as column chunks: put together from the parts of their set, then decoded beside the tasks that receive.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+#[cfg(feature = "encoded")]
+mod decoder;
 
-use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
 use arrow::buffer::{Buffer, MutableBuffer};
-use arrow::datatypes::{DataType, SchemaRef};
-use flightcache_piece::{Chunk, ColumnReader, PieceList, Selection, check_row_limit, held_bytes, read_chunks};
-use flightcache_proto::chunks::{ChunkSetPart, MAX_MEAN_ROW_BYTES, MAX_SET_BYTES};
-use flightcache_proto::scan::MAX_ROW_BYTES;
-use flightcache_proto::{Error, ErrorKind, Result};
-use futures::{StreamExt as _, stream};
+use arrow::datatypes::SchemaRef;
+use flightcache_proto::chunks::{ChunkSetPart, MAX_SET_BYTES};
+use flightcache_proto::{Error, Result};
 use tokio::sync::mpsc;
-use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 
+#[cfg(feature = "encoded")]
+use self::decoder::decode_set;
 use crate::memory::{HeldBytes, ReceiveMemory};
 
 /// Chunk sets that an answer holds at most: one is being read, the others are decoded until their reader comes.
 pub const SETS_AHEAD: usize = 4;
 /// Batches of a set that are being decoded, or wait for their reader.
 const BATCHES_AHEAD: usize = 3;
-/// Batches aim at this many bytes.
-const TARGET_BATCH_BYTES: u64 = 1 << 20;
-/// And have so many rows, whatever these take, …
-const BATCH_ROWS: std::ops::RangeInclusive<u64> = 8_192..=65_536;
-/// … unless they could take more than this. A single row may.
-const MAX_BATCH_BYTES: u64 = 64 << 20;
 
 /// What accounts for a set, if anything does, and keeps the set's own bytes accounted.
 type SetAccount = Option<(Arc<dyn ReceiveMemory>, HeldBytes)>;
@@ -58,24 +53,6 @@ struct PartialChunkSet {
 struct DecodeTask {
     batches: mpsc::Receiver<Result<HeldBatch>>,
     _task: AbortOnDropHandle<()>,
-}
-
-/// A set that is being decoded.
-struct ChunkSetDecoder {
-    columns: Vec<ColumnDecoder>,
-    schema: SchemaRef,
-    rows: Selection,
-    batch_rows: usize,
-    what: String,
-    /// Dropped last: the columns share the set's memory.
-    account: SetAccount,
-}
-
-enum ColumnDecoder {
-    /// Any rows can be decoded at any time.
-    Pieces(PieceList),
-    /// Batches are decoded one after the other, so nobody waits for the lock.
-    Parquet(Mutex<ColumnReader>),
 }
 
 impl ChunkSetQueue {
@@ -165,92 +142,14 @@ fn malformed(part: &ChunkSetPart, why: &str) -> Error {
 impl DecodeTask {
     fn start(announced: ChunkSetPart, set: Buffer, schema: SchemaRef, account: SetAccount) -> Self {
         let (sender, batches) = mpsc::channel(BATCHES_AHEAD);
-        let task = tokio::spawn(async move {
-            let what = what(&announced);
-            let opened = tokio::task::spawn_blocking(move || ChunkSetDecoder::open(&announced, &set, schema, account)).await;
-            match opened.unwrap_or_else(|panic| Err(panicked(&what, panic))) {
-                Ok(decoder) => Arc::new(decoder).send_batches(&sender).await,
-                Err(error) => drop(sender.send(Err(error)).await),
-            }
-        });
+        let task = tokio::spawn(async move { decode_set(announced, set, schema, account, &sender).await });
         Self { batches, _task: AbortOnDropHandle::new(task) }
     }
 }
 
-/// The error of a decoder that panicked.
-fn panicked(what: &str, panic: JoinError) -> Error {
-    let why = panic.try_into_panic().ok().and_then(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-        text.map(ToOwned::to_owned)
-    });
-    let why = why.unwrap_or_else(|| "no reason given".to_owned());
-    Error::internal(format!("{what}: the decoder panicked: {why}"))
-}
-
-impl ChunkSetDecoder {
-    fn open(announced: &ChunkSetPart, set: &Buffer, schema: SchemaRef, account: SetAccount) -> Result<Self> {
-        let what = what(announced);
-        let failed = |error: Error| Error { message: format!("{what}: {}", error.message), ..error };
-        let types: Vec<DataType> = schema.fields().iter().map(|field| field.data_type().clone()).collect();
-        let total = usize::try_from(announced.rows).map_err(|_| malformed(announced, "too many rows"))?;
-        let chunks = read_chunks(set, total, &types).map_err(failed)?;
-        let row_bytes = chunks.iter().map(Chunk::row_bytes).fold(1, u64::saturating_add);
-        if row_bytes > MAX_MEAN_ROW_BYTES {
-            let message = format!("{what}: the mean row of a chunk set takes more than {MAX_MEAN_ROW_BYTES} bytes");
-            return Err(Error::new(ErrorKind::ResourceExhausted, message));
-        }
-        let rows = (TARGET_BATCH_BYTES / row_bytes).clamp(*BATCH_ROWS.start(), *BATCH_ROWS.end());
-        let batch_rows = rows.min(MAX_BATCH_BYTES / row_bytes).max(1) as usize;
-        let mut rows = Selection::all(total);
-        let _received = rows.split_front(usize::try_from(announced.skipped_rows).unwrap_or(total));
-        let open = |(chunk, data_type)| match chunk {
-            Chunk::Pieces(pieces) => Ok(ColumnDecoder::Pieces(pieces)),
-            Chunk::Parquet(_) => Ok(ColumnDecoder::Parquet(ColumnReader::open(&chunk, &rows, batch_rows, data_type)?.into())),
-        };
-        let columns = chunks.into_iter().zip(&types).map(open).collect::<Result<_>>().map_err(failed)?;
-        Ok(Self { columns, schema, rows, batch_rows, what, account })
-    }
-
-    /// Sends all batches in their order, or those up to an error. A batch is decoded once the channel has room for it.
-    async fn send_batches(self: Arc<Self>, sender: &mpsc::Sender<Result<HeldBatch>>) {
-        let is_sequential = self.columns.iter().any(|column| matches!(column, ColumnDecoder::Parquet(_)));
-        let mut left = self.rows.clone();
-        let selections = std::iter::from_fn(|| (!left.is_empty()).then(|| left.split_front(self.batch_rows)));
-        let decode = |rows: Selection| {
-            let decoder = Arc::clone(&self);
-            async move {
-                // The reader is awaited here, not by a thread that decodes: there are only so many of those.
-                let room = sender.reserve().await.ok()?;
-                Some((room, tokio::task::spawn_blocking(move || decoder.decode(&rows)).await))
-            }
-        };
-        // No more than the channel holds, so that later batches leave room for the first.
-        let mut batches = stream::iter(selections).map(decode).buffered(if is_sequential { 1 } else { BATCHES_AHEAD });
-        while let Some(Some((room, decoded))) = batches.next().await {
-            let batch = decoded.unwrap_or_else(|panic| Err(panicked(&self.what, panic)));
-            let has_failed = batch.is_err();
-            room.send(batch);
-            if has_failed {
-                return;
-            }
-        }
-    }
-
-    fn decode(&self, rows: &Selection) -> Result<HeldBatch> {
-        let failed = |error: Error| Error { message: format!("{}: {}", self.what, error.message), ..error };
-        let columns = self.columns.iter().zip(self.schema.fields()).map(|(column, field)| match column {
-            ColumnDecoder::Pieces(pieces) => pieces.read(rows, field.data_type()),
-            ColumnDecoder::Parquet(reader) => reader.lock().map_err(|_| Error::internal("the decoder panicked"))?.read(rows),
-        });
-        let columns: Vec<ArrayRef> = columns.collect::<Result<_>>().map_err(failed)?;
-        let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
-        let batch = RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options);
-        let batch = batch.map_err(|e| Error::new(ErrorKind::Corrupt, format!("{}: {e}", self.what)))?;
-        // Measuring rows takes a pass over views; few batches are large enough to need it.
-        if batch.get_array_memory_size() > MAX_ROW_BYTES {
-            check_row_limit(&batch).map_err(failed)?;
-        }
-        let held = self.account.as_ref().map(|(memory, _)| memory.hold(held_bytes(batch.columns()) as u64));
-        Ok((batch, held))
-    }
+/// Never runs: without a decoder, no request accepts chunk sets.
+#[cfg(not(feature = "encoded"))]
+async fn decode_set(announced: ChunkSetPart, _: Buffer, _: SchemaRef, _: SetAccount, sender: &mpsc::Sender<Result<HeldBatch>>) {
+    let message = format!("{}: decoding column chunks needs the cargo feature `encoded`", what(&announced));
+    drop(sender.send(Err(Error::new(flightcache_proto::ErrorKind::Unsupported, message))).await);
 }

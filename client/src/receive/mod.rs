@@ -52,6 +52,8 @@ const DO_GET_PATH: &str = "/arrow.flight.protocol.FlightService/DoGet";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Transfer {
     /// As column chunks where the server can: several times fewer bytes, which are decoded here.
+    ///
+    /// Without the cargo feature `encoded`, rows travel as with [`Transfer::Arrow`].
     #[default]
     Chunks,
     /// As Arrow, ready to be used.
@@ -166,7 +168,7 @@ where
     S: GrpcService<Body, ResponseBody = Body>,
 {
     let mut request = request(DO_GET_PATH, of_ticket(ticket)?);
-    let takes_chunks = transfer == Transfer::Chunks;
+    let takes_chunks = cfg!(feature = "encoded") && transfer == Transfer::Chunks;
     if takes_chunks {
         request.headers_mut().insert(ACCEPT_HEADER, HeaderValue::from_static(CHUNKS));
         if let Some(memory) = &memory {

@@ -8,6 +8,7 @@ use arrow::buffer::BooleanBuffer;
 use arrow::compute::interleave;
 use arrow::datatypes::DataType;
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_size::{compact, copied_bytes};
 
 use crate::assembly::Assembly;
 use crate::decoder::DecodedValues;
@@ -16,7 +17,6 @@ use crate::parquet::{ParquetChunk, ParquetReader};
 use crate::piece::Piece;
 use crate::rows::Rows;
 use crate::selection::Selection;
-use crate::size::{compact, copied_bytes};
 
 /// Rows of a piece, unless they take more than `MAX_PIECE_BYTES`.
 pub const PIECE_ROWS: usize = 64 << 10;

@@ -12,6 +12,7 @@ use arrow::array::{Array as _, ArrayRef, UInt32Array};
 use arrow::buffer::{BooleanBuffer, Buffer};
 use arrow::datatypes::{DataType, Field};
 use flightcache_proto::Result;
+use flightcache_size::copied_bytes;
 use vortex_array::arrays::Dict;
 use vortex_array::serde::SerializedArray;
 use vortex_arrow::ArrowSessionExt as _;
@@ -22,7 +23,6 @@ use crate::decoder::Decoder;
 use crate::error::failed;
 use crate::rows::Rows;
 use crate::session::{READ_CONTEXT, SESSION};
-use crate::size::copied_bytes;
 
 /// Smaller arrays are not worth it: an encoded one costs about as much to open.
 const MIN_BYTES: usize = 4 << 10;

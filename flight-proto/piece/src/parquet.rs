@@ -11,6 +11,7 @@ use arrow::datatypes::{DataType, Field, Schema};
 use arrow::error::ArrowError;
 use bytes::Bytes;
 use flightcache_proto::{Error, ErrorKind, Result, thrift};
+use flightcache_size::copied_bytes;
 use parquet::arrow::arrow_reader::{
     ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
 };
@@ -27,7 +28,6 @@ use parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
 
 use crate::ByteSegments;
 use crate::selection::Selection;
-use crate::size::copied_bytes;
 
 /// Page headers are shorter.
 const HEADER_WINDOW_BYTES: u64 = 64 << 10;

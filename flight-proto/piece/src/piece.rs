@@ -1,10 +1,10 @@
 //! The unit in which a column chunk is encoded.
 
 use arrow::array::{Array as _, ArrayRef};
+use flightcache_size::{compact, held_bytes};
 
 use crate::decoder::{Decoder, Layout};
 use crate::encoded::EncodedArray;
-use crate::size::{compact, held_bytes};
 
 /// Some rows of a column chunk.
 #[derive(Clone, Debug)]

@@ -7,6 +7,7 @@ use arrow::buffer::BooleanBuffer;
 use arrow::compute::{cast, filter, take};
 use arrow::datatypes::DataType;
 use flightcache_proto::Result;
+use flightcache_size::compact;
 
 use crate::assembly::{Assembly, is_number};
 use crate::decoder::{DecodedValues, Layout};
@@ -15,7 +16,6 @@ use crate::form::{Form, Integers};
 use crate::keys::is_integer_like;
 use crate::piece::Piece;
 use crate::rows::Rows;
-use crate::size::compact;
 
 /// Reads rows of a piece. It decodes the piece's dictionary once, and keeps it.
 ///

@@ -18,7 +18,7 @@ use prost::Message as _;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::super::{Payload, do_get};
+use super::super::{Payload, Transfer, do_get, get_with};
 use super::{data, numbers, prefixed, wire};
 
 pub(super) type Piece = Result<Frame<Bytes>, Status>;
@@ -197,4 +197,15 @@ async fn an_answer_that_is_not_grpc_is_a_typed_error() {
     let mut compressed = good();
     compressed[0] = 1;
     assert_eq!(outcome(vec![piece(compressed), trailers([OK])]).await.1.unwrap_err().kind, ErrorKind::Unsupported);
+}
+
+#[tokio::test]
+async fn chunks_are_asked_for_only_where_they_are_taken() {
+    for (transfer, accepted) in [(Transfer::Arrow, None), (Transfer::Chunks, cfg!(feature = "encoded").then_some("chunks=2"))] {
+        let service: Canned = canned(StatusCode::OK, HeaderMap::new(), vec![Ok(trailers([OK]))]);
+        let asked = Arc::clone(&service.asked);
+        get_with(service, Bytes::new(), None, transfer, None).await.unwrap();
+        let headers = asked.lock().unwrap().take().unwrap().into_parts().0.headers;
+        assert_eq!(headers.get("flightcache-accept").map(|value| value.to_str().unwrap()), accepted);
+    }
 }

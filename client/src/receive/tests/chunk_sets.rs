@@ -150,14 +150,7 @@ fn arrow(batch: &RecordBatch) -> [FlightData; 2] {
 }
 
 #[tokio::test]
-async fn chunks_are_asked_for_only_where_they_are_taken() {
-    for (transfer, accepted) in [(Transfer::Arrow, None), (Transfer::Chunks, Some("chunks=2"))] {
-        let service: Canned = canned(StatusCode::OK, HeaderMap::new(), vec![Ok(trailers([OK]))]);
-        let asked = Arc::clone(&service.asked);
-        get_with(service, Bytes::new(), None, transfer, None).await.unwrap();
-        let headers = asked.lock().unwrap().take().unwrap().into_parts().0.headers;
-        assert_eq!(headers.get("flightcache-accept").map(|value| value.to_str().unwrap()), accepted);
-    }
+async fn chunks_that_were_not_asked_for_are_refused() {
     let [schema, _] = arrow(&numbers([]));
     let frames = [&[schema][..], &parts(&set(&chunks(&numbers([1]), PieceFormat::Arrow)), 1, 10_000)].concat();
     let mut answer = ask(&frames, Transfer::Arrow).await;

@@ -2,6 +2,7 @@
 
 mod answers;
 mod batches;
+#[cfg(feature = "encoded")]
 mod chunk_sets;
 mod pieces;
 
