@@ -21,6 +21,8 @@ const SHARE: f64 = 0.05;
 const BURST: f64 = 10.0;
 
 /// What is usual, and what may still be spent.
+///
+/// The lock guards the latency samples and the budget, and is never held across an await.
 #[derive(Debug)]
 pub(crate) struct Hedger(Mutex<State>);
 

@@ -35,6 +35,7 @@ pub struct Routes {
     is_local: bool,
     /// A map has named it: it is not merely an address by which some server of the cluster is reached.
     seed_is_named: AtomicBool,
+    /// The lock is held to read, replace or mark the map, never while it is fetched.
     map: Mutex<Option<CachedMap>>,
     connections: Mutex<HashMap<Location, Connection>>,
     lookups: AtomicU64,

@@ -34,6 +34,7 @@ pub(super) struct StatementSchema {
     states: Arc<SessionStates>,
     /// Names that came with the statement; they win.
     given: BTreeMap<String, String>,
+    /// The lock guards map operations only. It is not held while a table is opened.
     opened: Mutex<OpenTables>,
 }
 

@@ -19,6 +19,8 @@ pub(super) fn listed_text(sql: &str) -> String {
 }
 
 /// The statements under way, by the id in their handles.
+///
+/// The lock guards the map, and is held while `list` calls its predicate.
 #[derive(Debug, Default)]
 pub(super) struct StatementRegistry(Mutex<HashMap<Vec<u8>, RunningStatement>>);
 

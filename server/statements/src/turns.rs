@@ -11,6 +11,8 @@ use tokio::sync::oneshot;
 const SPARE_SHARE: usize = 8;
 
 /// Lets so many statements run at a time.
+///
+/// The lock guards the queue only. A turn is sent outside it, since dropping an unwanted turn takes the lock.
 #[derive(Debug)]
 pub(super) struct Turns(Mutex<Queue>);
 

@@ -41,6 +41,7 @@ const IN_VIEW: &str = "view \"";
 pub(super) struct NameResolver {
     names: Arc<StatementSchema>,
     /// The views of the whole statement. Failures are kept too: a query that fails is planned again, and so would be each view below it.
+    /// The lock guards map operations only. It is not held while a view is planned.
     planned: Arc<Mutex<HashMap<String, Result<Arc<View>>>>>,
     /// The views that are being planned, the outermost first.
     path: Vec<String>,

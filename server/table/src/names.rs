@@ -41,6 +41,7 @@ pub struct TableRegistry {
     created: watch::Sender<Arc<Records>>,
     datasets: Datasets,
     /// `None` without a data directory.
+    /// The lock is held across awaits, while a change is applied to a copy, synced and published. Readers never take it.
     file: Arc<Mutex<Option<TableFile>>>,
     /// The version of `created`.
     version: watch::Sender<u64>,

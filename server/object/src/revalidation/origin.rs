@@ -78,6 +78,8 @@ struct Attempt {
 
 impl Origin {
     /// Runs a revalidation, and waits for it as long as the request of `meter` has patience left.
+    ///
+    /// A background revalidation, such as a probe, is a task of its own. It outlives a cancelled request.
     pub async fn ask<T: Send + 'static>(
         self: &Arc<Self>,
         subject: Subject,

@@ -46,6 +46,7 @@ pub(super) struct LogEngine {
     pub(super) asked_at: Instant,
     runtime: Handle,
     abandoned: CancellationToken,
+    /// The lock is held only to read or replace a field.
     progress: Arc<Mutex<Progress>>,
 }
 

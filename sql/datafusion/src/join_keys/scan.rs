@@ -36,6 +36,8 @@ impl fmt::Display for ScanFilter {
 
 /// Waits for the filters, and returns the conditions that are worth sending for an object, most selective first. `None` if no row of the
 /// object can match.
+///
+/// Call it before the object's scan holds any chunk or permit, which the build side may need.
 pub(crate) async fn conditions_for(
     filters: &[ScanFilter],
     table: &TableSnapshot,
