@@ -6,7 +6,6 @@ use std::sync::{Arc, Weak};
 use flightcache_base::caller::Caller;
 use flightcache_proto::action::{self, Evicted, MAX_RENEWED, RenewedRequest, UrlRequest};
 use flightcache_proto::{Error, ErrorKind, ObjectId, Result};
-use futures::StreamExt as _;
 
 use super::Engine;
 use crate::store::peers::STALL;

@@ -7,7 +7,6 @@ use flightcache_base::caller::Caller;
 use flightcache_cluster::scaling::{self, NodeCounts};
 use flightcache_piece::{Chunk, Piece};
 use flightcache_proto::action::Stats;
-use futures::StreamExt as _;
 use serde::Serialize;
 
 use super::Engine;

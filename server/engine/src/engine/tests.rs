@@ -265,7 +265,7 @@ async fn a_plan_of_many_objects_holds_none_of_their_footers() {
     let (memory, meter) = (engine.store.memory(), Arc::<ScanMeter>::default());
     let ticket = Ticket::Scan(ScanRequest::new("s3://lake/many/"));
     let plan = engine.catalog.plan(&ticket, &Caller::everybody(), &meter).await.unwrap();
-    let footers: Vec<Weak<PackedFooter>> = engine.catalog.footers().resident().iter().map(Arc::downgrade).collect();
+    let footers: Vec<std::sync::Weak<PackedFooter>> = engine.catalog.footers().resident().iter().map(Arc::downgrade).collect();
     assert_eq!(footers.len(), 100);
     memory.set_capacity(0);
     assert!(footers.iter().all(|footer| footer.upgrade().is_none()));
