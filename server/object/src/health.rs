@@ -72,9 +72,12 @@ impl SourceRegistry {
     }
 }
 
+/// The released name of these events, by which operators filter the log.
+const WATCH_TARGET: &str = "flightcache_server::check::sources";
+
 async fn watch(source: Arc<Source>) {
     if let Err(error) = source.check().await {
-        flightcache_base::log!(warn, source = source.root(), %error, "the source cannot be listed");
+        tracing::warn!(target: WATCH_TARGET, source = source.root(), %error, "the source cannot be listed");
     }
     let watched = Arc::downgrade(&source);
     drop(source);
@@ -82,7 +85,7 @@ async fn watch(source: Arc<Source>) {
         tokio::time::sleep(RECHECK_INTERVAL).await;
         let Some(source) = watched.upgrade() else { return };
         if matches!(source.status(), SourceStatus::Failing(_)) && source.check().await.is_ok() {
-            flightcache_base::log!(info, source = source.root(), "the source can be listed again");
+            tracing::info!(target: WATCH_TARGET, source = source.root(), "the source can be listed again");
         }
     }
 }

@@ -10,6 +10,9 @@ use flightcache_proto::{Error, ErrorKind, ObjectId, Result};
 use super::Engine;
 use crate::store::peers::STALL;
 
+/// The released name of these events, by which operators filter the log.
+const LOG_TARGET: &str = "flightcache_server::engine";
+
 impl Engine {
     /// Forgets an object, a prefix or a glob: chunks, footers, listings and results, in memory and on disk. Loads under way keep their
     /// readers, but what they load does not stay.
@@ -108,7 +111,7 @@ impl Engine {
         let urls: Vec<&str> = current.keys().copied().collect();
         self.catalog.invalidate_bloom_filters(is_old);
         if let (_, Err(error)) = self.invalidate_if(Some(&urls), is_old, |url| current.contains_key(url)).await {
-            flightcache_base::log!(warn, %error, "overwritten versions are forgotten in memory only");
+            tracing::warn!(target: LOG_TARGET, %error, "overwritten versions are forgotten in memory only");
         }
     }
 
@@ -130,7 +133,7 @@ impl Engine {
             let Ok(body) = serde_json::to_vec(&seen) else { continue };
             for (node, answer) in engine.peers.act_on_all(action::RENEWED, &body, STALL).await {
                 if let Err(error) = answer {
-                    flightcache_base::log!(debug, node = node.id, cause = %error, "not told of overwritten objects");
+                    tracing::debug!(target: LOG_TARGET, node = node.id, cause = %error, "not told of overwritten objects");
                 }
             }
         }
