@@ -2,20 +2,8 @@
 
 use flightcache::{Error, ErrorKind};
 
-use super::answer::QueryAnswer;
-use super::rounds::QueryTurns;
+use super::rounds::{Expected, QueryTurns};
 use super::side::Side;
-use super::suite::Query;
-
-/// A query, and what is known of its answer.
-pub(super) struct Expected<'a> {
-    pub(super) query: &'a Query,
-    pub(super) answer: QueryAnswer,
-    /// Without its limit, if it has one.
-    pub(super) all: Option<QueryAnswer>,
-    /// Columns that the answer is sorted by.
-    pub(super) sorted_by: Vec<usize>,
-}
 
 /// Asks a side everything once more. Halfway through the query in the middle, as long as that took the last time, one of its servers is killed.
 /// Only that query may fail, with an error that says so: some of its rows may have left already. Returns whether it did.

@@ -12,7 +12,6 @@ use datafusion::prelude::SessionContext;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::answer::QueryAnswer;
-use super::kill::Expected;
 use super::side::{Side, sorted_by};
 use super::suite::Query;
 use crate::cpu::until_idle;
@@ -20,6 +19,16 @@ use crate::peer::PeerKind;
 use crate::report::{ANOTHER_RESULT, SqlQuery, SqlSide};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// A query, and what is known of its answer.
+pub(super) struct Expected<'a> {
+    pub(super) query: &'a Query,
+    pub(super) answer: QueryAnswer,
+    /// Without its limit, if it has one.
+    pub(super) all: Option<QueryAnswer>,
+    /// Columns that the answer is sorted by.
+    pub(super) sorted_by: Vec<usize>,
+}
 
 /// What a query took on one side, once.
 #[derive(Clone, Copy, Debug, Default)]

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use object_store::ObjectStore;
 
-use super::kill::Expected;
 use super::layout::Layouts;
+use super::rounds::Expected;
 use super::rounds::expectation;
 use super::side::{self, QueryPath, Side};
 use super::suite::Query;

@@ -16,6 +16,7 @@ mod batch;
 mod chunk_set;
 mod deadline;
 mod do_get;
+mod do_put;
 mod encode;
 mod exchange;
 mod list;

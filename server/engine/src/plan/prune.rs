@@ -8,10 +8,7 @@ use arrow::datatypes::SchemaRef;
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::{Column, ScalarValue};
 use datafusion::datasource::physical_plan::parquet::BloomFilterStatistics;
-use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::expressions::{BinaryExpr, Column as ColumnExpr, InListExpr, Literal};
-use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
-use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
+use datafusion::physical_optimizer::pruning::PruningPredicate;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_piece::Integers;
 use flightcache_proto::{ErrorKind, Result};
@@ -21,28 +18,10 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use super::bloom::BloomFilterCache;
 use super::candidates::{Candidates, FileCandidates};
 use super::footer::Footer;
-use super::predicate::{Predicate, Shape};
+use super::predicate::{Predicate, Pruning, Shape};
 
 /// Row groups whose Bloom filters are read at a time.
 const ROW_GROUPS_AT_A_TIME: usize = 16;
-
-/// `DataFusion`'s test of a filter against statistics. A [`Predicate`] builds it once.
-pub(super) struct Pruning {
-    predicate: PruningPredicate,
-    /// Columns whose NaN values never match the filter, see [`bounded_columns`].
-    bounded: HashSet<String>,
-    /// Columns that Bloom filters are asked about.
-    literal_columns: Vec<String>,
-}
-
-impl Pruning {
-    /// `None` if statistics cannot rule anything out.
-    pub(super) fn new(filter: &Arc<dyn PhysicalExpr>, table: &SchemaRef) -> Option<Self> {
-        let predicate = PruningPredicateBuilder::new().with_file_schema(Arc::clone(table)).try_build(Arc::clone(filter)).ok()?;
-        let literal_columns = predicate.literal_columns();
-        (!predicate.always_true()).then(|| Self { predicate, bounded: bounded_columns(filter), literal_columns })
-    }
-}
 
 /// For each file, its row groups that may hold a row for which `predicate` is true, each with the bits of [`Predicate::proven`].
 ///
@@ -168,48 +147,6 @@ impl PruningStatistics for RowGroupStatistics<'_> {
 
     fn contained(&self, _: &Column, _: &HashSet<ScalarValue>) -> Option<BooleanArray> {
         None
-    }
-}
-
-/// The columns that the filter bounds from below and from above, as in `a > 1 AND a < 5`.
-///
-/// Statistics leave NaN out, while comparisons order it before or after all numbers. So statistics of floats may only be used if NaN cannot
-/// match, which two bounds make sure of.
-fn bounded_columns(predicate: &Arc<dyn PhysicalExpr>) -> HashSet<String> {
-    let (mut below, mut above) = (HashSet::new(), HashSet::new());
-    for conjunct in split_conjunction(predicate) {
-        if let Some(list) = conjunct.downcast_ref::<InListExpr>()
-            && let Some(column) = list.expr().downcast_ref::<ColumnExpr>()
-            && !list.negated()
-            && list.list().iter().all(is_number)
-        {
-            below.insert(column.name().to_owned());
-            above.insert(column.name().to_owned());
-        }
-        let Some(comparison) = conjunct.downcast_ref::<BinaryExpr>() else { continue };
-        let (left, right) = (comparison.left(), comparison.right());
-        let (column, op) = match (left.downcast_ref::<ColumnExpr>(), right.downcast_ref::<ColumnExpr>()) {
-            (Some(column), None) if is_number(right) => (column, Some(*comparison.op())),
-            (None, Some(column)) if is_number(left) => (column, comparison.op().swap()),
-            _ => continue,
-        };
-        if matches!(op, Some(Operator::Gt | Operator::GtEq | Operator::Eq)) {
-            below.insert(column.name().to_owned());
-        }
-        if matches!(op, Some(Operator::Lt | Operator::LtEq | Operator::Eq)) {
-            above.insert(column.name().to_owned());
-        }
-    }
-    below.intersection(&above).cloned().collect()
-}
-
-/// Whether an expression is a number other than NaN and the infinities.
-fn is_number(expr: &Arc<dyn PhysicalExpr>) -> bool {
-    match expr.downcast_ref::<Literal>().map(Literal::value) {
-        Some(ScalarValue::Float64(Some(value))) => value.is_finite(),
-        Some(ScalarValue::Float32(Some(value))) => value.is_finite(),
-        Some(ScalarValue::Float16(Some(value))) => value.is_finite(),
-        _ => false,
     }
 }
 

@@ -121,7 +121,7 @@ impl PutMessages {
     }
 
     /// The first message's descriptor. The rest of that message is still to be read.
-    pub(super) async fn descriptor(&mut self) -> Result<FlightDescriptor> {
+    pub(in crate::flight) async fn descriptor(&mut self) -> Result<FlightDescriptor> {
         let first = self.next_small().await?.ok_or_else(|| Error::invalid("DoPut cannot be read: it is empty"))?;
         Ok(self.first.insert(first).flight_descriptor.take().unwrap_or_default())
     }

@@ -11,6 +11,7 @@
 mod conjunct;
 mod planner;
 mod proof;
+mod pruning;
 mod shape;
 #[cfg(test)]
 mod tests;
@@ -37,9 +38,9 @@ pub(crate) use self::conjunct::Conjunct;
 use self::conjunct::referenced_columns;
 pub(crate) use self::planner::{Planner, on_deep_stack};
 use self::planner::{check_size, read_parts};
+pub(super) use self::pruning::Pruning;
 pub(crate) use self::shape::Shape;
 use super::open_ended::is_open_ended;
-use super::prune::Pruning;
 use crate::guard;
 
 /// Expressions of no more operators need no larger stack: the 2 MiB of a Tokio thread are enough.
