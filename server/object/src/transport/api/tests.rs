@@ -2,7 +2,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use http::header::AUTHORIZATION;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::TcpListener;
+use tokio::net::TcpSocket;
 
 use super::*;
 
@@ -16,14 +16,17 @@ impl Sign for CountingSigner {
     }
 }
 
-/// The result of a GET, and the number of its attempts. A server on loopback sends each of `responses`, and then closes its port.
+/// The result of a GET, and the number of its attempts. A server on loopback sends each of `responses`. Without any, it refuses connections.
 async fn ask(responses: Vec<String>, timeout: Duration) -> (Result<u8>, usize) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let server = format!("http://{}", listener.local_addr().unwrap());
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let server = format!("http://{}", socket.local_addr().unwrap());
+    // A socket that does not listen stays bound, so that no other test takes its port.
+    let (listener, _bound) = if responses.is_empty() { (None, Some(socket)) } else { (socket.listen(8).ok(), None) };
     let serving = tokio::spawn(async move {
         let mut open = Vec::new();
         for response in responses {
-            let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+            let mut lines = BufReader::new(listener.as_ref().unwrap().accept().await.unwrap().0).lines();
             while !lines.next_line().await.unwrap().unwrap().is_empty() {}
             lines.get_mut().write_all(response.as_bytes()).await.unwrap();
             open.push(lines);
