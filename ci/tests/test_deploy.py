@@ -297,7 +297,7 @@ def test_three_nodes_on_one_host(s3, tmp_path):
     moved = lambda text: re.sub(r"\b500([5-7]\d)\b", lambda found: str(base + int(found[1]) - 51), text)
     servers = []
     try:
-        for command in [block for block in operations("sh") if block.startswith("flightcache-server --cluster")]:
+        for command in [block for block in operations("sh") if block.startswith("flightcache serve --cluster")]:
             env = {**os.environ, **s3.env, "PATH": f"{BIN}:{os.environ['PATH']}"}
             servers.append(subprocess.Popen(["bash", "-c", f"exec {moved(command)}"], env=env, cwd=tmp_path, stdout=subprocess.PIPE, text=True))
         assert len(servers) == 3 and all("ready" in server.stdout.readline() for server in servers)
