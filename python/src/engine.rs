@@ -43,7 +43,7 @@ impl Engine {
         let mut state = with_exact_literals(flightcache::datafusion::with_rules(state, None)).build();
         flightcache_functions::register(&mut state)?;
         flightcache_datafusion::checked::register(&mut state)?;
-        let session: SessionContext = state.into();
+        let session: SessionContext = flightcache_corrections::correct(state).into();
         let tables = Arc::new(SessionTables {
             client: client.clone(),
             registered: MemorySchemaProvider::new(),

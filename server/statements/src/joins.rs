@@ -1,6 +1,6 @@
 //! Joins that let others run, can be cancelled, and answer the same when they spill.
 //!
-//! Each item works around a library. A test in `sql/datafusion/src/library_faults.rs` says when to delete it. Upstream:
+//! Each item works around a library. A test in `sql/corrections/src/faults/other_crates.rs` says when to delete it. Upstream:
 //!
 //! - [`YieldInJoins`] and [`end_joins_with`]: <https://github.com/apache/datafusion/issues/19358>.
 //! - [`CoalesceNestedLoopInput`]: <https://github.com/apache/datafusion/issues/22641>, <https://github.com/apache/datafusion/issues/24764>.

@@ -8,6 +8,7 @@ use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::prelude::SessionConfig;
 use flightcache_base::opaque::Opaque;
+use flightcache_corrections::correct;
 use flightcache_datafusion::identifiers::SyntaxRewrites;
 use flightcache_datafusion::rules::without_aggregate_dynamic_filters;
 use flightcache_datafusion::with_exact_literals;
@@ -69,7 +70,7 @@ impl SessionStates {
             .with_physical_optimizer_rules(rules::physical_rules(true))
             .build();
         let memory_bytes = (config.spill_bytes > 0).then_some(config.memory_bytes);
-        Ok(Self { base: Opaque::new(base), spilling: Opaque::new(spilling), memory_bytes })
+        Ok(Self { base: Opaque::new(correct(base)), spilling: Opaque::new(correct(spilling)), memory_bytes })
     }
 
     pub(super) fn base(&self) -> &SessionState {

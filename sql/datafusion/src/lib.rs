@@ -11,7 +11,7 @@
 //! Reading order: [`CachedTable`] (what is registered), [`CachedSource`] (what a plan holds), `opener.rs` (what is asked, and when),
 //! [`predicate`] (filters on the wire), [`aggregate`] (states instead of rows), [`rules`] (what has plans read so), [`statistics`],
 //! [`spread`] and `codec` (scans in several places), [`time_travel`] (`VERSION AS OF`), [`checked`] (overflow is an error).
-//! The tests of `library_faults.rs` say when a workaround for a library can be deleted.
+//! The tests in `sql/corrections/src/faults` say when a workaround for a library can be deleted.
 
 pub mod aggregate;
 mod cache;
@@ -24,8 +24,6 @@ mod error;
 pub mod identifiers;
 pub mod join_filters;
 mod join_keys;
-#[cfg(test)]
-mod library_faults;
 mod literals;
 mod names;
 #[doc(hidden)]

@@ -2,7 +2,7 @@
 //!
 //! Its functions stay registered, as scans know them by identity. Only the calls that would go wrong are rewritten.
 //!
-//! A test in `sql/datafusion/src/library_faults.rs` fails once `DataFusion` no longer needs a correction. Upstream:
+//! A test in `sql/corrections/src/faults/other_crates.rs` fails once `DataFusion` no longer needs a correction. Upstream:
 //!
 //! - A date plus an interval: <https://github.com/apache/datafusion/issues/19527>.
 //! - Parts of intervals, which is related to those of durations: <https://github.com/apache/datafusion/issues/14817>.

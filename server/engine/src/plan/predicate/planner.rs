@@ -43,7 +43,10 @@ impl Default for Planner {
     fn default() -> Self {
         let mut state = SessionStateBuilder::new().with_default_features().build();
         flightcache_functions::register(&mut state).expect("a session takes any function");
-        Self { state: Opaque::new(state), plain: Opaque::new(SessionStateBuilder::new().build()) }
+        Self {
+            state: Opaque::new(flightcache_corrections::correct(state)),
+            plain: Opaque::new(SessionStateBuilder::new().build()),
+        }
     }
 }
 

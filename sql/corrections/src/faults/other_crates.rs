@@ -1,6 +1,4 @@
-//! The faults of libraries that this project works around. Each test fails once a library has lost one, and names the code to delete.
-//!
-//! Sessions here are plain `DataFusion`, without any of our rules. Each workaround names its upstream issues in its module's documentation.
+//! Faults whose workarounds are part of the scan, of arithmetic or of the server's planning, and so live in those crates.
 
 use std::future::poll_fn;
 use std::pin::pin;

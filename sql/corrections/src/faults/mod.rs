@@ -1,0 +1,45 @@
+//! The faults of libraries that this project works around. Each test fails once a library has lost one, and names the code to delete.
+//!
+//! Sessions here are plain `DataFusion`, without any of our rules. Each workaround names its upstream issues in its module's documentation.
+
+mod other_crates;
+
+use arrow::util::display::{ArrayFormatter, FormatOptions};
+use datafusion::common::Result;
+use datafusion::prelude::SessionContext;
+
+/// The rows of a statement in the order of their text, as `1,NULL; 2,a`.
+async fn rows(session: &SessionContext, sql: &str) -> Result<String> {
+    let options = FormatOptions::new().with_null("NULL");
+    let mut rows = Vec::new();
+    for batch in session.sql(sql).await?.collect().await? {
+        let columns = batch.columns().iter().map(|column| ArrayFormatter::try_new(column, &options));
+        let columns = columns.collect::<Result<Vec<_>, _>>()?;
+        let text = |row| columns.iter().map(|column| column.value(row).to_string()).collect::<Vec<_>>().join(",");
+        rows.extend((0..batch.num_rows()).map(text));
+    }
+    rows.sort();
+    Ok(rows.join("; "))
+}
+
+/// Each case is a correction, a statement, and its right [`rows`]. Plain `DataFusion` must return other rows, fail or panic, and a corrected
+/// session must return the right ones.
+async fn assert_needed(tables: &[&str], cases: &[(&str, &'static str, &str)]) {
+    let plain = SessionContext::new();
+    for table in tables {
+        rows(&plain, table).await.unwrap();
+    }
+    let corrected = SessionContext::from(crate::correct(plain.state()));
+    let mut findings = Vec::new();
+    for &(correction, sql, right) in cases {
+        let plain = plain.clone();
+        if matches!(tokio::spawn(async move { rows(&plain, sql).await }).await, Ok(Ok(found)) if found == right) {
+            findings.push(format!("DataFusion gets `{sql}` right. Delete {correction}."));
+        }
+        let found = rows(&corrected, sql).await.unwrap_or_else(|error| error.strip_backtrace());
+        if found != right {
+            findings.push(format!("`{sql}` gives `{found}`, not `{right}`."));
+        }
+    }
+    assert!(findings.is_empty(), "{}", findings.join("\n"));
+}

@@ -1,0 +1,5 @@
+//! Subqueries as joins.
+
+use datafusion::execution::session_state::SessionStateBuilder;
+
+pub(crate) fn install(_: &mut SessionStateBuilder) {}
