@@ -39,7 +39,9 @@ impl Engine {
         let rewrites = identifiers::SyntaxRewrites(vec![flightcache_functions::bind_arrows_of_statement]);
         let config = SessionConfig::new().with_information_schema(true).with_extension(Arc::new(rewrites));
         let names = config.options().catalog.clone();
-        let state = SessionContext::new_with_config(config).into_state_builder();
+        let state = SessionContext::new_with_config(config)
+            .into_state_builder()
+            .with_query_planner(Arc::new(flightcache_corrections::CorrectedPlanner));
         let mut state = with_exact_literals(flightcache::datafusion::with_rules(state, None)).build();
         flightcache_functions::register(&mut state)?;
         flightcache_datafusion::checked::register(&mut state)?;

@@ -35,7 +35,6 @@ mod learn_tables;
 mod local;
 mod long_values;
 mod memory;
-mod not_in;
 mod parameters;
 mod plan;
 mod plan_version;

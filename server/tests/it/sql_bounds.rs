@@ -104,7 +104,7 @@ async fn only_the_join_that_will_not_fit_spills_and_the_statement_runs_once() {
     let not_in = "EXPLAIN SELECT * FROM (SELECT nullif(c1, c0) AS k, * FROM 's3://lake/wide.parquet') \
         WHERE k NOT IN (SELECT c1 FROM 's3://lake/wide.parquet' WHERE c0 < 9)";
     let plan = text(&mut lake.client(), not_in).await;
-    assert!(plan.contains("__not_in_rows"), "{plan}");
+    assert!(plan.contains("SortMergeJoinExec"), "{plan}");
     lake.stop().await;
 }
 

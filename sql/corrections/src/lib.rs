@@ -10,10 +10,13 @@ mod expressions;
 #[cfg(test)]
 mod faults;
 mod operators;
+mod repeated;
 mod subqueries;
 
 use datafusion::execution::SessionState;
 use datafusion::execution::session_state::SessionStateBuilder;
+
+pub use self::repeated::{CorrectedPlanner, RepeatedPlanner, mark_repeated};
 
 /// Adds all corrections to a session. Call it once, after the session has its other functions and rules.
 pub fn correct(state: SessionState) -> SessionState {

@@ -32,7 +32,7 @@ pub use self::inner_order::keep_inner_order;
 use self::relations::DeferredPlanner;
 pub use self::relations::{WithFileNames, repeated_name};
 use self::syntax::Rewritten;
-pub use self::syntax::is_own_table_function;
+pub use self::syntax::{ROW_COLUMN, is_own_table_function};
 pub use self::tokens::standard_tokens;
 
 /// How the columns of a `SELECT` are named in its plan.

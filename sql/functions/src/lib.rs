@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Reading order: `function`, `forms`, `arguments`; then the tables in `time`, `format`, `text`, `regexp`, `values` and `json`; then
-//! `aggregates`, `corrections` and `subqueries`.
+//! `aggregates` and `corrections`.
 
 mod aggregates;
 mod arguments;
@@ -20,7 +20,6 @@ mod json;
 mod messages;
 mod regexp;
 mod stand_in;
-mod subqueries;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -84,7 +83,6 @@ pub fn register(state: &mut SessionState) -> Result<()> {
         state.register_udf(function)?;
     }
     aggregates::register(state)?;
-    state.add_analyzer_rule(Arc::new(subqueries::CorrelatedAggregates));
     state.register_expr_planner(Arc::new(corrections::Operators))?;
     state.register_function_rewrite(Arc::new(corrections::Corrections))
 }

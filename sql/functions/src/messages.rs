@@ -6,8 +6,6 @@ const NOT_PLANNED: &str = "Physical plan does not support logical expression ";
 const NO_SIGNATURE: &str = "Internal error: Function '";
 const NO_MATCH: &str = "No function matches the given name and argument types";
 
-pub(crate) const SUBQUERY_AS_VALUE: &str = "EXISTS, IN, ANY or ALL of a subquery outside WHERE and HAVING. Write a LEFT JOIN, or a scalar subquery: (SELECT count(*) …) > 0";
-
 /// The text of an error as a user is to see it. Most are returned as they are.
 pub fn plain_message(message: String) -> String {
     of_unplanned(&message).or_else(|| of_wrong_types(&message)).unwrap_or_else(|| without_far_hint(message))
@@ -18,17 +16,6 @@ fn of_unplanned(message: &str) -> Option<String> {
     let (before, dump) = message.split_once(NOT_PLANNED)?;
     let kind = dump.split(|letter: char| !letter.is_ascii_alphabetic()).next()?;
     let cause = match kind {
-        "Exists" | "InSubquery" | "SetComparison" => {
-            &format!("{SUBQUERY_AS_VALUE}. Within them, the subquery may refer to the outer query only in its own WHERE")
-        }
-        "ScalarSubquery" => {
-            "this correlated scalar subquery. It must be an aggregate without LIMIT that refers to the outer query only by = in its \
-             WHERE. Write a join or a window function"
-        }
-        "OuterReferenceColumn" => {
-            "a column of the outer query at this place of a subquery. A LATERAL or correlated subquery may refer to it only in its \
-             WHERE, and without LIMIT. Compute the value in the outer query, or write a join with QUALIFY"
-        }
         "WindowFunction" => "a window function at this place. Filter by it with QUALIFY, or compute it in a subquery",
         "AggregateFunction" => "an aggregate at this place. Filter by it with HAVING, or compute it in a subquery",
         "GroupingSet" => "ROLLUP, CUBE or GROUPING SETS outside GROUP BY",

@@ -14,11 +14,10 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::super::joins::end_joins_with;
-use super::super::memory::{JoinBudget, hash_table_bytes};
 use super::super::session::Sql;
 use super::super::stages::ReadyPlan;
 use super::super::state::Spilling;
-use super::super::{not_in, rules, subqueries};
+use super::super::{rules, subqueries};
 use super::PlannedStatement;
 
 /// A statement's operators. Planning them has described the objects of all its scans, and read no rows.
@@ -39,12 +38,6 @@ impl PlannedStatement {
             state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = false;
         }
         let optimised = rules::optimize(plan, &state).await?;
-        let is_too_large = |build: &LogicalPlan| {
-            let build = rules::estimate(build);
-            let bytes = hash_table_bytes(build.rows, build.bytes());
-            spilling != Spilling::AsEstimated || (build.is_known && JoinBudget::new(state.config(), [bytes]).spills(bytes))
-        };
-        let optimised = not_in::as_plain_joins(optimised, is_too_large)?;
         let plan = state.query_planner().create_physical_plan(&optimised, &state).await?;
         let explained = if let LogicalPlan::Explain(explain) = optimised { Some(explain.plan) } else { None };
         Ok(PhysicalPlan { plan, state, explained })

@@ -18,6 +18,7 @@ use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJo
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
 use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
+use flightcache_corrections::{CorrectedPlanner, RepeatedPlanner};
 
 use super::estimate::Estimate;
 use super::join_order::build_cost;
@@ -46,7 +47,7 @@ pub(super) struct JoinPlanner {
 impl QueryPlanner for JoinPlanner {
     async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
         if !super::has_join(plan)? {
-            return DefaultPhysicalPlanner::default().create_physical_plan(plan, session).await;
+            return CorrectedPlanner.create_physical_plan(plan, session).await;
         }
         // Shared rows stay in one process, and in memory.
         let may_share = !self.is_cluster && session.config_options().optimizer.prefer_hash_join;
@@ -55,7 +56,10 @@ impl QueryPlanner for JoinPlanner {
         let mut chooser = Chooser { is_cluster: self.is_cluster, partitions, table_bytes: Vec::new() };
         let (chosen, _) = chooser.choose(repeated.mark(plan.clone())?.data)?;
         let budget = JoinBudget::new(session.config(), chooser.table_bytes.into_iter().map(|bytes| bytes as f64));
-        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(ApplyChoices(budget)), Arc::new(repeated)]);
+        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![
+            Arc::new(ApplyChoices(budget)),
+            Arc::new(RepeatedPlanner::default()),
+        ]);
         planner.create_physical_plan(&chosen, session).await
     }
 }

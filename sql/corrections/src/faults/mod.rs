@@ -3,6 +3,7 @@
 //! Sessions here are plain `DataFusion`, without any of our rules. Each workaround names its upstream issues in its module's documentation.
 
 mod other_crates;
+mod subqueries;
 
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use datafusion::common::Result;

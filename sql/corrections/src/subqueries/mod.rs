@@ -1,5 +1,68 @@
-//! Subqueries as joins.
+//! Turns subqueries into joins, after Neumann and Kemper, "Unnesting Arbitrary Queries" (BTW 2015). It replaces `DataFusion`'s three rules for
+//! that, which refuse most forms, and lose NULLs and the rows of empty aggregates in others.
+//!
+//! 1. `nodes.rs` finds the subqueries of each node, innermost first.
+//! 2. `lift*.rs` moves a subquery's references to the outer query up, until they are the conditions of a join. Where a reference cannot pass an
+//!    operator, the distinct outer values, the *domain*, are joined in below it.
+//! 3. `scalar.rs` and `quantified.rs` join the result to the outer rows, and return the expression that stands for the subquery.
+//!
+//! For `SELECT (SELECT max(w) FROM u WHERE u.k = t.k) FROM t`, the condition passes the aggregate by becoming its key:
+//! `t LEFT JOIN (SELECT k, max(w) FROM u GROUP BY k) USING (k)`. With `u.k < t.k` it cannot, so `u` is first joined with the distinct `t.k`.
+//!
+//! A scalar subquery without outer references stays: `DataFusion` computes it once.
 
+mod lift;
+mod lift_groups;
+mod lift_joins;
+mod nodes;
+mod outer;
+mod plans;
+mod quantified;
+mod repeatable;
+mod scalar;
+
+use std::sync::Arc;
+
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Result, plan_err};
 use datafusion::execution::session_state::SessionStateBuilder;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::optimizer::AnalyzerRule;
+use flightcache_dialect::walk::PlanWalks as _;
 
-pub(crate) fn install(_: &mut SessionStateBuilder) {}
+use self::nodes::Unnester;
+
+const REPLACED: [&str; 3] = ["rewrite_set_comparison", "decorrelate_predicate_subquery", "decorrelate_lateral_join"];
+
+pub(crate) fn install(session: &mut SessionStateBuilder) {
+    // First, so that the rules which settle types see the comparisons of `IN` and `ANY` as ordinary ones.
+    session.analyzer().get_or_insert_default().rules.insert(0, Arc::new(UnnestSubqueries));
+    session.optimizer().get_or_insert_default().rules.retain(|rule| !REPLACED.contains(&rule.name()));
+    session.scalar_functions().get_or_insert_default().push(scalar::single_row());
+}
+
+#[derive(Debug)]
+struct UnnestSubqueries;
+
+impl AnalyzerRule for UnnestSubqueries {
+    fn name(&self) -> &'static str {
+        "unnest_subqueries"
+    }
+
+    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+        let found = plan.apply_with_subqueries_dyn(|node| {
+            Ok(if matches!(node, LogicalPlan::Subquery(_)) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+        })?;
+        if found != TreeNodeRecursion::Stop {
+            return Ok(plan);
+        }
+        let plan = Unnester::default().plan(plan, false)?;
+        match plans::outer_columns(&plan)?.first() {
+            Some(column) => plan_err!(
+                "a subquery cannot refer to {column} at this place. After GROUP BY or DISTINCT, it sees only the columns that those keep"
+            ),
+            None => Ok(plan),
+        }
+    }
+}

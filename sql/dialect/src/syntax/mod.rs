@@ -7,6 +7,7 @@ mod calls;
 mod expressions;
 mod queries;
 mod repeated_names;
+mod row_subqueries;
 mod selects;
 mod tables;
 mod windows;
@@ -18,6 +19,7 @@ use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{Expr, Function, Query, Select, SetExpr, Statement as Sql, TableFactor, VisitorMut};
 
+pub use self::row_subqueries::ROW_COLUMN;
 pub use self::tables::is_own_table_function;
 use self::windows::NamedWindows;
 use crate::relations::Operations;
@@ -155,6 +157,7 @@ impl VisitorMut for Rewriter<'_> {
         self.is_reassociated = expressions::reassociate(expr, self.is_reassociated);
         expressions::tuples_as_structs(expr);
         expressions::keep_instant(expr);
+        row_subqueries::pack(expr);
         flow(match expr {
             Expr::Function(call) => calls::check(call, self.state, self.scopes.last()),
             other => expressions::check(other),

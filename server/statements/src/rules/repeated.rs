@@ -3,21 +3,13 @@
 //! `DataFusion` copies a common table expression to each place that names it. Copies that are still equal after optimisation share their rows
 //! here, if they make a small result of much work. Nothing is kept beyond the statement.
 
-mod exec;
-
-use std::fmt;
 use std::sync::Arc;
 
-use async_trait::async_trait;
-use datafusion::catalog::Session;
+use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{DFSchemaRef, Result, internal_err};
-use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
-use datafusion::logical_expr::{Expr, Extension, LogicalPlan, TableSource, UserDefinedLogicalNode, UserDefinedLogicalNodeCore};
-use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
+use datafusion::logical_expr::{LogicalPlan, TableSource};
+use flightcache_corrections::mark_repeated;
 
-use self::exec::{RepeatedExec, SharedRows};
 use super::estimate::estimate;
 
 /// Less work is done again: shared rows take no filters from above.
@@ -27,9 +19,9 @@ const MAX_SHARED_BYTES: f64 = (64 << 20) as f64;
 /// Bounds the comparisons.
 const MAX_CANDIDATES: usize = 256;
 
-/// The plans that a statement has more than once, and the place for each one's rows.
+/// The plans that a statement has more than once.
 #[derive(Default)]
-pub(super) struct RepeatedPlans(Vec<(LogicalPlan, Arc<SharedRows>)>);
+pub(super) struct RepeatedPlans(Vec<LogicalPlan>);
 
 impl RepeatedPlans {
     pub(super) fn of(plan: &LogicalPlan) -> Result<Self> {
@@ -54,19 +46,19 @@ impl RepeatedPlans {
             return Ok(Self::default());
         }
         let repeated = seen.into_iter().filter(|(plan, copies)| *copies > 1 && is_worth_sharing(plan));
-        Ok(Self(repeated.map(|(plan, _)| (plan, Arc::default())).collect()))
+        Ok(Self(repeated.map(|(plan, _)| plan).collect()))
     }
 
-    /// Puts a [`Repeated`] above each copy.
+    /// Marks each copy.
     pub(super) fn mark(&self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         if self.0.is_empty() {
             return Ok(Transformed::no(plan));
         }
-        let number = self.0.iter().position(|(other, _)| is_same(&plan, other));
+        let number = self.0.iter().position(|other| is_same(&plan, other));
         let marked =
             plan.map_subqueries(|plan| self.mark(plan))?.transform_data(|plan| plan.map_children(|plan| self.mark(plan)))?;
         let Some(number) = number else { return Ok(marked) };
-        Ok(Transformed::yes(LogicalPlan::Extension(Extension { node: Arc::new(Repeated { number, input: marked.data }) })))
+        Ok(Transformed::yes(mark_repeated(format!("number={number}"), marked.data)))
     }
 }
 
@@ -96,57 +88,4 @@ fn is_worth_sharing(plan: &LogicalPlan) -> bool {
         && output.work >= MIN_WORK_ROWS
         && output.bytes() <= MAX_SHARED_BYTES
         && plan.apply_with_subqueries(until_volatile).is_ok_and(|end| end != TreeNodeRecursion::Stop)
-}
-
-#[async_trait]
-impl ExtensionPlanner for RepeatedPlans {
-    async fn plan_extension(
-        &self,
-        _: &dyn PhysicalPlanner,
-        node: &dyn UserDefinedLogicalNode,
-        _: &[&LogicalPlan],
-        inputs: &[Arc<dyn ExecutionPlan>],
-        _: &dyn Session,
-        _: &PhysicalPlanningContext,
-    ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-        Ok(node.as_any().downcast_ref::<Repeated>().zip(inputs.first()).map(|(&Repeated { number, .. }, input)| {
-            Arc::new(RepeatedExec::new(number, Arc::clone(input), Arc::clone(&self.0[number].1))) as _
-        }))
-    }
-}
-
-/// One copy of a repeated plan. All copies have the same number.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Hash)]
-struct Repeated {
-    number: usize,
-    input: LogicalPlan,
-}
-
-impl UserDefinedLogicalNodeCore for Repeated {
-    fn name(&self) -> &'static str {
-        "Repeated"
-    }
-
-    fn inputs(&self) -> Vec<&LogicalPlan> {
-        vec![&self.input]
-    }
-
-    fn schema(&self) -> &DFSchemaRef {
-        self.input.schema()
-    }
-
-    fn expressions(&self) -> Vec<Expr> {
-        Vec::new()
-    }
-
-    fn fmt_for_explain(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Repeated: number={}", self.number)
-    }
-
-    fn with_exprs_and_inputs(&self, _: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<Self> {
-        match <[_; 1]>::try_from(inputs) {
-            Ok([input]) => Ok(Self { number: self.number, input }),
-            Err(inputs) => internal_err!("{} inputs for one repeated plan", inputs.len()),
-        }
-    }
 }

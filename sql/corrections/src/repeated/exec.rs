@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use arrow::array::RecordBatch;
+use arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DataFusionError, Result, internal_err};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
@@ -12,11 +12,9 @@ use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, execute_stream};
-use flightcache_piece::held_bytes;
+use flightcache_piece::{compact, held_bytes};
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt as _, TryStreamExt as _};
-
-use crate::compact_batches::own;
 
 /// The rows of a repeated plan. The copy that is executed first computes them from its own input; the other inputs never run.
 ///
@@ -34,18 +32,18 @@ struct Rows {
 
 /// Lets no filter, limit or order through to its input, since that serves all copies.
 pub(super) struct RepeatedExec {
-    number: usize,
+    name: String,
     input: Arc<dyn ExecutionPlan>,
     rows: Arc<SharedRows>,
     properties: Arc<PlanProperties>,
 }
 
 impl RepeatedExec {
-    pub(super) fn new(number: usize, input: Arc<dyn ExecutionPlan>, rows: Arc<SharedRows>) -> Self {
+    pub(super) fn new(name: String, input: Arc<dyn ExecutionPlan>, rows: Arc<SharedRows>) -> Self {
         let unordered = EquivalenceProperties::new(input.schema());
         let properties =
             PlanProperties::new(unordered, Partitioning::UnknownPartitioning(1), EmissionType::Final, Boundedness::Bounded);
-        Self { number, input, rows, properties: Arc::new(properties) }
+        Self { name, input, rows, properties: Arc::new(properties) }
     }
 }
 
@@ -53,7 +51,13 @@ async fn compute(input: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Re
     let mut rows = Rows { batches: Vec::new(), reservation: MemoryConsumer::new("RepeatedExec").register(context.memory_pool()) };
     let mut batches = execute_stream(input, context)?;
     while let Some(batch) = batches.try_next().await? {
-        let batch = own(&batch)?;
+        // A scan's batch is a slice of a cached chunk, and would keep all of it.
+        let columns = batch.columns().iter().cloned().map(compact).collect();
+        let batch = RecordBatch::try_new_with_options(
+            batch.schema(),
+            columns,
+            &RecordBatchOptions::new().with_row_count(Some(batch.num_rows())),
+        )?;
         rows.reservation.try_grow(held_bytes(batch.columns()))?;
         rows.batches.push(batch);
     }
@@ -62,13 +66,13 @@ async fn compute(input: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Re
 
 impl fmt::Debug for RepeatedExec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RepeatedExec").field("number", &self.number).field("input", &self.input).finish_non_exhaustive()
+        f.debug_struct("RepeatedExec").field("name", &self.name).field("input", &self.input).finish_non_exhaustive()
     }
 }
 
 impl DisplayAs for RepeatedExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RepeatedExec: number={}", self.number)
+        write!(f, "RepeatedExec: {}", self.name)
     }
 }
 
@@ -98,7 +102,7 @@ impl ExecutionPlan for RepeatedExec {
 
     fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
         match <[_; 1]>::try_from(children) {
-            Ok([input]) => Ok(Arc::new(Self::new(self.number, input, Arc::clone(&self.rows)))),
+            Ok([input]) => Ok(Arc::new(Self::new(self.name.clone(), input, Arc::clone(&self.rows)))),
             Err(children) => internal_err!("{} inputs for one", children.len()),
         }
     }

@@ -1,0 +1,103 @@
+//! Plans that a statement has several times, and computes once. `DataFusion` computes each copy, and the copies' rows may differ.
+
+mod exec;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use async_trait::async_trait;
+use datafusion::catalog::Session;
+use datafusion::common::{DFSchemaRef, Result, internal_err};
+use datafusion::execution::context::QueryPlanner;
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::logical_expr::{Expr, Extension, Limit, LogicalPlan, UserDefinedLogicalNode, UserDefinedLogicalNodeCore, lit};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
+
+use self::exec::{RepeatedExec, SharedRows};
+
+/// Marks a copy of an optimised plan. All copies of one name share their rows, which are held in memory until the statement ends.
+pub fn mark_repeated(name: String, input: LogicalPlan) -> LogicalPlan {
+    LogicalPlan::Extension(Extension { node: Arc::new(Repeated { name, input }) })
+}
+
+/// Marks a copy of a plan that is yet to be optimised. The limit stops conditions without columns, which the optimizer would move into one copy.
+pub(crate) fn repeat(name: String, input: LogicalPlan) -> LogicalPlan {
+    LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(i64::MAX))), input: Arc::new(mark_repeated(name, input)) })
+}
+
+/// Whether a plan is a result of [`repeat`].
+pub(crate) fn is_repeated(plan: &LogicalPlan) -> bool {
+    matches!(plan, LogicalPlan::Limit(limit) if matches!(&*limit.input, LogicalPlan::Extension(marked) if marked.node.as_any().is::<Repeated>()))
+}
+
+/// Plans the marked copies of one statement. The lock is held only to look up a name.
+#[derive(Default)]
+pub struct RepeatedPlanner(Mutex<HashMap<String, Arc<SharedRows>>>);
+
+#[async_trait]
+impl ExtensionPlanner for RepeatedPlanner {
+    async fn plan_extension(
+        &self,
+        _: &dyn PhysicalPlanner,
+        node: &dyn UserDefinedLogicalNode,
+        _: &[&LogicalPlan],
+        inputs: &[Arc<dyn ExecutionPlan>],
+        _: &dyn Session,
+        _: &PhysicalPlanningContext,
+    ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+        Ok(node.as_any().downcast_ref::<Repeated>().zip(inputs.first()).map(|(Repeated { name, .. }, input)| {
+            let rows = Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(name.clone()).or_default());
+            Arc::new(RepeatedExec::new(name.clone(), Arc::clone(input), rows)) as _
+        }))
+    }
+}
+
+/// `DataFusion`'s physical planner with a [`RepeatedPlanner`]. A corrected session needs it, or a planner of its own that has one too.
+#[derive(Debug)]
+pub struct CorrectedPlanner;
+
+#[async_trait]
+impl QueryPlanner for CorrectedPlanner {
+    async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
+        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(RepeatedPlanner::default())]);
+        planner.create_physical_plan(plan, session).await
+    }
+}
+
+/// One copy of a repeated plan. All copies have the same name.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Hash)]
+struct Repeated {
+    name: String,
+    input: LogicalPlan,
+}
+
+impl UserDefinedLogicalNodeCore for Repeated {
+    fn name(&self) -> &'static str {
+        "Repeated"
+    }
+
+    fn inputs(&self) -> Vec<&LogicalPlan> {
+        vec![&self.input]
+    }
+
+    fn schema(&self) -> &DFSchemaRef {
+        self.input.schema()
+    }
+
+    fn expressions(&self) -> Vec<Expr> {
+        Vec::new()
+    }
+
+    fn fmt_for_explain(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Repeated: {}", self.name)
+    }
+
+    fn with_exprs_and_inputs(&self, _: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<Self> {
+        match <[_; 1]>::try_from(inputs) {
+            Ok([input]) => Ok(Self { name: self.name.clone(), input }),
+            Err(inputs) => internal_err!("{} inputs for one repeated plan", inputs.len()),
+        }
+    }
+}

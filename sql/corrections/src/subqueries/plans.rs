@@ -1,0 +1,154 @@
+//! Building and searching plans, without the name resolution of `LogicalPlanBuilder`: all columns here are resolved already.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, NullEquality, Result};
+use datafusion::logical_expr::utils::{conjunction, split_conjunction};
+use datafusion::logical_expr::{
+    Distinct, EmptyRelation, Expr, Filter, Join, JoinConstraint, JoinType, LogicalPlan, Operator, Projection, binary_expr, lit,
+};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+
+/// Names for the columns and tables that the unnesting adds, unique in a statement.
+#[derive(Default)]
+pub(super) struct Names(Cell<usize>);
+
+impl Names {
+    pub(super) fn next(&self) -> String {
+        format!("__subquery_{}", self.0.replace(self.0.get() + 1))
+    }
+
+    /// An expression under a new name, and the column that it makes.
+    pub(super) fn define(&self, expr: Expr) -> (Expr, Expr) {
+        let name = self.next();
+        (expr.unalias().alias(&name), Expr::Column(Column::new_unqualified(name)))
+    }
+
+    /// A plan with further columns, and those columns.
+    pub(super) fn append(&self, plan: LogicalPlan, exprs: impl IntoIterator<Item = Expr>) -> Result<(LogicalPlan, Vec<Expr>)> {
+        let (defined, added): (Vec<_>, Vec<_>) = exprs.into_iter().map(|expr| self.define(expr)).unzip();
+        let all = [columns(plan.schema()), defined].concat();
+        Ok((if added.is_empty() { plan } else { project(plan, all)? }, added))
+    }
+}
+
+/// Gives a recursion over a plan the stack that it needs.
+pub(super) fn with_stack<T>(step: impl FnOnce() -> T) -> T {
+    stacker::maybe_grow(256 << 10, 4 << 20, step)
+}
+
+pub(super) fn columns(schema: &DFSchema) -> Vec<Expr> {
+    schema.columns().into_iter().map(Expr::Column).collect()
+}
+
+/// Unlike `DFSchema::has_column`, it takes no `t.a` for `a`.
+pub(super) fn has(schema: &DFSchema, column: &Column) -> bool {
+    schema.iter().any(|(table, field)| *field.name() == column.name && table == column.relation.as_ref())
+}
+
+/// An expression under the name of a column.
+pub(super) fn named(expr: Expr, column: &Column) -> Expr {
+    match expr {
+        Expr::Column(same) if same == *column => Expr::Column(same),
+        other => other.unalias().alias_qualified(column.relation.clone(), &column.name),
+    }
+}
+
+pub(super) fn project(plan: LogicalPlan, exprs: Vec<Expr>) -> Result<LogicalPlan> {
+    Projection::try_new(exprs, Arc::new(plan)).map(LogicalPlan::Projection)
+}
+
+pub(super) fn filter(plan: LogicalPlan, conditions: impl IntoIterator<Item = Expr>) -> Result<LogicalPlan> {
+    match conjunction(conditions) {
+        Some(condition) => Filter::try_new(condition, Arc::new(plan)).map(LogicalPlan::Filter),
+        None => Ok(plan),
+    }
+}
+
+pub(super) fn join(left: LogicalPlan, kind: JoinType, right: LogicalPlan, conditions: Vec<Expr>) -> Result<LogicalPlan> {
+    let (on, nulls) = (JoinConstraint::On, NullEquality::NullEqualsNothing);
+    // Only an inner join may be without a condition.
+    let condition = conjunction(conditions).or_else(|| (kind != JoinType::Inner).then(|| lit(true)));
+    Join::try_new(Arc::new(left), Arc::new(right), Vec::new(), condition, kind, on, nulls, false).map(LogicalPlan::Join)
+}
+
+/// The keys and the filter of a join, as conditions.
+pub(super) fn join_conditions(join: &Join) -> Vec<Expr> {
+    let op = if join.null_equality == NullEquality::NullEqualsNull { Operator::IsNotDistinctFrom } else { Operator::Eq };
+    let keys = join.on.iter().map(|(left, right)| binary_expr(left.clone(), op, right.clone()));
+    keys.chain(join.filter.iter().flat_map(conjuncts)).collect()
+}
+
+pub(super) fn conjuncts(condition: &Expr) -> Vec<Expr> {
+    split_conjunction(condition).into_iter().cloned().collect()
+}
+
+pub(super) fn distinct(plan: LogicalPlan) -> LogicalPlan {
+    LogicalPlan::Distinct(Distinct::All(Arc::new(plan)))
+}
+
+pub(super) fn one_row() -> LogicalPlan {
+    LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema: Arc::new(DFSchema::empty()) })
+}
+
+pub(super) fn same(left: Expr, right: Expr) -> Expr {
+    binary_expr(left, Operator::IsNotDistinctFrom, right)
+}
+
+/// Replaces the parts of an expression for which `other` has something else.
+pub(super) fn replace(expr: Expr, mut other: impl FnMut(&Expr) -> Option<Expr>) -> Result<Expr> {
+    Ok(expr.transform_up_dyn(|expr| Ok(other(&expr).map_or(Transformed::no(expr), Transformed::yes)))?.data)
+}
+
+/// Replaces each column of a schema by the value at its position.
+pub(super) fn inline(expr: Expr, schema: &DFSchema, values: &[Expr]) -> Result<Expr> {
+    replace(expr, |expr| Some(values[schema.maybe_index_of_column(expr.try_as_col()?)?].clone()))
+}
+
+/// Adds the columns of outer queries that an expression refers to, also from within its subqueries.
+pub(super) fn add_outer_columns(expr: &Expr, found: &mut Vec<Column>) -> Result<TreeNodeRecursion> {
+    expr.apply_dyn(|expr| {
+        let columns = match (expr, subquery_of(expr)) {
+            (Expr::OuterReferenceColumn(_, column), _) => vec![column.clone()],
+            (_, Some(subquery)) => outer_columns(subquery)?,
+            _ => Vec::new(),
+        };
+        for column in columns {
+            if !found.contains(&column) {
+                found.push(column);
+            }
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })
+}
+
+/// The columns of outer queries that a plan refers to. Its own subqueries must be unnested.
+pub(super) fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {
+    let mut found = Vec::new();
+    plan.apply_dyn(|node| node.apply_expressions_dyn(|expr| add_outer_columns(expr, &mut found)))?;
+    Ok(found)
+}
+
+pub(super) fn subquery_of(expr: &Expr) -> Option<&LogicalPlan> {
+    match expr {
+        Expr::ScalarSubquery(subquery) => Some(&subquery.subquery),
+        Expr::Exists(exists) => Some(&exists.subquery.subquery),
+        Expr::InSubquery(test) => Some(&test.subquery.subquery),
+        Expr::SetComparison(test) => Some(&test.subquery.subquery),
+        _ => None,
+    }
+}
+
+/// Whether an expression is a subquery that has to become a join.
+pub(super) fn is_joined(expr: &Expr) -> bool {
+    match expr {
+        Expr::ScalarSubquery(subquery) => !subquery.outer_ref_columns.is_empty(),
+        other => subquery_of(other).is_some(),
+    }
+}
+
+pub(super) fn has_joined(expr: &Expr) -> bool {
+    expr.exists_dyn(|expr| Ok(is_joined(expr))).unwrap_or(true)
+}

@@ -1,0 +1,55 @@
+//! Plans that the unnesting reads twice must have the same rows both times.
+
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::{Result, not_impl_err};
+use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+
+use super::plans::{Names, outer_columns, subquery_of};
+use crate::repeated::{is_repeated, repeat};
+
+/// Functions whose value does not depend on the order in which rows arrive. That of a sum of floats does, in its last digits.
+const EXACT: [&str; 10] = ["count", "min", "max", "bool_and", "bool_or", "bit_and", "bit_or", "bit_xor", "grouping", "median"];
+const RANKS: [&str; 4] = ["rank", "dense_rank", "percent_rank", "cume_dist"];
+
+/// Has the copies of a plan share the parts of it that may differ from run to run.
+pub(super) fn computed_once(plan: LogicalPlan, names: &Names) -> Result<Transformed<LogicalPlan>> {
+    plan.transform_down_dyn(|node| {
+        if is_repeated(&node) {
+            return Ok(Transformed::new(node, false, TreeNodeRecursion::Jump));
+        }
+        if !may_vary(&node)? {
+            return Ok(Transformed::no(node));
+        }
+        if let Some(column) = outer_columns(&node)?.first() {
+            return not_impl_err!(
+                "a subquery that is needed twice, refers to {column} two levels further out, and has LIMIT, a window function, a sum of \
+                 floats or a random value. Write one of the levels as a join"
+            );
+        }
+        Ok(Transformed::new(repeat(names.next(), node), true, TreeNodeRecursion::Jump))
+    })
+}
+
+/// Whether a node may make other rows of the same input.
+fn may_vary(node: &LogicalPlan) -> Result<bool> {
+    if matches!(node, LogicalPlan::Limit(_) | LogicalPlan::Distinct(Distinct::On(_))) {
+        return Ok(true);
+    }
+    let is_exact = |name: &str, arguments: &[Expr]| {
+        let is_whole =
+            |argument: &Expr| argument.get_type(node.inputs()[0].schema()).is_ok_and(|of| of.is_integer() || of.is_decimal());
+        EXACT.contains(&name) || (matches!(name, "sum" | "avg") && arguments.iter().all(is_whole))
+    };
+    let varies = |expr: &Expr| match expr {
+        Expr::AggregateFunction(call) => Ok(!is_exact(call.func.name(), &call.params.args)),
+        Expr::WindowFunction(call) => {
+            let frame = &call.params.window_frame;
+            let is_whole = frame.start_bound.is_unbounded() && frame.end_bound.is_unbounded();
+            Ok(!(RANKS.contains(&call.fun.name()) || (is_whole && is_exact(call.fun.name(), &call.params.args))))
+        }
+        other => subquery_of(other).map_or(Ok(other.is_volatile_node()), |subquery| subquery.exists_dyn(may_vary)),
+    };
+    let stop_if = |expr: &Expr| Ok(if expr.exists_dyn(varies)? { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
+    Ok(node.apply_expressions_dyn(stop_if)? == TreeNodeRecursion::Stop)
+}

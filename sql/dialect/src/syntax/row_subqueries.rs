@@ -1,0 +1,33 @@
+//! `(a, b) IN (SELECT x, y …)`, and the same with `ANY` and `ALL`.
+//!
+//! The planner takes only subqueries of one column, so both sides are packed into structs. The unnesting of subqueries unpacks them.
+
+use datafusion::sql::sqlparser::ast::{Expr, SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, Values};
+
+use crate::nodes::{query, quoted, select_all};
+
+/// The name of the column that holds a subquery's packed row.
+pub const ROW_COLUMN: &str = "flightcache.row";
+
+pub(super) fn pack(expr: &mut Expr) {
+    let (left, subquery) = match expr {
+        Expr::InSubquery { expr: left, subquery, .. } => (left, subquery),
+        Expr::AnyOp { left, right, .. } | Expr::AllOp { left, right, .. } => match &mut **right {
+            Expr::Subquery(subquery) => (left, subquery),
+            _ => return,
+        },
+        _ => return,
+    };
+    let Expr::Tuple(values) = &mut **left else { return };
+    let names: Vec<_> = (1..=values.len()).map(|position| quoted(&format!("field{position}"))).collect();
+    **left = Expr::Struct { values: std::mem::take(values), fields: Vec::new() };
+
+    let columns = names.iter().map(|name| TableAliasColumnDef { name: name.clone(), data_type: None }).collect();
+    let alias = TableAlias { explicit: true, name: quoted(ROW_COLUMN), columns, at: None };
+    let empty = SetExpr::Values(Values { explicit_row: false, value_keyword: false, rows: Vec::new() });
+    let rows = std::mem::replace(subquery, Box::new(query(empty)));
+    let mut select = select_all(TableFactor::Derived { lateral: false, subquery: rows, alias: Some(alias), sample: None });
+    let row = Expr::Struct { values: names.into_iter().map(Expr::Identifier).collect(), fields: Vec::new() };
+    select.projection = vec![SelectItem::ExprWithAlias { expr: row, alias: quoted(ROW_COLUMN) }];
+    *subquery.body = SetExpr::Select(Box::new(select));
+}
