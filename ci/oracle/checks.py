@@ -1,0 +1,106 @@
+"""Decides whether the server's rows for a statement are right."""
+
+import collections
+import dataclasses
+import functools
+import random
+
+import duckdb
+
+from oracle.engines import Engines, Internal, Refused, Rows
+from oracle.expressions import COLUMN
+from oracle.grammar import DUCKDB_SPELLINGS
+from oracle.statements import ALIASED_TABLE, CONDITION, ORDERED, SPLIT, TABLE, Statements
+from oracle.tables import Table, tables
+from oracle.tree import Node
+
+# Consecutive seeds share their tables.
+SEEDS_PER_TABLES = 100
+# Every statement is compared with DuckDB. So many in a hundred get each of the other checks too.
+SECOND_CHECKS = {"": 84, "partition": 3, "no statistics": 4, "no rules": 4, "three nodes": 5}
+# The server cannot switch rules off. But no filter, aggregate or sort moves below a limit, and no rule looks into a list: so conditions are
+# not split, give no join keys and make no outer join inner, and casts and comparisons of columns are not rewritten.
+BARRIERS = {
+    TABLE: "(SELECT * FROM {0} LIMIT 99) AS {0}",
+    ALIASED_TABLE: "(SELECT * FROM {0} LIMIT 99) AS {1}",
+    CONDITION: "list_element(list_value({0}), 1)",
+    COLUMN: "list_element(list_value({0}.{1}), 1)",
+}
+
+cached_tables = functools.lru_cache(maxsize=1)(tables)
+
+
+@dataclasses.dataclass(frozen=True)
+class Case:
+    statement: Node
+    tables: dict[str, Table]
+    second_check: str
+
+    @staticmethod
+    def of(seed: int) -> "Case":
+        check = random.Random(f"check {seed}").choices(list(SECOND_CHECKS), list(SECOND_CHECKS.values()))[0]
+        statement = Statements(seed).split_statement() if check == "partition" else Statements(seed).statement()
+        return Case(statement, cached_tables(seed // SEEDS_PER_TABLES), check)
+
+
+@dataclasses.dataclass(frozen=True)
+class Verdict:
+    # "returned rows", "were empty", "were refused", "differed" or "ended in INTERNAL".
+    outcome: str
+    # The error's message, or the check that failed.
+    cause: str = ""
+    # The rows that differ.
+    detail: str = ""
+    # What was checked, or could not be.
+    notes: tuple[str, ...] = ()
+
+    @property
+    def is_failure(self) -> bool:
+        return self.outcome in ("differed", "ended in INTERNAL")
+
+
+def agree(statement: Node, ours: Rows, right: Rows) -> bool:
+    return ours == right if statement.template == ORDERED else collections.Counter(ours) == collections.Counter(right)
+
+
+def second_check(engines: Engines, case: Case, ours: Rows, notes: list[str]) -> tuple[Rows, Rows]:
+    """Two results of ours that must be equal."""
+    sql = case.statement.sql
+    if case.second_check == "partition":
+        rest = [row for where in (" WHERE NOT {0}", " WHERE {0} IS NULL") for row in engines.ours(sql({SPLIT: where}))]
+        return ours + rest, engines.ours(sql({SPLIT: " "}))
+    if case.second_check == "no statistics":
+        return ours, engines.ours(sql(), has_statistics=False)
+    if case.second_check == "no rules":
+        return ours, engines.ours(sql(BARRIERS))
+    if "Stage " in str(engines.ours(f"EXPLAIN {sql()}", is_cluster=True)):
+        notes.append("ran in stages")
+    return engines.ours(sql(), is_cluster=True), ours
+
+
+def judge(engines: Engines, case: Case) -> Verdict:
+    engines.tables = case.tables
+    statement = case.statement
+    notes: list[str] = []
+    step = ""
+    try:
+        ours = engines.ours(statement.sql())
+        try:
+            right = engines.theirs(statement.sql(DUCKDB_SPELLINGS))
+            if not agree(statement, ours, right):
+                if not agree(statement, ours, engines.theirs(statement.sql(DUCKDB_SPELLINGS), is_optimized=False)):
+                    return Verdict("differed", "DuckDB", f"ours:  {ours}\nright: {right}")
+                notes.append("agreed with DuckDB only with its optimizer off")
+        except duckdb.Error as error:
+            notes.append(f"DuckDB refused: {str(error).splitlines()[0]}")
+        if case.second_check:
+            step = f"{case.second_check}: "
+            found, right = second_check(engines, case, ours, notes)
+            if not agree(statement, found, right):
+                return Verdict("differed", case.second_check, f"ours:  {found}\nright: {right}")
+            notes.append(f"passed the check '{case.second_check}'")
+    except Refused as error:
+        return Verdict("were refused", f"{step}{error}")
+    except Internal as error:
+        return Verdict("ended in INTERNAL", f"{step}{error}")
+    return Verdict("returned rows" if ours else "were empty", notes=tuple(notes))

@@ -1,0 +1,155 @@
+"""The expressions of generated statements, by type.
+
+In a template, `{int}` is an expression of that type and `{=int}` a constant. `{T}` has the type of the result, and `{U}` any one type.
+`{a|b}` is one of these words, and other holes are in `WORDS`. Nothing shows the sign of a zero: either zero may stand for a group.
+"""
+
+from typing import Any
+
+from oracle.tree import Node
+
+SQL_TYPES = {"int": "BIGINT", "float": "DOUBLE", "real": "REAL", "decimal": "DECIMAL(9, 2)", "text": "VARCHAR", "bool": "BOOLEAN"}
+SQL_TYPES |= {"date": "DATE", "timestamp": "TIMESTAMP", "time": "TIME"}
+WORDS = {
+    "compare": "=|<>|<|<=|>|>=",
+    "not": "|NOT ",
+    "unit": "year|quarter|month|week|day|hour|minute",
+    "direction": "|| DESC| DESC| NULLS FIRST| DESC NULLS LAST",
+}
+
+ROW_IN = "(({a}, {b}) {not}IN ({query}))"
+
+# The differences that docs/reference/sql.md states on purpose: our template, and how DuckDB is asked for the same.
+# `Engines` sets DuckDB's order of NULLs. Doubles are written with an exponent. The other differences are not generated.
+DUCKDB_SPELLINGS = {
+    "({int} / nullif({int}, 0))": "({0} // nullif({1}, 0))",
+    "TRY_CAST({float} AS INTEGER)": "TRY_CAST(trunc({0}) AS INTEGER)",
+    "CAST({decimal} AS BIGINT)": "CAST(trunc({0}) AS BIGINT)",
+    "({date} {+|-} INTERVAL '{1 day|1 month|1 year}')": "CAST({0} {1} INTERVAL '{2}' AS DATE)",
+    # No difference, but DuckDB refuses it with a correlated subquery. This is the standard's definition.
+    ROW_IN: "({2}CASE WHEN EXISTS (FROM ({3}) z WHERE {0} = z.c0 AND {1} = z.c1) THEN TRUE"
+    " WHEN NOT EXISTS (FROM ({3}) z WHERE ({0} = z.c0 AND {1} = z.c1) IS NULL) THEN FALSE END)",
+}
+
+OF_ANY_TYPE = [
+    "CASE WHEN {bool} THEN {T} ELSE {T} END",
+    "CASE WHEN {bool} THEN {T} END",
+    "CASE {U} WHEN {=U} THEN {T} WHEN {U} THEN {=T} END",
+    "coalesce({T}, {T})",
+    "nullif({T}, {T})",
+    "{greatest|least}({T}, {T})",
+]
+EXPRESSIONS = {
+    "bool": [
+        *["({U} {compare} {=U})", "({U} {compare} {U})", "({bool} {AND|OR|OR} {bool})"] * 4,
+        "({=U} {compare} {U})",
+        "(NOT {bool})",
+        "({bool} IS {not}{TRUE|FALSE|NULL})",
+        "({U} IS {not}NULL)",
+        "({U} IS {not}DISTINCT FROM {U})",
+        "({U} {not}BETWEEN {=U} AND {U})",
+        "({U} {not}IN ({=U}, {U}))",
+        "({U} {not}IN ({=U}, {=U}, {=U}, {=U}, {=U}))",
+        "({int} {compare} {decimal})",
+        "({int} {compare} {float})",
+        "({int} {compare} {1.5|2.0|-0.5|3000000000})",
+        "({decimal} {compare} {1.5|0.251|2|-2.499})",
+        "({date} {compare} {timestamp})",
+        "({text} {not}{LIKE|ILIKE} '{a%|%b|_|%|a_|A%|1%|}')",
+        "starts_with({text}, {text})",
+        "isnan({float})",
+        "CAST({int} AS BOOLEAN)",
+    ],
+    "int": [
+        *["({int} {+|-|*} {int})", "({int} {+|-|*} {=int})"] * 2,
+        "({int} / nullif({int}, 0))",
+        "({int} % {2|3|-2})",
+        "(- {int})",
+        "abs({int})",
+        "CAST(TRY_CAST({int} AS {TINYINT|SMALLINT}) AS BIGINT)",
+        "TRY_CAST({text} AS INTEGER)",
+        "TRY_CAST({float} AS INTEGER)",
+        "CAST({decimal} AS BIGINT)",
+        "CAST({bool} AS INTEGER)",
+        "length({text})",
+        "({date} - {date})",
+        "{year|month|day|dayofweek|quarter}({date})",
+        "extract({year|month|day|hour|minute} FROM {timestamp})",
+        "date_diff('{year|month|day|hour}', {timestamp}, {timestamp})",
+    ],
+    "float": [
+        "({float} {+|-|*} {float})",
+        "({float} {+|-|*} {int})",
+        "({float} / {2|-4})",
+        "(- {float})",
+        "{abs|floor|ceil|round|trunc}({float})",
+        "CAST({int} AS DOUBLE)",
+        "CAST({real} AS DOUBLE)",
+        "CAST({decimal} AS DOUBLE)",
+    ],
+    "real": ["(- {real})", "abs({real})"],
+    "decimal": [
+        "({decimal} {+|-} {decimal})",
+        "({decimal} {+|-|*} {int})",
+        # No scale is above 2: beside a sum, which has 38 digits there, DuckDB would round it.
+        "CAST({decimal} * {=decimal} AS DECIMAL(18, 2))",
+        "CAST({decimal} / {3|7} AS DECIMAL(18, 2))",
+        "(- {decimal})",
+        "{abs|floor|ceil|round}({decimal})",
+        "round({decimal}, 1)",
+        "CAST({int} AS DECIMAL(18, 2))",
+        "TRY_CAST({decimal} AS DECIMAL({3, 1|4, 0|12, 2}))",
+    ],
+    "text": [
+        "({text} || {text})",
+        "concat({text}, {text})",
+        "{upper|lower|reverse|trim}({text})",
+        "{left|right}({text}, {1|2|-1})",
+        "substr({text}, {1|2}, {0|1|3})",
+        "replace({text}, 'a', {text})",
+        "CAST({int} AS VARCHAR)",
+        "CAST({date} AS VARCHAR)",
+    ],
+    "date": ["CAST({timestamp} AS DATE)", "({date} {+|-} INTERVAL '{1 day|1 month|1 year}')", "({date} {+|-} {1|30})", "last_day({date})"],
+    "timestamp": ["CAST({date} AS TIMESTAMP)", "date_trunc('{unit}', {timestamp})", "({timestamp} {+|-} INTERVAL '{5 hours|1 day|1 month}')"],
+    "time": ["CAST({timestamp} AS TIME)"],
+}
+
+# Aggregates that also serve as window functions.
+AGGREGATES_OF_ANY_TYPE = ["{min|max}({T})"]
+AGGREGATES = {
+    "int": ["count(*)", "count(*)", "count({U})", "sum({int})", "sum({int})", "bit_{and|or|xor}({int})"],
+    "float": ["{sum|avg}({float})", "avg({int})"],
+    "decimal": ["sum({decimal})"],
+    "bool": ["bool_{and|or}({bool})"],
+}
+DISTINCT_AGGREGATES = {"int": ["count(DISTINCT {U})", "sum(DISTINCT {int})"], "float": ["{sum|avg}(DISTINCT {float})"], "decimal": ["sum(DISTINCT {decimal})"]}
+
+# Window functions and frames that treat peers alike, and those that need a total order.
+RANKS = {"int": ["{rank|dense_rank}()"], "float": ["{percent_rank|cume_dist}()"]}
+PEER_FRAMES = ["", "RANGE BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING", "GROUPS BETWEEN {1 PRECEDING|CURRENT ROW} AND {CURRENT ROW|1 FOLLOWING}"]
+OFFSET_FRAMES = {
+    **dict.fromkeys(["int", "decimal"], "RANGE BETWEEN {2|1} PRECEDING AND {1 PRECEDING|CURRENT ROW|2 FOLLOWING}"),
+    **dict.fromkeys(["date", "timestamp"], "RANGE BETWEEN INTERVAL '1 day' PRECEDING AND {CURRENT ROW|INTERVAL '1 day' FOLLOWING}"),
+}
+POSITIONS_OF_ANY_TYPE = ["{lag|lead}({T})", "{lag|lead}({T}, {0|1|2}, {=T})"]
+POSITIONS = {"int": ["row_number()", "row_number()", "ntile({2|3})"]}
+FRAME_VALUES = ["{first_value|last_value}({T})", "nth_value({T}, 2)"]
+ROW_FRAMES = [
+    "ROWS BETWEEN {UNBOUNDED PRECEDING|2 PRECEDING|1 PRECEDING} AND {1 PRECEDING|CURRENT ROW|1 FOLLOWING}",
+    "ROWS BETWEEN {CURRENT ROW|1 FOLLOWING} AND {2 FOLLOWING|UNBOUNDED FOLLOWING}",
+]
+
+
+def constant(type: str, value: Any) -> Node:
+    if value is None:
+        return Node(type, f"CAST(NULL AS {SQL_TYPES[type]})")
+    if type in ("int", "bool"):
+        return Node(type, f"({value})" if value < 0 else str(value).upper())
+    if type == "text":
+        return Node(type, f"'{value}'")
+    if type == "float" and 0 < value < 1000:
+        return Node(type, f"{value}e0")
+    if type in ("date", "timestamp", "time"):
+        return Node(type, f"{SQL_TYPES[type]} '{value}'")
+    return Node(type, f"CAST('{value}' AS {SQL_TYPES[type]})")

@@ -1,0 +1,219 @@
+"""Draws queries. Each has one right result: wherever the order of rows matters, it is total, or ties are equal rows."""
+
+import dataclasses
+import random
+
+from oracle.expressions import COLUMN, Expressions, Scope
+from oracle.grammar import ROW_IN
+from oracle.tables import COLUMNS
+from oracle.tree import ABSENT, Node, listed, node
+
+# Templates that the checks spell in other ways.
+TABLE = "{table}"
+ALIASED_TABLE = "{table} AS {alias}"
+CONDITION = "{condition}"
+SPLIT = " WHERE {split}"
+ORDERED = "{query} ORDER BY {keys}{limit}"
+
+TYPES = [type for type, _ in COLUMNS.values()] + ["int"] * 3
+
+
+@dataclasses.dataclass(frozen=True)
+class Relation:
+    tree: Node
+    scope: Scope
+    # Columns in which rows differ, unless they are equal.
+    row_key: list[Node]
+
+
+def query_type(types: list[str]) -> str:
+    return f"query of {', '.join(types)}"
+
+
+class Statements(Expressions):
+    def __init__(self, seed: int) -> None:
+        super().__init__(random.Random(f"statement {seed}"))
+        # How many more joins, subqueries and set operations the statement may have. Planning them takes most of a run's time.
+        self.budget = self.rng.choices([0, 1, 2, 3], [30, 45, 20, 5])[0]
+        self.subquery_share = self.rng.choice([0, 0.15, 0.5])
+        self.common_table: list[str] = []
+
+    def spend(self, share: float) -> bool:
+        is_spent = self.budget > 0 and self.chance(share)
+        self.budget -= is_spent
+        return is_spent
+
+    def types(self) -> list[str]:
+        return self.rng.choices(TYPES, k=self.rng.randint(1, 3))
+
+    def statement(self) -> Node:
+        if not self.spend(0.06):
+            return self.query(self.types(), Scope(), order_share=0.25)
+        types = ["int", *self.types()]
+        common = self.query(types, Scope())
+        self.common_table = types
+        body = self.query(types[1:], Scope())
+        return node(body.type, "WITH w AS {}({}) {}", self.fill("clause", ["{|||MATERIALIZED |NOT MATERIALIZED }"], Scope()), common, body)
+
+    def split_statement(self) -> Node:
+        """A query that returns a row for each row that its `WHERE` passes."""
+        types = self.types()
+        source = self.joins(types, Scope())
+        condition = node("", SPLIT, self.condition(source.scope))
+        return node("", "SELECT {} FROM {}{}", self.items(types, source.scope.local()), source.tree, condition)
+
+    def query(self, types: list[str], scope: Scope, order_share: float = 0.12) -> Node:
+        keys = [Node("", str(at + 1)) for at in range(len(types))]
+        self.rng.shuffle(keys)
+        if self.spend(0.1):
+            operator = self.fill("", ["{UNION|UNION|INTERSECT|EXCEPT}{| ALL}"], scope)
+            query = node(query_type(types), "({}) {} ({})", self.query(types, scope), operator, self.query(types, scope))
+        else:
+            query, sortable = self.select(types, scope)
+            if sortable and self.chance(0.5):
+                keys.insert(0, self.key(sortable))
+        if not self.chance(order_share):
+            return query
+        limit = self.fill("clause", ["", " LIMIT {1|2|3|5}", " LIMIT {1|2|4}", " LIMIT {0|1|3|3} OFFSET {1|2}", " OFFSET 1"], scope)
+        return node(query.type, ORDERED, query, self.ordering(keys), limit)
+
+    def select(self, types: list[str], outer: Scope) -> tuple[Node, Scope | None]:
+        """A `SELECT`, and what it can be sorted by beside its items."""
+        source = self.joins(types, outer)
+        scope = source.scope
+        where = self.where(scope)
+        rest = Node("", "")
+        form = self.rng.choices(["plain", "distinct", "grouped", "total", "window"], [50, 7, 20, 8, 15])[0]
+        if form in ("grouped", "total"):
+            rest, scope = self.grouping(types, scope, has_keys=form == "grouped")
+        elif form == "window":
+            # Two functions could number equal rows differently, so only one depends on the position.
+            windows = [self.window(type, scope, source.row_key if at == 0 and self.chance(0.6) else []) for at, type in enumerate(types[:2])]
+            scope = dataclasses.replace(scope, values=(*windows, *(value for value in scope.values if value.type not in types[:2])))
+            if self.chance(0.2):
+                rest = node("clause", " QUALIFY {} {} {}", windows[0], self.fill("", ["{compare}"], scope), self.constant(types[0]))
+        template = "SELECT DISTINCT {} FROM {}{}{}" if form == "distinct" else "SELECT {} FROM {}{}{}"
+        return node(query_type(types), template, self.items(types, scope), source.tree, where, rest), scope if form == "plain" else None
+
+    def items(self, types: list[str], scope: Scope) -> Node:
+        return listed([node("", f"{{}} AS c{at}", self.expression(type, scope, self.rng.choice([0, 0, 0, 1, 2]))) for at, type in enumerate(types)])
+
+    def condition(self, scope: Scope) -> Node:
+        if self.chance(0.4):
+            return node("bool", CONDITION, self.fill("bool", ["({bool} OR {bool})"], scope, self.rng.choice([1, 1, 2])))
+        return node("bool", CONDITION, self.expression("bool", scope, self.rng.choice([1, 2, 2, 3])))
+
+    def match(self, left: tuple[Node, ...], right: tuple[Node, ...], scope: Scope) -> Node:
+        """A condition that relates two relations."""
+        pairs = [(a, b) for a in left for b in right if a.type == b.type]
+        if not pairs or self.chance(0.08):
+            return self.condition(scope)
+        operator = self.rng.choice(["="] * 7 + ["IS NOT DISTINCT FROM"] * 2 + ["<", ">=", "<>"])
+        match = node("bool", f"({{}} {operator} {{}})", *self.rng.choice(pairs))
+        if self.chance(0.3):
+            other = self.match(left, right, scope) if self.chance(0.3) else self.expression("bool", scope, 1)
+            match = node("bool", "({} {} {})", match, self.rng.choice(["AND", "AND", "OR"]), other)
+        return node("bool", CONDITION, match)
+
+    def where(self, scope: Scope) -> Node:
+        if scope.outer and self.chance(0.85):
+            return node("clause", " WHERE {}", self.match(scope.values, scope.outer, scope))
+        return node("clause", " WHERE {}", self.condition(scope)) if self.chance(0.45) else ABSENT
+
+    def grouping(self, types: list[str], scope: Scope, has_keys: bool) -> tuple[Node, Scope]:
+        """`GROUP BY` and `HAVING`, and the scope above them."""
+        values = [self.aggregate(type, scope) for type in types]
+        group_by = Node("", "")
+        if has_keys:
+            wanted = tuple(value for value in scope.values if value.type in types)
+            keys = list(dict.fromkeys(self.key(Scope(among or scope.values, allows_subqueries=False)) for among in [wanted, ()][: self.rng.randint(1, 2)]))
+            values += keys
+            group_by = node("", " GROUP BY {}", listed(keys))
+            if self.chance(0.35):
+                sets = listed([node("", "({})", listed(each)) for each in [keys, *self.rng.choices([[], keys[:1], keys[-1:]], k=2)]])
+                forms = [node("", "ROLLUP ({})", listed(keys)), node("", "CUBE ({})", listed(keys)), node("", "GROUPING SETS ({})", sets)]
+                # In a correlated subquery over no rows, DuckDB loses the row of the empty set. A common key avoids that set.
+                common = node("", "{}, ", keys[0]) if scope.outer or self.chance(0.15) else ""
+                group_by = node("", " GROUP BY {}{}", common, self.rng.choice(forms))
+                values.append(node("int", "grouping({})", listed(keys)))
+        scope = dataclasses.replace(scope, values=tuple(values))
+        having = node("clause", " HAVING {}", self.condition(scope)) if self.chance(0.25) else ABSENT
+        return node("", "{}{}", group_by, having), scope
+
+    def source(self, wanted: list[str], scope: Scope, lateral: Scope | None = None) -> Relation:
+        """One relation, under a name that `scope` does not have. Subqueries that are not correlated use the same names again."""
+        alias = next(name for name in "aefghijlmopq" if name not in scope.names)
+        types = list(dict.fromkeys(["int", *wanted, self.rng.choice(TYPES)]))
+        columns = {f"c{at}": type for at, type in enumerate(types)}
+        if lateral:
+            tree = node("from", "LATERAL ({}) AS {}", self.query(types, dataclasses.replace(lateral, names=lateral.names | {alias}), 0.35), alias)
+        elif self.common_table and self.chance(0.7):
+            columns = {f"c{at}": type for at, type in enumerate(self.common_table)}
+            tree = node("from", "w AS {}", alias)
+        elif self.spend(0.15):
+            tree = node("from", "({}) AS {}", self.query(types, Scope(), 0.25), alias)
+        elif self.chance(0.03):
+            rows = listed([node("", "({})", listed([self.constant(type) for type in types])) for _ in range(3)])
+            tree = node("from", f"(VALUES {{}}) AS {alias}({', '.join(columns)})", rows)
+        else:
+            columns = {name: type for name, (type, _) in COLUMNS.items()}
+            table = self.rng.choices(["t1", "t2", "t3", "t0"], [16, 12, 5, 1])[0]
+            alias = table if table not in scope.names and self.chance(0.4) else alias
+            tree = node("from", TABLE, table) if alias == table else node("from", ALIASED_TABLE, table, alias)
+        values = [node(type, COLUMN, alias, name) for name, type in columns.items()]
+        return Relation(tree, Scope(tuple(values), scope.outer, scope.names | {alias}), values[:1] if "id" in columns else values)
+
+    def joins(self, wanted: list[str], outer: Scope) -> Relation:
+        left = self.source(wanted, outer)
+        while self.spend(0.25 if self.subquery_share else 0.8):
+            kind = self.rng.choices(["INNER", "LEFT", "RIGHT", "FULL", "CROSS", "SEMI", "ANTI", "LATERAL", "ASOF"], [8, 8, 3, 4, 2, 2, 2, 5, 1])[0]
+            right = self.source(wanted, left.scope, left.scope.inner() if kind == "LATERAL" else None)
+            both = dataclasses.replace(right.scope, values=left.scope.values + right.scope.values)
+            on = node("", " ON {}", self.match(left.scope.values, right.scope.values, dataclasses.replace(both, outer=())))
+            are_tables = {left.tree.template, right.tree.template} <= {TABLE, ALIASED_TABLE}
+            if kind == "LATERAL":
+                kind = self.rng.choice(["CROSS", "INNER", "LEFT", "LEFT"])
+                on = on if self.chance(0.3) else Node("", " ON TRUE")
+            elif kind == "ASOF":
+                kind = self.rng.choice(["ASOF", "ASOF LEFT"]) if are_tables else "INNER"
+                # The nearest `id` is unique.
+                equal = node("clause", "{} = {} AND ", left.scope.values[1].sql(), right.scope.values[1].sql()) if are_tables and self.chance(0.6) else ABSENT
+                nearest = f"{self.rng.choice(left.scope.values[:3]).sql()} {self.rng.choice(['<', '<=', '>', '>='])} {right.row_key[0].sql()}"
+                on = node("", " ON {}{}", equal, nearest) if are_tables else on
+            elif are_tables and self.chance(0.1):
+                on = self.fill("", [" USING ({k|n|s|x|k, b})"], both)
+            tree = node("from", f"{{}} {kind} JOIN {{}}{{}}", left.tree, right.tree, "" if kind == "CROSS" else on)
+            if kind in ("SEMI", "ANTI"):
+                left = Relation(tree, dataclasses.replace(both, values=left.scope.values), left.row_key)
+            else:
+                left = Relation(tree, both, left.row_key + right.row_key)
+        return left
+
+    def subquery(self, type: str, scope: Scope) -> Node | None:
+        if not self.spend(self.subquery_share * (1.5 if type == "bool" else 0.5)):
+            return None
+        inner = scope.inner() if self.chance(0.7) else Scope()
+        if type != "bool" or self.chance(0.1):
+            return node(type, "({})", self.scalar(type, inner))
+        if self.chance(0.3):
+            return node(type, "({}EXISTS ({}))", self.rng.choice(["", "NOT "]), self.query(["int"], inner))
+        types = [self.type_in(scope) for _ in range(2 if self.chance(0.15) else 1)]
+        operands = [self.expression(each, scope, int(self.chance(0.2))) for each in types]
+        if len(types) > 1:
+            return node(type, ROW_IN, *operands, self.rng.choice(["", "NOT "]), self.query(types, inner))
+        return node(type, "({} {} ({}))", operands[0], self.fill("", ["{not}IN", "{compare} {ANY|ALL}"], scope), self.query(types, inner))
+
+    def scalar(self, type: str, outer: Scope) -> Node:
+        """A query of at most one row."""
+        if outer.outer and self.chance(0.06):
+            scope = Scope(outer.outer, names=outer.names)
+            return node("", "SELECT {} WHERE {}", self.expression(type, scope, 0), self.condition(scope))
+        source = self.joins([type], outer)
+        scope = source.scope
+        if self.chance(0.6):
+            return node("", "SELECT {} FROM {}{}", self.aggregate(type, scope), source.tree, self.where(scope))
+        select = node("", "SELECT {} FROM {}", self.items([type], scope), source.tree)
+        if source.tree.template in (TABLE, ALIASED_TABLE) and self.chance(0.3):
+            return node("", "{} WHERE {} = {}", select, source.row_key[0].sql(), self.expression("int", Scope(outer.outer).local(), 0))
+        order = self.ordering([self.key(scope.local()), Node("", "1")])
+        return node("", "{}{} ORDER BY {} LIMIT 1{}", select, self.where(scope), order, self.fill("clause", ["", "", "", " OFFSET 1"], scope))

@@ -1,0 +1,55 @@
+"""Generated statements have the right rows, and the oracle in ci/oracle notices when they do not."""
+
+import collections
+
+import pytest
+
+from oracle.checks import SECOND_CHECKS, Case, judge
+from oracle.engines import Engines, servers
+from oracle.run import judge_seeds, summary
+from oracle.shrink import describe, shrink
+
+# These end in INTERNAL: BETWEEN of times of two units, and a DISTINCT with a LIMIT over NaN.
+KNOWN_FAILURES = {0, 175}
+SEEDS = [seed for seed in range(400) if seed not in KNOWN_FAILURES]
+
+
+@pytest.fixture(scope="module")
+def started():
+    with servers() as started:
+        yield started
+
+
+def test_generated_statements_have_the_right_rows(started):
+    judged = judge_seeds(started, SEEDS)
+    failures = [f"seed {seed} {describe(Case.of(seed), verdict)}" for seed, verdict in judged if verdict.is_failure]
+    assert not failures, "\n\n".join(failures)
+    assert sum(verdict.outcome == "returned rows" for _, verdict in judged) > len(SEEDS) / 2, summary(judged)
+    notes = collections.Counter(note for _, verdict in judged for note in verdict.notes)
+    assert min(notes[note] for note in ["ran in stages", *(f"passed the check '{check}'" for check in SECOND_CHECKS if check)]) >= 5, summary(judged)
+
+
+def test_a_wrong_answer_is_found_and_shrunk(started):
+    class LosesUnmatchedRows(Engines):
+        def ours(self, sql, **options):
+            return super().ours(sql.replace("LEFT JOIN", "INNER JOIN"), **options)
+
+    engines = LosesUnmatchedRows(started)
+    cases = (case for case in map(Case.of, SEEDS) if "LEFT JOIN" in case.statement.sql())
+    case, verdict = next((case, verdict) for case in cases if (verdict := judge(engines, case)).cause == "DuckDB")
+    small, verdict = shrink(engines, case, verdict)
+    sql = small.statement.sql()
+    assert verdict.outcome == "differed" and "LEFT JOIN" in sql and len(sql) < min(200, len(case.statement.sql())), sql
+    assert sum(len(table.rows) for name, table in small.tables.items() if name in sql) == 1, describe(small, verdict)
+
+
+@pytest.mark.parametrize(
+    ("check", "mark"), [("partition", "WHERE NOT"), ("no statistics", "has_statistics"), ("no rules", "list_value"), ("three nodes", "is_cluster")]
+)
+def test_each_second_check_can_fail(started, check, mark):
+    class LosesARow(Engines):
+        def ours(self, sql, **options):
+            return super().ours(sql, **options)[mark in f"{sql} {options}" :]
+
+    engines = LosesARow(started)
+    assert any(judge(engines, case).cause == check for case in map(Case.of, SEEDS) if case.second_check == check)
