@@ -68,7 +68,7 @@ pub const SHOW_FUNCTIONS: &str = "SELECT * FROM (
         FROM information_schema.parameters
         GROUP BY specific_name, rid
     ) AS p ON p.specific_name = r.routine_name AND r.function_type <> 'TABLE'
-    WHERE NOT starts_with(r.routine_name, 'checked_')
+    WHERE NOT starts_with(r.routine_name, 'checked_') AND NOT starts_with(r.routine_name, '_')
 ) AS functions";
 
 /// Adds the functions to a session that has `DataFusion`'s defaults. Its statements must also pass through [`bind_arrows`].

@@ -24,7 +24,6 @@ use datafusion::execution::SessionState;
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::OptimizerRule;
-use datafusion::optimizer::optimize_projections::OptimizeProjections;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use flightcache_datafusion::checked::GuardArithmetic;
@@ -40,8 +39,10 @@ use super::full_sorts::FullSorts;
 use super::joins::{CoalesceNestedLoopInput, HideLimitsFromStages, YieldInJoins};
 
 /// The rules for plans with joins. Each runs once, after all of `DataFusion`'s, and walks the plan by itself.
-fn logical_rules() -> Vec<Box<dyn OptimizerRule>> {
-    vec![Box::new(ReorderJoins), Box::new(OptimizeProjections::new())]
+fn logical_rules(state: &SessionState) -> impl Iterator<Item = &(dyn OptimizerRule + Send + Sync)> {
+    // The session has the corrected form of this rule.
+    let projections = state.optimizers().iter().find(|rule| rule.name() == "optimize_projections");
+    std::iter::once(&ReorderJoins as _).chain(projections.map(Arc::as_ref))
 }
 
 /// `DataFusion`'s physical rules and ours. `spills` is for a statement that does not fit memory.
@@ -106,7 +107,7 @@ async fn optimize_joins(
         return Ok(plan);
     }
     let mut plan = lazy_tables::describe(plan, state).await?;
-    for rule in logical_rules() {
+    for rule in logical_rules(state) {
         plan = rule.rewrite(plan, state)?.data;
         note(&plan, rule.name());
     }

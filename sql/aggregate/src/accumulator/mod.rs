@@ -16,12 +16,12 @@ use datafusion::common::Result;
 use datafusion::functions_aggregate::approx_distinct::approx_distinct_udaf;
 use datafusion::functions_aggregate::average::avg_udaf;
 use datafusion::functions_aggregate::count::count_udaf;
-use datafusion::functions_aggregate::min_max::{max_udaf, min_udaf};
 use datafusion::functions_aggregate::sum::sum_udaf;
 use datafusion::logical_expr::AggregateUDF;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::expressions::CastExpr;
+use flightcache_datafusion::aggregate::extremes::{self, max_udaf, min_udaf};
 use flightcache_datafusion::checked;
 use flightcache_piece::is_integer_like;
 
@@ -77,7 +77,8 @@ impl AccumulatorPlan {
         scope: &Scope,
     ) -> Result<(Self, Output)> {
         let replaced = checked::built_in(aggregate.fun());
-        let is = |function: fn() -> Arc<AggregateUDF>| *function() == *replaced.unwrap_or(aggregate.fun());
+        let extreme = extremes::replacement(aggregate.fun());
+        let is = |function: fn() -> Arc<AggregateUDF>| *function() == *replaced.or(extreme.as_deref()).unwrap_or(aggregate.fun());
         let state = aggregate.state_fields()?.last().map_or(DataType::Null, |field| field.data_type().clone());
         let mut expressions = aggregate.expressions();
         let is_sum = is(sum_udaf) || is(avg_udaf);
@@ -90,7 +91,6 @@ impl AccumulatorPlan {
             [argument] if is_extreme && is_integer_like(&state) && argument.data_type(&scope.schema)? == state => {
                 Kind::Extreme { is_max: is(max_udaf) }
             }
-            // The extremes of floats depend on the order in which NaN comes.
             [_] => Kind::Foreign {
                 ignores_repeats: is(approx_distinct_udaf) || (is_extreme && (state.is_string() || state.is_binary())),
             },

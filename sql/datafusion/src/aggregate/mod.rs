@@ -7,6 +7,7 @@
 //!                          Aggregation --read--> AggregateExec over the rows of a share      at the server
 //! ```
 
+pub mod extremes;
 mod read;
 mod sketches;
 #[cfg(test)]
@@ -25,10 +26,11 @@ pub use read::{ExprRewrite, read};
 pub use sketches::version;
 pub(crate) use write::{PushedAggregate, can_say, needed_version};
 
-/// The aggregates that may be asked for: `DataFusion`'s, and the checked ones.
+/// The aggregates that may be asked for: `DataFusion`'s, with our `min` and `max`, and the checked ones.
 static BUILT_IN: LazyLock<HashMap<&'static str, Arc<AggregateUDF>>> = LazyLock::new(|| {
     let known = datafusion::functions_aggregate::all_default_aggregate_functions();
     let names = AGGREGATES.into_iter().chain(LATER_AGGREGATES.map(|(name, _)| name));
     let of_datafusion = names.filter_map(|name| Some((name, Arc::clone(known.iter().find(|known| known.name() == name)?))));
-    of_datafusion.chain([(CHECKED_AVG, checked::avg_udaf()), (CHECKED_SUM, checked::sum_udaf())]).collect()
+    let corrected = of_datafusion.map(|(name, function)| (name, extremes::replacement(&function).unwrap_or(function)));
+    corrected.chain([(CHECKED_AVG, checked::avg_udaf()), (CHECKED_SUM, checked::sum_udaf())]).collect()
 });

@@ -19,7 +19,7 @@ use flightcache_proto::aggregation::{
 };
 use flightcache_proto::predicate::{self, MAX_BYTES};
 
-use super::BUILT_IN;
+use super::{BUILT_IN, extremes};
 use crate::predicate::Writer;
 use crate::snapshot::TableSnapshot;
 use crate::{checked, schema};
@@ -184,6 +184,8 @@ fn write(inputs: &[Arc<dyn PhysicalExpr>], exec: &AggregateExec, table: &TableSn
 pub(crate) fn needed_version(aggregate: &AggregateFunctionExpr) -> Option<u32> {
     let is_plain = !aggregate.ignore_nulls() && !aggregate.is_reversed() && aggregate.order_bys().is_empty();
     let function = checked::built_in(aggregate.fun()).unwrap_or(aggregate.fun());
+    let corrected = extremes::replacement(function);
+    let function = corrected.as_deref().unwrap_or(function);
     // An aggregate of the same name may be another's.
     BUILT_IN.get(function.name()).filter(|known| is_plain && ***known == *function)?;
     version_of(checked::wire_name(aggregate), aggregate.is_distinct())

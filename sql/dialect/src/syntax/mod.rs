@@ -5,6 +5,7 @@
 
 mod calls;
 mod expressions;
+mod grouping_sets;
 mod queries;
 mod repeated_names;
 mod row_subqueries;

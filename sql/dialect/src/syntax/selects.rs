@@ -122,6 +122,7 @@ fn rewrite_group_by(group_by: &mut GroupByExpr, projection: &[SelectItem]) -> Re
             GroupByWithModifier::GroupingSets(_) => return refuse("GROUPING SETS after other keys without a comma"),
         });
     }
+    super::grouping_sets::write_out(keys)?;
     for key in keys {
         if let Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets) = key {
             sets.iter_mut().flatten().try_for_each(|key| resolve_position(key, projection, "a grouping set"))?;

@@ -1,0 +1,58 @@
+"""Joins, aggregates, windows, sorts and limits that plain DataFusion gets wrong, beside DuckDB."""
+
+import pytest
+from beside_duckdb import pair
+
+INF, NAN = float("inf"), float("nan")
+TABLES = {
+    "t": {"id": [1, 2, 3, 4, 5, 6, 7], "k": [1, 1, 2, None, 3, None, 9], "v": [10, 20, 20, 5, None, None, 7], "s": ["a", "b", "b", None, "c", "a", ""]},
+    "u": {"id": [1, 2, 3, 4, 5, 6], "k": [1, 2, 2, None, 4, 1], "w": [10, None, 30, 20, 5, 10]},
+    "n": {
+        "id": [1, 2, 3, 4, 5, 6, 7, 8],
+        "g": [1, 1, 2, 2, 3, 3, None, None],
+        "x": [INF, INF, -INF, -INF, NAN, 1.0, None, 2.0],
+        "l": [[5, 1], [5, None], [None], [1], [], None, [1, None], [None, 1]],
+        "ls": [[{"a": 1}], [{"a": 3}], [{"a": 2}], [{"a": 2}, {"a": 1}], [], None, [{"a": None}], [{"a": 7}]],
+    },
+}
+UNNESTED = "(SELECT k, unnest(l) z FROM (SELECT k, array_agg(id) l FROM t GROUP BY k))"
+IN_ANY_ORDER = [
+    "SELECT a.id FROM u b JOIN t a ON a.k IS NOT DISTINCT FROM b.k JOIN t c ON c.id = a.id",
+    "SELECT t.id, u.id, z.id FROM t JOIN u ON t.v = u.w JOIN t z ON z.k IS NOT DISTINCT FROM u.k",
+    "SELECT g, min(x), max(x), min(ls), max(ls) FROM n GROUP BY g",
+    "SELECT min(ls), max(ls), max(l) FROM n",
+    "SELECT k, v FROM t GROUP BY GROUPING SETS (k, v), (k, v)",
+    "SELECT k, count(*), grouping(k) FROM t GROUP BY CUBE (k, k)",
+    "SELECT k, v, s, count(*) FROM t GROUP BY GROUPING SETS (ROLLUP ((k, v)), s)",
+    "SELECT count(*) FROM t HAVING random() > 2",
+    "SELECT k, first(v ORDER BY id, id DESC), avg(v ORDER BY id), count(v ORDER BY id) FROM t GROUP BY k",
+    "SELECT k, bit_xor(DISTINCT w), count(*) FROM u GROUP BY k",
+    "SELECT array_agg(DISTINCT k ORDER BY k DESC) FROM (SELECT k FROM t ORDER BY k LIMIT 6)",
+    "SELECT string_agg(s, ',' ORDER BY id DESC), string_agg(s, ',' ORDER BY v, id) FROM t",
+    "SELECT array_agg(id ORDER BY ls, id) FROM n",
+    "SELECT id, count(*) OVER (ORDER BY ls) FROM n",
+    "SELECT id, sum(x) OVER w, bit_xor(g) OVER w, avg(DISTINCT g) OVER w FROM n WINDOW w AS (ORDER BY id ROWS 1 PRECEDING)",
+    f"SELECT k, count(*) OVER (ORDER BY k) FROM {UNNESTED}",
+    f"SELECT DISTINCT k FROM {UNNESTED}",
+    f"SELECT k, count(*) FROM {UNNESTED} GROUP BY k, z",
+    "SELECT z, count(*) FROM (SELECT CASE WHEN k > 1 AND v > 1 THEN k ELSE 0 END z FROM t) GROUP BY z",
+]
+ORDERED = [
+    "SELECT id FROM n ORDER BY l DESC, id LIMIT 3",
+    "SELECT DISTINCT x FROM n ORDER BY x DESC LIMIT 3",
+    "SELECT id FROM t WHERE coalesce(k, 1) = 1 ORDER BY CASE v WHEN 10 THEN 5 WHEN 20 THEN 1 END, id",
+    "SELECT k FROM (SELECT * FROM t ORDER BY k LIMIT 7) GROUP BY GROUPING SETS ((k, v), (k)) ORDER BY k",
+    "SELECT * FROM (SELECT 1 c, id FROM t UNION ALL SELECT 0, id FROM u) ORDER BY c, id LIMIT 3",
+    "SELECT c, t.id FROM t LEFT JOIN (SELECT 1 c, k FROM u) z ON t.k = z.k ORDER BY c DESC, t.id",
+]
+
+
+@pytest.fixture(scope="module", params=[1, 3])
+def both(request, tmp_path_factory):
+    with pair(tmp_path_factory.mktemp("operators"), TABLES, request.param) as both:
+        yield both
+
+
+@pytest.mark.parametrize("sql", IN_ANY_ORDER + ORDERED)
+def test_rows_are_those_of_duckdb(both, sql):
+    both.check(sql, ordered=sql in ORDERED)

@@ -1,0 +1,97 @@
+//! Calls of aggregates, with and without `OVER`, in the forms that `DataFusion` computes correctly.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::tree_node::Transformed;
+use datafusion::logical_expr::expr::{AggregateFunction, WindowFunction};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, SortExpr, WindowFunctionDefinition};
+use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use flightcache_datafusion::aggregate::extremes;
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+
+use super::plain::{PlainAggregates, is_mergeable};
+use super::rules::Rewritten;
+
+#[derive(Debug)]
+pub(super) struct CorrectCalls(pub(super) PlainAggregates);
+
+impl OptimizerRule for CorrectCalls {
+    fn name(&self) -> &'static str {
+        "correct_calls"
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        Some(ApplyOrder::BottomUp)
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Rewritten {
+        if !matches!(plan, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)) {
+            return Ok(Transformed::no(plan));
+        }
+        let input = Arc::clone(plan.inputs()[0].schema());
+        rewrite_calls(plan, &mut |expr| match expr {
+            Expr::AggregateFunction(call) => Ok(self.correct_aggregate(call)),
+            Expr::WindowFunction(call) => {
+                let has_floats = call.params.args.iter().any(|value| value.get_type(&*input).is_ok_and(|of| of.is_floating()));
+                Ok(self.correct_window(call, has_floats))
+            }
+            _ => Ok(false),
+        })
+    }
+}
+
+impl CorrectCalls {
+    /// Returns whether the call has changed.
+    fn correct_aggregate(&self, call: &mut AggregateFunction) -> bool {
+        let AggregateFunction { func, params } = call;
+        let keys = params.order_by.len();
+        // Accumulators that have no use for keys take them for further arguments.
+        if func.order_sensitivity().is_insensitive() || ignores_order(func.name()) {
+            params.order_by.clear();
+        }
+        drop_repeated(&mut params.order_by);
+        // Other rules call `DataFusion`'s own `min` and `max`.
+        let mut replacement = extremes::replacement(func);
+        let is_ordered = !params.order_by.is_empty();
+        if (params.distinct && (is_ordered || func.name().starts_with("bit_"))) || (is_ordered && func.name() == "string_agg") {
+            replacement = self.0.get(func);
+        }
+        replacement.map(|replacement| *func = replacement).is_some() || params.order_by.len() < keys
+    }
+
+    fn correct_window(&self, call: &mut WindowFunction, has_floats: bool) -> bool {
+        let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun else { return false };
+        let is_whole_partition = call.params.order_by.is_empty() && call.params.window_frame.is_ever_expanding();
+        let is_exact = matches!(function.name(), "sum" | "avg") && !has_floats && !call.params.distinct;
+        !is_whole_partition && !is_exact && self.0.get(function).map(|plain| *function = plain).is_some()
+    }
+}
+
+fn ignores_order(aggregate: &str) -> bool {
+    is_mergeable(aggregate) || matches!(aggregate, "count" | "median" | "approx_distinct" | "approx_median" | "grouping")
+}
+
+/// The physical planner drops a repeated key from an ordering, but not from the aggregate's state.
+fn drop_repeated(keys: &mut Vec<SortExpr>) {
+    let mut seen = HashSet::new();
+    keys.retain(|key| seen.insert(key.expr.clone()));
+}
+
+/// Lets `change` edit each expression within a node, and keeps the names of the node's columns. It returns whether it has made a change.
+pub(super) fn rewrite_calls(plan: LogicalPlan, change: &mut dyn FnMut(&mut Expr) -> Result<bool>) -> Rewritten {
+    let names = NamePreserver::new(&plan);
+    plan.map_expressions_dyn(|expr| {
+        if matches!(expr, Expr::Column(_) | Expr::GroupingSet(_)) {
+            return Ok(Transformed::no(expr));
+        }
+        let name = names.save(&expr);
+        let changed = expr.transform_up_dyn(|mut expr| {
+            let has_changed = change(&mut expr)?;
+            Ok(Transformed::new_transformed(expr, has_changed))
+        })?;
+        Ok(if changed.transformed { changed.update_data(|expr| name.restore(expr)) } else { changed })
+    })
+}

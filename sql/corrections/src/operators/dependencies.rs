@@ -1,0 +1,119 @@
+//! Functional dependencies, which say that the keys of a `GROUP BY` determine its other columns.
+//!
+//! `DataFusion` keeps them across `UNNEST` and further aggregates, where they no longer hold, and it takes `CAST(key AS …)` for the key. Then
+//! it drops a `DISTINCT` or keys of `GROUP BY` and `ORDER BY`, and counts a window's peers one by one. Each rebuilt node derives them anew,
+//! so they are hidden from each of their readers.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::{DFSchema, FunctionalDependencies, Result};
+use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
+use datafusion::logical_expr::{Aggregate, Distinct, Expr, LogicalPlan};
+use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
+use datafusion::sql::sqlparser::ast::TableFactor;
+use flightcache_dialect::walk::PlanWalks as _;
+
+use super::rules::Rewritten;
+
+fn has_dependencies(plan: &LogicalPlan) -> bool {
+    !plan.schema().functional_dependencies().is_empty()
+}
+
+/// Removes the dependencies from the schema of a plan's result.
+fn hide(plan: &mut LogicalPlan) -> Result<()> {
+    use LogicalPlan as P;
+    if !has_dependencies(plan) {
+        return Ok(());
+    }
+    let schema = match plan {
+        P::Filter(node) => return hide(Arc::make_mut(&mut node.input)),
+        P::Sort(node) => return hide(Arc::make_mut(&mut node.input)),
+        P::Limit(node) => return hide(Arc::make_mut(&mut node.input)),
+        P::Distinct(Distinct::All(input)) => return hide(Arc::make_mut(input)),
+        P::Distinct(Distinct::On(node)) => &mut node.schema,
+        P::Projection(node) => &mut node.schema,
+        P::SubqueryAlias(node) => &mut node.schema,
+        P::Aggregate(node) => &mut node.schema,
+        P::Window(node) => &mut node.schema,
+        P::Join(node) => &mut node.schema,
+        P::Union(node) => &mut node.schema,
+        P::Unnest(node) => &mut node.schema,
+        P::RecursiveQuery(node) => &mut node.schema,
+        _ => return Ok(()),
+    };
+    *schema = Arc::new(DFSchema::clone(schema).with_functional_dependencies(FunctionalDependencies::empty())?);
+    Ok(())
+}
+
+/// Hides the dependencies of subqueries, views and common table expressions from the SQL planner.
+#[derive(Debug)]
+pub(super) struct HideDependencies;
+
+thread_local! {
+    /// Set while a relation is passed on to the default planner. The only way there leads through this planner again.
+    static IS_PASSED_ON: Cell<bool> = const { Cell::new(false) };
+}
+
+impl RelationPlanner for HideDependencies {
+    fn plan_relation(&self, relation: TableFactor, context: &mut dyn RelationPlannerContext) -> Result<RelationPlanning> {
+        if IS_PASSED_ON.take() || !matches!(relation, TableFactor::Table { .. } | TableFactor::Derived { .. }) {
+            return Ok(RelationPlanning::Original(Box::new(relation)));
+        }
+        IS_PASSED_ON.set(true);
+        let plan = context.plan(relation);
+        IS_PASSED_ON.set(false);
+        let mut plan = plan?;
+        hide(&mut plan)?;
+        Ok(RelationPlanning::Planned(Box::new(PlannedRelation { plan, alias: None })))
+    }
+}
+
+pub(super) fn replace_distinct(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+    match plan {
+        LogicalPlan::Distinct(Distinct::All(input)) if has_dependencies(&input) && !input.schema().fields().is_empty() => {
+            let keys = input.schema().columns().into_iter().map(Expr::Column).collect();
+            Ok(Transformed::yes(LogicalPlan::Aggregate(Aggregate::try_new(input, keys, Vec::new())?)))
+        }
+        plan => rule.rewrite(plan, config),
+    }
+}
+
+/// The physical planner drops the repeated keys of a sort too.
+pub(super) fn drop_repeated_keys(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+    if matches!(plan, LogicalPlan::Sort(_)) && has_dependencies(&plan) {
+        return Ok(Transformed::no(plan));
+    }
+    rule.rewrite(plan, config)
+}
+
+pub(super) fn drop_unused_columns(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+    if exists_with_subqueries(&plan, |node| matches!(node, LogicalPlan::Aggregate(node) if has_dependencies(&node.input)))? {
+        let hide_input = |mut node| {
+            if let LogicalPlan::Aggregate(aggregate) = &mut node {
+                hide(Arc::make_mut(&mut aggregate.input))?;
+            }
+            Ok(Transformed::yes(node))
+        };
+        plan = plan.transform_up_with_subqueries_dyn(hide_input)?.data;
+    }
+    rule.rewrite(plan, config)
+}
+
+/// The rule makes a semi join of a join with a unique side. It is worth keeping for plans whose dependencies all hold.
+pub(super) fn eliminate_joins(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+    let is_doubtful = |node: &LogicalPlan| match node {
+        LogicalPlan::Unnest(_) => has_dependencies(node),
+        LogicalPlan::Aggregate(node) => {
+            node.schema.functional_dependencies().iter().any(|key| key.source_indices.len() < node.group_expr.len())
+        }
+        _ => false,
+    };
+    if exists_with_subqueries(&plan, is_doubtful)? { Ok(Transformed::no(plan)) } else { rule.rewrite(plan, config) }
+}
+
+pub(super) fn exists_with_subqueries(plan: &LogicalPlan, is_wanted: fn(&LogicalPlan) -> bool) -> Result<bool> {
+    let visit = |node: &LogicalPlan| Ok(if is_wanted(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
+    Ok(plan.apply_with_subqueries_dyn(visit)? == TreeNodeRecursion::Stop)
+}

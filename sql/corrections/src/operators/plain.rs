@@ -1,0 +1,226 @@
+//! Aggregates without `DataFusion`'s shortcuts. `_plain_sum` is `sum`, but:
+//!
+//! - It is never reversed. A reversed `array_agg` keeps the wrong order with `DISTINCT` or `OVER`.
+//! - It has no accumulator for all groups at once. That of `bit_xor` ignores `DISTINCT`.
+//! - A moving frame never subtracts the rows that leave it. That keeps an infinity for ever, and leaves rounding errors of large values.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use arrow::array::ArrayRef;
+use arrow::datatypes::{DataType, FieldRef};
+use datafusion::common::{Result, ScalarValue, not_impl_err};
+use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature};
+use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
+
+/// Whether an aggregate has a state of fixed size, which takes its rows in any order.
+pub(super) fn is_mergeable(aggregate: &str) -> bool {
+    matches!(aggregate, "sum" | "avg" | "corr")
+        || ["var", "stddev", "covar", "regr_", "bit_", "bool_"].iter().any(|prefix| aggregate.starts_with(prefix))
+}
+
+/// The plain forms by the names of their aggregates. They have names of their own, by which other nodes find them.
+#[derive(Debug)]
+pub(super) struct PlainAggregates(HashMap<String, Arc<AggregateUDF>>);
+
+impl PlainAggregates {
+    pub(super) fn new(aggregates: &[Arc<AggregateUDF>]) -> Self {
+        let plain = |inner: &Arc<AggregateUDF>| Plain { name: format!("_plain_{}", inner.name()), inner: Arc::clone(inner) };
+        // `variance` is a shorthand, which is replaced while a statement is planned.
+        let needed = aggregates.iter().filter(|inner| match inner.name() {
+            "variance" => false,
+            name => is_mergeable(name) || matches!(name, "array_agg" | "string_agg"),
+        });
+        Self(needed.map(|inner| (inner.name().to_owned(), Arc::new(plain(inner).into()))).collect())
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = Arc<AggregateUDF>> {
+        self.0.values().cloned()
+    }
+
+    pub(super) fn get(&self, aggregate: &AggregateUDF) -> Option<Arc<AggregateUDF>> {
+        self.0.get(aggregate.name()).cloned()
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Plain {
+    name: String,
+    inner: Arc<AggregateUDF>,
+}
+
+impl AggregateUDFImpl for Plain {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn signature(&self) -> &Signature {
+        self.inner.signature()
+    }
+
+    fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
+        self.inner.coerce_types(types)
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        self.inner.return_type(types)
+    }
+
+    fn return_field(&self, fields: &[FieldRef]) -> Result<FieldRef> {
+        self.inner.return_field(fields)
+    }
+
+    fn is_nullable(&self) -> bool {
+        self.inner.is_nullable()
+    }
+
+    fn default_value(&self, data_type: &DataType) -> Result<ScalarValue> {
+        self.inner.default_value(data_type)
+    }
+
+    fn state_fields(&self, args: StateFieldsArgs<'_>) -> Result<Vec<FieldRef>> {
+        self.inner.state_fields(args)
+    }
+
+    fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        self.inner.accumulator(args)
+    }
+
+    fn create_sliding_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        if !is_mergeable(self.inner.name()) {
+            return self.inner.create_sliding_accumulator(args);
+        }
+        let builder = AggregateExprBuilder::new(Arc::clone(&self.inner), args.exprs.to_vec());
+        let aggregate = builder.schema(Arc::new(args.schema.clone())).alias(args.name).with_distinct(args.is_distinct).build()?;
+        if args.is_distinct {
+            return Ok(Box::new(DistinctFrame { aggregate, counts: HashMap::new() }));
+        }
+        let newer = aggregate.create_accumulator()?;
+        Ok(Box::new(Frame { aggregate, older: Vec::new(), newer, newer_rows: VecDeque::new() }))
+    }
+}
+
+/// A moving frame as a queue of two stacks, with a constant amortised cost for each row.
+///
+/// 1. Rows enter the newer part, which has one accumulator.
+/// 2. Rows leave the older part, which has a state for each of its suffixes: for the rows `a, b, c` those of `c`, `b c` and `a b c`.
+/// 3. When the older part is empty, the newer part becomes it.
+#[derive(Debug)]
+struct Frame {
+    aggregate: AggregateFunctionExpr,
+    older: Vec<Vec<ScalarValue>>,
+    newer: Box<dyn Accumulator>,
+    /// Batches of arguments, oldest first.
+    newer_rows: VecDeque<Vec<ArrayRef>>,
+}
+
+impl Frame {
+    fn turn_over(&mut self) -> Result<()> {
+        let mut suffix = self.aggregate.create_accumulator()?;
+        while let Some(batch) = self.newer_rows.pop_back() {
+            for row in (0..batch[0].len()).rev() {
+                suffix.update_batch(&batch.iter().map(|values| values.slice(row, 1)).collect::<Vec<_>>())?;
+                self.older.push(suffix.state()?);
+            }
+        }
+        self.newer = self.aggregate.create_accumulator()?;
+        Ok(())
+    }
+}
+
+impl Accumulator for Frame {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.newer_rows.push_back(values.to_vec());
+        self.newer.update_batch(values)
+    }
+
+    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        for _ in 0..values[0].len() {
+            if self.older.is_empty() {
+                self.turn_over()?;
+            }
+            self.older.pop();
+        }
+        Ok(())
+    }
+
+    fn supports_retract_batch(&self) -> bool {
+        true
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        let mut whole = self.aggregate.create_accumulator()?;
+        let newer = if self.newer_rows.is_empty() { None } else { Some(self.newer.state()?) };
+        for state in self.older.last().into_iter().chain(&newer) {
+            whole.merge_batch(&state.iter().map(ScalarValue::to_array).collect::<Result<Vec<_>>>()?)?;
+        }
+        whole.evaluate()
+    }
+
+    fn size(&self) -> usize {
+        (self.older.len() + self.newer_rows.len() + 1) * self.newer.size()
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        not_impl_err!("a moving frame has no partial state")
+    }
+
+    fn merge_batch(&mut self, _: &[ArrayRef]) -> Result<()> {
+        not_impl_err!("a moving frame has no partial state")
+    }
+}
+
+/// A moving frame of `DISTINCT` values. Each result is computed from all of them.
+#[derive(Debug)]
+struct DistinctFrame {
+    aggregate: AggregateFunctionExpr,
+    counts: HashMap<ScalarValue, isize>,
+}
+
+impl DistinctFrame {
+    fn count(&mut self, values: &ArrayRef, change: isize) -> Result<()> {
+        for row in 0..values.len() {
+            let value = ScalarValue::try_from_array(values, row)?;
+            let count = self.counts.remove(&value).unwrap_or(0) + change;
+            if count > 0 {
+                self.counts.insert(value, count);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Accumulator for DistinctFrame {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.count(&values[0], 1)
+    }
+
+    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.count(&values[0], -1)
+    }
+
+    fn supports_retract_batch(&self) -> bool {
+        true
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        let mut whole = self.aggregate.create_accumulator()?;
+        if !self.counts.is_empty() {
+            whole.update_batch(&[ScalarValue::iter_to_array(self.counts.keys().cloned())?])?;
+        }
+        whole.evaluate()
+    }
+
+    fn size(&self) -> usize {
+        self.counts.capacity() * size_of::<(ScalarValue, isize)>()
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        not_impl_err!("a moving frame has no partial state")
+    }
+
+    fn merge_batch(&mut self, _: &[ArrayRef]) -> Result<()> {
+        not_impl_err!("a moving frame has no partial state")
+    }
+}

@@ -1,0 +1,147 @@
+//! Hides the orderings and constants that operators claim falsely, before the planner relies on them to drop sorts and their keys.
+//!
+//! | operator | false claim |
+//! |---|---|
+//! | outer join | a constant of a side stays one when that side is padded with NULLs |
+//! | union | a column that is constant in each input needs no sorting, even for the first rows of all |
+//! | grouping sets | keys keep their order, value and partition, although each set replaces some by NULL |
+//! | limit | a sort above it may move below it, and then needs no more rows than the limit returns |
+//!
+//! A projection passes those columns through `_opaque`, which returns its argument and of which the planner knows nothing.
+
+use std::collections::HashSet;
+use std::sync::{Arc, LazyLock};
+
+use arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{JoinType, Result, ScalarValue};
+use datafusion::logical_expr::{
+    ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
+};
+use datafusion::physical_expr::expressions::{Column, lit};
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::{AcrossPartitions, PhysicalExpr, ScalarFunctionExpr};
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_optimizer::output_requirements::OutputRequirementExec;
+use datafusion::physical_plan::aggregates::{AggregateExec, AggregateInputMode};
+use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
+use datafusion::physical_plan::limit::GlobalLimitExec;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::union::UnionExec;
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _};
+
+type Plan = Arc<dyn ExecutionPlan>;
+
+#[derive(Debug)]
+pub(super) struct HideFalseProperties;
+
+impl PhysicalOptimizerRule for HideFalseProperties {
+    fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+        let hide_below_sorts = |plan: Plan| {
+            let needs_order = !plan.is::<OutputRequirementExec>() && plan.required_input_ordering().iter().any(Option::is_some);
+            if needs_order || plan.is::<SortExec>() { hide_limits(plan, config) } else { Ok(Transformed::no(plan)) }
+        };
+        let plan = plan.transform_up(|plan| {
+            hide_below_sorts(plan)?.transform_data(|plan| {
+                let columns = false_columns(&plan);
+                hide(plan, &columns, config)
+            })
+        });
+        Ok(plan?.data)
+    }
+
+    fn name(&self) -> &'static str {
+        "hide_false_properties"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// Hides the limits to which a sort of this operator's input could move.
+fn hide_limits(plan: Plan, config: &ConfigOptions) -> Result<Transformed<Plan>> {
+    plan.map_children(|input| {
+        if input.is::<GlobalLimitExec>() || (input.fetch().is_some() && !input.children().is_empty()) {
+            let columns = (0..input.schema().fields().len()).collect();
+            hide(input, &columns, config)
+        } else if input.maintains_input_order().contains(&true) || input.is::<UnionExec>() {
+            hide_limits(input, config)
+        } else {
+            Ok(Transformed::no(input))
+        }
+    })
+}
+
+/// The columns of an operator's output about which it claims too much.
+fn false_columns(plan: &Plan) -> HashSet<usize> {
+    if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
+        let keys = aggregate.group_expr();
+        let has_sets = keys.has_grouping_set() && aggregate.mode().input_mode() == AggregateInputMode::Raw;
+        return if has_sets { (0..keys.expr().len()).collect() } else { HashSet::new() };
+    }
+    let join_type = (plan.downcast_ref::<HashJoinExec>().map(|join| *join.join_type()))
+        .or_else(|| plan.downcast_ref::<NestedLoopJoinExec>().map(|join| *join.join_type()))
+        .or_else(|| plan.downcast_ref::<SortMergeJoinExec>().map(SortMergeJoinExec::join_type));
+    let pads = matches!(join_type, Some(JoinType::Left | JoinType::Right | JoinType::Full));
+    if !pads && !plan.is::<UnionExec>() {
+        return HashSet::new();
+    }
+    let constants = plan.equivalence_properties().constants().into_iter();
+    let doubtful = constants.filter(|constant| pads || !matches!(constant.across_partitions, AcrossPartitions::Uniform(Some(_))));
+    doubtful.flat_map(|constant| collect_columns(&constant.expr)).map(|column| column.index()).collect()
+}
+
+fn hide(plan: Plan, columns: &HashSet<usize>, config: &ConfigOptions) -> Result<Transformed<Plan>> {
+    if columns.is_empty() {
+        return Ok(Transformed::no(plan));
+    }
+    let schema = plan.schema();
+    let config = Arc::new(config.clone());
+    let call = |args| -> Result<Arc<dyn PhysicalExpr>> {
+        Ok(Arc::new(ScalarFunctionExpr::try_new(opaque_udf(), args, &schema, Arc::clone(&config))?))
+    };
+    let mut exprs = Vec::new();
+    for (at, field) in schema.fields().iter().enumerate() {
+        let column: Arc<dyn PhysicalExpr> = Arc::new(Column::new(field.name(), at));
+        // A function of constants counts as constant, but a call without arguments does not. The position tells equal columns apart.
+        let value = if columns.contains(&at) { call(vec![column, call(Vec::new())?, lit(at as u64)])? } else { column };
+        exprs.push((value, field.name().clone()));
+    }
+    Ok(Transformed::yes(Arc::new(ProjectionExec::try_new(exprs, plan)?)))
+}
+
+pub(super) fn opaque_udf() -> Arc<ScalarUDF> {
+    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+        // Volatile, so that no rule moves it.
+        Arc::new(Opaque(Signature::one_of(vec![TypeSignature::Nullary, TypeSignature::Any(3)], Volatility::Volatile)).into())
+    });
+    Arc::clone(&FUNCTION)
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Opaque(Signature);
+
+impl ScalarUDFImpl for Opaque {
+    fn name(&self) -> &'static str {
+        "_opaque"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.0
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        Ok(types.first().cloned().unwrap_or(DataType::Null))
+    }
+
+    fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        Ok(args.arg_fields.first().map_or_else(|| Arc::new(Field::new(self.name(), DataType::Null, true)), Arc::clone))
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        Ok(args.args.into_iter().next().unwrap_or(ColumnarValue::Scalar(ScalarValue::Null)))
+    }
+}

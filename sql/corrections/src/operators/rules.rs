@@ -1,0 +1,109 @@
+//! `DataFusion`'s logical rules, each kept away from the plans that it gets wrong.
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{JoinType, NullEquality, Result};
+use datafusion::logical_expr::utils::{conjunction, split_conjunction};
+use datafusion::logical_expr::{Expr, LogicalPlan, Operator, binary_expr};
+use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use flightcache_dialect::walk::PlanWalks as _;
+
+use super::dependencies;
+
+pub(super) type Rewritten = Result<Transformed<LogicalPlan>>;
+type Rule = Arc<dyn OptimizerRule + Send + Sync>;
+/// Stands in for the rule's `rewrite`, and decides what the rule sees.
+type Around = fn(&dyn OptimizerRule, LogicalPlan, &dyn OptimizerConfig) -> Rewritten;
+
+/// Wraps a rule, if it is a faulty one.
+pub(super) fn wrap(rule: &mut Rule) {
+    let around: Around = match rule.name() {
+        "extract_equijoin_predicate" => extract_keys,
+        "eliminate_cross_join" => flatten_joins,
+        "push_down_filter" => push_filter,
+        "single_distinct_aggregation_to_group_by" => group_by_distinct_argument,
+        "replace_distinct_aggregate" => dependencies::replace_distinct,
+        "eliminate_duplicated_expr" => dependencies::drop_repeated_keys,
+        "eliminate_join" => dependencies::eliminate_joins,
+        "optimize_projections" => dependencies::drop_unused_columns,
+        _ => return,
+    };
+    *rule = Arc::new(Wrapped { rule: Arc::clone(rule), around });
+}
+
+#[derive(Debug)]
+struct Wrapped {
+    rule: Rule,
+    around: Around,
+}
+
+impl OptimizerRule for Wrapped {
+    fn name(&self) -> &str {
+        self.rule.name()
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        self.rule.apply_order()
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+        (self.around)(&*self.rule, plan, config)
+    }
+}
+
+/// NULLs match in all keys of a join or in none, and the rule adds `a = b` to keys in which they match. So such keys become conditions again,
+/// and the rule chooses among all.
+fn extract_keys(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+    if let LogicalPlan::Join(join) = &mut plan
+        && join.null_equality == NullEquality::NullEqualsNull
+        && let Some(filter) = join.filter.take()
+    {
+        let keys = join.on.drain(..).map(|(left, right)| binary_expr(left, Operator::IsNotDistinctFrom, right));
+        join.filter = conjunction(keys.chain([filter]));
+        join.null_equality = NullEquality::NullEqualsNothing;
+    }
+    rule.rewrite(plan, config)
+}
+
+/// The rule rebuilds adjacent inner joins, and lets NULLs match in all of them or in none. It gets the subtrees in which they never match.
+fn flatten_joins(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+    let matches_nulls = |node: &LogicalPlan| {
+        matches!(node, LogicalPlan::Join(join)
+            if join.join_type == JoinType::Inner && join.null_equality == NullEquality::NullEqualsNull)
+    };
+    if !dependencies::exists_with_subqueries(&plan, matches_nulls)? {
+        return rule.rewrite(plan, config);
+    }
+    plan.map_subqueries_dyn(|subquery| flatten_joins(rule, subquery, config))?
+        .transform_data(|plan| plan.map_children_dyn(|input| flatten_joins(rule, input, config)))
+}
+
+/// The rule moves a condition without columns below an aggregate, which may return a row for no input. It also evaluates a volatile key twice.
+fn push_filter(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+    let mut conditions = Vec::new();
+    let mut node = &plan;
+    while let LogicalPlan::Filter(filter) = node {
+        conditions.extend(split_conjunction(&filter.predicate));
+        node = &filter.input;
+    }
+    if let LogicalPlan::Aggregate(aggregate) = node {
+        let may_have_total = matches!(aggregate.group_expr[..], [] | [Expr::GroupingSet(_)]);
+        if aggregate.group_expr.iter().any(Expr::is_volatile)
+            || conditions.iter().any(|condition| condition.is_volatile() || (may_have_total && !condition.any_column_refs()))
+        {
+            return Ok(Transformed::no(plan));
+        }
+    }
+    rule.rewrite(plan, config)
+}
+
+/// The rule fails on `count(DISTINCT a, a)`.
+fn group_by_distinct_argument(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+    let has_several =
+        |call: &Expr| matches!(call, Expr::AggregateFunction(call) if call.params.distinct && call.params.args.len() > 1);
+    if matches!(&plan, LogicalPlan::Aggregate(aggregate) if aggregate.aggr_expr.iter().any(has_several)) {
+        return Ok(Transformed::no(plan));
+    }
+    rule.rewrite(plan, config)
+}

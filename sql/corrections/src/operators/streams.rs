@@ -1,0 +1,54 @@
+//! Operators that would run a faulty implementation, replaced by their general form.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
+use datafusion::logical_expr::{WindowFrameBound, WindowFrameUnits};
+use datafusion::physical_expr::window::WindowExpr;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
+use datafusion::physical_plan::{ExecutionPlan, InputOrderMode};
+
+#[derive(Debug)]
+pub(super) struct AvoidFaultyStreams;
+
+impl PhysicalOptimizerRule for AvoidFaultyStreams {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        plan.transform_up(|plan| {
+            // The limit of a `DISTINCT` whose input turns out to be sorted would be taken for that of a top-k aggregation.
+            if let Some(aggregate) = plan.downcast_ref::<AggregateExec>()
+                && aggregate.limit_options().is_some()
+                && !aggregate.is_unordered_unfiltered_group_by_distinct()
+            {
+                return Ok(Transformed::yes(Arc::new(aggregate.with_new_limit_options(None)) as _));
+            }
+            if let Some(window) = plan.downcast_ref::<BoundedWindowAggExec>()
+                && window.input_order_mode == InputOrderMode::Sorted
+                && window.window_expr().iter().any(ends_before_its_row)
+            {
+                let is_partitioned = !window.partition_keys().is_empty();
+                let whole = WindowAggExec::try_new(window.window_expr().to_vec(), Arc::clone(window.input()), is_partitioned)?;
+                return Ok(Transformed::yes(Arc::new(whole) as _));
+            }
+            Ok(Transformed::no(plan))
+        })
+        .data()
+    }
+
+    fn name(&self) -> &'static str {
+        "avoid_faulty_streams"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// For a NULL key, such a frame is all rows with that key. The streaming operator does not wait for those of the next batch.
+fn ends_before_its_row(call: &Arc<dyn WindowExpr>) -> bool {
+    let frame = call.get_window_frame();
+    frame.units == WindowFrameUnits::Range && matches!(frame.end_bound, WindowFrameBound::Preceding(_))
+}

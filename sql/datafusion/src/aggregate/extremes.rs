@@ -1,0 +1,212 @@
+//! `min` and `max` under their own names, with `DataFusion`'s states.
+//!
+//! `DataFusion`'s own start each group of floats at the greatest finite value, and let the order of rows decide about NaN. In lists and
+//! structs they skip NULL elements, and fail on deeper nesting. So those values become integers or bytes of the same order, and `DataFusion`
+//! compares these. As in `DuckDB` and `PostgreSQL`, NaN and a NULL element are greater than all others.
+//!
+//! They are here and not among the other corrections, because scans compute them too.
+
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _, BinaryArray, BooleanArray, new_null_array};
+use arrow::compute::{SortOptions, cast};
+use arrow::datatypes::{DataType, Field, Float64Type, Int64Type};
+use arrow::row::{RowConverter, SortField};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::functions_aggregate::min_max;
+use datafusion::logical_expr::function::AccumulatorArgs;
+use datafusion::logical_expr::utils::AggregateOrderSensitivity;
+use datafusion::logical_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, Documentation, EmitTo, GroupsAccumulator, ReversedUDAF, Signature,
+    StatisticsArgs,
+};
+
+/// `min`, for which NaN and NULL elements are the greatest values.
+pub fn min_udaf() -> Arc<AggregateUDF> {
+    static MIN: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| Arc::new(Extreme(min_max::min_udaf()).into()));
+    Arc::clone(&MIN)
+}
+
+/// `max`, for which NaN and NULL elements are the greatest values.
+pub fn max_udaf() -> Arc<AggregateUDF> {
+    static MAX: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| Arc::new(Extreme(min_max::max_udaf()).into()));
+    Arc::clone(&MAX)
+}
+
+/// The aggregate that replaces `function`, if that is `DataFusion`'s `min` or `max`.
+pub fn replacement(function: &AggregateUDF) -> Option<Arc<AggregateUDF>> {
+    let function = function.inner();
+    function.is::<min_max::Min>().then(min_udaf).or_else(|| function.is::<min_max::Max>().then(max_udaf))
+}
+
+/// Whether a type is nested, and [`ordered_bytes`] takes it.
+pub fn has_ordered_bytes(data_type: &DataType) -> bool {
+    data_type.is_nested() && RowConverter::supports_fields(&[SortField::new(data_type.clone())])
+}
+
+/// Binary values in the order of `values`, and NULL where those are.
+pub fn ordered_bytes(values: &ArrayRef) -> Result<ArrayRef> {
+    let rows = converter(values.data_type())?.convert_columns(std::slice::from_ref(values))?;
+    let (offsets, bytes, _) = rows.try_into_binary()?.into_parts();
+    Ok(Arc::new(BinaryArray::try_new(offsets, bytes, values.logical_nulls())?))
+}
+
+fn converter(data_type: &DataType) -> Result<RowConverter> {
+    let nulls_last = SortOptions { descending: false, nulls_first: false };
+    Ok(RowConverter::new(vec![SortField::new_with_options(data_type.clone(), nulls_last)])?)
+}
+
+/// Turns the bits of a float into an integer of the same order, and back.
+fn flip_negative(bits: i64) -> i64 {
+    if bits < 0 { bits ^ i64::MAX } else { bits }
+}
+
+fn to_keys(values: &[ArrayRef]) -> Result<[ArrayRef; 1]> {
+    if !values[0].data_type().is_floating() {
+        return Ok([ordered_bytes(&values[0])?]);
+    }
+    let key = |value: f64| flip_negative(if value.is_nan() { f64::NAN.abs() } else { value }.to_bits() as i64);
+    Ok([Arc::new(cast(&values[0], &DataType::Float64)?.as_primitive::<Float64Type>().unary::<_, Int64Type>(key))])
+}
+
+fn from_keys(keys: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
+    if let Some(keys) = keys.as_primitive_opt::<Int64Type>() {
+        return Ok(cast(&keys.unary::<_, Float64Type>(|key| f64::from_bits(flip_negative(key) as u64)), data_type)?);
+    }
+    let converter = converter(data_type)?;
+    let null = converter.convert_columns(&[new_null_array(data_type, 1)])?;
+    let parser = converter.parser();
+    let rows = keys.as_binary::<i32>().iter().map(|key| key.map_or(null.row(0), |key| parser.parse(key)));
+    // The converter unpacks dictionaries.
+    Ok(cast(&converter.convert_rows(rows)?[0], data_type)?)
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Extreme(Arc<AggregateUDF>);
+
+/// The arguments for an accumulator of keys, and the type of the values. `None` if `DataFusion` orders the values correctly.
+fn over_keys<'a>(args: &AccumulatorArgs<'a>) -> Option<(AccumulatorArgs<'a>, DataType)> {
+    let values = args.return_type();
+    let keys = if values.is_floating() { DataType::Int64 } else { has_ordered_bytes(values).then_some(DataType::Binary)? };
+    Some((AccumulatorArgs { return_field: Arc::new(Field::new(args.name, keys, true)), ..args.clone() }, values.clone()))
+}
+
+impl AggregateUDFImpl for Extreme {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.0.signature()
+    }
+
+    fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
+        self.0.coerce_types(types)
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        self.0.return_type(types)
+    }
+
+    fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        let Some((args, data_type)) = over_keys(&args) else { return self.0.accumulator(args) };
+        Ok(Box::new(OverKeys { keys: self.0.accumulator(args)?, data_type }))
+    }
+
+    fn create_sliding_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        let Some((args, data_type)) = over_keys(&args) else { return self.0.create_sliding_accumulator(args) };
+        Ok(Box::new(OverKeys { keys: self.0.create_sliding_accumulator(args)?, data_type }))
+    }
+
+    fn groups_accumulator_supported(&self, args: AccumulatorArgs<'_>) -> bool {
+        over_keys(&args).is_some() || self.0.groups_accumulator_supported(args)
+    }
+
+    fn create_groups_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn GroupsAccumulator>> {
+        let Some((args, data_type)) = over_keys(&args) else { return self.0.create_groups_accumulator(args) };
+        Ok(Box::new(OverKeys { keys: self.0.create_groups_accumulator(args)?, data_type }))
+    }
+
+    fn is_descending(&self) -> Option<bool> {
+        self.0.is_descending()
+    }
+
+    fn order_sensitivity(&self) -> AggregateOrderSensitivity {
+        AggregateOrderSensitivity::Insensitive
+    }
+
+    fn reverse_expr(&self) -> ReversedUDAF {
+        ReversedUDAF::Identical
+    }
+
+    fn value_from_stats(&self, args: &StatisticsArgs<'_>) -> Option<ScalarValue> {
+        self.0.value_from_stats(args)
+    }
+
+    fn documentation(&self) -> Option<&Documentation> {
+        self.0.documentation()
+    }
+}
+
+/// An accumulator of keys that takes and returns values. The state of an extreme is its result.
+#[derive(Debug)]
+struct OverKeys<A> {
+    keys: A,
+    data_type: DataType,
+}
+
+impl Accumulator for OverKeys<Box<dyn Accumulator>> {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.keys.update_batch(&to_keys(values)?)
+    }
+
+    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.keys.retract_batch(&to_keys(values)?)
+    }
+
+    fn supports_retract_batch(&self) -> bool {
+        self.keys.supports_retract_batch()
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        self.update_batch(states)
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        ScalarValue::try_from_array(&from_keys(&self.keys.evaluate()?.to_array()?, &self.data_type)?, 0)
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        Ok(vec![self.evaluate()?])
+    }
+
+    fn size(&self) -> usize {
+        self.keys.size()
+    }
+}
+
+impl GroupsAccumulator for OverKeys<Box<dyn GroupsAccumulator>> {
+    fn update_batch(&mut self, values: &[ArrayRef], ids: &[usize], filter: Option<&BooleanArray>, groups: usize) -> Result<()> {
+        self.keys.update_batch(&to_keys(values)?, ids, filter, groups)
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef], ids: &[usize], groups: usize) -> Result<()> {
+        self.update_batch(states, ids, None, groups)
+    }
+
+    fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
+        from_keys(&self.keys.evaluate(emit_to)?, &self.data_type)
+    }
+
+    fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
+        Ok(vec![self.evaluate(emit_to)?])
+    }
+
+    fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
+        self.keys.convert_to_state(&to_keys(values)?, filter)?.iter().map(|keys| from_keys(keys, &self.data_type)).collect()
+    }
+
+    fn size(&self) -> usize {
+        self.keys.size()
+    }
+}
