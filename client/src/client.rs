@@ -23,16 +23,18 @@ use crate::connect::{AuthorizedChannel, ConnectOptions, explain};
 use crate::connection::{Connection, flight};
 use crate::retry::{from_status, retrying};
 use crate::routes::Routes;
+use crate::sql::SessionCookie;
 
 /// Servers asked at a time, where all are.
 const SERVERS_AT_A_TIME: usize = 16;
 
-/// A connection to a Flightcache. Cheap to clone; clones share routes and channels.
+/// A connection to a Flightcache. Cheap to clone; clones share routes, channels and the session of SQL.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) routes: Arc<Routes>,
     /// The step of a trace that requests are a part of.
     pub(crate) span: Option<SpanContext>,
+    pub(crate) session: Arc<SessionCookie>,
 }
 
 /// A resident object, as `ListFlights` tells it.
@@ -60,7 +62,7 @@ impl ConnectOptions {
 
     /// The same without asking the server anything yet: the connection is made, and the slot map learned, when they are needed.
     pub fn lazy(&self, location: &str) -> Result<Client> {
-        Ok(Client { routes: Arc::new(Routes::new(location, self)?), span: None })
+        Ok(Client { routes: Arc::new(Routes::new(location, self)?), span: None, session: Arc::default() })
     }
 }
 

@@ -100,7 +100,7 @@ impl OwnerReader {
         let mut options = options.clone();
         options.memory = Some(memory);
         let routes = Routes::new(location, &options)?.told_by(MapSource(Arc::new(map)));
-        Ok(Self(Client { routes: Arc::new(routes), span: None }))
+        Ok(Self(Client { routes: Arc::new(routes), span: None, session: Arc::default() }))
     }
 
     /// What an owner of the slot answers, as a part of `span`; another where that one fails, and on from where it broke off.

@@ -20,6 +20,7 @@ use datafusion::sql::sqlparser::tokenizer::Tokenizer;
 use flightcache::Client;
 use flightcache::datafusion::to_datafusion;
 use flightcache_datafusion::{identifiers, number_placeholders, time_travel, with_exact_literals};
+use flightcache_functions::{set_time_zone, with_time_zones};
 
 use crate::catalogs::CatalogTables;
 use crate::writes::{Place, WriteRouter};
@@ -42,7 +43,7 @@ impl Engine {
         let state = SessionContext::new_with_config(config)
             .into_state_builder()
             .with_query_planner(Arc::new(flightcache_corrections::CorrectedPlanner));
-        let mut state = with_exact_literals(flightcache::datafusion::with_rules(state, None)).build();
+        let mut state = with_time_zones(with_exact_literals(flightcache::datafusion::with_rules(state, None))).build();
         flightcache_functions::register(&mut state)?;
         flightcache_datafusion::checked::register(&mut state)?;
         let session: SessionContext = flightcache_corrections::correct(state).into();
@@ -89,8 +90,12 @@ impl Engine {
         sql: &str,
         parameters: Option<ParamValues>,
     ) -> Result<(DataFrame, Option<&'static str>)> {
-        let state = self.session.state();
+        let mut state = self.session.state();
+        if let Some(zone) = state.config_options().execution.time_zone.clone() {
+            set_time_zone(&mut state, &zone)?;
+        }
         let mut statement = parse(sql, &state)?;
+        crate::time_zone::check_setting(&mut statement)?;
         let own_names = self.tables.registered.table_names();
         let router = WriteRouter { client: &self.tables.client, session: &self.session, own_names };
         let Place::Session { warning } = router.place(&mut statement).await? else {

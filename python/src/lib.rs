@@ -22,6 +22,7 @@ mod put;
 mod rows;
 mod runtime;
 mod table;
+mod time_zone;
 mod versions;
 mod writes;
 

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::{ArrayRef, RecordBatch, UInt64Array};
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::{Result, TableReference, plan_err};
 use datafusion::prelude::{DataFrame, SessionContext};
 use datafusion::sql::parser::Statement;
@@ -77,15 +76,17 @@ impl WriteRouter<'_> {
     pub(crate) async fn run_at_server(&self, statement: &Statement, sql: &str, has_parameters: bool) -> Result<DataFrame> {
         let state = self.session.state();
         let own = state.resolve_table_references(statement)?.into_iter().find(|name| self.is_own(name));
-        let has_time_zone = state.config_options().execution.time_zone != ConfigOptions::default().execution.time_zone;
         let unknown = own.map(|name| format!("this connection's {:?}", name.table()));
-        let unknown = unknown.or(has_parameters.then(|| "parameters".to_owned()));
-        if let Some(unknown) = unknown.or(has_time_zone.then(|| "this connection's time zone".to_owned())) {
+        if let Some(unknown) = unknown.or(has_parameters.then(|| "parameters".to_owned())) {
             return plan_err!(
                 "a statement that writes runs at the server, without {unknown}: use cache.put(url, cache.sql(query))"
             );
         }
-        let mut response = self.client.sql(sql).await.map_err(to_datafusion)?;
+        let client = self.client.new_session();
+        if let Some(zone) = &state.config_options().execution.time_zone {
+            client.sql(format!("SET TimeZone = '{zone}'")).await.map_err(to_datafusion)?;
+        }
+        let mut response = client.sql(sql).await.map_err(to_datafusion)?;
         while response.try_next().await.map_err(to_datafusion)?.is_some() {}
         let count: ArrayRef = Arc::new(UInt64Array::from(vec![response.stats().rows]));
         self.session.read_batch(RecordBatch::try_from_iter([("count", count)])?)

@@ -184,6 +184,17 @@ def test_statements_write_at_the_server_and_once(cache, writable, lake):
     assert ids(writable.scan("scratch://made")) == ids(pq.read_table(lake / "out/made.parquet")) == [1, 2, 3]
 
 
+def test_queries_and_writes_have_the_connections_time_zone(cache):
+    hour = "SELECT hour(TIMESTAMPTZ '2024-07-01 00:00:00+00') AS id"
+    cache.sql("SET TIME ZONE 'asia/tokyo'")
+    cache.sql(f"COPY ({hour}) TO 'scratch://zoned'")
+    assert ids(cache.sql(hour)) == ids(cache.sql("FROM zoned")) == [9]
+    with pytest.raises(flightcache.InvalidRequest, match="no time zone"):
+        cache.sql("SET TimeZone = 'Mars/Olympus'")
+    cache.sql("SET TIME ZONE DEFAULT")
+    assert ids(cache.sql(hour)) == [0]
+
+
 def test_names_of_the_connection_never_mean_the_servers(cache, writable, caplog):
     cache.sql("CREATE TEMPORARY TABLE twice AS SELECT 9 AS id")
     cache.put("scratch://twice", ROWS)

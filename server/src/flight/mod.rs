@@ -9,7 +9,7 @@
 //!  sql/: the commands and tickets of Flight SQL, over crate::sql
 //! ```
 //!
-//! `request_memory.rs` bounds the memory that requests take until they are answered, and `deadline.rs` their time.
+//! `request_memory.rs` bounds the memory that requests take until they are answered, and `deadline.rs` their time. `session_cookie.rs` carries sessions.
 
 mod actions;
 mod batch;
@@ -28,6 +28,7 @@ mod request_memory;
 mod request_span;
 mod response;
 mod service;
+mod session_cookie;
 mod sql;
 mod status;
 mod unix;

@@ -36,6 +36,7 @@ use super::reader_timeouts::ReaderTimeouts;
 use super::request_memory::{CountedBody, RequestBudget, RequestBytes};
 use super::request_span::RequestSpan;
 use super::response::AnyBody;
+use super::session_cookie::{SessionCookie, SupersededCookies};
 use super::status::status;
 use super::write_buffer::BufferedStream;
 use crate::access::{Access, Caller, ConnectionInfo};
@@ -84,6 +85,7 @@ pub struct FlightPort {
     request_budget: Arc<RequestBudget>,
     put_budget: PutBudget,
     readers: Arc<ReaderTimeouts>,
+    superseded: Arc<SupersededCookies>,
     /// None if no spans are exported.
     spans: Option<Arc<SpanQueue>>,
 }
@@ -160,6 +162,7 @@ impl FlightPort {
             request_budget: RequestBudget::new(bounds.request_memory),
             put_budget: PutBudget::new(bounds.request_memory),
             readers: ReaderTimeouts::new(bounds.reader_timeout),
+            superseded: Arc::default(),
             spans,
         }
     }
@@ -206,7 +209,19 @@ impl FlightPort {
                 let spans = self.spans.as_ref().filter(|_| !is_health);
                 let meter = Arc::new(ScanMeter::within(spans.map(|spans| spans.begin(request.headers()))));
                 *span = RequestSpan::new(&meter, request.uri().path());
-                self.route(request, caller, bytes, meter).await
+                let cookie = SessionCookie::read(&request, &caller, &self.superseded);
+                let (caller, cookie) = match cookie {
+                    Some(cookie) => {
+                        (cookie.caller(), Some((cookie, Arc::clone(&self.superseded), self.engine.slot_map().nodes().len() > 1)))
+                    }
+                    None => (caller, None),
+                };
+                let mut response = self.route(request, caller, bytes, meter).await;
+                match cookie.map(|(cookie, superseded, is_cluster)| cookie.write(response.headers_mut(), &superseded, is_cluster))
+                {
+                    Some(Err(error)) => status(&error).into_http::<tonic::body::Body>().map(any),
+                    _ => response,
+                }
             }
             Err(error) => {
                 self.engine.metrics().requests.with_label_values(&["any", error.kind.as_str()]).inc();

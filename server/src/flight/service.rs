@@ -261,7 +261,7 @@ impl FlightService for FlightcacheService {
         unsupported("PollFlightInfo")
     }
 
-    /// Returns the bearer that clients send from then on: the secret itself, or a short bearer for a long one. There are no sessions.
+    /// Returns the bearer that clients send from then on: the secret itself, or a short bearer for a long one.
     async fn handshake(&self, request: Request<Streaming<HandshakeRequest>>) -> TonicResult<Self::HandshakeStream> {
         let secret = self.count("handshake", bearer_of(request.metadata().as_ref()))?;
         let bearer = secret.map(|secret| match (request.extensions().get::<Arc<Access>>(), caller(&request)) {

@@ -7,9 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
+use chrono::{DateTime, Utc};
 use datafusion::catalog::information_schema::INFORMATION_SCHEMA;
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, TableProvider};
 use datafusion::common::{ResolvedTableReference, Result as PlanResult, TableReference};
+use datafusion::execution::SessionState;
 use flightcache_datafusion::{CachedTable, time_travel, to_datafusion};
 use flightcache_proto::Result;
 use flightcache_table::{NameKind, NamedDefinition, TableDefinition, TableRegistry, ViewDefinition};
@@ -17,7 +19,7 @@ use flightcache_table::{NameKind, NamedDefinition, TableDefinition, TableRegistr
 use super::external_catalogs::ExternalCatalogs;
 use super::information_schema::{InformationSchema, ListingScope};
 use super::local::LocalCache;
-use super::state::SessionStates;
+use super::state::{SessionStates, Spilling};
 use super::views::NameResolver;
 use super::{CATALOG, SCHEMA};
 
@@ -129,8 +131,9 @@ impl StatementSchema {
         &self.catalogs
     }
 
-    pub(super) fn states(&self) -> &SessionStates {
-        &self.states
+    /// A session in the caller's time zone. See [`SessionStates::of_statement`].
+    pub(super) fn state(&self, spilling: Spilling, now: DateTime<Utc>, nodes: usize) -> flightcache_proto::Result<SessionState> {
+        self.states.of_statement(spilling, now, nodes, self.cache.caller().time_zone()?)
     }
 
     /// The view of a name in the server's own schema. A statement sees one definition of it.

@@ -13,7 +13,7 @@ use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch, StringArray}
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::information_schema::{INFORMATION_SCHEMA_TABLES, InformationSchemaProvider};
-use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, Session, TableProvider};
+use datafusion::catalog::{CatalogProvider, CatalogProviderList, MemTable, SchemaProvider, Session, TableProvider};
 use datafusion::common::{DFSchema, Result, internal_datafusion_err};
 use datafusion::datasource::ViewTable;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableProviderFilterPushDown, TableType};
@@ -29,7 +29,6 @@ use super::external_catalogs::TableNames;
 use super::views::{NameResolver, ResolvedNames};
 use super::{CATALOG, SCHEMA, show};
 
-/// Tells `DataFusion`'s settings, which are the operator's business: directories, for instance.
 const SETTINGS_TABLE: &str = "df_settings";
 const NAME_COLUMNS: [&str; 3] = ["table_catalog", "table_schema", "table_name"];
 const TABLES_AT_A_TIME: usize = 8;
@@ -127,16 +126,13 @@ impl InformationSchema {
 #[async_trait]
 impl SchemaProvider for InformationSchema {
     fn table_names(&self) -> Vec<String> {
-        INFORMATION_SCHEMA_TABLES.iter().filter(|name| **name != SETTINGS_TABLE).map(ToString::to_string).collect()
+        INFORMATION_SCHEMA_TABLES.iter().map(ToString::to_string).collect()
     }
 
     async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
         let name = name.to_ascii_lowercase();
-        if name == SETTINGS_TABLE {
-            return Ok(None);
-        }
         let Some(empty) = table_over(Listing::default(), &name).await? else { return Ok(None) };
-        if !matches!(name.as_str(), "tables" | "columns" | "views" | "schemata") {
+        if !matches!(name.as_str(), "tables" | "columns" | "views" | "schemata" | SETTINGS_TABLE) {
             return Ok(Some(empty));
         }
         Ok(Some(Arc::new(InformationTable { information_schema: self.clone(), name, empty })))
@@ -151,7 +147,7 @@ async fn table_over(listing: Listing<ListedCatalog>, name: &str) -> Result<Optio
     InformationSchemaProvider::new(Arc::new(listing)).table(name).await
 }
 
-/// A table of the information schema whose rows depend on a listing.
+/// A table of the information schema whose rows depend on a listing, or on the session.
 #[derive(Debug)]
 struct InformationTable {
     information_schema: InformationSchema,
@@ -181,11 +177,26 @@ impl TableProvider for InformationTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
+        if self.name == SETTINGS_TABLE {
+            return settings(self.schema(), state)?.scan(state, projection, &[], limit).await;
+        }
         let listing = self.information_schema.listing(&self.name, state, filters).await?;
         let table = table_over(listing, &self.name).await?;
         let table = table.ok_or_else(|| internal_datafusion_err!("information_schema.{} is gone", self.name))?;
         table.scan(state, projection, &[], limit).await
     }
+}
+
+/// The session's options. `DataFusion`'s own table has those of the runtime too, which are the operator's business: directories, for instance.
+fn settings(schema: SchemaRef, state: &dyn Session) -> Result<MemTable> {
+    let entries = state.config_options().entries();
+    let columns: [StringArray; 3] = [
+        entries.iter().map(|entry| Some(entry.key.as_str())).collect(),
+        entries.iter().map(|entry| entry.value.as_deref()).collect(),
+        entries.iter().map(|entry| Some(entry.description)).collect(),
+    ];
+    let batch = RecordBatch::try_new(Arc::clone(&schema), columns.map(|column| Arc::new(column) as ArrayRef).into())?;
+    MemTable::try_new(schema, vec![vec![batch]])
 }
 
 /// Catalog, schema and name of the tables that may pass the filters.

@@ -15,8 +15,8 @@
 //! What a statement may take is bounded: its text (`statement_limits.rs`), its time and all that it allocates (`supervisor.rs`), what operators keep, in memory and
 //! on disk (`memory/`, `compact_batches.rs`).
 //!
-//! Rows are written by `write/`. Names may be made and dropped (`table/names.rs`), which all servers are told of (`replicate_tables.rs`, `learn_tables.rs`). A statement is all there is to a request:
-//! no session, nothing kept for a client ([`Handle`]) but, while an answer is read, how to cancel it (`statement_registry.rs`).
+//! Rows are written by `write/`. Names may be made and dropped (`table/names.rs`), which all servers are told of (`replicate_tables.rs`, `learn_tables.rs`). A request brings its statement and its caller's
+//! session: nothing is kept for a client ([`Handle`]) but, while an answer is read, how to cancel it (`statement_registry.rs`).
 
 mod answers;
 mod bare_limit;
@@ -73,7 +73,7 @@ pub use parameters::Parameters;
 pub use plan_version::PLAN_VERSION;
 pub use run::StatementStream;
 pub use session::{PreparedStatement, Sql};
-pub use settings::check_setting;
+pub use settings::{canonical_time_zone, check_setting, set_option};
 pub use stages::PATH as TASKS_PATH;
 pub use statement_limits::MAX_SQL_BYTES;
 pub use write::Destination;

@@ -127,7 +127,7 @@ impl RunRequest {
     async fn query(&self) -> Result<Option<(Handle, Query)>> {
         let mut handle = self.handle.clone();
         handle.sql = long_values::fold(handle.sql);
-        match self.sql.read(&handle, &self.meter)? {
+        match self.sql.read(&handle, &self.caller, &self.meter)? {
             StatementRequest::Query(query) => Ok(Some((handle, query))),
             StatementRequest::Change(Statement::Write) => {
                 self.sql.check_writing()?;

@@ -24,9 +24,10 @@ use super::external_catalogs::ExternalCatalogs;
 use super::handle::Handle;
 use super::local::LocalCache;
 use super::plan::{StatementCache, StatementRequest};
+use super::settings::{TIME_ZONE, set_option};
 use super::stages::Stages;
 use super::state::SessionStates;
-use super::statement::Statement;
+use super::statement::{SessionStatement, Statement};
 use super::statement_registry::{StatementRegistry, listed_text};
 use super::supervisor::Supervisor;
 use super::views::NameResolver;
@@ -220,10 +221,20 @@ impl Sql {
         let (sql, caller, meter) = (Arc::clone(self), caller.clone(), Arc::clone(meter));
         let prepared = async move {
             handle.sql = long_values::fold(handle.sql);
-            let query = match sql.read(&handle, &meter)? {
+            let query = match sql.read(&handle, &caller, &meter)? {
                 StatementRequest::Query(query) => query,
                 StatementRequest::Change(change) => {
                     sql.check(&change, &caller)?;
+                    // Clients read the session of a flight at once, but that of its stream only at the end, if at all.
+                    if to_run && caller.session().is_some() {
+                        match &change {
+                            Statement::Session(SessionStatement::SetTimeZone(zone)) => {
+                                set_option(&caller, TIME_ZONE, zone.as_deref())?
+                            }
+                            Statement::Session(SessionStatement::ResetAll) => set_option(&caller, TIME_ZONE, None)?,
+                            _ => {}
+                        }
+                    }
                     let empty = Arc::new(Schema::empty());
                     return Ok(PreparedStatement {
                         handle: Handle { id, ..handle },

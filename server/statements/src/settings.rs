@@ -1,11 +1,16 @@
-//! The settings that drivers set and ask for. The server keeps no sessions, so a value is accepted only if it holds anyway.
+//! The settings that drivers set and ask for. A session has its own `TimeZone`. Of the others, a value is accepted only if it holds anyway.
 
+use std::sync::Arc;
+
+use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::log::excerpt;
 use flightcache_proto::{Error, ErrorKind, Result};
 
+use super::error::from_datafusion;
 use super::{CATALOG, SCHEMA};
 
-/// The one setting that SQL can change, for its connection (`access/transaction.rs`).
+pub(super) const TIME_ZONE: &str = "TimeZone";
+/// It belongs to the connection (`caller/transaction.rs`).
 pub(super) const READ_ONLY: &str = "default_transaction_read_only";
 
 const FULL_NAMES: &str = "Name other tables in full, as catalog.schema.table";
@@ -23,11 +28,12 @@ pub(super) struct Setting {
 
 static SETTINGS: [Setting; 14] = [
     Setting {
-        name: "TimeZone",
+        name: TIME_ZONE,
         aliases: &["time_zone"],
         value: "UTC",
         also_holds: is_utc,
-        advice: "Convert values, as in ts AT TIME ZONE 'UTC' AT TIME ZONE 'Europe/Paris'",
+        advice: "Only a session has another one, and that needs cookies: in ADBC, set adbc.flight.sql.rpc.with_cookie_middleware to true. \
+                 Or convert values, as in ts AT TIME ZONE 'UTC' AT TIME ZONE 'Europe/Paris'",
     },
     Setting { name: "search_path", aliases: &[], value: SCHEMA, also_holds: is_own_search_path, advice: FULL_NAMES },
     Setting {
@@ -111,7 +117,26 @@ pub fn check_setting(name: &str, value: &str) -> Result<()> {
     if value.eq_ignore_ascii_case(fixed) || also_holds(&value.trim().to_ascii_lowercase()) {
         return Ok(());
     }
-    Err(Error::invalid(format!("{name} is '{fixed}' and cannot be changed, since the server keeps no sessions. {advice}")))
+    Err(Error::invalid(format!("{name} is '{fixed}' and cannot be changed. {advice}")))
+}
+
+/// Sets a setting of the caller's session, or resets it if there is no value. Fails like [`check_setting`] for one that cannot be changed.
+pub fn set_option(caller: &Caller, name: &str, value: Option<&str>) -> Result<()> {
+    match caller.session() {
+        Some(session) if find(name)?.name == TIME_ZONE => {
+            session.set_time_zone(value.map(canonical_time_zone).transpose()?.as_deref());
+            Ok(())
+        }
+        _ => value.map_or(Ok(()), |value| check_setting(name, value)),
+    }
+}
+
+/// The name by which a session knows a time zone.
+pub fn canonical_time_zone(zone: &str) -> Result<Arc<str>> {
+    if is_utc(&zone.trim().to_ascii_lowercase()) {
+        return Ok("UTC".into());
+    }
+    flightcache_functions::zone_name(zone.trim()).map_err(|error| from_datafusion(&error))
 }
 
 pub(super) fn find(name: &str) -> Result<&'static Setting> {

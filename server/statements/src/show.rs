@@ -9,7 +9,7 @@ use flightcache_table::{NameKind, TableDefinition, ViewDefinition};
 
 use super::catalog::StatementSchema;
 use super::error::from_datafusion;
-use super::settings::READ_ONLY;
+use super::settings::{READ_ONLY, TIME_ZONE};
 use super::statement::{Listed, Show};
 use super::{CATALOG, SCHEMA};
 
@@ -17,8 +17,14 @@ use super::{CATALOG, SCHEMA};
 pub(super) async fn query(show: &Show, names: &StatementSchema) -> Result<String> {
     match show {
         Show::Setting(setting) => {
-            let is_turned_on = setting.name == READ_ONLY && names.cache().caller().transaction().is_read_only();
-            Ok(format!("SELECT {} AS {}", literal(if is_turned_on { "on" } else { setting.value }), identifier(setting.name)))
+            let caller = names.cache().caller();
+            let zone = caller.time_zone()?;
+            let value = match (setting.name, &zone) {
+                (READ_ONLY, _) if caller.transaction().is_read_only() => "on",
+                (TIME_ZONE, Some(zone)) => zone,
+                _ => setting.value,
+            };
+            Ok(format!("SELECT {} AS {}", literal(value), identifier(setting.name)))
         }
         Show::List { listed, catalog, schema, pattern } => {
             let catalog =

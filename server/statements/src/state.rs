@@ -53,7 +53,7 @@ pub(super) struct SessionStates {
 
 impl SessionStates {
     pub(super) fn new(config: &SqlConfig, runtime_env: &Arc<RuntimeEnv>) -> Result<Self> {
-        let builder = with_exact_literals(SessionStateBuilder::new())
+        let builder = flightcache_functions::with_time_zones(with_exact_literals(SessionStateBuilder::new()))
             .with_config(options(config))
             .with_runtime_env(Arc::clone(runtime_env))
             .with_default_features();
@@ -78,7 +78,13 @@ impl SessionStates {
     }
 
     /// The session of a statement in which `now()` means `now`, and whose joins may take the memory of so many nodes.
-    pub(super) fn of_statement(&self, spilling: Spilling, now: DateTime<Utc>, nodes: usize) -> SessionState {
+    pub(super) fn of_statement(
+        &self,
+        spilling: Spilling,
+        now: DateTime<Utc>,
+        nodes: usize,
+        zone: Option<Arc<str>>,
+    ) -> Result<SessionState> {
         let mut state = SessionState::clone(if spilling == Spilling::AsEstimated { &self.base } else { &self.spilling });
         if spilling == Spilling::InFewPartitions {
             *state.config_mut() = state.config().clone().with_target_partitions(FEW_PARTITIONS).with_batch_size(SMALL_BATCH_ROWS);
@@ -86,9 +92,14 @@ impl SessionStates {
         if let Some(bytes) = self.memory_bytes {
             state.config_mut().set_extension(Arc::new(OperatorMemory(bytes as f64 * nodes as f64)));
         }
+        if let Some(zone) = zone {
+            let set = flightcache_functions::set_time_zone(&mut state, &zone);
+            set.and_then(|()| super::setting_functions::register(&mut state))
+                .map_err(|e| Error::internal(e.strip_backtrace()))?;
+        }
         state.mark_start_execution();
         state.execution_props_mut().query_execution_start_time = Some(now);
-        state
+        Ok(state)
     }
 }
 

@@ -11,6 +11,7 @@ use flightcache_table::NameKind;
 use super::error::from_datafusion;
 use super::handle::Handle;
 use super::session::Sql;
+use super::settings::{TIME_ZONE, canonical_time_zone, set_option};
 use super::statement::{Definition, NameChange, SessionStatement, Statement};
 use super::views::NameResolver;
 
@@ -55,6 +56,18 @@ impl Sql {
             }
             Statement::Session(SessionStatement::AlreadyHolds) => {}
             Statement::Session(SessionStatement::SetReadOnly(is_read_only)) => transaction.set_read_only(is_read_only),
+            Statement::Session(SessionStatement::SetTimeZone(zone)) => set_option(caller, TIME_ZONE, zone.as_deref())?,
+            Statement::Session(SessionStatement::ExpectTimeZone(zone)) => {
+                if *canonical_time_zone(&zone)? != *caller.time_zone()?.as_deref().unwrap_or("UTC") {
+                    return Err(Error::invalid(
+                        "SET LOCAL cannot change TimeZone, as there are no transactions: leave out LOCAL",
+                    ));
+                }
+            }
+            Statement::Session(SessionStatement::ResetAll) => {
+                transaction.set_read_only(false);
+                set_option(caller, TIME_ZONE, None)?;
+            }
             Statement::Session(SessionStatement::Begin) => transaction.begin(),
             Statement::Session(SessionStatement::Commit) => transaction.commit(),
             Statement::Session(SessionStatement::Rollback) => transaction.roll_back()?,

@@ -156,7 +156,7 @@ impl NameResolver {
         if !matches!(&parsed, Parsed::Statement(sql) if matches!(**sql, Sql::Query(_))) {
             return Err(Error::invalid("a view is defined by a query, such as SELECT"));
         }
-        let mut state = self.names.states().of_statement(Spilling::AsEstimated, Utc::now(), 1);
+        let mut state = self.names.state(Spilling::AsEstimated, Utc::now(), 1)?;
         state.register_catalog_list(Arc::new(StatementCatalogs::new(self.clone(), ListingScope::All)));
         let plan = logical_plan(&state, parsed, &definition.query).await?;
         let depth = self.resolved.depth() + 1;

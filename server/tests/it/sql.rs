@@ -375,7 +375,6 @@ async fn tables_are_made_and_dropped_within_the_sources() {
         ("SET datafusion.execution.target_partitions = 1", ErrorKind::Unsupported),
         ("EXPLAIN ANALYZE INSERT INTO trips SELECT * FROM trips", ErrorKind::Unsupported),
         ("SHOW ALL", ErrorKind::Unsupported),
-        ("SELECT * FROM information_schema.df_settings", ErrorKind::NotFound),
         ("SELECT * FROM '/etc/passwd'", ErrorKind::NotFound),
         ("SELECT * FROM './Cargo.toml'", ErrorKind::NotFound),
         ("CREATE EXTERNAL TABLE x STORED AS PARQUET LOCATION '/etc/'", ErrorKind::InvalidRequest),

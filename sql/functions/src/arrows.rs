@@ -154,9 +154,13 @@ fn last_operand(expr: &mut Expr) -> Option<(u8, &mut Expr)> {
 }
 
 fn power(base: Expr, exponent: Expr) -> Expr {
-    let args = [base, exponent].map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).into();
+    call("power", [base, exponent])
+}
+
+pub(crate) fn call(name: &str, args: [Expr; 2]) -> Expr {
+    let args = args.map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).into();
     Expr::Function(Function {
-        name: vec![Ident::new("power")].into(),
+        name: vec![Ident::new(name)].into(),
         uses_odbc_syntax: false,
         parameters: FunctionArguments::None,
         args: FunctionArguments::List(FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() }),

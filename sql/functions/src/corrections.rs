@@ -25,7 +25,7 @@ use crate::format::functions::PARSE_TIME;
 use crate::forms::{INTERVAL, TIMESTAMP};
 use crate::json;
 use crate::stand_in::stand_in;
-use crate::time::{arithmetic, parts};
+use crate::time::{arithmetic, parts, zone};
 
 /// The functions that take patterns after their text.
 const READS_TIMES: [&str; 8] = [
@@ -155,7 +155,7 @@ fn part(name: &str, time: &Expr, schema: &DFSchema) -> Option<Expr> {
         "microsecond",
     ];
     let folded = name.to_lowercase();
-    let function = parts::NUMBERS.iter().find(|function| function.names.contains(&folded.as_str()));
+    let function = parts::NUMBERS.iter().chain(zone::clock::PARTS).find(|function| function.names.contains(&folded.as_str()));
     if let Some(function) = function.filter(|_| !BUILT_IN.contains(&folded.as_str())) {
         return Some(cast(function.call(vec![time.clone()]), DataType::Int32));
     }

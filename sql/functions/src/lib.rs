@@ -39,13 +39,16 @@ use datafusion::logical_expr::scalar_doc_sections::{
 use datafusion::logical_expr::{DocSection, ScalarUDF};
 use flightcache_datafusion::calendar;
 pub use messages::plain_message;
+pub use time::zone::{DECLARED_INSTANTS, cast_in_zone, set_time_zone, with_time_zones, zone_name};
 pub use type_names::type_name;
 
 use self::function::Function;
 
-const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 9] = [
+const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 11] = [
     (DOC_SECTION_DATETIME, time::parts::NUMBERS),
     (DOC_SECTION_DATETIME, time::parts::FUNCTIONS),
+    (DOC_SECTION_DATETIME, time::zone::clock::PARTS),
+    (DOC_SECTION_DATETIME, &[time::zone::clock::ADD]),
     (DOC_SECTION_DATETIME, time::arithmetic::FUNCTIONS),
     (DOC_SECTION_DATETIME, format::functions::FUNCTIONS),
     (DOC_SECTION_STRING, text::FUNCTIONS),
@@ -82,6 +85,7 @@ pub fn register(state: &mut SessionState) -> Result<()> {
     for function in json::of_library().into_iter().chain([calendar::date_bin(), calendar::date_trunc()]) {
         state.register_udf(function)?;
     }
+    state.register_udf(Arc::clone(&time::zone::casts::FUNCTION))?;
     aggregates::register(state)?;
     state.register_expr_planner(Arc::new(corrections::Operators))?;
     state.register_function_rewrite(Arc::new(corrections::Corrections))

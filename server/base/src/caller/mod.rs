@@ -2,6 +2,7 @@
 
 mod prefix;
 mod role;
+mod session;
 mod transaction;
 
 use std::any::Any;
@@ -13,6 +14,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use self::prefix::covers;
 pub use self::prefix::{canonical_prefix, literal_part};
 pub use self::role::Role;
+pub use self::session::{Session, SessionState};
 pub use self::transaction::{Transaction, Transactions};
 
 /// The target of the audit log's lines.
@@ -22,7 +24,7 @@ const MAX_AUDITED_CHARS: usize = 64 << 10;
 
 /// Who asks, and what they may. Whatever leads to rows or names takes one. Cheap to clone.
 #[derive(Clone)]
-pub struct Caller(Arc<CallerRights>, Option<Arc<Transactions>>);
+pub struct Caller(Arc<CallerRights>, Option<Arc<Transactions>>, Option<Arc<Session>>);
 
 struct CallerRights {
     kind: CallerKind,
@@ -46,13 +48,28 @@ pub enum CallerKind {
 
 impl Caller {
     pub fn new(kind: CallerKind, name: String, address: &str, roles: Vec<Arc<Role>>, proof: impl Any + Send + Sync) -> Self {
-        Self(Arc::new(CallerRights { kind, proof: Box::new(proof), name, address: address.to_owned(), roles }), None)
+        Self(Arc::new(CallerRights { kind, proof: Box::new(proof), name, address: address.to_owned(), roles }), None, None)
     }
 
     /// The caller of a request that came over a connection with these transactions.
     #[must_use]
     pub fn on(self, connection: &Arc<Transactions>) -> Self {
-        Self(self.0, Some(Arc::clone(connection)))
+        Self(self.0, Some(Arc::clone(connection)), self.2)
+    }
+
+    /// The caller of a request that belongs to a session.
+    #[must_use]
+    pub fn in_session(self, session: Arc<Session>) -> Self {
+        Self(self.0, self.1, Some(session))
+    }
+
+    pub fn session(&self) -> Option<&Session> {
+        self.2.as_deref()
+    }
+
+    /// The session's `TimeZone`, if it is set. Fails if the session was lost.
+    pub fn time_zone(&self) -> Result<Option<Arc<str>>> {
+        self.session().map_or(Ok(None), Session::time_zone)
     }
 
     /// The caller's state on the request's connection.

@@ -26,9 +26,9 @@ pub(in super::super) const ACTIONS: [(&str, &str); 9] = [
     ("EndTransaction", "Flight SQL: a rollback fails if names or rows were changed, for that stays"),
     ("CancelQuery", "Flight SQL: the older name of CancelFlightInfo"),
     ("CancelFlightInfo", "Flight: stops the answers of a SQL statement that are being read of this server"),
-    ("SetSessionOptions", "Flight: takes only values that hold anyway, for there are no sessions"),
+    ("SetSessionOptions", "Flight: sets the session's time zone; of other options it takes the values that hold anyway"),
     ("GetSessionOptions", "Flight: the catalog, the schema and the time zone"),
-    ("CloseSession", "Flight: nothing to do, for there are no sessions"),
+    ("CloseSession", "Flight: ends the session, and deletes its cookie"),
 ];
 
 const REFUSED: [&str; 3] = ["CreatePreparedSubstraitPlan", "BeginSavepoint", "EndSavepoint"];
@@ -54,10 +54,9 @@ pub(in super::super) async fn run(
         "EndTransaction" => end_transaction(body, caller).map(|()| Vec::new()),
         "CancelQuery" => cancel_query(sql, body, caller).map(|result| vec![result]),
         "CancelFlightInfo" => cancel_flight_info(sql, body, caller).map(|result| vec![result]),
-        "SetSessionOptions" => session_options::set(body).map(|result| vec![result]),
-        "GetSessionOptions" => Ok(vec![session_options::get()]),
-        // `CloseSessionResult`, status `CLOSED`.
-        "CloseSession" => Ok(vec![vec![0x08, 0x01]]),
+        "SetSessionOptions" => session_options::set(body, caller).map(|result| vec![result]),
+        "GetSessionOptions" => session_options::get(caller).map(|result| vec![result]),
+        "CloseSession" => Ok(vec![session_options::close(caller)]),
         refused if REFUSED.contains(&refused) => {
             Err(Error::new(ErrorKind::Unsupported, format!("{refused}: this server has no savepoints, and takes SQL text")))
         }

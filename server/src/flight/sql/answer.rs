@@ -12,7 +12,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use super::super::encode::Encoder;
 use super::super::message::Message;
 use super::driver_types::{Types, converted};
-use super::{command, metadata, unsupported};
+use super::{command, in_session_of, metadata, unsupported};
 use crate::access::Caller;
 use crate::sql::{Handle, Sql, StatementStream};
 use crate::telemetry::answer_report::{AnswerReport, Question};
@@ -31,7 +31,7 @@ pub(in super::super) async fn open(
         Command::TicketStatementQuery(statement) => {
             let handle = Handle::parse(&statement.statement_handle)?;
             let types = if handle.has_driver_types { Types::OfDrivers } else { Types::Exact };
-            run(sql, handle, types, caller, meter).await?
+            run(sql, handle, types, &in_session_of(&statement.statement_handle, caller)?, meter).await?
         }
         Command::CommandStatementQuery(statement) => {
             run(sql, Handle::of(&statement.query), Types::OfDrivers, caller, meter).await?

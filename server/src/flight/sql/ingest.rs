@@ -22,8 +22,7 @@ pub(super) async fn ingest(mut call: PutCall, command: CommandStatementIngest) -
 
 fn destination(command: CommandStatementIngest) -> Result<Destination> {
     if command.temporary {
-        let message =
-            "there are no temporary tables, as there are no sessions. Ingest into an ordinary table: it expires by itself";
+        let message = "there are no temporary tables. Ingest into an ordinary table: it expires by itself";
         return Err(Error::new(ErrorKind::Unsupported, message));
     }
     for (given, own) in [(&command.catalog, CATALOG), (&command.schema, SCHEMA)] {

@@ -18,6 +18,7 @@ use arrow::datatypes::Schema;
 use arrow_flight::sql::{Any, Command, ProstMessageExt as _, TicketStatementQuery};
 use arrow_flight::{FlightDescriptor, FlightEndpoint, FlightInfo, SchemaResult, Ticket as FlightTicket};
 use bytes::Bytes;
+use flightcache_base::caller::{Session, SessionState};
 use flightcache_proto::{Error, ErrorKind, Result};
 use prost::Message as _;
 
@@ -28,7 +29,7 @@ pub(super) use put::{put, put_without_writing};
 
 use super::encode::encapsulated_schema;
 use crate::access::Caller;
-use crate::sql::{Handle, PreparedStatement, Sql};
+use crate::sql::{Handle, PreparedStatement, Sql, canonical_time_zone};
 use crate::telemetry::meter::ScanMeter;
 
 /// How the type URLs of all Flight SQL messages begin.
@@ -37,6 +38,23 @@ const TYPE_URL: &[u8] = b"type.googleapis.com/arrow.flight.protocol.sql.";
 const TYPE_URL_KEY: u8 = 0x0a;
 /// A flight repeats no longer command: its ticket holds the statement too, and clients limit the size of messages.
 const MAX_REPEATED_BYTES: usize = 1 << 20;
+
+/// The fields that follow the [`Handle`] in a ticket. Its statement runs in the session that it was planned in, whichever client redeems it.
+#[derive(Clone, PartialEq, prost::Message)]
+struct TicketSession {
+    /// Empty if the zone is not set.
+    #[prost(string, optional, tag = "14")]
+    time_zone: Option<String>,
+}
+
+/// The caller in the session of a ticket.
+fn in_session_of(statement_handle: &[u8], caller: &Caller) -> Result<Caller> {
+    let session =
+        TicketSession::decode(statement_handle).map_err(|e| Error::invalid(format!("the ticket cannot be read: {e}")))?;
+    let Some(zone) = session.time_zone else { return Ok(caller.clone()) };
+    let zone = (!zone.is_empty()).then(|| canonical_time_zone(&zone)).transpose()?;
+    Ok(caller.clone().in_session(Session::new(SessionState::Open(zone))))
+}
 
 /// Whether a ticket or command is a Flight SQL message: by its first bytes, which no ticket or scan of ours has.
 pub(super) fn is_flight_sql(bytes: &[u8]) -> bool {
@@ -113,7 +131,13 @@ async fn plan(
     };
     let PreparedStatement { handle, schema, is_write, .. } = sql.prepare(handle, true, caller, meter).await?;
     let handle = Handle { has_driver_types: types == Types::OfDrivers, ..handle };
-    let ticket = TicketStatementQuery { statement_handle: handle.encode_to_vec().into() };
+    let mut statement_handle = handle.encode_to_vec();
+    // A `SET` that came without a session may find one when it is run: this response offers a cookie.
+    if caller.session().is_some() || is_write || !schema.fields().is_empty() {
+        let time_zone = caller.time_zone().ok().flatten().as_deref().unwrap_or_default().to_owned();
+        statement_handle.extend(TicketSession { time_zone: Some(time_zone) }.encode_to_vec());
+    }
+    let ticket = TicketStatementQuery { statement_handle: statement_handle.into() };
     Ok((types.schema(&schema), ticket.as_any().encode_to_vec().into(), is_write))
 }
 

@@ -1,4 +1,4 @@
-//! Flight's session options. There are no sessions: the options are constants, and only a value that holds anyway can be set.
+//! Flight's session options. They are the settings of `SET`.
 //!
 //! The messages are those of `Flight.proto`, which `arrow-flight` lacks.
 
@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use flightcache_proto::{Error, ErrorKind, Result};
 use prost::Message as _;
 
-use crate::sql::{CATALOG, SCHEMA, check_setting};
+use crate::access::Caller;
+use crate::sql::{CATALOG, SCHEMA, set_option};
 
 /// Values of `SetSessionOptionsResult.ErrorValue`.
 const INVALID_NAME: i32 = 1;
@@ -60,24 +61,36 @@ struct OptionError {
 }
 
 /// The result of `GetSessionOptions`. ADBC takes its current catalog and schema from it.
-pub(super) fn get() -> Vec<u8> {
+pub(super) fn get(caller: &Caller) -> Result<Vec<u8>> {
     let option = |(name, text): (&str, &str)| (name.to_owned(), SessionOptionValue { value: Some(Value::Text(text.to_owned())) });
-    SessionOptions { options: [("catalog", CATALOG), ("schema", SCHEMA), ("timezone", "UTC")].map(option).into() }.encode_to_vec()
+    let zone = caller.time_zone()?;
+    let options = [("catalog", CATALOG), ("schema", SCHEMA), ("timezone", zone.as_deref().unwrap_or("UTC"))];
+    // Drivers look an option up in the spelling that their user has set.
+    let options = options.into_iter().chain(zone.as_deref().map(|zone| ("TimeZone", zone)));
+    Ok(SessionOptions { options: options.map(option).collect() }.encode_to_vec())
+}
+
+/// The result of `CloseSession`: the status `CLOSED`.
+pub(super) fn close(caller: &Caller) -> Vec<u8> {
+    if let Some(session) = caller.session() {
+        session.close();
+    }
+    vec![0x08, 0x01]
 }
 
 /// The result of `SetSessionOptions`, which names each option that is refused.
-pub(super) fn set(body: &[u8]) -> Result<Vec<u8>> {
+pub(super) fn set(body: &[u8], caller: &Caller) -> Result<Vec<u8>> {
     let request =
         SessionOptions::decode(body).map_err(|e| Error::invalid(format!("SetSessionOptions: its body cannot be read: {e}")))?;
     let refusal = |(name, option): (String, SessionOptionValue)| {
-        let text = match option.value? {
+        let text = option.value.map(|value| match value {
             Value::Text(text) => text,
             Value::Bool(value) => value.to_string(),
             Value::Integer(value) => value.to_string(),
             Value::Double(value) => value.to_string(),
             Value::List(list) => list.values.join(", "),
-        };
-        let error = check_setting(&name, &text).err()?;
+        });
+        let error = set_option(caller, &name, text.as_deref()).err()?;
         Some((name, OptionError { value: if error.kind == ErrorKind::Unsupported { INVALID_NAME } else { INVALID_VALUE } }))
     };
     Ok(SetSessionOptionsResult { errors: request.options.into_iter().filter_map(refusal).collect() }.encode_to_vec())

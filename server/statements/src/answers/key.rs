@@ -1,8 +1,9 @@
 //! The part of an answer's key that comes from the statement itself.
 //!
-//! All statements of a server have the same options, functions and time zone. So over the same tables, these determine a plan:
+//! All statements of a server have the same options and functions. So over the same tables, these determine a plan:
 //!
 //! - the tokens of its text, without comments and layout;
+//! - the session's time zone;
 //! - its parameters, as the Arrow messages that they came in;
 //! - the values of its constants that depend on the time, such as `date_trunc('hour', now())`.
 //!
@@ -62,6 +63,7 @@ impl StatementKey {
     /// The key of a run in which `now()` means `now`. `None` if no other run can have it.
     pub(super) fn at(&self, now: DateTime<Utc>, options: &Arc<ConfigOptions>) -> Option<Vec<u8>> {
         let mut bytes = self.text_and_parameters.clone();
+        options.execution.time_zone.hash(&mut KeyWriter(&mut bytes));
         for constant in &self.time_constants {
             let value = value_bytes(constant, now, options)?;
             if value != value_bytes(constant, now + MIN_LIFETIME, options)? {

@@ -1,7 +1,7 @@
 //! Whole answers of statements, reused while their tables stay as they are.
 //!
 //! 1. The statement opens its tables for its caller, as fresh as their sources ask. So a hit obeys what a miss obeys.
-//! 2. Its key is its text, parameters and time (`key.rs`), what its names stand for, and the snapshots and objects that it reads.
+//! 2. Its key is its text, parameters, time zone and time (`key.rs`), what its names stand for, and the snapshots and objects that it reads.
 //! 3. On a miss it runs, and collects its batches while they are few (`collector.rs`). Statements with the same key wait for it.
 //!
 //! The answers are kept in the cache of `reuse/`.
@@ -14,6 +14,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use datafusion::common::DataFusionError;
 use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_datafusion::to_datafusion;
 use flightcache_engine::reuse::{Kept, Publisher, Reuse};
 
 pub(super) use self::collector::AnswerCollector;
@@ -42,7 +43,11 @@ impl PlannedStatement {
         sql: &Sql,
         spilling: Spilling,
     ) -> Result<(Option<AnswerKey>, Option<PhysicalPlan>), DataFusionError> {
-        let bytes = self.analysed.key.as_ref().and_then(|key| key.at(self.now, sql.states.base().config_options()));
+        let mut options = Arc::clone(sql.states.base().config_options());
+        if let Some(zone) = self.names.cache().caller().time_zone().map_err(to_datafusion)? {
+            Arc::make_mut(&mut options).execution.time_zone = Some(zone.to_string());
+        }
+        let bytes = self.analysed.key.as_ref().and_then(|key| key.at(self.now, &options));
         let Some(mut bytes) = bytes else { return Ok((None, None)) };
         let physical = if self.names.has_all_objects() { None } else { Some(self.physical(sql, spilling).await?) };
         let urls = self.names.identify(&mut key::KeyWriter(&mut bytes));

@@ -1,4 +1,4 @@
-//! A statement's logical plan, with settled names and types. It depends on the text, the parameters and the schemas of its tables only.
+//! A statement's logical plan, with settled names and types. It depends on the text, the parameters, the time zone and the schemas of its tables only.
 
 use std::sync::Arc;
 
@@ -89,7 +89,7 @@ impl AnalysedStatement {
     }
 
     /// The plan over the tables of a request that it [holds for](Self::holds_for).
-    pub(super) fn plan(&self, names: &StatementSchema) -> Result<LogicalPlan, DataFusionError> {
+    pub(crate) fn plan(&self, names: &StatementSchema) -> Result<LogicalPlan, DataFusionError> {
         if self.tables.is_none() {
             return Ok(self.plan.clone());
         }

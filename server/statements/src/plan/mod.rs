@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use arrow::datatypes::{Schema, SchemaRef};
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, SubsecRound as _, Utc};
 use datafusion::sql::parser::Statement as Parsed;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -62,8 +62,11 @@ pub(super) struct PlannedStatement {
 }
 
 impl Sql {
-    pub(super) fn read(&self, handle: &Handle, meter: &ScanMeter) -> Result<StatementRequest> {
-        let query = match flightcache_guard::exempt(|| self.plans.get(handle)) {
+    pub(super) fn read(&self, handle: &Handle, caller: &Caller, meter: &ScanMeter) -> Result<StatementRequest> {
+        // A lost session fails only the statements that need it.
+        let cached =
+            caller.time_zone().ok().and_then(|zone| flightcache_guard::exempt(|| self.plans.get(handle, zone.as_deref())));
+        let query = match cached {
             Some(analysed) => Query::Analysed(analysed),
             None => match Statement::parse(&handle.sql)? {
                 Statement::Query(parsed) => Query::Parsed(parsed),
@@ -85,7 +88,9 @@ impl Sql {
         meter: &Arc<ScanMeter>,
     ) -> Result<PlannedStatement> {
         let started = Instant::now();
-        let now = Utc::now();
+        let zone = caller.time_zone()?;
+        // So `now()` can be stored in microseconds.
+        let now = Utc::now().trunc_subsecs(6);
         let open = |limit| Arc::new(self.names(handle, limit, caller, meter));
         let planned = |analysed, names| {
             meter.stage("plan statement", started, &[]);
@@ -102,41 +107,37 @@ impl Sql {
             Query::Analysed(_) => Statement::parse_query(&handle.sql)?,
             Query::Show(show) => {
                 let handle = Handle::of(show::query(show, &names).await?);
-                let analysed = self.analyse(&handle, Statement::parse_query(&handle.sql)?, &names, now).await?;
+                let analysed = analyse(&handle, Statement::parse_query(&handle.sql)?, &names, now).await?;
                 return Ok(planned(Arc::new(analysed), names));
             }
         };
         if let Some(limit) = bare_limit(&handle.sql) {
             let names = open(Some(limit));
-            match self.analyse(handle, parsed.clone(), &names, now).await {
+            match analyse(handle, parsed.clone(), &names, now).await {
                 // Later objects may have a column that the first ones lack, and no view is found with a limit.
                 Err(error) if error.kind == ErrorKind::NotFound => {}
                 analysed => return Ok(planned(Arc::new(analysed?), names)),
             }
         }
-        let analysed = self.analyse(handle, parsed, &names, now).await?;
+        let analysed = analyse(handle, parsed, &names, now).await?;
         let analysed =
             Arc::new(analysed.shareable(handle, &names, self.engine.results().is_on()).map_err(|error| from_datafusion(&error))?);
         flightcache_guard::exempt(|| {
-            self.plans.keep(handle, CachedStatement { analysed: Arc::clone(&analysed), views: Arc::new(names.views()) });
+            self.plans.keep(
+                handle,
+                zone.as_deref(),
+                CachedStatement { analysed: Arc::clone(&analysed), views: Arc::new(names.views()) },
+            );
         });
         Ok(planned(analysed, names))
     }
+}
 
-    async fn analyse(
-        &self,
-        handle: &Handle,
-        parsed: Parsed,
-        names: &Arc<StatementSchema>,
-        now: DateTime<Utc>,
-    ) -> Result<AnalysedStatement> {
-        let mut state = self.states.of_statement(Spilling::AsEstimated, now, 1);
-        state.register_catalog_list(Arc::new(StatementCatalogs::new(
-            NameResolver::new(Arc::clone(names)),
-            ListingScope::of(&parsed),
-        )));
-        AnalysedStatement::new(&state, parsed, handle).await
-    }
+async fn analyse(handle: &Handle, parsed: Parsed, names: &Arc<StatementSchema>, now: DateTime<Utc>) -> Result<AnalysedStatement> {
+    let mut state = names.state(Spilling::AsEstimated, now, 1)?;
+    state
+        .register_catalog_list(Arc::new(StatementCatalogs::new(NameResolver::new(Arc::clone(names)), ListingScope::of(&parsed))));
+    AnalysedStatement::new(&state, parsed, handle).await
 }
 
 impl PlannedStatement {

@@ -32,7 +32,7 @@ impl PlannedStatement {
     pub(crate) async fn physical(&self, sql: &Sql, spilling: Spilling) -> Result<PhysicalPlan> {
         let plan = self.analysed.plan(&self.names)?;
         let nodes = if sql.stages.is_some() { sql.engine.slot_map().nodes().len().max(1) } else { 1 };
-        let mut state = sql.states.of_statement(spilling, self.now, nodes);
+        let mut state = self.names.state(spilling, self.now, nodes).map_err(to_datafusion)?;
         // Their results could not be sent to other nodes: where they can be joined instead, they are.
         if sql.stages.is_some() && subqueries::can_be_joined(&plan)? {
             state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = false;

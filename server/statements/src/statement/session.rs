@@ -3,15 +3,20 @@
 use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_proto::{Error, ErrorKind, Result};
 
-use super::super::settings::{self, READ_ONLY, check_setting};
+use super::super::settings::{self, READ_ONLY, TIME_ZONE, check_setting};
 use super::words::{Words, expected};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SessionStatement {
     /// Asks for what holds anyway.
     AlreadyHolds,
     /// Whether the connection refuses to change names.
     SetReadOnly(bool),
+    /// `None` resets it.
+    SetTimeZone(Option<String>),
+    /// `SET LOCAL`, which may ask only for the zone that holds.
+    ExpectTimeZone(String),
+    ResetAll,
     Begin,
     Commit,
     Rollback,
@@ -51,6 +56,13 @@ fn set(mut words: Words<'_>) -> Result<SessionStatement> {
     let is_default = words.take_any(&["DEFAULT", "LOCAL"]);
     let value = if is_default { words.is_empty().then(|| setting.value.to_owned()) } else { value(words) };
     let value = value.ok_or_else(|| expected(&format!("SET {} = '{}'", setting.name, setting.value)))?;
+    if setting.name == TIME_ZONE {
+        return Ok(if is_local {
+            SessionStatement::ExpectTimeZone(value)
+        } else {
+            SessionStatement::SetTimeZone((!is_default).then_some(value))
+        });
+    }
     if setting.name == READ_ONLY && !is_local {
         let is_on = settings::boolean(&value).ok_or_else(|| Error::invalid(format!("{READ_ONLY} is on or off")))?;
         return Ok(SessionStatement::SetReadOnly(is_on));
@@ -60,8 +72,14 @@ fn set(mut words: Words<'_>) -> Result<SessionStatement> {
 
 fn reset(mut words: Words<'_>) -> Result<SessionStatement> {
     let name = setting_name(&mut words).filter(|_| words.is_empty()).ok_or_else(|| expected("RESET name or RESET ALL"))?;
-    let is_writable = name == "all" || settings::find(&name)?.name == READ_ONLY;
-    Ok(if is_writable { SessionStatement::SetReadOnly(false) } else { SessionStatement::AlreadyHolds })
+    if name == "all" {
+        return Ok(SessionStatement::ResetAll);
+    }
+    Ok(match settings::find(&name)?.name {
+        READ_ONLY => SessionStatement::SetReadOnly(false),
+        TIME_ZONE => SessionStatement::SetTimeZone(None),
+        _ => SessionStatement::AlreadyHolds,
+    })
 }
 
 pub(super) fn setting_name(words: &mut Words<'_>) -> Option<String> {

@@ -9,6 +9,7 @@ use datafusion::logical_expr::{LogicalPlanBuilder, cast, placeholder};
 use flightcache_datafusion::schema::fixed_bytes;
 use flightcache_dialect::parameters::bind;
 use flightcache_engine::plan::announced_schema;
+use flightcache_functions::cast_in_zone;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::column_position;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -29,10 +30,12 @@ pub(super) struct Insert {
     positions: Vec<usize>,
     /// `None` if the rows are those of a query.
     values: Option<ValueRows>,
+    /// The session's time zone.
+    zone: Option<Arc<str>>,
 }
 
 impl Insert {
-    pub(super) fn new(schema: SchemaRef, columns: &[String], values: Option<ValueRows>) -> Result<Self> {
+    pub(super) fn new(schema: SchemaRef, columns: &[String], values: Option<ValueRows>, zone: Option<Arc<str>>) -> Result<Self> {
         let mut seen = HashSet::new();
         let position = |name: &String| match column_position(schema.fields(), name) {
             Some(at) if seen.insert(at) => Ok(at),
@@ -43,7 +46,7 @@ impl Insert {
         if columns.is_empty() {
             positions.extend(0..schema.fields().len());
         }
-        let insert = Self { schema, positions, values };
+        let insert = Self { schema, positions, values, zone };
         insert.value_rows().iter().try_for_each(|row| insert.check_width(row.len()))?;
         Ok(insert)
     }
@@ -164,7 +167,10 @@ impl Insert {
         for (value, &at) in values.iter().zip(&self.positions) {
             columns[at] = value;
         }
-        let columns = columns.into_iter().zip(self.schema.fields()).map(|(values, field)| assign(values, field));
+        let columns = columns.into_iter().zip(self.schema.fields()).map(|(values, field)| {
+            let in_zone = self.zone.as_ref().map_or(Ok(None), |zone| cast_in_zone(values, field.data_type(), zone));
+            assign(in_zone.map_err(|error| from_datafusion(&error))?.as_ref().unwrap_or(values), field)
+        });
         RecordBatch::try_new(Arc::clone(&self.schema), columns.collect::<Result<_>>()?).map_err(|e| Error::invalid(e.to_string()))
     }
 

@@ -11,6 +11,7 @@
 
 mod assign;
 mod insert;
+mod instants;
 mod redeemed;
 mod target;
 mod values;
@@ -20,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_dialect::HEADING;
@@ -91,6 +92,7 @@ impl Sql {
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<PlannedWrite> {
+        let zone = caller.time_zone()?;
         let is_ticket = !handle.id.is_empty();
         let id = Uuid::from_slice(&handle.id).unwrap_or_else(|_| Uuid::new_v4());
         handle.id = id.into_bytes().to_vec();
@@ -113,7 +115,7 @@ impl Sql {
             Input::Insert { columns, query } => {
                 let schema = target.schema.clone().ok_or_else(|| Error::internal("the table of an INSERT was not opened"))?;
                 let query = values.as_ref().map_or(Some(query), ValueRows::query);
-                (Rows::Inserted(Insert::new(schema, &columns, values)?), query)
+                (Rows::Inserted(Insert::new(schema, &columns, values, zone)?), query)
             }
         };
         let query = query.map(|text| InnerQuery {
@@ -185,9 +187,11 @@ impl Sql {
                 (Arc::clone(insert.schema()), insert.batches(query, parameters, Arc::clone(&urls)))
             }
             (Rows::OfQuery, Some(query)) => {
-                let answer = query.run(only_row(parameters).await?).await?;
+                let parameters = only_row(parameters).await?;
+                let answer = query.run(parameters.clone()).await?;
+                let types = query.stored_types(&answer.schema, parameters).await?;
                 urls.get_or_init(|| answer.urls);
-                as_table(&answer.schema, answer.batches)
+                as_table(&answer.schema, types, answer.batches)
             }
             (Rows::OfQuery, None) => return Err(Error::internal("the write has no query")),
         };
@@ -244,16 +248,19 @@ async fn only_row(parameters: Option<Batches>) -> Result<Option<Parameters>> {
 }
 
 /// A query's rows as a new table has them. Its columns take NULL, even if the query has none.
-fn as_table(answer: &Schema, batches: Batches) -> (SchemaRef, Batches) {
-    let fields = answer.fields().iter().map(|field| {
-        let mut field = Field::clone(field).with_nullable(true);
+fn as_table(answer: &Schema, types: Vec<DataType>, batches: Batches) -> (SchemaRef, Batches) {
+    let fields = answer.fields().iter().zip(types).map(|(field, data_type)| {
+        let mut field = Field::clone(field).with_nullable(true).with_data_type(data_type);
         field.metadata_mut().remove(HEADING);
         field
     });
     let schema = Arc::new(Schema::new_with_metadata(fields.collect::<Vec<_>>(), answer.metadata().clone()));
     let of_batches = Arc::clone(&schema);
     let batches = batches.map(move |batch| {
-        RecordBatch::try_new(Arc::clone(&of_batches), batch?.columns().to_vec()).map_err(|e| Error::invalid(e.to_string()))
+        let batch = batch?;
+        let columns =
+            batch.columns().iter().zip(of_batches.fields()).map(|(column, field)| instants::store(column, field.data_type()));
+        RecordBatch::try_new(Arc::clone(&of_batches), columns.collect::<Result<_>>()?).map_err(|e| Error::invalid(e.to_string()))
     });
     (schema, batches.boxed())
 }

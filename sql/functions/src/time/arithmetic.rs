@@ -12,6 +12,7 @@ use flightcache_datafusion::calendar::{date_bin, date_trunc};
 use super::moments::{Moments, tick_ns};
 use super::parts::{scaled, ticks};
 use super::unit::{DAY_NS, SECOND_NS, Unit};
+use super::zone::clock::{ADD, is_fixed};
 use crate::arguments::{self, Arguments, LastCompiled, position};
 use crate::forms::Form::{self, Of};
 use crate::forms::Gives::{self, BigInt, Like};
@@ -120,13 +121,21 @@ fn ordinal(unit: Unit, time: Expr, data_type: &DataType) -> Result<Expr> {
 fn later(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
     if call.args.len() == 2 {
         let amount = if call.types[1].is_integer() { TO_INTERVAL.call(vec![call.take(1), lit("day")]) } else { call.take(1) };
-        return becomes(call.take(0) + amount);
+        return becomes(sum(call.take(0), &call.types[0], amount));
     }
     let Some(unit) = constant_unit(&call)? else { return becomes(lit(ScalarValue::Null)) };
     if matches!(unit, Unit::Nanoseconds(..)) && call.types[2] == DataType::Date32 {
         return plan_err!("date_add cannot add a part of a day to a DATE: cast it to TIMESTAMP");
     }
-    becomes(call.take(2) + TO_INTERVAL.call(vec![call.take(1), call.take(0)]))
+    becomes(sum(call.take(2), &call.types[2], TO_INTERVAL.call(vec![call.take(1), call.take(0)])))
+}
+
+/// Arrow's sum fails if it is a local time that is skipped or repeated.
+fn sum(time: Expr, data_type: &DataType, interval: Expr) -> Expr {
+    match data_type {
+        DataType::Timestamp(_, Some(zone)) if !is_fixed(zone) => ADD.call(vec![time, interval]),
+        _ => time + interval,
+    }
 }
 
 fn bucket(mut call: Call<'_>) -> Result<ExprSimplifyResult> {

@@ -4,6 +4,7 @@ pub(crate) mod arithmetic;
 pub(crate) mod moments;
 pub(crate) mod parts;
 mod unit;
+pub(crate) mod zone;
 
 pub(crate) const DAY_NAMES: [&str; 7] = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 pub(crate) const MONTH_NAMES: [&str; 12] =

@@ -1,0 +1,172 @@
+//! Sessions over Flight. The cookie holds the whole session, so any node serves it.
+//!
+//! | cookie | meaning |
+//! |---|---|
+//! | `ID` | a session without settings. Every client is offered one: a request that returns it shows that `SET` can work |
+//! | `ID~EXPIRY~ZONE~CHECK` | a session with a time zone. `EXPIRY` is in seconds since 1970, and `CHECK` is a digest of the rest and the caller's name |
+//!
+//! The digest needs no secret: a session grants nothing that its caller could not set.
+
+use std::num::NonZeroUsize;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use chrono::Utc;
+use flightcache_base::caller::{Session, SessionState};
+use flightcache_proto::{Error, ErrorKind, Result};
+use http::header::{COOKIE, SET_COOKIE, USER_AGENT};
+use http::{HeaderMap, HeaderValue, Request};
+use lru::LruCache;
+use ring::digest::{SHA256, digest};
+
+use crate::access::Caller;
+use crate::sql::canonical_time_zone;
+
+/// Our client knows the name too.
+const NAME: &str = "flightcache_session";
+const LIFETIME_S: i64 = 24 * 3_600;
+/// A cookie of this age is replaced by a fresh one.
+const RENEWAL_S: i64 = 600;
+const MAX_COOKIE_BYTES: usize = 160;
+const MAX_SUPERSEDED: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
+
+/// The cookies that a client may still send although its session has changed on this node, by their digest with the caller's name.
+///
+/// The lock guards map operations only.
+pub(super) struct SupersededCookies(Mutex<LruCache<String, SessionState>>);
+
+impl Default for SupersededCookies {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(MAX_SUPERSEDED)))
+    }
+}
+
+impl SupersededCookies {
+    fn lock(&self) -> MutexGuard<'_, LruCache<String, SessionState>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Method {
+    GetFlightInfo,
+    DoAction,
+    DoGet,
+    DoPut,
+    GetSchema,
+}
+
+/// The session of one request.
+pub(super) struct SessionCookie {
+    method: Method,
+    is_adbc: bool,
+    /// The cookie that the client sent.
+    sent: Option<String>,
+    /// What that says, and when it expires.
+    sent_state: SessionState,
+    expires_at: i64,
+    is_superseded: bool,
+    session: Arc<Session>,
+    caller: Caller,
+}
+
+impl SessionCookie {
+    /// `None` if the request has no session, and cannot get one.
+    pub(super) fn read<B>(request: &Request<B>, caller: &Caller, superseded: &SupersededCookies) -> Option<Self> {
+        let headers = request.headers();
+        let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(';'));
+        let sent = cookies.filter_map(|cookie| cookie.trim().strip_prefix(NAME)?.strip_prefix('=')).next_back();
+        let sent = sent.map(|cookie| cookie.trim_matches('"')).filter(|cookie| !cookie.is_empty());
+        let method = match request.uri().path().strip_prefix("/arrow.flight.protocol.FlightService/")? {
+            "GetFlightInfo" => Method::GetFlightInfo,
+            "DoAction" => Method::DoAction,
+            "DoGet" if sent.is_some() => Method::DoGet,
+            "DoPut" if sent.is_some() => Method::DoPut,
+            "GetSchema" if sent.is_some() => Method::GetSchema,
+            _ => return None,
+        };
+        let (sent_state, expires_at) = parse(sent.unwrap_or_default(), caller);
+        let newer = sent.map(|cookie| check(cookie, caller)).and_then(|key| superseded.lock().get(&key).cloned());
+        Some(Self {
+            method,
+            is_adbc: headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"ADBC")),
+            sent: sent.map(str::to_owned),
+            is_superseded: newer.is_some(),
+            session: Session::new(newer.unwrap_or_else(|| sent_state.clone())),
+            sent_state,
+            expires_at,
+            caller: caller.clone(),
+        })
+    }
+
+    /// The request's caller, in the session. Without a cookie, only the action `SetSessionOptions` opens one.
+    pub(super) fn caller(&self) -> Caller {
+        let has_session = self.sent.is_some() || self.method == Method::DoAction;
+        if has_session { self.caller.clone().in_session(Arc::clone(&self.session)) } else { self.caller.clone() }
+    }
+
+    /// Adds the client's next cookie to a response. Fails if the client is known to drop a change.
+    pub(super) fn write(self, response: &mut HeaderMap, superseded: &SupersededCookies, is_cluster: bool) -> Result<()> {
+        let state = self.session.state();
+        let is_changed = self.is_superseded || state != self.sent_state;
+        let now = Utc::now().timestamp();
+        // A cookie of a stream may reach its client after that of a later call, so streams renew nothing.
+        let is_due = matches!(self.method, Method::GetFlightInfo | Method::DoAction)
+            && (self.sent.is_none() || self.expires_at <= now + LIFETIME_S - RENEWAL_S);
+        if self.method == Method::GetSchema || !(is_changed || is_due) {
+            return Ok(());
+        }
+        // ADBC reads no cookie from an update. The next request gets the change from this node instead.
+        let is_dropped = self.is_adbc && self.method == Method::DoPut;
+        if is_dropped && is_cluster {
+            let message = "ADBC would lose a setting that is sent as an update: run it as a query, or set the session option";
+            return Err(Error::new(ErrorKind::Unsupported, message));
+        }
+        // ADBC was offered a cookie when it connected.
+        if self.is_adbc && self.sent.is_none() && matches!(&state, SessionState::Open(Some(zone)) if &**zone != "UTC") {
+            return Err(Error::invalid(
+                "invalid value for TimeZone: a session needs cookies. Set adbc.flight.sql.rpc.with_cookie_middleware to true",
+            ));
+        }
+        let is_closed = matches!((&self.sent_state, &state), (SessionState::Open(Some(_)), SessionState::Lost(_)));
+        if let Some(sent) = self.sent.as_deref().filter(|_| is_dropped || is_closed) {
+            superseded.lock().put(check(sent, &self.caller), state.clone());
+        }
+        let id = format!("{:016x}", rand::random::<u64>());
+        let cookie = match state {
+            SessionState::Open(None) => id,
+            SessionState::Open(Some(zone)) => {
+                let text = format!("{id}~{}~{zone}", now + LIFETIME_S);
+                format!("{text}~{}", check(&text, &self.caller))
+            }
+            // Only `CloseSession` ends the errors of a lost session this way.
+            SessionState::Lost(_) if self.method == Method::DoAction && is_changed => "; Max-Age=0".to_owned(),
+            SessionState::Lost(_) => return Ok(()),
+        };
+        // It has no `Max-Age`, after which a client would go on in UTC without an error.
+        response.extend(HeaderValue::try_from(format!("{NAME}={cookie}")).ok().map(|cookie| (SET_COOKIE, cookie)));
+        Ok(())
+    }
+}
+
+/// What a cookie says, and when it expires.
+fn parse(cookie: &str, caller: &Caller) -> (SessionState, i64) {
+    if cookie.len() <= "0123456789abcdef".len() && cookie.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return (SessionState::Open(None), i64::MAX);
+    }
+    let settings = || {
+        let (text, sent_check) = cookie.rsplit_once('~').filter(|_| cookie.len() <= MAX_COOKIE_BYTES)?;
+        let (expiry, zone) = text.split_once('~').filter(|_| sent_check == check(text, caller))?.1.split_once('~')?;
+        Some((expiry.parse::<i64>().ok()?, canonical_time_zone(zone).ok()?))
+    };
+    match settings() {
+        Some((expires_at, zone)) if expires_at > Utc::now().timestamp() => (SessionState::Open(Some(zone)), expires_at),
+        Some(_) => (SessionState::Lost("has expired"), i64::MAX),
+        None => (SessionState::Lost("belongs to another caller, or its cookie is damaged"), i64::MAX),
+    }
+}
+
+fn check(text: &str, caller: &Caller) -> String {
+    URL_SAFE_NO_PAD.encode(&digest(&SHA256, format!("{text}~{}", caller.name()).as_bytes()).as_ref()[..12])
+}

@@ -1,0 +1,175 @@
+//! The types in which `COPY` and `CREATE TABLE AS` store `now()` and `TIMESTAMPTZ`: instants in UTC, in microseconds where that loses nothing.
+//!
+//! Without a session's zone, a query returns them as nanoseconds without a zone. Planning it again with a zone shows which columns they are.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use arrow::array::ArrayRef;
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Schema, TimeUnit};
+use datafusion::common::ScalarValue;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::logical_expr::{Expr, LogicalPlan};
+use flightcache_base::caller::{Session, SessionState};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_functions::DECLARED_INSTANTS;
+use flightcache_piece::{children, leaf_types, map_children};
+use flightcache_proto::{Error, ErrorKind, Result};
+use futures::FutureExt as _;
+
+use super::super::error::from_datafusion;
+use super::super::handle::Handle;
+use super::super::long_values;
+use super::super::parameters::Parameters;
+use super::super::plan::StatementRequest;
+use super::InnerQuery;
+
+impl InnerQuery {
+    /// The types in which the columns of its answer are stored.
+    pub(super) async fn stored_types(&self, answer: &Schema, parameters: Option<Parameters>) -> Result<Vec<DataType>> {
+        let mut types: Vec<DataType> = answer.fields().iter().map(|field| field.data_type().clone()).collect();
+        if !types.iter().any(has_timestamp) {
+            return Ok(types);
+        }
+        let has_zone = self.caller.time_zone()?.is_some();
+        let zoned = match self.zoned_types(parameters).await {
+            // The query has been planned without a zone, and is valid there.
+            Err(error) if matches!(error.kind, ErrorKind::InvalidRequest | ErrorKind::Unsupported) => Vec::new(),
+            zoned => zoned?,
+        };
+        for (returned, (zoned, may_have_nanoseconds)) in types.iter_mut().zip(zoned) {
+            *returned = stored_type(returned, &zoned, may_have_nanoseconds, has_zone);
+        }
+        Ok(types)
+    }
+
+    /// For each column of the answer, its type in a plan with a zone, and whether it may have digits below a microsecond.
+    async fn zoned_types(&self, parameters: Option<Parameters>) -> Result<Vec<(DataType, bool)>> {
+        let zone = self.caller.time_zone()?.unwrap_or_else(|| DECLARED_INSTANTS.into());
+        let caller = self.caller.clone().in_session(Session::new(SessionState::Open(Some(zone))));
+        let sql = Arc::clone(&self.sql);
+        let mut handle = Handle { parameters, ..self.handle.clone() };
+        let planning = async move {
+            handle.sql = long_values::fold(handle.sql);
+            let meter = Arc::default();
+            let StatementRequest::Query(query) = sql.read(&handle, &caller, &meter)? else { return Ok(Vec::new()) };
+            let planned = sql.plan(&handle, &query, &caller, &meter).await?;
+            let plan = planned.analysed.plan(&planned.names).map_err(|error| from_datafusion(&error))?;
+            let fields = plan.schema().fields().iter();
+            let types = fields.map(|field| {
+                let data_type = field.data_type();
+                (data_type.clone(), has_timestamp(data_type) && may_have_nanoseconds(&plan, field.name()))
+            });
+            Ok(types.collect())
+        };
+        self.sql.supervise_planning(&Handle::default(), &self.caller, planning.boxed()).await
+    }
+}
+
+fn has_timestamp(data_type: &DataType) -> bool {
+    leaf_types(data_type).into_iter().any(|leaf| matches!(leaf, DataType::Timestamp(..)))
+}
+
+/// `zoned` is the type that the column has in a plan with a zone.
+fn stored_type(returned: &DataType, zoned: &DataType, may_have_nanoseconds: bool, has_zone: bool) -> DataType {
+    match (returned, zoned) {
+        // With no zone set, a column that has a zone of its own keeps its type.
+        (DataType::Timestamp(unit, own), DataType::Timestamp(_, Some(_))) if own.is_none() || has_zone => {
+            DataType::Timestamp(if may_have_nanoseconds { *unit } else { TimeUnit::Microsecond.min(*unit) }, Some("UTC".into()))
+        }
+        _ => {
+            let mut zoned = children(zoned).iter();
+            map_children(returned, |child| match zoned.next() {
+                Some(zoned) => {
+                    let data_type = stored_type(child.data_type(), zoned.data_type(), may_have_nanoseconds, has_zone);
+                    Arc::new(child.as_ref().clone().with_data_type(data_type))
+                }
+                None => Arc::clone(child),
+            })
+        }
+    }
+}
+
+/// Casts a column to the type in which it is stored. It fails rather than lose a digit.
+pub(super) fn store(column: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
+    if column.data_type() == to {
+        return Ok(Arc::clone(column));
+    }
+    let failed = |error| Error::invalid(format!("an instant cannot be stored: {error}"));
+    let stored = cast(column, to).map_err(failed)?;
+    if cast(&stored, column.data_type()).map_err(failed)?.to_data() != column.to_data() {
+        return Err(Error::invalid("an instant has digits below a microsecond: cast it to TIMESTAMPTZ(6)"));
+    }
+    Ok(stored)
+}
+
+/// Follows a column down to what it is computed from. It goes by names alone, so it may find too much.
+fn may_have_nanoseconds(plan: &LogicalPlan, column: &str) -> bool {
+    let mut sources = HashSet::from([column.to_owned()]);
+    let stop_if = |is_found| Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
+    let end = plan.apply_with_subqueries_dyn(|node| {
+        let fields = node.schema().fields();
+        let wanted: Vec<usize> = (0..fields.len()).filter(|at| sources.contains(fields[*at].name())).collect();
+        let computed: Vec<&Expr> = match node {
+            LogicalPlan::TableScan(_) => return stop_if(wanted.iter().any(|at| is_fine(fields[*at].data_type()))),
+            LogicalPlan::Values(values) => values.values.iter().flat_map(|row| wanted.iter().map(|at| &row[*at])).collect(),
+            LogicalPlan::Projection(projection) => wanted.iter().map(|at| &projection.expr[*at]).collect(),
+            LogicalPlan::Aggregate(aggregate) => named(aggregate.group_expr.iter().chain(&aggregate.aggr_expr), &sources),
+            LogicalPlan::Window(window) => named(window.window_expr.iter(), &sources),
+            // Such as a union, whose inputs have other names.
+            _ => {
+                for input in node.inputs().into_iter().filter(|input| input.schema().fields().len() == fields.len()) {
+                    sources.extend(wanted.iter().map(|at| input.schema().field(*at).name().clone()));
+                }
+                Vec::new()
+            }
+        };
+        let mut is_found = false;
+        for expr in computed {
+            expr.apply_dyn(|expr| {
+                match expr {
+                    Expr::Column(column) => _ = sources.insert(column.name.clone()),
+                    Expr::ScalarSubquery(inner) => {
+                        sources.extend(inner.subquery.schema().fields().iter().map(|field| field.name().clone()))
+                    }
+                    Expr::Literal(value, _) => is_found |= has_nanoseconds(value),
+                    // A condition only chooses among values.
+                    Expr::BinaryExpr(binary) if binary.op.negate().is_some() => return Ok(TreeNodeRecursion::Jump),
+                    _ => {}
+                }
+                Ok(TreeNodeRecursion::Continue)
+            })?;
+        }
+        stop_if(is_found)
+    });
+    !matches!(end, Ok(TreeNodeRecursion::Continue))
+}
+
+fn named<'a>(exprs: impl Iterator<Item = &'a Expr>, names: &HashSet<String>) -> Vec<&'a Expr> {
+    exprs.filter(|expr| matches!(expr, Expr::GroupingSet(_)) || names.contains(&expr.qualified_name().1)).collect()
+}
+
+/// Whether values of a type can give a time digits below a microsecond.
+fn is_fine(data_type: &DataType) -> bool {
+    leaf_types(data_type).into_iter().any(|leaf| match leaf {
+        DataType::Timestamp(unit, _) | DataType::Duration(unit) | DataType::Time32(unit) | DataType::Time64(unit) => {
+            *unit == TimeUnit::Nanosecond
+        }
+        other => {
+            !other.is_integer() && !matches!(other, DataType::Date32 | DataType::Date64 | DataType::Boolean | DataType::Null)
+        }
+    })
+}
+
+fn has_nanoseconds(value: &ScalarValue) -> bool {
+    match (value, value.try_as_str().flatten()) {
+        (_, Some(text)) => text
+            .split('.')
+            .skip(1)
+            .any(|fraction| fraction.bytes().take_while(u8::is_ascii_digit).skip(6).any(|digit| digit != b'0')),
+        (ScalarValue::TimestampNanosecond(Some(count), _), _) => count % 1_000 != 0,
+        (ScalarValue::IntervalMonthDayNano(Some(interval)), _) => interval.nanoseconds % 1_000 != 0,
+        _ => !value.is_null() && is_fine(&value.data_type()),
+    }
+}

@@ -1,0 +1,218 @@
+//! Casts between instants and local times, dates or text, in a given zone.
+
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::timezone::Tz;
+use arrow::array::{Array as _, ArrayRef, Int64Array, StringArray};
+use arrow::compute::kernels::cast_utils::string_to_datetime;
+use arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
+use chrono::{DateTime, NaiveDateTime, Timelike as _, Utc};
+use datafusion::common::{Result, ScalarValue, exec_datafusion_err, plan_err};
+use datafusion::logical_expr::interval_arithmetic::Interval;
+use datafusion::logical_expr::preimage::PreimageResult;
+use datafusion::logical_expr::scalar_doc_sections::DOC_SECTION_OTHER;
+use datafusion::logical_expr::simplify::SimplifyContext;
+use datafusion::logical_expr::{
+    ColumnarValue, Documentation, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, lit,
+};
+
+use super::super::moments::{Moment, Moments, tick_ns};
+use super::super::unit::SECOND_NS;
+use super::clock::{is_steady, nanoseconds, offset_at, ticks, to_utc};
+use super::parse_zone;
+use crate::arguments::{Texts, cast};
+use crate::forms::plain;
+use crate::function::documentation;
+use crate::type_names::type_name;
+
+const NAME: &str = "cast_in_zone";
+
+pub(crate) static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+    let description = "Casts a value to the type of an example, as a session in that time zone does.";
+    let documentation = documentation(DOC_SECTION_OTHER, NAME, "value, example, 'zone', is_try", description);
+    Arc::new(CastInZone { signature: Signature::any(4, Volatility::Immutable), documentation }.into())
+});
+
+pub(super) fn call(value: Expr, to: &DataType, zone: &str, is_try: bool) -> Result<Expr> {
+    Ok(FUNCTION.call(vec![value, lit(ScalarValue::try_new_null(to)?), lit(zone), lit(is_try)]))
+}
+
+pub(super) fn is_instant(data_type: &DataType) -> bool {
+    matches!(plain(data_type), DataType::Timestamp(_, Some(_)))
+}
+
+/// Whether a type is a date, or a timestamp without a zone.
+pub(super) fn is_local(data_type: &DataType) -> bool {
+    matches!(plain(data_type), DataType::Timestamp(_, None) | DataType::Date32 | DataType::Date64)
+}
+
+pub(super) fn depends_on_zone(from: &DataType, to: &DataType) -> bool {
+    let shows_local_time = |of: &DataType| is_local(of) || plain(of).is_string();
+    (is_instant(from) && (shows_local_time(to) || matches!(to, DataType::Time32(_) | DataType::Time64(_))))
+        || (is_instant(to) && shows_local_time(from))
+}
+
+/// Casts values as a session in a zone does. `None` if no zone matters between the two types.
+pub fn cast_in_zone(values: &ArrayRef, to: &DataType, zone: &str) -> Result<Option<ArrayRef>> {
+    depends_on_zone(values.data_type(), to).then(|| convert(values, to, zone, false)).transpose()
+}
+
+/// With `is_try`, a value that cannot be converted becomes NULL.
+pub(super) fn convert(values: &ArrayRef, to: &DataType, zone_name: &str, is_try: bool) -> Result<ArrayRef> {
+    let zone = parse_zone(zone_name)?;
+    let from = plain(values.data_type());
+    let rows = 0..values.len();
+    // The type in which the result is counted. Arrow casts from there.
+    let counted = match (plain(to), from) {
+        (to @ DataType::Timestamp(..), _) => to.clone(),
+        (_, DataType::Timestamp(unit, _)) => DataType::Timestamp(*unit, None),
+        _ => return cast(values, to),
+    };
+    let tick_ns = tick_ns(&counted)?;
+    let count = |time: Option<NaiveDateTime>, shown: &dyn std::fmt::Display| match time.and_then(|time| ticks(time, tick_ns)) {
+        None if !is_try => Err(exec_datafusion_err!("'{shown:.100}' cannot be cast to {}", type_name(to))),
+        ticks => Ok(ticks),
+    };
+    let counts: Result<Int64Array> = if from.is_string() {
+        let texts = Texts::new(values)?;
+        let time = |text| {
+            let (local, own_zone) = parse(text)?;
+            if is_instant(to) { to_utc(own_zone.unwrap_or(zone), local, None) } else { Some(local) }
+        };
+        rows.map(|row| texts.get(row).map_or(Ok(None), |text| count(time(text), &text))).collect()
+    } else if depends_on_zone(from, to) {
+        let readable = match from {
+            DataType::Timestamp(unit, label) => DataType::Timestamp(*unit, label.as_ref().map(|_| zone_name.into())),
+            _ => DataType::Date32,
+        };
+        let times = Moments::new(&cast(values, &readable)?)?;
+        if plain(to).is_string() {
+            return cast(&rows.map(|row| Ok(times.get(row)?.map(text))).collect::<Result<StringArray>>()?, to);
+        }
+        let time = |local| if is_instant(to) { to_utc(zone, local, None) } else { Some(local) };
+        rows.map(|row| times.get(row)?.map_or(Ok(None), |moment| count(time(moment.local), &moment.local))).collect()
+    } else {
+        return cast(values, to);
+    };
+    cast(&cast(&counts?, &counted)?, to)
+}
+
+/// The local time in a text, and the offset or zone that follows it.
+pub(super) fn parse(text: &str) -> Option<(NaiveDateTime, Option<Tz>)> {
+    const DATE_BYTES: usize = "2031-04-05".len();
+    let text = text.trim();
+    let time = text.get(DATE_BYTES..)?.trim_start_matches([' ', 'T', 't']);
+    let (time, zone) = time.split_at(time.find(|letter| !matches!(letter, '0'..='9' | ':' | '.')).unwrap_or(time.len()));
+    let rest = match time.len() {
+        0 => "00:00:00",
+        5 => ":00",
+        _ => "",
+    };
+    let local = string_to_datetime(&Utc, &format!("{} {time}{rest}", &text[..DATE_BYTES])).ok()?.naive_utc();
+    match zone.trim_start() {
+        "" => Some((local, None)),
+        "Z" | "z" => Some((local, Some(parse_zone("UTC").ok()?))),
+        zone => Some((local, Some(parse_zone(zone).ok()?))),
+    }
+}
+
+/// An instant as `PostgreSQL` writes it: `2031-04-05 12:00:00.5+05:45`.
+fn text(moment: Moment<'_>) -> String {
+    let fraction = format!(".{:09}", moment.local.nanosecond());
+    let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
+    let sign = if moment.offset_seconds < 0 { '-' } else { '+' };
+    let seconds = moment.offset_seconds.abs();
+    let rest = format!(":{:02}:{:02}", seconds / 60 % 60, seconds % 60);
+    format!("{}{fraction}{sign}{:02}{}", moment.local.format("%Y-%m-%d %H:%M:%S"), seconds / 3_600, rest.trim_end_matches(":00"))
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct CastInZone {
+    signature: Signature,
+    documentation: Documentation,
+}
+
+impl ScalarUDFImpl for CastInZone {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    /// Like a cast, it has the name of its operand.
+    fn schema_name(&self, args: &[Expr]) -> Result<String> {
+        Ok(args.first().map(|value| value.schema_name().to_string()).unwrap_or_default())
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn documentation(&self) -> Option<&Documentation> {
+        Some(&self.documentation)
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        Ok(types.get(1).cloned().unwrap_or(DataType::Null))
+    }
+
+    fn return_field_from_args(&self, call: ReturnFieldArgs) -> Result<FieldRef> {
+        let [value, example, _, _] = call.arg_fields else { return plan_err!("{NAME} takes four arguments") };
+        let is_strict = matches!(call.scalar_arguments.get(3), Some(Some(ScalarValue::Boolean(Some(false)))));
+        Ok(Arc::new(Field::new(NAME, example.data_type().clone(), value.is_nullable() || !is_strict)))
+    }
+
+    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        use ColumnarValue::Scalar;
+        let [value, _, Scalar(ScalarValue::Utf8(Some(zone))), Scalar(ScalarValue::Boolean(Some(is_try)))] = &call.args[..] else {
+            return plan_err!("the last two arguments of {NAME} must be constants");
+        };
+        Ok(match value {
+            ColumnarValue::Array(values) => convert(values, call.return_type(), zone, *is_try)?.into(),
+            Scalar(value) => {
+                ScalarValue::try_from_array(&convert(&value.to_array()?, call.return_type(), zone, *is_try)?, 0)?.into()
+            }
+        })
+    }
+
+    /// Turns a comparison with a constant into a range of the operand, by which scans prune.
+    fn preimage(&self, args: &[Expr], constant: &Expr, context: &SimplifyContext) -> Result<PreimageResult> {
+        let ([value, example, Expr::Literal(ScalarValue::Utf8(Some(zone)), _), _], Some(constant)) =
+            (args, constant.as_literal())
+        else {
+            return Ok(PreimageResult::None);
+        };
+        let from = context.get_data_type(value)?;
+        let is_comparable = context.get_data_type(example)? == constant.data_type();
+        Ok(match range(&from, constant, parse_zone(zone)?).filter(|_| is_comparable) {
+            Some(range) => PreimageResult::Range { expr: value.clone(), interval: Box::new(range) },
+            None => PreimageResult::None,
+        })
+    }
+}
+
+/// The first value of a type that is cast to `result` or more, and the first that is cast to more. `None` near a change of the offset.
+fn range(from: &DataType, result: &ScalarValue, zone: Tz) -> Option<Interval> {
+    let to = result.data_type();
+    if !(is_instant(from) && is_local(&to) || is_local(from) && is_instant(&to)) {
+        return None;
+    }
+    let from_ns = i128::from(tick_ns(from).ok()?);
+    let start_ns = Moments::new(&result.to_array().ok()?).ok()?.instant_ns(0)?;
+    let bound = |ns: i128| {
+        let seconds = ns.div_euclid(SECOND_NS.into()).try_into().ok()?;
+        let time = DateTime::from_timestamp(seconds, ns.rem_euclid(SECOND_NS.into()) as u32)?.naive_utc();
+        let utc = if is_instant(from) { to_utc(zone, time, None)? } else { time };
+        let operand = if is_instant(from) { utc } else { utc.checked_add_signed(offset_at(zone, utc))? };
+        let count = (nanoseconds(operand) + from_ns - 1).div_euclid(from_ns).try_into().ok()?;
+        ScalarValue::Int64(Some(count)).cast_to(from).ok().filter(|_| is_steady(zone, utc))
+    };
+    Interval::try_new(bound(start_ns)?, bound(start_ns + i128::from(tick_ns(&to).ok()?))?).ok()
+}
+
+/// The unit in which a value becomes an instant without losing a digit. Microseconds reach beyond 2262.
+pub(super) fn unit_for(from: &DataType) -> TimeUnit {
+    match plain(from) {
+        DataType::Timestamp(unit, _) => TimeUnit::Microsecond.max(*unit),
+        text if text.is_string() => TimeUnit::Nanosecond,
+        _ => TimeUnit::Microsecond,
+    }
+}

@@ -1,0 +1,132 @@
+//! The offsets of a zone, and the functions that depend on them.
+
+use arrow::array::timezone::Tz;
+use arrow::array::{ArrayRef, AsArray as _, Int64Array};
+use arrow::datatypes::{DataType, IntervalMonthDayNano, IntervalMonthDayNanoType, TimeUnit};
+use chrono::{LocalResult, Months, NaiveDateTime, Offset as _, TimeDelta, TimeZone as _};
+use datafusion::common::{Result, exec_datafusion_err, plan_err};
+use datafusion::logical_expr::simplify::ExprSimplifyResult;
+
+use super::super::moments::{Moments, tick_ns};
+use super::super::unit::SECOND_NS;
+use super::{casts, parse_zone};
+use crate::arguments::{Arguments, cast, position};
+use crate::forms::Form::{self, Of};
+use crate::forms::Takes::{Interval, Text, Timestamp};
+use crate::forms::{Gives, INTERVAL, Resolved};
+use crate::function::{Call, Function, becomes};
+
+const DAY: TimeDelta = TimeDelta::days(1);
+const OFFSET: Form = Of(&[Timestamp], Gives::BigInt);
+
+/// `date_part` and `EXTRACT` take their names too.
+pub(crate) const PARTS: &[Function] = &[
+    Function::new(
+        &["timezone"],
+        "'zone', time) or timezone(instant",
+        "The local time of an instant in a zone, or the instant of a local time. Without a zone, the seconds east of UTC.",
+        &[OFFSET, Form::Computed(at_zone_types)],
+    )
+    .rewrite(at_zone)
+    .kernel(offset_part),
+    Function::new(&["timezone_hour"], "instant", "The hours of the offset from UTC.", &[OFFSET]).kernel(offset_part),
+    Function::new(&["timezone_minute"], "instant", "The minutes of the offset from UTC.", &[OFFSET]).kernel(offset_part),
+];
+
+pub(crate) const ADD: Function = Function::new(
+    &["add_in_zone"],
+    "instant, interval",
+    "Adds months and days to the local time of an instant, and then the rest of an interval.",
+    &[Of(&[Timestamp, Interval], Gives::Like(0))],
+)
+.kernel(add);
+
+/// Whether a zone's offset never changes.
+pub(crate) fn is_fixed(zone: &str) -> bool {
+    zone == "UTC" || zone.starts_with(['+', '-'])
+}
+
+pub(super) fn offset_at(zone: Tz, utc: NaiveDateTime) -> TimeDelta {
+    TimeDelta::seconds(zone.offset_from_utc_datetime(&utc).fix().local_minus_utc().into())
+}
+
+/// The instant of a local time. A skipped time has the offset before the change. A repeated one has the offset after it, unless the other
+/// is `preferred`.
+pub(super) fn to_utc(zone: Tz, local: NaiveDateTime, preferred: Option<TimeDelta>) -> Option<NaiveDateTime> {
+    let offset =
+        match zone.offset_from_local_datetime(&local).map(|offset| TimeDelta::seconds(offset.fix().local_minus_utc().into())) {
+            LocalResult::Ambiguous(before, _) if preferred == Some(before) => before,
+            LocalResult::Single(offset) | LocalResult::Ambiguous(_, offset) => offset,
+            LocalResult::None => offset_at(zone, local.checked_sub_signed(DAY)?),
+        };
+    local.checked_sub_signed(offset)
+}
+
+/// Whether an instant is so far from any change of the offset that instants and local times around it have the same order.
+pub(super) fn is_steady(zone: Tz, utc: NaiveDateTime) -> bool {
+    let change = |within| {
+        Some((offset_at(zone, utc.checked_add_signed(within)?) - offset_at(zone, utc.checked_sub_signed(within)?)).abs())
+    };
+    change(DAY).and_then(change).is_some_and(|change| change.is_zero())
+}
+
+pub(super) fn nanoseconds(time: NaiveDateTime) -> i128 {
+    let time = time.and_utc();
+    i128::from(time.timestamp()) * i128::from(SECOND_NS) + i128::from(time.timestamp_subsec_nanos())
+}
+
+/// A time in units of `tick_ns`, rounded down.
+pub(super) fn ticks(time: NaiveDateTime, tick_ns: i64) -> Option<i64> {
+    nanoseconds(time).div_euclid(tick_ns.into()).try_into().ok()
+}
+
+fn at_zone_types(given: &[DataType]) -> Resolved {
+    let (types, time) = Of(&[Text, Timestamp], Gives::Like(1)).resolve(given)?;
+    let DataType::Timestamp(unit, label) = time else { return None };
+    Some((types, DataType::Timestamp(unit.max(TimeUnit::Microsecond), label.is_none().then(|| "UTC".into()))))
+}
+
+fn at_zone(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
+    let Some((_, to)) = at_zone_types(call.types) else { return call.keep() };
+    let Some(zone) = call.text(0).map(str::to_owned) else { return plan_err!("a time zone must be a constant, such as 'UTC'") };
+    parse_zone(&zone)?;
+    becomes(casts::call(call.take(1), &to, &zone, false)?)
+}
+
+fn offset_part(arguments: &Arguments) -> Result<ArrayRef> {
+    if arguments.count() > 1 {
+        // Constant folding then leaves the call to its rewrite.
+        return plan_err!("a time zone must be a constant, such as 'UTC'");
+    }
+    let times = Moments::new(arguments.array(0))?;
+    let part = |seconds: i64| match arguments.name {
+        "timezone_hour" => seconds / 3_600,
+        "timezone_minute" => seconds / 60 % 60,
+        _ => seconds,
+    };
+    arguments.map::<_, Int64Array>(|row| Ok(times.get(row)?.map(|time| part(time.offset_seconds.into()))))
+}
+
+fn add(arguments: &Arguments) -> Result<ArrayRef> {
+    let data_type = arguments.array(0).data_type();
+    let zone = parse_zone(if let DataType::Timestamp(_, Some(zone)) = data_type { zone } else { "UTC" })?;
+    let tick_ns = tick_ns(data_type)?;
+    let times = Moments::new(arguments.array(0))?;
+    let intervals = cast(arguments.array(1), &INTERVAL)?;
+    let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
+    arguments.map::<_, Int64Array>(|row| {
+        let (Some(time), Some(at)) = (times.get(row)?, position(intervals, row)) else { return Ok(None) };
+        let sum = later(zone, time.local, TimeDelta::seconds(time.offset_seconds.into()), intervals.value(at));
+        let sum = sum.and_then(|sum| ticks(sum, tick_ns));
+        sum.map(Some).ok_or_else(|| exec_datafusion_err!("a timestamp plus an interval is out of range"))
+    })
+}
+
+/// As in `DuckDB`, whole days that end in a repeated hour keep the offset that they began with.
+fn later(zone: Tz, local: NaiveDateTime, offset: TimeDelta, interval: IntervalMonthDayNano) -> Option<NaiveDateTime> {
+    let months = Months::new(interval.months.unsigned_abs());
+    let local = if interval.months < 0 { local.checked_sub_months(months) } else { local.checked_add_months(months) }?;
+    let local = local.checked_add_signed(TimeDelta::days(interval.days.into()))?;
+    to_utc(zone, local, (interval.months == 0).then_some(offset))?
+        .checked_add_signed(TimeDelta::nanoseconds(interval.nanoseconds))
+}

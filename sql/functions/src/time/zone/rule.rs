@@ -1,0 +1,313 @@
+//! The analyzer rule that applies a session's zone. It runs twice.
+//!
+//! 1. Before constants are evaluated, it rewrites what was written, and makes instants of the local times, dates and texts that meet an instant.
+//! 2. After types are coerced, it rewrites the casts that coercion has added, and labels the instants of the result with the zone.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result, ScalarValue, not_impl_err};
+use datafusion::execution::session_state::SessionStateBuilder;
+use datafusion::logical_expr::expr::{BinaryExpr, Cast, ScalarFunction, TryCast, WindowFunctionParams};
+use datafusion::logical_expr::expr_rewriter::coerce_plan_expr_for_schema;
+use datafusion::logical_expr::scalar_doc_sections::DOC_SECTION_DATETIME;
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, Projection, Union, WindowFrameBound, cast, lit};
+use datafusion::optimizer::AnalyzerRule;
+use flightcache_datafusion::calendar::date_trunc;
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+
+use super::super::parts::NUMBERS;
+use super::super::unit::Unit;
+use super::casts::{self, depends_on_zone, is_instant, is_local, unit_for};
+use super::clock::{ADD, PARTS, is_fixed};
+use crate::stand_in::stand_in;
+
+/// Functions whose arguments meet in one type.
+const CHOICES: [&str; 6] = ["coalesce", "nvl", "nullif", "least", "greatest", "make_array"];
+/// Functions of several times, whose other arguments may be text.
+const SPANS: [&str; 7] = ["date_diff", "date_sub", "age", "date_bin", "time_bucket", "range", "generate_series"];
+/// The codes with which a pattern reads an instant rather than a local time.
+const OFFSET_CODES: [&str; 8] = ["%z", "%:z", "%#z", "%Z", "%+", "%s", "TZH", "OF"];
+
+/// Has a session follow `datafusion.execution.time_zone`, if that is set. Call it after `with_exact_literals`.
+pub fn with_time_zones(mut session: SessionStateBuilder) -> SessionStateBuilder {
+    let rules = &mut session.analyzer().get_or_insert_default().rules;
+    let coercion = rules.iter().position(|rule| rule.name() == "type_coercion");
+    rules.insert(coercion.map_or(rules.len(), |at| at + 1), Arc::new(TimeZones { is_coerced: true }));
+    rules.insert(0, Arc::new(TimeZones { is_coerced: false }));
+    session
+}
+
+#[derive(Debug)]
+struct TimeZones {
+    is_coerced: bool,
+}
+
+impl AnalyzerRule for TimeZones {
+    fn name(&self) -> &'static str {
+        if self.is_coerced { "time_zone_of_coercions" } else { "time_zone" }
+    }
+
+    fn analyze(&self, plan: LogicalPlan, config: &ConfigOptions) -> Result<LogicalPlan> {
+        let Some(zone) = config.execution.time_zone.as_deref().map(Arc::<str>::from) else { return Ok(plan) };
+        let mut may_have_new_types = false;
+        let plan = plan.transform_up_with_subqueries_dyn(|node| {
+            let node = if let LogicalPlan::Union(union) = node {
+                unify_inputs(union, &zone)?
+            } else {
+                let schema = merge_schema(&node.inputs());
+                let rewriter = Rewriter { zone: &zone, schema: &schema, is_coerced: self.is_coerced };
+                node.map_expressions_dyn(|expr| expr.transform_up_dyn(|expr| rewriter.rewrite(expr)))?
+            };
+            may_have_new_types |= node.transformed && !self.is_coerced;
+            if may_have_new_types { node.data.recompute_schema().map(Transformed::yes) } else { Ok(node) }
+        })?;
+        if self.is_coerced { label_result(plan.data, &zone) } else { Ok(plan.data) }
+    }
+}
+
+/// Makes a column of a union an instant if it is one in any input. The second run rewrites the casts.
+fn unify_inputs(mut union: Union, zone: &Arc<str>) -> Result<Transformed<LogicalPlan>> {
+    let with_type = |schema: &DFSchema, column: usize, to: &DataType| {
+        let mut fields: Vec<_> = schema.iter().map(|(table, field)| (table.cloned(), Arc::clone(field))).collect();
+        Arc::make_mut(&mut fields[column].1).set_data_type(to.clone());
+        DFSchema::new_with_metadata(fields, schema.metadata().clone())
+    };
+    let mut is_changed = false;
+    for at in 0..union.schema.fields().len() {
+        let types: Vec<_> = union.inputs.iter().map(|input| input.schema().field(at).data_type().clone()).collect();
+        if !types.iter().any(is_instant) || !types.iter().any(is_local) {
+            continue;
+        }
+        let to = DataType::Timestamp(types.iter().map(unit_for).max().unwrap_or(TimeUnit::Microsecond), Some(Arc::clone(zone)));
+        for input in &mut union.inputs {
+            *input = Arc::new(coerce_plan_expr_for_schema((**input).clone(), &with_type(input.schema(), at, &to)?)?);
+        }
+        union.schema = Arc::new(with_type(&union.schema, at, &to)?);
+        is_changed = true;
+    }
+    Ok(Transformed::new_transformed(LogicalPlan::Union(union), is_changed))
+}
+
+fn label_result(plan: LogicalPlan, zone: &Arc<str>) -> Result<LogicalPlan> {
+    // Long lists of `VALUES` are evaluated from their analysed plan.
+    if matches!(plan, LogicalPlan::Values(_) | LogicalPlan::Ddl(_)) {
+        return Ok(plan);
+    }
+    let mut is_changed = false;
+    let mut columns = Vec::new();
+    for column in plan.schema().columns() {
+        let mut expr = Expr::Column(column.clone());
+        let is_relabelled = relabel(&mut expr, zone, plan.schema());
+        is_changed |= is_relabelled;
+        // An alias would keep the table in a name such as `max(t.at)`.
+        columns.push(if is_relabelled && !column.name.contains('.') {
+            expr.alias_qualified(column.relation, column.name)
+        } else {
+            expr
+        });
+    }
+    if is_changed { Projection::try_new(columns, Arc::new(plan)).map(LogicalPlan::Projection) } else { Ok(plan) }
+}
+
+/// Gives an instant another label. Returns whether it did.
+pub(super) fn relabel(expr: &mut Expr, zone: &Arc<str>, schema: &DFSchema) -> bool {
+    let Ok(DataType::Timestamp(unit, Some(label))) = expr.get_type(schema) else { return false };
+    if label != *zone {
+        *expr = cast(std::mem::take(expr), DataType::Timestamp(unit, Some(Arc::clone(zone))));
+    }
+    label != *zone
+}
+
+struct Rewriter<'a> {
+    zone: &'a Arc<str>,
+    schema: &'a DFSchema,
+    is_coerced: bool,
+}
+
+impl Rewriter<'_> {
+    /// Rewrites one expression, whose operands are rewritten already. It keeps its name.
+    fn rewrite(&self, mut expr: Expr) -> Result<Transformed<Expr>> {
+        let is_unified = !self.is_coerced && self.unify_operands(&mut expr)?;
+        let rewritten = match &expr {
+            Expr::Cast(Cast { expr, field }) => self.cast(expr, field.data_type(), false)?,
+            Expr::TryCast(TryCast { expr, field }) => self.cast(expr, field.data_type(), true)?,
+            Expr::BinaryExpr(binary) => self.sum(binary).map(|sum| stand_in(&expr, sum)),
+            Expr::ScalarFunction(call) if call.name().starts_with("to_timestamp") => self.read_instant(&expr, call)?,
+            Expr::ScalarFunction(call) => self.call(&expr, call)?,
+            Expr::WindowFunction(window) if self.is_coerced => {
+                let mut window = window.clone();
+                self.frame(&mut window.params)?.then_some(Expr::WindowFunction(window))
+            }
+            _ => None,
+        };
+        Ok(rewritten.map_or(Transformed::new_transformed(expr, is_unified), Transformed::yes))
+    }
+
+    /// Null if the type is not known before coercion.
+    fn type_of(&self, expr: &Expr) -> DataType {
+        expr.get_type(self.schema).unwrap_or(DataType::Null)
+    }
+
+    fn cast(&self, value: &Expr, to: &DataType, is_try: bool) -> Result<Option<Expr>> {
+        let DataType::Timestamp(unit, label) = to else {
+            let is_rewritten = depends_on_zone(&self.type_of(value), to);
+            return is_rewritten.then(|| casts::call(value.clone(), to, self.zone, is_try)).transpose();
+        };
+        let from = self.type_of(value);
+        // Arrow would shift a text with an offset to UTC.
+        if !depends_on_zone(&from, to) && !from.is_string() {
+            return Ok(None);
+        }
+        // Nanoseconds end in 2262.
+        let micros = DataType::Timestamp(TimeUnit::Microsecond, label.clone());
+        let fits = |to| {
+            value
+                .as_literal()
+                .is_some_and(|value| value.to_array().and_then(|value| casts::convert(&value, to, self.zone, false)).is_ok())
+        };
+        let is_far = !self.is_coerced && *unit == TimeUnit::Nanosecond && !fits(to) && fits(&micros);
+        casts::call(value.clone(), if is_far { &micros } else { to }, self.zone, is_try).map(Some)
+    }
+
+    /// An instant plus or minus an interval that may have days or months.
+    fn sum(&self, BinaryExpr { left, op, right }: &BinaryExpr) -> Option<Expr> {
+        let is_interval = |expr: &Expr| matches!(self.type_of(expr), DataType::Interval(_));
+        let (time, interval) = match op {
+            Operator::Plus | Operator::Minus if is_interval(right) => (left, right),
+            Operator::Plus if is_interval(left) => (right, left),
+            _ => return None,
+        };
+        let data_type = self.type_of(time);
+        if !is_instant(&data_type) || interval.as_literal().is_some_and(|interval| !has_days(interval)) {
+            return None;
+        }
+        let mut time = Expr::clone(time);
+        relabel(&mut time, self.zone, self.schema);
+        let interval = if *op == Operator::Minus { Expr::Negative(interval.clone()) } else { Expr::clone(interval) };
+        Some(cast(ADD.call(vec![time, interval]), data_type))
+    }
+
+    /// A function of times reads the zone from its arguments' labels.
+    fn call(&self, written: &Expr, call: &ScalarFunction) -> Result<Option<Expr>> {
+        let name = call.name();
+        let is_of_times = call.func.documentation().is_some_and(|about| about.doc_section == DOC_SECTION_DATETIME)
+            || NUMBERS.iter().chain(PARTS).any(|part| part.names[0] == name)
+            || SPANS.contains(&name);
+        if !is_of_times || !call.args.iter().any(|arg| is_instant(&self.type_of(arg))) {
+            return Ok(None);
+        }
+        // As in `DuckDB` and `PostgreSQL`, buckets have a fixed width and count from an instant.
+        let zone = if matches!(name, "date_bin" | "time_bucket") { "UTC".into() } else { Arc::clone(self.zone) };
+        let mut args = call.args.clone();
+        let is_relabelled = args.iter_mut().fold(false, |is_changed, arg| relabel(arg, &zone, self.schema) | is_changed);
+        // An hour need not begin when one of UTC does.
+        let unit = args.first().and_then(|unit| Unit::parse(name, unit.as_literal()?.try_as_str()??).ok());
+        if name == "date_diff" && !self.is_coerced && matches!(unit, Some(Unit::Nanoseconds(_, "hour"))) {
+            for time in &mut args[1..] {
+                *time = date_trunc().call(vec![lit("hour"), std::mem::take(time)]);
+            }
+            return Ok(Some(stand_in(written, call.func.call(args))));
+        }
+        if !is_relabelled {
+            return Ok(None);
+        }
+        let relabelled = call.func.call(args);
+        match self.type_of(written) {
+            DataType::Null => Ok(Some(relabelled)),
+            data_type => relabelled.cast_to(&data_type, self.schema).map(Some),
+        }
+    }
+
+    /// `to_timestamp` and its kin, by their versions without a zone: other nodes have only those.
+    fn read_instant(&self, written: &Expr, call: &ScalarFunction) -> Result<Option<Expr>> {
+        let to = self.type_of(written);
+        let without_zone = call.func.inner().with_updated_config(&ConfigOptions::default());
+        let (Some(function), Some(value), true) = (without_zone, call.args.first(), is_instant(&to)) else { return Ok(None) };
+        let from = self.type_of(value);
+        let is_offset_pattern = |expr: &Expr| {
+            expr.as_literal()
+                .and_then(|text| text.try_as_str()?)
+                .is_some_and(|text| OFFSET_CODES.iter().any(|code| text.contains(code)))
+        };
+        let read = if call.args.len() == 1 && (from.is_string() || is_instant(&from)) {
+            casts::call(value.clone(), &to, self.zone, false)?
+        } else {
+            let is_utc = from.is_numeric() || written.exists_dyn(|expr| Ok(is_offset_pattern(expr)))?;
+            casts::call(function.call(call.args.clone()), &to, if is_utc { "UTC" } else { self.zone }, false)?
+        };
+        Ok(Some(stand_in(written, read)))
+    }
+
+    /// `DataFusion` extends a frame to the end of its partition if a bound is a skipped or repeated time.
+    fn frame(&self, window: &mut WindowFunctionParams) -> Result<bool> {
+        use WindowFrameBound::{Following, Preceding};
+        let bounds = [&window.window_frame.start_bound, &window.window_frame.end_bound];
+        let counts_days = bounds.iter().any(|bound| matches!(bound, Preceding(width) | Following(width) if has_days(width)));
+        let Some(key) = window.order_by.first_mut().filter(|key| counts_days && is_instant(&self.type_of(&key.expr))) else {
+            return Ok(false);
+        };
+        if !is_fixed(self.zone) {
+            return not_impl_err!(
+                "RANGE of days or months over instants in {}: write hours, or order by time::TIMESTAMP",
+                self.zone
+            );
+        }
+        Ok(relabel(&mut key.expr, self.zone, self.schema))
+    }
+
+    fn unify_operands(&self, expr: &mut Expr) -> Result<bool> {
+        use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, Minus, NotEq};
+        match expr {
+            Expr::BinaryExpr(BinaryExpr {
+                left,
+                op: Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom,
+                right,
+            }) => self.unify(vec![left, right], true),
+            Expr::BinaryExpr(BinaryExpr { left, op: Minus, right }) => self.unify(vec![left, right], false),
+            Expr::Between(between) => self.unify(vec![&mut between.expr, &mut between.low, &mut between.high], true),
+            Expr::InList(list) => self.unify([&mut *list.expr].into_iter().chain(&mut list.list).collect(), true),
+            Expr::ScalarFunction(call) if CHOICES.contains(&call.name()) => self.unify(call.args.iter_mut().collect(), true),
+            Expr::ScalarFunction(call) if SPANS.contains(&call.name()) => {
+                self.unify(call.args.iter_mut().skip(1).collect(), true)
+            }
+            Expr::Case(case) => {
+                let (tests, results): (Vec<_>, Vec<_>) =
+                    case.when_then_expr.iter_mut().map(|(when, then)| (&mut **when, &mut **then)).unzip();
+                let has_tests = self.unify(case.expr.as_deref_mut().into_iter().chain(tests).collect(), true)?;
+                Ok(self.unify(results.into_iter().chain(case.else_expr.as_deref_mut()).collect(), true)? || has_tests)
+            }
+            _ => Ok(false),
+        }
+    }
+
+    /// If one operand is an instant, makes all instants. They get the label of a column, which then needs no cast.
+    fn unify(&self, operands: Vec<&mut Expr>, reads_text: bool) -> Result<bool> {
+        let types: Vec<_> = operands.iter().map(|operand| self.type_of(operand)).collect();
+        let labels = operands.iter().zip(&types).filter_map(|(operand, data_type)| match data_type {
+            DataType::Timestamp(_, Some(label)) => Some((operand.any_column_refs(), label)),
+            _ => None,
+        });
+        let Some((_, label)) = labels.max() else { return Ok(false) };
+        for (operand, from) in operands.into_iter().zip(&types) {
+            if (is_local(from) || reads_text && from.is_string())
+                && let Some(instant) = self.cast(operand, &DataType::Timestamp(unit_for(from), Some(Arc::clone(label))), false)?
+            {
+                *operand = instant;
+            } else {
+                relabel(operand, label, self.schema);
+            }
+        }
+        Ok(true)
+    }
+}
+
+fn has_days(interval: &ScalarValue) -> bool {
+    match interval {
+        ScalarValue::IntervalMonthDayNano(Some(interval)) => interval.months != 0 || interval.days != 0,
+        other => !other.is_null() && matches!(other.data_type(), DataType::Interval(_)),
+    }
+}
