@@ -2,6 +2,7 @@
 
 import datetime
 import decimal
+import itertools
 import random
 import re
 
@@ -9,6 +10,7 @@ import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from beside_duckdb import pair
 from doors import ERRORS, comparable, rows_of, until
 from formats.clients import serving
 
@@ -108,6 +110,21 @@ SAME = [
     "SELECT k, (array_agg(i))[1:3] AS top FROM (FROM big ORDER BY i DESC) GROUP BY k",
     "SELECT string_agg(s, ',') AS joined FROM (SELECT s FROM t ORDER BY b DESC)",
     "SELECT i, row_number() OVER () AS place FROM (SELECT i FROM big ORDER BY i DESC) ORDER BY i LIMIT 3",
+    # Common table expressions, and subqueries that begin with a parenthesis.
+    "WITH x AS MATERIALIZED (FROM u), y(n) AS NOT MATERIALIZED (SELECT a FROM x) FROM x JOIN y ON a = n + 1 ORDER BY a DESC",
+    "WITH RECURSIVE x AS MATERIALIZED (SELECT 1 AS n UNION ALL SELECT n + 1 FROM x WHERE n < 3) SELECT n, n FROM x",
+    "WITH x AS MATERIALIZED (SELECT a, random() AS r FROM u) SELECT a FROM x AS x WHERE r < 1",
+    "WITH x AS MATERIALIZED (FROM big ORDER BY i LIMIT 3) SELECT i FROM x WHERE i < (SELECT max(i) FROM x)",
+    "SELECT n FROM u AS materialized (n, m)",
+    "FROM t WHERE b > ALL ((SELECT a FROM u) UNION (SELECT 7))",
+    "FROM t WHERE a = ANY (((FROM u SELECT a) EXCEPT (SELECT 3)) UNION ALL SELECT 1) AND a < SOME (VALUES (2), (3))",
+    "FROM t WHERE a >= ALL ((SELECT a FROM u) ORDER BY a LIMIT 2)",
+    "FROM t WHERE a IN ((SELECT 1) UNION (SELECT 3)) AND EXISTS ((SELECT 1) INTERSECT (SELECT c FROM u))",
+    "SELECT ((SELECT 2) INTERSECT (SELECT a FROM u)) AS n, list((SELECT 1) ORDER BY a) AS ones FROM u",
+    # The nearest row.
+    "FROM t ASOF JOIN u USING (a)",
+    "SELECT asof.a, c FROM (t AS asof ASOF LEFT OUTER JOIN u ON asof.a > u.a) JOIN lists ON id = 1",
+    "SELECT x.k, count(y.i) AS n, sum(x.i - y.i)::BIGINT AS gaps, max(y.noise) AS m FROM big x ASOF LEFT JOIN big y ON x.k = y.k AND x.i > y.i GROUP BY ALL",
     # Lists.
     "SELECT id, tag FROM lists CROSS JOIN UNNEST(tags) AS u(tag)",
     "SELECT * FROM lists, UNNEST(tags) WITH ORDINALITY",
@@ -183,6 +200,63 @@ def test_so_they_are_in_stages(duck, lake):
     with serve(lake, 2) as clients:
         until(lambda: "Stage" in str(clients.sql("EXPLAIN SELECT k, max(noise) FROM big GROUP BY k")), "both nodes run statements")
         check(clients.doors.execute, duck, lake, [statement for statement in SAME if "big" in statement])
+
+
+@pytest.fixture(scope="module", params=[1, pytest.param(3, marks=pytest.mark.slow)])
+def both(request, tmp_path_factory):
+    """No two quotes have one `k` and `n`, so the nearest is certain."""
+    values = [None, 1, 2, 4]
+
+    def side(pairs):
+        return {
+            "id": range(len(pairs)),
+            "k": [k for k, _ in pairs],
+            "n": [n for _, n in pairs],
+            "x": [{1: -0.0 if len(pairs) % 2 else 0.0, 4: float("nan")}.get(n, n) for _, n in pairs],
+            "ts": [n and datetime.datetime(2024, 1, n) for _, n in pairs],
+            "s": pa.array([None if at % 3 else f"s{at}" for at in range(len(pairs))]).dictionary_encode(),
+            "l": [None if at % 4 == 1 else [{"f": at}] for at in range(len(pairs))],
+        }
+
+    tables = {"trades": side(list(itertools.product([None, 1, 2, 3, 3], [None, 0, 1, 3, 4]))), "quotes": side(list(itertools.product(values, values)))}
+    with pair(tmp_path_factory.mktemp("pair"), tables, request.param) as both:
+        yield both
+
+
+@pytest.mark.parametrize("join", ["ASOF JOIN", "ASOF LEFT JOIN"])
+def test_asof_joins(both, join):
+    conditions = [f"t.k = q.k AND t.n {op} q.n" for op in (">=", ">", "<=", "<")]
+    conditions += ["q.ts < t.ts::DATE AND q.k + 1 = t.k::INT", "t.x >= q.x AND q.k = 2", "t.x = q.x AND t.k <= q.k", "t.k IS NOT DISTINCT FROM q.k AND t.n > q.x"]
+    for condition in conditions:
+        both.check(f"FROM trades t {join} quotes q ON {condition}")
+    both.check(f"FROM trades {join} quotes USING (k, ts) WHERE k > 1")
+    both.check(f"SELECT count(*) FROM trades {join} (FROM quotes WHERE false) USING (n)")
+    both.check(f"SELECT t.id, q.id, r.id FROM trades t {join} quotes q USING (k, n) {join} quotes r ON r.id > q.id")
+    both.check(f"SELECT t.id, q.id FROM (FROM trades ORDER BY id DESC NULLS LAST LIMIT 9) t {join} (FROM quotes ORDER BY id DESC NULLS LAST LIMIT 9) q USING (id)")
+
+
+def test_an_asof_join_compares_no_pairs(clients):
+    sides = "range(100000) l(n) ASOF JOIN range(0, 100000, 2) r(n) ON l.n >= r.n"
+    assert "Join" not in clients.sql(f"EXPLAIN FROM {sides}")[-1][1]
+    assert clients.sql(f"SELECT sum(l.n - r.n) FROM {sides}") == [(50_000,)]
+
+
+def test_rows_compare_field_by_field(both):
+    """DuckDB takes a NULL field for a value, so it gets the standard's definitions."""
+    many = [(k, n) for k in range(2, 9) for n in ("NULL", 1, 3, 5, 7)]
+    long_list = ", ".join(f"({k}, {n})" for k, n in many)
+    for ours, standard in [
+        ("(k, n) = (1, 3)", "k = 1 AND n = 3"),
+        ("ROW(-k, n) <> (-1, 3)", "k <> 1 OR n <> 3"),
+        ("(k, n) < (2, 3)", "k < 2 OR k = 2 AND n < 3"),
+        ("(k, n, id) >= (3, 1, 20)", "k > 3 OR k = 3 AND (n > 1 OR n = 1 AND id >= 20)"),
+        ("(k, n) NOT BETWEEN (1, 3) AND (3, NULL)", "k < 1 OR k = 1 AND n < 3 OR k > 3 OR k = 3 AND NULL"),
+        ("(k, n) IN ((1, 1), (3, NULL))", "k = 1 AND n = 1 OR k = 3 AND NULL"),
+        ("(k, n) NOT IN ((1, 1), (3, NULL))", "NOT (k = 1 AND n = 1 OR k = 3 AND NULL)"),
+        (f"(k, n) IN ({long_list})", " OR ".join(f"k = {k} AND n = {n}" for k, n in many)),
+    ]:
+        for statement in ("SELECT id, {} FROM trades", "SELECT id FROM trades WHERE {}"):
+            both.check(statement.format(ours), statement.format(standard))
 
 
 def test_views_have_the_same_dialect(clients, duck):
@@ -274,6 +348,18 @@ def test_unnamed_columns_keep_their_names_and_carry_what_was_typed(clients):
         ("CREATE VIEW v AS SELECT a FROM t WITH (NOLOCK)", "hint is not supported"),
         ("SELECT id FROM lists TABLESAMPLE BERNOULLI (5) REPEATABLE (1)", "NOT_IMPLEMENTED.*REPEATABLE"),
         ("SELECT abs(a) FILTER (WHERE a > 1) FROM t", "INVALID_ARGUMENT.*abs does not take FILTER"),
+        ("WITH x AS MATERIALIZED (SELECT random()) FROM x, x y", "NOT_IMPLEMENTED.*x is read more than once"),
+        ("WITH x AS MATERIALIZED (FROM t USING SAMPLE 2), y AS (FROM x) FROM y WHERE a IN (SELECT b FROM y)", "x is read more than once"),
+        ("WITH r AS (FROM t LIMIT 1), x AS MATERIALIZED (FROM r) FROM x UNION FROM x", "x is read more than once"),
+        ("WITH RECURSIVE x AS MATERIALIZED (SELECT random() r), y AS (SELECT 0.0 n UNION SELECT r FROM x, y) FROM y", "x is read more than once"),
+        ("FROM t ASOF JOIN u ON t.a = u.a", "INVALID_ARGUMENT.*exactly one"),
+        ("FROM t ASOF JOIN u ON t.a > u.a AND b < c", "INVALID_ARGUMENT.*exactly one"),
+        ("FROM t ASOF JOIN u ON t.a > u.a AND b <> c", "NOT_IMPLEMENTED.*in an ASOF JOIN"),
+        ("FROM t ASOF JOIN u ON t.a - u.a > b", "NOT_IMPLEMENTED.*both sides"),
+        ("FROM t ASOF FULL JOIN u USING (a)", "NOT_IMPLEMENTED.*INNER or LEFT"),
+        ("SELECT (1, 2) < (1, 2, 3)", "INVALID_ARGUMENT.*2 values"),
+        ("SELECT (random(), 2) < (1, 2)", "NOT_IMPLEMENTED.*random"),
+        ("SELECT " + "(" * 18 + "true" + ", 1) < (true, 2)" * 18, "INVALID_ARGUMENT.*200000 terms"),
         ("FROM read_parquet('{lake}/t.parquet', file_row_number = true)", "NOT_IMPLEMENTED.*file_row_number"),
         ("FROM read_parquet(['{lake}/t.parquet', '{lake}/none.parquet'])", "NOT_FOUND.*none.parquet"),
         ("FROM read_parquet(['{lake}/t.parquet', '{lake}-beside/t.parquet'], filename = true)", "UNAUTHORIZED.*beside"),

@@ -62,6 +62,19 @@ SCALARS = {
         *(f"time_bucket(INTERVAL {width}, ts)" for width in ["5 HOUR", "7 DAY", "5 MONTH", "15 MINUTE"]),
         *["time_bucket(INTERVAL 7 DAY, d)", "time_bucket(INTERVAL 1 DAY, ts, TIMESTAMP '2020-01-01 06:00:00')", "make_timestamp(2020, 2, 29, 3, abs(n), 5.25)"],
     ],
+    "ages": ["age(ts, later)", "age(later, d)", "age(far, d)", "age(tz, later)", "age(ny, tz)", "age(NULL, d)", "age(d) = age(current_date, d)"],
+    "printf": [
+        *["printf('%d|%5d|%-5i|%+05d|% d|%.3d|%x|%#X|%#o|%b|%lld|%u', n, n, n, n, n, n, n, n, n, id, id, n)", "printf('%,d|%_d|%c', n * 99999, id * 1000, id + 1)"],
+        *(f"printf('%{field}', {value})" for field in ["f", "9.2f", "+.0f", "e", ".2E", "g", "#g", ".3G", ",.1f"] for value in ["x", "price", "n * 1e-5", "n * 31e4"]),
+        *["printf('%s|%12s|%-4s|%.2s|%%', s, s, category, s)", "printf('%2$s %1$d %2$s', b, b)", "printf('%*d|%.*f', n, id, g, x)", "printf(s)"],
+        *["printf('%s %s %s %s', d, ts, tz, clock)", "printf('a', NULL)"],
+    ],
+    "format": [
+        *(f"format('{{}}', {value})" for value in ["n", "x", "price", "b", "s", "d", "ts", "n * 1e15", "n * 1e-5", "(n / 8.0)::FLOAT"]),
+        *(f"format('{{:{field}}}', n * 4321)" for field in ["8", "<8", "*^9", "=+8", "08", ",", "t.", "#x", "b", " d"]),
+        *(f"format('{{:{field}}}', n * 432.1::DOUBLE)" for field in [".2f", "010.1f", ",.2f", "t..1f", "e", "g", ".3", ">12"]),
+        *["format('{1}{{{0:^7.3}}}', s, id)", "format('{:{}}|{:.{}f}', s, id, x, g)"],
+    ],
     "dates and intervals": [
         *["d + to_minutes(90)", "to_hours(n) + d", "d - to_seconds(n)", "d + CASE WHEN b THEN INTERVAL 1 HOUR ELSE INTERVAL 1 DAY END"],
         *["d + (later - ts)", "d + '90 minutes'::INTERVAL", "d - (INTERVAL 1 DAY + INTERVAL 1 HOUR)"],
@@ -120,6 +133,8 @@ AGGREGATES = [
     *["count_if(b)", "countif(n > 100)", "count_if(b) FILTER (WHERE n > 0)", "count_if(b AND NULL)"],
     *(f"{function}(s, rank)" for function in ["arg_max", "arg_min", "max_by", "min_by", "argmax", "arg_max_null", "arg_min_null"]),
     *["arg_max(l, rank)", "arg_min(category, rank::VARCHAR)", "arg_max(ts, rank) FILTER (WHERE b)", "mode(skewed)", "mode(pair)"],
+    *(f"histogram({value})" for value in ["n", "x", "s", "category", "d", "b", "price", "DISTINCT n"]),
+    *(f"mad({value})" for value in ["n", "x", "id::FLOAT", "(price * n)::DECIMAL(9, 2)", "d", "ts", "tz", "clock", "DISTINCT id % 7"]),
     *["quantile_disc(n, 0.3)", "quantile_disc(s, 0.5)", "quantile(d, 1)", "quantile_cont(n, 0.25)", "median(n)", "variance(n)", "any_value(g)"],
 ]
 ORDERED_AGGREGATES = [
@@ -302,6 +317,16 @@ def test_a_correlated_aggregate_in_a_join_condition(ask, oracle, join):
         ("FROM t WHERE row_number() OVER () > 1", "QUALIFY"),
         ("SELECT 1 FROM t GROUP BY sum(id)", "an aggregate at this place"),
         ("SELECT median(d) FROM t", r"median\(Date32\)"),
+        ("SELECT printf('%10001d', 1)", "from 0 to 10000"),
+        ("SELECT printf('%.*f', 9223372036854775807, x) FROM t", "from 0 to 10000"),
+        ("SELECT format('{:{}}', 1, -1)", "from 0 to 10000"),
+        ("SELECT format(repeat('{0}', 70), repeat('x', 1000000))", "longer than 64 MiB"),
+        ("SELECT printf('%d', 1.5)", "type d does not take a float"),
+        ("SELECT printf('%s %s', 'a')", "has no value"),
+        ("SELECT printf('100%')", "Write %%"),
+        ("SELECT format('{name}', 1)", "a field is written like"),
+        ("SELECT format('{}', l) FROM t", "format does not take"),
+        ("SELECT mad(s) FROM t", "numbers, dates"),
         ("SELECT sum(b) FROM t", r"sum\(Boolean\)"),
         ("SELECT date_bin(INTERVAL 7 MONTH, far) FROM t", "only the years"),
     ],
@@ -346,6 +371,7 @@ def test_open_ends_in_filters_and_keys_of_scans(ask, oracle):
 def test_other_nodes_know_the_functions(folder, oracle):
     aggregates = ["mode(n % 5 * (n % 7))", "quantile_disc(n, 0.3)", "arg_max(s, n)", "count_if(n > 5)", "max(md5(noise))", "max(n::VARCHAR ->> '$')"]
     aggregates += ["max(strftime(ts, '%H %j'))", "max(strptime(strftime(ts, '%Y'), '%Y'))", "max(len(list_filter([n, 1], lambda x: x > 1)))"]
+    aggregates += ["histogram(n % 4)", "mad(n)", "max(printf('%x', n))", "max(format('{:,}', n))", "count(DISTINCT age(ts, DATE '2020-01-31'))"]
     rest = "FROM events WHERE year(ts) > 2021 AND sha256(s) <> '' GROUP BY n % 3 ORDER BY n % 3"
     with serving(folder, 2) as nodes, asking(nodes[0]) as ask:
         assert "Stage" in physical_plan(ask, with_arrows(f"SELECT {', '.join(aggregates)} {rest}"))

@@ -4,9 +4,9 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, GroupByExpr, Ident, ObjectName,
-    OrderByExpr, OrderByOptions, Query, Select, SelectFlavor, SelectItem, SetExpr, TableFactor, TableWithJoins, Value, Values,
-    VisitorMut, WildcardAdditionalOptions,
+    BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, GroupByExpr, Ident,
+    ObjectName, OrderByExpr, OrderByOptions, Query, Select, SelectFlavor, SelectItem, SetExpr, TableFactor, TableWithJoins,
+    Value, Values, VisitorMut, WildcardAdditionalOptions,
 };
 
 use crate::walk::{SyntaxNode, visit_mut};
@@ -96,10 +96,14 @@ pub(crate) fn by_positions(columns: usize, options: OrderByOptions) -> Vec<Order
     (1..=columns).map(|position| OrderByExpr { expr: number(position), options, with_fill: None }).collect()
 }
 
-pub(crate) fn coalesce<const N: usize>(arguments: [Expr; N]) -> Expr {
+pub(crate) fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
+    Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
+}
+
+pub(crate) fn call<const N: usize>(name: &str, arguments: [Expr; N]) -> Expr {
     let args = arguments.map(|argument| FunctionArg::Unnamed(FunctionArgExpr::Expr(argument))).into();
     Expr::Function(Function {
-        name: ObjectName::from(vec![Ident::new("coalesce")]),
+        name: ObjectName::from(vec![Ident::new(name)]),
         uses_odbc_syntax: false,
         parameters: FunctionArguments::None,
         args: FunctionArguments::List(FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() }),
@@ -117,6 +121,10 @@ pub(crate) fn quoted(name: &str) -> Ident {
 /// A name as the planner reads it.
 pub(crate) fn normalized(name: &Ident) -> String {
     if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
+}
+
+pub(crate) fn is_named(name: &ObjectName, word: &str) -> bool {
+    matches!(&name.0[..], [only] if only.as_ident().is_some_and(|only| normalized(only) == word))
 }
 
 pub(crate) fn is_wildcard(item: &SelectItem) -> bool {

@@ -5,7 +5,7 @@
 //!              --optimizer: each Function's rewrite--> DataFusion's functions, which scans evaluate; or the Function's kernel
 //! ```
 //!
-//! Reading order: `function`, `forms`, `arguments`; then the tables in `time`, `format`, `text`, `regexp`, `values` and `json`; then
+//! Reading order: `function`, `forms`, `arguments`; then the tables in `time`, `format`, `text`, `printf`, `regexp`, `values` and `json`; then
 //! `aggregates` and `corrections`.
 
 mod aggregates;
@@ -18,6 +18,7 @@ mod function;
 mod hint;
 mod json;
 mod messages;
+mod printf;
 mod regexp;
 mod stand_in;
 #[cfg(test)]
@@ -44,14 +45,16 @@ pub use type_names::type_name;
 
 use self::function::Function;
 
-const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 11] = [
+const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 13] = [
     (DOC_SECTION_DATETIME, time::parts::NUMBERS),
     (DOC_SECTION_DATETIME, time::parts::FUNCTIONS),
     (DOC_SECTION_DATETIME, time::zone::clock::PARTS),
     (DOC_SECTION_DATETIME, &[time::zone::clock::ADD]),
     (DOC_SECTION_DATETIME, time::arithmetic::FUNCTIONS),
+    (DOC_SECTION_DATETIME, time::age::FUNCTIONS),
     (DOC_SECTION_DATETIME, format::functions::FUNCTIONS),
     (DOC_SECTION_STRING, text::FUNCTIONS),
+    (DOC_SECTION_STRING, printf::FUNCTIONS),
     (DOC_SECTION_REGEX, regexp::FUNCTIONS),
     (DOC_SECTION_CONDITIONAL, values::CHOICES),
     (DOC_SECTION_MATH, values::NUMBERS),

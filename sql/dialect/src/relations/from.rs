@@ -1,4 +1,4 @@
-//! `FROM`, planned join by join, for `UNNEST` and for `USING`.
+//! `FROM`, planned join by join, for `UNNEST`, `ASOF` and `USING`.
 //!
 //! `USING (k)` merges two columns into one: the left one, the right one in a right join, and the first that is not NULL in a full join.
 //! `DataFusion` takes the left one for `k`, and for `*` that of the table whose name comes first in the alphabet. So here `USING` becomes `ON`,
@@ -11,11 +11,12 @@ use datafusion::sql::sqlparser::ast::{
     ObjectNamePart, SetExpr, TableAlias, TableFactor, TableWithJoins, Value,
 };
 
+use super::asof::asof;
 use super::sample::{SampleSize, sample_of_from};
 use super::unnest::is_unnest_of_columns;
 use super::wildcards::{VisibleColumn, VisibleColumns};
 use super::{Planning, is_deferred};
-use crate::nodes::{self, coalesce, derived, select_all};
+use crate::nodes::{self, binary, call, derived, select_all};
 use crate::refuse;
 
 /// Joined tables.
@@ -60,12 +61,12 @@ pub(crate) fn has_using(join: &mut Join) -> bool {
     matches!(constraint(&mut join.join_operator), Some(JoinConstraint::Using(_) | JoinConstraint::Natural))
 }
 
-/// Whether `FROM` merges columns in a way that the planner gets wrong. It also matches those of `NATURAL` only in one letter case.
-pub(crate) fn joins_with_using(from: &mut [TableWithJoins], has_wildcard: bool) -> bool {
-    fn joins<'a>(item: &'a mut TableWithJoins, found: &mut Vec<(&'a mut JoinOperator, bool)>, is_nested: bool) {
+/// Whether `FROM` has an `ASOF` join, or merges columns in a way that the planner gets wrong. It also matches those of `NATURAL` only in one letter case.
+pub(crate) fn has_own_joins(from: &mut [TableWithJoins], has_wildcard: bool) -> bool {
+    fn joins<'a>(item: &'a mut TableWithJoins, found: &mut Vec<(&'a mut JoinOperator, bool, bool)>, is_nested: bool) {
         let mut tables = vec![&mut item.relation];
-        for Join { relation, join_operator, .. } in &mut item.joins {
-            found.push((join_operator, is_nested));
+        for Join { relation, global, join_operator } in &mut item.joins {
+            found.push((join_operator, is_nested, *global));
             tables.push(relation);
         }
         for table in tables.into_iter().filter(|table| !is_deferred(table)) {
@@ -79,10 +80,11 @@ pub(crate) fn joins_with_using(from: &mut [TableWithJoins], has_wildcard: bool) 
     for item in from {
         joins(item, &mut found, false);
     }
-    let keeps_right = found.iter().any(|(operator, _)| {
+    let keeps_right = found.iter().any(|(operator, ..)| {
         matches!(operator, JoinOperator::Right(_) | JoinOperator::RightOuter(_) | JoinOperator::FullOuter(_))
     });
-    found.into_iter().any(|(operator, is_nested)| match constraint(operator) {
+    found.into_iter().any(|(operator, is_nested, is_asof)| match constraint(operator) {
+        _ if is_asof => true,
         Some(JoinConstraint::Using(_)) => has_wildcard || keeps_right || is_nested,
         other => matches!(other, Some(JoinConstraint::Natural)),
     })
@@ -163,8 +165,8 @@ impl Planning<'_> {
         let Joined { plan, mut visible } = left;
         let known = plan.schema().fields().len();
         if is_lateral(&join.relation) {
-            if has_using(&mut join) {
-                return refuse("USING or NATURAL with UNNEST or LATERAL");
+            if has_using(&mut join) || join.global {
+                return refuse("USING, NATURAL or ASOF with UNNEST or LATERAL");
             }
             VisibleColumns::new(&visible).write_out_merged(&mut join);
             let plan = if is_unnest_of_columns(&mut join.relation, false) {
@@ -174,7 +176,7 @@ impl Planning<'_> {
             };
             return Ok(Joined::extended(plan, visible, known));
         }
-        let Join { relation, global, mut join_operator } = join;
+        let Join { relation, global: is_asof, mut join_operator } = join;
         let mut right = self.table(relation)?;
         let is_right = matches!(join_operator, JoinOperator::Right(_) | JoinOperator::RightOuter(_));
         let is_full = matches!(join_operator, JoinOperator::FullOuter(_));
@@ -182,10 +184,14 @@ impl Planning<'_> {
         let shows_right = !matches!(join_operator, JoinOperator::LeftSemi(_) | JoinOperator::LeftAnti(_));
         if let Some(constraint) = constraint(&mut join_operator) {
             let pairs = merged_pairs(constraint, &visible, &right.visible)?;
-            let equal = |&(left, other): &(usize, usize)| {
-                binary(visible[left].expr.clone(), BinaryOperator::Eq, right.visible[other].expr.clone())
+            let compared = |(at, &(left, other)): (usize, &(usize, usize))| {
+                let op = if is_asof && at + 1 == pairs.len() { BinaryOperator::GtEq } else { BinaryOperator::Eq };
+                binary(visible[left].expr.clone(), op, right.visible[other].expr.clone())
             };
-            match (pairs.iter().map(equal).reduce(|all, next| binary(all, BinaryOperator::And, next)), &mut *constraint) {
+            match (
+                pairs.iter().enumerate().map(compared).reduce(|all, next| binary(all, BinaryOperator::And, next)),
+                &mut *constraint,
+            ) {
                 (Some(condition), _) => *constraint = JoinConstraint::On(condition),
                 (None, JoinConstraint::On(condition)) => {
                     VisibleColumns::new(&[&visible[..], &right.visible[..]].concat()).write_out_merged(condition);
@@ -197,7 +203,8 @@ impl Planning<'_> {
                 merge(&mut visible, &mut right.visible, &pairs, is_right, is_full);
             }
         }
-        let plan = self.plan_join(plan, Join { relation: self.as_table(right.plan, None), global, join_operator })?;
+        let plan = self.plan_join(plan, Join { relation: self.as_table(right.plan, None), global: false, join_operator })?;
+        let plan = if is_asof { asof(plan)? } else { plan };
         visible.retain(|_| shows_left);
         visible.extend(right.visible.into_iter().filter(|_| shows_right));
         Ok(Joined { plan, visible })
@@ -228,10 +235,6 @@ impl Planning<'_> {
         let condition = self.context.sql_to_expr(condition, plan.schema())?;
         LogicalPlanBuilder::from(plan).filter(condition)?.build()
     }
-}
-
-fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
-    Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
 }
 
 /// The positions of the columns that `USING` or `NATURAL` merges, on the left and on the right.
@@ -272,7 +275,7 @@ fn merge(left: &mut [VisibleColumn], right: &mut Vec<VisibleColumn>, pairs: &[(u
                 Expr::Function(Function { args: FunctionArguments::List(list), .. }) => {
                     list.args.push(FunctionArg::Unnamed(FunctionArgExpr::Expr(next)));
                 }
-                first => *first = coalesce([first.clone(), next]),
+                first => *first = call("coalesce", [first.clone(), next]),
             }
         } else if is_right {
             column.expr = right[other].expr.clone();

@@ -5,7 +5,9 @@
 //! 2. `DataFusion` offers each item of `FROM` to [`DeferredPlanner`], which plans the operands, and then the operation.
 //! 3. To hand a finished plan back to `DataFusion` as part of a larger query, it is written `TABLE((its number))`. So nothing is planned twice.
 
+mod asof;
 mod from;
+mod materialized;
 mod multisets;
 mod read_parquet;
 mod sample;
@@ -24,7 +26,7 @@ use datafusion::sql::sqlparser::ast::{
     TableFactor, TableWithJoins,
 };
 
-pub(crate) use self::from::{has_using, joins_with_using};
+pub(crate) use self::from::{has_own_joins, has_using};
 pub use self::read_parquet::WithFileNames;
 pub(crate) use self::read_parquet::{ParquetFiles, table_named};
 pub(crate) use self::sample::{SampleSize, sample_of_from};
@@ -42,6 +44,8 @@ pub(crate) enum Operation {
     },
     /// A query with another body.
     OrderByAll(OrderByOptions),
+    /// A query with these `MATERIALIZED` expressions.
+    Materialized(Vec<String>),
     IntersectAll,
     ExceptAll,
     Sample(SampleSize),
@@ -142,6 +146,10 @@ impl Planning<'_> {
                 let left = self.context.plan(next()?)?;
                 let right = self.context.plan(next()?)?;
                 multisets::multiset(left, right, matches!(operation, Operation::IntersectAll))
+            }
+            Operation::Materialized(names) => {
+                let plan = self.context.plan(next()?)?;
+                materialized::check_evaluated_once(&plan, names).map(|()| plan)
             }
             Operation::Sample(size) => {
                 let input = self.context.plan(next()?)?;

@@ -7,11 +7,21 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::SelectScope;
-use crate::nodes::{as_number, normalized};
+use crate::nodes::{self, as_number, is_named, normalized};
 use crate::{refuse, refuse_any};
 
 /// The aggregates whose names begin so accept `DISTINCT`, and count duplicates all the same.
 const WITHOUT_DISTINCT: [&str; 6] = ["corr", "covar", "regr_", "approx_median", "approx_percentile", "nth_value"];
+
+/// `age(t)` is `age(current_date, t)`. Written so, the plan shows that it depends on the time.
+pub(super) fn age_today(call: &mut Function) {
+    if let FunctionArguments::List(list) = &mut call.args
+        && list.args.len() == 1
+        && is_named(&call.name, "age")
+    {
+        list.args.insert(0, FunctionArg::Unnamed(FunctionArgExpr::Expr(nodes::call("current_date", []))));
+    }
+}
 
 pub(super) fn check(call: &Function, state: &SessionState, scope: Option<&SelectScope>) -> Result<()> {
     let Function { name, uses_odbc_syntax: _, parameters, args, filter, null_treatment, over, within_group } = call;

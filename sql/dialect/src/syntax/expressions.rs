@@ -90,16 +90,6 @@ pub(super) fn check(expr: &Expr) -> Result<()> {
     }
 }
 
-/// The planner makes a struct of a tuple in `IN`, but only of one that begins with a name or a literal: not of `(-1, 2)`.
-pub(super) fn tuples_as_structs(expr: &mut Expr) {
-    let Expr::InList { expr, list, .. } = expr else { return };
-    for item in list.iter_mut().chain([&mut **expr]) {
-        if let Expr::Tuple(values) = item {
-            *item = Expr::Struct { values: std::mem::take(values), fields: Vec::new() };
-        }
-    }
-}
-
 /// Makes `now() AT TIME ZONE 'Asia/Tokyo'` the same instant as `now()`.
 ///
 /// To the planner, `now()` and `TIMESTAMPTZ` are times in UTC without a zone. It would take them for local times in Tokyo.

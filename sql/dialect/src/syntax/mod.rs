@@ -9,6 +9,7 @@ mod grouping_sets;
 mod queries;
 mod repeated_names;
 mod row_subqueries;
+mod rows;
 mod selects;
 mod tables;
 mod windows;
@@ -24,6 +25,7 @@ pub use self::row_subqueries::ROW_COLUMN;
 pub use self::tables::is_own_table_function;
 use self::windows::NamedWindows;
 use crate::relations::Operations;
+use crate::tokens::QUERY_ALIAS;
 use crate::walk::visit_mut;
 use crate::{ColumnNames, refuse, refuse_any};
 
@@ -52,6 +54,8 @@ struct Rewriter<'a> {
     depth: usize,
     /// See [`expressions::reassociate`].
     is_reassociated: bool,
+    /// How many expressions the comparisons of rows have been written out as.
+    written_out: usize,
     rewritten: Rewritten,
 }
 
@@ -67,8 +71,16 @@ pub(crate) fn rewrite(statement: &mut Statement, state: &SessionState, names: Co
         return refuse("SELECT without columns");
     }
     let answer = answer.map(std::ptr::from_ref);
-    let mut rewriter =
-        Rewriter { state, names, answer, scopes: Vec::new(), depth: 0, is_reassociated: false, rewritten: Rewritten::default() };
+    let mut rewriter = Rewriter {
+        state,
+        names,
+        answer,
+        scopes: Vec::new(),
+        depth: 0,
+        is_reassociated: false,
+        written_out: 0,
+        rewritten: Rewritten::default(),
+    };
     visit_mut(sql, &mut rewriter).break_value().map_or(Ok(rewriter.rewritten), Err)
 }
 
@@ -123,6 +135,7 @@ impl VisitorMut for Rewriter<'_> {
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<DataFusionError> {
         self.rewritten.has_inner_order |= self.depth > 0 && (query.order_by.is_some() || !query.pipe_operators.is_empty());
         self.depth += 1;
+        query.with.take_if(|with| matches!(&with.cte_tables[..], [only] if only.alias.name.value == QUERY_ALIAS));
         let select = if let SetExpr::Select(select) = &*query.body { Some(&**select) } else { None };
         flow(queries::separate_recursion(query.with.as_mut()).and_then(|()| self.enter(select)))
     }
@@ -134,7 +147,13 @@ impl VisitorMut for Rewriter<'_> {
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<DataFusionError> {
-        flow(self.enter(Some(select)))
+        flow(
+            select
+                .selection
+                .iter_mut()
+                .try_for_each(|condition| self.keep_long_lists(condition))
+                .and_then(|()| self.enter(Some(select))),
+        )
     }
 
     fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<DataFusionError> {
@@ -156,11 +175,14 @@ impl VisitorMut for Rewriter<'_> {
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<DataFusionError> {
         self.is_reassociated = expressions::reassociate(expr, self.is_reassociated);
-        expressions::tuples_as_structs(expr);
+        flow(self.write_out_rows(expr))?;
         expressions::keep_instant(expr);
         row_subqueries::pack(expr);
         flow(match expr {
-            Expr::Function(call) => calls::check(call, self.state, self.scopes.last()),
+            Expr::Function(call) => {
+                calls::age_today(call);
+                calls::check(call, self.state, self.scopes.last())
+            }
             other => expressions::check(other),
         })
     }

@@ -11,6 +11,7 @@ use datafusion::sql::sqlparser::ast::{
 use super::{Rewriter, repeated_names, selects, tables};
 use crate::nodes::{self, by_positions, derived, is_wildcard, normalized, number, select_all, take_body};
 use crate::relations::{Operation, has_using};
+use crate::tokens::MATERIALIZED_ALIAS;
 use crate::walk::visit_relations;
 use crate::{ColumnNames, refuse, refuse_any};
 
@@ -28,9 +29,16 @@ impl Rewriter<'_> {
             (settings.is_some(), "SETTINGS"),
             (format_clause.is_some(), "FORMAT"),
         ])?;
+        let mut once = Vec::new();
         if let Some(With { with_token: _, recursive: _, cte_tables }) = with {
-            for Cte { alias, query: _, from, materialized, closing_paren_token: _ } in cte_tables {
-                refuse_any([(from.is_some(), "FROM after a common table expression"), (materialized.is_some(), "MATERIALIZED")])?;
+            cte_tables.dedup_by(|next, marked| {
+                let is_marker = next.alias.name.value == MATERIALIZED_ALIAS;
+                once.extend(is_marker.then(|| normalized(&marked.alias.name)));
+                is_marker
+            });
+            // `tokens/` has replaced the word `MATERIALIZED`.
+            for Cte { alias, query: _, from, materialized: _, closing_paren_token: _ } in cte_tables {
+                refuse_any([(from.is_some(), "FROM after a common table expression")])?;
                 tables::check_alias(alias)?;
             }
         }
@@ -49,12 +57,26 @@ impl Rewriter<'_> {
             order_all.map(Operation::OrderByAll)
         };
         if let Some(operation) = operation {
-            let mut inner = take_body(body);
-            let into = if let SetExpr::Select(select) = &mut inner { select.into.take() } else { None };
-            let inner = Query { order_by: order_by.take(), limit_clause: limit_clause.take(), ..nodes::query(inner) };
-            **body = SetExpr::Select(Box::new(Select { into, ..self.select_from(operation, [inner]) }));
+            let inner = Query { order_by: order_by.take(), limit_clause: limit_clause.take(), ..nodes::query(take_body(body)) };
+            **body = self.deferred_query(operation, inner);
+        }
+        if !once.is_empty() {
+            let inner = Query {
+                with: with.take(),
+                order_by: order_by.take(),
+                limit_clause: limit_clause.take(),
+                pipe_operators: std::mem::take(pipe_operators),
+                ..nodes::query(take_body(body))
+            };
+            **body = self.deferred_query(Operation::Materialized(once), inner);
         }
         Ok(())
+    }
+
+    /// The body that stands for an operation on a query.
+    fn deferred_query(&mut self, operation: Operation, mut query: Query) -> SetExpr {
+        let into = if let SetExpr::Select(select) = &mut *query.body { select.into.take() } else { None };
+        SetExpr::Select(Box::new(Select { into, ..self.select_from(operation, [query]) }))
     }
 
     /// Rewrites a query's body other than a `SELECT`, or an operand of a set operation.

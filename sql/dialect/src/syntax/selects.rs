@@ -10,7 +10,7 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::tables;
 use crate::nodes::{as_number, for_own_expressions, is_wildcard};
-use crate::relations::{is_unnest_of_columns, joins_with_using, sample_of_from};
+use crate::relations::{has_own_joins, is_unnest_of_columns, sample_of_from};
 use crate::{refuse, refuse_any};
 
 /// The name of the column of an `UNNEST` without an alias.
@@ -78,7 +78,7 @@ pub(super) fn needs_columns(select: &mut Select) -> bool {
     let has_wildcard = select.projection.iter().any(is_wildcard);
     select.projection.iter().any(has_dropped_options)
         || sample_of_from(&select.from).is_some()
-        || joins_with_using(&mut select.from, has_wildcard)
+        || has_own_joins(&mut select.from, has_wildcard)
         || tables::factors(&mut select.from).into_iter().enumerate().any(|(at, table)| is_unnest_of_columns(table, at == 0))
 }
 

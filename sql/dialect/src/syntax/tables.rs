@@ -6,18 +6,14 @@ use datafusion::sql::sqlparser::ast::{
     SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, TableFunctionArgs, TableWithJoins,
 };
 
-use crate::nodes::{self, normalized, select_all};
+use crate::nodes::{self, is_named, normalized, select_all};
 use crate::relations::{Operation, Operations, ParquetFiles, SampleSize, is_deferred, table_named};
-use crate::tokens::{SAMPLE_ALIAS, SUMMARIZE_ALIAS};
+use crate::tokens::{ASOF_ALIAS, SAMPLE_ALIAS, SUMMARIZE_ALIAS};
 use crate::{refuse, refuse_any};
 
 /// Whether the dialect itself plans a table function. That is `read_parquet`, whose lists and options it checks.
 pub fn is_own_table_function(name: &ObjectName) -> bool {
     is_named(name, "read_parquet") || is_named(name, "parquet_scan")
-}
-
-fn is_named(name: &ObjectName, word: &str) -> bool {
-    matches!(&name.0[..], [only] if only.as_ident().is_some_and(|only| normalized(only) == word))
 }
 
 pub(super) fn rewrite(table: &mut TableFactor, operations: &mut Operations) -> Result<()> {
@@ -159,7 +155,7 @@ pub(super) fn check_alias(alias: &TableAlias) -> Result<()> {
 pub(super) fn rewrite_joins(item: &mut TableWithJoins) -> Result<()> {
     let TableWithJoins { relation, joins } = item;
     let mut left = &*relation;
-    for join in joins {
+    for join in &mut *joins {
         // The parser takes the first word of `POSITIONAL JOIN` for an alias, which leaves a cross join.
         if let (
             TableFactor::Table { alias: Some(alias), .. } | TableFactor::Derived { alias: Some(alias), .. },
@@ -171,6 +167,14 @@ pub(super) fn rewrite_joins(item: &mut TableWithJoins) -> Result<()> {
         rewrite_join(join)?;
         left = &join.relation;
     }
+    // From here on, `global` marks an ASOF join. `relations/from.rs` plans it.
+    let mut follows_marker = false;
+    joins.retain_mut(|join| {
+        let is_marker =
+            matches!(&join.relation, TableFactor::Derived { alias: Some(alias), .. } if alias.name.value == ASOF_ALIAS);
+        join.global = std::mem::replace(&mut follows_marker, is_marker);
+        !is_marker
+    });
     Ok(())
 }
 
@@ -182,7 +186,7 @@ pub(super) fn rewrite_join(join: &mut Join) -> Result<()> {
         JoinOperator::Semi(constraint) => *join_operator = JoinOperator::LeftSemi(take(constraint)),
         JoinOperator::Anti(constraint) => *join_operator = JoinOperator::LeftAnti(take(constraint)),
         JoinOperator::CrossApply | JoinOperator::OuterApply => return refuse("APPLY (write LATERAL)"),
-        JoinOperator::AsOf { match_condition: _, constraint: _ } => return refuse("ASOF JOIN"),
+        JoinOperator::AsOf { match_condition: _, constraint: _ } => return refuse("MATCH_CONDITION (write ASOF JOIN … ON)"),
         JoinOperator::StraightJoin(_) => return refuse("STRAIGHT_JOIN"),
         JoinOperator::ArrayJoin | JoinOperator::LeftArrayJoin | JoinOperator::InnerArrayJoin => {
             return refuse("ARRAY JOIN (write CROSS JOIN UNNEST)");

@@ -6,6 +6,9 @@
 //! | `FROM t SELECT a` | `SELECT a FROM t` |
 //! | `SUMMARIZE q` | `SELECT * FROM (q) AS "flightcache.summarize"` |
 //! | `FROM t WHERE a USING SAMPLE 5%` | `FROM t, (SELECT 1) AS "flightcache.sample" TABLESAMPLE (5 PERCENT) WHERE a` |
+//! | `t ASOF LEFT JOIN u` | `t CROSS JOIN (SELECT 1) AS "flightcache.asof" LEFT JOIN u` |
+//! | `x AS MATERIALIZED (q)` | `x AS (q), "flightcache.materialized" AS (SELECT 1)` |
+//! | `ALL ((q) UNION (r))` | `ALL (WITH "flightcache.query" AS (SELECT 1) (q) UNION (r))`, which the parser takes for a subquery |
 //! | `LATERAL UNNEST(l)` | `UNNEST(l)`, which is lateral anyway |
 //! | `a ISNULL`, `1_000` | `a IS NULL`, `1000`. The parser would take `ISNULL` and `_000` for aliases |
 //!
@@ -18,10 +21,19 @@ use datafusion::common::Result;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
+/// The parser refuses far less. The bound keeps the moving of tokens linear.
+const MAX_LEVELS: usize = 256;
+
 /// The alias of the subquery that `SUMMARIZE` describes.
 pub(crate) const SUMMARIZE_ALIAS: &str = "flightcache.summarize";
 /// The alias of the last item of `FROM`, if its sample is meant for all items before it.
 pub(crate) const SAMPLE_ALIAS: &str = "flightcache.sample";
+/// The alias of a table that is joined before each `ASOF` join.
+pub(crate) const ASOF_ALIAS: &str = "flightcache.asof";
+/// The name of a common table expression that follows each `MATERIALIZED` one.
+pub(crate) const MATERIALIZED_ALIAS: &str = "flightcache.materialized";
+/// The name of a common table expression that only shows where a subquery begins.
+pub(crate) const QUERY_ALIAS: &str = "flightcache.query";
 
 /// The tokens of statements, with the dialect's own forms spelled as standard SQL. Call it before parsing.
 pub fn standard_tokens(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
@@ -116,6 +128,13 @@ pub(crate) fn begins_clause(previous: &Token, token: &Token) -> bool {
         K::EXCEPT => may_end,
         _ => *token == Token::VerticalBarRightAngleBracket,
     }
+}
+
+/// Whether the tokens are those of a query, which may be in parentheses.
+fn begins_query<'a>(tokens: impl Iterator<Item = &'a Token>) -> bool {
+    use Keyword as K;
+    let first = tokens.take(MAX_LEVELS).find(|token| **token != Token::LParen);
+    first.is_some_and(|first| matches!(keyword(first), K::SELECT | K::FROM | K::WITH | K::VALUES | K::TABLE))
 }
 
 /// The tokens of a short text: keywords, digits, punctuation and quoted names, apart from each other.

@@ -10,10 +10,10 @@ use datafusion::sql::sqlparser::keywords::Keyword as K;
 use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
 use super::sample::standard_sample;
-use super::{SAMPLE_ALIAS, SUMMARIZE_ALIAS, ahead, begins_clause, ends_operand, is_word, keyword, spelled};
-
-/// The parser refuses far less. The bound keeps the moving of tokens linear.
-const MAX_LEVELS: usize = 256;
+use super::{
+    ASOF_ALIAS, MATERIALIZED_ALIAS, MAX_LEVELS, QUERY_ALIAS, SAMPLE_ALIAS, SUMMARIZE_ALIAS, ahead, begins_clause, begins_query,
+    ends_operand, is_word, keyword, spelled,
+};
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Position {
@@ -40,6 +40,10 @@ struct Level {
     from_end: Option<usize>,
     /// The word `SUMMARIZE`, if the level began with it.
     summarize: Option<Span>,
+    /// The parentheses that come next, or are open within this level, follow `AS MATERIALIZED`.
+    is_materialized: bool,
+    /// Where the level begins, if it does so with a parenthesis. The parser takes that for an expression.
+    leading_parenthesis: Option<usize>,
 }
 
 struct Copier {
@@ -86,18 +90,28 @@ impl Copier {
                 let holds_table = matches!(opener, K::FROM | K::JOIN | K::AS);
                 if self.level.position == Position::Start {
                     self.level.position = Position::Query;
+                    self.level.leading_parenthesis = (!self.level.holds_table).then_some(self.copy.len());
                 }
                 self.outer.push(std::mem::replace(&mut self.level, Level { position, holds_table, ..Level::default() }));
             }
             Token::RParen => {
                 self.end_level();
                 self.level = self.outer.pop().unwrap_or_default();
+                if std::mem::take(&mut self.level.is_materialized) {
+                    self.copy.extend(spelled(&format!(") , \"{MATERIALIZED_ALIAS}\" AS ( SELECT 1"), token.span));
+                }
             }
             Token::SemiColon => {
                 self.end_level();
                 self.level = Level { holds_table: true, ..Level::default() };
             }
             _ if self.previous == Token::Period => {}
+            word if keyword(word) == K::AS
+                && let Some(length) = materialized_length(self.rest.as_slice()) =>
+            {
+                self.skip(length);
+                self.level.is_materialized = length == 1;
+            }
             _ if matches!(self.level.position, Position::Start | Position::Prefix) => {
                 self.read_before_query(token);
                 return Ok(());
@@ -134,6 +148,10 @@ impl Copier {
         self.level.position = match keyword(&token.token) {
             K::FROM => return self.begin_with_from(token.span),
             K::TABLE if is_table_here && is_name_next => return self.begin_with_from(token.span),
+            K::VALUES if is_start && !self.level.holds_table && *next == Token::LParen => {
+                self.mark_query(self.copy.len());
+                Position::Query
+            }
             K::SELECT | K::VALUES => Position::Query,
             K::WITH => Position::Prefix,
             K::EXPLAIN | K::DESCRIBE | K::DESC | K::CREATE if is_statement => Position::Prefix,
@@ -167,6 +185,11 @@ impl Copier {
         if word == K::USING && keyword(next) == K::SAMPLE {
             return self.read_using_sample(token.span);
         }
+        let is_join = matches!(keyword(next), K::JOIN | K::INNER | K::LEFT | K::RIGHT | K::FULL | K::SEMI | K::ANTI);
+        if word == K::ASOF && is_join && ends_operand(&self.previous) {
+            self.copy.extend(spelled(&format!("CROSS JOIN ( SELECT 1 ) AS \"{ASOF_ALIAS}\""), token.span));
+            return Ok(());
+        }
         if word == K::TABLESAMPLE
             && let Some((sample, length)) = standard_sample(self.rest.as_slice(), token.span)?
         {
@@ -178,6 +201,12 @@ impl Copier {
             self.level.late_select.get_or_insert(self.copy.len());
         }
         if self.level.position == Position::Query && begins_clause(&self.previous, &token.token) {
+            let start = self.level.leading_parenthesis.take().filter(|_| self.previous == Token::RParen);
+            if let Some(start) =
+                start.filter(|start| begins_query(ahead(&self.copy[*start..])) && !self.is_argument(*start, word))
+            {
+                self.mark_query(start);
+            }
             if !matches!(word, K::UNION | K::INTERSECT | K::EXCEPT) {
                 self.end_from();
             } else if let Some(length) = quantifier_length(self.rest.as_slice()) {
@@ -203,6 +232,19 @@ impl Copier {
         let item = format!(", ( SELECT 1 ) AS \"{SAMPLE_ALIAS}\"");
         self.copy.splice(end..end, spelled(&item, span).chain(sample));
         Ok(())
+    }
+
+    /// Whether a clause belongs to the call whose arguments begin at `start`, as in `list((SELECT 1) ORDER BY a)`.
+    fn is_argument(&self, start: usize, clause: K) -> bool {
+        let before = self.copy[..start].iter().rev().filter(|token| !matches!(token.token, Token::Whitespace(_))).nth(1);
+        !matches!(clause, K::UNION | K::INTERSECT | K::EXCEPT)
+            && before.is_some_and(|before| ends_operand(&before.token) && !matches!(keyword(&before.token), K::ANY | K::SOME))
+    }
+
+    /// Shows the parser that a query begins at this position of the copy.
+    fn mark_query(&mut self, at: usize) {
+        let span = self.copy.last().map_or(Span::empty(), |token| token.span);
+        self.copy.splice(at..at, spelled(&format!("WITH \"{QUERY_ALIAS}\" AS ( SELECT 1 )"), span));
     }
 
     /// Takes so many tokens other than whitespace from those to be read.
@@ -235,6 +277,12 @@ impl Copier {
 fn quantifier_length(rest: &[TokenWithSpan]) -> Option<usize> {
     let is_quantifier = |token: &&Token| matches!(keyword(token), K::ALL | K::DISTINCT | K::BY | K::NAME);
     let length = ahead(rest).take(3).take_while(is_quantifier).count();
-    let first = ahead(rest).skip(length).take(MAX_LEVELS).find(|token| **token != Token::LParen)?;
-    matches!(keyword(first), K::SELECT | K::FROM | K::WITH | K::VALUES | K::TABLE).then_some(length)
+    begins_query(ahead(rest).skip(length)).then_some(length)
+}
+
+/// How many words of `[NOT] MATERIALIZED` follow `AS`. `None` if no query follows them: `materialized` is an alias.
+fn materialized_length(rest: &[TokenWithSpan]) -> Option<usize> {
+    let length = 1 + usize::from(keyword(ahead(rest).next()?) == K::NOT);
+    let mut tokens = ahead(rest).skip(length - 1);
+    (keyword(tokens.next()?) == K::MATERIALIZED && *tokens.next()? == Token::LParen && begins_query(tokens)).then_some(length)
 }

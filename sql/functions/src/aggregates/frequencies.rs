@@ -1,13 +1,16 @@
-//! `mode` and `quantile_disc`, which count each distinct value. A state is the list of the values and the list of their counts.
+//! `mode`, `quantile_disc`, `histogram` and `mad`, which count each distinct value. A state is the list of the values and the list of their counts.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, AsArray as _, Int64Array, make_comparator};
-use arrow::compute::SortOptions;
-use arrow::datatypes::{DataType, Field, FieldRef, Int64Type};
+use arrow::array::{
+    Array as _, ArrayRef, AsArray as _, Int64Array, MapArray, StructArray, UInt64Array, make_comparator, new_empty_array,
+};
+use arrow::buffer::OffsetBuffer;
+use arrow::compute::{SortOptions, take};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Int64Type};
 use datafusion::common::utils::SingleRowListArrayBuilder;
 use datafusion::common::{Result, ScalarValue, internal_err, plan_datafusion_err, plan_err};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
@@ -16,7 +19,9 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl};
 use datafusion::physical_expr::expressions::Literal;
 use flightcache_datafusion::scalars_to_array;
 
-use super::{Description, described};
+use super::{Description, described, deviation};
+use crate::arguments::cast;
+use crate::forms::INTERVAL;
 
 /// `0.07 * 100` is a little more than 7 in floating point, and means the 7th row.
 const RANK_TOLERANCE: f64 = 1e-15;
@@ -28,23 +33,38 @@ pub(super) fn all() -> Vec<AggregateUDF> {
         "value, fraction",
         "The least value that so many of the values do not exceed.",
     );
-    vec![
-        ByFrequency { description: mode, is_quantile: false }.into(),
-        ByFrequency { description: quantile, is_quantile: true }.into(),
-    ]
+    let histogram = Description::new(&["histogram"], "value", "A map from each value, in order, to the number of its rows.");
+    let mad = Description::new(&["mad"], "number or time", "The median of the distances from the median.");
+    [(mode, Statistic::Mode), (quantile, Statistic::Quantile), (histogram, Statistic::Histogram), (mad, Statistic::Mad)]
+        .map(|(description, statistic)| ByFrequency { description, statistic }.into())
+        .into()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Statistic {
+    Mode,
+    Quantile,
+    Histogram,
+    Mad,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct ByFrequency {
     description: Description,
-    is_quantile: bool,
+    statistic: Statistic,
 }
 
 impl AggregateUDFImpl for ByFrequency {
     described!();
 
     fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
-        let mut types = self.description.plain_types(types, 1 + usize::from(self.is_quantile))?;
+        let mut types = self.description.plain_types(types, 1 + usize::from(self.statistic == Statistic::Quantile))?;
+        match self.statistic {
+            Statistic::Mad => types[0] = deviation::argument_type(&types[0])?,
+            // The keys of a map cannot be of the type NULL.
+            Statistic::Histogram if types[0].is_null() => types[0] = DataType::Int64,
+            _ => {}
+        }
         match types.get_mut(1) {
             Some(fraction) if fraction.is_numeric() || fraction.is_null() => *fraction = DataType::Float64,
             Some(_) => return plan_err!("it takes one fraction, such as 0.5"),
@@ -54,16 +74,20 @@ impl AggregateUDFImpl for ByFrequency {
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        Ok(types[0].clone())
+        Ok(match self.statistic {
+            Statistic::Histogram => DataType::Map(entries(&types[0]).0, false),
+            Statistic::Mad if types[0].is_temporal() => INTERVAL,
+            _ => types[0].clone(),
+        })
     }
 
     fn supports_within_group_clause(&self) -> bool {
-        true
+        matches!(self.statistic, Statistic::Mode | Statistic::Quantile)
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
         let list = |name, items| Arc::new(Field::new(format_state_name(args.name, name), DataType::new_list(items, true), true));
-        Ok(vec![list("values", args.return_type().clone()), list("counts", DataType::Int64)])
+        Ok(vec![list("values", args.input_fields[0].data_type().clone()), list("counts", DataType::Int64)])
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
@@ -74,12 +98,28 @@ impl AggregateUDFImpl for ByFrequency {
         Ok(Box::new(Frequencies {
             counts: HashMap::new(),
             heap_bytes: 0,
+            statistic: self.statistic,
+            value_type: args.expr_fields[0].data_type().clone(),
             null: args.return_type().try_into()?,
             fraction: fraction.transpose()?,
-            is_descending: args.order_bys.first().is_some_and(|order| order.options.descending),
+            is_descending: self.supports_within_group_clause()
+                && args.order_bys.first().is_some_and(|order| order.options.descending),
             is_distinct: args.is_distinct,
         }))
     }
+}
+
+/// The entries of a histogram's map, and their fields.
+fn entries(key: &DataType) -> (FieldRef, Fields) {
+    let fields = Fields::from(vec![Field::new("key", key.clone(), false), Field::new("value", DataType::UInt64, true)]);
+    (Arc::new(Field::new_struct("entries", fields.clone(), false)), fields)
+}
+
+fn histogram(values: ArrayRef, counts: &ArrayRef) -> Result<ScalarValue> {
+    let (field, fields) = entries(values.data_type());
+    let offsets = OffsetBuffer::from_lengths([values.len()]);
+    let entries = StructArray::try_new(fields, vec![values, cast(counts, &DataType::UInt64)?], None)?;
+    Ok(ScalarValue::Map(Arc::new(MapArray::try_new(field, offsets, entries, None, false)?)))
 }
 
 #[derive(Debug)]
@@ -87,8 +127,11 @@ struct Frequencies {
     counts: HashMap<ScalarValue, i64>,
     /// What the keys of `counts` hold outside the table.
     heap_bytes: usize,
+    statistic: Statistic,
+    value_type: DataType,
+    /// The result for no rows.
     null: ScalarValue,
-    /// `None` for the mode.
+    /// That of a quantile.
     fraction: Option<f64>,
     is_descending: bool,
     is_distinct: bool,
@@ -98,10 +141,13 @@ impl Frequencies {
     /// Adds each value that is not NULL as often as `times` says for its row. A negative number removes it.
     fn add(&mut self, values: &ArrayRef, times: impl Fn(usize) -> i64) -> Result<()> {
         for row in 0..values.len() {
-            let value = ScalarValue::try_from_array(values, row)?;
-            if value.is_null() {
-                continue;
-            }
+            let value = match ScalarValue::try_from_array(values, row)? {
+                null if null.is_null() => continue,
+                // All NaNs are one value, and so are both zeros.
+                ScalarValue::Float64(Some(x)) => ScalarValue::from(if x.is_nan() { f64::NAN } else { x + 0.0 }),
+                ScalarValue::Float32(Some(x)) => ScalarValue::from(if x.is_nan() { f32::NAN } else { x + 0.0 }),
+                value => value,
+            };
             // A nested value would keep its whole batch alive.
             match self.counts.entry(value.compacted()) {
                 Entry::Vacant(entry) => {
@@ -120,8 +166,11 @@ impl Frequencies {
     }
 
     fn arrays(&self) -> Result<(ArrayRef, Int64Array)> {
-        let values =
-            if self.counts.is_empty() { self.null.to_array_of_size(0)? } else { scalars_to_array(self.counts.keys().cloned())? };
+        let values = if self.counts.is_empty() {
+            new_empty_array(&self.value_type)
+        } else {
+            scalars_to_array(self.counts.keys().cloned())?
+        };
         Ok((values, self.counts.values().map(|count| if self.is_distinct { 1 } else { *count }).collect()))
     }
 }
@@ -161,6 +210,16 @@ impl Accumulator for Frequencies {
         let compare = make_comparator(&values, &values, SortOptions { descending: self.is_descending, nulls_first: false })?;
         let mut order: Vec<usize> = (0..values.len()).collect();
         order.sort_unstable_by(|a, b| compare(*a, *b));
+        if matches!(self.statistic, Statistic::Histogram | Statistic::Mad) && !order.is_empty() {
+            let order = UInt64Array::from_iter_values(order.into_iter().map(|row| row as u64));
+            let values = take(&values, &order, None)?;
+            let counts = take(&counts, &order, None)?;
+            return if self.statistic == Statistic::Mad {
+                deviation::median_deviation(&values, counts.as_primitive::<Int64Type>().values())
+            } else {
+                histogram(values, &counts)
+            };
+        }
         let mut rows = order.into_iter();
         let chosen = if let Some(fraction) = self.fraction {
             let mut rank = (counts.values().iter().sum::<i64>() as f64 * fraction * (1.0 - RANK_TOLERANCE)).ceil() as i64;

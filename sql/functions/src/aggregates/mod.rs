@@ -1,6 +1,7 @@
 //! Aggregates that `DataFusion` lacks, and other names for those that it has.
 
 mod arg_extreme;
+mod deviation;
 mod frequencies;
 mod shorthands;
 

@@ -1,5 +1,6 @@
 //! Parts of dates, and arithmetic on them.
 
+pub(crate) mod age;
 pub(crate) mod arithmetic;
 pub(crate) mod moments;
 pub(crate) mod parts;

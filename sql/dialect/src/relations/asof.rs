@@ -1,0 +1,191 @@
+//! `ASOF JOIN`, which gives each left row the nearest right row. It is one sort, and no join.
+//!
+//! For `trades ASOF JOIN quotes ON trades.s = quotes.s AND trades.t >= quotes.t`:
+//!
+//! 1. The rows of both sides are put into one union, with NULL for the columns of the other side.
+//! 2. A window for each `s` orders them by `t`, so that the quotes that a trade may match come before it.
+//! 3. Each trade takes the columns of the last quote before it. Then the quotes are removed.
+
+use std::sync::Arc;
+
+use arrow::datatypes::DataType;
+use datafusion::common::{DFSchema, Result, ScalarValue, internal_err, plan_err};
+use datafusion::functions_aggregate::first_last::last_value_udaf;
+use datafusion::logical_expr::expr::{NullTreatment, WindowFunction};
+use datafusion::logical_expr::type_coercion::binary::comparison_coercion;
+use datafusion::logical_expr::utils::{conjunction, split_conjunction};
+use datafusion::logical_expr::{
+    BinaryExpr, Expr, ExprSchemable as _, Join, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, WindowFrame, cast, lit, when,
+};
+
+use super::{column, columns_of};
+use crate::refuse;
+use crate::walk::ExprWalks as _;
+
+/// Columns of the union. The second is true in the rows of the right side, and NULL in those of the left.
+const TIME: &str = "asof_time";
+const IS_RIGHT: &str = "asof_is_right";
+
+/// Replaces a join that was planned as an ordinary one.
+pub(super) fn asof(join: LogicalPlan) -> Result<LogicalPlan> {
+    let LogicalPlan::Join(join) = join else { return internal_err!("ASOF JOIN was not planned as a join") };
+    if !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
+        return refuse("an ASOF JOIN other than INNER or LEFT");
+    }
+    let Condition { keys, inequality, of_left, mut of_right } = Condition::new(&join)?;
+    let Ok([time]) = <[Comparison; 1]>::try_from(inequality) else {
+        return plan_err!("ASOF JOIN takes USING, or ON with exactly one >=, >, <= or < between its two sides");
+    };
+    // Without these rows, a left row with such a NULL has no right row before it.
+    let compared = keys.iter().chain([&time]).filter(|compared| compared.op != Operator::IsNotDistinctFrom);
+    of_right.extend(compared.map(|compared| compared.right.clone().is_not_null()));
+    let left_time = match conjunction(of_left) {
+        Some(condition) => when(condition, time.left).end()?,
+        None => time.left,
+    };
+
+    let mut union = Sides::default();
+    let mut windows = Vec::new();
+    let mut output = Vec::new();
+    let partition_by: Vec<Expr> = (keys.iter().enumerate())
+        .map(|(at, key)| union.add(&format!("asof_key{at}"), key.left.clone(), key.right.clone()))
+        .collect();
+    let order_by = vec![
+        union.add(TIME, left_time, time.right).sort(matches!(time.op, Operator::GtEq | Operator::Gt), true),
+        union.add(IS_RIGHT, null(&DataType::Boolean)?, lit(true)).sort(true, matches!(time.op, Operator::Gt | Operator::Lt)),
+    ];
+    // The window function `last_value` would search the whole frame for each row. The aggregate reads each row once.
+    let mut last = |name: &str| {
+        let mut call = WindowFunction::new(last_value_udaf(), vec![column(name)]);
+        call.params.partition_by.clone_from(&partition_by);
+        call.params.order_by.clone_from(&order_by);
+        call.params.window_frame = WindowFrame::new(Some(true));
+        call.params.null_treatment = Some(NullTreatment::IgnoreNulls);
+        let name = format!("{name}_last");
+        windows.push(Expr::from(call).alias(&name));
+        column(&name)
+    };
+    let is_matched = last(IS_RIGHT);
+    for (at, value) in columns_of(&join.left).into_iter().enumerate() {
+        let data_type = value.get_type(&join.schema)?;
+        // A filter on a key passes through the window, and so reaches both sides.
+        let is_key = |key: &Comparison| key.left == value && key.right.get_type(&join.schema).is_ok_and(|of| of == data_type);
+        output.push(match keys.iter().position(is_key) {
+            Some(key) => partition_by[key].clone(),
+            None => union.add(&format!("asof_left{at}"), value, null(&data_type)?),
+        });
+    }
+    for (at, value) in columns_of(&join.right).into_iter().enumerate() {
+        // The window collects its result from single values, which would overflow the keys of a dictionary.
+        let value = match value.get_type(&join.schema)? {
+            DataType::Dictionary(_, values) => cast(value, *values),
+            _ => value,
+        };
+        let name = format!("asof_right{at}");
+        let has_value = format!("asof_has{at}");
+        union.add(&has_value, null(&DataType::Boolean)?, value.clone().is_not_null());
+        union.add(&name, null(&value.get_type(&join.schema)?)?, value);
+        output.push(when(last(&has_value), last(&name)).end()?);
+    }
+
+    let left = LogicalPlanBuilder::new_from_arc(Arc::clone(&join.left)).project(union.left)?;
+    let right = LogicalPlanBuilder::new_from_arc(Arc::clone(&join.right));
+    let right = right.filter(conjunction(of_right).unwrap_or(lit(true)))?.project(union.right)?;
+    let mut is_kept = column(IS_RIGHT).is_null();
+    if join.join_type == JoinType::Inner {
+        is_kept = is_kept.and(is_matched.is_not_null());
+    }
+    let output =
+        output.into_iter().zip(join.schema.columns()).map(|(value, name)| value.alias_qualified(name.relation, name.name));
+    left.union(right.build()?)?.window(windows)?.filter(is_kept)?.project(output)?.build()
+}
+
+fn null(data_type: &DataType) -> Result<Expr> {
+    ScalarValue::try_from(data_type).map(lit)
+}
+
+/// The select lists of the union.
+#[derive(Default)]
+struct Sides {
+    left: Vec<Expr>,
+    right: Vec<Expr>,
+}
+
+impl Sides {
+    /// Adds a column, and returns it.
+    fn add(&mut self, name: &str, left: Expr, right: Expr) -> Expr {
+        self.left.push(left.alias(name));
+        self.right.push(right.alias(name));
+        column(name)
+    }
+}
+
+/// A comparison of an expression of the left side with one of the right side.
+struct Comparison {
+    left: Expr,
+    op: Operator,
+    right: Expr,
+}
+
+impl Comparison {
+    fn new(left: &Expr, op: Operator, right: &Expr, schema: &DFSchema) -> Result<Self> {
+        let left_type = left.get_type(schema)?;
+        let right_type = right.get_type(schema)?;
+        let Some(common) = comparison_coercion(&left_type, &right_type) else {
+            return plan_err!("ASOF JOIN cannot compare {left} of type {left_type} with {right} of type {right_type}");
+        };
+        let comparable = |expr: &Expr, data_type: &DataType| match data_type {
+            // A sort tells -0.0 from 0.0, and the sum is 0.0 for both.
+            _ if common.is_floating() => cast(expr.clone(), common.clone()) + lit(0.0_f32),
+            // The union widens all other types as a comparison does, but would turn a number into text.
+            text if text.is_string() && !common.is_string() => cast(expr.clone(), common.clone()),
+            _ => expr.clone(),
+        };
+        Ok(Self { left: comparable(left, &left_type), op, right: comparable(right, &right_type) })
+    }
+}
+
+/// The operands of `AND` in a join's condition.
+#[derive(Default)]
+struct Condition {
+    keys: Vec<Comparison>,
+    inequality: Vec<Comparison>,
+    /// Those that read only one side.
+    of_left: Vec<Expr>,
+    of_right: Vec<Expr>,
+}
+
+impl Condition {
+    fn new(join: &Join) -> Result<Self> {
+        use Operator::{Eq, Gt, GtEq, IsNotDistinctFrom, Lt, LtEq};
+        let is_of = |expr: &Expr, side: &LogicalPlan| expr.column_refs().iter().all(|column| side.schema().has_column(column));
+        let is_subquery = |expr: &Expr| {
+            matches!(expr, Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_) | Expr::SetComparison(_))
+        };
+        let mut condition = Self::default();
+        for term in join.filter.iter().flat_map(split_conjunction) {
+            if term.exists_dyn(|expr| Ok(is_subquery(expr)))? {
+                return refuse("a subquery in the condition of an ASOF JOIN");
+            } else if is_of(term, &join.right) {
+                condition.of_right.push(term.clone());
+                continue;
+            } else if is_of(term, &join.left) {
+                condition.of_left.push(term.clone());
+                continue;
+            }
+            let Expr::BinaryExpr(BinaryExpr { left, op: op @ (Eq | IsNotDistinctFrom | Gt | GtEq | Lt | LtEq), right }) = term
+            else {
+                return refuse(format_args!("the condition {term} in an ASOF JOIN"));
+            };
+            let comparison = if is_of(left, &join.left) && is_of(right, &join.right) {
+                Comparison::new(left, *op, right, &join.schema)?
+            } else if is_of(right, &join.left) && is_of(left, &join.right) {
+                Comparison::new(right, op.swap().unwrap_or(*op), left, &join.schema)?
+            } else {
+                return refuse(format_args!("an operand with columns of both sides of an ASOF JOIN, as in {term},"));
+            };
+            if matches!(op, Eq | IsNotDistinctFrom) { &mut condition.keys } else { &mut condition.inequality }.push(comparison);
+        }
+        Ok(condition)
+    }
+}
