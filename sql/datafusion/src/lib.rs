@@ -14,6 +14,7 @@
 //! The tests in `sql/corrections/src/faults` say when a workaround for a library can be deleted.
 
 pub mod aggregate;
+pub mod amended;
 mod cache;
 pub mod calendar;
 pub mod checked;
@@ -25,6 +26,8 @@ pub mod identifiers;
 pub mod join_filters;
 mod join_keys;
 mod literals;
+pub mod markers;
+pub mod monotone;
 mod names;
 #[doc(hidden)]
 pub mod object_runs;

@@ -14,6 +14,7 @@ use datafusion::physical_plan::sort_pushdown::SortOrderPushdownResult;
 use flightcache_proto::action::TableObject;
 
 use crate::cache::Cache;
+use crate::monotone::without_canonical;
 use crate::statistics;
 
 /// How to read files and row groups whose rows will be sorted.
@@ -42,7 +43,7 @@ impl ReadOrder {
                 return Ok(SortOrderPushdownResult::Unsupported);
             }
         }
-        if let Some(column) = first.expr.downcast_ref::<Column>() {
+        if let Some(column) = without_canonical(Arc::clone(&first.expr)).data.downcast_ref::<Column>() {
             let (column, descending) = (column.name().to_owned(), first.options.descending);
             return Ok(SortOrderPushdownResult::Inexact { inner: Some(Self::By { column, descending }) });
         }

@@ -12,11 +12,12 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_optimizer::pruning::build_pruning_predicate;
 use datafusion::physical_plan::metrics::Count;
 
+use crate::monotone::prunable;
 use crate::scalars::scalars_to_array;
 
 /// Of each object, whether it may have rows that pass. Goes by what is exactly known alone.
 pub(crate) fn may_pass(filter: Arc<dyn PhysicalExpr>, schema: &SchemaRef, objects: &[Arc<Statistics>]) -> Vec<bool> {
-    let predicate = build_pruning_predicate(filter, schema, &Count::new());
+    let predicate = build_pruning_predicate(prunable(filter, schema), schema, &Count::new());
     let kept = predicate.and_then(|predicate| predicate.prune(&ObjectStatistics { schema, objects }).ok());
     kept.unwrap_or_else(|| vec![true; objects.len()])
 }

@@ -6,6 +6,7 @@
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, Operator};
 use flightcache_datafusion::checked;
+use flightcache_datafusion::markers::Marker;
 
 /// More nodes than this, literals aside, make an expression open-ended. So does a larger literal, which may be repeated for each row.
 const MAX_NODES: usize = 64;
@@ -43,6 +44,7 @@ fn is_proportional(expr: &Expr) -> bool {
             let name = call.func.name();
             matches!(name, "date_trunc" | "date_bin" | "date_part" | "in_key_set" | "in_bloom_filter")
                 || checked::is_function(name)
+                || Marker::is_function(name)
         }
         _ => false,
     }

@@ -31,7 +31,6 @@ use flightcache_datafusion::rules::{AggregatePushdown, EagerAggregation, Unorder
 
 use self::build_sides::JoinPlanner;
 use self::dense_merge::MergeDenseKeys;
-pub(super) use self::estimate::estimate;
 use self::join_filters::LocalJoinFilters;
 use self::join_order::ReorderJoins;
 use super::compact_batches::InsertCompactBatches;

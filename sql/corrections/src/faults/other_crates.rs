@@ -234,7 +234,7 @@ async fn a_nested_loop_join_that_spills_needs_one_right_partition() {
 #[test]
 fn datafusion_distributed_is_the_version_with_known_faults() {
     assert!(
-        include_str!("../../../Cargo.lock").contains("name = \"datafusion-distributed\"\nversion = \"4.0.0\"\n"),
+        include_str!("../../../../Cargo.lock").contains("name = \"datafusion-distributed\"\nversion = \"4.0.0\"\n"),
         "Run the server's tests of stages without each of these in server/statements/src, delete what they no longer need, and \
          then name the new version here: stages/free.rs, stages/drain.rs, `HideLimitsFromStages` of joins.rs."
     );

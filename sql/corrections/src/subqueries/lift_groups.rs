@@ -67,9 +67,9 @@ impl Outer<'_> {
             let Some((inner, op, outer)) = self.as_key(condition, input.plan.schema())? else {
                 // Either the domain decides it, or it is about the outer row alone.
                 if condition.any_column_refs() {
-                    decided.push(input.resolve(condition.clone())?)
+                    decided.push(input.resolve(condition.clone())?);
                 } else {
-                    conditions.push(condition.clone())
+                    conditions.push(condition.clone());
                 }
                 continue;
             };

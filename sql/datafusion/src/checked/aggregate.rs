@@ -5,7 +5,8 @@
 //! | integer, duration, `Decimal32`, `Decimal64` | `Decimal128` of 38 digits. Only the result is checked, so the order of rows does not matter |
 //! | `Decimal128` of more than 25 digits, `Decimal256`, interval | the result's type. Each addition is checked |
 //!
-//! `DataFusion`'s `avg` adds integers as floats, and decimals with 13 more digits. Only its total of durations wraps.
+//! `DataFusion`'s `avg` adds integers as floats, and decimals with 13 more digits. Only its total of durations wraps. `quotients.rs` rounds
+//! its average of decimals.
 
 use std::marker::PhantomData;
 use std::sync::{Arc, LazyLock};
@@ -29,6 +30,7 @@ use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use flightcache_proto::aggregation::{CHECKED_AVG, CHECKED_SUM};
 
 use super::Operation;
+use super::quotients::{RoundedAverage, average_type};
 use super::totals::{Accumulators, Summation};
 
 /// A sum of decimals has 10 more digits than its terms. With up to so many, it takes 10^13 rows to overflow 128 bits.
@@ -123,8 +125,19 @@ impl CheckedAggregate {
     }
 
     fn accumulator_of(&self, args: &AccumulatorArgs<'_>) -> Option<Box<dyn Accumulator>> {
+        if let Some((precision, scale)) = self.rounded_type(args) {
+            return Some(Box::new(RoundedAverage { built_in: self.built_in.accumulator(args.clone()).ok()?, precision, scale }));
+        }
         let accumulators = self.accumulators(args.return_type())?;
         Some(if args.is_distinct { accumulators.distinct() } else { accumulators.single() })
+    }
+
+    /// The precision and the scale of an average that is rounded. The state of `DISTINCT` has no total to round.
+    fn rounded_type(&self, args: &AccumulatorArgs<'_>) -> Option<(u8, i8)> {
+        match *args.return_type() {
+            DataType::Decimal128(precision, scale) if self.is_average && !args.is_distinct => Some((precision, scale)),
+            _ => None,
+        }
     }
 }
 
@@ -142,7 +155,7 @@ impl AggregateUDFImpl for CheckedAggregate {
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        self.built_in.return_type(types)
+        types.first().filter(|_| self.is_average).and_then(average_type).map_or_else(|| self.built_in.return_type(types), Ok)
     }
 
     fn state_fields(&self, args: StateFieldsArgs<'_>) -> Result<Vec<FieldRef>> {
@@ -167,6 +180,9 @@ impl AggregateUDFImpl for CheckedAggregate {
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn GroupsAccumulator>> {
+        if let Some((precision, scale)) = self.rounded_type(&args) {
+            return Ok(Box::new(RoundedAverage { built_in: self.built_in.create_groups_accumulator(args)?, precision, scale }));
+        }
         match self.accumulators(args.return_type()) {
             Some(accumulators) => Ok(accumulators.grouped()),
             None => self.built_in.create_groups_accumulator(args),

@@ -8,7 +8,7 @@
 //! The check is part of the expression. So it survives constant folding, pushdown and the way to another node, and it is in the key of each
 //! reused result. A session without [`register`] keeps wrapping, at the scan too.
 //!
-//! Reading order: `operation`, `bounds`, `rewrite`, `kernels`, `guard`, `lazy`, then `aggregate` and the accumulators.
+//! Reading order: `operation`, `bounds`, `rewrite`, `kernels`, `quotients`, `guard`, `lazy`, then `aggregate` and the accumulators.
 //!
 //! A test in `library_faults.rs` fails once `DataFusion` no longer needs a part of this. The names of the functions are on the wire, and must
 //! stay readable. Upstream:
@@ -24,6 +24,7 @@ mod guard;
 mod kernels;
 mod lazy;
 mod operation;
+mod quotients;
 mod rewrite;
 #[cfg(test)]
 mod tests;
@@ -41,10 +42,11 @@ pub(crate) use self::bounds::never_fails;
 pub(crate) use self::guard::may_fail;
 pub use self::guard::{GuardArithmetic, guarded};
 pub use self::operation::{Operation, as_binary, is_function};
+pub(crate) use self::quotients::{ADDED_PLACES, QUOTIENT_PLACES};
 pub use self::rewrite::rewrite;
 use self::rewrite::{CheckArithmetic, CheckConstants};
 
-/// Makes overflow an error in a session's statements. Names and types of results stay as they are.
+/// Makes overflow an error in a session's statements. Quotients and averages of decimals are rounded, and averages get more places.
 ///
 /// It replaces `sum` and `avg` by aggregates whose states are wider, so every process that runs a part of a plan needs it.
 pub fn register(state: &mut SessionState) -> Result<()> {

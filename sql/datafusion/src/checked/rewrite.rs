@@ -19,6 +19,7 @@ use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use super::bounds::{Bounds, MAX_DEPTH};
 use super::lazy::keep_lazy;
+use super::quotients::rounded_division;
 use super::{Operation, kernels};
 
 /// In a longer chain like `a + b + c + …`, further operands join the last call. Protobuf's readers refuse deep nesting.
@@ -155,6 +156,11 @@ fn check_operators(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
 }
 
 fn check_operator(expr: Expr, schema: &DFSchema) -> Transformed<Expr> {
+    if let Expr::BinaryExpr(binary) = &expr
+        && let Some(rounded) = rounded_division(binary, schema)
+    {
+        return Transformed::yes(rounded);
+    }
     match expr {
         // Whatever its bounds: `DataFusion` simplifies it as if it were a bitwise NOT, and makes `-a | -b` of `-(a & b)`.
         Expr::Negative(operand) if operand.get_type(schema).is_ok_and(|data_type| data_type.is_signed_integer()) => {

@@ -17,6 +17,7 @@ use super::bloom::InBloom;
 use super::key_set::{self, InKeySet};
 use super::write::BUILT_IN;
 use super::{OPERATORS, values};
+use crate::markers::Marker;
 
 const MAX_EXPRESSIONS: usize = 100_000;
 
@@ -103,7 +104,7 @@ impl Reader {
             Kind::IsNull(expression) => Expr::IsNull(self.boxed(Some(expression), depth)?),
             Kind::IsNotNull(expression) => Expr::IsNotNull(self.boxed(Some(expression), depth)?),
             Kind::Negative(expression) => Expr::Negative(self.boxed(Some(expression), depth)?),
-            Kind::Binary(binary) => Expr::BinaryExpr(BinaryExpr::new(
+            Kind::Binary(binary) => canonical_or_binary(BinaryExpr::new(
                 self.boxed(binary.left.as_deref(), depth)?,
                 operator(binary.operator)?,
                 self.boxed(binary.right.as_deref(), depth)?,
@@ -180,6 +181,24 @@ impl Reader {
         }
         level.pop().ok_or_else(|| invalid("a chain of nothing"))
     }
+}
+
+/// Recognises what a writer makes of [`Marker::Canonical`], which pruning sees through.
+fn canonical_or_binary(mut binary: BinaryExpr) -> Expr {
+    let is = |expr: &Expr, value: f32| {
+        expr.as_literal().is_some_and(|literal| *literal == value.into() || *literal == f64::from(value).into())
+    };
+    if binary.op == Op::Plus
+        && is(&binary.right, 0.0)
+        && let Expr::ScalarFunction(call) = &mut *binary.left
+        && call.name() == "nanvl"
+        && matches!(&call.args[..], [_, nan] if is(nan, f32::NAN))
+    {
+        let mut float = call.args.swap_remove(0);
+        Marker::Canonical.put(&mut float);
+        return float;
+    }
+    Expr::BinaryExpr(binary)
 }
 
 fn scalar(list: &dyn Array, at: usize) -> Result<ScalarValue> {

@@ -14,13 +14,14 @@ use datafusion::physical_expr::expressions::{
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use flightcache_proto::predicate::{
     Binary, Bloom, CHECKED_FUNCTIONS, CHECKED_VERSION, Call, Case, Cast, Expression, Expressions, FIRST_VERSION, FUNCTIONS,
-    HINTS_VERSION, Hint, InList, Kind, LATER_FUNCTIONS, Like, MAX_BYTES, MAX_DEPTH, MAX_ITEMS, Predicate, Values, When,
+    HINTS_VERSION, Hint, InList, Kind, LATER_FUNCTIONS, Like, MAX_BYTES, MAX_DEPTH, MAX_ITEMS, Operator, Predicate, Values, When,
 };
 
 use super::{InBloom, OPERATORS, bloom, values};
-use crate::calendar;
 use crate::checked::{self, Operation};
+use crate::markers::Marker;
 use crate::scalars::scalars_to_array;
+use crate::{amended, calendar};
 
 /// Lists longer than this go as Bloom filters, where a wider filter will do: an eighth of the bytes of 64-bit integers or less.
 const LONG_LIST: usize = 1_024;
@@ -28,6 +29,7 @@ const LONG_LIST: usize = 1_024;
 /// The functions a predicate may call: `DataFusion`'s, and checked arithmetic.
 pub(super) static BUILT_IN: LazyLock<HashMap<&'static str, Arc<ScalarUDF>>> = LazyLock::new(|| {
     let mut known = vec![calendar::date_bin(), calendar::date_trunc()];
+    known.extend(amended::rounding_functions());
     known.extend(datafusion::functions::all_default_functions());
     known.extend(Operation::ALL.map(Operation::function));
     let names = FUNCTIONS.iter().chain(&LATER_FUNCTIONS).chain(&CHECKED_FUNCTIONS);
@@ -186,6 +188,11 @@ impl<'a> Writer<'a> {
         if let Some(binary) = expr.downcast_ref::<BinaryExpr>() {
             return self.binary(expr, binary, deeper);
         }
+        match Marker::of_physical(expr) {
+            Some((Marker::Opaque, operand)) => return self.exact(operand, depth),
+            Some((Marker::Canonical, operand)) => return self.canonical(operand, deeper),
+            _ => {}
+        }
         let kind = if let Some(not) = expr.downcast_ref::<NotExpr>() {
             Kind::Not(Box::new(self.exact(not.arg(), deeper)?))
         } else if let Some(is_null) = expr.downcast_ref::<IsNullExpr>() {
@@ -213,7 +220,7 @@ impl<'a> Writer<'a> {
             Kind::Case(Box::new(self.case(case, deeper)?))
         } else if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
             // A function of the same name may be another's.
-            BUILT_IN.get(call.fun().name()).filter(|known| calendar::built_in(known) == calendar::built_in(call.fun()))?;
+            BUILT_IN.get(call.fun().name()).filter(|known| built_in(known) == built_in(call.fun()))?;
             for (functions, version) in [(&LATER_FUNCTIONS[..], HINTS_VERSION), (&CHECKED_FUNCTIONS[..], CHECKED_VERSION)] {
                 if functions.contains(&call.fun().name()) {
                     if self.server_version < version {
@@ -228,6 +235,19 @@ impl<'a> Writer<'a> {
             return None;
         };
         Some(Expression::new(kind))
+    }
+
+    /// `nanvl(float, NaN) + 0`, which is [`Marker::Canonical`] in the terms of the first version.
+    fn canonical(&mut self, float: &Arc<dyn PhysicalExpr>, depth: usize) -> Option<Expression> {
+        let (nan, zero) = match float.data_type(self.table).ok()? {
+            DataType::Float32 => (f32::NAN.into(), 0_f32.into()),
+            DataType::Float64 => (f64::NAN.into(), 0_f64.into()),
+            _ => return None,
+        };
+        let arguments = vec![self.exact(float, depth + 1)?, self.literal(&nan)?];
+        let left = Some(Box::new(Expression::new(Kind::Call(Call { function: "nanvl".to_owned(), arguments }))));
+        let right = Some(Box::new(self.literal(&zero)?));
+        Some(Expression::new(Kind::Binary(Box::new(Binary { operator: Operator::Plus.into(), left, right }))))
     }
 
     fn binary(&mut self, expr: &Arc<dyn PhysicalExpr>, binary: &BinaryExpr, depth: usize) -> Option<Expression> {
@@ -335,6 +355,10 @@ impl<'a> Writer<'a> {
         }
         self.exact(expr, depth)
     }
+}
+
+fn built_in(function: &ScalarUDF) -> &ScalarUDF {
+    amended::built_in(calendar::built_in(function))
 }
 
 /// A value as what it stands for.

@@ -14,6 +14,7 @@ use datafusion_proto::logical_plan::DefaultLogicalExtensionCodec;
 use datafusion_proto::logical_plan::to_proto::serialize_expr;
 use flightcache_base::opaque::Opaque;
 use flightcache_datafusion::checked;
+use flightcache_datafusion::markers::Marker;
 use flightcache_proto::{Error, ErrorKind, Result};
 use prost::Message as _;
 
@@ -177,7 +178,10 @@ fn is_known_by_name(name: &str) -> bool {
         let functions = datafusion::execution::SessionStateDefaults::default_scalar_functions();
         functions.iter().map(|function| function.name().to_owned()).collect()
     });
-    flightcache_functions::is_known(name) || names.iter().any(|known| known == name) || checked::is_function(name)
+    flightcache_functions::is_known(name)
+        || names.iter().any(|known| known == name)
+        || checked::is_function(name)
+        || Marker::is_function(name)
 }
 
 /// The table columns that an expression refers to, ascending, and their fields.

@@ -30,6 +30,7 @@ use datafusion::logical_expr::{BinaryExpr, Expr, Operator, Volatility};
 use datafusion::physical_expr::utils::reassign_expr_columns;
 use datafusion::physical_expr::{PhysicalExpr, conjunction};
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr as SqlExpr};
+use flightcache_datafusion::monotone::prunable;
 use flightcache_datafusion::predicate::key_set_of;
 use flightcache_piece::expand_mask;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
@@ -208,12 +209,12 @@ impl Predicate {
         &self.columns
     }
 
-    /// The physical expression over the whole table's schema, for pruning.
+    /// What statistics may be asked about, over the whole table's schema. It is true at least for the rows that match.
     pub(crate) fn announced(&self) -> &Arc<dyn PhysicalExpr> {
         self.announced.get_or_init(|| {
             // Without one of its conjuncts, the expression only prunes less.
             let over_table = |conjunct: &Arc<Conjunct>| reassign_expr_columns(Arc::clone(conjunct.physical()), &self.table).ok();
-            on_stack(self.is_deep(), || conjunction(self.conjuncts.iter().filter_map(over_table)))
+            on_stack(self.is_deep(), || prunable(conjunction(self.conjuncts.iter().filter_map(over_table)), &self.table))
         })
     }
 

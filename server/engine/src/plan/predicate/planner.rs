@@ -79,7 +79,7 @@ impl Planner {
         expr: Expr,
         schema: &Arc<DFSchema>,
         asked_at: DateTime<Utc>,
-        checks_overflow: bool,
+        is_text: bool,
     ) -> Result<Expr, DataFusionError> {
         let options = self.state.config_options();
         let context = SimplifyContext::builder()
@@ -92,7 +92,8 @@ impl Planner {
         let expr = exact_literals(expr, schema, options)?;
         let simplifier = ExprSimplifier::new(context);
         let expr = simplifier.coerce(expr, schema)?;
-        simplifier.simplify(if checks_overflow { flightcache_datafusion::checked::rewrite(expr, schema)? } else { expr })
+        let expr = if is_text { flightcache_datafusion::checked::rewrite(expr, schema)? } else { expr };
+        flightcache_corrections::simplify_filter(&simplifier, expr, schema, is_text)
     }
 
     pub(super) fn physical(&self, expr: Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>, DataFusionError> {

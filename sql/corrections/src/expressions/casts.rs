@@ -1,0 +1,78 @@
+//! Makes a cast opaque unless it is known to keep order.
+//!
+//! `DataFusion` drops a cast from a comparison with a constant, so `TRY_CAST(n AS TINYINT) > 100` is true of 4000. It takes the cast of the
+//! least value for the least result, and rows that are sorted by a timestamp for sorted by its time of day.
+
+use arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable as _, Operator, lit};
+use flightcache_datafusion::markers::Marker;
+use flightcache_datafusion::monotone::{keeps_order, try_cast_keeps_order};
+
+/// Rewrites one expression, whose operands are rewritten already.
+pub(super) fn hide(expr: &mut Expr, schema: &DFSchema) {
+    match expr {
+        Expr::BinaryExpr(binary) => compare_coarsely(binary, schema),
+        Expr::InList(list) if list.list.iter().any(|item| cut_off(&list.expr, item, schema).is_some()) => {
+            Marker::Opaque.put(&mut list.expr);
+        }
+        // It was opaque before, and its operand has just been marked again.
+        _ if matches!(Marker::of(expr), Some((Marker::Opaque, _))) => {
+            while Marker::Opaque.remove(expr) {}
+            Marker::Opaque.put(expr);
+        }
+        _ if may_change_order(expr, schema).unwrap_or(false) => Marker::Opaque.put(expr),
+        _ => {}
+    }
+}
+
+fn may_change_order(expr: &Expr, schema: &DFSchema) -> Option<bool> {
+    let (operand, is_try) = match expr {
+        Expr::Cast(cast) => (&*cast.expr, false),
+        Expr::TryCast(cast) => (&*cast.expr, true),
+        // The simplifier turns these into casts.
+        Expr::ScalarFunction(call) => match call.name() {
+            "arrow_cast" | "cast_to_type" => (call.args.first()?, false),
+            "arrow_try_cast" | "try_cast_to_type" => (call.args.first()?, true),
+            _ => return None,
+        },
+        _ => return None,
+    };
+    let from = operand.get_type(schema).ok().filter(|_| operand.as_literal().is_none())?;
+    let to = expr.get_type(schema).ok()?;
+    let is_known = if is_try { try_cast_keeps_order } else { keeps_order };
+    Some(!from.is_nested() && !from.is_null() && !is_known(&from, &to))
+}
+
+/// Moves a time that lies between two values of a coarser operand to the lower one. The simplifier would do so without changing the operator.
+fn compare_coarsely(binary: &mut BinaryExpr, schema: &DFSchema) {
+    let Some(floor) = cut_off(&binary.left, &binary.right, schema) else { return };
+    binary.op = match binary.op {
+        Operator::Gt | Operator::GtEq => Operator::Gt,
+        Operator::Lt | Operator::LtEq => Operator::LtEq,
+        _ => return Marker::Opaque.put(&mut binary.left),
+    };
+    *binary.right = lit(floor);
+}
+
+/// The greatest value of a timestamp's own unit below a literal, if the timestamp is cast to a finer unit and cannot equal that literal.
+fn cut_off(timestamp: &Expr, literal: &Expr, schema: &DFSchema) -> Option<ScalarValue> {
+    let per_second = |data_type: &DataType| match data_type {
+        DataType::Timestamp(TimeUnit::Second, _) => Some(1),
+        DataType::Timestamp(TimeUnit::Millisecond, _) => Some(1_000),
+        DataType::Timestamp(TimeUnit::Microsecond, _) => Some(1_000_000),
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => Some(1_000_000_000_i64),
+        _ => None,
+    };
+    let (Expr::Cast(cast), Expr::Literal(value, _)) = (timestamp, literal) else { return None };
+    let step = per_second(&value.data_type())? / per_second(&cast.expr.get_type(schema).ok()?)?;
+    let ScalarValue::Int64(Some(ticks)) = value.cast_to(&DataType::Int64).ok()? else { return None };
+    let floor = ticks.checked_sub(ticks.checked_rem_euclid(step).filter(|rest| *rest != 0)?)?;
+    let (DataType::Timestamp(unit, zone), floor) = (value.data_type(), Some(floor)) else { return None };
+    Some(match unit {
+        TimeUnit::Second => ScalarValue::TimestampSecond(floor, zone),
+        TimeUnit::Millisecond => ScalarValue::TimestampMillisecond(floor, zone),
+        TimeUnit::Microsecond => ScalarValue::TimestampMicrosecond(floor, zone),
+        TimeUnit::Nanosecond => ScalarValue::TimestampNanosecond(floor, zone),
+    })
+}

@@ -1,0 +1,129 @@
+//! Makes floats canonical wherever they are compared, hashed or sorted: -0.0 equals 0.0, and all NaNs are equal and above all numbers.
+//!
+//! Arrow orders floats by their bits. So the NaN of `inf - inf`, whose sign is set, is less than all numbers and differs from `'NaN'`.
+//!
+//! It orders intervals by their parts, so 25 hours are less than a day. They are made canonical in comparisons and sorts, whose operands are
+//! not returned.
+
+use arrow::datatypes::{DataType, IntervalUnit};
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable as _, JoinConstraint, LogicalPlan, Operator, SortExpr};
+use flightcache_datafusion::markers::Marker;
+
+use super::simplifier::is_comparison;
+
+/// Aggregates that compare the values of their first argument. `min` and `max` order floats by themselves.
+const COMPARES_VALUES: [&str; 5] = ["median", "mode", "percentile_cont", "quantile_cont", "quantile_disc"];
+/// Aggregates that compare the values of their second argument.
+const COMPARES_KEYS: [&str; 4] = ["arg_max", "arg_max_null", "arg_min", "arg_min_null"];
+
+/// Rewrites one expression, whose operands are rewritten already.
+pub(super) fn canonicalize_operands(expr: &mut Expr, schema: &DFSchema) {
+    match expr {
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => compared([&mut **left, &mut **right], schema),
+        Expr::Between(between) => compared([&mut *between.expr, &mut *between.low, &mut *between.high], schema),
+        Expr::InList(list) => compared(std::iter::once(&mut *list.expr).chain(&mut list.list), schema),
+        Expr::Case(case) => {
+            if let Some(operand) = &mut case.expr {
+                compared(
+                    std::iter::once(&mut **operand).chain(case.when_then_expr.iter_mut().map(|(when, _)| &mut **when)),
+                    schema,
+                );
+            }
+        }
+        Expr::ScalarFunction(call) if matches!(call.name(), "greatest" | "least" | "nullif") => {
+            call.args.iter_mut().for_each(|argument| canonicalize(argument, schema));
+        }
+        Expr::AggregateFunction(call) => {
+            arguments(call.func.name(), call.params.distinct, &mut call.params.args, schema);
+            order(&mut call.params.order_by, schema);
+        }
+        Expr::WindowFunction(call) => {
+            arguments(call.fun.name(), call.params.distinct, &mut call.params.args, schema);
+            order(&mut call.params.order_by, schema);
+            call.params.partition_by.iter_mut().for_each(|key| canonicalize(key, schema));
+        }
+        _ => {}
+    }
+}
+
+/// Rewrites the keys of a sort or a join. Those of an aggregate have names, which the caller of [`canonicalize`] keeps.
+pub(super) fn canonicalize_keys(plan: &mut LogicalPlan, schema: &DFSchema) {
+    match plan {
+        LogicalPlan::Sort(sort) => order(&mut sort.expr, schema),
+        LogicalPlan::Join(join) => {
+            for (left, right) in &mut join.on {
+                compared([&mut *left], join.left.schema());
+                compared([&mut *right], join.right.schema());
+                // The keys of `USING` have to be columns.
+                if Marker::of(left).or(Marker::of(right)).is_some() {
+                    join.join_constraint = JoinConstraint::On;
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Rewrites an expression if it is a float.
+pub(super) fn canonicalize(expr: &mut Expr, schema: &DFSchema) {
+    if let Expr::Alias(alias) = expr {
+        canonicalize(&mut alias.expr, schema);
+    } else if matches!(expr.get_type(schema), Ok(DataType::Float32 | DataType::Float64)) && !is_canonical(expr, schema) {
+        Marker::Canonical.put(expr);
+    }
+}
+
+fn arguments(function: &str, is_distinct: bool, arguments: &mut [Expr], schema: &DFSchema) {
+    for (at, argument) in arguments.iter_mut().enumerate() {
+        if is_distinct || at == 0 && COMPARES_VALUES.contains(&function) || at == 1 && COMPARES_KEYS.contains(&function) {
+            canonicalize(argument, schema);
+        }
+    }
+}
+
+fn order(keys: &mut [SortExpr], schema: &DFSchema) {
+    for key in keys {
+        compared([&mut key.expr], schema);
+    }
+}
+
+/// Rewrites operands of one type, if they are floats or intervals.
+fn compared<'a>(operands: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchema) {
+    let mut operands = operands.into_iter().peekable();
+    match operands.peek().map(|first| first.get_type(schema)) {
+        Some(Ok(DataType::Float32 | DataType::Float64)) => operands.for_each(|operand| canonicalize(operand, schema)),
+        Some(Ok(DataType::Interval(IntervalUnit::MonthDayNano))) => {
+            for operand in operands {
+                Marker::Canonical.remove(operand);
+                Marker::Canonical.put(operand);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Other rules know buckets like `floor(extract(epoch FROM at) / 60)`, so those stay as they are.
+fn is_canonical(float: &Expr, schema: &DFSchema) -> bool {
+    let constant = |expr: &Expr| match expr {
+        Expr::Cast(cast) => cast.expr.as_literal().and_then(number),
+        other => other.as_literal().and_then(number),
+    };
+    match float {
+        Expr::Literal(value, _) => number(value).is_none_or(|value| value.is_sign_positive() && !value.is_nan() || value < 0.0),
+        Expr::Cast(cast) => cast.expr.get_type(schema).is_ok_and(|from| from.is_integer() || from.is_decimal()),
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Multiply | Operator::Divide, right }) => {
+            constant(right).is_some_and(|by| (1.0..1e18).contains(&by)) && is_canonical(left, schema)
+        }
+        Expr::ScalarFunction(call) if call.name() == "floor" => call.args.iter().all(|operand| is_canonical(operand, schema)),
+        Expr::ScalarFunction(call) if call.name() == "date_part" => true,
+        _ => matches!(Marker::of(float), Some((Marker::Canonical, _))),
+    }
+}
+
+fn number(value: &ScalarValue) -> Option<f64> {
+    match value.cast_to(&DataType::Float64) {
+        Ok(ScalarValue::Float64(value)) => value,
+        _ => None,
+    }
+}

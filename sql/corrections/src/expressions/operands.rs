@@ -1,0 +1,72 @@
+//! Expressions that `DataFusion` gets right only in another form.
+
+use arrow::datatypes::DataType;
+use datafusion::common::DFSchema;
+use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable as _, Operator, TryCast, binary_expr, cast, lit};
+
+use super::simplifier::{contains, is_comparison};
+
+/// Rewrites one expression, whose operands are rewritten already.
+pub(super) fn restate(expr: &mut Expr, schema: &DFSchema) {
+    orient(expr);
+    let is_date = |operand: &Expr| matches!(operand.get_type(schema), Ok(DataType::Date32));
+    match expr {
+        // Interval analysis takes the difference for a duration, and fails when that is compared with an integer.
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right }) if is_date(right) && is_date(left) => {
+            for date in [left, right] {
+                **date = cast(std::mem::take(&mut **date), DataType::Int64);
+            }
+        }
+        Expr::Cast(Cast { expr: text, field }) | Expr::TryCast(TryCast { expr: text, field })
+            if matches!(field.data_type(), DataType::Timestamp(..)) =>
+        {
+            if let Some(complete) = text.as_literal().and_then(|text| with_seconds(text.try_as_str()??)) {
+                **text = lit(complete);
+            }
+        }
+        // An item that has a value for a batch without rows, as a `CASE` may, is taken for a constant.
+        Expr::InList(list) if list.list.iter().any(is_computed) && !list.expr.is_volatile() => {
+            let (computed, others): (Vec<_>, Vec<_>) = std::mem::take(&mut list.list).into_iter().partition(is_computed);
+            let op = if list.negated { Operator::NotEq } else { Operator::Eq };
+            let mut parts: Vec<_> = computed.into_iter().map(|item| binary_expr(Expr::clone(&list.expr), op, item)).collect();
+            if !others.is_empty() {
+                parts.push(Expr::clone(&list.expr).in_list(others, list.negated));
+            }
+            *expr = balanced(&mut parts, if list.negated { Operator::And } else { Operator::Or });
+        }
+        _ => {}
+    }
+}
+
+/// Puts the literal of a comparison on the right. `DataFusion` takes `5 = x AND x = 5` for a contradiction. Returns whether it changed.
+pub(super) fn orient(expr: &mut Expr) -> bool {
+    if let Expr::BinaryExpr(BinaryExpr { left, op, right }) = expr
+        && left.as_literal().is_some()
+        && right.as_literal().is_none()
+        && let Some(swapped) = op.swap().filter(|_| is_comparison(*op))
+    {
+        std::mem::swap(left, right);
+        *op = swapped;
+        return true;
+    }
+    false
+}
+
+/// Completes a timestamp like `2031-04-05 12:30+02`, which Arrow refuses.
+fn with_seconds(text: &str) -> Option<String> {
+    let (minute, zone) = text.split_at_checked("2031-04-05 12:30".len())?;
+    let is_minute = matches!(minute.as_bytes(), [.., b' ' | b'T', _, _, b':', _, _]);
+    (is_minute && !zone.starts_with(|next: char| next == ':' || next.is_ascii_digit())).then(|| format!("{minute}:00{zone}"))
+}
+
+fn is_computed(item: &Expr) -> bool {
+    item.try_as_col().is_none() && contains(item, |part| matches!(part, Expr::Column(_)))
+}
+
+fn balanced(parts: &mut [Expr], op: Operator) -> Expr {
+    if let [only] = parts {
+        return std::mem::take(only);
+    }
+    let (left, right) = parts.split_at_mut(parts.len() / 2);
+    binary_expr(balanced(left, op), op, balanced(right, op))
+}

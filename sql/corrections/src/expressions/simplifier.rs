@@ -1,0 +1,161 @@
+//! Runs `DataFusion`'s simplifier on expressions that it cannot get wrong.
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{DFSchema, DFSchemaRef, Result};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
+use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use flightcache_datafusion::markers::Marker;
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+
+use super::{casts, floats, operands, shields};
+
+type Rule = Arc<dyn OptimizerRule + Send + Sync>;
+
+/// Simplifies a scan's filter, whose types are coerced.
+///
+/// `is_text` is false for the predicate of a client's plan, which says by itself where floats are canonical.
+pub fn simplify_filter(simplifier: &ExprSimplifier, filter: Expr, schema: &DFSchema, is_text: bool) -> Result<Expr> {
+    shields::remove(simplifier.simplify(guarded(filter, schema, is_text)?)?)
+}
+
+fn guarded(expr: Expr, schema: &DFSchema, canonicalizes_floats: bool) -> Result<Expr> {
+    let corrected = expr.transform_up_dyn(|mut part| {
+        // `DataFusion` turns a correlated comparison into a join only if it sees a column. The next pass corrects that join.
+        if let Expr::BinaryExpr(BinaryExpr { left, op, right }) = &mut part
+            && is_comparison(*op)
+            && (left.contains_outer() || right.contains_outer())
+        {
+            Marker::Opaque.remove(left);
+            Marker::Opaque.remove(right);
+            return Ok(Transformed::yes(part));
+        }
+        if canonicalizes_floats {
+            floats::canonicalize_operands(&mut part, schema);
+        }
+        operands::restate(&mut part, schema);
+        casts::hide(&mut part, schema);
+        Ok(Transformed::yes(part))
+    });
+    shields::put(corrected?.data, schema)
+}
+
+/// Takes the place of the rule `simplify_expressions`.
+#[derive(Debug)]
+pub(super) struct GuardedSimplifier(pub(super) Rule);
+
+impl OptimizerRule for GuardedSimplifier {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        self.0.apply_order()
+    }
+
+    fn rewrite(&self, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        let schema = input_schema(&plan)?;
+        let names = NamePreserver::new(&plan);
+        floats::canonicalize_keys(&mut plan, &schema);
+        let mut keys_left = if let LogicalPlan::Aggregate(aggregate) = &plan { aggregate.group_expr.len() } else { 0 };
+        let plan = plan.map_expressions_dyn(|expr| {
+            // The keys of an aggregate come first.
+            let is_key = keys_left > 0;
+            keys_left -= usize::from(is_key);
+            if !is_key && matches!(expr, Expr::Column(_) | Expr::Literal(..)) {
+                return Ok(Transformed::no(expr));
+            }
+            keeping_names(expr, &names, &|mut expr| {
+                if is_key {
+                    floats::canonicalize(&mut expr, &schema);
+                }
+                guarded(expr, &schema, true)
+            })
+        })?;
+        let is_aggregate = matches!(plan.data, LogicalPlan::Aggregate(_));
+        let mut plan = self.0.rewrite(plan.data, config)?.data;
+        // The rule may put a projection above an aggregate.
+        if is_aggregate && matches!(plan, LogicalPlan::Projection(_)) {
+            plan = plan.map_children_dyn(without_shields)?.data;
+        }
+        Ok(Transformed::yes(without_shields(plan)?.data))
+    }
+}
+
+fn without_shields(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let names = NamePreserver::new(&plan);
+    plan.map_expressions_dyn(|expr| {
+        if contains(&expr, |part| matches!(Marker::of(part), Some((Marker::Shield | Marker::ConstantShield, _)))) {
+            keeping_names(expr, &names, &shields::remove)
+        } else {
+            Ok(Transformed::no(expr))
+        }
+    })
+}
+
+/// Rewrites an expression of a plan, or each key of a grouping set.
+fn keeping_names(expr: Expr, names: &NamePreserver, rewrite: &dyn Fn(Expr) -> Result<Expr>) -> Result<Transformed<Expr>> {
+    match expr {
+        Expr::GroupingSet(_) => expr.map_children(|key| keeping_names(key, names, rewrite)),
+        Expr::Alias(_) => rewrite(expr).map(Transformed::yes),
+        _ => {
+            let name = names.save(&expr);
+            Ok(Transformed::yes(name.restore(rewrite(expr)?)))
+        }
+    }
+}
+
+fn input_schema(plan: &LogicalPlan) -> Result<DFSchemaRef> {
+    Ok(match (plan, &plan.inputs()[..]) {
+        (LogicalPlan::TableScan(scan), _) if !scan.filters.is_empty() => {
+            Arc::new(DFSchema::try_from_qualified_schema(scan.table_name.clone(), &scan.source.schema())?)
+        }
+        (_, [input]) => Arc::clone(input.schema()),
+        (LogicalPlan::Union(_), _) => Arc::clone(plan.schema()),
+        (_, inputs) => Arc::new(merge_schema(inputs)),
+    })
+}
+
+/// Takes the place of the rule `push_down_filter`, which moves literals into comparisons and then merges those. See [`operands::orient`].
+#[derive(Debug)]
+pub(super) struct OrientFilters(pub(super) Rule);
+
+impl OptimizerRule for OrientFilters {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        self.0.apply_order()
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        oriented(plan)?.transform_data(|plan| self.0.rewrite(plan, config))
+    }
+}
+
+/// Rewrites a filter, and the filters right below it.
+fn oriented(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let LogicalPlan::Filter(filter) = &plan else { return Ok(Transformed::no(plan)) };
+    let plan =
+        if matches!(*filter.input, LogicalPlan::Filter(_)) { plan.map_children_dyn(oriented)? } else { Transformed::no(plan) };
+    let orient = |mut part| {
+        let is_changed = operands::orient(&mut part);
+        Ok(Transformed::new_transformed(part, is_changed))
+    };
+    plan.transform_data(|plan| plan.map_expressions_dyn(|predicate| predicate.transform_up_dyn(orient)))
+}
+
+pub(super) fn is_comparison(op: Operator) -> bool {
+    use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
+    matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
+}
+
+pub(super) fn contains(expr: &Expr, is_it: impl Fn(&Expr) -> bool) -> bool {
+    // The walk fails only where the question does.
+    expr.exists_dyn(|part| Ok(is_it(part))).unwrap_or(true)
+}

@@ -1,0 +1,124 @@
+//! Functions of `DataFusion` under their own names and types, whose arguments or results are amended.
+//!
+//! Those that scans compute too are here. The others are among the corrections.
+
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray as _};
+use arrow::compute::{binary, cast};
+use arrow::datatypes::{DataType, FieldRef, Float64Type};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::functions::math;
+use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
+use datafusion::logical_expr::sort_properties::{ExprProperties, SortProperties};
+use datafusion::logical_expr::{
+    ColumnarValue, Documentation, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+};
+
+/// Computes a call with the help of `DataFusion`'s function.
+pub type Invoke = fn(&ScalarUDF, ScalarFunctionArgs) -> Result<ColumnarValue>;
+
+/// `built_in`, computed by `invoke`. It is simplified only for the arguments that `may_simplify` accepts.
+pub fn amended(built_in: Arc<ScalarUDF>, invoke: Invoke, may_simplify: fn(&[Expr]) -> bool) -> Arc<ScalarUDF> {
+    Arc::new(Amended { built_in, invoke, may_simplify }.into())
+}
+
+/// `round` and `trunc`. Those of `DataFusion` scale a float by a power of ten, which overflows for a large value or many places.
+pub fn rounding_functions() -> [Arc<ScalarUDF>; 2] {
+    [math::round(), math::trunc()].map(|function| amended(function, without_overflow, |_| true))
+}
+
+/// The function of `DataFusion` that [`amended`] has wrapped. Any other is returned as it is.
+pub(crate) fn built_in(function: &ScalarUDF) -> &ScalarUDF {
+    function.inner().downcast_ref::<Amended>().map_or(function, |amended| &amended.built_in)
+}
+
+fn without_overflow(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+    let result = function.invoke_with_args(call.clone())?;
+    let ([values, places], true) = (&call.args[..], result.data_type().is_floating()) else { return Ok(result) };
+    let is_constant = matches!(result, ColumnarValue::Scalar(_));
+    let rows = if is_constant { 1 } else { call.number_rows };
+    let doubles = |values: &ColumnarValue| -> Result<ArrayRef> { Ok(cast(&values.to_array(rows)?, &DataType::Float64)?) };
+    let rounded = doubles(&result)?;
+    let rounded = rounded.as_primitive::<Float64Type>();
+    if rounded.values().iter().all(|value| value.is_finite()) {
+        return Ok(result);
+    }
+    // A float has no digit so far after the point, nor so far before it.
+    let unscaled = |value: f64, places: f64| if places < 0.0 && value.is_finite() { 0.0 } else { value };
+    let values = doubles(values)?;
+    let places = doubles(places)?;
+    let unscaled = binary::<Float64Type, Float64Type, _, Float64Type>(values.as_primitive(), places.as_primitive(), unscaled)?;
+    let finite = |rounded: f64, unscaled| if rounded.is_finite() { rounded } else { unscaled };
+    let array = cast(&binary::<_, _, _, Float64Type>(rounded, &unscaled, finite)?, &result.data_type())?;
+    Ok(if is_constant { ScalarValue::try_from_array(&array, 0)?.into() } else { array.into() })
+}
+
+#[derive(Debug)]
+struct Amended {
+    built_in: Arc<ScalarUDF>,
+    invoke: Invoke,
+    may_simplify: fn(&[Expr]) -> bool,
+}
+
+/// No function is amended in two ways.
+impl PartialEq for Amended {
+    fn eq(&self, other: &Self) -> bool {
+        self.built_in == other.built_in
+    }
+}
+
+impl Eq for Amended {}
+
+impl Hash for Amended {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.built_in.hash(state);
+    }
+}
+
+impl ScalarUDFImpl for Amended {
+    fn name(&self) -> &str {
+        self.built_in.name()
+    }
+
+    fn aliases(&self) -> &[String] {
+        self.built_in.aliases()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.built_in.signature()
+    }
+
+    fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
+        self.built_in.coerce_types(types)
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        self.built_in.return_type(types)
+    }
+
+    fn return_field_from_args(&self, call: ReturnFieldArgs) -> Result<FieldRef> {
+        self.built_in.return_field_from_args(call)
+    }
+
+    fn output_ordering(&self, inputs: &[ExprProperties]) -> Result<SortProperties> {
+        self.built_in.output_ordering(inputs)
+    }
+
+    fn documentation(&self) -> Option<&Documentation> {
+        self.built_in.documentation()
+    }
+
+    fn simplify(&self, arguments: Vec<Expr>, context: &SimplifyContext) -> Result<ExprSimplifyResult> {
+        if (self.may_simplify)(&arguments) {
+            self.built_in.simplify(arguments, context)
+        } else {
+            Ok(ExprSimplifyResult::Original(arguments))
+        }
+    }
+
+    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        (self.invoke)(&self.built_in, call)
+    }
+}

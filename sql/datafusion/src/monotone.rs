@@ -1,0 +1,89 @@
+//! The casts that statistics and sort orders may pass through, and the part of a filter that statistics may be asked about.
+//!
+//! `DataFusion` applies almost any cast to the bounds of a column. A row group from 20:00 to 09:00 of the next day then seems to have no
+//! morning. Here a cast is trusted only if [`keeps_order`] lists it.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Schema};
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, NegativeExpr, TryCastExpr, lit};
+
+use crate::literals::is_utc;
+use crate::markers::Marker;
+
+type Expr = Arc<dyn PhysicalExpr>;
+
+/// Whether `a <= b` implies `CAST(a) <= CAST(b)` wherever the cast succeeds.
+///
+/// A cast that rounds a decimal, or moves a time into a zone, is left out: `DataFusion` would drop it from a comparison with a constant.
+pub fn keeps_order(from: &DataType, to: &DataType) -> bool {
+    use DataType::{Boolean, Date32, Date64, Dictionary, Duration, Int32, Int64, Time32, Time64, Timestamp};
+    let is_bytes = |data_type: &DataType| data_type.is_string() || data_type.is_binary();
+    match (from, to) {
+        _ if from == to => true,
+        (Dictionary(_, values), _) => keeps_order(values, to),
+        (_, Dictionary(_, values)) => keeps_order(from, values),
+        (Timestamp(_, None) | Int64, Timestamp(_, zone)) => zone.as_deref().is_none_or(is_utc),
+        // The clocks of a named zone may be set back across midnight.
+        (Timestamp(_, zone), Date32) => zone.as_deref().is_none_or(|zone| is_utc(zone) || zone.starts_with(['+', '-'])),
+        (Timestamp(..), Timestamp(..) | Int64)
+        | (Date32 | Date64, Date32 | Date64 | Timestamp(..) | Int64)
+        | (Date32, Int32)
+        | (Time32(_) | Time64(_), Time32(_) | Time64(_))
+        | (Duration(_), Duration(_)) => true,
+        (Boolean, _) => to.is_numeric(),
+        _ if to.is_floating() => from.is_numeric(),
+        _ => scale(from).zip(scale(to)).is_some_and(|(from, to)| 0 <= from && from <= to) || is_bytes(from) && is_bytes(to),
+    }
+}
+
+/// The places after the point of an integer or a decimal.
+fn scale(data_type: &DataType) -> Option<i8> {
+    use DataType::{Decimal32, Decimal64, Decimal128, Decimal256};
+    match data_type {
+        Decimal32(_, scale) | Decimal64(_, scale) | Decimal128(_, scale) | Decimal256(_, scale) => Some(*scale),
+        other => other.is_integer().then_some(0),
+    }
+}
+
+/// Like [`keeps_order`], for `TRY_CAST`. It must never return NULL for a value.
+pub fn try_cast_keeps_order(from: &DataType, to: &DataType) -> bool {
+    CastExpr::check_bigger_cast(to, from) || from.is_string() && to.is_string()
+}
+
+/// A filter for `DataFusion`'s pruning that is true wherever `filter` is. Conditions on expressions that may not keep order become `true`.
+pub fn prunable(filter: Expr, schema: &Schema) -> Expr {
+    let widened = filter.transform_down(|expr| {
+        if expr.downcast_ref::<BinaryExpr>().is_some_and(|binary| matches!(binary.op(), Operator::And | Operator::Or)) {
+            return Ok(Transformed::no(expr));
+        }
+        let condition = expr.transform_up(|expr| Ok(without_canonical(expr)))?.data;
+        let is_trusted = !condition.exists(|expr| may_change_order(expr, schema))?;
+        Ok(Transformed::new(if is_trusted { condition } else { lit(true) }, true, TreeNodeRecursion::Jump))
+    });
+    widened.data().unwrap_or_else(|_| lit(true))
+}
+
+/// Bounds are the same with and without [`Marker::Canonical`]: they have no NaN, and comparisons take both zeros for equal.
+pub(crate) fn without_canonical(expr: Expr) -> Transformed<Expr> {
+    match Marker::of_physical(&expr) {
+        Some((Marker::Canonical, operand)) => Transformed::yes(Arc::clone(operand)),
+        _ => Transformed::no(expr),
+    }
+}
+
+/// Pruning looks through casts and negation only. The least integer is its own negative.
+fn may_change_order(expr: &Expr, schema: &Schema) -> Result<bool> {
+    Ok(if let Some(cast) = expr.downcast_ref::<CastExpr>() {
+        let is_known = if cast.cast_options().safe { try_cast_keeps_order } else { keeps_order };
+        !is_known(&cast.expr().data_type(schema)?, cast.cast_type())
+    } else if let Some(cast) = expr.downcast_ref::<TryCastExpr>() {
+        !try_cast_keeps_order(&cast.expr().data_type(schema)?, cast.cast_type())
+    } else {
+        expr.is::<NegativeExpr>()
+    })
+}
