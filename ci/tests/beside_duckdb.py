@@ -45,7 +45,7 @@ class Pair:
         return [plain(row) for row in rows_of(self.table(sql))]
 
     def theirs(self, sql):
-        return [plain(row) for row in rows_of(self.duck.execute(sql).to_arrow_table())]
+        return [plain(row) for row in rows_of(self.duck.sql(sql).to_arrow_table())]
 
     def check(self, sql, theirs=None, ordered=False):
         """Asserts that both return the same rows. `theirs` is the statement for DuckDB, if it has to be spelled differently."""

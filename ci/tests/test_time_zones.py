@@ -100,7 +100,7 @@ def differences(both):
     for sql in STATEMENTS:
         try:
             ours, right = shown(both.ours(sql)), shown(both.theirs(sql))
-        except adbc.Error as error:
+        except (adbc.Error, pa.ArrowException) as error:
             found.append(f"{sql}: {error}")
             continue
         if ours != right:
@@ -137,7 +137,7 @@ def test_where_duckdb_differs_results_are_postgresqls(both):
     ]:
         assert both.ours(f"SELECT ({value})::VARCHAR") == [(right,)], value
     with pytest.raises(adbc.Error, match="write hours"):
-        both.ours("SELECT count(*) OVER (ORDER BY ts RANGE INTERVAL 1 DAY PRECEDING) FROM t")
+        both.ours("SELECT count(*) OVER (ORDER BY ts RANGE INTERVAL '1 day' PRECEDING) FROM t")
     set_zone(both, "Asia/Kathmandu")
     both.check("SELECT date_diff('hour', TIMESTAMPTZ '2024-07-01 10:50:00', TIMESTAMPTZ '2024-07-01 11:10:00'), date_trunc('hour', max(ts)) FROM t")
 

@@ -229,7 +229,7 @@ impl Sql {
                     if to_run && caller.session().is_some() {
                         match &change {
                             Statement::Session(SessionStatement::SetTimeZone(zone)) => {
-                                set_option(&caller, TIME_ZONE, zone.as_deref())?
+                                set_option(&caller, TIME_ZONE, zone.as_deref())?;
                             }
                             Statement::Session(SessionStatement::ResetAll) => set_option(&caller, TIME_ZONE, None)?,
                             _ => {}

@@ -35,10 +35,11 @@ pub(crate) fn built_in(function: &ScalarUDF) -> &ScalarUDF {
 }
 
 fn without_overflow(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-    let result = function.invoke_with_args(call.clone())?;
-    let ([values, places], true) = (&call.args[..], result.data_type().is_floating()) else { return Ok(result) };
+    let (arguments, rows) = (call.args.clone(), call.number_rows);
+    let result = function.invoke_with_args(call)?;
+    let ([values, places], true) = (&arguments[..], result.data_type().is_floating()) else { return Ok(result) };
     let is_constant = matches!(result, ColumnarValue::Scalar(_));
-    let rows = if is_constant { 1 } else { call.number_rows };
+    let rows = if is_constant { 1 } else { rows };
     let doubles = |values: &ColumnarValue| -> Result<ArrayRef> { Ok(cast(&values.to_array(rows)?, &DataType::Float64)?) };
     let rounded = doubles(&result)?;
     let rounded = rounded.as_primitive::<Float64Type>();

@@ -131,7 +131,7 @@ fn may_have_nanoseconds(plan: &LogicalPlan, column: &str) -> bool {
                 match expr {
                     Expr::Column(column) => _ = sources.insert(column.name.clone()),
                     Expr::ScalarSubquery(inner) => {
-                        sources.extend(inner.subquery.schema().fields().iter().map(|field| field.name().clone()))
+                        sources.extend(inner.subquery.schema().fields().iter().map(|field| field.name().clone()));
                     }
                     Expr::Literal(value, _) => is_found |= has_nanoseconds(value),
                     // A condition only chooses among values.

@@ -6,7 +6,7 @@ use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{Expr, Function, Ident, OrderBy, Select, TableAlias, TableFactor};
 
 use super::tables;
-use crate::nodes::{coalesce, for_own_expressions, normalized, take_expr};
+use crate::nodes::{self, for_own_expressions, normalized, take_expr};
 
 /// Gives the joined subqueries that have no alias one, so that their columns differ by table.
 pub(super) fn name_subqueries(select: &mut Select) {
@@ -59,7 +59,7 @@ pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>
         let position = variants.get(&text(call, false)).and_then(|known| known.iter().position(|known| *known == exact));
         for_own_expressions(call, |expr| {
             if matches!(expr, Expr::Cast { .. }) {
-                *expr = (0..position.unwrap_or(0)).fold(take_expr(expr), |inner, _| coalesce([inner]));
+                *expr = (0..position.unwrap_or(0)).fold(take_expr(expr), |inner, _| nodes::call("coalesce", [inner]));
             }
         });
     });
