@@ -92,6 +92,14 @@ def test_bounds_of_files(clients, store, url, kind):
     check_opens_only(clients, store, writer, "id = 39", [39, 39], [written[3], unbounded], [clients.scan, clients.select])
 
 
+@both_formats
+def test_bounds_prove_nothing_through_a_cast_that_changes_the_order(clients, store, url, kind):
+    writer = kind(store, url, {"id": "long", "at": "timestamp"})
+    file = writer.append({"id": [9, 50, 100], "at": [datetime(2031, 5, 6, 20), datetime(2031, 5, 7, 9), datetime(2031, 5, 7, 22)]})
+    for where in ["CAST(at AS TIME) < TIME '12:00:00'", "CAST(id AS VARCHAR) = '50'", "TRY_CAST(id * 2 AS TINYINT) > 20"]:
+        check_opens_only(clients, store, writer, where, [50], [file], [clients.scan, clients.select])
+
+
 def test_delete_files_of_other_partitions_stay_closed(clients, store, url):
     writer = Iceberg(store, url, {"id": "long", "k": "long"}, ["k"])
     files = [writer.append({"id": [1, 2], "k": [k, k]}) for k in range(3)]

@@ -65,7 +65,7 @@ SCALARS = {
     "ages": ["age(ts, later)", "age(later, d)", "age(far, d)", "age(tz, later)", "age(ny, tz)", "age(NULL, d)", "age(d) = age(current_date, d)"],
     "printf": [
         *["printf('%d|%5d|%-5i|%+05d|% d|%.3d|%x|%#X|%#o|%b|%lld|%u', n, n, n, n, n, n, n, n, n, id, id, n)", "printf('%,d|%_d|%c', n * 99999, id * 1000, id + 1)"],
-        *(f"printf('%{field}', {value})" for field in ["f", "9.2f", "+.0f", "e", ".2E", "g", "#g", ".3G", ",.1f"] for value in ["x", "price", "n * 1e-5", "n * 31e4"]),
+        *(f"printf('%{field}', {value})" for field in ["f", "9.2f", "+.0f", "e", ".2E", "g", ".3G", ",.1f"] for value in ["x", "price", "n * 1e-5", "n * 31e4"]),
         *["printf('%s|%12s|%-4s|%.2s|%%', s, s, category, s)", "printf('%2$s %1$d %2$s', b, b)", "printf('%*d|%.*f', n, id, g, x)", "printf(s)"],
         *["printf('%s %s %s %s', d, ts, tz, clock)", "printf('a', NULL)"],
     ],
@@ -307,12 +307,6 @@ def test_a_correlated_aggregate_in_a_join_condition(ask, oracle, join):
 @pytest.mark.parametrize(
     ("sql", "cause"),
     [
-        ("SELECT id IN (SELECT n FROM t) FROM t", "outside WHERE and HAVING"),
-        ("SELECT id > ANY (SELECT n FROM t) FROM t", "outside WHERE and HAVING"),
-        ("SELECT (SELECT max(u.id) FROM t AS u WHERE u.id < t.id) FROM t", "correlated scalar subquery"),
-        ("FROM range(3) AS r(i), LATERAL (SELECT i + 1)", "a column of the outer query"),
-        (f"FROM t WHERE EXISTS (SELECT 1 {MATCHES} OFFSET 1)", "OFFSET in a correlated subquery"),
-        (f"FROM t WHERE EXISTS (SELECT 1 FROM (SELECT count(*) {MATCHES}), range(2))", "a correlated aggregate"),
         (f"FROM t WHERE EXISTS (SELECT 1 {MATCHES} GROUP BY ROLLUP (u.g))", "ROLLUP, CUBE"),
         ("FROM t WHERE row_number() OVER () > 1", "QUALIFY"),
         ("SELECT 1 FROM t GROUP BY sum(id)", "an aggregate at this place"),

@@ -9,9 +9,7 @@ from oracle.engines import Engines, servers
 from oracle.run import judge_seeds, summary
 from oracle.shrink import describe, shrink
 
-# These end in INTERNAL: BETWEEN of times of two units, and a DISTINCT with a LIMIT over NaN.
-KNOWN_FAILURES = {0, 175}
-SEEDS = [seed for seed in range(400) if seed not in KNOWN_FAILURES]
+SEEDS = range(400)
 
 
 @pytest.fixture(scope="module")

@@ -36,8 +36,14 @@ IN_ANY_ORDER = [
     f"SELECT DISTINCT k FROM {UNNESTED}",
     f"SELECT k, count(*) FROM {UNNESTED} GROUP BY k, z",
     "SELECT z, count(*) FROM (SELECT CASE WHEN k > 1 AND v > 1 THEN k ELSE 0 END z FROM t) GROUP BY z",
+    "SELECT a.id, b.id FROM n a JOIN n b ON a.x = -b.x",
+    "SELECT DISTINCT k FROM (SELECT k FROM t ORDER BY v, id OFFSET 4)",
+    "SELECT id, count(*) OVER (PARTITION BY -k, abs(v) ORDER BY k) FROM t",
 ]
 ORDERED = [
+    "SELECT * FROM (SELECT k FROM t ORDER BY v, id OFFSET 4) ORDER BY k",
+    "SELECT id FROM n ORDER BY (g < x) IS NOT FALSE, id",
+    "SELECT upper(s) AS s, -id AS id FROM t ORDER BY t.s, t.id",
     "SELECT id FROM n ORDER BY l DESC, id LIMIT 3",
     "SELECT DISTINCT x FROM n ORDER BY x DESC LIMIT 3",
     "SELECT id FROM t WHERE coalesce(k, 1) = 1 ORDER BY CASE v WHEN 10 THEN 5 WHEN 20 THEN 1 END, id",

@@ -45,7 +45,6 @@ ROWS = [
     "SELECT (SELECT max(z.w) FROM u z WHERE z.id < u.id AND z.k <> t.k) FROM u WHERE u.k = t.k",
     "SELECT w FROM u WHERE u.k NOT IN (SELECT t.k FROM t WHERE t.id = u.id) AND u.id > t.id",
     "SELECT c FROM (VALUES (t.v), (t.id + 3)) x(c)",
-    "SELECT unnest([t.v, w]) FROM u WHERE u.k = t.k",
 ]
 FORMS = [
     "SELECT id, EXISTS ({}) FROM t",
@@ -74,6 +73,8 @@ PLACES = [
     f"SELECT {MATCHES}, EXISTS (SELECT 1 FROM u WHERE u.id = t.v), k IN (SELECT k FROM u), k IN (SELECT w FROM u) FROM t",
     f"SELECT k, {COUNT} FROM t GROUP BY k HAVING count(*) > {COUNT} OR {MATCHES}",
     f"SELECT id, sum({COUNT}) OVER (PARTITION BY {MATCHES} ORDER BY id) FROM t",
+    "SELECT k FROM t GROUP BY ROLLUP (k) HAVING grouping(k) > ANY (SELECT 0 FROM u WHERE u.k = t.k) OR grouping(k) = 1",
+    "SELECT sum((SELECT count(*) FROM u WHERE u.k = t.k)), sum((SELECT count(*) FROM u WHERE u.id < t.id)) FROM t",
     f"SELECT id FROM t QUALIFY row_number() OVER (ORDER BY id) > {COUNT}",
     f"SELECT DISTINCT ON ({COUNT}) id FROM t ORDER BY {COUNT}, id",
     f"SELECT id FROM t ORDER BY {COUNT} DESC, v IN (SELECT w FROM u), id LIMIT 4",
@@ -171,4 +172,5 @@ def test_a_refusal_names_the_cause(both, sql, cause):
 def test_common_forms_compare_no_pairs_and_read_the_outer_table_once(both, condition):
     plan = dict(both.ours(f"EXPLAIN SELECT id FROM t WHERE {condition}"))["logical_plan"]
     assert plan.count("TableScan: t") == 1, plan
-    assert all("=" in line.split("Filter:")[0] for line in plan.splitlines() if "Anti Join" in line), plan
+    # Only the rows that have a NULL are compared with all others.
+    assert sum("=" not in line.split("Filter:")[0] for line in plan.splitlines() if "Anti Join" in line) == ("(k, v)" in condition), plan

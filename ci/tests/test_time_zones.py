@@ -31,7 +31,7 @@ VALUES = [
     "year(ts), month(tokyo), day(ts), hour(ts), minute(tokyo), extract(dow FROM ts), extract(doy FROM tokyo), extract(century FROM ts), epoch(ts)",
     "extract(timezone FROM ts), extract(timezone_hour FROM tokyo), extract(timezone_minute FROM ts), dayname(ts), last_day(tokyo)",
     "date_trunc('day', ts), date_trunc('week', tokyo), date_trunc('month', ts), date_trunc('year', ts), date_trunc('minute', ts)",
-    "ts + INTERVAL 1 DAY, ts - INTERVAL 1 DAY, INTERVAL 7 MONTH + tokyo, ts - INTERVAL 7 MONTH, ts + INTERVAL 24 HOUR, date_add(ts, INTERVAL 1 DAY)",
+    "ts + INTERVAL 1 DAY, ts - INTERVAL 1 DAY, INTERVAL 7 MONTH + tokyo, ts - INTERVAL 7 MONTH, ts + INTERVAL 5 HOUR, date_add(ts, INTERVAL 1 DAY)",
     "ts + to_days(id), time_bucket(INTERVAL 6 HOUR, tokyo), time_bucket(INTERVAL 1 DAY, ts)",
     "date_diff('day', ts, tokyo), date_diff('month', d, ts), date_diff('minute', plain, ts), date_sub('hour', ts, tokyo)",
     "ts AT TIME ZONE 'Asia/Tokyo', plain AT TIME ZONE 'America/New_York', hour(tokyo AT TIME ZONE 'UTC'), timezone('Asia/Kolkata', ts)",
@@ -128,6 +128,7 @@ def test_where_duckdb_differs_results_are_postgresqls(both):
     for value, right in [
         ("date_trunc('hour', TIMESTAMPTZ '2024-10-27 02:30:00+02')", "2024-10-27 02:00:00+02"),
         ("epoch(TIMESTAMPTZ '2024-04-01' - TIMESTAMPTZ '2024-03-30')::INT / 3600", "47"),
+        ("TIMESTAMPTZ '2024-10-27' + INTERVAL 24 HOUR", "2024-10-27 23:00:00+01"),
         ("(SELECT epoch(max(ts) - max(tokyo))::INT FROM t)", "0"),
         ("TIMESTAMPTZ '2024-07-01 10:00:00+00'::TIME", "12:00:00"),
         ("date_bin(INTERVAL 1 DAY, TIMESTAMPTZ '2024-07-01 12:00:00', TIMESTAMPTZ '2024-01-01')", "2024-07-01 01:00:00+02"),

@@ -62,6 +62,20 @@ def test_same_rows(cache, url, plain, ours, query):
     assert values(named(cache.sql(f"WITH t AS (SELECT * FROM '{url}') {query}"))) == expected
 
 
+def test_faults_of_datafusion_are_corrected(cache, url, ours):
+    cache.register("t", url)
+    # The ids count from 0, so the bounds of their texts are not the texts of their bounds.
+    by_text = "SELECT id FROM t WHERE CAST(id AS VARCHAR) = '99'"
+    assert ours.sql(by_text).to_pydict() == {"id": [99]}
+    for query, ids in [
+        (by_text, [99]),
+        ("SELECT id FROM t WHERE TRY_CAST(id AS TINYINT) > 126", [127]),
+        ("SELECT id FROM t WHERE id >= ALL (SELECT id FROM t)", [ROWS - 1]),
+        ("SELECT (SELECT max(b.id) FROM t b WHERE b.id < a.id) AS id FROM (SELECT id FROM t WHERE id = 7 LIMIT 1) a", [6]),
+    ]:
+        assert cache.sql(query).to_arrow().to_pydict() == {"id": ids}, query
+
+
 def test_names(cache, url):
     cache.register("named", url)
     assert cache.sql("SELECT count(*) AS n FROM named").to_arrow().to_pydict() == {"n": [ROWS]}

@@ -88,7 +88,7 @@ fn needs_order(node: &LogicalPlan) -> bool {
     }
 }
 
-pub(crate) fn is_sorted(mut plan: &LogicalPlan) -> bool {
+fn is_sorted(mut plan: &LogicalPlan) -> bool {
     use LogicalPlan as P;
     while matches!(plan, P::Projection(_) | P::SubqueryAlias(_) | P::Filter(_) | P::Limit(_) | P::Window(_)) {
         plan = plan.inputs()[0];

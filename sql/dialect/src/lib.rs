@@ -33,7 +33,7 @@ use self::relations::DeferredPlanner;
 pub use self::relations::{WithFileNames, repeated_name};
 use self::syntax::Rewritten;
 pub use self::syntax::{ROW_COLUMN, is_own_table_function};
-pub use self::tokens::standard_tokens;
+pub use self::tokens::{MATERIALIZED_ALIAS, standard_tokens};
 
 /// How the columns of a `SELECT` are named in its plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

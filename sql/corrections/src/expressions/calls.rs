@@ -4,16 +4,10 @@ use std::sync::Arc;
 
 use arrow::array::{Array as _, AsArray as _};
 use arrow::compute::{cast, is_null, min, nullif, or};
-use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Int64Type};
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
-use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
-use datafusion::logical_expr::{BinaryExpr, Case, Cast, ColumnarValue, Expr, ExprSchemable as _, ScalarFunctionArgs, ScalarUDF};
+use arrow::datatypes::{DataType, Int64Type};
+use datafusion::common::{Result, ScalarValue, exec_err};
+use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF};
 use flightcache_datafusion::amended::{amended, rounding_functions};
-use flightcache_datafusion::markers::Marker;
-
-use super::simplifier::{contains, is_comparison};
 
 /// The function that takes the place of one of `DataFusion`'s, if it needs one.
 pub(super) fn replacement(function: &Arc<ScalarUDF>) -> Option<Arc<ScalarUDF>> {
@@ -56,50 +50,4 @@ fn without_empty_flags(function: &ScalarUDF, mut call: ScalarFunctionArgs) -> Re
         call.arg_fields.pop();
     }
     function.invoke_with_args(call)
-}
-
-/// Rewrites the expressions whose operands `DataFusion` would coerce to an unfit type.
-#[derive(Debug)]
-pub(super) struct ChooseTypes;
-
-impl FunctionRewrite for ChooseTypes {
-    fn name(&self) -> &'static str {
-        "choose_types"
-    }
-
-    fn rewrite(&self, mut expr: Expr, schema: &DFSchema, _: &ConfigOptions) -> Result<Transformed<Expr>> {
-        let convert = |operand: &mut Expr, to| *operand = Expr::Cast(Cast::new(Box::new(std::mem::take(operand)), to));
-        let is_float = |operand: &Expr| operand.get_type(schema).is_ok_and(|data_type| data_type.is_floating());
-        let is_decimal = |operand: &Expr| operand.get_type(schema).is_ok_and(|data_type| data_type.is_decimal());
-        // Other floats come from literals, and are meant as decimals.
-        let has_floats =
-            |operand: &Expr| is_float(operand) && contains(operand, |part| part.try_as_col().is_some() && is_float(part));
-        match &mut expr {
-            Expr::ScalarFunction(call) => match (call.func.name(), &mut call.args[..]) {
-                // The result has the operand's type, in which 9.9 cannot be rounded up. The marker says that it is widened.
-                ("ceil" | "floor", [number]) if Marker::of(number).is_none() => match number.get_type(schema) {
-                    Ok(DataType::Decimal128(precision @ ..DECIMAL128_MAX_PRECISION, scale @ 1..)) => {
-                        convert(number, DataType::Decimal128(precision + 1, scale));
-                        Marker::Opaque.put(number);
-                    }
-                    _ => return Ok(Transformed::no(expr)),
-                },
-                // Its results would get the type of the tested value.
-                ("nvl2", [tested, then, otherwise]) => {
-                    let branch = (Box::new(tested.clone().is_not_null()), Box::new(then.clone()));
-                    expr = Expr::Case(Case::new(None, vec![branch], Some(Box::new(otherwise.clone()))));
-                }
-                _ => return Ok(Transformed::no(expr)),
-            },
-            // The float would become a decimal of 15 places, which has no NaN, no infinity and no 1e-20.
-            Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => match (is_decimal(left), is_decimal(right))
-            {
-                (true, false) if has_floats(right) => convert(left, DataType::Float64),
-                (false, true) if has_floats(left) => convert(right, DataType::Float64),
-                _ => return Ok(Transformed::no(expr)),
-            },
-            _ => return Ok(Transformed::no(expr)),
-        }
-        Ok(Transformed::yes(expr))
-    }
 }

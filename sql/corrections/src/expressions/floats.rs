@@ -76,7 +76,9 @@ pub(super) fn canonicalize(expr: &mut Expr, schema: &DFSchema) {
 
 fn arguments(function: &str, is_distinct: bool, arguments: &mut [Expr], schema: &DFSchema) {
     for (at, argument) in arguments.iter_mut().enumerate() {
-        if is_distinct || at == 0 && COMPARES_VALUES.contains(&function) || at == 1 && COMPARES_KEYS.contains(&function) {
+        if is_distinct && function == "count" {
+            compared([argument], schema);
+        } else if is_distinct || at == 0 && COMPARES_VALUES.contains(&function) || at == 1 && COMPARES_KEYS.contains(&function) {
             canonicalize(argument, schema);
         }
     }

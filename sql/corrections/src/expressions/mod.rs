@@ -5,7 +5,7 @@
 //! ```
 //!
 //! `simplifier.rs` does so in each pass of the optimizer, and so also sees the joins and aggregates that other rules have made.
-//! `division.rs` and `calls.rs` act before that, on types and on single functions.
+//! `division.rs`, `types.rs` and `calls.rs` act before that, on types and on single functions.
 
 mod calls;
 mod casts;
@@ -14,6 +14,7 @@ mod floats;
 mod operands;
 mod shields;
 mod simplifier;
+mod types;
 
 use std::sync::Arc;
 
@@ -22,6 +23,7 @@ use flightcache_datafusion::markers::Marker;
 
 pub use self::simplifier::simplify_filter;
 use self::simplifier::{GuardedSimplifier, OrientFilters};
+pub(crate) use self::types::ChooseTypes;
 
 pub(crate) fn install(session: &mut SessionStateBuilder) {
     let functions = session.scalar_functions().get_or_insert_default();
@@ -31,8 +33,11 @@ pub(crate) fn install(session: &mut SessionStateBuilder) {
         }
     }
     functions.extend([Marker::Opaque, Marker::Canonical, Marker::Dividend].map(Marker::function));
-    session.expr_planners().get_or_insert_default().insert(0, Arc::new(division::WidenDividends));
-    session.analyzer().get_or_insert_default().add_function_rewrite(Arc::new(calls::ChooseTypes));
+    session
+        .expr_planners()
+        .get_or_insert_default()
+        .splice(..0, [Arc::new(division::WidenDividends) as _, Arc::new(ChooseTypes) as _]);
+    session.analyzer().get_or_insert_default().add_function_rewrite(Arc::new(ChooseTypes));
     for rule in &mut session.optimizer().get_or_insert_default().rules {
         match rule.name() {
             "simplify_expressions" => *rule = Arc::new(GuardedSimplifier(Arc::clone(rule))),

@@ -2,6 +2,8 @@
 //!
 //! Sessions here are plain `DataFusion`, without any of our rules. Each workaround names its upstream issues in its module's documentation.
 
+mod expressions;
+mod operators;
 mod other_crates;
 mod subqueries;
 

@@ -44,6 +44,7 @@ pub(crate) fn install(session: &mut SessionStateBuilder) {
     let last = logical.iter().rposition(|rule| rule.name() == "optimize_projections").unwrap_or(logical.len());
     logical.insert(last, Arc::new(sort_keys::ComputeSortKeys));
     logical.insert(last, Arc::new(calls::CorrectCalls(plain)));
+    logical.push(Arc::new(rules::NameJoinKeys));
 
     let physical = &mut session.physical_optimizers().get_or_insert_default().rules;
     if let Some(at) = physical.iter().position(|rule| rule.name() == "EnsureRequirements") {

@@ -6,6 +6,7 @@
 //! | union | a column that is constant in each input needs no sorting, even for the first rows of all |
 //! | grouping sets | keys keep their order, value and partition, although each set replaces some by NULL |
 //! | limit | a sort above it may move below it, and then needs no more rows than the limit returns |
+//! | offset | it needs no order |
 //!
 //! A projection passes those columns through `_opaque`, which returns its argument and of which the planner knows nothing.
 
@@ -23,7 +24,7 @@ use datafusion::physical_expr::expressions::{Column, lit};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{AcrossPartitions, PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
-use datafusion::physical_optimizer::output_requirements::OutputRequirementExec;
+use datafusion::physical_optimizer::output_requirements::{OutputRequirementExec, OutputRequirements};
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateInputMode};
 use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::limit::GlobalLimitExec;
@@ -44,7 +45,7 @@ impl PhysicalOptimizerRule for HideFalseProperties {
             if needs_order || plan.is::<SortExec>() { hide_limits(plan, config) } else { Ok(Transformed::no(plan)) }
         };
         let plan = plan.transform_up(|plan| {
-            hide_below_sorts(plan)?.transform_data(|plan| {
+            keep_order_below_offset(plan, config)?.transform_data(hide_below_sorts)?.transform_data(|plan| {
                 let columns = false_columns(&plan);
                 hide(plan, &columns, config)
             })
@@ -59,6 +60,14 @@ impl PhysicalOptimizerRule for HideFalseProperties {
     fn schema_check(&self) -> bool {
         true
     }
+}
+
+/// Only a sort with a limit of its own counts as needed. That below a lone `OFFSET` is protected like the sort of a result.
+fn keep_order_below_offset(plan: Plan, config: &ConfigOptions) -> Result<Transformed<Plan>> {
+    if plan.downcast_ref::<GlobalLimitExec>().is_none_or(|limit| limit.fetch().is_some()) {
+        return Ok(Transformed::no(plan));
+    }
+    plan.map_children(|input| OutputRequirements::new_add_mode().optimize(input, config).map(Transformed::yes))
 }
 
 /// Hides the limits to which a sort of this operator's input could move.

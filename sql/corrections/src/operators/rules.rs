@@ -5,7 +5,7 @@ use std::sync::Arc;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{JoinType, NullEquality, Result};
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
-use datafusion::logical_expr::{Expr, LogicalPlan, Operator, binary_expr};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, binary_expr, cast};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use flightcache_dialect::walk::PlanWalks as _;
 
@@ -106,4 +106,34 @@ fn group_by_distinct_argument(rule: &dyn OptimizerRule, plan: LogicalPlan, confi
         return Ok(Transformed::no(plan));
     }
     rule.rewrite(plan, config)
+}
+
+/// The physical planner computes a join's keys in columns that are named for them, and fails if two names are the same. A marked column has
+/// the name of the plain one. Only a cast gets a name of its own, so the last rule makes each computed key a cast.
+#[derive(Debug)]
+pub(super) struct NameJoinKeys;
+
+impl OptimizerRule for NameJoinKeys {
+    fn name(&self) -> &'static str {
+        "name_join_keys"
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        Some(ApplyOrder::BottomUp)
+    }
+
+    fn rewrite(&self, mut plan: LogicalPlan, _: &dyn OptimizerConfig) -> Rewritten {
+        let LogicalPlan::Join(join) = &mut plan else { return Ok(Transformed::no(plan)) };
+        let mut is_changed = false;
+        for (left, right) in &mut join.on {
+            for (key, schema) in [(left, join.left.schema()), (right, join.right.schema())] {
+                if !matches!(key, Expr::Column(_) | Expr::Cast(_) | Expr::TryCast(_)) {
+                    let own_type = key.get_type(schema)?;
+                    *key = cast(std::mem::take(key), own_type);
+                    is_changed = true;
+                }
+            }
+        }
+        Ok(Transformed::new_transformed(plan, is_changed))
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! - Lists and structs become bytes. `DataFusion` has several orders for them, which differ in the place of a NULL element, and some fail on
 //!   deeper nesting. As in `DuckDB` and `PostgreSQL`, a NULL element is greater than all others.
-//! - A `CASE` becomes a column. The physical planner does not always recognise a `CASE` as the key by which it has just sorted.
+//! - Other expressions become columns. The physical planner does not always recognise one as the key by which it has just sorted.
 
 use std::sync::{Arc, LazyLock};
 
@@ -15,7 +15,8 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use flightcache_datafusion::aggregate::extremes::{has_ordered_bytes, ordered_bytes};
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_datafusion::markers::Marker;
+use flightcache_dialect::walk::PlanWalks as _;
 
 use super::calls::rewrite_calls;
 use super::rules::Rewritten;
@@ -85,7 +86,16 @@ fn computed_key(key: &Expr, input: &DFSchema) -> Result<Option<Expr>> {
     if has_ordered_bytes(&key.get_type(input)?) {
         return Ok(Some(sort_key_udf().call(vec![key.clone()])));
     }
-    Ok(key.exists_dyn(|part| Ok(matches!(part, Expr::Case(_))))?.then(|| key.clone()))
+    Ok((!is_plain(key)).then(|| key.clone()))
+}
+
+fn is_plain(key: &Expr) -> bool {
+    match (key, Marker::of(key)) {
+        (_, Some((_, operand))) => operand.try_as_col().is_some(),
+        (Expr::Cast(cast), _) => is_plain(&cast.expr),
+        (Expr::Alias(alias), _) => is_plain(&alias.expr),
+        _ => matches!(key, Expr::Column(_) | Expr::Literal(..)),
+    }
 }
 
 pub(super) fn sort_key_udf() -> Arc<ScalarUDF> {

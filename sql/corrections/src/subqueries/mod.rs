@@ -29,9 +29,11 @@ use datafusion::common::{Result, plan_err};
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::AnalyzerRule;
+use datafusion::optimizer::analyzer::function_rewrite::ApplyFunctionRewrites;
 use flightcache_dialect::walk::PlanWalks as _;
 
 use self::nodes::Unnester;
+use crate::expressions::ChooseTypes;
 
 const REPLACED: [&str; 3] = ["rewrite_set_comparison", "decorrelate_predicate_subquery", "decorrelate_lateral_join"];
 
@@ -50,7 +52,8 @@ impl AnalyzerRule for UnnestSubqueries {
         "unnest_subqueries"
     }
 
-    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+    fn analyze(&self, plan: LogicalPlan, config: &ConfigOptions) -> Result<LogicalPlan> {
+        let plan = repeatable::materialize(plan)?;
         let found = plan.apply_with_subqueries_dyn(|node| {
             Ok(if matches!(node, LogicalPlan::Subquery(_)) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         })?;
@@ -62,7 +65,8 @@ impl AnalyzerRule for UnnestSubqueries {
             Some(column) => plan_err!(
                 "a subquery cannot refer to {column} at this place. After GROUP BY or DISTINCT, it sees only the columns that those keep"
             ),
-            None => Ok(plan),
+            // Those rewrites have run before the comparisons of `IN` and `ANY` were there.
+            None => ApplyFunctionRewrites::new(vec![Arc::new(ChooseTypes)]).analyze(plan, config),
         }
     }
 }

@@ -7,7 +7,8 @@ use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, NullEquality, Result};
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{
-    Distinct, EmptyRelation, Expr, Filter, Join, JoinConstraint, JoinType, LogicalPlan, Operator, Projection, binary_expr, lit,
+    Aggregate, Distinct, EmptyRelation, Expr, Filter, Join, JoinConstraint, JoinType, LogicalPlan, Operator, Projection,
+    binary_expr, lit,
 };
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
@@ -56,7 +57,9 @@ pub(super) fn named(expr: Expr, column: &Column) -> Expr {
     }
 }
 
-pub(super) fn project(plan: LogicalPlan, exprs: Vec<Expr>) -> Result<LogicalPlan> {
+/// It leaves out the column that numbers grouping sets, which a later rule takes from its aggregate.
+pub(super) fn project(plan: LogicalPlan, mut exprs: Vec<Expr>) -> Result<LogicalPlan> {
+    exprs.retain(|expr| expr.try_as_col().is_none_or(|column| column.name != Aggregate::INTERNAL_GROUPING_ID));
     Projection::try_new(exprs, Arc::new(plan)).map(LogicalPlan::Projection)
 }
 

@@ -1,8 +1,11 @@
-//! Plans that the unnesting reads twice must have the same rows both times.
+//! Plans that are read twice, by the unnesting or as `MATERIALIZED` expressions, must have the same rows both times.
+
+use std::collections::HashMap;
 
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Result, not_impl_err};
 use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan};
+use flightcache_dialect::MATERIALIZED_ALIAS;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use super::plans::{Names, outer_columns, subquery_of};
@@ -29,6 +32,37 @@ pub(super) fn computed_once(plan: LogicalPlan, names: &Names) -> Result<Transfor
         }
         Ok(Transformed::new(repeat(names.next(), node), true, TreeNodeRecursion::Jump))
     })
+}
+
+/// Has the copies of a `MATERIALIZED` expression share their rows, if those may differ. Others are computed for each reference, with its filters.
+pub(super) fn materialize(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let name_of = |node: &LogicalPlan| match node {
+        LogicalPlan::SubqueryAlias(copy) if copy.alias.table().starts_with(MATERIALIZED_ALIAS) => Some(copy.alias.to_string()),
+        _ => None,
+    };
+    let mut reads: HashMap<String, usize> = HashMap::new();
+    let mut count = |node: &LogicalPlan| {
+        name_of(node).into_iter().for_each(|name| *reads.entry(name).or_default() += 1);
+        Ok(TreeNodeRecursion::Continue)
+    };
+    plan.apply_with_subqueries_dyn(|node| {
+        // Each iteration reads it again.
+        if let LogicalPlan::RecursiveQuery(query) = node {
+            query.recursive_term.apply_with_subqueries_dyn(&mut count)?;
+        }
+        count(node)
+    })?;
+    if reads.values().all(|&reads| reads == 1) {
+        return Ok(plan);
+    }
+    let shared = plan.transform_up_with_subqueries_dyn(|node| match name_of(&node) {
+        Some(name) if reads[&name] > 1 && node.exists_dyn(may_vary)? => match outer_columns(&node)?.first() {
+            Some(column) => not_impl_err!("a MATERIALIZED expression that refers to {column}, is read twice, and may vary"),
+            None => Ok(Transformed::yes(repeat(name, node))),
+        },
+        _ => Ok(Transformed::no(node)),
+    });
+    Ok(shared?.data)
 }
 
 /// Whether a node may make other rows of the same input.

@@ -10,7 +10,7 @@
 //!
 //! Reading order: `operation`, `bounds`, `rewrite`, `kernels`, `quotients`, `guard`, `lazy`, then `aggregate` and the accumulators.
 //!
-//! A test in `library_faults.rs` fails once `DataFusion` no longer needs a part of this. The names of the functions are on the wire, and must
+//! A test in `sql/corrections` fails once `DataFusion` no longer needs a part of this. The names of the functions are on the wire, and must
 //! stay readable. Upstream:
 //!
 //! - Overflow: <https://github.com/apache/datafusion/issues/17539>, <https://github.com/apache/datafusion/issues/3520>.

@@ -8,7 +8,7 @@
 //! - `units.rs`: operands meet in microseconds, where nanoseconds would overflow in 2262.
 //! - `plan.rs`: the analyzer rule that applies them to a statement.
 //!
-//! A test in `library_faults.rs` fails once `DataFusion` no longer needs one of them. Upstream:
+//! A test in `sql/corrections` fails once `DataFusion` no longer needs one of them. Upstream:
 //!
 //! - `decimals.rs`: <https://github.com/apache/datafusion/issues/14612>.
 //! - `units.rs`: <https://github.com/apache/datafusion/issues/8336>, which was closed by documenting the limit.

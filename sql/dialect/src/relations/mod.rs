@@ -7,7 +7,6 @@
 
 mod asof;
 mod from;
-mod materialized;
 mod multisets;
 mod read_parquet;
 mod sample;
@@ -44,8 +43,6 @@ pub(crate) enum Operation {
     },
     /// A query with another body.
     OrderByAll(OrderByOptions),
-    /// A query with these `MATERIALIZED` expressions.
-    Materialized(Vec<String>),
     IntersectAll,
     ExceptAll,
     Sample(SampleSize),
@@ -146,10 +143,6 @@ impl Planning<'_> {
                 let left = self.context.plan(next()?)?;
                 let right = self.context.plan(next()?)?;
                 multisets::multiset(left, right, matches!(operation, Operation::IntersectAll))
-            }
-            Operation::Materialized(names) => {
-                let plan = self.context.plan(next()?)?;
-                materialized::check_evaluated_once(&plan, names).map(|()| plan)
             }
             Operation::Sample(size) => {
                 let input = self.context.plan(next()?)?;

@@ -2,21 +2,25 @@
 //! and `DataFusion` plans them.
 
 use std::collections::{HashMap, HashSet};
+use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use datafusion::common::{DFSchema, Result, internal_err, plan_err};
-use datafusion::logical_expr::{Expr as PlanExpr, LogicalPlan};
+use datafusion::logical_expr::{Expr as PlanExpr, LogicalPlan, Projection};
 use datafusion::sql::sqlparser::ast::{
-    Expr, OrderBy, OrderByKind, OrderByOptions, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr,
+    Expr, GroupByExpr, OrderBy, OrderByKind, OrderByOptions, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr,
     TableWithJoins,
 };
 
-use super::Planning;
 use super::from::Joined;
 use super::wildcards::{VisibleColumn, VisibleColumns};
+use super::{Planning, columns_of};
 use crate::nodes::{by_positions, derived, for_own_expressions, normalized, number, quoted, take_expr};
+use crate::walk::visit_expressions;
 
 /// A plan cannot have two columns of one name. In that of an answer, the second `a` is `a:again:1`.
 const AGAIN: &str = ":again:";
+const HIDDEN_KEY: &str = "__order_key_";
 
 /// The name that was asked for, if a plan's column repeats the name of another.
 pub fn repeated_name(name: &str) -> Option<&str> {
@@ -80,14 +84,22 @@ impl Planning<'_> {
                 resolve_order(&mut key.expr, &mut items, &by_name, &columns)?;
             }
         }
+        let width = items.len();
         if renames {
+            if select.distinct.is_none() && matches!(select.group_by, GroupByExpr::Expressions(..)) {
+                select_hidden_keys(&mut query.order_by, &mut items);
+            }
             self.rename_repeated(&mut items, plan.schema(), if is_answer { AGAIN } else { ":" })?;
         }
         select.projection = items.into_iter().map(|item| item.item).collect();
         if has_from {
             select.from = vec![TableWithJoins { relation: self.as_table(plan, None), joins: Vec::new() }];
         }
-        self.context.plan(derived(query))
+        let plan = self.context.plan(derived(query))?;
+        if plan.schema().fields().len() <= width || !plan.schema().field(width).name().starts_with(HIDDEN_KEY) {
+            return Ok(plan);
+        }
+        Projection::try_new(columns_of(&plan)[..width].to_vec(), Arc::new(plan)).map(LogicalPlan::Projection)
     }
 
     /// Takes the select list, with a column in place of each wildcard.
@@ -165,6 +177,25 @@ impl Planning<'_> {
             }
         }
         Ok(())
+    }
+}
+
+/// Moves the keys of `ORDER BY` that have a column hidden by an alias to the end of the select list. The planner cannot have `t.a` beside `a`.
+fn select_hidden_keys(order_by: &mut Option<OrderBy>, items: &mut Vec<Item>) {
+    let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order_by else { return };
+    let aliases: HashSet<String> = items.iter().filter(|item| item.is_aliased).filter_map(Item::name).collect();
+    for key in keys {
+        let has_hidden = visit_expressions(&key.expr, |expr| match expr {
+            Expr::CompoundIdentifier(parts) if parts.last().is_some_and(|last| aliases.contains(&normalized(last))) => {
+                ControlFlow::Break(())
+            }
+            _ => ControlFlow::Continue(()),
+        });
+        if has_hidden.is_break() {
+            let expr = std::mem::replace(&mut key.expr, number(items.len() + 1));
+            let alias = quoted(&format!("{HIDDEN_KEY}{}", items.len()));
+            items.push(Item { item: SelectItem::ExprWithAlias { expr, alias }, is_aliased: true });
+        }
     }
 }
 

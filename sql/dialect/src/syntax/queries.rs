@@ -1,15 +1,16 @@
 //! The clauses of a query, and set operations.
 
 use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use datafusion::common::{Result, plan_err};
 use datafusion::sql::sqlparser::ast::{
     Cte, Expr, ExprWithAliasAndOrderBy, Fetch, LimitClause, Offset, OrderBy, OrderByExpr, OrderByKind, OrderByOptions,
-    PipeOperator, Query, Select, SetExpr, SetOperator, SetQuantifier, Values, With,
+    PipeOperator, Query, Select, SetExpr, SetOperator, SetQuantifier, TableAlias, TableFactor, Values, With,
 };
 
 use super::{Rewriter, repeated_names, selects, tables};
-use crate::nodes::{self, by_positions, derived, is_wildcard, normalized, number, select_all, take_body};
+use crate::nodes::{self, by_positions, derived, is_wildcard, normalized, number, quoted, select_all, take_body};
 use crate::relations::{Operation, has_using};
 use crate::tokens::MATERIALIZED_ALIAS;
 use crate::walk::visit_relations;
@@ -29,11 +30,13 @@ impl Rewriter<'_> {
             (settings.is_some(), "SETTINGS"),
             (format_clause.is_some(), "FORMAT"),
         ])?;
-        let mut once = Vec::new();
-        if let Some(With { with_token: _, recursive: _, cte_tables }) = with {
+        if let Some(With { with_token: _, recursive, cte_tables }) = with {
             cte_tables.dedup_by(|next, marked| {
                 let is_marker = next.alias.name.value == MATERIALIZED_ALIAS;
-                once.extend(is_marker.then(|| normalized(&marked.alias.name)));
+                // The planner needs the union of a recursive query on top.
+                if is_marker && !(*recursive && matches!(*marked.query.body, SetExpr::SetOperation { .. })) {
+                    mark_materialized(&mut marked.query);
+                }
                 is_marker
             });
             // `tokens/` has replaced the word `MATERIALIZED`.
@@ -57,26 +60,12 @@ impl Rewriter<'_> {
             order_all.map(Operation::OrderByAll)
         };
         if let Some(operation) = operation {
-            let inner = Query { order_by: order_by.take(), limit_clause: limit_clause.take(), ..nodes::query(take_body(body)) };
-            **body = self.deferred_query(operation, inner);
-        }
-        if !once.is_empty() {
-            let inner = Query {
-                with: with.take(),
-                order_by: order_by.take(),
-                limit_clause: limit_clause.take(),
-                pipe_operators: std::mem::take(pipe_operators),
-                ..nodes::query(take_body(body))
-            };
-            **body = self.deferred_query(Operation::Materialized(once), inner);
+            let mut inner = take_body(body);
+            let into = if let SetExpr::Select(select) = &mut inner { select.into.take() } else { None };
+            let inner = Query { order_by: order_by.take(), limit_clause: limit_clause.take(), ..nodes::query(inner) };
+            **body = SetExpr::Select(Box::new(Select { into, ..self.select_from(operation, [inner]) }));
         }
         Ok(())
-    }
-
-    /// The body that stands for an operation on a query.
-    fn deferred_query(&mut self, operation: Operation, mut query: Query) -> SetExpr {
-        let into = if let SetExpr::Select(select) = &mut *query.body { select.into.take() } else { None };
-        SetExpr::Select(Box::new(Select { into, ..self.select_from(operation, [query]) }))
     }
 
     /// Rewrites a query's body other than a `SELECT`, or an operand of a set operation.
@@ -124,7 +113,7 @@ impl Rewriter<'_> {
             repeated_names::name_subqueries(select);
             repeated_names::separate_calls(select, order_by, self.state);
         }
-        let may_repeat_name = select.projection.len() > 1 || select.projection.iter().any(is_wildcard);
+        let may_repeat_name = select.projection.len() > 1 || order_by.is_some() || select.projection.iter().any(is_wildcard);
         let renames = self.names == ColumnNames::Unique && may_repeat_name;
         let is_answer = self.answer == Some(std::ptr::from_ref(select));
         (renames || order_all.is_some() || selects::needs_columns(select)).then_some(Operation::Select {
@@ -137,6 +126,15 @@ impl Rewriter<'_> {
     fn select_from<const N: usize>(&mut self, operation: Operation, operands: [Query; N]) -> Select {
         select_all(self.rewritten.operations.defer(operation, operands.map(derived), None))
     }
+}
+
+/// Gives a query an alias that all its copies in a plan have, and no other query: a statement's views are planned apart from it.
+fn mark_materialized(query: &mut Query) {
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    let name = quoted(&format!("{MATERIALIZED_ALIAS}.{}", COUNT.fetch_add(1, Ordering::Relaxed)));
+    let alias = Some(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
+    let table = TableFactor::Derived { lateral: false, subquery: Box::new(query.clone()), alias, sample: None };
+    *query = nodes::query(SetExpr::Select(Box::new(select_all(table))));
 }
 
 /// Turns `FETCH FIRST` into `LIMIT`.

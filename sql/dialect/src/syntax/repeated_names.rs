@@ -26,9 +26,9 @@ pub(super) fn name_subqueries(select: &mut Select) {
     }
 }
 
-/// Tells apart aggregates and window functions that differ only in casts, such as `count(DISTINCT ts)` and `count(DISTINCT ts::DATE)`.
+/// Tells apart aggregates and window functions that differ only in casts or subqueries, such as `count(DISTINCT ts)` and `count(DISTINCT ts::DATE)`.
 ///
-/// The planner names both `count(DISTINCT ts)`. So the casts of the n-th such call are put into n calls of `coalesce`, which the optimizer
+/// The planner names both `count(DISTINCT ts)`. So those parts of the n-th such call are put into n calls of `coalesce`, which the optimizer
 /// removes again.
 pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>, state: &SessionState) {
     let is_named_by_planner = |call: &Function| {
@@ -57,12 +57,19 @@ pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>
     for_calls(&mut |call| {
         let exact = text(call, true);
         let position = variants.get(&text(call, false)).and_then(|known| known.iter().position(|known| *known == exact));
+        // The operand of `ANY` has to stay a subquery.
+        let mut has_any = false;
+        for_own_expressions(call, |expr| has_any |= matches!(expr, Expr::AnyOp { .. } | Expr::AllOp { .. }));
         for_own_expressions(call, |expr| {
-            if matches!(expr, Expr::Cast { .. }) {
+            if matches!(expr, Expr::Cast { .. }) || is_subquery(expr) && !(has_any && matches!(expr, Expr::Subquery(_))) {
                 *expr = (0..position.unwrap_or(0)).fold(take_expr(expr), |inner, _| nodes::call("coalesce", [inner]));
             }
         });
     });
+}
+
+fn is_subquery(expr: &Expr) -> bool {
+    matches!(expr, Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. } | Expr::AnyOp { .. } | Expr::AllOp { .. })
 }
 
 /// A call's text without what the planner does not tell apart: letter case, parentheses, and perhaps the names of tables.
@@ -70,6 +77,7 @@ fn text(call: &Function, with_casts: bool) -> String {
     let mut call = call.clone();
     for_own_expressions(&mut call, |expr| match expr {
         Expr::Cast { expr: inner, .. } if !with_casts => *expr = take_expr(inner),
+        _ if !with_casts && is_subquery(expr) => *expr = nodes::number(0),
         Expr::Nested(inner) => *expr = take_expr(inner),
         Expr::Identifier(name) => name.quote_style = None,
         Expr::CompoundIdentifier(parts) => *expr = Expr::Identifier(Ident::new(parts.last().map_or("", |last| &last.value))),

@@ -30,8 +30,8 @@ pub(crate) const SUMMARIZE_ALIAS: &str = "flightcache.summarize";
 pub(crate) const SAMPLE_ALIAS: &str = "flightcache.sample";
 /// The alias of a table that is joined before each `ASOF` join.
 pub(crate) const ASOF_ALIAS: &str = "flightcache.asof";
-/// The name of a common table expression that follows each `MATERIALIZED` one.
-pub(crate) const MATERIALIZED_ALIAS: &str = "flightcache.materialized";
+/// The name of a common table expression that follows each `MATERIALIZED` one. In a plan, it begins the alias of such an expression's copies.
+pub const MATERIALIZED_ALIAS: &str = "flightcache.materialized";
 /// The name of a common table expression that only shows where a subquery begins.
 pub(crate) const QUERY_ALIAS: &str = "flightcache.query";
 

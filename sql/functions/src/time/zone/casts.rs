@@ -28,13 +28,19 @@ use crate::type_names::type_name;
 const NAME: &str = "cast_in_zone";
 
 pub(crate) static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-    let description = "Casts a value to the type of an example, as a session in that time zone does.";
-    let documentation = documentation(DOC_SECTION_OTHER, NAME, "value, example, 'zone', is_try", description);
+    let description = "Casts a value to an Arrow type, as a session in that time zone does.";
+    let documentation = documentation(DOC_SECTION_OTHER, NAME, "value, 'type', 'zone', is_try", description);
     Arc::new(CastInZone { signature: Signature::any(4, Volatility::Immutable), documentation }.into())
 });
 
-pub(super) fn call(value: Expr, to: &DataType, zone: &str, is_try: bool) -> Result<Expr> {
-    Ok(FUNCTION.call(vec![value, lit(ScalarValue::try_new_null(to)?), lit(zone), lit(is_try)]))
+/// The type is given as text: literals that differ only in their zone count as equal, and the optimizer would merge their calls.
+pub(super) fn call(value: Expr, to: &DataType, zone: &str, is_try: bool) -> Expr {
+    FUNCTION.call(vec![value, lit(to.to_string()), lit(zone), lit(is_try)])
+}
+
+fn named_type(name: Option<&ScalarValue>) -> Result<DataType> {
+    let Some(name) = name.and_then(|name| name.try_as_str()?) else { return plan_err!("the type of {NAME} must be a constant") };
+    Ok(name.parse()?)
 }
 
 pub(super) fn is_instant(data_type: &DataType) -> bool {
@@ -150,14 +156,14 @@ impl ScalarUDFImpl for CastInZone {
         Some(&self.documentation)
     }
 
-    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        Ok(types.get(1).cloned().unwrap_or(DataType::Null))
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        named_type(None)
     }
 
     fn return_field_from_args(&self, call: ReturnFieldArgs) -> Result<FieldRef> {
-        let [value, example, _, _] = call.arg_fields else { return plan_err!("{NAME} takes four arguments") };
+        let [value, _, _, _] = call.arg_fields else { return plan_err!("{NAME} takes four arguments") };
         let is_strict = matches!(call.scalar_arguments.get(3), Some(Some(ScalarValue::Boolean(Some(false)))));
-        Ok(Arc::new(Field::new(NAME, example.data_type().clone(), value.is_nullable() || !is_strict)))
+        Ok(Arc::new(Field::new(NAME, named_type(call.scalar_arguments[1])?, value.is_nullable() || !is_strict)))
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
@@ -175,13 +181,12 @@ impl ScalarUDFImpl for CastInZone {
 
     /// Turns a comparison with a constant into a range of the operand, by which scans prune.
     fn preimage(&self, args: &[Expr], constant: &Expr, context: &SimplifyContext) -> Result<PreimageResult> {
-        let ([value, example, Expr::Literal(ScalarValue::Utf8(Some(zone)), _), _], Some(constant)) =
-            (args, constant.as_literal())
+        let ([value, to, Expr::Literal(ScalarValue::Utf8(Some(zone)), _), _], Some(constant)) = (args, constant.as_literal())
         else {
             return Ok(PreimageResult::None);
         };
         let from = context.get_data_type(value)?;
-        let is_comparable = context.get_data_type(example)? == constant.data_type();
+        let is_comparable = named_type(to.as_literal())? == constant.data_type();
         Ok(match range(&from, constant, parse_zone(zone)?).filter(|_| is_comparable) {
             Some(range) => PreimageResult::Range { expr: value.clone(), interval: Box::new(range) },
             None => PreimageResult::None,

@@ -90,7 +90,7 @@ fn at_zone(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
     let Some((_, to)) = at_zone_types(call.types) else { return call.keep() };
     let Some(zone) = call.text(0).map(str::to_owned) else { return plan_err!("a time zone must be a constant, such as 'UTC'") };
     parse_zone(&zone)?;
-    becomes(casts::call(call.take(1), &to, &zone, false)?)
+    becomes(casts::call(call.take(1), &to, &zone, false))
 }
 
 fn offset_part(arguments: &Arguments) -> Result<ArrayRef> {

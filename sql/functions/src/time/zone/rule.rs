@@ -11,7 +11,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue, not_impl_err};
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::expr::{BinaryExpr, Cast, ScalarFunction, TryCast, WindowFunctionParams};
-use datafusion::logical_expr::expr_rewriter::coerce_plan_expr_for_schema;
+use datafusion::logical_expr::expr_rewriter::{NamePreserver, coerce_plan_expr_for_schema};
 use datafusion::logical_expr::scalar_doc_sections::DOC_SECTION_DATETIME;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, Projection, Union, WindowFrameBound, cast, lit};
@@ -60,7 +60,16 @@ impl AnalyzerRule for TimeZones {
             } else {
                 let schema = merge_schema(&node.inputs());
                 let rewriter = Rewriter { zone: &zone, schema: &schema, is_coerced: self.is_coerced };
-                node.map_expressions_dyn(|expr| expr.transform_up_dyn(|expr| rewriter.rewrite(expr)))?
+                let names = NamePreserver::new(&node);
+                node.map_expressions_dyn(|expr| {
+                    // The name of an aggregate spells out its `FILTER` and its order.
+                    let name = (!matches!(expr, Expr::GroupingSet(_))).then(|| names.save(&expr));
+                    let rewritten = expr.transform_up_dyn(|expr| rewriter.rewrite(expr))?;
+                    Ok(match name {
+                        Some(name) if rewritten.transformed => rewritten.update_data(|expr| name.restore(expr)),
+                        _ => rewritten,
+                    })
+                })?
             };
             may_have_new_types |= node.transformed && !self.is_coerced;
             if may_have_new_types { node.data.recompute_schema().map(Transformed::yes) } else { Ok(node) }
@@ -131,10 +140,10 @@ struct Rewriter<'a> {
 impl Rewriter<'_> {
     /// Rewrites one expression, whose operands are rewritten already. It keeps its name.
     fn rewrite(&self, mut expr: Expr) -> Result<Transformed<Expr>> {
-        let is_unified = !self.is_coerced && self.unify_operands(&mut expr)?;
+        let is_unified = !self.is_coerced && self.unify_operands(&mut expr);
         let rewritten = match &expr {
-            Expr::Cast(Cast { expr, field }) => self.cast(expr, field.data_type(), false)?,
-            Expr::TryCast(TryCast { expr, field }) => self.cast(expr, field.data_type(), true)?,
+            Expr::Cast(Cast { expr, field }) => self.cast(expr, field.data_type(), false),
+            Expr::TryCast(TryCast { expr, field }) => self.cast(expr, field.data_type(), true),
             Expr::BinaryExpr(binary) => self.sum(binary).map(|sum| stand_in(&expr, sum)),
             Expr::ScalarFunction(call) if call.name().starts_with("to_timestamp") => self.read_instant(&expr, call)?,
             Expr::ScalarFunction(call) => self.call(&expr, call)?,
@@ -152,15 +161,15 @@ impl Rewriter<'_> {
         expr.get_type(self.schema).unwrap_or(DataType::Null)
     }
 
-    fn cast(&self, value: &Expr, to: &DataType, is_try: bool) -> Result<Option<Expr>> {
+    fn cast(&self, value: &Expr, to: &DataType, is_try: bool) -> Option<Expr> {
         let DataType::Timestamp(unit, label) = to else {
             let is_rewritten = depends_on_zone(&self.type_of(value), to);
-            return is_rewritten.then(|| casts::call(value.clone(), to, self.zone, is_try)).transpose();
+            return is_rewritten.then(|| casts::call(value.clone(), to, self.zone, is_try));
         };
         let from = self.type_of(value);
         // Arrow would shift a text with an offset to UTC.
         if !depends_on_zone(&from, to) && !from.is_string() {
-            return Ok(None);
+            return None;
         }
         // Nanoseconds end in 2262.
         let micros = DataType::Timestamp(TimeUnit::Microsecond, label.clone());
@@ -170,7 +179,7 @@ impl Rewriter<'_> {
                 .is_some_and(|value| value.to_array().and_then(|value| casts::convert(&value, to, self.zone, false)).is_ok())
         };
         let is_far = !self.is_coerced && *unit == TimeUnit::Nanosecond && !fits(to) && fits(&micros);
-        casts::call(value.clone(), if is_far { &micros } else { to }, self.zone, is_try).map(Some)
+        Some(casts::call(value.clone(), if is_far { &micros } else { to }, self.zone, is_try))
     }
 
     /// An instant plus or minus an interval that may have days or months.
@@ -234,10 +243,10 @@ impl Rewriter<'_> {
                 .is_some_and(|text| OFFSET_CODES.iter().any(|code| text.contains(code)))
         };
         let read = if call.args.len() == 1 && (from.is_string() || is_instant(&from)) {
-            casts::call(value.clone(), &to, self.zone, false)?
+            casts::call(value.clone(), &to, self.zone, false)
         } else {
             let is_utc = from.is_numeric() || written.exists_dyn(|expr| Ok(is_offset_pattern(expr)))?;
-            casts::call(function.call(call.args.clone()), &to, if is_utc { "UTC" } else { self.zone }, false)?
+            casts::call(function.call(call.args.clone()), &to, if is_utc { "UTC" } else { self.zone }, false)
         };
         Ok(Some(stand_in(written, read)))
     }
@@ -259,7 +268,7 @@ impl Rewriter<'_> {
         Ok(relabel(&mut key.expr, self.zone, self.schema))
     }
 
-    fn unify_operands(&self, expr: &mut Expr) -> Result<bool> {
+    fn unify_operands(&self, expr: &mut Expr) -> bool {
         use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, Minus, NotEq};
         match expr {
             Expr::BinaryExpr(BinaryExpr {
@@ -277,31 +286,31 @@ impl Rewriter<'_> {
             Expr::Case(case) => {
                 let (tests, results): (Vec<_>, Vec<_>) =
                     case.when_then_expr.iter_mut().map(|(when, then)| (&mut **when, &mut **then)).unzip();
-                let has_tests = self.unify(case.expr.as_deref_mut().into_iter().chain(tests).collect(), true)?;
-                Ok(self.unify(results.into_iter().chain(case.else_expr.as_deref_mut()).collect(), true)? || has_tests)
+                let has_tests = self.unify(case.expr.as_deref_mut().into_iter().chain(tests).collect(), true);
+                self.unify(results.into_iter().chain(case.else_expr.as_deref_mut()).collect(), true) || has_tests
             }
-            _ => Ok(false),
+            _ => false,
         }
     }
 
     /// If one operand is an instant, makes all instants. They get the label of a column, which then needs no cast.
-    fn unify(&self, operands: Vec<&mut Expr>, reads_text: bool) -> Result<bool> {
+    fn unify(&self, operands: Vec<&mut Expr>, reads_text: bool) -> bool {
         let types: Vec<_> = operands.iter().map(|operand| self.type_of(operand)).collect();
         let labels = operands.iter().zip(&types).filter_map(|(operand, data_type)| match data_type {
             DataType::Timestamp(_, Some(label)) => Some((operand.any_column_refs(), label)),
             _ => None,
         });
-        let Some((_, label)) = labels.max() else { return Ok(false) };
+        let Some((_, label)) = labels.max() else { return false };
         for (operand, from) in operands.into_iter().zip(&types) {
             if (is_local(from) || reads_text && from.is_string())
-                && let Some(instant) = self.cast(operand, &DataType::Timestamp(unit_for(from), Some(Arc::clone(label))), false)?
+                && let Some(instant) = self.cast(operand, &DataType::Timestamp(unit_for(from), Some(Arc::clone(label))), false)
             {
                 *operand = instant;
             } else {
                 relabel(operand, label, self.schema);
             }
         }
-        Ok(true)
+        true
     }
 }
 

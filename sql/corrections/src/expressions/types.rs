@@ -1,0 +1,114 @@
+//! Expressions whose operands `DataFusion` would coerce to an unfit type, or to none.
+
+use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable as _, cast, lit};
+use flightcache_datafusion::markers::Marker;
+
+use super::simplifier::{contains, is_comparison};
+
+#[derive(Debug)]
+pub(crate) struct ChooseTypes;
+
+impl FunctionRewrite for ChooseTypes {
+    fn name(&self) -> &'static str {
+        "choose_types"
+    }
+
+    fn rewrite(&self, mut expr: Expr, schema: &DFSchema, _: &ConfigOptions) -> Result<Transformed<Expr>> {
+        let is_changed = match &mut expr {
+            Expr::ScalarFunction(call) => match (call.func.name(), &mut call.args[..]) {
+                ("ceil" | "floor", [number]) => make_room_to_round_up(number, schema),
+                ("round", [_, places]) => fix_places(places),
+                // Its results would get the type of the tested value.
+                ("nvl2", [tested, then, otherwise]) => {
+                    let branch = (Box::new(tested.clone().is_not_null()), Box::new(then.clone()));
+                    expr = Expr::Case(Case::new(None, vec![branch], Some(Box::new(otherwise.clone()))));
+                    true
+                }
+                _ => false,
+            },
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => compared(&mut [left, right], schema),
+            Expr::Between(between) => compared(&mut [&mut between.expr, &mut between.low, &mut between.high], schema),
+            Expr::InList(list) => compared(&mut [&mut *list.expr].into_iter().chain(&mut list.list).collect::<Vec<_>>(), schema),
+            Expr::Case(case) => {
+                let (mut tests, mut results): (Vec<_>, Vec<_>) =
+                    case.when_then_expr.iter_mut().map(|(when, then)| (&mut **when, &mut **then)).unzip();
+                tests.extend(case.expr.as_deref_mut());
+                results.extend(case.else_expr.as_deref_mut());
+                compared(&mut tests, schema) | unify_times(&mut results, schema)
+            }
+            _ => false,
+        };
+        Ok(Transformed::new_transformed(expr, is_changed))
+    }
+}
+
+/// The SQL planner asks for the type of a comparison before any rule runs.
+impl ExprPlanner for ChooseTypes {
+    fn plan_binary_op(&self, mut expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+        use datafusion::sql::sqlparser::ast::BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
+        if matches!(expr.op, Eq | NotEq | Lt | LtEq | Gt | GtEq) {
+            unify_times(&mut [&mut expr.left, &mut expr.right], schema);
+        }
+        Ok(PlannerResult::Original(expr))
+    }
+}
+
+fn convert(operand: &mut Expr, to: DataType) {
+    *operand = cast(std::mem::take(operand), to);
+}
+
+/// The result has the operand's type, in which 9.9 cannot be rounded up. The marker says that it is widened.
+fn make_room_to_round_up(number: &mut Expr, schema: &DFSchema) -> bool {
+    let Ok(DataType::Decimal128(precision @ ..DECIMAL128_MAX_PRECISION, scale @ 1..)) = number.get_type(schema) else {
+        return false;
+    };
+    let is_narrow = Marker::of(number).is_none();
+    if is_narrow {
+        convert(number, DataType::Decimal128(precision + 1, scale));
+        Marker::Opaque.put(number);
+    }
+    is_narrow
+}
+
+/// The type of a rounded decimal depends on whether the places are a literal. Coercion would hide that in a cast, until the cast is folded.
+fn fix_places(places: &mut Expr) -> bool {
+    let literal = if let Expr::Cast(cast) = places { cast.expr.as_literal() } else { places.as_literal() };
+    let whole = literal.filter(|value| value.data_type().is_integer()).and_then(|value| value.cast_to(&DataType::Int32).ok());
+    whole.is_some_and(|whole| std::mem::replace(places, lit(whole)) != *places)
+}
+
+/// Returns whether an operand has changed. A float would become a decimal of 15 places, which has no NaN, no infinity and no 1e-20.
+fn compared(operands: &mut [&mut Expr], schema: &DFSchema) -> bool {
+    let is_float = |operand: &Expr| operand.get_type(schema).is_ok_and(|data_type| data_type.is_floating());
+    // Plain literals are meant as decimals.
+    let has_floats = |operand: &Expr| {
+        is_float(operand) && contains(operand, |part| !matches!(part, Expr::Literal(..) | Expr::BinaryExpr(_)) && is_float(part))
+    };
+    let mut is_changed = unify_times(operands, schema);
+    if operands.iter().any(|operand| has_floats(operand)) {
+        for operand in operands.iter_mut().filter(|operand| operand.get_type(schema).is_ok_and(|of| of.is_decimal())) {
+            convert(operand, DataType::Float64);
+            is_changed = true;
+        }
+    }
+    is_changed
+}
+
+/// Gives times of day the finest of their units. Parquet has microseconds, and `TIME` nanoseconds.
+fn unify_times(operands: &mut [&mut Expr], schema: &DFSchema) -> bool {
+    let time_type =
+        |operand: &Expr| operand.get_type(schema).ok().filter(|of| matches!(of, DataType::Time32(_) | DataType::Time64(_)));
+    let Some(finest) = operands.iter().filter_map(|operand| time_type(operand)).max() else { return false };
+    let mut is_changed = false;
+    for operand in operands.iter_mut().filter(|operand| time_type(operand).is_some_and(|own| own != finest)) {
+        convert(operand, finest.clone());
+        is_changed = true;
+    }
+    is_changed
+}
