@@ -119,7 +119,7 @@ SAME = [
     "WITH x AS MATERIALIZED (FROM big USING SAMPLE 2), y AS (FROM x) SELECT count(*) AS n FROM y WHERE i IN (SELECT i FROM y)",
     "WITH RECURSIVE x AS MATERIALIZED (SELECT random() r), y AS (SELECT r FROM x UNION SELECT x.r FROM x, y) SELECT count(*) AS n FROM y",
     "SELECT -a AS a FROM t ORDER BY t.a DESC LIMIT 2",
-    "SELECT n FROM u AS materialized (n, m)",
+    "SELECT n FROM (SELECT a FROM u) AS materialized (n)",
     "FROM t WHERE b > ALL ((SELECT a FROM u) UNION (SELECT 7))",
     "FROM t WHERE a = ANY (((FROM u SELECT a) EXCEPT (SELECT 3)) UNION ALL SELECT 1) AND a < SOME (VALUES (2), (3))",
     "FROM t WHERE a >= ALL ((SELECT a FROM u) ORDER BY a LIMIT 2)",

@@ -7,6 +7,7 @@ from decimal import Decimal
 import pyarrow as pa
 import pytest
 from beside_duckdb import pair
+from doors import ERRORS
 
 INF, NAN = float("inf"), float("nan")
 NEGATIVE_NAN = struct.unpack("<d", struct.pack("<Q", 0xFFF8 << 48))[0]
@@ -19,6 +20,7 @@ TABLE = {
     "s": ["9", "10", "a\\b", "ab", "", "-1", "100", None],
     "ts": [*(datetime.datetime(2031, 5, 6) + datetime.timedelta(hours=hours) for hours in HOURS), None],
     "tm": [*(datetime.time(hours % 24) for hours in HOURS), None],
+    "point": pa.array([{"a": 1}, None] * 4, pa.struct([pa.field("a", pa.int64(), nullable=False)])),
     "day": [*(datetime.date(2031, 5, day) for day in range(1, 8)), None],
 }
 CONDITIONS = [
@@ -44,10 +46,13 @@ CONDITIONS = [
     "d % 1 > 0",
     "DATE '2031-06-01' - day > 27",
     "year(ts) < 9999",
+    "point['a'] IS NULL",
+    "extract(epoch FROM ts - TIMESTAMP '2031-05-06 19:59:59.5') = 0.5",
 ]
 VALUES = [
     "round(x, 400), round(1e308 + id, 2), ceil(d), floor(d)",
     "CASE round(d, 1) WHEN d THEN 1 END",
+    "(CASE WHEN id > 2 THEN point END)['a'], list_append(nullif([id], [2]), 9)",
     "list_contains([5, NULL], n)",
     "CASE WHEN id < 2 THEN s::INTEGER > 9 ELSE false END",
     "(d / 3)::DECIMAL(18, 9), (n / d)::DECIMAL(18, 9)",
@@ -58,6 +63,7 @@ STATEMENTS = [
     "SELECT ts::TIME FROM (SELECT ts FROM t ORDER BY ts LIMIT 7) ORDER BY 1 LIMIT 2",
     "SELECT count(DISTINCT x), count(DISTINCT -x) FROM t",
     "SELECT count(*) FROM t GROUP BY x",
+    "SELECT count(point['a']), min(point['a']) FROM t",
     "SELECT id FROM t ORDER BY -x, id LIMIT 4",
     "SELECT id FROM t WHERE x IN (SELECT d FROM t) OR ts::TIME IN (SELECT tm FROM t WHERE id = 1)",
 ]
@@ -90,3 +96,9 @@ def test_statements(both, sql):
 def test_quotients_of_decimals_are_rounded_to_12_places(both):
     sql = "SELECT d / 3 AS up, -d / 3 AS down, (SELECT avg(d) FROM t) AS mean FROM t WHERE id = 3"
     assert both.table(sql).to_pylist() == [{"up": Decimal("0.666666666667"), "down": Decimal("-0.666666666667"), "mean": Decimal("2.620000000000")}]
+
+
+@pytest.mark.parametrize("value", ["regexp_matches(s, '(')", "regexp_replace(s, '(', '')", "s ~ '(a{1000}){1000}'"])
+def test_a_bad_pattern_is_the_callers_fault(both, value):
+    with pytest.raises(ERRORS, match="INVALID_ARGUMENT|InvalidArgument"):
+        both.ours(f"SELECT {value} FROM t")

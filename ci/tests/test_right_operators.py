@@ -16,6 +16,7 @@ TABLES = {
     },
 }
 UNNESTED = "(SELECT k, unnest(l) z FROM (SELECT k, array_agg(id) l FROM t GROUP BY k))"
+NEXT = "ORDER BY id ROWS BETWEEN CURRENT ROW AND 1 FOLLOWING"
 IN_ANY_ORDER = [
     "SELECT a.id FROM u b JOIN t a ON a.k IS NOT DISTINCT FROM b.k JOIN t c ON c.id = a.id",
     "SELECT t.id, u.id, z.id FROM t JOIN u ON t.v = u.w JOIN t z ON z.k IS NOT DISTINCT FROM u.k",
@@ -39,8 +40,20 @@ IN_ANY_ORDER = [
     "SELECT a.id, b.id FROM n a JOIN n b ON a.x = -b.x",
     "SELECT DISTINCT k FROM (SELECT k FROM t ORDER BY v, id OFFSET 4)",
     "SELECT id, count(*) OVER (PARTITION BY -k, abs(v) ORDER BY k) FROM t",
+    "SELECT id, count(*) OVER (PARTITION BY y, g ORDER BY id) FROM (SELECT *, x AS y FROM n)",
+    "SELECT round(k * 1.5, 1), grouping(round(k * 1.5, 1)), count(*) FROM t GROUP BY ROLLUP (round(k * 1.5, 1), DATE '2031-05-06' + id::INT)",
+    "SELECT k * 2 AS k FROM (SELECT k * 2 AS k FROM (SELECT 3 AS k))",
+    "SELECT count(DISTINCT k), count(DISTINCT v) FROM t WHERE k = 1 AND v = 15",
+    "SELECT w, round(corr(id + 1700000000, k), 3) FROM (SELECT id, k, 1 AS w FROM u UNION ALL SELECT id, k, 2 FROM t) GROUP BY w",
+    "SELECT s, sum(10 % (k - 1)) FILTER (WHERE k > 1) FROM t GROUP BY s",
+    "SELECT count(*), sum(m) FROM (SELECT quantile_cont(i, 0.9) m FROM range(220000) q(i) GROUP BY i * 7 % 220009)",
+    "SELECT k, percentile_cont(0.25) WITHIN GROUP (ORDER BY v DESC) FROM t GROUP BY k",
+    "SELECT sum(z) FROM (SELECT NULL AS z UNION ALL SELECT k FROM t)",
+    "SELECT id, count(*) OVER (ORDER BY to_timestamp(id * 3600) RANGE INTERVAL 2 HOUR PRECEDING) FROM t",
 ]
 ORDERED = [
+    "SELECT k, k AS j FROM t UNION ALL SELECT k, k AS j FROM u ORDER BY j",
+    f"SELECT sum(z) OVER ({NEXT}) FROM (SELECT id, sum(id) OVER ({NEXT}) z FROM t) ORDER BY id LIMIT 1",
     "SELECT * FROM (SELECT k FROM t ORDER BY v, id OFFSET 4) ORDER BY k",
     "SELECT id FROM n ORDER BY (g < x) IS NOT FALSE, id",
     "SELECT upper(s) AS s, -id AS id FROM t ORDER BY t.s, t.id",

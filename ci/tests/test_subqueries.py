@@ -90,10 +90,12 @@ PLACES = [
     "SELECT t.id, z.id, c FROM t, u z, LATERAL (SELECT t.v + z.w AS c) x WHERE t.id = z.id",
     "SELECT t.id, c, d FROM t, LATERAL (SELECT t.v + 1 AS c) x JOIN LATERAL (SELECT c + t.id AS d) y ON true",
     f"SELECT id, c FROM t, LATERAL (SELECT {COUNT} AS c) x",
+    "VALUES ((SELECT max(k) FROM t)), (2)",
+    "SELECT id FROM t WHERE (1 IN (SELECT k FROM u GROUP BY 1)) = ALL (SELECT true FROM t)",
     "SELECT * FROM (VALUES (1 IN (SELECT k FROM u)), (7 IN (SELECT k FROM u)))",
     "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r WHERE EXISTS (SELECT 1 FROM u WHERE u.id = n)) SELECT * FROM r",
     # The outer rows are read twice, and a sum of floats depends on the order of its terms.
-    "SELECT k, (SELECT count(*) FROM u WHERE u.id / 50 < total) FROM (SELECT k, sum(x) AS total FROM many GROUP BY k)",
+    "SELECT k, (SELECT count(*) FROM u WHERE u.id * 0.02 < total) FROM (SELECT k, sum(x) AS total FROM many GROUP BY k)",
     "SELECT count(*) FROM (SELECT random() AS r FROM many) WHERE (SELECT count(*) FROM u WHERE u.id > r - 1) = 6",
     "SELECT count(*) FROM (SELECT x FROM many LIMIT 50) WHERE (SELECT count(*) FROM u WHERE u.id > x) = 6",
 ]

@@ -70,6 +70,8 @@ STATEMENTS = [
     "SELECT x, hour(x) FROM (VALUES (TIMESTAMPTZ '2024-03-31 02:30:00'), (TIMESTAMPTZ '2024-10-27 02:30:00+02')) v(x)",
     "SELECT current_date = now()::DATE, (now() AT TIME ZONE 'UTC') AT TIME ZONE 'UTC' = now(), current_setting('TimeZone')",
 ]
+# In `IN (subquery)`, DuckDB matches no instant with a date or a timestamp, though it does with `=`.
+AS_EXISTS = re.compile(r"WHERE (.*) IN \((SELECT .*)\)$")
 
 
 @contextlib.contextmanager
@@ -99,7 +101,7 @@ def differences(both):
     found = []
     for sql in STATEMENTS:
         try:
-            ours, right = shown(both.ours(sql)), shown(both.theirs(sql))
+            ours, right = shown(both.ours(sql)), shown(both.theirs(AS_EXISTS.sub(r"WHERE EXISTS (SELECT 1 FROM (\2) u(x) WHERE \1 = x)", sql)))
         except (adbc.Error, pa.ArrowException) as error:
             found.append(f"{sql}: {error}")
             continue

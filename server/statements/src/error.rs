@@ -73,6 +73,8 @@ pub(super) fn from_datafusion(error: &DataFusionError) -> Error {
         | DataFusionError::Configuration(_)
         | DataFusionError::Execution(_)
         | DataFusionError::ArrowError(..) => ErrorKind::InvalidRequest,
+        // The errors of the crate `regex`, which the functions pass on as they are.
+        DataFusionError::External(cause) if cause.to_string().contains("regex") => ErrorKind::InvalidRequest,
         _ => ErrorKind::Internal,
     };
     Error::new(kind, flightcache_functions::plain_message(error.strip_backtrace()))

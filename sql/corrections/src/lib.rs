@@ -13,6 +13,8 @@ mod operators;
 mod repeated;
 mod subqueries;
 
+use std::sync::Arc;
+
 use datafusion::execution::SessionState;
 use datafusion::execution::session_state::SessionStateBuilder;
 
@@ -25,5 +27,7 @@ pub fn correct(state: SessionState) -> SessionState {
     expressions::install(&mut session);
     operators::install(&mut session);
     subqueries::install(&mut session);
+    // Before any rule that rewrites expressions.
+    session.analyzer().get_or_insert_default().rules.insert(0, Arc::new(operators::NameGroupingKeys));
     session.build()
 }

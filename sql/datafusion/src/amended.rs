@@ -5,15 +5,16 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray as _};
-use arrow::compute::{binary, cast};
+use arrow::array::{Array as _, ArrayRef, AsArray as _};
+use arrow::compute::{binary, cast, is_null, nullif};
 use arrow::datatypes::{DataType, FieldRef, Float64Type};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::functions::math;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::sort_properties::{ExprProperties, SortProperties};
 use datafusion::logical_expr::{
-    ColumnarValue, Documentation, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+    ColumnarValue, Documentation, Expr, ExpressionPlacement, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
+    Signature,
 };
 
 /// Computes a call with the help of `DataFusion`'s function.
@@ -24,16 +25,32 @@ pub fn amended(built_in: Arc<ScalarUDF>, invoke: Invoke, may_simplify: fn(&[Expr
     Arc::new(Amended { built_in, invoke, may_simplify }.into())
 }
 
-/// `round` and `trunc`. Those of `DataFusion` scale a float by a power of ten, which overflows for a large value or many places.
-pub fn rounding_functions() -> [Arc<ScalarUDF>; 2] {
-    [math::round(), math::trunc()].map(|function| amended(function, without_overflow, |_| true))
+/// The amended functions that scans compute too.
+pub fn functions_of_scans() -> [Arc<ScalarUDF>; 3] {
+    [
+        amended(math::round(), without_overflow, |_| true),
+        amended(math::trunc(), without_overflow, |_| true),
+        amended(datafusion::functions::core::get_field(), null_of_null, |_| true),
+    ]
+}
+
+/// Makes the result NULL where the first argument is. `DataFusion` returns what a NULL struct or map happens to hold.
+pub fn null_of_null(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+    let Some(whole) = call.args.first().cloned() else { return function.invoke_with_args(call) };
+    let part = function.invoke_with_args(call)?;
+    let whole = whole.to_array(1)?;
+    if whole.logical_null_count() == 0 || part.data_type().is_null() {
+        return Ok(part);
+    }
+    Ok(nullif(&part.to_array(whole.len())?, &is_null(&whole)?)?.into())
 }
 
 /// The function of `DataFusion` that [`amended`] has wrapped. Any other is returned as it is.
-pub(crate) fn built_in(function: &ScalarUDF) -> &ScalarUDF {
+pub fn built_in(function: &ScalarUDF) -> &ScalarUDF {
     function.inner().downcast_ref::<Amended>().map_or(function, |amended| &amended.built_in)
 }
 
+/// `DataFusion` scales a float by a power of ten, which overflows for a large value or many places.
 fn without_overflow(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
     let (arguments, rows) = (call.args.clone(), call.number_rows);
     let result = function.invoke_with_args(call)?;
@@ -85,6 +102,18 @@ impl ScalarUDFImpl for Amended {
 
     fn aliases(&self) -> &[String] {
         self.built_in.aliases()
+    }
+
+    fn schema_name(&self, arguments: &[Expr]) -> Result<String> {
+        self.built_in.schema_name(arguments)
+    }
+
+    fn placement(&self, arguments: &[ExpressionPlacement]) -> ExpressionPlacement {
+        self.built_in.placement(arguments)
+    }
+
+    fn is_strict(&self) -> bool {
+        self.built_in.inner().is_strict()
     }
 
     fn signature(&self) -> &Signature {

@@ -159,10 +159,15 @@ fn part(name: &str, time: &Expr, schema: &DFSchema) -> Option<Expr> {
     if let Some(function) = function.filter(|_| !BUILT_IN.contains(&folded.as_str())) {
         return Some(cast(function.call(vec![time.clone()]), DataType::Int32));
     }
-    // Of a duration it would return the total in each unit, which is right for these.
-    let is_total = matches!(folded.as_str(), "epoch" | "week" | "weeks" | "day" | "days");
-    (!is_total && matches!(time.get_type(schema), Ok(DataType::Duration(_))))
-        .then(|| date_part(lit(name), arithmetic::justified(time.clone())))
+    if !matches!(time.get_type(schema), Ok(DataType::Duration(_))) {
+        return None;
+    }
+    // Of a duration it would return the whole total in each unit.
+    match folded.as_str() {
+        "week" | "weeks" | "day" | "days" => None,
+        "epoch" => Some(parts::FUNCTIONS.iter().find(|function| function.names == ["epoch"])?.call(vec![time.clone()])),
+        _ => Some(date_part(lit(name), arithmetic::justified(time.clone()))),
+    }
 }
 
 /// Other arguments for a function that reads a time, if `DataFusion` would refuse or misread the pattern.

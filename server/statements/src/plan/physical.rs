@@ -38,6 +38,8 @@ impl PlannedStatement {
             state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = false;
         }
         let optimised = rules::optimize(plan, &state).await?;
+        // The optimizer may have left some.
+        state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = true;
         let plan = state.query_planner().create_physical_plan(&optimised, &state).await?;
         let explained = if let LogicalPlan::Explain(explain) = optimised { Some(explain.plan) } else { None };
         Ok(PhysicalPlan { plan, state, explained })

@@ -134,7 +134,12 @@ impl<'a> Step<'a> {
         let narrow = match shortcut {
             Shortcut::Volatile => return Ok(None),
             Shortcut::Field(position) => match self.vector(call.inputs[0])? {
-                Vector::Struct(_, fields) => return Ok(fields.get(*position).cloned()),
+                // A required field has some value where its struct is NULL.
+                Vector::Struct(array, fields)
+                    if array.null_count() == 0 || array.as_struct().fields()[*position].is_nullable() =>
+                {
+                    return Ok(fields.get(*position).cloned());
+                }
                 _ => None,
             },
             Shortcut::Guard(inner) if !self.caches.0[id].has_failed => {

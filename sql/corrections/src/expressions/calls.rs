@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array as _, AsArray as _};
-use arrow::compute::{cast, is_null, min, nullif, or};
+use arrow::array::{Array as _, AsArray as _, UInt64Array};
+use arrow::compute::{cast, is_null, min, nullif, or, take};
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::{Result, ScalarValue, exec_err};
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF};
-use flightcache_datafusion::amended::{amended, rounding_functions};
+use flightcache_datafusion::amended::{amended, built_in, functions_of_scans, null_of_null};
 
 /// The function that takes the place of one of `DataFusion`'s, if it needs one.
 pub(super) fn replacement(function: &Arc<ScalarUDF>) -> Option<Arc<ScalarUDF>> {
+    if !std::ptr::eq(built_in(function), &raw const **function) {
+        return None;
+    }
     let built_in = Arc::clone(function);
     Some(match function.name() {
         // It becomes `IN`, which is NULL if it finds nothing in a list with a NULL.
@@ -18,7 +21,9 @@ pub(super) fn replacement(function: &Arc<ScalarUDF>) -> Option<Arc<ScalarUDF>> {
         "array_has_all" | "array_has_any" => amended(built_in, null_of_null_list, |_| true),
         "array_resize" => amended(built_in, with_checked_size, |_| true),
         "regexp_replace" => amended(built_in, without_empty_flags, |_| true),
-        name @ ("round" | "trunc") => rounding_functions().into_iter().find(|rounding| rounding.name() == name)?,
+        "array_append" | "array_prepend" => amended(built_in, with_empty_null_lists, |_| true),
+        "map_extract" => amended(built_in, null_of_null, |_| true),
+        name @ ("round" | "trunc" | "get_field") => functions_of_scans().into_iter().find(|shared| shared.name() == name)?,
         _ => return None,
     })
 }
@@ -33,6 +38,19 @@ fn null_of_null_list(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<C
     let [left, right] = &call.args[..] else { return function.invoke_with_args(call) };
     let has_null = or(&is_null(&left.to_array(rows)?)?, &is_null(&right.to_array(rows)?)?)?;
     Ok(nullif(&function.invoke_with_args(call)?.to_array(rows)?, &has_null)?.into())
+}
+
+/// `DataFusion` copies the elements that a NULL list happens to hold. `take` leaves them out.
+fn with_empty_null_lists(function: &ScalarUDF, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+    for argument in &mut call.args {
+        if let ColumnarValue::Array(lists) = argument
+            && lists.data_type().is_nested()
+            && lists.null_count() > 0
+        {
+            *lists = take(lists, &UInt64Array::from_iter_values(0..lists.len() as u64), None)?;
+        }
+    }
+    function.invoke_with_args(call)
 }
 
 fn with_checked_size(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {

@@ -11,6 +11,7 @@ use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable as _, JoinConstra
 use flightcache_datafusion::markers::Marker;
 
 use super::simplifier::is_comparison;
+use crate::operators::SORT_KEY;
 
 /// Aggregates that compare the values of their first argument. `min` and `max` order floats by themselves.
 const COMPARES_VALUES: [&str; 5] = ["median", "mode", "percentile_cont", "quantile_cont", "quantile_disc"];
@@ -113,7 +114,11 @@ fn is_canonical(float: &Expr, schema: &DFSchema) -> bool {
     };
     match float {
         Expr::Literal(value, _) => number(value).is_none_or(|value| value.is_sign_positive() && !value.is_nan() || value < 0.0),
-        Expr::Cast(cast) => cast.expr.get_type(schema).is_ok_and(|from| from.is_integer() || from.is_decimal()),
+        Expr::Cast(cast) => {
+            cast.expr.get_type(schema).is_ok_and(|from| from.is_integer() || from.is_decimal())
+                || matches!(Marker::of(&cast.expr), Some((Marker::Canonical, _))) && cast.field.data_type() == &DataType::Float64
+        }
+        Expr::Column(column) => column.name.starts_with(SORT_KEY),
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Multiply | Operator::Divide, right }) => {
             constant(right).is_some_and(|by| (1.0..1e18).contains(&by)) && is_canonical(left, schema)
         }

@@ -23,7 +23,7 @@ async fn expressions_are_wrong() {
         ("`make_room_to_round_up` of expressions/types.rs", "SELECT ceil(d)::INT FROM t", "10; 2; NULL"),
         ("`compared` of expressions/types.rs", "SELECT count(*) FROM t WHERE x > d", "1"),
         ("`unify_times` of expressions/types.rs", "SELECT arrow_cast(TIME '09:00:00', 'Time64(µs)') < TIME '12:00:00'", "true"),
-        ("`rounding_functions` of flightcache_datafusion", "SELECT round(x, 400) FROM t WHERE n IS NULL", "7.0"),
+        ("`without_overflow` of flightcache_datafusion", "SELECT round(x, 400) FROM t WHERE n IS NULL", "7.0"),
         ("`array_has` of expressions/calls.rs", "SELECT array_has([1, NULL], n) FROM t WHERE n = 120", "false"),
     ];
     assert_needed(&tables, &cases).await;

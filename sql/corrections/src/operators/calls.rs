@@ -56,7 +56,10 @@ impl CorrectCalls {
         // Other rules call `DataFusion`'s own `min` and `max`.
         let mut replacement = extremes::replacement(func);
         let is_ordered = !params.order_by.is_empty();
-        if (params.distinct && (is_ordered || func.name().starts_with("bit_"))) || (is_ordered && func.name() == "string_agg") {
+        if (params.distinct && (is_ordered || func.name().starts_with("bit_")))
+            || (is_ordered && func.name() == "string_agg")
+            || matches!(func.name(), "corr" | "percentile_cont")
+        {
             replacement = self.0.get(func);
         }
         replacement.map(|replacement| *func = replacement).is_some() || params.order_by.len() < keys

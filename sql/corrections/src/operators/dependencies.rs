@@ -65,9 +65,25 @@ impl RelationPlanner for HideDependencies {
         let plan = context.plan(relation);
         IS_PASSED_ON.set(false);
         let mut plan = plan?;
+        if plan.schema().fields().iter().any(|field| field.data_type().is_null()) {
+            plan = plan.transform_up_dyn(type_nulls_of_union)?.data;
+        }
         hide(&mut plan)?;
         Ok(RelationPlanning::Planned(Box::new(PlannedRelation { plan, alias: None })))
     }
+}
+
+/// Until it is coerced, a union has the types of its first input. The planner would refuse `sum` of a column that is `NULL` there.
+fn type_nulls_of_union(node: LogicalPlan) -> Rewritten {
+    let LogicalPlan::Union(mut union) = node else { return node.recompute_schema().map(Transformed::yes) };
+    let mut fields: Vec<_> = union.schema.iter().map(|(table, field)| (table.cloned(), Arc::clone(field))).collect();
+    for (at, (_, field)) in fields.iter_mut().enumerate().filter(|(_, (_, field))| field.data_type().is_null()) {
+        if let Some(known) = union.inputs.iter().map(|input| input.schema().field(at).data_type()).find(|of| !of.is_null()) {
+            Arc::make_mut(field).set_data_type(known.clone());
+        }
+    }
+    union.schema = Arc::new(DFSchema::new_with_metadata(fields, union.schema.metadata().clone())?);
+    Ok(Transformed::yes(LogicalPlan::Union(union)))
 }
 
 pub(super) fn replace_distinct(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  SQL planner       dependencies.rs
-//!  analyzer          frames.rs
+//!  analyzer          grouping_keys.rs, frames.rs
 //!  optimizer         rules.rs and dependencies.rs, around DataFusion's rules; then calls.rs and sort_keys.rs
 //!  physical rules    properties.rs, before sorts are placed; streams.rs, after that
 //!  execution         plain.rs, and `min` and `max` of flightcache_datafusion::aggregate::extremes
@@ -11,8 +11,10 @@
 mod calls;
 mod dependencies;
 mod frames;
+mod grouping_keys;
 mod plain;
 mod properties;
+mod quantiles;
 mod rules;
 mod sort_keys;
 mod streams;
@@ -21,6 +23,9 @@ use std::sync::Arc;
 
 use datafusion::execution::session_state::SessionStateBuilder;
 use flightcache_datafusion::aggregate::extremes;
+
+pub(crate) use self::grouping_keys::NameGroupingKeys;
+pub(crate) use self::sort_keys::SORT_KEY;
 
 pub(crate) fn install(session: &mut SessionStateBuilder) {
     let options = session.config().get_or_insert_default().options_mut();
@@ -47,6 +52,7 @@ pub(crate) fn install(session: &mut SessionStateBuilder) {
     logical.push(Arc::new(rules::NameJoinKeys));
 
     let physical = &mut session.physical_optimizers().get_or_insert_default().rules;
+    physical.iter_mut().for_each(streams::restrict);
     if let Some(at) = physical.iter().position(|rule| rule.name() == "EnsureRequirements") {
         physical.insert(at, Arc::new(properties::HideFalseProperties));
     }

@@ -1,7 +1,8 @@
 //! Aggregates without `DataFusion`'s shortcuts. `_plain_sum` is `sum`, but:
 //!
 //! - It is never reversed. A reversed `array_agg` keeps the wrong order with `DISTINCT` or `OVER`.
-//! - It has no accumulator for all groups at once. That of `bit_xor` ignores `DISTINCT`.
+//! - It has no accumulator for all groups at once. That of `bit_xor` ignores `DISTINCT`, and that of `corr` loses the digits of large
+//!   values. Only `percentile_cont` keeps its own, as `quantiles.rs` corrects it.
 //! - A moving frame never subtracts the rows that leave it. That keeps an infinity for ever, and leaves rounding errors of large values.
 
 use std::collections::{HashMap, VecDeque};
@@ -11,8 +12,10 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::{Result, ScalarValue, not_impl_err};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature};
+use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature};
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
+
+use super::quantiles::Quantiles;
 
 /// Whether an aggregate has a state of fixed size, which takes its rows in any order.
 pub(super) fn is_mergeable(aggregate: &str) -> bool {
@@ -30,7 +33,7 @@ impl PlainAggregates {
         // `variance` is a shorthand, which is replaced while a statement is planned.
         let needed = aggregates.iter().filter(|inner| match inner.name() {
             "variance" => false,
-            name => is_mergeable(name) || matches!(name, "array_agg" | "string_agg"),
+            name => is_mergeable(name) || matches!(name, "array_agg" | "string_agg" | "percentile_cont"),
         });
         Self(needed.map(|inner| (inner.name().to_owned(), Arc::new(plain(inner).into()))).collect())
     }
@@ -85,6 +88,18 @@ impl AggregateUDFImpl for Plain {
 
     fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
         self.inner.accumulator(args)
+    }
+
+    fn supports_within_group_clause(&self) -> bool {
+        self.inner.supports_within_group_clause()
+    }
+
+    fn groups_accumulator_supported(&self, args: AccumulatorArgs<'_>) -> bool {
+        self.inner.name() == "percentile_cont" && self.inner.groups_accumulator_supported(args)
+    }
+
+    fn create_groups_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn GroupsAccumulator>> {
+        Ok(Box::new(Quantiles(self.inner.create_groups_accumulator(args)?)))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | outer join | a constant of a side stays one when that side is padded with NULLs |
 //! | union | a column that is constant in each input needs no sorting, even for the first rows of all |
+//! | union | an input that is sorted by one of two equal columns counts as sorted by the other |
+//! | sort-merge join | a projection may move below it without a change to its filter |
 //! | grouping sets | keys keep their order, value and partition, although each set replaces some by NULL |
 //! | limit | a sort above it may move below it, and then needs no more rows than the limit returns |
 //! | offset | it needs no order |
@@ -90,6 +92,12 @@ fn false_columns(plan: &Plan) -> HashSet<usize> {
         let keys = aggregate.group_expr();
         let has_sets = keys.has_grouping_set() && aggregate.mode().input_mode() == AggregateInputMode::Raw;
         return if has_sets { (0..keys.expr().len()).collect() } else { HashSet::new() };
+    }
+    let has_equal_columns = |input: &&Plan| input.equivalence_properties().eq_group().iter().any(|class| class.len() > 1);
+    if plan.downcast_ref::<SortMergeJoinExec>().is_some_and(|join| join.filter().is_some())
+        || plan.is::<UnionExec>() && plan.children().iter().any(has_equal_columns)
+    {
+        return (0..plan.schema().fields().len()).collect();
     }
     let join_type = (plan.downcast_ref::<HashJoinExec>().map(|join| *join.join_type()))
         .or_else(|| plan.downcast_ref::<NestedLoopJoinExec>().map(|join| *join.join_type()))

@@ -7,6 +7,7 @@ use datafusion::common::{JoinType, NullEquality, Result};
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, binary_expr, cast};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use flightcache_datafusion::markers::Marker;
 use flightcache_dialect::walk::PlanWalks as _;
 
 use super::dependencies;
@@ -26,7 +27,7 @@ pub(super) fn wrap(rule: &mut Rule) {
         "replace_distinct_aggregate" => dependencies::replace_distinct,
         "eliminate_duplicated_expr" => dependencies::drop_repeated_keys,
         "eliminate_join" => dependencies::eliminate_joins,
-        "optimize_projections" => dependencies::drop_unused_columns,
+        "optimize_projections" => merge_projections,
         _ => return,
     };
     *rule = Arc::new(Wrapped { rule: Arc::clone(rule), around });
@@ -96,6 +97,29 @@ fn push_filter(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn Optimiz
         }
     }
     rule.rewrite(plan, config)
+}
+
+/// Of two equal projections the rule drops one, so `k * 2 AS k` would be computed once. A marker makes them differ.
+fn merge_projections(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+    fn repeats_input(node: &LogicalPlan) -> bool {
+        matches!(node, LogicalPlan::Projection(upper) if matches!(&*upper.input, LogicalPlan::Projection(lower) if lower.expr == upper.expr))
+    }
+    if dependencies::exists_with_subqueries(&plan, repeats_input)? {
+        let mark = |mut node| {
+            if let (true, LogicalPlan::Projection(upper)) = (repeats_input(&node), &mut node) {
+                for expr in &mut upper.expr {
+                    if let Expr::Alias(alias) = expr
+                        && alias.expr.try_as_col().is_none_or(|column| column.name != alias.name)
+                    {
+                        Marker::Opaque.put(&mut alias.expr);
+                    }
+                }
+            }
+            Ok(Transformed::yes(node))
+        };
+        plan = plan.transform_up_with_subqueries_dyn(mark)?.data;
+    }
+    dependencies::drop_unused_columns(rule, plan, config)
 }
 
 /// The rule fails on `count(DISTINCT a, a)`.

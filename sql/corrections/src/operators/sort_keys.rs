@@ -21,6 +21,9 @@ use flightcache_dialect::walk::PlanWalks as _;
 use super::calls::rewrite_calls;
 use super::rules::Rewritten;
 
+/// How the names of the computed columns begin.
+pub(crate) const SORT_KEY: &str = "__sort_key";
+
 #[derive(Debug)]
 pub(super) struct ComputeSortKeys;
 
@@ -39,12 +42,13 @@ impl OptimizerRule for ComputeSortKeys {
         }
         let schema = Arc::clone(plan.schema());
         let input = Arc::clone(plan.inputs()[0].schema());
+        let is_sort = matches!(plan, LogicalPlan::Sort(_));
         let mut computed: Vec<(Expr, String)> = Vec::new();
         let mut replace = |key: &mut Expr| -> Result<bool> {
-            let Some(value) = computed_key(key, &input)? else { return Ok(false) };
+            let Some(value) = computed_key(key, &input, is_sort)? else { return Ok(false) };
             let at = computed.iter().position(|(other, _)| *other == value).unwrap_or(computed.len());
             if at == computed.len() {
-                computed.push((value, config.alias_generator().next("__sort_key")));
+                computed.push((value, config.alias_generator().next(SORT_KEY)));
             }
             *key = Expr::Column(Column::new_unqualified(&computed[at].1));
             Ok(true)
@@ -82,19 +86,20 @@ fn keys_of(call: &mut Expr) -> Vec<&mut Expr> {
 }
 
 /// The value of the column that replaces a key. `None` if the key stays.
-fn computed_key(key: &Expr, input: &DFSchema) -> Result<Option<Expr>> {
+fn computed_key(key: &Expr, input: &DFSchema, is_sort: bool) -> Result<Option<Expr>> {
     if has_ordered_bytes(&key.get_type(input)?) {
         return Ok(Some(sort_key_udf().call(vec![key.clone()])));
     }
-    Ok((!is_plain(key)).then(|| key.clone()))
-}
-
-fn is_plain(key: &Expr) -> bool {
-    match (key, Marker::of(key)) {
-        (_, Some((_, operand))) => operand.try_as_col().is_some(),
-        (Expr::Cast(cast), _) => is_plain(&cast.expr),
-        (Expr::Alias(alias), _) => is_plain(&alias.expr),
-        _ => matches!(key, Expr::Column(_) | Expr::Literal(..)),
+    // A sort hands the bounds of its first rows to a scan, which knows a marked or cast column.
+    let mut operand = key;
+    loop {
+        operand = match (operand, Marker::of(operand)) {
+            (Expr::Alias(alias), _) => &alias.expr,
+            (Expr::Cast(cast), _) if is_sort => &cast.expr,
+            (_, Some((_, marked))) if is_sort && marked.try_as_col().is_some() => marked,
+            (Expr::Column(_) | Expr::Literal(..), _) => return Ok(None),
+            _ => return Ok(Some(key.clone())),
+        };
     }
 }
 

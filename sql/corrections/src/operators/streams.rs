@@ -1,14 +1,18 @@
-//! Operators that would run a faulty implementation, replaced by their general form.
+//! Operators that would run a faulty implementation, replaced by their general form, and physical rules kept from the plans
+//! that they get wrong.
 
 use std::sync::Arc;
 
-use datafusion::common::Result;
+use arrow::datatypes::Schema;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
+use datafusion::common::{JoinSide, Result};
 use datafusion::logical_expr::{WindowFrameBound, WindowFrameUnits};
 use datafusion::physical_expr::window::WindowExpr;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::joins::SortMergeJoinExec;
+use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter};
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ExecutionPlan, InputOrderMode};
 
@@ -33,6 +37,18 @@ impl PhysicalOptimizerRule for AvoidFaultyStreams {
                 let whole = WindowAggExec::try_new(window.window_expr().to_vec(), Arc::clone(window.input()), is_partitioned)?;
                 return Ok(Transformed::yes(Arc::new(whole) as _));
             }
+            // A sort-merge join skips a filter that has no column.
+            if let Some(join) = plan.downcast_ref::<SortMergeJoinExec>()
+                && let Some(filter) = join.filter().as_ref().filter(|filter| filter.column_indices().is_empty())
+            {
+                let schema = Schema::new(vec![join.left().schema().field(0).clone().with_nullable(true)]);
+                let first = vec![ColumnIndex { index: 0, side: JoinSide::Left }];
+                let filter = Some(JoinFilter::new(Arc::clone(filter.expression()), first, Arc::new(schema)));
+                let (left, right) = (Arc::clone(join.left()), Arc::clone(join.right()));
+                let (on, options) = (join.on().to_vec(), join.sort_options().to_vec());
+                let join = SortMergeJoinExec::try_new(left, right, on, filter, join.join_type(), options, join.null_equality())?;
+                return Ok(Transformed::yes(Arc::new(join) as _));
+            }
             Ok(Transformed::no(plan))
         })
         .data()
@@ -51,4 +67,44 @@ impl PhysicalOptimizerRule for AvoidFaultyStreams {
 fn ends_before_its_row(call: &Arc<dyn WindowExpr>) -> bool {
     let frame = call.get_window_frame();
     frame.units == WindowFrameUnits::Range && matches!(frame.end_bound, WindowFrameBound::Preceding(_))
+}
+
+type Rule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
+
+/// Wraps a rule, if it is a faulty one.
+pub(super) fn restrict(rule: &mut Rule) {
+    let is_misread: fn(&Arc<dyn ExecutionPlan>) -> bool = match rule.name() {
+        // A filter on one value claims one distinct value, also if no row passes.
+        "aggregate_statistics" => {
+            |plan| plan.downcast_ref::<AggregateExec>().is_some_and(|node| node.aggr_expr().iter().any(|call| call.is_distinct()))
+        }
+        // For stacked windows it keeps as many further rows as one of them needs, and not the sum.
+        "LimitPushPastWindows" => |plan| {
+            let is_window = |plan: &Arc<dyn ExecutionPlan>| plan.is::<BoundedWindowAggExec>();
+            is_window(plan) && plan.children()[0].exists(|below| Ok(is_window(below))).unwrap_or(true)
+        },
+        _ => return,
+    };
+    *rule = Arc::new(Restricted { rule: Arc::clone(rule), is_misread });
+}
+
+/// Skips a rule for plans with a certain operator.
+#[derive(Debug)]
+struct Restricted {
+    rule: Rule,
+    is_misread: fn(&Arc<dyn ExecutionPlan>) -> bool,
+}
+
+impl PhysicalOptimizerRule for Restricted {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        if plan.exists(|node| Ok((self.is_misread)(node)))? { Ok(plan) } else { self.rule.optimize(plan, config) }
+    }
+
+    fn name(&self) -> &str {
+        self.rule.name()
+    }
+
+    fn schema_check(&self) -> bool {
+        self.rule.schema_check()
+    }
 }

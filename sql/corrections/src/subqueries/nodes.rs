@@ -14,7 +14,7 @@ use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 use super::outer::Outer;
 use super::plans::{
     Names, add_outer_columns, columns, conjuncts, filter, has, has_joined, is_joined, join, join_conditions, one_row,
-    outer_columns, project, replace, with_stack,
+    outer_columns, project, replace, subquery_of, with_stack,
 };
 use super::quantified::{Need, Test};
 use super::scalar::nullable_if_empty;
@@ -31,6 +31,11 @@ fn is_lateral(plan: &LogicalPlan) -> bool {
         LogicalPlan::Join(node) => is_lateral(&node.left) || is_lateral(&node.right),
         other => matches!(other, LogicalPlan::Subquery(_)),
     }
+}
+
+/// Whether a value of `VALUES` is no constant. `DataFusion` computes those before any subquery.
+fn needs_a_row(value: &Expr) -> bool {
+    value.contains_outer() || value.exists_dyn(|part| Ok(subquery_of(part).is_some())).unwrap_or(true)
 }
 
 fn outer_columns_of(expr: &Expr) -> Result<Vec<Column>> {
@@ -59,9 +64,7 @@ impl Unnester {
             {
                 self.lateral(&node, join_conditions(&node))
             }
-            LogicalPlan::Values(node) if has_subqueries || node.values.iter().flatten().any(Expr::contains_outer) => {
-                self.values(node)
-            }
+            LogicalPlan::Values(node) if node.values.iter().flatten().any(needs_a_row) => self.values(node),
             plan if !has_subqueries => Ok(plan),
             LogicalPlan::Filter(node) => self.filter(Arc::unwrap_or_clone(node.input), conjuncts(&node.predicate)),
             LogicalPlan::Join(node) => self.join(&node),

@@ -5,7 +5,9 @@ use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 use datafusion::common::{Result, plan_datafusion_err, plan_err};
-use datafusion::sql::sqlparser::ast::{Expr, Ident, NamedWindowDefinition, NamedWindowExpr, WindowFrame, WindowSpec, WindowType};
+use datafusion::sql::sqlparser::ast::{
+    Expr, Ident, NamedWindowDefinition, NamedWindowExpr, Value, WindowFrame, WindowFrameBound, WindowSpec, WindowType,
+};
 
 use crate::nodes::normalized;
 use crate::walk::visit_expressions;
@@ -46,7 +48,9 @@ impl NamedWindows {
         match window {
             WindowType::NamedWindow(name) => *window = WindowType::WindowSpec(self.get(name)?.clone()),
             WindowType::WindowSpec(WindowSpec { window_name, partition_by, order_by, window_frame }) => {
-                let (None | Some(WindowFrame { units: _, start_bound: _, end_bound: _ })) = window_frame;
+                if let Some(WindowFrame { units: _, start_bound, end_bound }) = window_frame {
+                    [start_bound].into_iter().chain(end_bound).for_each(quote_interval);
+                }
                 let Some(name) = window_name.take() else { return Ok(()) };
                 let base = self.get(&name)?;
                 let adds = !order_by.is_empty() || window_frame.is_some();
@@ -68,5 +72,16 @@ impl NamedWindows {
 
     fn get(&self, name: &Ident) -> Result<&WindowSpec> {
         self.0.get(&normalized(name)).ok_or_else(|| plan_datafusion_err!("the window {name} is not defined"))
+    }
+}
+
+/// In a frame, the planner takes `INTERVAL '8' HOUR` only with its quotes.
+fn quote_interval(bound: &mut WindowFrameBound) {
+    if let WindowFrameBound::Preceding(Some(width)) | WindowFrameBound::Following(Some(width)) = bound
+        && let Expr::Interval(interval) = &mut **width
+        && let Expr::Value(count) = &mut *interval.value
+        && let Value::Number(digits, _) = &count.value
+    {
+        count.value = Value::SingleQuotedString(digits.clone());
     }
 }
