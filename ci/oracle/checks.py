@@ -17,7 +17,7 @@ from oracle.tree import Node
 # Consecutive seeds share their tables.
 SEEDS_PER_TABLES = 100
 # Every statement is compared with DuckDB. So many in a hundred get each of the other checks too.
-SECOND_CHECKS = {"": 84, "partition": 3, "no statistics": 4, "no rules": 4, "three nodes": 5}
+SECOND_CHECKS = {"": 65, "partition": 5, "no statistics": 5, "no rules": 5, "three nodes": 20}
 # The server cannot switch rules off. But no filter, aggregate or sort moves below a limit, and no rule looks into a list: so conditions are
 # not split, give no join keys and make no outer join inner, and casts and comparisons of columns are not rewritten.
 BARRIERS = {

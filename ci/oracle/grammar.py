@@ -17,12 +17,17 @@ WORDS = {
     "direction": "|| DESC| DESC| NULLS FIRST| DESC NULLS LAST",
 }
 
+# Ranks are unsigned, and their quotient would be a decimal.
+QUOTIENT = "(CAST({int} AS BIGINT) / nullif(CAST({int} AS BIGINT), 0))"
 ROW_IN = "(({a}, {b}) {not}IN ({query}))"
 
 # The differences that docs/reference/sql.md states on purpose: our template, and how DuckDB is asked for the same.
 # `Engines` sets DuckDB's order of NULLs. Doubles are written with an exponent. The other differences are not generated.
 DUCKDB_SPELLINGS = {
-    "({int} / nullif({int}, 0))": "({0} // nullif({1}, 0))",
+    QUOTIENT: "({0} // nullif({1}, 0))",
+    # Beside a sum without places, which has 38 digits there, DuckDB would round other decimals.
+    "{abs|floor|ceil|round}({decimal})": "CAST({0}({1}) AS DECIMAL(38, 2))",
+    "round({decimal}, 1)": "CAST(round({0}, 1) AS DECIMAL(38, 2))",
     "TRY_CAST({float} AS INTEGER)": "TRY_CAST(trunc({0}) AS INTEGER)",
     "CAST({decimal} AS BIGINT)": "CAST(trunc({0}) AS BIGINT)",
     "({date} {+|-} INTERVAL '{1 day|1 month|1 year}')": "CAST({0} {1} INTERVAL '{2}' AS DATE)",
@@ -62,7 +67,7 @@ EXPRESSIONS = {
     ],
     "int": [
         *["({int} {+|-|*} {int})", "({int} {+|-|*} {=int})"] * 2,
-        "({int} / nullif({int}, 0))",
+        QUOTIENT,
         "({int} % {2|3|-2})",
         "(- {int})",
         "abs({int})",
@@ -132,9 +137,9 @@ OFFSET_FRAMES = {
     **dict.fromkeys(["int", "decimal"], "RANGE BETWEEN {2|1} PRECEDING AND {1 PRECEDING|CURRENT ROW|2 FOLLOWING}"),
     **dict.fromkeys(["date", "timestamp"], "RANGE BETWEEN INTERVAL '1 day' PRECEDING AND {CURRENT ROW|INTERVAL '1 day' FOLLOWING}"),
 }
-POSITIONS_OF_ANY_TYPE = ["{lag|lead}({T})", "{lag|lead}({T}, {0|1|2}, {=T})"]
+POSITIONS_OF_ANY_TYPE = ["{lag|lead}({T})", "{lag|lead}({T} IGNORE NULLS)", "{lag|lead}({T}, {0|1|2}, {=T})"]
 POSITIONS = {"int": ["row_number()", "row_number()", "ntile({2|3})"]}
-FRAME_VALUES = ["{first_value|last_value}({T})", "nth_value({T}, 2)"]
+FRAME_VALUES = ["{first_value|last_value}({T}{|| IGNORE NULLS})", "nth_value({T}, 2)"]
 ROW_FRAMES = [
     "ROWS BETWEEN {UNBOUNDED PRECEDING|2 PRECEDING|1 PRECEDING} AND {1 PRECEDING|CURRENT ROW|1 FOLLOWING}",
     "ROWS BETWEEN {CURRENT ROW|1 FOLLOWING} AND {2 FOLLOWING|UNBOUNDED FOLLOWING}",

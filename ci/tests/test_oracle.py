@@ -9,7 +9,7 @@ from oracle.engines import Engines, servers
 from oracle.run import judge_seeds, summary
 from oracle.shrink import describe, shrink
 
-SEEDS = range(400)
+SEEDS = range(300)
 
 
 @pytest.fixture(scope="module")

@@ -73,7 +73,10 @@ pub(super) fn from_datafusion(error: &DataFusionError) -> Error {
         | DataFusionError::Configuration(_)
         | DataFusionError::Execution(_)
         | DataFusionError::ArrowError(..) => ErrorKind::InvalidRequest,
-        // The errors of the crate `regex`, which the functions pass on as they are.
+        // A bad pattern, which functions and operators report as a fault of their own.
+        DataFusionError::Internal(message) if message.contains("Regular expression did not compile") => {
+            return Error::invalid("the regular expression is malformed or too large");
+        }
         DataFusionError::External(cause) if cause.to_string().contains("regex") => ErrorKind::InvalidRequest,
         _ => ErrorKind::Internal,
     };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use arrow::array::{Array as _, ArrayRef, AsArray as _};
 use arrow::compute::{binary, cast, is_null, nullif};
 use arrow::datatypes::{DataType, FieldRef, Float64Type};
-use datafusion::common::{Result, ScalarValue};
+use datafusion::common::{Result, ScalarValue, not_impl_err};
 use datafusion::functions::math;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::sort_properties::{ExprProperties, SortProperties};
@@ -30,8 +30,16 @@ pub fn functions_of_scans() -> [Arc<ScalarUDF>; 3] {
     [
         amended(math::round(), without_overflow, |_| true),
         amended(math::trunc(), without_overflow, |_| true),
-        amended(datafusion::functions::core::get_field(), null_of_null, |_| true),
+        amended(datafusion::functions::core::get_field(), field_of, |_| true),
     ]
+}
+
+/// `DataFusion` panics on a map's key that is a list or a struct.
+fn field_of(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+    if call.args.iter().skip(1).any(|key| key.data_type().is_nested()) {
+        return not_impl_err!("a list or a struct as the key in map[key]. Write map_extract(map, key)");
+    }
+    null_of_null(function, call)
 }
 
 /// Makes the result NULL where the first argument is. `DataFusion` returns what a NULL struct or map happens to hold.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use arrow::array::{Array as _, AsArray as _, UInt64Array};
 use arrow::compute::{cast, is_null, min, nullif, or, take};
 use arrow::datatypes::{DataType, Int64Type};
+use datafusion::common::utils::list_ndims;
 use datafusion::common::{Result, ScalarValue, exec_err};
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF};
 use flightcache_datafusion::amended::{amended, built_in, functions_of_scans, null_of_null};
@@ -22,6 +23,8 @@ pub(super) fn replacement(function: &Arc<ScalarUDF>) -> Option<Arc<ScalarUDF>> {
         "array_resize" => amended(built_in, with_checked_size, |_| true),
         "regexp_replace" => amended(built_in, without_empty_flags, |_| true),
         "array_append" | "array_prepend" => amended(built_in, with_empty_null_lists, |_| true),
+        "array_concat" => amended(built_in, with_equal_lists, |_| true),
+        "make_array" | "find_in_set" => amended(built_in, as_declared, |_| true),
         "map_extract" => amended(built_in, null_of_null, |_| true),
         name @ ("round" | "trunc" | "get_field") => functions_of_scans().into_iter().find(|shared| shared.name() == name)?,
         _ => return None,
@@ -50,7 +53,26 @@ fn with_empty_null_lists(function: &ScalarUDF, mut call: ScalarFunctionArgs) -> 
             *lists = take(lists, &UInt64Array::from_iter_values(0..lists.len() as u64), None)?;
         }
     }
-    function.invoke_with_args(call)
+    as_declared(function, call)
+}
+
+/// `DataFusion` panics if nested lists differ in the names of their elements.
+fn with_equal_lists(function: &ScalarUDF, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+    let result_type = call.return_field.data_type();
+    for list in call.args.iter_mut().filter(|list| list_ndims(&list.data_type()) == list_ndims(result_type)) {
+        *list = list.cast_to(result_type, None)?;
+    }
+    with_empty_null_lists(function, call)
+}
+
+/// Gives the result the call's rows and type. Of columns of the type `NULL` `DataFusion` makes one row, and of some constants another integer.
+fn as_declared(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+    let (rows, result_type) = (call.number_rows, call.return_type().clone());
+    match function.invoke_with_args(call)? {
+        ColumnarValue::Array(one) if one.len() == 1 && rows != 1 => Ok(ScalarValue::try_from_array(&one, 0)?.into()),
+        result if result_type.is_integer() => result.cast_to(&result_type, None),
+        result => Ok(result),
+    }
 }
 
 fn with_checked_size(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {

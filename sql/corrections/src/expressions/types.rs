@@ -4,10 +4,9 @@ use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
-use datafusion::logical_expr::expr::AggregateFunctionParams;
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable as _, Operator, cast, lit};
+use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable as _, cast, lit};
 use flightcache_datafusion::markers::Marker;
 
 use super::calls::replacement;
@@ -24,8 +23,6 @@ impl FunctionRewrite for ChooseTypes {
     fn rewrite(&self, mut expr: Expr, schema: &DFSchema, _: &ConfigOptions) -> Result<Transformed<Expr>> {
         let is_changed = match &mut expr {
             Expr::ScalarFunction(call) => match (call.func.name(), &mut call.args[..]) {
-                // The planner calls `DataFusion`'s own for `a.b`, whatever the session has under that name.
-                ("get_field", _) => replacement(&call.func).map(|amended| call.func = amended).is_some(),
                 ("ceil" | "floor", [number]) => make_room_to_round_up(number, schema),
                 ("round", [_, places]) => fix_places(places),
                 // Its results would get the type of the tested value.
@@ -34,10 +31,10 @@ impl FunctionRewrite for ChooseTypes {
                     expr = Expr::Case(Case::new(None, vec![branch], Some(Box::new(otherwise.clone()))));
                     true
                 }
-                _ => false,
+                // For `a.b`, `[a]` and `a || b` the planner calls `DataFusion`'s own function, whatever the session has under that name.
+                _ => replacement(&call.func).map(|amended| call.func = amended).is_some(),
             },
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => compared(&mut [left, right], schema),
-            Expr::AggregateFunction(call) if call.params.order_by.is_empty() => guard_arguments(&mut call.params),
             Expr::Between(between) => compared(&mut [&mut between.expr, &mut between.low, &mut between.high], schema),
             Expr::InList(list) => compared(&mut [&mut *list.expr].into_iter().chain(&mut list.list).collect::<Vec<_>>(), schema),
             Expr::Case(case) => {
@@ -66,22 +63,6 @@ impl ExprPlanner for ChooseTypes {
 
 fn convert(operand: &mut Expr, to: DataType) {
     *operand = cast(std::mem::take(operand), to);
-}
-
-/// With `GROUP BY`, the arguments of an aggregate are computed also for the rows that its `FILTER` excludes, and may fail there.
-fn guard_arguments(call: &mut AggregateFunctionParams) -> bool {
-    let Some(filter) = call.filter.as_ref().filter(|filter| !filter.is_volatile()) else { return false };
-    let may_fail = |part: &Expr| {
-        matches!(part, Expr::Cast(_) | Expr::BinaryExpr(BinaryExpr { op: Operator::Divide | Operator::Modulo, .. }))
-            && part.any_column_refs()
-    };
-    let is_guarded = |argument: &Expr| matches!(argument, Expr::Case(case) if case.when_then_expr[0].0 == *filter);
-    let mut is_changed = false;
-    for argument in call.args.iter_mut().filter(|argument| !is_guarded(argument) && contains(argument, may_fail)) {
-        *argument = Expr::Case(Case::new(None, vec![(filter.clone(), Box::new(std::mem::take(argument)))], None));
-        is_changed = true;
-    }
-    is_changed
 }
 
 /// The result has the operand's type, in which 9.9 cannot be rounded up. The marker says that it is widened.

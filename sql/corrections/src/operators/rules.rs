@@ -1,11 +1,12 @@
 //! `DataFusion`'s logical rules, each kept away from the plans that it gets wrong.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{JoinType, NullEquality, Result};
+use datafusion::common::{DFSchema, JoinType, NullEquality, Result};
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
-use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, binary_expr, cast};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, Projection, binary_expr, cast};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use flightcache_datafusion::markers::Marker;
 use flightcache_dialect::walk::PlanWalks as _;
@@ -24,6 +25,7 @@ pub(super) fn wrap(rule: &mut Rule) {
         "eliminate_cross_join" => flatten_joins,
         "push_down_filter" => push_filter,
         "single_distinct_aggregation_to_group_by" => group_by_distinct_argument,
+        "eliminate_group_by_constant" => drop_dependent_keys,
         "replace_distinct_aggregate" => dependencies::replace_distinct,
         "eliminate_duplicated_expr" => dependencies::drop_repeated_keys,
         "eliminate_join" => dependencies::eliminate_joins,
@@ -101,16 +103,12 @@ fn push_filter(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn Optimiz
 
 /// Of two equal projections the rule drops one, so `k * 2 AS k` would be computed once. A marker makes them differ.
 fn merge_projections(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
-    fn repeats_input(node: &LogicalPlan) -> bool {
-        matches!(node, LogicalPlan::Projection(upper) if matches!(&*upper.input, LogicalPlan::Projection(lower) if lower.expr == upper.expr))
-    }
-    if dependencies::exists_with_subqueries(&plan, repeats_input)? {
+    if dependencies::exists_with_subqueries(&plan, |node| !repeated_items(node).is_empty())? {
         let mark = |mut node| {
-            if let (true, LogicalPlan::Projection(upper)) = (repeats_input(&node), &mut node) {
-                for expr in &mut upper.expr {
-                    if let Expr::Alias(alias) = expr
-                        && alias.expr.try_as_col().is_none_or(|column| column.name != alias.name)
-                    {
+            let repeated = repeated_items(&node);
+            if let LogicalPlan::Projection(upper) = &mut node {
+                for at in repeated {
+                    if let Expr::Alias(alias) = &mut upper.expr[at] {
                         Marker::Opaque.put(&mut alias.expr);
                     }
                 }
@@ -122,14 +120,57 @@ fn merge_projections(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &d
     dependencies::drop_unused_columns(rule, plan, config)
 }
 
-/// The rule fails on `count(DISTINCT a, a)`.
+/// The positions of a projection's items that compute a column of itself, as the next projection that computes anything does too.
+fn repeated_items(node: &LogicalPlan) -> Vec<usize> {
+    let LogicalPlan::Projection(upper) = node else { return Vec::new() };
+    let is_column = |item: &Expr| match item {
+        Expr::Alias(alias) => alias.expr.try_as_col().is_some_and(|column| column.name == alias.name),
+        other => other.try_as_col().is_some(),
+    };
+    let mut below = &*upper.input;
+    while let LogicalPlan::Projection(lower) = below {
+        if !lower.expr.iter().all(is_column) {
+            let items: HashSet<&Expr> = lower.expr.iter().filter(|item| !is_column(item)).collect();
+            let is_repeated = |item: &Expr| item.any_column_refs() && items.contains(item);
+            return (0..upper.expr.len()).filter(|&at| is_repeated(&upper.expr[at])).collect();
+        }
+        below = &lower.input;
+    }
+    Vec::new()
+}
+
+/// The rule fails on `count(DISTINCT a, a)`. It makes a sum of decimals a sum of sums, whose type is wider.
 fn group_by_distinct_argument(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+    let LogicalPlan::Aggregate(aggregate) = &plan else { return Ok(Transformed::no(plan)) };
     let has_several =
         |call: &Expr| matches!(call, Expr::AggregateFunction(call) if call.params.distinct && call.params.args.len() > 1);
-    if matches!(&plan, LogicalPlan::Aggregate(aggregate) if aggregate.aggr_expr.iter().any(has_several)) {
+    if aggregate.aggr_expr.iter().any(has_several) {
         return Ok(Transformed::no(plan));
     }
-    rule.rewrite(plan, config)
+    let schema = Arc::clone(plan.schema());
+    let rewritten = rule.rewrite(plan, config)?;
+    if rewritten.transformed { rewritten.map_data(|plan| with_types(plan, &schema)) } else { Ok(rewritten) }
+}
+
+fn with_types(plan: LogicalPlan, schema: &DFSchema) -> Result<LogicalPlan> {
+    if plan.schema().has_equivalent_names_and_types(schema).is_ok() {
+        return Ok(plan);
+    }
+    let columns = schema.columns().into_iter().zip(schema.fields()).map(|(column, field)| {
+        cast(Expr::Column(column.clone()), field.data_type().clone()).alias_qualified(column.relation, column.name)
+    });
+    Projection::try_new(columns.collect(), Arc::new(plan)).map(LogicalPlan::Projection)
+}
+
+/// The rule computes `a::DATE` of `GROUP BY a, a::DATE` in a projection, where both have the same name.
+fn drop_dependent_keys(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+    let mut names = HashSet::new();
+    match &plan {
+        LogicalPlan::Aggregate(node) if !node.group_expr.iter().all(|key| names.insert(key.schema_name().to_string())) => {
+            Ok(Transformed::no(plan))
+        }
+        _ => rule.rewrite(plan, config),
+    }
 }
 
 /// The physical planner computes a join's keys in columns that are named for them, and fails if two names are the same. A marked column has
