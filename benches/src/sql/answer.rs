@@ -47,14 +47,20 @@ impl QueryAnswer {
         Ok(Self { columns, rows })
     }
 
-    /// Adapts another engine's result for [`Self::check`]. It gets the expected column names. A number gets the text of the expected
-    /// number in its place, if they have other types and differ by less than the last digit of either: `DataFusion` truncates quotients of
-    /// decimals, which `DuckDB` computes in floating point.
+    /// Adapts another engine's result for [`Self::check`]. It gets the expected column names, and [their numbers](Self::with_numbers_of).
     pub(super) fn aligned_with(mut self, expected: &Self) -> Self {
+        if self.columns.len() == expected.columns.len() {
+            self.columns.clone_from(&expected.columns);
+        }
+        self.with_numbers_of(expected)
+    }
+
+    /// Gives a number the text of the expected number in its place, if they have other types and differ by less than the last digit of either.
+    /// `DataFusion` truncates quotients of decimals, the server rounds them to more places, and `DuckDB` computes them in floating point.
+    pub(super) fn with_numbers_of(mut self, expected: &Self) -> Self {
         if self.columns.len() != expected.columns.len() {
             return self;
         }
-        self.columns.clone_from(&expected.columns);
         for (row, expected) in self.rows.iter_mut().zip(&expected.rows) {
             let cells = row.split('\u{1f}').zip(expected.split('\u{1f}'));
             let aligned: Vec<&str> = cells.map(|(cell, other)| if is_same_number(cell, other) { other } else { cell }).collect();

@@ -23,7 +23,9 @@ pub(super) async fn ask_and_kill(
             side.answer(sql).await
         };
         let checked = match answer {
-            Ok(answer) => answer.check(&expected.answer, expected.all.as_ref(), &expected.sorted_by),
+            Ok(answer) => {
+                answer.with_numbers_of(&expected.answer).check(&expected.answer, expected.all.as_ref(), &expected.sorted_by)
+            }
             Err(error) if at == middle && is_unavailable(&*error) => {
                 has_failed = true;
                 Ok(())

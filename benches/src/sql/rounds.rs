@@ -155,7 +155,8 @@ impl<'a> Rounds<'a> {
     async fn check(&mut self, of: usize, at: usize, answer: QueryAnswer) -> Result<std::result::Result<(), String>> {
         let is_of_other_engine = self.sides[of].peer().is_some() || self.has_peer_as_reference();
         let expected = &mut self.known[usize::from(self.sides[of].has_deletes)][at];
-        let answer = if is_of_other_engine { answer.aligned_with(&expected.answer) } else { answer };
+        let answer =
+            if is_of_other_engine { answer.aligned_with(&expected.answer) } else { answer.with_numbers_of(&expected.answer) };
         let check = |expected: &Expected| answer.check(&expected.answer, expected.all.as_ref(), &expected.sorted_by);
         let checked = check(expected);
         // The limit may have chosen other rows among equals. A peer is asked for all rows only now, as they may be millions.

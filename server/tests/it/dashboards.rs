@@ -87,7 +87,10 @@ struct Sides {
 
 impl Sides {
     async fn new(server: &Server, store: &TestStore) -> Self {
-        let plain = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1));
+        let mut state = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1)).state();
+        // For averages of decimals with the server's places.
+        flightcache_datafusion::checked::register(&mut state).unwrap();
+        let plain = SessionContext::from(state);
         let files = vec![events(0..FILE_ROWS), events(FILE_ROWS..2 * FILE_ROWS)];
         for (name, files) in [("sorted", files[..1].to_vec()), ("events", files), ("shops", vec![shops()])] {
             for (at, rows) in files.iter().enumerate() {

@@ -152,9 +152,10 @@ fn filters() -> impl Strategy<Value = String> {
     })
 }
 
-/// The filter's rows by `DataFusion`, or its error.
-async fn oracle(table: &RecordBatch, filter: &str) -> Result<Vec<i64>, String> {
-    let context = SessionContext::new();
+/// The filter's rows by `DataFusion`, or its error. A filter in text has our corrections. One of a user's own session has not.
+async fn oracle(table: &RecordBatch, filter: &str, is_corrected: bool) -> Result<Vec<i64>, String> {
+    let state = SessionContext::new().state();
+    let context = SessionContext::from(if is_corrected { flightcache_corrections::correct(state) } else { state });
     context.register_batch("t", table.clone()).unwrap();
     let frame = context.sql(&format!("SELECT id FROM t WHERE {filter}")).await.map_err(|e| e.to_string())?;
     let batches = frame.collect().await.map_err(|e| e.to_string())?;
@@ -175,7 +176,7 @@ async fn filters_select_what_datafusion_selects() {
     let (mut selected, mut pushed) = (0, 0);
     for case in 0..300_u64 {
         let filter = filters.new_tree(&mut runner).unwrap().current();
-        let expected = oracle(&table, &filter).await;
+        let expected = oracle(&table, &filter, true).await;
         let scan = || cache.client.scan(URL).filter(&filter).columns(["id"]);
         // Cold, so that chunks which pruning passes over are not there by chance; then from the cache, with a limit.
         cache.client.evict(URL).await.unwrap();
@@ -201,7 +202,7 @@ async fn filters_select_what_datafusion_selects() {
                 pushed += usize::from(!displayable(plan.as_ref()).indent(false).to_string().contains("FilterExec"));
                 let mut ids = crate::support::values(&datafusion::physical_plan::collect(plan, ours.task_ctx()).await.unwrap());
                 ids.sort_unstable();
-                assert_eq!(&ids, expected, "case {case}, from a table: {filter}");
+                assert_eq!(Ok(ids), oracle(&table, &filter, false).await, "case {case}, from a table: {filter}");
             }
             // Overflows, divisions by zero and the like: where rows are skipped the cache may see none of them.
             (Err(_), _) => {}

@@ -252,7 +252,7 @@ async fn explain_shows_what_was_pushed_down_and_what_it_took() {
     let mut client = lake.client();
     let plan = text(&mut client, "EXPLAIN SELECT fare FROM trips WHERE id < 3000 AND random() < 2").await;
     assert!(plan.contains("file_type=flightcache, predicate=id@0 < 3000"), "{plan}");
-    assert!(plan.contains("FilterExec: random()"), "{plan}");
+    assert!(plan.contains("FilterExec: _canonical(random())"), "{plan}");
     let analyze = "EXPLAIN ANALYZE SELECT sum(fare) FROM trips WHERE id < 3000";
     let cold = text(&mut client, analyze).await;
     // Of the object that may have such rows; the other one is left out of the plan.

@@ -75,7 +75,6 @@ async fn what_does_not_fit_is_planned_so_that_it_spills() {
     for statement in [
         "SELECT count(*), min(a.c2 / 8 + a.c3 / 8 + a.c4 / 8 + a.c5 / 8 + a.c6 / 8), min(b.c2 / 8 + b.c3 / 8 + b.c4 / 8 + b.c5 / 8 + b.c7 / 8) FROM 's3://lake/wide.parquet' a JOIN 's3://lake/wide.parquet' b ON a.c1 = b.c1",
         "SELECT sum(c0), min(c7) FROM (SELECT * FROM 's3://lake/wide.parquet' ORDER BY c3 LIMIT 390000)",
-        "SELECT count(*), min(c2 / 8 + c3 / 8 + c4 / 8 + c5 / 8 + c6 / 8 + c7 / 8) FROM (SELECT nullif(c1, c0) AS k, * FROM 's3://lake/wide.parquet') WHERE k NOT IN (SELECT c1 FROM 's3://lake/wide.parquet' WHERE c0 < 9)",
     ] {
         let answer = ask(&mut few.client(), statement).await.unwrap();
         assert_eq!(answer, ask(&mut enough.client(), statement).await.unwrap(), "{statement}");
@@ -104,7 +103,7 @@ async fn only_the_join_that_will_not_fit_spills_and_the_statement_runs_once() {
     let not_in = "EXPLAIN SELECT * FROM (SELECT nullif(c1, c0) AS k, * FROM 's3://lake/wide.parquet') \
         WHERE k NOT IN (SELECT c1 FROM 's3://lake/wide.parquet' WHERE c0 < 9)";
     let plan = text(&mut lake.client(), not_in).await;
-    assert!(plan.contains("SortMergeJoinExec"), "{plan}");
+    assert!(plan.contains("join_type=RightAnti") && !plan.contains("SortMergeJoinExec"), "the small side is built: {plan}");
     lake.stop().await;
 }
 

@@ -17,6 +17,8 @@ use datafusion::logical_expr::{
     Signature,
 };
 
+use crate::calendar;
+
 /// Computes a call with the help of `DataFusion`'s function.
 pub type Invoke = fn(&ScalarUDF, ScalarFunctionArgs) -> Result<ColumnarValue>;
 
@@ -53,9 +55,9 @@ pub fn null_of_null(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<Co
     Ok(nullif(&part.to_array(whole.len())?, &is_null(&whole)?)?.into())
 }
 
-/// The function of `DataFusion` that [`amended`] has wrapped. Any other is returned as it is.
+/// The function of `DataFusion` that is wrapped here or in `calendar.rs`. Any other is returned as it is.
 pub fn built_in(function: &ScalarUDF) -> &ScalarUDF {
-    function.inner().downcast_ref::<Amended>().map_or(function, |amended| &amended.built_in)
+    function.inner().downcast_ref::<Amended>().map_or_else(|| calendar::built_in(function), |amended| &amended.built_in)
 }
 
 /// `DataFusion` scales a float by a power of ten, which overflows for a large value or many places.

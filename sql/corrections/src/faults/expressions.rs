@@ -18,7 +18,11 @@ async fn expressions_are_wrong() {
         ),
         ("the shield of `Modulo`", "SELECT count(*) FROM t WHERE coalesce(d, 0.5::DECIMAL(2, 1)) % 1 > 0", "3"),
         ("`shield_pattern` of expressions/shields.rs", "SELECT s ~ '.*' FROM t", "NULL; true; true"),
-        ("the dates of expressions/operands.rs", "SELECT min(day) FROM t HAVING DATE '2031-06-01' - min(day) > 4", "2031-05-06"),
+        (
+            "the dates of expressions/operands.rs",
+            "SELECT day FROM (SELECT day FROM t WHERE day = DATE '2031-05-06' LIMIT 5) WHERE DATE '2031-06-01' - day > 4",
+            "2031-05-06",
+        ),
         ("`with_seconds` of expressions/operands.rs", "SELECT '2031-05-06 12:30'::TIMESTAMP", "2031-05-06T12:30:00"),
         ("`make_room_to_round_up` of expressions/types.rs", "SELECT ceil(d)::INT FROM t", "10; 2; NULL"),
         ("`compared` of expressions/types.rs", "SELECT count(*) FROM t WHERE x > d", "1"),

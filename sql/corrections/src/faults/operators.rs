@@ -22,7 +22,7 @@ async fn operators_are_wrong() {
             "10; NULL",
         ),
         ("`GROUPS` of operators/frames.rs", "SELECT count(*) OVER (ORDER BY make_time(id, 0, 0)) FROM t", "1; 2; 3"),
-        ("the lists of operators/sort_keys.rs", "SELECT id FROM t ORDER BY [k], id LIMIT 1", "1"),
+        ("the lists of operators/sort_keys.rs", "SELECT count(*) OVER (ORDER BY [named_struct('a', k)]) FROM t", "2; 2; 3"),
         (
             "`keep_order_below_offset` of operators/properties.rs",
             "SELECT DISTINCT k FROM (SELECT k FROM t ORDER BY -id OFFSET 1)",

@@ -42,7 +42,9 @@ pub(super) fn materialize(plan: LogicalPlan) -> Result<LogicalPlan> {
     };
     let mut reads: HashMap<String, usize> = HashMap::new();
     let mut count = |node: &LogicalPlan| {
-        name_of(node).into_iter().for_each(|name| *reads.entry(name).or_default() += 1);
+        if let Some(name) = name_of(node) {
+            *reads.entry(name).or_default() += 1;
+        }
         Ok(TreeNodeRecursion::Continue)
     };
     plan.apply_with_subqueries_dyn(|node| {

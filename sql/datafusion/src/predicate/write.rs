@@ -18,10 +18,11 @@ use flightcache_proto::predicate::{
 };
 
 use super::{InBloom, OPERATORS, bloom, values};
+use crate::amended::{self, built_in};
+use crate::calendar;
 use crate::checked::{self, Operation};
 use crate::markers::Marker;
 use crate::scalars::scalars_to_array;
-use crate::{amended, calendar};
 
 /// Lists longer than this go as Bloom filters, where a wider filter will do: an eighth of the bytes of 64-bit integers or less.
 const LONG_LIST: usize = 1_024;
@@ -190,7 +191,7 @@ impl<'a> Writer<'a> {
         }
         match Marker::of_physical(expr) {
             Some((Marker::Opaque, operand)) => return self.exact(operand, depth),
-            Some((Marker::Canonical, operand)) => return self.canonical(operand, deeper),
+            Some((Marker::Canonical, operand)) => return self.canonical(operand, &expr.data_type(self.table).ok()?, deeper),
             _ => {}
         }
         let kind = if let Some(not) = expr.downcast_ref::<NotExpr>() {
@@ -238,8 +239,8 @@ impl<'a> Writer<'a> {
     }
 
     /// `nanvl(float, NaN) + 0`, which is [`Marker::Canonical`] in the terms of the first version.
-    fn canonical(&mut self, float: &Arc<dyn PhysicalExpr>, depth: usize) -> Option<Expression> {
-        let (nan, zero) = match float.data_type(self.table).ok()? {
+    fn canonical(&mut self, float: &Arc<dyn PhysicalExpr>, of: &DataType, depth: usize) -> Option<Expression> {
+        let (nan, zero) = match of {
             DataType::Float32 => (f32::NAN.into(), 0_f32.into()),
             DataType::Float64 => (f64::NAN.into(), 0_f64.into()),
             _ => return None,
@@ -355,10 +356,6 @@ impl<'a> Writer<'a> {
         }
         self.exact(expr, depth)
     }
-}
-
-fn built_in(function: &ScalarUDF) -> &ScalarUDF {
-    amended::built_in(calendar::built_in(function))
 }
 
 /// A value as what it stands for.

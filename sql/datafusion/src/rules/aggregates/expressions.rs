@@ -14,8 +14,9 @@ use datafusion::physical_expr::expressions::{
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 
 use super::Expr;
-use crate::calendar;
+use crate::amended::built_in;
 use crate::checked::{Operation, may_fail};
+use crate::markers::Marker;
 
 /// Nodes of an expression after inlining, at most. Each projection may double them.
 const MAX_NODES: usize = 10_000;
@@ -96,7 +97,9 @@ fn is_bucket_number(expr: &Expr) -> bool {
 pub(super) fn cannot_fail(expr: &Expr, schema: &Schema) -> bool {
     let is_total = if let Some(binary) = expr.downcast_ref::<BinaryExpr>() {
         expr.data_type(schema).is_ok_and(|result| is_total_operation(binary, &result))
-    } else if Operation::of_physical(expr).is_some() {
+    } else if Operation::of_physical(expr).is_some()
+        || matches!(Marker::of_physical(expr), Some((Marker::Opaque | Marker::Canonical, _)))
+    {
         true
     } else if let Some(cast) = expr.downcast_ref::<CastExpr>() {
         // Only columns have bounds to check.
@@ -137,7 +140,7 @@ pub(super) fn refined_times<'a>(expr: &'a Expr, schema: &Schema) -> Vec<&'a Expr
 /// A function of the same name may be a user's own.
 fn is_built_in(function: &ScalarUDF) -> bool {
     static ALL: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(datafusion::functions::all_default_functions);
-    ALL.iter().any(|known| known.name() == function.name() && **known == *calendar::built_in(function))
+    ALL.iter().any(|known| known.name() == function.name() && **known == *built_in(function))
 }
 
 fn is_total_operation(binary: &BinaryExpr, result: &DataType) -> bool {
