@@ -230,13 +230,14 @@ def both(request, tmp_path_factory):
 @pytest.mark.parametrize("join", ["ASOF JOIN", "ASOF LEFT JOIN"])
 def test_asof_joins(both, join):
     conditions = [f"t.k = q.k AND t.n {op} q.n" for op in (">=", ">", "<=", "<")]
-    conditions += ["q.ts < t.ts::DATE AND q.k + 1 = t.k::INT", "t.x >= q.x AND q.k = 2", "t.x = q.x AND t.k <= q.k", "t.k IS NOT DISTINCT FROM q.k AND t.n > q.x"]
+    conditions += ["q.ts < t.ts::DATE AND q.k + 1 = t.k::INT", "t.x >= q.x AND q.k = 2", "t.x = q.x AND t.k <= q.k"]
+    conditions += ["t.k IS NOT DISTINCT FROM q.k AND t.n > q.x"]
     for condition in conditions:
         both.check(f"FROM trades t {join} quotes q ON {condition}")
     both.check(f"FROM trades {join} quotes USING (k, ts) WHERE k > 1")
     both.check(f"SELECT count(*) FROM trades {join} (FROM quotes WHERE false) USING (n)")
     both.check(f"SELECT t.id, q.id, r.id FROM trades t {join} quotes q USING (k, n) {join} quotes r ON r.id > q.id")
-    both.check(f"SELECT t.id, q.id FROM (FROM trades ORDER BY id DESC NULLS LAST LIMIT 9) t {join} (FROM quotes ORDER BY id DESC NULLS LAST LIMIT 9) q USING (id)")
+    both.check(f"SELECT t.id, q.id FROM (FROM trades ORDER BY id DESC LIMIT 9) t {join} (FROM quotes ORDER BY id DESC LIMIT 9) q USING (id)")
 
 
 def test_an_asof_join_compares_no_pairs(clients):

@@ -155,7 +155,7 @@ def test_commands_and_flags_are_there(page):
 def test_metrics_that_are_named_exist():
     declared = "".join((ROOT / name).read_text() for name in repository_files() if re.search(r"/metrics(/\w+)?\.rs$", name))
     named = {name for page in MANUAL for name in re.findall(r"`(flightcache_[a-z_]+)`", page.read_text())}
-    assert named and {name for name in named if f'"{name}"' not in declared} == set()
+    assert named and {name for name in named if f'"{name}"' not in declared} == {"flightcache_session"}, "only the cookie is no metric"
 
 
 def test_cargo_has_the_programs_that_are_named():

@@ -64,8 +64,9 @@ SCALARS = {
     ],
     "ages": ["age(ts, later)", "age(later, d)", "age(far, d)", "age(tz, later)", "age(ny, tz)", "age(NULL, d)", "age(d) = age(current_date, d)"],
     "printf": [
-        *["printf('%d|%5d|%-5i|%+05d|% d|%.3d|%x|%#X|%#o|%b|%lld|%u', n, n, n, n, n, n, n, n, n, id, id, n)", "printf('%,d|%_d|%c', n * 99999, id * 1000, id + 1)"],
-        *(f"printf('%{field}', {value})" for field in ["f", "9.2f", "+.0f", "e", ".2E", "g", ".3G", ",.1f"] for value in ["x", "price", "n * 1e-5", "n * 31e4"]),
+        "printf('%d|%5d|%-5i|%+05d|% d|%.3d|%x|%#X|%#o|%b|%lld|%u', n, n, n, n, n, n, n, n, n, id, id, n)",
+        "printf('%,d|%_d|%c', n * 99999, id * 1000, id + 1)",
+        *(f"printf('%{field}', {value})" for field in ["f", "9.2f", "+.0f", "e", ".2E", "g", ".3G", ",.1f"] for value in ["x", "price", "n*1e-5", "n*31e4"]),
         *["printf('%s|%12s|%-4s|%.2s|%%', s, s, category, s)", "printf('%2$s %1$d %2$s', b, b)", "printf('%*d|%.*f', n, id, g, x)", "printf(s)"],
         *["printf('%s %s %s %s', d, ts, tz, clock)", "printf('a', NULL)"],
     ],

@@ -56,6 +56,7 @@ VALUES = [
     "list_contains([5, NULL], n)",
     "CASE WHEN id < 2 THEN s::INTEGER > 9 ELSE false END",
     "(d / 3)::DECIMAL(18, 9), (n / d)::DECIMAL(18, 9)",
+    "round(1000 * (1 - d / 100) * (1 + d / 50) * (1 - d / 20) * (d / 2), 4)",
     "CASE WHEN id < 4 THEN tm ELSE TIME '12:00:00' END",
 ]
 STATEMENTS = [

@@ -201,7 +201,7 @@ def test_a_script_is_one_session(servers, monkeypatch):
     monkeypatch.setenv("FLIGHTCACHE_TOKEN", "ann")
     command = [conftest.BIN / "flightcache", "--server", servers[0].uri, "sql", "--format", "csv"]
     done = subprocess.run(command, input=f"SET TIME ZONE 'Asia/Tokyo'; {HOUR} AS h; RESET ALL; {HOUR} AS h", capture_output=True, text=True, timeout=60)
-    assert done.stdout.split() == ["h", "9", "h", "0"], done.stderr
+    assert done.stdout.split() == ["done", "h", "9", "done", "h", "0"], done.stderr
 
 
 @pytest.mark.parametrize("zone", ["DEFAULT", "'Asia/Tokyo'"])

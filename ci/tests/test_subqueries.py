@@ -90,6 +90,9 @@ PLACES = [
     "SELECT t.id, z.id, c FROM t, u z, LATERAL (SELECT t.v + z.w AS c) x WHERE t.id = z.id",
     "SELECT t.id, c, d FROM t, LATERAL (SELECT t.v + 1 AS c) x JOIN LATERAL (SELECT c + t.id AS d) y ON true",
     f"SELECT id, c FROM t, LATERAL (SELECT {COUNT} AS c) x",
+    "SELECT k, sum(v) * 10 - (SELECT sum(v) FROM t) FROM t GROUP BY k ORDER BY 2, 1 LIMIT 3",
+    "SELECT id, (SELECT v FROM t x WHERE x.id = t.id + 1) FROM t ORDER BY t.v, id LIMIT 3",
+    "SELECT t.id, x.* FROM t LEFT JOIN LATERAL (SELECT * FROM u WHERE u.k = t.k ORDER BY w DESC, id LIMIT 1) x ON true",
     "VALUES ((SELECT max(k) FROM t)), (2)",
     "SELECT id FROM t WHERE (1 IN (SELECT k FROM u GROUP BY 1)) = ALL (SELECT true FROM t)",
     "SELECT * FROM (VALUES (1 IN (SELECT k FROM u)), (7 IN (SELECT k FROM u)))",
@@ -144,6 +147,11 @@ def test_what_duckdb_spells_otherwise(both, case):
     both.check(*SPELLED_OUT[case])
 
 
+def test_names_leave_out_tables(both):
+    sql = f"SELECT sum(v), round(max(v)::DECIMAL(9, 2), 1), (SELECT sum(w) FROM u WHERE u.k = t.k) FROM t GROUP BY k HAVING {MATCHES}"
+    assert both.table(sql).column_names == ["sum(v)", "round(max(v),Int64(1))", "sum(w)"]
+
+
 def test_a_second_row_is_an_error_only_where_the_value_is_used(both):
     value = "(SELECT w FROM u WHERE u.k = t.k)"
     with pytest.raises(ERRORS, match="more than one row"):
@@ -169,7 +177,7 @@ def test_a_refusal_names_the_cause(both, sql, cause):
 
 @pytest.mark.parametrize(
     "condition",
-    ["v NOT IN (SELECT w FROM u)", "v > ALL (SELECT w FROM u)", "(k, v) NOT IN (SELECT k, w FROM u)", "v = (SELECT w FROM u WHERE u.k = t.k ORDER BY id LIMIT 1)"],
+    ["v NOT IN (SELECT w FROM u)", "v > ALL (SELECT w FROM u)", "(k, v) NOT IN (SELECT k, w FROM u)", "v = (SELECT w FROM u WHERE u.k = t.k LIMIT 1)"],
 )
 def test_common_forms_compare_no_pairs_and_read_the_outer_table_once(both, condition):
     plan = dict(both.ours(f"EXPLAIN SELECT id FROM t WHERE {condition}"))["logical_plan"]

@@ -37,6 +37,7 @@ VALUES = [
     "ts AT TIME ZONE 'Asia/Tokyo', plain AT TIME ZONE 'America/New_York', hour(tokyo AT TIME ZONE 'UTC'), timezone('Asia/Kolkata', ts)",
     "strftime(ts, '%Y-%m-%d %H:%M'), strftime(tokyo, '%d'), to_timestamp(id * 86400), hour(strptime(s || ' +0300', '%Y-%m-%d %H:%M:%S %z'))",
     "coalesce(tokyo, plain), greatest(ts, d), CASE WHEN id % 2 = 0 THEN plain ELSE tokyo END, CASE WHEN id % 2 = 0 THEN d ELSE ts END",
+    "format('{}', tokyo), ts AT TIME ZONE 'utc'",
     "ts = plain, ts < plain, d <= tokyo, ts BETWEEN d AND plain, ts IN (plain, d), hour([tokyo][1])",
 ]
 CONDITIONS = [

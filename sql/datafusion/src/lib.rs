@@ -43,6 +43,7 @@ mod single_pass;
 mod snapshot;
 mod source;
 pub mod spread;
+pub mod stand_in;
 mod statement_snapshots;
 pub mod statistics;
 mod table;

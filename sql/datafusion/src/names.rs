@@ -72,9 +72,17 @@ fn is_given(plan: &LogicalPlan, column: usize) -> bool {
         | LogicalPlan::SubqueryAlias(_)
         | LogicalPlan::Union(_)
         | LogicalPlan::Distinct(Distinct::All(_)) => is_given(plan.inputs()[0], column),
+        // The join that a subquery has become.
+        LogicalPlan::Join(join) if column < join.left.schema().fields().len() && is_subquery(&join.right) => {
+            is_given(&join.left, column)
+        }
         LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) => false,
         _ => true,
     }
+}
+
+fn is_subquery(plan: &LogicalPlan) -> bool {
+    matches!(plan, LogicalPlan::SubqueryAlias(named) if named.alias.table().starts_with("__subquery_"))
 }
 
 fn without_tables(name: &str, tables: &[String]) -> String {

@@ -64,12 +64,14 @@ pub fn rewrite(
     Ok(Some(state))
 }
 
-/// Whether planning may have failed because two columns have one name.
+/// Whether planning may have failed because two columns have one name, or because `ORDER BY` did not find one by its name.
 pub fn is_about_repeated_name(error: &DataFusionError) -> bool {
     error.iter().any(|error| match error.find_root() {
         // The planner has no other way to say so.
         DataFusionError::Plan(message) => {
-            message.contains("require unique expression names") || message.contains("duplicate column name")
+            ["require unique expression names", "duplicate column name", "Column in ORDER BY must be"]
+                .iter()
+                .any(|words| message.contains(words))
         }
         DataFusionError::SchemaError(error, _) => !matches!(**error, SchemaError::FieldNotFound { .. }),
         _ => false,

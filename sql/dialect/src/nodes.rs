@@ -123,6 +123,10 @@ pub(crate) fn normalized(name: &Ident) -> String {
     if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
 }
 
+pub(crate) fn is_subquery(expr: &Expr) -> bool {
+    matches!(expr, Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. } | Expr::AnyOp { .. } | Expr::AllOp { .. })
+}
+
 pub(crate) fn is_named(name: &ObjectName, word: &str) -> bool {
     matches!(&name.0[..], [only] if only.as_ident().is_some_and(|only| normalized(only) == word))
 }

@@ -24,8 +24,8 @@ use flightcache_dialect::walk::ExprWalks as _;
 use crate::format::functions::PARSE_TIME;
 use crate::forms::{INTERVAL, TIMESTAMP};
 use crate::json;
-use crate::stand_in::stand_in;
 use crate::time::{arithmetic, parts, zone};
+use flightcache_datafusion::stand_in::stand_in;
 
 /// The functions that take patterns after their text.
 const READS_TIMES: [&str; 8] = [

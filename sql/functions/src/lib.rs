@@ -20,7 +20,6 @@ mod json;
 mod messages;
 mod printf;
 mod regexp;
-mod stand_in;
 #[cfg(test)]
 mod tests;
 mod text;

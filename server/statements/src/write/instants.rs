@@ -125,6 +125,10 @@ fn may_have_nanoseconds(plan: &LogicalPlan, column: &str) -> bool {
                 Vec::new()
             }
         };
+        // The result's name says nothing about a column of that name further down.
+        if std::ptr::eq(node, plan) && matches!(node, LogicalPlan::Projection(_)) {
+            sources.clear();
+        }
         let mut is_found = false;
         for expr in computed {
             expr.apply_dyn(|expr| {

@@ -65,14 +65,14 @@ fn with_equal_lists(function: &ScalarUDF, mut call: ScalarFunctionArgs) -> Resul
     with_empty_null_lists(function, call)
 }
 
-/// Gives the result the call's rows and type. Of columns of the type `NULL` `DataFusion` makes one row, and of some constants another integer.
-fn as_declared(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-    let (rows, result_type) = (call.number_rows, call.return_type().clone());
-    match function.invoke_with_args(call)? {
-        ColumnarValue::Array(one) if one.len() == 1 && rows != 1 => Ok(ScalarValue::try_from_array(&one, 0)?.into()),
-        result if result_type.is_integer() => result.cast_to(&result_type, None),
-        result => Ok(result),
+/// Of a column of the type `NULL` `DataFusion` makes one row, and of some constants another type of integer.
+fn as_declared(function: &ScalarUDF, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+    let result_type = call.return_type().clone();
+    for nulls in call.args.iter_mut().filter(|argument| argument.data_type().is_null()) {
+        *nulls = ScalarValue::Null.into();
     }
+    let result = function.invoke_with_args(call)?;
+    if result_type.is_integer() { result.cast_to(&result_type, None) } else { Ok(result) }
 }
 
 fn with_checked_size(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {

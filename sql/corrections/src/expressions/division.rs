@@ -1,12 +1,15 @@
 //! Gives a quotient of decimals 12 places, where Arrow gives it four more than its dividend. `flightcache_datafusion::checked` rounds it.
+//!
+//! A product has the places of all its factors. So that one of several quotients keeps room for whole digits, its factors are rounded first.
 
 use arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::simplify::SimplifyContext;
-use datafusion::logical_expr::{Expr, ExprSchemable as _};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, cast};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::sql::sqlparser::ast::BinaryOperator;
+use flightcache_datafusion::checked::QUOTIENT_PLACES;
 use flightcache_datafusion::markers::Marker;
 
 use super::simplifier::contains;
@@ -24,8 +27,28 @@ impl ExprPlanner for WidenDividends {
         {
             Marker::Dividend.put(&mut expr.left);
         }
+        if expr.op == BinaryOperator::Multiply
+            && let Ok(DataType::Decimal128(right_digits, right)) = expr.right.get_type(schema)
+            && let Ok(DataType::Decimal128(left_digits, left)) = expr.left.get_type(schema)
+            && left + right > 2 * QUOTIENT_PLACES
+            && (left == QUOTIENT_PLACES || right == QUOTIENT_PLACES || has_quotient(&expr.left) || has_quotient(&expr.right))
+        {
+            for (factor, digits, places) in [(&mut expr.left, left_digits, left), (&mut expr.right, right_digits, right)] {
+                if places > QUOTIENT_PLACES && !matches!(factor, Expr::Column(_) | Expr::Cast(_)) {
+                    let rounded = DataType::Decimal128(digits - (places - QUOTIENT_PLACES - 1) as u8, QUOTIENT_PLACES);
+                    *factor = cast(std::mem::take(factor), rounded);
+                }
+            }
+        }
         Ok(PlannerResult::Original(expr))
     }
+}
+
+fn has_quotient(factor: &Expr) -> bool {
+    contains(factor, |part| {
+        matches!(Marker::of(part), Some((Marker::Dividend, _)))
+            || matches!(part, Expr::AggregateFunction(call) if call.func.name() == "avg")
+    })
 }
 
 /// Until it is coerced, a `CASE` has the type of its first result.

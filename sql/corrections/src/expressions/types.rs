@@ -8,6 +8,7 @@ use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable as _, cast, lit};
 use flightcache_datafusion::markers::Marker;
+use flightcache_datafusion::stand_in::stand_in;
 
 use super::calls::replacement;
 use super::simplifier::{contains, is_comparison};
@@ -21,10 +22,12 @@ impl FunctionRewrite for ChooseTypes {
     }
 
     fn rewrite(&self, mut expr: Expr, schema: &DFSchema, _: &ConfigOptions) -> Result<Transformed<Expr>> {
+        let written =
+            matches!(&expr, Expr::ScalarFunction(call) if matches!(call.name(), "round" | "nvl2")).then(|| expr.clone());
         let is_changed = match &mut expr {
             Expr::ScalarFunction(call) => match (call.func.name(), &mut call.args[..]) {
                 ("ceil" | "floor", [number]) => make_room_to_round_up(number, schema),
-                ("round", [_, places]) => fix_places(places),
+                ("round", [number, places]) if number.get_type(schema).is_ok_and(|of| of.is_decimal()) => fix_places(places),
                 // Its results would get the type of the tested value.
                 ("nvl2", [tested, then, otherwise]) => {
                     let branch = (Box::new(tested.clone().is_not_null()), Box::new(then.clone()));
@@ -46,7 +49,10 @@ impl FunctionRewrite for ChooseTypes {
             }
             _ => false,
         };
-        Ok(Transformed::new_transformed(expr, is_changed))
+        Ok(match written {
+            Some(written) if is_changed => Transformed::yes(stand_in(&written, expr)),
+            _ => Transformed::new_transformed(expr, is_changed),
+        })
     }
 }
 
@@ -88,9 +94,9 @@ fn fix_places(places: &mut Expr) -> bool {
 /// Returns whether an operand has changed. A float would become a decimal of 15 places, which has no NaN, no infinity and no 1e-20.
 fn compared(operands: &mut [&mut Expr], schema: &DFSchema) -> bool {
     let is_float = |operand: &Expr| operand.get_type(schema).is_ok_and(|data_type| data_type.is_floating());
-    // Plain literals are meant as decimals.
+    // Other floats come from literals, and are meant as decimals.
     let has_floats = |operand: &Expr| {
-        is_float(operand) && contains(operand, |part| !matches!(part, Expr::Literal(..) | Expr::BinaryExpr(_)) && is_float(part))
+        is_float(operand) && contains(operand, |part| matches!(part, Expr::Column(_) | Expr::ScalarSubquery(_)) && is_float(part))
     };
     let mut is_changed = unify_times(operands, schema);
     if operands.iter().any(|operand| has_floats(operand)) {

@@ -6,6 +6,7 @@
 //! | union | a column that is constant in each input needs no sorting, even for the first rows of all |
 //! | union | an input that is sorted by one of two equal columns counts as sorted by the other |
 //! | sort-merge join | a projection may move below it without a change to its filter |
+//! | window | its input stays constant, or sorted by an equal column, whatever later rules and other nodes know of that |
 //! | grouping sets | keys keep their order, value and partition, although each set replaces some by NULL |
 //! | limit | a sort above it may move below it, and then needs no more rows than the limit returns |
 //! | offset | it needs no order |
@@ -33,6 +34,7 @@ use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::union::UnionExec;
+use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _};
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -47,10 +49,13 @@ impl PhysicalOptimizerRule for HideFalseProperties {
             if needs_order || plan.is::<SortExec>() { hide_limits(plan, config) } else { Ok(Transformed::no(plan)) }
         };
         let plan = plan.transform_up(|plan| {
-            keep_order_below_offset(plan, config)?.transform_data(hide_below_sorts)?.transform_data(|plan| {
-                let columns = false_columns(&plan);
-                hide(plan, &columns, config)
-            })
+            keep_order_below_offset(plan, config)?
+                .transform_data(|plan| hide_partition_keys(plan, config))?
+                .transform_data(hide_below_sorts)?
+                .transform_data(|plan| {
+                    let columns = false_columns(&plan);
+                    hide(plan, &columns, config)
+                })
         });
         Ok(plan?.data)
     }
@@ -70,6 +75,21 @@ fn keep_order_below_offset(plan: Plan, config: &ConfigOptions) -> Result<Transfo
         return Ok(Transformed::no(plan));
     }
     plan.map_children(|input| OutputRequirements::new_add_mode().optimize(input, config).map(Transformed::yes))
+}
+
+/// Hides those keys of a window's `PARTITION BY` that are constant, or equal to another column.
+fn hide_partition_keys(plan: Plan, config: &ConfigOptions) -> Result<Transformed<Plan>> {
+    let calls = (plan.downcast_ref::<WindowAggExec>().map(WindowAggExec::window_expr))
+        .or_else(|| plan.downcast_ref::<BoundedWindowAggExec>().map(BoundedWindowAggExec::window_expr));
+    let Some(keys) = calls.and_then(<[_]>::first).map(|call| call.partition_by().to_vec()) else {
+        return Ok(Transformed::no(plan));
+    };
+    plan.map_children(|input| {
+        let known = input.equivalence_properties().eq_group();
+        let doubtful = keys.iter().filter(|key| known.get_equivalence_class(key).is_some());
+        let columns = doubtful.flat_map(collect_columns).map(|column| column.index()).collect();
+        hide(input, &columns, config)
+    })
 }
 
 /// Hides the limits to which a sort of this operator's input could move.

@@ -9,6 +9,7 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
     Expr, Join, JoinType, LogicalPlan, Operator, Sort, Subquery, Union, Values, binary_expr, cast, lit,
 };
+use flightcache_datafusion::stand_in::stand_in;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use super::outer::Outer;
@@ -117,7 +118,9 @@ impl Unnester {
                 if let Some((_, value)) = known.iter().find(|(other, _)| *other == expr && !expr.is_volatile()) {
                     return Ok(value.clone());
                 }
-                let value = names.save(&expr).restore(outer.value(expr.clone())?);
+                let value = outer.value(expr.clone())?;
+                let is_unnamed_item = matches!(node, LogicalPlan::Projection(_)) && !matches!(expr, Expr::Alias(_));
+                let value = if is_unnamed_item { stand_in(&expr, value) } else { names.save(&expr).restore(value) };
                 known.push((expr, value.clone()));
                 Ok(value)
             };

@@ -42,7 +42,8 @@ pub(crate) use self::bounds::never_fails;
 pub(crate) use self::guard::may_fail;
 pub use self::guard::{GuardArithmetic, guarded};
 pub use self::operation::{Operation, as_binary, is_function};
-pub(crate) use self::quotients::{ADDED_PLACES, QUOTIENT_PLACES};
+pub(crate) use self::quotients::ADDED_PLACES;
+pub use self::quotients::QUOTIENT_PLACES;
 pub use self::rewrite::rewrite;
 use self::rewrite::{CheckArithmetic, CheckConstants};
 

@@ -14,7 +14,7 @@ use super::{Operation, overflow};
 use crate::markers::Marker;
 
 /// Places of a quotient, at least. With more, the product of two quotients would have little room for whole digits.
-pub(crate) const QUOTIENT_PLACES: i8 = 12;
+pub const QUOTIENT_PLACES: i8 = 12;
 /// Arrow's quotient has so many more places than its dividend.
 pub(crate) const ADDED_PLACES: i8 = 4;
 

@@ -15,7 +15,7 @@ use datafusion::sql::sqlparser::ast::{
 use super::from::Joined;
 use super::wildcards::{VisibleColumn, VisibleColumns};
 use super::{Planning, columns_of};
-use crate::nodes::{by_positions, derived, for_own_expressions, normalized, number, quoted, take_expr};
+use crate::nodes::{as_number, by_positions, derived, for_own_expressions, is_subquery, normalized, number, quoted, take_expr};
 use crate::walk::visit_expressions;
 
 /// A plan cannot have two columns of one name. In that of an answer, the second `a` is `a:again:1`.
@@ -180,19 +180,31 @@ impl Planning<'_> {
     }
 }
 
-/// Moves the keys of `ORDER BY` that have a column hidden by an alias to the end of the select list. The planner cannot have `t.a` beside `a`.
+/// Moves the keys of `ORDER BY` that the planner fails on to the end of the select list. It cannot have `t.a` beside an item named `a`, nor
+/// the position of an unnamed item with a subquery.
 fn select_hidden_keys(order_by: &mut Option<OrderBy>, items: &mut Vec<Item>) {
     let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order_by else { return };
     let aliases: HashSet<String> = items.iter().filter(|item| item.is_aliased).filter_map(Item::name).collect();
+    let has_subquery = |item: &Item| {
+        matches!(&item.item, SelectItem::UnnamedExpr(expr) if visit_expressions(expr, |part| {
+        if is_subquery(part) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }).is_break())
+    };
+    // A subquery has the name of its column.
+    let may_hide_any = items.iter().any(has_subquery);
     for key in keys {
+        let named =
+            as_number(&key.expr).and_then(|position| items.get_mut(position.checked_sub(1)?)).filter(|item| has_subquery(item));
+        let copy = named.and_then(Item::expr).cloned();
         let has_hidden = visit_expressions(&key.expr, |expr| match expr {
             Expr::CompoundIdentifier(parts) if parts.last().is_some_and(|last| aliases.contains(&normalized(last))) => {
                 ControlFlow::Break(())
             }
             _ => ControlFlow::Continue(()),
         });
-        if has_hidden.is_break() {
-            let expr = std::mem::replace(&mut key.expr, number(items.len() + 1));
+        if has_hidden.is_break() || copy.is_some() || may_hide_any && matches!(key.expr, Expr::CompoundIdentifier(_)) {
+            let written = std::mem::replace(&mut key.expr, number(items.len() + 1));
+            let expr = copy.unwrap_or(written);
             let alias = quoted(&format!("{HIDDEN_KEY}{}", items.len()));
             items.push(Item { item: SelectItem::ExprWithAlias { expr, alias }, is_aliased: true });
         }

@@ -6,7 +6,7 @@ use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{Expr, Function, Ident, OrderBy, Select, TableAlias, TableFactor};
 
 use super::tables;
-use crate::nodes::{self, for_own_expressions, normalized, take_expr};
+use crate::nodes::{self, for_own_expressions, is_subquery, normalized, take_expr};
 
 /// Gives the joined subqueries that have no alias one, so that their columns differ by table.
 pub(super) fn name_subqueries(select: &mut Select) {
@@ -66,10 +66,6 @@ pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>
             }
         });
     });
-}
-
-fn is_subquery(expr: &Expr) -> bool {
-    matches!(expr, Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. } | Expr::AnyOp { .. } | Expr::AllOp { .. })
 }
 
 /// A call's text without what the planner does not tell apart: letter case, parentheses, and perhaps the names of tables.

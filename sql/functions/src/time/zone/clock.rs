@@ -9,7 +9,7 @@ use datafusion::logical_expr::simplify::ExprSimplifyResult;
 
 use super::super::moments::{Moments, tick_ns};
 use super::super::unit::SECOND_NS;
-use super::{casts, parse_zone};
+use super::{casts, parse_zone, zone_name};
 use crate::arguments::{Arguments, cast, position};
 use crate::forms::Form::{self, Of};
 use crate::forms::Takes::{Interval, Text, Timestamp};
@@ -89,7 +89,7 @@ fn at_zone_types(given: &[DataType]) -> Resolved {
 fn at_zone(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
     let Some((_, to)) = at_zone_types(call.types) else { return call.keep() };
     let Some(zone) = call.text(0).map(str::to_owned) else { return plan_err!("a time zone must be a constant, such as 'UTC'") };
-    parse_zone(&zone)?;
+    let zone = if zone.parse::<Tz>().is_ok() { zone.into() } else { zone_name(&zone)? };
     becomes(casts::call(call.take(1), &to, &zone, false))
 }
 

@@ -23,7 +23,7 @@ use super::super::parts::NUMBERS;
 use super::super::unit::Unit;
 use super::casts::{self, depends_on_zone, is_instant, is_local, unit_for};
 use super::clock::{ADD, PARTS, is_fixed};
-use crate::stand_in::stand_in;
+use flightcache_datafusion::stand_in::stand_in;
 
 /// Functions whose arguments meet in one type.
 const CHOICES: [&str; 6] = ["coalesce", "nvl", "nullif", "least", "greatest", "make_array"];
@@ -205,7 +205,8 @@ impl Rewriter<'_> {
         let name = call.name();
         let is_of_times = call.func.documentation().is_some_and(|about| about.doc_section == DOC_SECTION_DATETIME)
             || NUMBERS.iter().chain(PARTS).any(|part| part.names[0] == name)
-            || SPANS.contains(&name);
+            || SPANS.contains(&name)
+            || matches!(name, "printf" | "format");
         if !is_of_times || !call.args.iter().any(|arg| is_instant(&self.type_of(arg))) {
             return Ok(None);
         }

@@ -12,7 +12,7 @@ use datafusion::logical_expr::{
 };
 
 /// `corrected`, named like `written`. The optimizer unwraps it.
-pub(crate) fn stand_in(written: &Expr, corrected: Expr) -> Expr {
+pub fn stand_in(written: &Expr, corrected: Expr) -> Expr {
     let function = StandIn { name: written.schema_name().to_string(), signature: Signature::any(1, Volatility::Immutable) };
     ScalarUDF::new_from_impl(function).call(vec![corrected])
 }
