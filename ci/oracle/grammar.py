@@ -137,9 +137,9 @@ OFFSET_FRAMES = {
     **dict.fromkeys(["int", "decimal"], "RANGE BETWEEN {2|1} PRECEDING AND {1 PRECEDING|CURRENT ROW|2 FOLLOWING}"),
     **dict.fromkeys(["date", "timestamp"], "RANGE BETWEEN INTERVAL '1 day' PRECEDING AND {CURRENT ROW|INTERVAL '1 day' FOLLOWING}"),
 }
-POSITIONS_OF_ANY_TYPE = ["{lag|lead}({T})", "{lag|lead}({T} IGNORE NULLS)", "{lag|lead}({T}, {0|1|2}, {=T})"]
+POSITIONS_OF_ANY_TYPE = ["{lag|lead}({T})", "{lag|lead}(({T}) IGNORE NULLS)", "{lag|lead}({T}, {0|1|2}, {=T})"]
 POSITIONS = {"int": ["row_number()", "row_number()", "ntile({2|3})"]}
-FRAME_VALUES = ["{first_value|last_value}({T}{|| IGNORE NULLS})", "nth_value({T}, 2)"]
+FRAME_VALUES = ["{first_value|last_value}(({T}){|| IGNORE NULLS})", "nth_value({T}, 2)"]
 ROW_FRAMES = [
     "ROWS BETWEEN {UNBOUNDED PRECEDING|2 PRECEDING|1 PRECEDING} AND {1 PRECEDING|CURRENT ROW|1 FOLLOWING}",
     "ROWS BETWEEN {CURRENT ROW|1 FOLLOWING} AND {2 FOLLOWING|UNBOUNDED FOLLOWING}",

@@ -50,6 +50,7 @@ IN_ANY_ORDER = [
     "SELECT id, lag(v) OVER (PARTITION BY id % 2 ORDER BY id), lead(v) OVER (PARTITION BY id % 2 ORDER BY id DESC) FROM t",
     "SELECT id, last_value(v IGNORE NULLS) OVER (PARTITION BY id % 2 ORDER BY id) FROM t",
     "SELECT id, sum(v) FILTER (WHERE k = 1) OVER (PARTITION BY id % 2) FROM t",
+    "SELECT CASE WHEN t.k > 1 THEN t.v ELSE a.v END, t.s FROM t FULL JOIN t a ON t.id = a.k WHERE a.s IS NULL",
     "SELECT count(DISTINCT k), count(DISTINCT v) FROM t WHERE k = 1 AND v = 15",
     "SELECT w, round(corr(id + 1700000000, k), 3) FROM (SELECT id, k, 1 AS w FROM u UNION ALL SELECT id, k, 2 FROM t) GROUP BY w",
     "SELECT count(*), sum(m) FROM (SELECT quantile_cont(i, 0.9) m FROM range(220000) q(i) GROUP BY i * 7 % 220009)",

@@ -236,6 +236,7 @@ def test_insert_converts_in_the_sessions_zone(servers):
         ask(connection, "SET TimeZone = 'Europe/Berlin'")
         ask(connection, "CREATE TABLE inserted (instant TIMESTAMPTZ, plain TIMESTAMP, d DATE)")
         late = "TIMESTAMPTZ '2024-07-01 23:00:00+00'"
-        ask(connection, f"INSERT INTO inserted VALUES ('2024-07-02 01:00:00', {late}, {late}), (TIMESTAMP '2024-07-02 01:00:00', '2024-07-02 01:00:00', '2024-07-02')")
+        local = "'2024-07-02 01:00:00'"
+        ask(connection, f"INSERT INTO inserted VALUES ({local}, {late}, {late}), (TIMESTAMP {local}, {local}, '2024-07-02')")
         right = (datetime.datetime(2024, 7, 1, 23, tzinfo=datetime.UTC), datetime.datetime(2024, 7, 2, 1), datetime.date(2024, 7, 2))
         assert ask(connection, "SELECT * FROM inserted") == [right, right]

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use datafusion::common::Result;
+use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::ExecutionPlan;
@@ -33,13 +33,21 @@ impl PlannedStatement {
         let plan = self.analysed.plan(&self.names)?;
         let nodes = if sql.stages.is_some() { sql.engine.slot_map().nodes().len().max(1) } else { 1 };
         let mut state = self.names.state(spilling, self.now, nodes).map_err(to_datafusion)?;
-        // Their results could not be sent to other nodes: where they can be joined instead, they are.
+        // The results of scalar subqueries could not be sent to other nodes: where they can be joined instead, they are.
+        let mut joined = None;
         if sql.stages.is_some() && subqueries::can_be_joined(&plan)? {
             state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = false;
+            // That fails for one whose column has the name of another, and may leave others as they are.
+            joined = match rules::optimize(plan.clone(), &state).await {
+                Err(error) if matches!(error.find_root(), DataFusionError::SchemaError(..)) => None,
+                optimised => Some(optimised?),
+            };
+            state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = true;
         }
-        let optimised = rules::optimize(plan, &state).await?;
-        // The optimizer may have left some.
-        state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = true;
+        let optimised = match joined {
+            Some(optimised) => optimised,
+            None => rules::optimize(plan, &state).await?,
+        };
         let plan = state.query_planner().create_physical_plan(&optimised, &state).await?;
         let explained = if let LogicalPlan::Explain(explain) = optimised { Some(explain.plan) } else { None };
         Ok(PhysicalPlan { plan, state, explained })

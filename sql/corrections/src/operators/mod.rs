@@ -4,7 +4,7 @@
 //!  SQL planner       dependencies.rs
 //!  analyzer          grouping_keys.rs, frames.rs
 //!  optimizer         rules.rs and dependencies.rs, around DataFusion's rules; then calls.rs and sort_keys.rs
-//!  physical rules    properties.rs, before sorts are placed; streams.rs, after that
+//!  physical rules    physical_rules.rs, around DataFusion's; properties.rs, before sorts are placed; streams.rs, after that
 //!  execution         plain.rs, and `min` and `max` of flightcache_datafusion::aggregate::extremes
 //! ```
 
@@ -12,6 +12,7 @@ mod calls;
 mod dependencies;
 mod frames;
 mod grouping_keys;
+mod physical_rules;
 mod plain;
 mod properties;
 mod quantiles;
@@ -52,7 +53,7 @@ pub(crate) fn install(session: &mut SessionStateBuilder) {
     logical.push(Arc::new(rules::NameJoinKeys));
 
     let physical = &mut session.physical_optimizers().get_or_insert_default().rules;
-    physical.iter_mut().for_each(streams::restrict);
+    physical.iter_mut().for_each(physical_rules::wrap);
     if let Some(at) = physical.iter().position(|rule| rule.name() == "EnsureRequirements") {
         physical.insert(at, Arc::new(properties::HideFalseProperties));
     }

@@ -153,7 +153,7 @@ fn group_by_distinct_argument(rule: &dyn OptimizerRule, plan: LogicalPlan, confi
 }
 
 fn with_types(plan: LogicalPlan, schema: &DFSchema) -> Result<LogicalPlan> {
-    if plan.schema().has_equivalent_names_and_types(schema).is_ok() {
+    if plan.schema().fields().iter().zip(schema.fields()).all(|(new, old)| new.data_type() == old.data_type()) {
         return Ok(plan);
     }
     let columns = schema.columns().into_iter().zip(schema.fields()).map(|(column, field)| {

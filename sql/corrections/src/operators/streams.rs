@@ -1,5 +1,4 @@
-//! Operators that would run a faulty implementation, replaced by their general form, and physical rules kept from the plans
-//! that they get wrong.
+//! Operators that would run a faulty implementation, replaced by their general form.
 
 use std::sync::Arc;
 
@@ -67,44 +66,4 @@ impl PhysicalOptimizerRule for AvoidFaultyStreams {
 fn ends_before_its_row(call: &Arc<dyn WindowExpr>) -> bool {
     let frame = call.get_window_frame();
     frame.units == WindowFrameUnits::Range && matches!(frame.end_bound, WindowFrameBound::Preceding(_))
-}
-
-type Rule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
-
-/// Wraps a rule, if it is a faulty one.
-pub(super) fn restrict(rule: &mut Rule) {
-    let is_misread: fn(&Arc<dyn ExecutionPlan>) -> bool = match rule.name() {
-        // A filter on one value claims one distinct value, also if no row passes.
-        "aggregate_statistics" => {
-            |plan| plan.downcast_ref::<AggregateExec>().is_some_and(|node| node.aggr_expr().iter().any(|call| call.is_distinct()))
-        }
-        // For stacked windows it keeps as many further rows as one of them needs, and not the sum.
-        "LimitPushPastWindows" => |plan| {
-            let is_window = |plan: &Arc<dyn ExecutionPlan>| plan.is::<BoundedWindowAggExec>();
-            is_window(plan) && plan.children()[0].exists(|below| Ok(is_window(below))).unwrap_or(true)
-        },
-        _ => return,
-    };
-    *rule = Arc::new(Restricted { rule: Arc::clone(rule), is_misread });
-}
-
-/// Skips a rule for plans with a certain operator.
-#[derive(Debug)]
-struct Restricted {
-    rule: Rule,
-    is_misread: fn(&Arc<dyn ExecutionPlan>) -> bool,
-}
-
-impl PhysicalOptimizerRule for Restricted {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        if plan.exists(|node| Ok((self.is_misread)(node)))? { Ok(plan) } else { self.rule.optimize(plan, config) }
-    }
-
-    fn name(&self) -> &str {
-        self.rule.name()
-    }
-
-    fn schema_check(&self) -> bool {
-        self.rule.schema_check()
-    }
 }

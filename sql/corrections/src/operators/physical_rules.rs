@@ -1,0 +1,88 @@
+//! `DataFusion`'s physical rules, each kept away from the plans that it gets wrong.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::windows::BoundedWindowAggExec;
+
+type Plan = Arc<dyn ExecutionPlan>;
+type Rule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
+/// Stands in for the rule's `optimize`, and decides what the rule sees.
+type Around = fn(&dyn PhysicalOptimizerRule, Plan, &ConfigOptions) -> Result<Plan>;
+
+/// Wraps a rule, if it is a faulty one.
+pub(super) fn wrap(rule: &mut Rule) {
+    let around: Around = match rule.name() {
+        "aggregate_statistics" => answer_from_statistics,
+        "LimitPushPastWindows" => limit_windows,
+        "ProjectionPushdown" => push_projections,
+        _ => return,
+    };
+    *rule = Arc::new(Wrapped { rule: Arc::clone(rule), around });
+}
+
+#[derive(Debug)]
+struct Wrapped {
+    rule: Rule,
+    around: Around,
+}
+
+impl PhysicalOptimizerRule for Wrapped {
+    fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+        (self.around)(&*self.rule, plan, config)
+    }
+
+    fn name(&self) -> &str {
+        self.rule.name()
+    }
+
+    fn schema_check(&self) -> bool {
+        self.rule.schema_check()
+    }
+}
+
+/// A filter on one value claims one distinct value, also if no row passes.
+fn answer_from_statistics(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+    let has_distinct = |node: &AggregateExec| node.aggr_expr().iter().any(|call| call.is_distinct());
+    if plan.exists(|node| Ok(node.downcast_ref().is_some_and(has_distinct)))? { Ok(plan) } else { rule.optimize(plan, config) }
+}
+
+/// For stacked windows the rule keeps as many further rows as one of them needs, and not the sum.
+fn limit_windows(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+    let is_window = |node: &Plan| node.is::<BoundedWindowAggExec>();
+    let is_stacked = |node: &Plan| Ok(is_window(node) && node.children()[0].exists(|below| Ok(is_window(below)))?);
+    if plan.exists(is_stacked)? { Ok(plan) } else { rule.optimize(plan, config) }
+}
+
+/// A filter may select columns too. If its condition fits those by name and position, the rule moves a projection below the filter as if it
+/// selected none. Such a filter gets a projection above it instead.
+fn push_projections(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+    let separate = |node: Plan| {
+        let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(Transformed::no(node)) };
+        let output = node.schema();
+        let fits = |column: &Column| output.fields().get(column.index()).is_some_and(|field| field.name() == column.name());
+        let Some(selected) = filter.projection().as_ref().filter(|_| collect_columns(filter.predicate()).iter().all(fits)) else {
+            return Ok(Transformed::no(node));
+        };
+        let columns = selected
+            .iter()
+            .zip(output.fields())
+            .map(|(&at, field)| (Arc::new(Column::new(field.name(), at)) as Arc<dyn PhysicalExpr>, field.name().clone()));
+        let plain = FilterExecBuilder::new(Arc::clone(filter.predicate()), Arc::clone(filter.input()))
+            .with_default_selectivity(filter.default_selectivity())
+            .with_fetch(filter.fetch())
+            .build()?;
+        Ok(Transformed::yes(Arc::new(ProjectionExec::try_new(columns, Arc::new(plain))?) as Plan))
+    };
+    rule.optimize(plan.transform_up(separate)?.data, config)
+}
