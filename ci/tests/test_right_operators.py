@@ -51,6 +51,9 @@ IN_ANY_ORDER = [
     "SELECT id, last_value(v IGNORE NULLS) OVER (PARTITION BY id % 2 ORDER BY id) FROM t",
     "SELECT id, sum(v) FILTER (WHERE k = 1) OVER (PARTITION BY id % 2) FROM t",
     "SELECT CASE WHEN t.k > 1 THEN t.v ELSE a.v END, t.s FROM t FULL JOIN t a ON t.id = a.k WHERE a.s IS NULL",
+    "SELECT t.id, u.id FROM t LEFT JOIN u ON t.v = u.id + 19 WHERE abs(t.k) = u.k OR abs(t.k) = 9",
+    "SELECT (SELECT abs(1.5) FROM u WHERE id > 9) IS NULL",
+    "SELECT count(*) FILTER (WHERE least > 5) FROM (SELECT min(id) AS least FROM t)",
     "SELECT count(DISTINCT k), count(DISTINCT v) FROM t WHERE k = 1 AND v = 15",
     "SELECT w, round(corr(id + 1700000000, k), 3) FROM (SELECT id, k, 1 AS w FROM u UNION ALL SELECT id, k, 2 FROM t) GROUP BY w",
     "SELECT count(*), sum(m) FROM (SELECT quantile_cont(i, 0.9) m FROM range(220000) q(i) GROUP BY i * 7 % 220009)",
@@ -82,3 +85,11 @@ def both(request, tmp_path_factory):
 @pytest.mark.parametrize("sql", IN_ANY_ORDER + ORDERED)
 def test_rows_are_those_of_duckdb(both, sql):
     both.check(sql, ordered=sql in ORDERED)
+
+
+def test_the_bound_of_a_limit_reaches_no_other_column_of_its_name(both):
+    if len(both.servers) > 1:
+        pytest.skip("in a cluster, joins send such filters too")
+    sql = "EXPLAIN SELECT t.id, u.id, n.g FROM t JOIN u ON t.k = u.k LEFT JOIN n ON n.g = t.k ORDER BY u.id LIMIT 2"
+    scans = [line for line in dict(both.ours(sql))["physical_plan"].splitlines() if "/t/" in line]
+    assert scans and not any("DynamicFilter" in scan for scan in scans), scans

@@ -40,6 +40,7 @@ impl PlannedStatement {
             // That fails for one whose column has the name of another, and may leave others as they are.
             joined = match rules::optimize(plan.clone(), &state).await {
                 Err(error) if matches!(error.find_root(), DataFusionError::SchemaError(..)) => None,
+                Ok(LogicalPlan::Explain(explain)) if !explain.logical_optimization_succeeded => None,
                 optimised => Some(optimised?),
             };
             state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = true;
@@ -49,7 +50,10 @@ impl PlannedStatement {
             None => rules::optimize(plan, &state).await?,
         };
         let plan = state.query_planner().create_physical_plan(&optimised, &state).await?;
-        let explained = if let LogicalPlan::Explain(explain) = optimised { Some(explain.plan) } else { None };
+        let explained = match optimised {
+            LogicalPlan::Explain(explain) if explain.logical_optimization_succeeded => Some(explain.plan),
+            _ => None,
+        };
         Ok(PhysicalPlan { plan, state, explained })
     }
 

@@ -11,6 +11,11 @@ async fn operators_are_wrong() {
             "SELECT count(*) FROM t a JOIN t b ON a.k IS NOT DISTINCT FROM b.k JOIN t c ON c.id = a.id",
             "5",
         ),
+        (
+            "operators/filter_gates.rs",
+            "SELECT a.k, b.id FROM t b RIGHT JOIN (SELECT * FROM t WHERE id > 0) a ON a.id = b.id + 2 WHERE abs(a.k) = b.k OR abs(a.k) = 1",
+            "",
+        ),
         ("`push_filter` of operators/rules.rs", "SELECT count(*) FROM t HAVING random() > 2", ""),
         ("`extremes` of flightcache_datafusion", "SELECT min(x) FROM t WHERE id = 1 GROUP BY k", "inf"),
         ("`drop_repeated` of operators/calls.rs", "SELECT first_value(x ORDER BY id, id DESC) FROM t GROUP BY k", "2.0; inf"),

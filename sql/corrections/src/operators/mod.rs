@@ -4,12 +4,14 @@
 //!  SQL planner       dependencies.rs
 //!  analyzer          grouping_keys.rs, frames.rs
 //!  optimizer         rules.rs and dependencies.rs, around DataFusion's rules; then calls.rs and sort_keys.rs
-//!  physical rules    physical_rules.rs, around DataFusion's; properties.rs, before sorts are placed; streams.rs, after that
+//!  physical rules    physical_rules.rs and filter_gates.rs, around DataFusion's;
+//!                    properties.rs, before sorts are placed; streams.rs, after that
 //!  execution         plain.rs, and `min` and `max` of flightcache_datafusion::aggregate::extremes
 //! ```
 
 mod calls;
 mod dependencies;
+mod filter_gates;
 mod frames;
 mod grouping_keys;
 mod physical_rules;

@@ -24,6 +24,7 @@ type Around = fn(&dyn PhysicalOptimizerRule, Plan, &ConfigOptions) -> Result<Pla
 pub(super) fn wrap(rule: &mut Rule) {
     let around: Around = match rule.name() {
         "aggregate_statistics" => answer_from_statistics,
+        "FilterPushdown" | "FilterPushdown(Post)" => super::filter_gates::push_filters,
         "LimitPushPastWindows" => limit_windows,
         "ProjectionPushdown" => push_projections,
         _ => return,
@@ -51,10 +52,12 @@ impl PhysicalOptimizerRule for Wrapped {
     }
 }
 
-/// A filter on one value claims one distinct value, also if no row passes.
+/// A filter on one value claims one distinct value, also if no row passes. And for an aggregate with `FILTER`, the rule answers the one below it.
 fn answer_from_statistics(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
-    let has_distinct = |node: &AggregateExec| node.aggr_expr().iter().any(|call| call.is_distinct());
-    if plan.exists(|node| Ok(node.downcast_ref().is_some_and(has_distinct)))? { Ok(plan) } else { rule.optimize(plan, config) }
+    let is_misread = |node: &AggregateExec| {
+        node.aggr_expr().iter().any(|call| call.is_distinct()) || node.filter_expr().iter().any(Option::is_some)
+    };
+    if plan.exists(|node| Ok(node.downcast_ref().is_some_and(is_misread)))? { Ok(plan) } else { rule.optimize(plan, config) }
 }
 
 /// For stacked windows the rule keeps as many further rows as one of them needs, and not the sum.

@@ -52,10 +52,10 @@ fn only_value(rows: Expr, value: Expr) -> Result<Expr> {
     when(single_row().call(vec![rows]), value).end()
 }
 
-/// Makes the column of an uncorrelated scalar subquery nullable if the subquery may have no row. `DataFusion` would take it for never NULL.
+/// Makes the column of an uncorrelated scalar subquery nullable if the subquery may have no row. `DataFusion` would take it for never NULL
+/// if its column is not, at once or after it is simplified.
 pub(super) fn nullable_if_empty(plan: LogicalPlan, names: &Names) -> Result<LogicalPlan> {
-    let Some(column) = plan.schema().columns().pop().filter(|_| !plan.schema().field(0).is_nullable() && !has_one_row(&plan))
-    else {
+    let Some(column) = plan.schema().columns().pop().filter(|_| !has_one_row(&plan)) else {
         return Ok(plan);
     };
     let (plan, [rows, value]) = any_value(plan, Vec::new(), column.clone().into(), names)?;
