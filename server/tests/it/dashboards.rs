@@ -157,7 +157,7 @@ const EXPRESSIONS: [&str; 11] = [
     "SELECT device.os, device['build'], sum(price) FROM events WHERE device.os = 'mac' OR device.build = 1 GROUP BY 1, 2",
     "SELECT count(*) FILTER (WHERE ok), sum(price) FILTER (WHERE kind = 'buy'), bool_and(ok), bool_or(ok) FROM events",
     "SELECT sum(price * items), sum(price * items * status), avg(price * items) FROM events",
-    "SELECT kind, stddev(latency), var_pop(id), corr(latency, id) FROM events GROUP BY 1",
+    "SELECT kind, stddev(latency), var_pop(id), covar_pop(latency, id) FROM events GROUP BY 1",
     "WITH e AS (SELECT status + 1 AS s, id * 2 AS i FROM events) SELECT s, sum(i) FROM (SELECT * FROM e WHERE i > 9) GROUP BY s",
     "SELECT source, sum(n) FROM (SELECT 'e' AS source, id AS n FROM events UNION ALL SELECT 's', tier FROM shops) GROUP BY 1",
     "SELECT k, count(*) FROM (SELECT kind AS k FROM events UNION ALL SELECT * FROM (VALUES ('buy'), ('x'))) GROUP BY 1",
