@@ -19,6 +19,15 @@ use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 
 use crate::checked::{ADDED_PLACES, QUOTIENT_PLACES};
 
+/// The function behind which a physical plan hides a column's order and constancy. It returns its first argument.
+pub const HIDDEN_COLUMN: &str = "_opaque";
+
+/// The column behind [`HIDDEN_COLUMN`], or else the expression itself. For rules that run after all sorts are planned.
+pub(crate) fn unhidden(expr: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
+    let call = expr.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == HIDDEN_COLUMN);
+    call.and_then(|call| call.args().first().cloned()).unwrap_or(expr)
+}
+
 /// What a marked expression is kept from, or turned into.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]

@@ -36,6 +36,7 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _};
+use flightcache_datafusion::markers::HIDDEN_COLUMN;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -163,7 +164,7 @@ struct Opaque(Signature);
 
 impl ScalarUDFImpl for Opaque {
     fn name(&self) -> &'static str {
-        "_opaque"
+        HIDDEN_COLUMN
     }
 
     fn signature(&self) -> &Signature {

@@ -24,6 +24,7 @@ use super::grouping::{FinerKeys, Grouping};
 use super::scan_rows::{ScanRows, passed_on};
 use super::{Expr, Plan};
 use crate::aggregate::{PushedAggregate, can_say};
+use crate::markers::unhidden;
 
 /// A request that is known to have fewer rows for each state returns its rows: their states would be grouped twice for little.
 const MIN_REDUCTION: f64 = 2.0;
@@ -124,7 +125,7 @@ impl Pushdown<'_> {
             return self.of_scan(grouping, &rows.schema(), &scan);
         }
         if let Some(projection) = rows.downcast_ref::<ProjectionExec>() {
-            let inputs: Vec<_> = projection.projection_expr().expr_iter().collect();
+            let inputs: Vec<_> = projection.projection_expr().expr_iter().map(unhidden).collect();
             return self.states(&grouping.inlined(&inputs)?, projection.input());
         }
         if let Some(union) = rows.downcast_ref::<UnionExec>() {
