@@ -420,3 +420,8 @@ def test_jdbc(server: Server, db: adbc.Connection) -> None:
     assert rows(db, "SELECT a, b FROM t ORDER BY 1") == [(1, None), (2, "X"), (3, None), (4, "y"), (5, None)]
     assert rows(db)[1] == (2, Decimal("0.29"), "X", datetime.datetime(2031, 1, 2, 3, 4, 5))
     assert dataset(server)["parts"] == parts + 1
+
+
+def test_an_empty_ingestion_names_the_way_round(db: adbc.Connection) -> None:
+    with db.cursor() as cursor, pytest.raises(adbc.Error, match="CREATE OR REPLACE TABLE"):
+        cursor.adbc_ingest("t", TRIPS.schema.empty_table())

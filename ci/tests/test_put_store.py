@@ -1,6 +1,8 @@
 """Puts and deletes through to S3, Google Cloud Storage, Azure and files, on two nodes that would otherwise cache for an hour."""
 
+import base64
 import contextlib
+import hashlib
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
@@ -11,7 +13,7 @@ import pyarrow.parquet as pq
 import pytest
 from access import Authority, new_token, section
 from clouds import emulators
-from clouds.gateway import xml_error
+from clouds.gateway import Response, xml_error
 from doors import cluster, until
 from putting import Put, delete, ids, ids_at, metric, noise, put
 from pyarrow import ArrowInvalid as Invalid
@@ -420,3 +422,105 @@ def test_a_writer_needs_no_right_to_read(out, tmp_path):
             with pytest.raises(Denied):
                 refused()
     assert len(out.names()) == 1
+
+
+@SIZES
+@on("s3")
+def test_a_bucket_with_object_lock_gets_checksums(out, mib):
+    def lock(request):
+        if request.method == "PUT" and request.headers["Content-MD5"] != base64.b64encode(hashlib.md5(request.body).digest()).decode():
+            return xml_error(400, "InvalidRequest", "Content-MD5 OR x-amz-checksum- HTTP header is required for requests with Object Lock parameters")
+        return None
+
+    out.store.intercept = lock
+    with cluster(conftest, 1, "--source", f"{out.store.root}/", "--writable", out / "", env=out.store.env) as [node]:
+        put(node, out / "t", noise(mib))
+    assert out.read("t") == noise(mib)
+
+
+@on("s3")
+def test_a_store_without_conditional_writes_is_named(node, out):
+    out.store.intercept = lambda request: xml_error(501, "NotImplemented", "A header is not implemented") if request.headers["If-None-Match"] else None
+    with pytest.raises(NotImplementedError, match="If-None-Match.*conditional_put"):
+        put(node, out / "t", ids(1), mode="create")
+
+
+@on("s3")
+@pytest.mark.parametrize(("code", "times", "error"), [("AccessDenied", 99, Denied), ("InvalidPart", 99, Invalid), ("InternalError", 1, None)])
+@pytest.mark.seconds(1)
+def test_an_error_within_a_completion_of_status_200(node, out, code, times, error):
+    body = f"  <Error><Code>{code}</Code><Message>It failed</Message><HostId>internal-detail</HostId></Error>".encode()
+    failures = iter(range(times, 0, -1))
+    out.store.intercept = lambda request: Response(200, body) if request.method == "POST" and is_commit(request) and next(failures, 0) else None
+    if error:
+        with pytest.raises(error, match=f"{code}.*It failed") as refused:
+            put(node, out / "t", noise(9))
+        assert "internal-detail" not in str(refused.value) and out.store.host not in str(refused.value)
+    else:
+        put(node, out / "t", noise(9))
+    assert (out.names(), out.unfinished()) == ([] if error else ["t"], [])
+
+
+def execute(node, statement):
+    with adbc.connect(node.uri, autocommit=True) as connection, connection.cursor() as cursor:
+        cursor.execute(statement)
+        return cursor.fetchall()
+
+
+@on("s3", "file")
+def test_copy_writes_partitions(nodes, out):
+    keys = ["a", "x/y=z %", "NULL", "", "ü*", None]
+    table = pa.table({"id": range(600), "Key": keys * 100, "year": [2030, 2031, 2031, 2032] * 150})
+    put(nodes[0], out / "source", table)
+    rows = f"(SELECT * FROM '{out / 'source'}')"
+    execute(nodes[0], f"COPY {rows} TO '{out / 't'}' (FORMAT parquet, PARTITION_BY (year, key))")
+    assert nodes[1].scan(out / "t/").select(table.column_names).sort_by("id").to_pylist() == table.to_pylist()
+    names = [name for name in out.names() if name != "source"]
+    assert len(names) == table.group_by(["year", "Key"]).aggregate([]).num_rows and all(out.read(name).column_names == ["id"] for name in names)
+    assert any(name.startswith("t/year=2031/Key=x%2Fy%3Dz%20%25/") for name in names)
+    for clause, cause in [
+        ("PARTITIONED BY (year, key)", "already exists"),
+        ("(PARTITION_BY year, APPEND)", "partitioned by .year, Key"),
+        ("(PARTITION_BY (year, key, id), APPEND)", "leave a column"),
+        ("(PARTITION_BY (other))", "other"),
+    ]:
+        with pytest.raises(adbc.Error, match=cause):
+            execute(nodes[0], f"COPY {rows} TO '{out / 't/'}' {clause}")
+    execute(nodes[0], f"COPY (SELECT 'a' AS key, 7::INT AS id, 2033 AS year) TO '{out / 't/'}' STORED AS PARQUET PARTITIONED BY (year, key) OPTIONS (MODE append)")
+    assert nodes[1].scan(out / "t/", filter="year = 2033").to_pylist() == [{"id": 7, "year": 2033, "Key": "a"}]
+
+
+@on("s3")
+def test_a_partitioned_copy_that_fails_says_what_stays(node, out):
+    copy = f"COPY (SELECT value AS k, {{}} AS id FROM range(40)) TO '{out / 't/'}' (PARTITION_BY k)"
+    with pytest.raises(adbc.Error, match="zero"):
+        execute(node, copy.format("1 // (39 - value) + 1 % (39 - value)"))
+    assert out.names() == []
+    out.store.intercept = lambda request: xml_error(403, "AccessDenied", "No") if request.method == "PUT" and "k=12/" in request.path else None
+    with pytest.raises(adbc.Error, match="stay visible") as failed:
+        execute(node, copy.format("value"))
+    assert f"{len(out.names())} objects named {out.names()[0].rpartition('/')[2]}" in str(failed.value)
+    assert set(range(12)) <= set(ids_at(node, out / "t/")) < set(range(30)) - {12}
+
+
+@on("file")
+@pytest.mark.parametrize(("kind", "fitting", "misfit"), [
+    (pa.int32(), pa.array([2**31 - 1, None]), pa.array([2**31])),
+    (pa.int64(), pa.array([-0.0, 2.0**53, None]), pa.array([0.5])),
+    (pa.int64(), pa.array([1], pa.uint64()), pa.array([float("nan")])),
+    (pa.float64(), pa.array([2**53]), pa.array([2**53 + 1])),
+    (pa.float32(), pa.array([0.5, float("inf")]), pa.array([0.1])),
+    (pa.decimal128(38, 20), pa.array([0.5, 3.0]), pa.array([1e-30])),
+    (pa.int8(), pa.array([3], pa.decimal128(9, 0)).cast(pa.decimal128(12, 2)), pa.array([0.25]).cast(pa.decimal128(12, 2))),
+    (pa.timestamp("us"), pa.array([1000], pa.timestamp("ns")), pa.array([1001], pa.timestamp("ns"))),
+    (pa.list_(pa.int16()), pa.array([[1, None]]), pa.array([[1 << 20]])),
+    (pa.struct({"x": pa.int8(), "y": pa.string()}), pa.array([{"x": 1}]), pa.array([{"x": 1000}])),
+], ids=str)
+@pytest.mark.quick(every=2)
+def test_an_append_takes_other_types_whose_values_fit(node, out, kind, fitting, misfit):
+    schema = pa.schema({"a": kind, "left_out": pa.string()})
+    put(node, out / "t/", schema.empty_table(), mode="create")
+    with pytest.raises(Invalid, match='"a".*exactly'):
+        put(node, out / "t/", pa.table({"a": misfit}), mode="append")
+    written = put(node, out / "t/", pa.table({"A": fitting}), mode="append")
+    assert out.read(written["url"].removeprefix(out / "")) == pa.table([fitting.cast(kind), pa.nulls(len(fitting), pa.string())], schema)

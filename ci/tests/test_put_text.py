@@ -24,6 +24,8 @@ FORMS = {
     "pipes": PLAIN.replace(",", "|"),
     "padded": PLAIN.replace(",", ", "),
     "empty last column": PLAIN.replace("\n", ",\n"),
+    "rows end in a delimiter": PLAIN.replace("5\n", "5,\n"),
+    "header ends in a delimiter": PLAIN.replace("price", "price,"),
     "sep": "sep=§\r\n" + PLAIN.replace(",", "§"),
     "german": "id;name;price\n1;Zoë €;1.234,50\n2;b;-0,25\n",
     "french": "id;name;price\n1;Zoë €;1\u202f234,5\n2;b;\u22120,25\n",
@@ -58,6 +60,27 @@ def test_forms_of_one_table(cli, form):
     (f"a\n{2**64 + 1}\n", "", [Decimal(2**64 + 1)], ""),
     (f"a\n{2**53 + 1}\n0.5\n", "", [Decimal(2**53 + 1), Decimal("0.5")], ""),
     (f"a\n{10**40 + 1}\n", "", [str(10**40 + 1)], ""),
+    ("a\n12E3\n7310\n", "", ["12E3", "7310"], ""),
+    ("a\n4812e07\n1.5\n", "", ["4812e07", "1.5"], ""),
+    ("a\n1E5\n7\n", "", ["1E5", "7"], ""),
+    ("a\n1e21\n0.5\n", "", [1e21, 0.5], ""),
+    ("a\n1.1\n1.10\n", "", ["1.1", "1.10"], 'line 3: "1.10"'),
+    ("a\n1.9\n1.10\n", "", [1.9, 1.1], 'line 3: "1.10"'),
+    ("a\n1.10\n2.25\n3\n", "", [1.1, 2.25, 3.0], ""),
+    ("a\n9999-12-31 23:59:59.9999999\n", "", ["9999-12-31 23:59:59.9999999"], "line 2"),
+    ("a\n9999-12-31 23:59:59.9999990\n", "", [datetime(9999, 12, 31, 23, 59, 59, 999_999)], ""),
+    ("a\n01.02.2026\n01/13/2026\n", "", [date(2026, 2, 1), date(2026, 1, 13)], ""),
+    ("a\n01.02.2026\n", "--date-order mdy", [date(2026, 1, 2)], ""),
+    ("a,b\n01/02/2026,01/13/2026\n", "", [date(2026, 1, 2)], ""),
+    ("a\n2026-07-01 12:00\n", "--type a=timestamptz --time-zone Europe/Zurich", [datetime(2026, 7, 1, 10, tzinfo=UTC)], ""),
+    ("a,b,c\n1\n2,x,y\n", "--short-rows", [1, 2], ""),
+    ("Anna,unknown,3\nTom,5,4\n", "", ["Tom"], "line 1 is read as the header"),
+    ("Anna,DE\nTom,DE\n", "", ["Tom"], "line 1 is read as the header"),
+    ("region,NA,EU\nx,1,2\n", "", ["x"], "line 1 is read as the header"),
+    *[(f"a\n{text}\n".encode(name), f"--encoding {name}", [text], "") for name, text in [
+        ("cp1250", "Łódź"), ("cp1251", "Москва"), ("iso-8859-15", "€"), ("mac_roman", "Größe"), ("cp932", "東京ソ"), ("gbk", "北京"), ("cp949", "서울"),
+    ]],
+    ('{"a": 1}\n{"b": "NaN", "a": NaN}\n{"a": -Infinity, "b": "-1"}', "", [1.0, math.nan, -math.inf], ""),
     ("a\n12E999\n", "", ["12E999"], ""),
     (f"a\n{0.1:.18e}\n{0.1 + 0.2}\n5e-324\n.5\n-Infinity\nnan\n", "", [0.1, 0.1 + 0.2, 5e-324, 0.5, -math.inf, math.nan], ""),
     ("a\n1,5\n2,25\n", "", [1.5, 2.25], ""),
@@ -110,6 +133,15 @@ def test_the_first_column(cli, text, flags, values, warning):
     ("a,b,a \n1,2,3\n", "", 1, 'two columns are called "a"'),
     ("a,b\n1,2\n\ufeffa,b\n", "", 3, "repeats the header"),
     ("1,x\n2,y\n", "", 1, "--no-header"),
+    *[(f"{first}\n{second}\n", "", 1, "--no-header") for first, second in [
+        ("007,Anna", "008,Tom"), ("Anna,NA,3", "Tom,5,4"), ("Anna,NULL", "Tom,5"), ("9:30,Anna", "9:45,Tom"), ("1.2.3,Anna", "1.2.4,Tom"),
+    ]],
+    ("a,b,c\n1,Smith, John,\n2,Doe,x\n", "", 3, "is 3, and 4 in the first row"),
+    ("a,b\n1,2,\n3,4,5\n", "", 3, "is 3, and 2"),
+    ("a,b\n1\n", "", 2, "--short-rows"),
+    *[(f"a,b\n{other},01/02/2026\n", "", 2, "--date-order") for other in ("31.12.2026", "31-12-2026")],
+    ("a\n31.12.2026\n01/02/2026\n", "", 3, "--date-order"),
+    (b"a\n\x82\n", "--encoding shift_jis", 2, "Shift_JIS"),
     ("Report\n\na;b\n1;2\n", "", 3, "--skip-lines"),
     ("Report,,\na,b,c\n1,2,3\n", "", 1, "--skip-lines"),
     ("a;b\n5;x\n1.234;y\n", "", 3, "--decimal"),
@@ -129,7 +161,7 @@ def test_the_first_column(cli, text, flags, values, warning):
     ('{"a": 1, "a": 2}', "", 1, "twice"),
     ('{"a": 1}\n{"a": 2', "", 2, "ends within"),
     ('{"a": 1} {"a": 2}', "", 1, "invalid JSON"),
-    ('{"a": NaN}', "", 1, "NaN"),
+    ('{"a": Nan}', "", 1, "Nan"),
     ('[{"a": 1}]', "", 1, "jq"),
     pytest.param('{"a":' * 100 + "1" + "}" * 100, "", 1, "nested", id="deep"),
     pytest.param("a\n" + "x" * (17 << 20), "", 2, "16 MiB", id="long"),
@@ -176,6 +208,25 @@ def test_an_append_takes_the_types_of_the_table(cli):
     assert '"n"' in cli.run(*append, stdin='{"zip": "1"}', status=1)[1]
     assert "other" in cli.run(*append, stdin='{"n": 1, "other": 1}', status=1)[1]
     assert cli.server.scan("scratch://typed").to_pylist() == [{"n": 1, "zip": "8001", "price": Decimal("2.5"), "day": None}] * 3
+
+
+@pytest.mark.parametrize("kind, text, flag, value", [
+    (pa.int64(), "00420", "--type a=int", 420),
+    (pa.int32(), "+4144668", "--type A=int", 4144668),
+    (pa.int64(), "1E5", "--type a=int", 100_000),
+    (pa.float64(), str(2**53 + 1), "--type a=float", 2.0**53),
+    (pa.float32(), "16777217", "--type a=Float32", 2.0**24),
+    (pa.timestamp("us", "UTC"), "2026-01-01 05:00:00", "--time-zone -02:00", datetime(2026, 1, 1, 7, tzinfo=UTC)),
+])
+def test_an_append_loses_something_only_with_a_flag(cli, kind, text, flag, value):
+    url = f"scratch://strict{next(cli.numbers)}"
+    create(cli, url, pa.schema({"a": kind, "left_out": pa.string()}).empty_table())
+    append = ("put", "-", url, "--mode", "append")
+    for rows, line in [(f"A\n{text}\n", 2), (f'{{"A": "{text}"}}', 1)]:
+        error = cli.run(*append, stdin=rows, status=1)[1]
+        assert f"line {line}: " in error and flag.split()[0] in error
+        cli.run(*append, *flag.split(), stdin=rows)
+    assert cli.server.scan(url).to_pylist() == [{"a": value, "left_out": None}] * 2
 
 
 def test_a_new_partition_takes_the_types_of_its_table(cli):

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -169,3 +170,20 @@ def test_the_manual_puts_with_plain_flight(nodes, capsys):
     exec(lines.replace("grpc://127.0.0.1:50051", nodes.any().uri), {})
     assert "Harbour" in capsys.readouterr().out
     assert nodes.total("stored_bytes") == 0
+
+
+def test_a_node_that_remembers_members_needs_one_of_them_or_the_operator(tmp_path):
+    flags = ("--scratch-capacity", "64MiB", "--data-directory", tmp_path)
+    server = Server(*flags, env={})
+    put(server, "scratch://t", ids(1))
+    server.stop()
+    shutil.copy(ROOT / "ci/released/peers-1/peers", tmp_path / "scratch")
+    server = Server(*flags, env={})
+    for request in (server.scan, lambda url: server.act("list", {"url": url}), lambda url: delete(server, url)):
+        with pytest.raises(flight.FlightUnavailableError, match="--scratch-alone"):
+            request("scratch://t")
+    server.stop()
+    for said in (("--scratch-alone", "on"), ()):
+        server = Server(*flags, *said, env={})
+        assert ids_at(server, "scratch://t") == [1]
+        server.stop()

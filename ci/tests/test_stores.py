@@ -350,6 +350,20 @@ def test_a_table_whose_metadata_names_the_clouds_urls(store, server, kind):
     assert ids_of(server.scan(url, version=first_version)) == [1, 2, 3]
 
 
+@pytest.mark.parametrize("store", AZURE[:1], indirect=True)
+def test_a_delta_table_where_a_listing_from_a_name_is_empty(store, server):
+    """OneLake responds so."""
+    written = types.SimpleNamespace(objects={})
+    writer = Delta(written, "s3://lake/stores/onelake", {"id": "long"})
+    writer.append({"id": [1]})
+    for key, data in written.objects.items():
+        store.put(key, data)
+    empty = Response(200, b"<EnumerationResults><Blobs/><NextMarker/></EnumerationResults>")
+    store.intercept = lambda request: empty if "startFrom" in request.query else None
+    assert server.scan(f"{store.root}/stores/onelake/").to_pydict() == {"id": [1]}
+    assert any("startFrom" in request.query for request in store.requests)
+
+
 @pytest.fixture(scope="module")
 def analyst(stores, serving, tmp_path_factory):
     """May read `risk/` of each store, and `audit/`, which the role names in another spelling."""

@@ -26,7 +26,7 @@ use crate::cluster::{Cluster, ClusterConfig, Environment, GossipKeys, GossipTimi
 use crate::connections::stop_requested;
 use crate::engine::{Engine, EngineConfig};
 use crate::flight::{FlightPort, FlightcacheService, PortBounds, UnixSocket, serve};
-use crate::object::{SourceConfig, SourceRegistry};
+use crate::object::{SourceConfig, SourceDefaults, SourceRegistry};
 use crate::readiness::Readiness;
 use crate::reload::Reloader;
 use crate::scratch::ClusterHost;
@@ -118,7 +118,12 @@ impl Server {
             }
         };
         let engine = EngineConfig { connect: peer_options(settings, &access), ..settings.engine() };
-        let mut sources = sources.with_stale_if_error(settings.stale_if_error);
+        let mut sources = sources.with_stale_if_error(settings.stale_if_error).with_defaults(SourceDefaults {
+            freshness: settings.freshness,
+            timeout: settings.store_timeout,
+            retries: settings.store_retries,
+            metrics: Arc::clone(&metrics),
+        });
         let cluster = Arc::new(cluster);
         let node = identity.as_ref().map_or_else(|| cluster.node_id().to_owned(), |identity| identity.uuid.to_string());
         let (scratch_host, removed_parts) = ClusterHost::new(Arc::clone(&cluster), node.clone());
@@ -361,7 +366,18 @@ async fn open_scratch(settings: &Settings, node: String, host: Arc<ClusterHost>)
         repair_bytes_per_second: settings.scratch_repair_rate.as_u64(),
         seed: rand::random(),
     };
-    let opened = tokio::task::spawn_blocking(move || Scratch::open(config, host)).await;
+    let is_alone = settings.scratch_alone;
+    let open = move || {
+        let scratch = Scratch::open(config, host)?;
+        if is_alone {
+            tracing::warn!(
+                "scratch_alone is on, so datasets that were deleted while this node was down reappear; turn it off again"
+            );
+            scratch.forget_peers()?;
+        }
+        Ok(scratch)
+    };
+    let opened = tokio::task::spawn_blocking(open).await;
     opened.map_err(|e| Error::internal(format!("opening the scratch datasets: {e}")))?
 }
 

@@ -59,6 +59,7 @@ const NO_SQL_TIMEOUT: Duration = Duration::from_hours(24 * 365 * 10);
 /// Everything that can be set. Field names are the keys of the TOML file.
 #[derive(Clone, Debug, Args, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "they are switches")]
 pub struct Settings {
     /// Address of the Flight service, such as 0.0.0.0:50051 or localhost:50051.
     #[arg(long, env = "FLIGHTCACHE_LISTEN", value_name = "ADDR", value_parser = values::address_or_port)]
@@ -270,6 +271,10 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_SCRATCH_REPAIR_DELAY", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub scratch_repair_delay: Duration,
+    /// Says that the cluster's other nodes are gone, so this one serves its datasets without hearing from them [default: off].
+    #[arg(long, env = "FLIGHTCACHE_SCRATCH_ALONE", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
+    #[serde(with = "keys::switch")]
+    pub scratch_alone: bool,
     /// Bytes a second that this node reads to rebuild shards [default: 64MiB].
     #[arg(long, env = "FLIGHTCACHE_SCRATCH_REPAIR_RATE", value_name = "BYTES", value_parser = values::rate)]
     #[serde(with = "keys::rate")]
@@ -400,6 +405,7 @@ impl Default for Settings {
             scratch_ttl: Duration::from_hours(24),
             scratch_max_ttl: Duration::from_hours(7 * 24),
             scratch_repair_delay: Duration::from_secs(10),
+            scratch_alone: false,
             scratch_repair_rate: ByteSize::mib(64),
             sources: Vec::new(),
             tables: BTreeMap::new(),

@@ -1,11 +1,14 @@
 //! The flags that override what is guessed about an input.
 
+use arrow::array::timezone::Tz;
 use arrow::datatypes::{DataType, Decimal128Type, Field, SchemaRef, TimeUnit, validate_decimal_precision_and_scale};
 use clap::{Args, ValueEnum};
+use encoding_rs::Encoding;
 use flightcache::{Error, Result};
+use flightcache_server::table::column_position;
 
+use super::convert::Spelling;
 use super::date::DateOrder;
-use super::lines::Encoding;
 use super::number::DecimalMark;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -33,15 +36,18 @@ pub(crate) struct InputArgs {
     /// Read every column without a --type as text.
     #[arg(long)]
     all_text: bool,
-    /// The encoding of text without a byte order mark.
-    #[arg(long, value_enum, ignore_case = true)]
-    pub(super) encoding: Option<Encoding>,
+    /// The encoding of text without a byte order mark, such as utf-8, utf-16, windows-1250, iso-8859-15, gbk or euc-kr.
+    #[arg(long, value_parser = super::lines::encoding)]
+    pub(super) encoding: Option<&'static Encoding>,
     /// Leave out so many lines at the start, such as a title.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(super) skip_lines: u64,
     /// How to read 01/02/2026.
     #[arg(long, value_enum)]
     pub(super) date_order: Option<DateOrder>,
+    /// The zone of times without an offset in a column of instants, such as UTC or Europe/Zurich.
+    #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
+    time_zone: Option<Tz>,
     /// CSV: the character between cells, or `tab`.
     #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
     pub(super) delimiter: Option<char>,
@@ -63,6 +69,9 @@ pub(crate) struct InputArgs {
     /// CSV: keep the rows whose cells are all empty.
     #[arg(long)]
     pub(super) keep_empty_rows: bool,
+    /// CSV: a row may lack its last cells. They are NULL.
+    #[arg(long)]
+    pub(super) short_rows: bool,
     /// The schema of the table that the input is appended to.
     #[arg(skip)]
     pub(super) table: Option<SchemaRef>,
@@ -79,6 +88,7 @@ impl InputArgs {
             ("no-header", self.no_header),
             ("no-quotes", self.no_quotes),
             ("keep-empty-rows", self.keep_empty_rows),
+            ("short-rows", self.short_rows),
         ];
         let of_text = [
             ("type", !self.types.is_empty()),
@@ -86,6 +96,7 @@ impl InputArgs {
             ("encoding", self.encoding.is_some()),
             ("skip-lines", self.skip_lines > 0),
             ("date-order", self.date_order.is_some()),
+            ("time-zone", self.time_zone.is_some()),
         ];
         let ignored = match format {
             InputFormat::Csv | InputFormat::Tsv => Vec::new(),
@@ -96,23 +107,43 @@ impl InputArgs {
         given.map_or(Ok(()), |(flag, _)| Err(Error::invalid(format!("--{flag} does not apply to the format {format:?}"))))
     }
 
+    /// The table's spelling of a name that may differ from it in case.
+    pub(super) fn column_name<'a>(&'a self, name: &'a str) -> &'a str {
+        self.table_field(name).map_or(name, |field| field.name())
+    }
+
+    fn table_field(&self, name: &str) -> Option<&Field> {
+        self.table.as_ref()?.fields().get(self.position(name)).map(AsRef::as_ref)
+    }
+
+    fn flagged_type(&self, name: &str) -> Option<DataType> {
+        let given = self.types.iter().rfind(|(column, _)| self.column_name(column) == self.column_name(name));
+        given.map(|(_, data_type)| data_type.clone()).or(self.all_text.then_some(DataType::Utf8))
+    }
+
     /// A column as the flags or the table declare it.
     pub(super) fn declared(&self, name: &str) -> Option<Field> {
-        let given = self.types.iter().rfind(|(column, _)| column == name).map(|(_, data_type)| data_type.clone());
-        match given.or(self.all_text.then_some(DataType::Utf8)) {
-            Some(data_type) => Some(Field::new(name, data_type, true)),
-            None => self.table.as_ref()?.field_with_name(name).ok().cloned(),
+        self.flagged_type(name).map(|data_type| Field::new(name, data_type, true)).or_else(|| self.table_field(name).cloned())
+    }
+
+    /// How a column is read, as far as the flags say.
+    pub(super) fn spelling(&self, name: &str) -> Spelling {
+        Spelling {
+            mark: DecimalMark::Point,
+            order: self.date_order,
+            zone: self.time_zone,
+            is_strict: self.table_field(name).is_some() && self.flagged_type(name).is_none(),
         }
     }
 
     /// Sorts columns as the table has them. Others come last.
     pub(super) fn position(&self, name: &str) -> usize {
-        self.table.as_ref().and_then(|table| table.fields().find(name)).map_or(usize::MAX, |(index, _)| index)
+        self.table.as_ref().and_then(|table| column_position(table.fields(), name)).unwrap_or(usize::MAX)
     }
 
     /// Refuses a `--type` of a column that the input lacks.
     pub(super) fn check_types(&self, has_column: impl Fn(&str) -> bool) -> Result<()> {
-        let unknown = self.types.iter().find(|(name, _)| !has_column(name));
+        let unknown = self.types.iter().find(|(name, _)| !has_column(self.column_name(name)));
         unknown.map_or(Ok(()), |(name, _)| Err(Error::invalid(format!("--type names the column {name:?}, which is not there"))))
     }
 }

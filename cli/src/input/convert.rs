@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 
+use arrow::array::timezone::Tz;
 use arrow::array::{Array as _, ArrayRef, StringArray, StringBuilder, new_null_array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, TimeUnit};
-use chrono::{NaiveTime, Timelike as _};
+use chrono::{NaiveTime, Offset as _, TimeZone as _, Timelike as _};
 use flightcache::{Error, Result};
 
 use super::date::{DateOrder, Moment, time_of_day};
@@ -21,6 +22,10 @@ pub(super) struct Spelling {
     pub(super) mark: DecimalMark,
     /// Without it, only dates that mean one thing are read.
     pub(super) order: Option<DateOrder>,
+    /// That of times without an offset.
+    pub(super) zone: Option<Tz>,
+    /// The type is a table's, and no flag names it. So no value may lose a digit, or gain a zone.
+    pub(super) is_strict: bool,
 }
 
 pub(super) fn is_null_word(text: &str) -> bool {
@@ -42,7 +47,12 @@ pub(super) fn convert(texts: &StringArray, lines: &[u64], field: &Field, spellin
     let mut respelled = StringBuilder::with_capacity(texts.len(), texts.value_data().len());
     for (row, text) in texts.iter().enumerate() {
         match text.map(str::trim).filter(|text| !is_null_word(text)) {
-            Some(text) => respelled.append_value(spelling.respell(text, data_type).ok_or_else(|| refuse(row))?),
+            Some(text) => {
+                if let Some(loss) = spelling.loss(text, field) {
+                    return Err(at_line(lines[row], format!("{} in the column {:?} {loss}", quoted(text), field.name())));
+                }
+                respelled.append_value(spelling.respell(text, data_type).ok_or_else(|| refuse(row))?);
+            }
             None => respelled.append_null(),
         }
     }
@@ -71,6 +81,28 @@ pub(super) fn check_nulls(array: ArrayRef, lines: &[u64], field: &Field) -> Resu
 }
 
 impl Spelling {
+    /// What a value would lose in a table's column, and the flag that allows it.
+    fn loss(self, text: &str, field: &Field) -> Option<String> {
+        let data_type = field.data_type();
+        if !self.is_strict {
+            return None;
+        }
+        if matches!(data_type, DataType::Timestamp(_, Some(_))) {
+            let lacks_zone = self.zone.is_none() && self.moment(text)?.offset.is_none();
+            return lacks_zone.then(|| "has no offset, and the table has instants: add --time-zone, such as UTC".to_owned());
+        }
+        let number = Number::parse(text, self.mark).filter(|_| data_type.is_numeric())?;
+        let is_rounded = match data_type {
+            DataType::Float32 => !number.fits::<f32>(),
+            DataType::Float64 => !number.fits_f64(),
+            _ => false,
+        };
+        let is_code = number.is_code() || (number.has_bare_exponent && !data_type.is_floating());
+        let loss =
+            if is_code { "looks like a code, and would lose its spelling" } else { is_rounded.then_some("would be rounded")? };
+        Some(format!("{loss} as the table's {data_type}. --type \"{}={data_type}\" allows that", field.name()))
+    }
+
     /// The value as Arrow reads it. `None` if the type cannot hold it.
     fn respell<'a>(self, text: &'a str, data_type: &DataType) -> Option<Cow<'a, str>> {
         use DataType::{Boolean, Date32, Date64, Decimal32, Decimal64, Decimal128, Decimal256, Float32, Float64, Time32, Time64};
@@ -92,7 +124,13 @@ impl Spelling {
             }
             DataType::Timestamp(unit, zone) => {
                 let fits = |moment: &Moment| holds(*unit, moment.nanoseconds()) && (zone.is_some() || moment.offset.is_none());
-                self.moment(text).filter(fits)?.to_string()
+                let mut moment = self.moment(text).filter(fits)?;
+                if let Some(stated) = self.zone.filter(|_| zone.is_some() && moment.offset.is_none()) {
+                    // Clocks skip some times, and repeat others.
+                    let local = moment.date.and_time(moment.time.unwrap_or_default());
+                    moment.offset = Some(stated.offset_from_local_datetime(&local).single()?.fix());
+                }
+                moment.to_string()
             }
             Time32(unit) | Time64(unit) => time_of_day(text).filter(|time| holds(*unit, time.nanosecond()))?.to_string(),
             _ => return None,
@@ -104,7 +142,7 @@ impl Spelling {
         if let Some(order) = self.order {
             return Moment::parse(text, order);
         }
-        match (Moment::parse(text, DateOrder::Dmy), Moment::parse(text, DateOrder::Mdy)) {
+        match (Moment::parse(text, DateOrder::Dmy), Moment::parse(text, DateOrder::InferredMdy)) {
             (Some(one), Some(other)) => (one == other).then_some(one),
             (one, other) => one.or(other),
         }

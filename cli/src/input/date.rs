@@ -13,6 +13,9 @@ pub(super) enum DateOrder {
     Dmy,
     /// The month comes first.
     Mdy,
+    /// Values show that the month comes first. That says nothing of dates with points, which begin with the day.
+    #[value(skip)]
+    InferredMdy,
 }
 
 /// It displays as ISO 8601.
@@ -21,10 +24,12 @@ pub(super) struct Moment {
     pub(super) date: NaiveDate,
     pub(super) time: Option<NaiveTime>,
     pub(super) offset: Option<FixedOffset>,
+    /// What stands between day and month, if the year comes last.
+    pub(super) separator: Option<char>,
 }
 
 impl Moment {
-    /// A year has four digits. If it comes last, `order` applies; dates with points are never month first.
+    /// A year has four digits. If it comes last, `order` applies.
     pub(super) fn parse(text: &str, order: DateOrder) -> Option<Self> {
         let (date, rest) = text.split_once([' ', 'T']).map_or((text, None), |(date, rest)| (date, Some(rest)));
         let separator = date.chars().find(|c| !c.is_ascii_digit()).filter(|c| matches!(c, '-' | '/' | '.'))?;
@@ -32,12 +37,14 @@ impl Moment {
         let (second, third) = others.split_once(separator)?;
         let [year, month, day] = match (first.len(), third.len(), order) {
             (4, ..) if separator != '.' => [first, second, third],
+            (_, 4, DateOrder::InferredMdy) if separator == '.' => [third, second, first],
             (_, 4, DateOrder::Dmy) => [third, second, first],
-            (_, 4, DateOrder::Mdy) if separator != '.' => [third, first, second],
+            (_, 4, _) => [third, first, second],
             _ => return None,
         };
         let date = NaiveDate::from_ymd_opt(digits(year, 4)? as i32, digits(month, 2)?, digits(day, 2)?)?;
-        let Some(rest) = rest else { return Some(Self { date, time: None, offset: None }) };
+        let separator = (first.len() != 4).then_some(separator);
+        let Some(rest) = rest else { return Some(Self { date, time: None, offset: None, separator }) };
         let (time, zone) = rest.split_at(rest.find(['+', '-', 'Z', 'U']).unwrap_or(rest.len()));
         let offset = match (zone, zone.len()) {
             ("", _) => None,
@@ -47,7 +54,14 @@ impl Moment {
             (_, 6) if zone.as_bytes()[3] == b':' => Some(zone.parse().ok()?),
             _ => return None,
         };
-        Some(Self { date, time: Some(time_of_day(time.trim_end())?), offset })
+        Some(Self { date, time: Some(time_of_day(time.trim_end())?), offset, separator })
+    }
+
+    /// Whether 64 bits of nanoseconds reach it, which span the years 1677 to 2262.
+    pub(super) fn fits_nanoseconds(&self) -> bool {
+        let local = self.date.and_time(self.time.unwrap_or_default());
+        let utc = self.offset.map_or(Some(local), |offset| local.checked_sub_offset(offset));
+        utc.and_then(|utc| utc.and_utc().timestamp_nanos_opt()).is_some()
     }
 
     /// The fraction of its second.

@@ -6,6 +6,7 @@
 //! 2. If both remain and give different values, the way that the file's other columns show counts.
 //! 3. Otherwise the column is ambiguous.
 
+use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, TimeUnit};
@@ -16,14 +17,16 @@ use super::number::{DecimalMark, Number, is_non_finite};
 use super::quoted;
 
 pub(super) const MARKS: [DecimalMark; 2] = [DecimalMark::Point, DecimalMark::Comma];
-pub(super) const ORDERS: [DateOrder; 2] = [DateOrder::Dmy, DateOrder::Mdy];
+pub(super) const ORDERS: [DateOrder; 2] = [DateOrder::Dmy, DateOrder::InferredMdy];
+/// A column of more distinct fractions is not searched for two spellings of one number.
+const MAX_VERSIONS: usize = 256;
 
 /// The first value of some kind: its line, and its text for a message.
 #[derive(Default)]
 pub(super) struct Example(pub(super) Option<(u64, String)>);
 
 impl Example {
-    fn note(&mut self, is_one: bool, line: u64, text: &str) {
+    pub(super) fn note(&mut self, is_one: bool, line: u64, text: &str) {
         if is_one && self.0.is_none() {
             self.0 = Some((line, quoted(text)));
         }
@@ -74,7 +77,7 @@ pub(super) struct NumberRange {
     exceeds_f64: bool,
     is_real: bool,
     /// NaN or an infinity.
-    has_non_finite: bool,
+    pub(super) has_non_finite: bool,
 }
 
 impl NumberRange {
@@ -101,33 +104,83 @@ impl NumberRange {
     }
 }
 
+/// Whether zeros at the end of fractions mean something, as in the versions 1.1 and 1.10.
+#[derive(Default)]
+pub(super) struct TrailingZeros {
+    /// The digits of each short fraction, by its value.
+    lengths: HashMap<(u16, u16), usize>,
+    /// A second spelling of a number.
+    pub(super) twin: Example,
+    padded: Example,
+    longest_padded: usize,
+    shortest: Option<usize>,
+}
+
+impl TrailingZeros {
+    fn observe(&mut self, number: &Number<'_>, line: u64, text: &str) {
+        let length = number.fraction.len();
+        let significant = number.fraction.trim_end_matches('0');
+        if significant.is_empty() || number.exponent.is_some() {
+            return;
+        }
+        self.shortest = Some(self.shortest.map_or(length, |shortest| shortest.min(length)));
+        if significant.len() < length {
+            self.padded.note(true, line, text);
+            self.longest_padded = self.longest_padded.max(length);
+        }
+        if self.lengths.len() < MAX_VERSIONS
+            && length <= 4
+            && text.starts_with(|first: char| first.is_ascii_digit())
+            && let (Ok(whole), Ok(fraction)) = (number.whole.parse(), number.fraction.parse::<u16>())
+        {
+            let first = *self.lengths.entry((whole, fraction * 10_u16.pow(4 - length as u32))).or_insert(length);
+            self.twin.note(first != length, line, text);
+        }
+    }
+
+    /// A value whose last zero is no padding to a fixed width, as another one is shorter.
+    pub(super) fn doubtful(&self) -> Option<&Example> {
+        (self.shortest? < self.longest_padded).then_some(&self.padded)
+    }
+}
+
 /// What the cells of one column of CSV have shown.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Evidence {
     /// Cells that are neither empty nor a word for NULL.
     pub(super) values: u64,
     pub(super) null_word: Example,
+    /// A cell that equals the first one of its column.
+    pub(super) repeated_name: Example,
     booleans: u64,
     /// By [`MARKS`].
     pub(super) numbers: Ways,
     ranges: [NumberRange; 2],
     /// A number with marks between its thousands.
     pub(super) grouped: [Example; 2],
+    pub(super) zeros: [TrailingZeros; 2],
     has_code: bool,
+    /// Such as `1E5`. That is a code, unless another value is a float beyond doubt.
+    has_bare_exponent: bool,
+    has_float: bool,
     /// Such as 192.168.100.200, which could have points between its thousands.
     addresses: u64,
     /// By [`ORDERS`].
     pub(super) dates: Ways,
+    /// That of the first date whose order matters.
+    pub(super) separator: Option<char>,
     has_time: bool,
     has_nanoseconds: bool,
+    beyond_nanoseconds: Example,
     offsets: u64,
     /// A time with an offset after one without, or the reverse.
     pub(super) mixed_offset: Example,
 }
 
 impl Evidence {
-    /// `text` is trimmed.
-    pub(super) fn observe(&mut self, line: u64, text: &str) {
+    /// `text` is trimmed. A stated `order` is the only way to read dates.
+    pub(super) fn observe(&mut self, line: u64, text: &str, order: Option<DateOrder>) {
         if is_null_word(text) {
             return self.null_word.note(!text.is_empty(), line, text);
         }
@@ -147,12 +200,17 @@ impl Evidence {
             let Some(number) = number else { continue };
             self.ranges[way].observe(number);
             self.grouped[way].note(number.is_grouped(), line, text);
+            self.zeros[way].observe(number, line, text);
             self.has_code |= number.is_code();
+            self.has_bare_exponent |= number.has_bare_exponent;
+            self.has_float |= !number.is_integer() && !number.has_bare_exponent;
             self.addresses += u64::from(number.is_grouped() && text.parse::<Ipv4Addr>().is_ok());
         }
-        let dates = ORDERS.map(|order| if is_word || is_number { None } else { Moment::parse(text, order) });
+        let dates = ORDERS.map(|way| if is_word || is_number { None } else { Moment::parse(text, order.unwrap_or(way)) });
         self.dates.observe(&dates, line, text);
         if let Some(moment) = dates.iter().flatten().next() {
+            self.separator = self.separator.or(moment.separator.filter(|separator| *separator != '.'));
+            self.beyond_nanoseconds.note(!moment.fits_nanoseconds(), line, text);
             self.has_time |= moment.time.is_some();
             self.has_nanoseconds |= !moment.nanoseconds().is_multiple_of(1000);
             self.offsets += u64::from(moment.offset.is_some());
@@ -162,13 +220,18 @@ impl Evidence {
 
     /// Whether the values are identifiers that only look like numbers.
     pub(super) fn is_code(&self) -> bool {
-        self.has_code || self.addresses == self.values
+        self.has_code || (self.has_bare_exponent && !self.has_float) || self.addresses == self.values
+    }
+
+    /// A time that only microseconds reach, in a column that needs nanoseconds.
+    pub(super) fn unreachable_time(&self) -> Option<&Example> {
+        (self.has_nanoseconds && self.beyond_nanoseconds.0.is_some()).then_some(&self.beyond_nanoseconds)
     }
 
     /// The type for one way to read numbers and one to read dates.
     pub(super) fn data_type(&self, mark: usize, order: usize) -> DataType {
         let unit = if self.has_nanoseconds { TimeUnit::Nanosecond } else { TimeUnit::Microsecond };
-        if self.values == 0 || self.is_code() {
+        if self.values == 0 || self.is_code() || self.zeros[mark].twin.0.is_some() || self.unreachable_time().is_some() {
             DataType::Utf8
         } else if self.booleans == self.values {
             DataType::Boolean

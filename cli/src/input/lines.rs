@@ -1,8 +1,8 @@
-//! Numbered lines of bounded length, in UTF-8, UTF-16 or Windows-1252. They keep their ends, which are data within a quoted cell.
+//! Numbered lines of bounded length, in UTF-8, UTF-16 or a code page. They keep their ends, which are data within a quoted cell.
 
 use std::io::{BufRead, BufReader, Cursor, Read};
 
-use clap::ValueEnum;
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use flightcache::{Error, Result};
 use flightcache_traces::Utf16;
 
@@ -10,27 +10,38 @@ use super::{InputArgs, Progress, at_line, unreadable};
 
 /// The longest line, and the longest row of several lines.
 pub(super) const MAX_LINE_BYTES: usize = 16 << 20;
-/// The bytes 0x80 to 0x9F. The others are their own code points.
-const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
 /// So many bytes beyond ASCII in a row suggest another script's code page.
 const FOREIGN_RUN_BYTES: usize = 4;
 
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum Encoding {
-    #[value(name = "utf-8", alias = "utf8")]
-    Utf8,
-    #[value(name = "utf-16le", alias = "utf-16")]
-    Utf16Le,
-    #[value(name = "utf-16be")]
-    Utf16Be,
-    #[value(name = "windows-1252", aliases = ["cp1252", "latin1", "iso-8859-1"])]
-    Windows1252,
+/// The encoding with a label of the WHATWG Encoding Standard, or with one of Python's and Windows' other names.
+pub(super) fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
+    let name = name.trim().to_ascii_lowercase().replace('_', "-");
+    let label = match name.as_str() {
+        "utf-8-sig" => "utf-8",
+        "utf-16-le" => "utf-16le",
+        "utf-16-be" => "utf-16be",
+        "latin-1" => "latin1",
+        "latin9" | "latin-9" => "iso-8859-15",
+        "mac-roman" | "macroman" => "macintosh",
+        "cp874" => "windows-874",
+        "cp932" => "shift-jis",
+        "cp936" => "gbk",
+        "cp949" => "euc-kr",
+        "cp950" => "big5",
+        label => label,
+    };
+    // Lines are split before they are decoded.
+    let is_read = |encoding: &&'static Encoding| encoding.is_ascii_compatible() || [UTF_16LE, UTF_16BE].contains(encoding);
+    let known = Encoding::for_label(label.as_bytes()).filter(is_read);
+    known.ok_or(
+        "it is no encoding such as utf-8, utf-16, windows-1250 to 1258, iso-8859-2, macintosh, shift_jis, gbk, big5 or euc-kr",
+    )
 }
 
 pub(super) struct Lines {
     input: Box<dyn BufRead + Send>,
     /// If nothing states it, the first line that is not ASCII decides, and all others must agree.
-    encoding: Option<Encoding>,
+    encoding: Option<&'static Encoding>,
     /// The line that decided for Windows-1252.
     guessed_at: Option<u64>,
     /// That of the last line read, from 1.
@@ -43,17 +54,17 @@ impl Lines {
         input.by_ref().take(4).read_to_end(&mut start).map_err(unreadable)?;
         let (mark_bytes, encoding) = match start[..] {
             [0xFF, 0xFE, 0, 0] | [0, 0, 0xFE, 0xFF] => return Err(Error::invalid("it is UTF-32: save it as UTF-8")),
-            [0xEF, 0xBB, 0xBF, ..] => (3, Some(Encoding::Utf8)),
-            [0xFF, 0xFE, ..] => (2, Some(Encoding::Utf16Le)),
-            [0xFE, 0xFF, ..] => (2, Some(Encoding::Utf16Be)),
-            [1..=0xFF, 0, 1..=0xFF, 0] => (0, args.encoding.or(Some(Encoding::Utf16Le))),
-            [0, 1..=0xFF, 0, 1..=0xFF] => (0, args.encoding.or(Some(Encoding::Utf16Be))),
+            [0xEF, 0xBB, 0xBF, ..] => (3, Some(UTF_8)),
+            [0xFF, 0xFE, ..] => (2, Some(UTF_16LE)),
+            [0xFE, 0xFF, ..] => (2, Some(UTF_16BE)),
+            [1..=0xFF, 0, 1..=0xFF, 0] => (0, args.encoding.or(Some(UTF_16LE))),
+            [0, 1..=0xFF, 0, 1..=0xFF] => (0, args.encoding.or(Some(UTF_16BE))),
             _ => (0, args.encoding),
         };
         let input = BufReader::with_capacity(64 << 10, Cursor::new(start.split_off(mark_bytes)).chain(input));
         let input: Box<dyn BufRead + Send> = match encoding {
-            Some(Encoding::Utf16Le) => Box::new(BufReader::new(Utf16::new(input, u16::from_le_bytes))),
-            Some(Encoding::Utf16Be) => Box::new(BufReader::new(Utf16::new(input, u16::from_be_bytes))),
+            Some(encoding) if encoding == UTF_16LE => Box::new(BufReader::new(Utf16::new(input, u16::from_le_bytes))),
+            Some(encoding) if encoding == UTF_16BE => Box::new(BufReader::new(Utf16::new(input, u16::from_be_bytes))),
             _ => Box::new(input),
         };
         let mut lines = Self { input, encoding, guessed_at: None, number: 0 };
@@ -91,12 +102,13 @@ impl Lines {
         let is_ascii = line.is_ascii();
         if self.encoding.is_none() && !is_ascii {
             self.guessed_at = str::from_utf8(&line).is_err().then_some(self.number);
-            self.encoding = Some(if self.guessed_at.is_some() { Encoding::Windows1252 } else { Encoding::Utf8 });
+            self.encoding = Some(if self.guessed_at.is_some() { WINDOWS_1252 } else { UTF_8 });
         }
-        if is_ascii || self.encoding != Some(Encoding::Windows1252) {
-            let encoding = if self.encoding == Some(Encoding::Utf8) { "UTF-8" } else { "UTF-16" };
-            return String::from_utf8(line)
-                .map_err(|_| at_line(self.number, format!("it is not valid {encoding}; see --encoding")));
+        let encoding = self.encoding.unwrap_or(UTF_8);
+        let invalid = || at_line(self.number, format!("it is not valid {}; see --encoding", encoding.name()));
+        // UTF-16 has become UTF-8 by now.
+        if is_ascii || encoding.output_encoding() == UTF_8 {
+            return String::from_utf8(line).map_err(|_| invalid());
         }
         if let Some(first) = self.guessed_at {
             if line.split(u8::is_ascii).any(|run| run.len() >= FOREIGN_RUN_BYTES) {
@@ -107,8 +119,7 @@ impl Lines {
                 return Err(at_line(first, format!("it is not valid UTF-8, as line {} is; see --encoding", self.number)));
             }
         }
-        let special = |byte: u8| WINDOWS_1252.chars().nth(usize::from(byte.checked_sub(0x80)?));
-        Ok(line.into_iter().map(|byte| special(byte).unwrap_or(char::from(byte))).collect())
+        encoding.decode_without_bom_handling_and_without_replacement(&line).map(String::from).ok_or_else(invalid)
     }
 
     pub(super) fn warn_of_guess(&self, progress: &Progress) {

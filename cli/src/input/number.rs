@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::str::FromStr;
 
 use clap::ValueEnum;
 
@@ -27,6 +28,8 @@ pub(super) struct Number<'a> {
     pub(super) whole: Cow<'a, str>,
     pub(super) fraction: &'a str,
     pub(super) exponent: Option<i16>,
+    /// It has nothing but digits around an `e`, as `1e5` and the code `12E3` have.
+    pub(super) has_bare_exponent: bool,
 }
 
 impl<'a> Number<'a> {
@@ -47,7 +50,8 @@ impl<'a> Number<'a> {
         }
         let whole =
             if is_digits(whole) { whole.into() } else { ungroup(whole, group_mark).filter(|_| exponent.is_none())?.into() };
-        Some(Self { sign, whole, fraction, exponent })
+        let has_bare_exponent = exponent.is_some() && sign.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        Some(Self { sign, whole, fraction, exponent, has_bare_exponent })
     }
 
     pub(super) fn is_integer(&self) -> bool {
@@ -59,9 +63,9 @@ impl<'a> Number<'a> {
         matches!(self.whole, Cow::Owned(_))
     }
 
-    /// Whether it has a leading zero or plus sign that means something, as in `007` and `+41446681800`.
+    /// Whether no program writes a number so: `007`, `+41446681800`, `12E3`.
     pub(super) fn is_code(&self) -> bool {
-        (self.whole.len() > 1 && self.whole.starts_with('0'))
+        (self.whole.len() > 1 && (self.whole.starts_with('0') || self.has_bare_exponent))
             || (self.sign == "+" && self.is_integer() && self.whole.len() >= TELEPHONE_DIGITS)
     }
 
@@ -71,13 +75,15 @@ impl<'a> Number<'a> {
 
     /// Whether the nearest `f64` gives all its digits back.
     pub(super) fn fits_f64(&self) -> bool {
-        if self.whole.len() + self.fraction.len() <= f64::DIGITS as usize && self.exponent.is_none() {
-            return true;
-        }
+        (self.whole.len() + self.fraction.len() <= f64::DIGITS as usize && self.exponent.is_none()) || self.fits::<f64>()
+    }
+
+    /// Whether the nearest float of a type gives all its digits back.
+    pub(super) fn fits<F: FromStr + fmt::LowerExp>(&self) -> bool {
         let digits = [&self.whole, self.fraction].concat();
         let digits = digits.trim_matches('0');
         let Some(decimals) = digits.len().checked_sub(1) else { return true };
-        let (Ok(value), ..1000) = (self.to_string().parse::<f64>(), decimals) else { return false };
+        let (Ok(value), ..1000) = (self.to_string().parse::<F>(), decimals) else { return false };
         let has_digits =
             |text: String| text.bytes().take_while(|byte| *byte != b'e').filter(u8::is_ascii_digit).eq(digits.bytes());
         has_digits(format!("{value:e}")) || has_digits(format!("{value:.decimals$e}"))

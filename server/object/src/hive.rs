@@ -2,10 +2,13 @@
 
 use arrow::datatypes::{DataType, Field};
 use chrono::NaiveDate;
-use percent_encoding::percent_decode_str;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 /// What writers call the directory of NULLs: Hive, Spark and pyarrow the first, `DuckDB` the second.
 const NULLS: [&str; 2] = ["__HIVE_DEFAULT_PARTITION__", "NULL"];
+
+/// All but the unreserved characters of RFC 3986, as pyarrow and `DuckDB` have it.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The partition columns of a set of objects, in the order in which their directories nest.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -33,6 +36,16 @@ pub fn directories(key: &str) -> impl Iterator<Item = (String, Option<String>)> 
         let decode = |text: &str| percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Into::into);
         Some((decode(name), (!NULLS.contains(&value)).then(|| decode(value))))
     })
+}
+
+/// The name of the directory that [`directories`] reads as this column and value.
+pub fn directory(name: &str, value: Option<&str>) -> String {
+    let value = match value {
+        None => NULLS[0].to_owned(),
+        Some(text) if NULLS.contains(&text) => format!("%{:02X}{}", text.as_bytes()[0], &text[1..]),
+        Some(text) => utf8_percent_encode(text, ESCAPED).to_string(),
+    };
+    format!("{}={value}", utf8_percent_encode(name, ESCAPED))
 }
 
 impl HiveColumns {

@@ -121,7 +121,21 @@ pub(super) fn metas_beginning<'a>(
         // The library drops a blob whose name is the whole prefix.
         (Backend::Remote(Remote { cloud: Cloud::Azure, pages: store, .. }), _) => {
             let last_bytes = name.chars().next_back().map_or(0, char::len_utf8);
-            pages(&**store, &beginning[..beginning.len() - last_bytes], after)
+            let beginning = &beginning[..beginning.len() - last_bytes];
+            let metas = async_stream::try_stream! {
+                // OneLake responds to `startFrom` with an empty listing.
+                let mut is_in_doubt = after.is_some();
+                for await meta in pages(&**store, beginning, after) {
+                    is_in_doubt = false;
+                    yield meta?;
+                }
+                if is_in_doubt {
+                    for await meta in pages(&**store, beginning, None) {
+                        yield meta?;
+                    }
+                }
+            };
+            metas.boxed()
         }
         (Backend::Remote(remote), _) => pages(&*remote.pages, beginning, after),
         (Backend::Files(files), Ok(directory)) => files.list_beginning(&directory, name),

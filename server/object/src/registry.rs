@@ -1,5 +1,6 @@
 //! The object-store roots that the operator declared. Nothing outside them can be read.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use super::pattern::Pattern;
 use super::revalidation::Revalidation;
 use super::source::{Int96Unit, ObjectRef, Source};
 use super::status::Health;
-use super::url::{RequestUrl, UrlKind, scope_of};
+use super::url::{Cloud, RequestUrl, UrlKind, scope_of};
 
 /// An error names so many of the sources.
 const MAX_NAMED_SOURCES: usize = 8;
@@ -43,6 +44,16 @@ pub struct SourceRegistry {
     /// Tells whether a URL lies in a source of another server.
     is_elsewhere: Option<UrlPredicate>,
     scratch: Option<Arc<Scratch>>,
+    defaults: Option<SourceDefaults>,
+}
+
+/// How the server opens a root that is not declared.
+#[derive(Clone)]
+pub struct SourceDefaults {
+    pub freshness: Freshness,
+    pub timeout: Duration,
+    pub retries: usize,
+    pub metrics: Arc<Metrics>,
 }
 
 impl ObjectRef {
@@ -80,6 +91,26 @@ impl SourceRegistry {
         let root = root_of(source.url)?;
         let store = backend::open(&SourceConfig { url: &root, ..*source }, metrics).map_err(failed)?;
         Ok(self.with_root(root, store, source.freshness, int96, window))
+    }
+
+    /// Allows [`SourceRegistry::with_undeclared`].
+    #[must_use]
+    pub fn with_defaults(self, defaults: SourceDefaults) -> Self {
+        Self { defaults: Some(defaults), ..self }
+    }
+
+    /// A copy with one more root in an object store, for the one table there. Makes no request.
+    pub fn with_undeclared(&self, url: &str, options: &BTreeMap<String, String>) -> Result<Self> {
+        let is_remote = url.split_once("://").is_some_and(|(scheme, _)| Cloud::of_scheme(scheme).is_some());
+        let Some(SourceDefaults { freshness, timeout, retries, metrics }) = self.defaults.as_ref().filter(|_| is_remote) else {
+            return Err(Error::new(
+                ErrorKind::Denied,
+                format!("{url:?} is outside the declared sources, and in no object store"),
+            ));
+        };
+        let source =
+            SourceConfig { url, freshness: *freshness, options, timeout: *timeout, retries: *retries, follows_links: false };
+        self.clone().with_source(&source, metrics)
     }
 
     /// Adds a root served by a store of the caller's, whose paths are the keys after `s3://bucket/` (or `file:///`).

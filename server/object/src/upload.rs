@@ -29,6 +29,8 @@ use super::transport::complete_if_absent;
 /// Parts double in size after each [`PARTS_OF_ONE_SIZE`], so an object may have 484 GiB.
 const FIRST_PART_BYTES: usize = 8 << 20;
 const PARTS_OF_ONE_SIZE: usize = 2_000;
+/// Where all parts need one size, an object may have 156 GiB.
+const EQUAL_PART_BYTES: usize = 16 << 20;
 const MAX_PARTS: usize = 10_000;
 const MAX_PARTS_IN_FLIGHT: usize = 6;
 /// The largest object that is sent in one request because its store cannot complete an upload conditionally.
@@ -125,10 +127,10 @@ impl Upload {
             return self.keep_for_one_request(bytes);
         }
         while !bytes.is_empty() {
-            if self.unsent_bytes == part_bytes(self.parts) {
+            if self.unsent_bytes == self.part_bytes() {
                 self.send_part().await?;
             }
-            let taken = bytes.split_to(bytes.len().min(part_bytes(self.parts) - self.unsent_bytes));
+            let taken = bytes.split_to(bytes.len().min(self.part_bytes() - self.unsent_bytes));
             self.unsent_bytes += taken.len();
             self.unsent.push(taken);
         }
@@ -268,6 +270,14 @@ impl Upload {
         Ok(())
     }
 
+    /// The size of the next part.
+    fn part_bytes(&self) -> usize {
+        if self.s3().is_some_and(S3Store::needs_equal_parts) {
+            return EQUAL_PART_BYTES;
+        }
+        FIRST_PART_BYTES << (self.parts.min(MAX_PARTS - 1) / PARTS_OF_ONE_SIZE)
+    }
+
     fn borrow_bytes(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.shared_bytes).try_acquire_many_owned(bytes.try_into().ok()?).ok()
     }
@@ -289,8 +299,4 @@ impl Upload {
     fn error(&self, error: &object_store::Error) -> Error {
         store_error(&self.object.url, "upload", error)
     }
-}
-
-fn part_bytes(part: usize) -> usize {
-    FIRST_PART_BYTES << (part.min(MAX_PARTS - 1) / PARTS_OF_ONE_SIZE)
 }

@@ -8,7 +8,7 @@
 //! A file is written with the extension `.tmp`, synced, and renamed.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader, Read as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
@@ -81,6 +81,30 @@ pub(crate) fn finish(file: &File, path: &Path) -> io::Result<()> {
         tracing::error!(path = %path.display(), %error, "a scratch file may not survive a loss of power");
     }
     Ok(())
+}
+
+/// Replaces a file durably.
+pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<()> {
+    let write = || {
+        let mut file = File::create(temporary(path))?;
+        file.write_all(bytes)?;
+        finish(&file, path)
+    };
+    write().map_err(|e| failed(path, &e))
+}
+
+/// The free bytes of a directory's file system. Fails unless a file can be written there.
+pub(crate) fn room_in(directory: &Path) -> Result<u64> {
+    let path = temporary(&directory.join("probe"));
+    let probe = || {
+        let mut file = File::create(&path)?;
+        file.write_all(MAGIC.as_bytes())?;
+        let space = rustix::fs::fstatvfs(&file)?;
+        Ok(space.f_bavail.saturating_mul(space.f_frsize))
+    };
+    let room = probe().map_err(|e| failed(directory, &e));
+    _ = fs::remove_file(&path);
+    room
 }
 
 /// A file that stays is removed after the next start.

@@ -22,6 +22,7 @@ mod manifest;
 mod name;
 mod names;
 mod node;
+mod peers;
 mod shards;
 mod stripe;
 

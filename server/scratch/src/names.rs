@@ -4,8 +4,6 @@
 //! runs on a blocking thread, so a cancelled caller does not interrupt it. `index` is locked within, and never during I/O.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::fs::File;
-use std::io::Write as _;
 use std::ops::Bound;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -102,12 +100,7 @@ impl Names {
     /// Writes a manifest's record durably.
     pub(crate) fn store(&self, name: &DatasetName, record: &[u8]) -> Result<()> {
         let Some(path) = self.path(name) else { return Ok(()) };
-        let write = || {
-            let mut file = File::create(files::temporary(&path))?;
-            file.write_all(record)?;
-            files::finish(&file, &path)
-        };
-        write().map_err(|e| files::failed(&path, &e))?;
+        files::write(&path, record)?;
         lock(&self.index).damaged.remove(&path);
         Ok(())
     }
@@ -153,6 +146,10 @@ impl Names {
         let from = index.datasets.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         let within = from.take_while(|(name, _)| name.as_str().starts_with(prefix)).map(|(_, dataset)| dataset);
         within.filter(|(_, expires_ms)| now_ms < *expires_ms).map(|(manifest, _)| Arc::clone(manifest)).collect()
+    }
+
+    pub(crate) fn has_live(&self, now_ms: u64) -> bool {
+        lock(&self.index).datasets.values().any(|(_, expires_ms)| now_ms < *expires_ms)
     }
 
     pub(crate) fn is_damaged(&self, name: &DatasetName) -> bool {

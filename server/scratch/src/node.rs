@@ -19,6 +19,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -41,12 +42,16 @@ use crate::lock;
 use crate::manifest::Placement;
 use crate::name::DatasetName;
 use crate::names::Names;
+use crate::peers::Peers;
 use crate::shards::Shards;
 
 /// How often a node looks for expired datasets and for changes of the membership.
 const TICK: Duration = Duration::from_millis(250);
 /// How often it compares manifests with a peer, and looks at shards that no manifest lists.
 const ROUND: Duration = Duration::from_secs(1);
+
+const MANIFESTS: &str = "manifests";
+const SHARDS: &str = "shards";
 
 /// What a node needs of the server that it runs in.
 pub trait Host: Send + Sync + 'static {
@@ -90,6 +95,7 @@ pub struct Scratch {
     host: Arc<dyn Host>,
     names: Names,
     shards: Shards,
+    peers: Peers,
     retired: Retired,
     claims: Claims,
     sync: SyncState,
@@ -134,8 +140,9 @@ impl Scratch {
     pub fn open(config: Config, host: Arc<dyn Host>) -> Result<Arc<Self>> {
         let below = |name: &str| config.directory.as_ref().map(|directory| directory.join(name));
         let scratch = Self {
-            names: Names::open(below("manifests"))?,
-            shards: Shards::open(below("shards"), config.capacity_bytes, host.now_ms())?,
+            names: Names::open(below(MANIFESTS))?,
+            shards: Shards::open(below(SHARDS), config.capacity_bytes, host.now_ms())?,
+            peers: Peers::open(below("peers"))?,
             retired: Retired::default(),
             claims: Claims::default(),
             sync: SyncState::default(),
@@ -150,6 +157,7 @@ impl Scratch {
         for manifest in scratch.names.all_live("", 0) {
             scratch.reconcile_shards(&manifest.name);
         }
+        scratch.sync.awaits_peer.store(!scratch.peers.is_empty(), Ordering::Relaxed);
         Ok(Arc::new(scratch))
     }
 
@@ -161,7 +169,9 @@ impl Scratch {
     async fn run_rounds(self: Arc<Self>) {
         let upkeep = async {
             // The stored manifests may be outdated.
-            while self.caught_up().await.is_err() {}
+            while self.caught_up().await.is_err() {
+                tokio::time::sleep(TICK).await;
+            }
             tokio::join!(
                 repeat(TICK, || self.expire().boxed()),
                 repeat(TICK, || self.report_losses().boxed()),

@@ -111,11 +111,12 @@ impl Rules {
             texts.iter().collect()
         }
         let normalized = |role: &Arc<Role>| {
-            let Role { name, read, write, manage, tokens, groups, claims, certificates } = &**role;
+            let Role { name, read, tables, write, manage, tokens, groups, claims, certificates } = &**role;
             let tokens: Vec<_> = tokens.iter().collect();
             let claims: Vec<_> = claims.iter().map(|(name, values)| (name, set(values))).collect();
             let fields = json!([name, set(read), manage, tokens, set(groups), claims, set(certificates)]);
-            if write.is_empty() { fields.to_string() } else { json!([fields, set(write)]).to_string() }
+            let fields = if write.is_empty() { fields } else { json!([fields, set(write)]) };
+            if tables.is_empty() { fields.to_string() } else { json!({"role": fields, "tables": set(tables)}).to_string() }
         };
         let roles: BTreeSet<String> = self.roles.iter().map(normalized).collect();
         digest_of(&json!([self.files.settings.issuer, self.audience(), roles]).to_string())

@@ -3,6 +3,7 @@
 use flightcache_base::caller::canonical_prefix;
 use flightcache_proto::Result;
 use flightcache_proto::write::SCRATCH_ROOT;
+use flightcache_table::CatalogTableName;
 
 use super::sources::root_of;
 use super::{Findings, certificate};
@@ -29,6 +30,13 @@ pub(super) async fn check(settings: &Settings) -> Findings {
         for prefix in role.read.iter().filter(|prefix| !grants_anything(prefix, &roots)) {
             let sources = roots.join(", ");
             findings.problems.push(format!("role {:?}: {prefix} lies in no source; the sources are {sources}", role.name));
+        }
+        for catalog in role.tables.iter().filter_map(|grant| CatalogTableName::catalog_of_grant(grant)) {
+            if settings.catalogs.iter().all(|known| !known.name().eq_ignore_ascii_case(&catalog)) {
+                findings
+                    .problems
+                    .push(format!("role {:?}: its tables name the catalog {catalog:?}, which is not declared", role.name));
+            }
         }
         for prefix in role.write.iter().filter(|prefix| !grants_anything(prefix, &writable)) {
             let fix = if prefix.starts_with(SCRATCH_ROOT) { "set scratch_capacity" } else { "add it to writable" };

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use flightcache_base::caller::{Role, literal_part};
 use flightcache_base::url::is_trusted_url;
 use flightcache_proto::{Error, Result};
+use flightcache_table::CatalogTableName;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const DIGEST_PREFIX: &str = "sha256:";
@@ -51,6 +52,9 @@ impl AccessSettings {
             let mistake = |what: String| Err(Error::invalid(format!("access: role {:?}: {what}", role.name)));
             if let Some(url) = role.read.iter().chain(&role.write).find(|url| literal_part(url) != Some(url)) {
                 return mistake(format!("{url:?} is neither a prefix such as s3://lake/risk/ nor an object"));
+            }
+            if let Some(grant) = role.tables.iter().find(|grant| CatalogTableName::catalog_of_grant(grant).is_none()) {
+                return mistake(format!("{grant:?} is no table of a catalog, such as prod.sales.orders, prod.sales.* or prod.*"));
             }
             for (name, digest) in &role.tokens {
                 // It is not shown: it may be the secret itself.

@@ -22,7 +22,7 @@ const MIN_DISK_CAPACITY: ByteSize = ByteSize::mib(64);
 
 impl Settings {
     pub(super) fn check(&self) -> Result<()> {
-        if self.sources.is_empty() && !self.has_scratch() {
+        if self.sources.is_empty() && !self.has_scratch() && !self.catalogs.iter().any(CatalogSettings::has_any_location) {
             return Err(Error::invalid("no source is declared: pass --source s3://bucket/ or set [[source]] in the config file"));
         }
         if !(0.0..=1.0).contains(&self.protected_share) {

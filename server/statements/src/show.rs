@@ -122,7 +122,8 @@ fn create_table(name: &str, table: &TableDefinition, format: &str) -> Result<Str
     if !partitions.is_empty() {
         let _ = write!(statement, " PARTITIONED BY{}", in_parentheses(&partitions));
     }
-    Ok(format!("{statement} LOCATION {location}"))
+    let options = if table.allow_moved_paths { " OPTIONS (allow_moved_paths true)" } else { "" };
+    Ok(format!("{statement} LOCATION {location}{options}"))
 }
 
 pub(super) fn create_view(name: &str, view: &ViewDefinition) -> String {

@@ -19,6 +19,7 @@ use flightcache_proto::table::deserialize_version;
 use flightcache_proto::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
+use super::catalogs::CatalogTableName;
 use super::sql_types;
 
 /// Longer definitions are refused: 3,000 columns with names of 10 letters fit.
@@ -42,6 +43,9 @@ pub struct TableDefinition {
     version: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     timestamp: Option<String>,
+    /// An Iceberg table was moved or copied to the URL, and its metadata still names the old place.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_moved_paths: bool,
     /// The state that a plan is of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pinned: Option<Box<PinnedState>>,
@@ -121,7 +125,11 @@ impl TableDefinition {
 
     /// Whether a caller may read the table that a definition's text stands for. Its URL may lack a directory's closing slash.
     pub fn may_read(text: &str, caller: &Caller) -> bool {
-        Self::parse(text).is_ok_and(|Self { url, .. }| caller.may_read(&url) || caller.may_read(&format!("{url}/")))
+        Self::parse(text).is_ok_and(|Self { url, .. }| {
+            caller.may_read(&url)
+                || caller.may_read(&format!("{url}/"))
+                || (!url.contains("://") && CatalogTableName::parse(&url).is_some_and(|name| name.is_granted_to(caller)))
+        })
     }
 
     /// The declared columns, and the names of the partition columns, as `CREATE EXTERNAL TABLE` takes them. It takes no list in which only
@@ -158,7 +166,11 @@ impl TableDefinition {
 
     /// Whether it is a URL or a name alone.
     pub fn is_plain(&self) -> bool {
-        !self.is_declared() && self.version.is_none() && self.timestamp.is_none() && self.pinned.is_none()
+        !self.is_declared()
+            && self.version.is_none()
+            && self.timestamp.is_none()
+            && self.pinned.is_none()
+            && !self.allow_moved_paths
     }
 
     /// The same table at the state that another definition asks for, if that asks for one.
@@ -174,7 +186,8 @@ impl TableDefinition {
     }
 
     pub(super) fn pinned_at(&self, state: &PinnedState) -> Self {
-        Self { url: self.url.clone(), pinned: Some(Box::new(state.clone())), ..Self::default() }
+        let pinned = Some(Box::new(state.clone()));
+        Self { url: self.url.clone(), pinned, allow_moved_paths: self.allow_moved_paths, ..Self::default() }
     }
 
     pub(super) fn time_travel(&self) -> Result<TimeTravel> {

@@ -7,7 +7,7 @@ use arrow::datatypes::FieldRef;
 /// For each field of a table, its place among a file's fields.
 ///
 /// Names match in any letter case, unless either side has several such names. Those match exactly, and equal ones in their order.
-pub(super) fn by_name(table: &[FieldRef], file: &[FieldRef]) -> Vec<Option<usize>> {
+pub fn by_name(table: &[FieldRef], file: &[FieldRef]) -> Vec<Option<usize>> {
     if file.len() <= table.len() && table.iter().zip(file).all(|(a, b)| a.name() == b.name()) {
         return (0..table.len()).map(|at| (at < file.len()).then_some(at)).collect();
     }

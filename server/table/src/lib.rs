@@ -56,13 +56,13 @@ pub use self::deleted_rows::{DeletedRows, DeletedRowsSource};
 pub(crate) use self::directory::ListedVersions;
 use self::directory::{Directory, ListingCache};
 pub use self::directory::{FEW_FILES, FOOTERS_AT_A_TIME};
-pub use self::field_names::position as column_position;
+pub use self::field_names::{by_name as places_by_name, position as column_position};
 pub use self::file_metadata::of_part as metadata_of_part;
 pub use self::mapping::{ColumnMapper, ColumnSource};
 pub use self::names::MAX_NAME_BYTES;
 pub use self::names::{History, NameKind, NamedDefinition, TableRegistry, is_table_name};
 pub use self::rules::{FieldNames, MappingRules};
-pub use self::snapshot::{DataFile, FileHead, FileOrigin, LeftOut, PartitionValues, Snapshot, TimestampNeed};
+pub use self::snapshot::{DataFile, FileHead, FileOrigin, LeftOut, PartitionValues, Snapshot, TableIdentity, TimestampNeed};
 use self::versioned::{MetadataCache, PinnedAt, VersionedTable};
 pub use self::view::ViewDefinition;
 
@@ -101,10 +101,7 @@ pub enum FileRole {
     /// It has rows of the table.
     Data,
     /// It says which rows are deleted.
-    Deletes {
-        /// When this node first saw the table. What it knew of the file before may be of a table that was dropped.
-        table_known_since: Instant,
-    },
+    Deletes,
 }
 
 /// The cache of Parquet files, as Iceberg and Delta need it. It may outlast a request, in a load that others wait for.
@@ -232,14 +229,14 @@ impl Tables {
     pub async fn locate(&self, table: &str, caller: &Caller) -> Result<(String, UrlTarget)> {
         self.catch_up_for(table).await;
         let definition = self.definition(table, caller)?;
-        let url = match self.catalogs.parse(definition.url()) {
-            None => definition.url().to_owned(),
-            Some(name) => match self.catalogs.load(&name, caller).await?.0 {
-                CatalogTable::Iceberg { location, .. } | CatalogTable::Delta { location } => location,
-                CatalogTable::Parquet(declared) => declared.url().to_owned(),
+        let (url, scope) = match self.catalogs.parse(definition.url()) {
+            None => (definition.url().to_owned(), self.scope(caller)),
+            Some(name) => match self.catalogs.load_for(&name, caller, &ScanMeter::preliminary()).await? {
+                (CatalogTable::Iceberg { location, .. } | CatalogTable::Delta { location }, _, scope) => (location, scope),
+                (CatalogTable::Parquet(declared), _, scope) => (declared.url().to_owned(), scope),
             },
         };
-        let target = self.sources.resolve(&url, caller)?;
+        let target = scope.sources.resolve(&url, &scope.caller)?;
         Ok((url, target))
     }
 
@@ -255,8 +252,7 @@ impl Tables {
 
     /// The part of a snapshot that a ticket names. The ticket is untrusted: each key is checked for its segments, source and rights.
     pub async fn of_share(&self, share: &Share, caller: &Caller, footers: &dyn FooterReader) -> Result<Snapshot> {
-        let objects = share.objects.iter().map(|object| self.sources.object(&object.url, caller)).collect::<Result<Vec<_>>>()?;
-        if objects.is_empty() {
+        if share.objects.is_empty() {
             return Err(Error::invalid("ticket: a share of no objects"));
         }
         let given = share.schema.as_deref().map(schema::read_with_header).transpose();
@@ -265,12 +261,13 @@ impl Tables {
         if let Some(text) = given.as_ref().and_then(|(header, _)| header.pinned.as_deref()) {
             let definition = TableDefinition::parse(text)?;
             let pinned = definition.pinned().ok_or_else(|| Error::invalid("ticket: it names no state of its table"))?;
-            if share.scan.url != definition.url() && objects.iter().any(|object| object.url() != share.scan.url) {
+            if share.scan.url != definition.url() && share.objects.iter().any(|object| object.url != share.scan.url) {
                 return Err(Error::invalid(format!("ticket: it is of {}, not of {}", definition.url(), share.scan.url)));
             }
             let table = self.open_pinned(&definition, pinned, caller, footers).await?;
-            return table.of_urls(&definition, objects.iter().map(ObjectRef::url).collect()).await;
+            return table.of_urls(&definition, share.objects.iter().map(|object| object.url.as_str()).collect()).await;
         }
+        let objects = share.objects.iter().map(|object| self.sources.object(&object.url, caller)).collect::<Result<Vec<_>>>()?;
         if objects.iter().any(|object| object.url() != share.scan.url) {
             let scan = self.sources.resolve(&share.scan.url, caller)?;
             if let Some(other) = objects.iter().find(|object| !scan.matches(object.url())) {

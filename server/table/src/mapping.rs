@@ -111,6 +111,13 @@ impl ColumnMapper {
                     (None, None, Some(value)) => partition_value(field, value).map(ColumnSource::Constant),
                     (None, None, None) => absent_value(field, &self.rules).map(ColumnSource::Constant),
                 };
+                let lacks_values = |source: &ColumnSource| match source {
+                    ColumnSource::Constant(value) => value.is_null() && head.rows > 0,
+                    other => other.file_column().is_some_and(|column| head.null_columns.contains(&column) && head.rows > 0),
+                };
+                let source = source.and_then(|source| {
+                    if !field.is_nullable() && lacks_values(&source) { Err(self.rules.lacks_values(field)) } else { Ok(source) }
+                });
                 source.unwrap_or_else(|error| ColumnSource::Unreadable(column, error))
             });
         let sources = Arc::new(sources.collect::<Vec<_>>());

@@ -7,7 +7,7 @@ use flightcache_object::{ObjectRef, UrlTarget};
 use flightcache_proto::{Error, ErrorKind, Result};
 use tokio::time::Instant;
 
-use super::catalogs::CatalogTable;
+use super::catalogs::{CatalogTable, Scope};
 use super::definition::{TableDefinition, TimeTravel};
 use super::directory::{Directory, Found};
 use super::versioned::{Format, MetadataReader, PinnedAt, PinnedState, ReadContext, VersionedTable};
@@ -36,7 +36,7 @@ impl Tables {
         let definition = definition.at(&name.to_string());
         let mut arrived_at = Some(Instant::now());
         loop {
-            let (found, asked_at) = self.catalogs.load_for(&name, caller, footers.meter()).await?;
+            let (found, asked_at, scope) = self.catalogs.load_for(&name, caller, footers.meter()).await?;
             let metadata = match &found {
                 CatalogTable::Iceberg { location, metadata_url } => Metadata::OfCatalog { location, url: metadata_url, asked_at },
                 CatalogTable::Delta { location } => Metadata::InDirectory { format: Format::Delta, location, is_listed: true },
@@ -44,7 +44,7 @@ impl Tables {
                     return self.open_url(declared.clone().with_time_travel_of(&definition), caller, footers).await;
                 }
             };
-            match self.open_versioned(&definition, &metadata, caller, footers).await {
+            match self.open_versioned(&definition, &metadata, scope, footers).await {
                 // The catalog may know newer metadata by now.
                 Err(error) if error.kind == ErrorKind::NotFound && arrived_at.take().is_some_and(|at| asked_at < at) => {
                     self.catalogs.invalidate(|location| Some(location) == metadata.location());
@@ -59,12 +59,12 @@ impl Tables {
         if let UrlTarget::Object(object) = &target
             && iceberg::is_metadata_file(object.url())
         {
-            return self.open_versioned(&definition, &Metadata::File(object), caller, footers).await;
+            return self.open_versioned(&definition, &Metadata::File(object), self.scope(caller), footers).await;
         }
         let location = format!("{}/", definition.url().trim_end_matches('/'));
         if let Some(format) = self.metadata.format_at(&location) {
             let metadata = Metadata::InDirectory { format, location: &location, is_listed: false };
-            match self.open_versioned(&definition.clone().at(&location), &metadata, caller, footers).await {
+            match self.open_versioned(&definition.clone().at(&location), &metadata, self.scope(caller), footers).await {
                 // The table was dropped. Something else may be there now.
                 Err(_) if self.metadata.format_at(&location).is_none() => {
                     self.listings.invalidate_around(&[location.as_str()].into());
@@ -77,7 +77,7 @@ impl Tables {
             Found::Directory(directory) => directory,
             Found::StaleFormat(format) => {
                 let metadata = Metadata::InDirectory { format, location: &location, is_listed: false };
-                return self.open_versioned(&definition.at(&location), &metadata, caller, footers).await;
+                return self.open_versioned(&definition.at(&location), &metadata, self.scope(caller), footers).await;
             }
         };
         let definition = definition.at(directory.url());
@@ -85,7 +85,7 @@ impl Tables {
             let location = format!("{}/", directory.url().trim_end_matches('/'));
             let definition = definition.at(&location);
             let metadata = Metadata::InDirectory { format, location: &location, is_listed: true };
-            return self.open_versioned(&definition, &metadata, caller, footers).await;
+            return self.open_versioned(&definition, &metadata, self.scope(caller), footers).await;
         }
         if definition.time_travel()? != TimeTravel::Latest {
             let message = format!("{}: it has no versions, as it is neither an Iceberg nor a Delta table", definition.url());
@@ -98,10 +98,10 @@ impl Tables {
         &self,
         definition: &TableDefinition,
         metadata: &Metadata<'_>,
-        caller: &Caller,
+        scope: Scope,
         footers: &dyn FooterReader,
     ) -> Result<Table> {
-        let context = self.context(definition, caller, footers)?;
+        let context = self.context(definition, scope, footers)?;
         let travel = definition.time_travel()?;
         let open = async |now: bool| match *metadata {
             Metadata::InDirectory { format, location, .. } => {
@@ -164,14 +164,18 @@ impl Tables {
         if !pinned.location.ends_with('/') {
             return Err(Error::invalid(format!("ticket: {} is no directory", pinned.location)));
         }
-        let context = self.context(definition, caller, footers)?;
-        let reader = MetadataReader::new(&context, pinned.format(), &pinned.location, false)?;
-        // The catalog may vend the credentials for the files. If it fails, the source's own may do.
-        if let Some(name) = name.filter(|name| !self.catalogs.was_loaded(name))
-            && self.catalogs.load(&name, caller).await.is_err()
-        {
-            flightcache_base::log!(debug, table = %name, "the catalog does not answer for a ticket's table");
+        let mut scope = self.scope(caller);
+        if let Some(name) = name {
+            let is_open = self.sources.source_of_directory(&pinned.location).is_ok() && caller.may_read(&pinned.location);
+            if !is_open {
+                scope = self.catalogs.load_for(&name, caller, footers.meter()).await?.2;
+            // The catalog may vend the credentials for the files. If it fails, the source's own may do.
+            } else if !self.catalogs.was_loaded(&name) && self.catalogs.load(&name, caller).await.is_err() {
+                flightcache_base::log!(debug, table = %name, "the catalog does not answer for a ticket's table");
+            }
         }
+        let context = self.context(definition, scope, footers)?;
+        let reader = MetadataReader::new(&context, pinned.format(), &pinned.location, false)?;
         let opened = match pinned.format() {
             Format::Iceberg => iceberg::open_pinned(&reader, pinned).await,
             Format::Delta => delta::open_pinned(&reader, pinned).await,
@@ -181,7 +185,17 @@ impl Tables {
         Ok(VersionedTable { state, reader })
     }
 
-    fn context(&self, definition: &TableDefinition, caller: &Caller, footers: &dyn FooterReader) -> Result<Arc<ReadContext>> {
+    /// The scope of a table that no catalog names.
+    pub(super) fn scope(&self, caller: &Caller) -> Scope {
+        Scope { sources: self.sources.clone(), caller: caller.clone() }
+    }
+
+    fn context(
+        &self,
+        definition: &TableDefinition,
+        Scope { sources, caller }: Scope,
+        footers: &dyn FooterReader,
+    ) -> Result<Arc<ReadContext>> {
         let url = definition.url();
         if definition.is_declared() {
             return Err(Error::invalid(format!("{url}: an Iceberg or Delta table states its own columns; declare none")));
@@ -192,11 +206,12 @@ impl Tables {
             return Err(Error::new(ErrorKind::Unsupported, message));
         }
         Ok(Arc::new(ReadContext {
-            sources: self.sources.clone(),
+            sources,
             limits: self.limits.clone(),
             cache: Arc::clone(&self.metadata),
             files: footers.data_files(),
-            caller: caller.clone(),
+            caller,
+            is_moved: definition.allow_moved_paths,
             meter: Arc::clone(footers.meter()),
             arrived_at: footers.arrived_at(),
         }))

@@ -27,6 +27,8 @@ pub struct MappingRules {
     pub defaults: Arc<HashMap<String, ScalarValue>>,
     /// A user or the table's metadata states the types, so they may be narrower than a file's.
     pub is_declared: bool,
+    /// The URL or name of an Iceberg or Delta table, for messages.
+    pub table: Option<Arc<str>>,
 }
 
 /// The names that a table's fields have in its files.
@@ -63,6 +65,15 @@ impl MappingRules {
         let message =
             "it has no field ids, columns were renamed, and the Iceberg table has no name mapping (schema.name-mapping.default)";
         Err(Error::new(ErrorKind::Unsupported, message))
+    }
+
+    /// The error of a file that has NULLs in a required column, or lacks it.
+    pub fn lacks_values(&self, field: &Field) -> Error {
+        let table = self.table.as_deref().map(|table| format!(" {table}")).unwrap_or_default();
+        let message =
+            format!("the table{table} requires a value in column {:?}, and this file has rows without one", field.name());
+        // A directory's schema was made from another version of the file.
+        Error::new(if self.is_declared { ErrorKind::Corrupt } else { ErrorKind::Changed }, message)
     }
 
     fn uses_ids(&self, file: &Fields) -> bool {

@@ -59,7 +59,16 @@ pub enum FileOrigin {
     /// Its key. The file may be overwritten.
     Key,
     /// The table's metadata, whose files are never overwritten. If that `is_current`, starting over finds no newer metadata.
-    Metadata { is_current: bool },
+    Metadata { is_current: bool, table: TableIdentity },
+}
+
+/// Tells a table from an earlier one at its location, whose files may have had the same names and sizes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TableIdentity {
+    /// A hash of the id that its metadata states.
+    pub id: u64,
+    /// When this node first saw it. A file's version that the store has confirmed since then is this table's.
+    pub known_since: Instant,
 }
 
 /// The values of the partition columns in one file.

@@ -6,10 +6,10 @@ use arrow::datatypes::{DataType, Field};
 use flightcache::Result;
 
 use super::rows::{Rows, positional_name};
-use crate::input::convert::{Spelling, is_text};
+use crate::input::convert::{Spelling, is_null_word, is_text};
 use crate::input::infer::{Evidence, Example, MARKS, ORDERS, Ways};
 use crate::input::number::DecimalMark;
-use crate::input::{InputArgs, Progress, at_line};
+use crate::input::{InputArgs, Progress, at_line, quoted};
 
 const POINT: usize = DecimalMark::Point as usize;
 
@@ -24,9 +24,10 @@ pub(super) struct Column {
 struct Decider<'a> {
     args: &'a InputArgs,
     delimiter: char,
-    /// The decimal mark and the order of dates that its unambiguous columns agree on.
+    /// The decimal mark that its unambiguous columns agree on.
     mark: Option<usize>,
-    order: Option<usize>,
+    /// The order of dates that they agree on, for each separator.
+    orders: [(char, Option<usize>); 2],
     warnings: Vec<String>,
 }
 
@@ -37,14 +38,15 @@ pub(super) fn decide(
     args: &InputArgs,
     progress: &Progress,
 ) -> Result<Vec<Column>> {
-    if !args.header && !args.no_header {
-        check_header(rows, evidence, args)?;
-    }
+    let doubt = if args.header || args.no_header { None } else { check_header(rows, evidence, args)? };
     let is_declared_text = |name: &str| args.declared(name).is_some_and(|field| is_text(field.data_type()));
     let typed = evidence.iter().zip(&rows.names).filter(|(evidence, name)| !evidence.is_code() && !is_declared_text(name));
     let mark = agreed(typed.clone().map(|(evidence, _)| &evidence.numbers));
-    let order = agreed(typed.map(|(evidence, _)| &evidence.dates));
-    let mut decider = Decider { args, delimiter, mark, order, warnings: Vec::new() };
+    let orders = ['/', '-'].map(|separator| {
+        let alike = typed.clone().filter(|(evidence, _)| evidence.separator == Some(separator));
+        (separator, agreed(alike.map(|(evidence, _)| &evidence.dates)))
+    });
+    let mut decider = Decider { args, delimiter, mark, orders, warnings: doubt.into_iter().collect() };
     let mut names = HashSet::new();
     let mut columns = Vec::new();
     for (index, (name, evidence)) in rows.names.iter().zip(evidence).enumerate() {
@@ -52,7 +54,7 @@ pub(super) fn decide(
         if index > 0 && name.is_empty() && evidence.values == 0 && evidence.null_word.0.is_none() {
             continue;
         }
-        let name = if name.is_empty() { positional_name(index) } else { name.clone() };
+        let name = if name.is_empty() { positional_name(index) } else { args.column_name(name).to_owned() };
         if !names.insert(name.clone()) {
             return Err(at_line(rows.first_line, format!("two columns are called {name:?}")));
         }
@@ -67,24 +69,34 @@ pub(super) fn decide(
 }
 
 /// Refuses a first row that looks like a title, or like data. Only the first column may lack a name, as the index of pandas does.
-fn check_header(rows: &Rows, evidence: &[Evidence], args: &InputArgs) -> Result<()> {
+/// Returns a warning if only some of it looks like data.
+fn check_header(rows: &Rows, evidence: &[Evidence], args: &InputArgs) -> Result<Option<String>> {
     let columns = rows.names.iter().zip(evidence);
     if let Some(index) = columns.clone().skip(1).position(|(name, evidence)| name.is_empty() && evidence.values > 0) {
         let cause =
             format!("column {} has no name. --skip-lines leaves out a title; see also --header and --no-header", index + 2);
         return Err(at_line(rows.first_line, cause));
     }
-    let is_typed = |evidence: &Evidence| (0..2).any(|way| !is_text(&evidence.data_type(way, way)));
-    let is_value = |name: &String| {
-        let mut evidence = Evidence::default();
-        evidence.observe(0, name);
-        is_typed(&evidence) && args.position(name) == usize::MAX
+    let is_typed = |evidence: &Evidence| {
+        (evidence.values > 0 && evidence.is_code()) || (0..2).any(|way| !is_text(&evidence.data_type(way, way)))
     };
-    let mut typed = columns.filter(|(name, evidence)| !name.is_empty() && is_typed(evidence));
-    if rows.names.iter().any(is_value) && typed.all(|(name, _)| is_value(name)) {
+    let is_value = |(name, column): &(&String, &Evidence)| {
+        let mut own = Evidence::default();
+        own.observe(0, name, None);
+        let has_only_digits = name.contains(|c: char| c.is_ascii_digit()) && !name.contains(char::is_alphabetic);
+        (is_typed(&own) || has_only_digits || (is_null_word(name) && is_typed(column))) && args.position(name) == usize::MAX
+    };
+    let named = columns.filter(|(name, _)| !name.is_empty());
+    if named.clone().any(|column| is_value(&column)) && named.clone().all(|column| is_value(&column) || !is_typed(column.1)) {
         return Err(at_line(rows.first_line, "it looks like data rather than names: add --no-header, or --header"));
     }
-    Ok(())
+    let is_repeated =
+        |(name, column): &(&String, &Evidence)| column.repeated_name.0.is_some() && args.position(name) == usize::MAX;
+    let has_proof = named.clone().any(|column| is_typed(column.1));
+    let doubtful = named.clone().find(|column| is_value(column) || (!has_proof && is_repeated(column)));
+    Ok(doubtful.map(|(name, _)| {
+        format!("line {} is read as the header, though {} looks like a value; see --no-header", rows.first_line, quoted(name))
+    }))
 }
 
 fn agreed<'a>(columns: impl Iterator<Item = &'a Ways>) -> Option<usize> {
@@ -95,7 +107,8 @@ fn agreed<'a>(columns: impl Iterator<Item = &'a Ways>) -> Option<usize> {
 impl Decider<'_> {
     fn column(&mut self, index: usize, name: &str, evidence: &Evidence) -> Result<Column> {
         let known_mark = self.args.decimal.map(|mark| mark as usize).or(evidence.numbers.best()).or(self.mark);
-        let order = self.args.date_order.map(|order| order as usize).or(evidence.dates.best()).or(self.order);
+        let of_others = self.orders.iter().find(|(separator, _)| evidence.separator == Some(*separator));
+        let order = evidence.dates.best().or(of_others.and_then(|(_, order)| *order));
         let mark = known_mark.unwrap_or(POINT);
         let declared = self.args.declared(name);
         let is_inferred = declared.is_none();
@@ -127,10 +140,22 @@ impl Decider<'_> {
                 warn(&evidence.numbers.misfit[POINT], "is read with a decimal comma; see --decimal and --type");
             }
         }
+        if let Some(padded) = evidence.zeros[mark].doubtful().filter(|_| is_inferred && data_type.is_numeric()) {
+            warn(padded, "is read as a number, without its last zero; if it is a version, see --type");
+        }
         if !is_text(data_type) {
             warn(&evidence.null_word, "is read as NULL; see --null and --type");
         } else if is_inferred && !evidence.is_code() {
+            if evidence.numbers.fits(mark) {
+                warn(
+                    &evidence.zeros[mark].twin,
+                    "differs from an earlier value only in its last zeros, so the column is text; see --type",
+                );
+            }
             if evidence.dates.fits(order.unwrap_or(0)) {
+                if let Some(time) = evidence.unreachable_time() {
+                    warn(time, "is out of range for a timestamp of nanoseconds, so the column is text");
+                }
                 warn(&evidence.mixed_offset, "mixes times with and without offsets, so the column is text; see --type");
             }
             for (ways, way, noun) in [(&evidence.numbers, mark, "number"), (&evidence.dates, order.unwrap_or(0), "date")] {
@@ -142,6 +167,7 @@ impl Decider<'_> {
                 }
             }
         }
-        Ok(Column { index, field, spelling: Spelling { mark: MARKS[mark], order: order.map(|order| ORDERS[order]) } })
+        let order = self.args.date_order.or(order.map(|order| ORDERS[order]));
+        Ok(Column { index, field, spelling: Spelling { mark: MARKS[mark], order, ..self.args.spelling(name) } })
     }
 }

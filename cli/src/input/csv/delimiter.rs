@@ -57,7 +57,8 @@ fn fit(mut records: Records) -> Option<Fit> {
             Ok(true) => {
                 are_numbers &=
                     widths.is_empty() || is_number(&record.cells().map(|cell| cell.text).collect::<Vec<_>>().join(","));
-                widths.push(record.width());
+                let has_extra_delimiter = widths.first() == Some(&(record.width() - 1)) && record.ends_in_delimiter();
+                widths.push(record.width() - usize::from(has_extra_delimiter));
             }
             Ok(false) => break,
             Err(_) => is_broken = true,

@@ -35,7 +35,9 @@ pub(super) fn read(file: &File, mut args: InputArgs, progress: &Progress) -> Res
     let mut evidence: Vec<Evidence> = rows.names.iter().map(|_| Evidence::default()).collect();
     while let Some(line) = rows.advance()? {
         for (index, evidence) in evidence.iter_mut().enumerate() {
-            evidence.observe(line, rows.value(index).unwrap_or("").trim());
+            let text = rows.value(index).unwrap_or("").trim();
+            evidence.observe(line, text, args.date_order);
+            evidence.repeated_name.note(!text.is_empty() && text == rows.names[index], line, text);
         }
     }
     let columns = columns::decide(&rows, &evidence, delimiter, &args, progress)?;

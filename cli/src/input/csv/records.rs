@@ -42,6 +42,10 @@ impl Record {
         (0..self.width()).map(|index| self.cell(index))
     }
 
+    pub(super) fn ends_in_delimiter(&self) -> bool {
+        self.cells().skip(1).last().is_some_and(|cell| !cell.is_quoted && cell.text.trim().is_empty())
+    }
+
     /// Whether it has nothing but delimiters and spaces. DOS ends a file with Ctrl-Z.
     pub(super) fn is_blank(&self) -> bool {
         matches!(self.text.trim(), "" | "\x1a") && self.ends.iter().all(|(_, is_quoted)| !is_quoted)

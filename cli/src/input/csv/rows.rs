@@ -16,6 +16,9 @@ pub(super) struct Rows {
     pub(super) names: Vec<String>,
     /// That of the header, or else of the first row.
     pub(super) first_line: u64,
+    /// The cells of each row, which the first one shows. Either the rows or the header may end in a delimiter that the other lacks.
+    width: Option<usize>,
+    allows_short: bool,
     nulls: Vec<String>,
     /// `record` is a row that has not been returned yet.
     is_pending: bool,
@@ -39,7 +42,8 @@ impl Rows {
         if record.cells().any(|cell| cell.text.contains(|c| matches!(c, '\0'..='\x08'))) {
             return Err(at_line(record.line, "it has bytes that are no text; see --format, --encoding and --delimiter"));
         }
-        let table = args.table.as_ref().filter(|table| table.fields().len() == record.width());
+        let fits = |columns: usize| columns == record.width() || (columns + 1 == record.width() && record.ends_in_delimiter());
+        let table = args.table.as_ref().filter(|table| fits(table.fields().len()));
         let names = match table {
             _ if !args.no_header => record.cells().map(|cell| name(cell).to_owned()).collect(),
             Some(table) => table.fields().iter().map(|field| field.name().clone()).collect(),
@@ -50,6 +54,8 @@ impl Rows {
             records,
             names,
             first_line: record.line,
+            width: None,
+            allows_short: args.short_rows,
             nulls: args.nulls.clone(),
             is_pending: args.no_header,
             is_padded,
@@ -65,15 +71,18 @@ impl Rows {
     pub(super) fn advance(&mut self) -> Result<Option<u64>> {
         while std::mem::take(&mut self.is_pending) || self.records.read(&mut self.record)? {
             let line = self.record.line;
-            let has_all_cells = self.record.width() == self.names.len();
+            let width = self.width.unwrap_or_else(|| self.first_width());
+            let has_all_cells = self.record.width() == width;
             if self.record.is_blank() && !(has_all_cells && self.keeps_empty) {
                 if has_all_cells {
                     self.left_out.get_or_insert((0, line)).0 += 1;
                 }
                 continue;
             }
-            if !has_all_cells {
-                return Err(self.ragged());
+            self.width = Some(width);
+            let has_extra_cell = self.record.width() > self.names.len() && !self.record.ends_in_delimiter();
+            if self.record.width() > width || has_extra_cell || !(has_all_cells || self.allows_short) {
+                return Err(self.ragged(width));
             }
             if self.refuses_repeated_header && self.record.cells().map(name).eq(&self.names) {
                 return Err(at_line(
@@ -88,21 +97,33 @@ impl Rows {
         Ok(None)
     }
 
-    fn ragged(&self) -> Error {
+    fn first_width(&self) -> usize {
+        let named = self.names.len();
+        let own = self.record.width();
+        let rows_end_in_delimiter = own == named + 1 && self.record.ends_in_delimiter();
+        let header_ends_in_delimiter = own + 1 == named && self.names[own].is_empty();
+        if rows_end_in_delimiter || header_ends_in_delimiter { own } else { named }
+    }
+
+    fn ragged(&self, width: usize) -> Error {
+        let Self { records: Records { delimiter, .. }, names, first_line, .. } = self;
+        let cells = self.record.width();
+        let expected = if cells == names.len() {
+            format!("{width} in the first row")
+        } else {
+            format!("{} in line {first_line}", names.len())
+        };
+        let short = if cells < width { "--short-rows fills rows with NULL, " } else { "" };
         let cause = format!(
-            "the number of cells between {:?} is {}, and {} in line {}. Check the quotes; --delimiter names another delimiter, and \
-             --skip-lines leaves out a title",
-            self.records.delimiter,
-            self.record.width(),
-            self.names.len(),
-            self.first_line
+            "the number of cells between {delimiter:?} is {cells}, and {expected}. Check the quotes; {short}--delimiter names another \
+             delimiter, and --skip-lines leaves out a title"
         );
         at_line(self.record.line, cause)
     }
 
     /// A cell of the current row. An empty one is NULL, unless it has quotes.
     pub(super) fn value(&self, index: usize) -> Option<&str> {
-        let Cell { text, is_quoted } = self.record.cell(index);
+        let Cell { text, is_quoted } = (index < self.record.width()).then(|| self.record.cell(index))?;
         let text = if self.is_padded && !is_quoted { text.trim_matches(' ') } else { text };
         let is_null = (text.is_empty() && !is_quoted) || self.nulls.iter().any(|null| null == text);
         (!is_null).then_some(text)

@@ -8,6 +8,7 @@ use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Field, Fields};
 use flightcache::{Error, Result};
+use flightcache_server::table::column_position;
 
 use super::shape::described;
 use super::value::Value;
@@ -18,7 +19,12 @@ use crate::input::convert::{Spelling, convert, misfit};
 const MAX_VALUES: usize = 16 << 20;
 
 /// An array for each field, from objects and NULLs. `lines` has the line of each value.
-pub(super) fn members(objects: Vec<Value>, lines: &[u64], fields: &Fields, spelling: Spelling) -> Result<Vec<ArrayRef>> {
+pub(super) fn members(
+    objects: Vec<Value>,
+    lines: &[u64],
+    fields: &Fields,
+    spelling: impl Fn(usize) -> Spelling,
+) -> Result<Vec<ArrayRef>> {
     if let Some(line) = lines.last().filter(|_| lines.len() * fields.len() > MAX_VALUES) {
         return Err(at_line(*line, "an array has too many objects with different keys. --type COLUMN=text takes any value"));
     }
@@ -27,12 +33,14 @@ pub(super) fn members(objects: Vec<Value>, lines: &[u64], fields: &Fields, spell
     for (row, object) in objects.into_iter().enumerate() {
         let Value::Object(entries) = object else { continue };
         for (key, value) in entries {
-            let position =
-                positions.get(key.as_str()).ok_or_else(|| at_line(lines[row], format!("the table has no field {key:?}")))?;
-            columns[*position][row] = value;
+            let position = positions.get(key.as_str()).copied().or_else(|| column_position(fields, &key));
+            let position = position.ok_or_else(|| at_line(lines[row], format!("the table has no field {key:?}")))?;
+            if !matches!(std::mem::replace(&mut columns[position][row], value), Value::Null) {
+                return Err(at_line(lines[row], format!("the key {key:?} is there twice, in different letter cases")));
+            }
         }
     }
-    columns.into_iter().zip(fields).map(|(values, field)| array(values, lines, field, spelling)).collect()
+    columns.into_iter().enumerate().map(|(at, values)| array(values, lines, &fields[at], spelling(at))).collect()
 }
 
 fn array(values: Vec<Value>, lines: &[u64], field: &Field, spelling: Spelling) -> Result<ArrayRef> {
@@ -42,9 +50,9 @@ fn array(values: Vec<Value>, lines: &[u64], field: &Field, spelling: Spelling) -
     let failed = |e| Error::invalid(format!("column {:?}: {e}", field.name()));
     let nulls: Option<NullBuffer> = Some(values.iter().map(|value| !matches!(value, Value::Null)).collect());
     match field.data_type() {
-        DataType::Struct(fields) => {
-            Ok(Arc::new(StructArray::try_new(fields.clone(), members(values, lines, fields, spelling)?, nulls).map_err(failed)?))
-        }
+        DataType::Struct(fields) => Ok(Arc::new(
+            StructArray::try_new(fields.clone(), members(values, lines, fields, |_| spelling)?, nulls).map_err(failed)?,
+        )),
         DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) => {
             let (offsets, items) = items(values, lines, item, spelling)?;
             let lists = ListArray::try_new(Arc::clone(item), offsets, items, nulls).map_err(failed)?;

@@ -15,7 +15,6 @@ use self::shape::{Members, Shape, described};
 use self::value::Value;
 use super::convert::{Spelling, check_nulls};
 use super::lines::Lines;
-use super::number::DecimalMark;
 use super::{BATCH_BYTES, BATCH_VALUES, InputArgs, Progress, Table, at_line, quoted, unreadable};
 
 const ONE_A_LINE: &str = "Each line has to be one object: `jq -c .` makes such lines, and `jq -c '.[]'` does from an array";
@@ -24,9 +23,9 @@ pub(super) fn read(file: &File, args: &InputArgs, progress: &Progress) -> Result
     let mut lines = Lines::new(progress.pass("checking", file)?, args)?;
     let schema = Arc::new(schema(&mut lines, args)?);
     lines.warn_of_guess(progress);
-    let spelling = Spelling { mark: DecimalMark::Point, order: args.date_order };
+    let spellings: Vec<Spelling> = schema.fields().iter().map(|field| args.spelling(field.name())).collect();
     let mut lines = Lines::new(progress.pass("sending", file)?, args)?;
-    Ok((Arc::clone(&schema), Box::new(std::iter::from_fn(move || batch(&mut lines, &schema, spelling).transpose()))))
+    Ok((Arc::clone(&schema), Box::new(std::iter::from_fn(move || batch(&mut lines, &schema, &spellings).transpose()))))
 }
 
 fn schema(lines: &mut Lines, args: &InputArgs) -> Result<Schema> {
@@ -39,6 +38,7 @@ fn schema(lines: &mut Lines, args: &InputArgs) -> Result<Schema> {
     }
     while let Some(Row { entries, .. }) = next_row(lines)? {
         for (key, value) in &entries {
+            let key = if columns.has(key) { key } else { args.column_name(key) };
             let shape = columns.shape(key, &mut keys, || initial(key)).map_err(|cause| at_line(lines.number, cause))?;
             shape.observe(value, &mut keys, 0).map_err(|cause| {
                 at_line(lines.number, format!("in the column {key:?}, {cause}. --type COLUMN=text takes any value"))
@@ -77,7 +77,7 @@ fn next_row(lines: &mut Lines) -> Result<Option<Row>> {
     Ok(None)
 }
 
-fn batch(lines: &mut Lines, schema: &SchemaRef, spelling: Spelling) -> Result<Option<RecordBatch>> {
+fn batch(lines: &mut Lines, schema: &SchemaRef, spellings: &[Spelling]) -> Result<Option<RecordBatch>> {
     let fields = schema.flattened_fields().len();
     let mut objects = Vec::new();
     let mut numbers = Vec::new();
@@ -94,7 +94,7 @@ fn batch(lines: &mut Lines, schema: &SchemaRef, spelling: Spelling) -> Result<Op
     if objects.is_empty() {
         return Ok(None);
     }
-    let arrays = arrays::members(objects, &numbers, schema.fields(), spelling)?;
+    let arrays = arrays::members(objects, &numbers, schema.fields(), |at| spellings[at])?;
     let arrays = arrays.into_iter().zip(schema.fields()).map(|(array, field)| check_nulls(array, &numbers, field));
     RecordBatch::try_new(Arc::clone(schema), arrays.collect::<Result<_>>()?).map(Some).map_err(unreadable)
 }

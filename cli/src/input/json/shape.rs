@@ -6,7 +6,7 @@ use arrow::datatypes::{DataType, Field};
 
 use super::value::Value;
 use crate::input::infer::NumberRange;
-use crate::input::number::{DecimalMark, Number};
+use crate::input::number::{DecimalMark, Number, is_non_finite};
 use crate::input::{MAX_COLUMNS, quoted};
 
 /// Arrow's readers refuse schemas that are much deeper.
@@ -71,6 +71,10 @@ impl Shape {
         }
         match (self, value) {
             (Self::Declared(_), _) | (_, Value::Null) | (Self::Boolean, Value::Boolean(_)) | (Self::Text, Value::Text(_)) => {
+                Ok(())
+            }
+            (Self::Number(range), Value::Number(word)) if is_non_finite(word) => {
+                range.has_non_finite = true;
                 Ok(())
             }
             (Self::Number(range), Value::Number(digits)) => {

@@ -16,11 +16,14 @@ pub(super) enum Value {
 }
 
 impl Value {
-    /// `serde_json` bounds the depth.
+    /// Takes `NaN`, `Infinity` and `-Infinity` too, which Python writes. `serde_json` bounds the depth.
     pub(super) fn parse(line: &str) -> serde_json::Result<Self> {
-        let mut deserializer = serde_json::Deserializer::from_str(line);
-        let value = (&mut Builder { rest: line }).deserialize(&mut deserializer)?;
-        deserializer.end().map(|()| value)
+        let parse = |json: &[u8]| {
+            let mut deserializer = serde_json::Deserializer::from_slice(json);
+            let value = (&mut Builder { rest: line }).deserialize(&mut deserializer)?;
+            deserializer.end().map(|()| value)
+        };
+        parse(line.as_bytes()).or_else(|_| parse(&with_zeros_for_words(line)))
     }
 
     /// One, and one for each item of its lists: a column has no more values for it.
@@ -57,21 +60,40 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    /// The next number outside strings. The parser has accepted the line up to its end.
+    /// The parser has accepted the line up to the end of the next number.
     fn number(&mut self) -> Value {
-        let mut is_in_string = false;
-        let mut is_escaped = false;
-        let start = self.rest.bytes().position(|byte| {
-            is_in_string ^= byte == b'"' && !is_escaped;
-            is_escaped = byte == b'\\' && !is_escaped;
-            !is_in_string && (byte == b'-' || byte.is_ascii_digit())
-        });
-        let rest = &self.rest[start.unwrap_or(0)..];
-        let (digits, rest) =
-            rest.split_at(rest.bytes().take_while(|byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E')).count());
+        let (digits, rest) = next_number(self.rest).unwrap_or_default();
         self.rest = rest;
         Value::Number(digits.to_owned())
     }
+}
+
+/// The first number outside strings, and what follows it.
+fn next_number(json: &str) -> Option<(&str, &str)> {
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+    let start = json.bytes().position(|byte| {
+        is_in_string ^= byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        !is_in_string && matches!(byte, b'-' | b'0'..=b'9' | b'N' | b'I')
+    })?;
+    let rest = &json[start..];
+    Some(rest.split_at(rest.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte)).count()))
+}
+
+/// A line whose non-finite numbers are zeros of the same width.
+fn with_zeros_for_words(line: &str) -> Vec<u8> {
+    let mut json = line.as_bytes().to_vec();
+    let mut rest = line;
+    while let Some((number, after)) = next_number(rest) {
+        if matches!(number, "NaN" | "Infinity" | "-Infinity") {
+            let word = &mut json[line.len() - after.len() - number.len()..][..number.len()];
+            word.fill(b' ');
+            word[0] = b'0';
+        }
+        rest = after;
+    }
+    json
 }
 
 impl<'de> DeserializeSeed<'de> for &mut Builder<'_> {

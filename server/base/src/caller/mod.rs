@@ -93,6 +93,18 @@ impl Caller {
         Self::new(CallerKind::Client, "nobody".to_owned(), "", vec![Arc::new(role)], ())
     }
 
+    /// This caller while it reads one table that is granted by name, and so may read that table's location.
+    #[must_use]
+    pub fn reading(&self, location: &str) -> Self {
+        let role = Arc::new(Role { read: vec![location.to_owned()], ..Role::default() });
+        Self::new(self.kind(), self.name().to_owned(), self.address(), self.0.roles.iter().cloned().chain([role]).collect(), ())
+    }
+
+    /// The entries of their roles' `tables`.
+    pub fn granted_tables(&self) -> impl Iterator<Item = &String> {
+        self.0.roles.iter().flat_map(|role| &role.tables)
+    }
+
     /// Name for the audit log, such as `token:etl`.
     pub fn name(&self) -> &str {
         &self.0.name

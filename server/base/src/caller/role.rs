@@ -13,6 +13,9 @@ pub struct Role {
     pub name: String,
     /// URLs that may be read: all below one that ends in `/`; else the object of that name, or all below the directory of that name.
     pub read: Vec<String>,
+    /// Iceberg and Delta tables of catalogs that may be read, by name: `prod.sales.orders`, `prod.sales.*` or `prod.*`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tables: Vec<String>,
     /// URLs that may be written and deleted, in the same form, as far as the server has writing turned on. It does not imply `read`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub write: Vec<String>,

@@ -23,11 +23,23 @@ impl Engine {
         batches: Batches,
         caller: &Caller,
     ) -> BoxFuture<'static, Result<Written>> {
+        self.put_partitioned(request, Vec::new(), schema, batches, caller)
+    }
+
+    /// Like [`Engine::put`], into the `key=value` directories of these columns. The batches have to be sorted by them.
+    pub fn put_partitioned(
+        self: &Arc<Self>,
+        request: PutRequest,
+        keys: Vec<String>,
+        schema: SchemaRef,
+        batches: Batches,
+        caller: &Caller,
+    ) -> BoxFuture<'static, Result<Written>> {
         let engine = Arc::clone(self);
         let writer = Arc::clone(self.writer());
         let caller = caller.clone();
         let url = request.url.clone();
-        let put = move |cancel| engine.run_put(PutCall { request, schema, caller, cancel }, batches).boxed();
+        let put = move |cancel| engine.run_put(PutCall { request, schema, caller, cancel }, keys, batches).boxed();
         async move { writer.run(&url, put).await }.boxed()
     }
 
@@ -57,9 +69,13 @@ impl Engine {
         Ok(Vec::new())
     }
 
-    async fn run_put(self: Arc<Self>, call: PutCall, batches: Batches) -> Result<Written> {
+    async fn run_put(self: Arc<Self>, call: PutCall, keys: Vec<String>, batches: Batches) -> Result<Written> {
         let mut change = None;
-        let result = self.writer().put(&call, batches, &mut change).await;
+        let result = if keys.is_empty() {
+            self.writer().put(&call, batches, &mut change).await
+        } else {
+            self.writer().put_partitioned(&call, &keys, batches, &|change| self.publish_change(change).boxed()).await
+        };
         let (url, rows, bytes) = result.as_ref().map_or((&call.request.url, 0, 0), |put| (&put.url, put.rows, put.bytes));
         call.caller.audit(&format!("put {}", call.request.mode), url, rows, bytes, outcome(&result));
         self.metrics.writes.with_label_values(&["put", outcome(&result)]).inc();

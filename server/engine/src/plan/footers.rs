@@ -19,6 +19,7 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_object::{FetchLimits, Freshness, MAX_OBJECTS, ObjectRef};
 use flightcache_proto::action::OverwrittenObject;
 use flightcache_proto::{Error, ObjectId, Result, Version};
+use flightcache_table::TableIdentity;
 use flightcache_tiers::disk::{DiskCache, RecordKey, RecordPart, WriteReason};
 use flightcache_tiers::memory::{Cache, LoadGroup, Lookup, Memory, Permit, Pinned};
 use lru::LruCache;
@@ -197,23 +198,40 @@ impl FooterCache {
         Box::pin(self.revalidate(object, arrived_at, meter)).await
     }
 
-    /// The footer of an object that is never overwritten, whatever its source's freshness. The store is asked again only if the footer is
-    /// not of the `size` that the object is known to have.
-    pub(crate) async fn of_immutable(
+    /// The footer of a table's file, which is never overwritten, whatever its source's freshness. The store is asked again if the footer
+    /// is not of the `size` that the file has, or may be of an earlier table. A ticket's `named` version is known to be this table's.
+    pub(crate) async fn of_table_file(
         self: &Arc<Self>,
         object: &ObjectRef,
         size: Option<u64>,
+        table: TableIdentity,
+        named: Option<&str>,
         of_peers: impl Fn(PeerFooterQuery) -> PeerFooterFuture,
         meter: &Arc<ScanMeter>,
     ) -> Result<Arc<PackedFooter>> {
         let arrived_at = Instant::now();
         let peer_read = |forgotten_at| PeerFooterRead::new(Freshness::Immutable, arrived_at, forgotten_at, None, &of_peers);
-        let footer = Arc::clone(&self.usable(object, |_| true, peer_read, false, meter).await?.footer);
-        if size.is_none_or(|size| size == footer.size) {
-            Ok(footer)
-        } else {
-            self.confirmed_since(object, None, arrived_at, meter).await
+        let known = self.usable(object, |_| true, peer_read, false, meter).await?;
+        let mut footer = Arc::clone(&known.footer);
+        let id = table.id & !1;
+        let is_named = named.is_some() && footer.version().map(ToString::to_string).as_deref() == named;
+        let has_size = size.is_none_or(|size| size == footer.size);
+        if has_size && (is_named || footer.table.load(Ordering::Relaxed) == id) {
+            return Ok(footer);
         }
+        let is_confirmed = has_size && known.confirmed_at() >= table.known_since;
+        drop(known);
+        if !is_confirmed {
+            footer = self.confirmed_since(object, None, if has_size { table.known_since } else { arrived_at }, meter).await?;
+        }
+        // Tables may share a file. Their turns are not worth a write each.
+        if footer.table.swap(id, Ordering::Relaxed) == 0 || !is_confirmed {
+            let _state = self.lock();
+            if self.resident_of(object.url()).is_some_and(|(resident, _)| Arc::ptr_eq(&resident, &footer)) {
+                self.write_to_disk(&footer, WriteReason::Improved);
+            }
+        }
+        Ok(footer)
     }
 
     /// The footer of a version that the store has confirmed no earlier than `since`, whatever the source's freshness.
@@ -353,10 +371,12 @@ impl FooterCache {
         let id = self.disk.version_of(object.url())?;
         let version = id.version.clone();
         let key = RecordKey { object: id, part: RecordPart::Footer };
-        let (size, tail, is_of_peer) = self.disk.read(&key, |record| PackedFooter::tail_of_record(&record)).await?;
+        let (size, tail, origin) = self.disk.read(&key, |record| PackedFooter::tail_of_record(&record)).await?;
         let (mut footer, own) = Footer::of_tail(object, version, size, tail).await.ok()?;
-        footer.is_of_peer = is_of_peer;
-        PackedFooter::pack(footer, own, &self.schemas).await.ok().map(Arc::new)
+        footer.is_of_peer = origin & 1 != 0;
+        let packed = PackedFooter::pack(footer, own, &self.schemas).await.ok()?;
+        packed.table.store(origin & !1, Ordering::Relaxed);
+        Some(Arc::new(packed))
     }
 
     fn write_to_disk(&self, footer: &Arc<PackedFooter>, reason: WriteReason) {

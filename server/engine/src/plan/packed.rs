@@ -1,6 +1,7 @@
 //! Footers as they are cached: not parsed but compressed, with a schema that all files of a table share. A footer of a hundred columns takes a
 //! few KB so, and a hundred times as much when it is parsed.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use arrow::buffer::Buffer;
@@ -77,6 +78,8 @@ pub struct PackedFooter {
     weight_bytes: usize,
     /// The parsed footer, while a request uses it.
     opened: Mutex<Weak<Footer>>,
+    /// The id of the Iceberg or Delta table whose file this version is known to be, without its lowest bit. 0 for none.
+    pub(super) table: AtomicU64,
 }
 
 impl std::ops::Deref for PackedFooter {
@@ -109,7 +112,14 @@ impl PackedFooter {
                 + size_of::<(Self, FooterSummary, FileHead)>()
                 + size_of_val(&*summary.head.null_columns)
                 + 256;
-            Ok(Self { summary: Arc::new(summary), bytes, length, weight_bytes, opened: Mutex::default() })
+            Ok(Self {
+                summary: Arc::new(summary),
+                bytes,
+                length,
+                weight_bytes,
+                opened: Mutex::default(),
+                table: AtomicU64::new(0),
+            })
         };
         beside(&url, length, pack).await
     }
@@ -150,25 +160,27 @@ impl PackedFooter {
             .map_err(|e| Error::internal(format!("{}: opening a footer: {e}", self.object.url())))
     }
 
-    /// As it is written to disk: the object's size, the length of the footer, whether another server told it, and its bytes, compressed.
+    /// As it is written to disk: the object's size, the length of the footer, its origin, and its bytes, compressed.
+    /// The origin's lowest bit says whether another server told it, and the others are [`PackedFooter::table`].
     pub(super) fn to_record(&self) -> Buffer {
-        let numbers = [self.size, self.length as u64, u64::from(self.is_of_peer)].map(u64::to_le_bytes);
+        let numbers = [self.size, self.length as u64, u64::from(self.is_of_peer) | self.table.load(Ordering::Relaxed)]
+            .map(u64::to_le_bytes);
         [numbers.as_flattened(), &*self.bytes].concat().into()
     }
 
-    /// The object's size, its end, and whether another server told it, of what was written.
-    pub(super) fn tail_of_record(record: &[u8]) -> Result<(u64, ByteSegments, bool)> {
+    /// The object's size, its end, and its origin, of what was written.
+    pub(super) fn tail_of_record(record: &[u8]) -> Result<(u64, ByteSegments, u64)> {
         let unreadable = |why: &str| Error::internal(format!("a footer on disk: {why}"));
         let (size, rest) = record.split_first_chunk().ok_or_else(|| unreadable("it is cut off"))?;
         let (length, rest) = rest.split_first_chunk().ok_or_else(|| unreadable("it is cut off"))?;
-        let (is_of_peer, packed) = rest.split_first_chunk().ok_or_else(|| unreadable("it is cut off"))?;
+        let (origin, packed) = rest.split_first_chunk().ok_or_else(|| unreadable("it is cut off"))?;
         let length = usize::try_from(u64::from_le_bytes(*length)).unwrap_or(usize::MAX);
         if length as u64 > MAX_METADATA_BYTES {
             return Err(unreadable("it is longer than footers are"));
         }
         let own = zstd::bulk::decompress(packed, length).map_err(|e| unreadable(&e.to_string()))?;
         let size = u64::from_le_bytes(*size);
-        Ok((size, tail_of(own, size)?, u64::from_le_bytes(*is_of_peer) != 0))
+        Ok((size, tail_of(own, size)?, u64::from_le_bytes(*origin)))
     }
 
     /// The end of the object, from where its footer begins: for other servers.

@@ -16,7 +16,7 @@ use flightcache_base::telemetry::meter::add_time;
 use flightcache_piece::{Chunk, ColumnReader, PIECE_ROWS, Selection, held_bytes};
 use flightcache_proto::chunks::MAX_MEAN_ROW_BYTES;
 use flightcache_proto::{Error, Result};
-use flightcache_table::ColumnSource;
+use flightcache_table::{ColumnSource, MappingRules};
 use flightcache_tiers::memory::Lease;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -253,11 +253,24 @@ impl RowGroupRows {
             Ok(Arc::clone(&arrays[at.map_err(|_| Error::internal("a column was not read"))?]))
         };
         let output = self.sources().map(|source| self.group.values(source, rows, read)).collect::<Result<Vec<_>>>()?;
+        self.check_required(&output)?;
         let held: Arc<dyn Any + Send + Sync> = Arc::new(self.scanner.store.memory().charge(held_bytes(&output) as u64));
         if !self.rest.is_empty() {
             self.put(columns);
         }
         Ok(Some(Batch { rows: record_batch(&self.plan.schema, output, rows)?, held: Some(held) }))
+    }
+
+    /// A table's metadata may require a column that its files have as nullable.
+    fn check_required(&self, output: &[ArrayRef]) -> Result<()> {
+        let mut columns = self.plan.schema.fields().iter().zip(output).zip(self.sources());
+        let Some(((field, _), source)) = columns.find(|((field, array), _)| !field.is_nullable() && array.null_count() > 0)
+        else {
+            return Ok(());
+        };
+        let rules =
+            MappingRules { is_declared: true, table: Some(self.plan.request.url.as_str().into()), ..MappingRules::default() };
+        Err(self.group.column_error(source.file_column().unwrap_or_default(), &rules.lacks_values(field)))
     }
 
     /// Decodes the next rows: here if that is quick, and beside the async threads otherwise.

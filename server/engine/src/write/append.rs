@@ -1,20 +1,21 @@
 //! Matching the columns of an append to those of its table.
 //!
 //! Columns and the fields of structs are found by name, as readers find them. The new file gets the table's names, order and types. Types
-//! match if Parquet stores them alike. The type `Null` matches any type. A column that is NOT NULL stays so, and refuses only actual NULLs.
+//! match if Parquet stores them alike, or if the values may fit exactly (`exact.rs`). The type `Null` matches any type. A column that is NOT NULL
+//! stays so, and refuses only actual NULLs. Other columns and fields may be left out.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use flightcache_base::caller::Caller;
 use flightcache_datafusion::schema::conflict;
-use flightcache_piece::children;
+use flightcache_piece::{children, leaf_types};
 use flightcache_proto::{Error, ErrorKind, Result};
-use flightcache_table::column_position;
+use flightcache_table::{column_position, places_by_name};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Writer;
+use super::exact::may_fit;
 use super::layout::{Column, Layout, representative, with_children};
 
 /// Times that a table's schema is read again because its files changed meanwhile.
@@ -60,20 +61,26 @@ impl Layout {
     /// The layout in which these columns are added to a table. They may lack its partition columns.
     pub(super) fn appended_to(&self, table: &ExistingTable) -> Result<Self> {
         let own = self.schema().fields;
-        let by_name: HashMap<&String, usize> = own.iter().enumerate().map(|(at, field)| (field.name(), at)).collect();
-        let mut unused: Vec<Option<&Column>> = self.columns.iter().map(Some).collect();
+        let places = places_by_name(table.schema.fields(), &own);
         let refused = |cause: String| Error::invalid(format!("the schema differs from the table's: {cause}"));
+        let mut is_used = vec![false; own.len()];
+        places.iter().flatten().for_each(|at| is_used[*at] = true);
+        if let Some(extra) = is_used.iter().position(|is_used| !is_used) {
+            return Err(refused(format!("the table has no column {:?}", own[extra].name())));
+        }
         let mut columns = Vec::new();
-        for wanted in table.schema.fields() {
+        for (wanted, at) in table.schema.fields().iter().zip(places) {
             let name = wanted.name();
-            let at = by_name.get(name).copied().or_else(|| column_position(&own, name));
-            let Some(column) = at.and_then(|at| unused[at].take()) else {
+            let Some(column) = at.map(|at| &self.columns[at]) else {
                 if table.partitions.iter().any(|partition| partition.to_lowercase() == name.to_lowercase()) {
                     continue;
                 }
-                let other = own.iter().find(|field| column_position(table.schema.fields(), field.name()).is_none());
-                let other = other.map(|field| format!(", and the table has no column {:?}", field.name())).unwrap_or_default();
-                return Err(refused(format!("column {name:?} is missing{other}")));
+                if !wanted.is_nullable() {
+                    return Err(refused(format!("column {name:?} is missing, and it is NOT NULL")));
+                }
+                // A column whose files disagree on its type stays out of this one.
+                columns.extend(conflict(wanted).is_none().then(|| Column::new(None, wanted)).transpose()?);
+                continue;
             };
             if let Some(error) = conflict(wanted) {
                 return Err(error);
@@ -87,10 +94,23 @@ impl Layout {
             })?;
             columns.push(Column::new(column.input, &field.with_nullable(wanted.is_nullable()))?);
         }
-        if let Some(extra) = unused.into_iter().flatten().next() {
-            return Err(refused(format!("the table has no column {:?}", extra.field.name())));
+        Ok(Self { columns, partitions: self.partitions.clone(), metadata: self.metadata.clone(), inputs: self.inputs })
+    }
+
+    /// Fails unless a file that was encoded in this layout may join a table as it is.
+    pub(super) fn check_fits(&self, table: &ExistingTable) -> Result<()> {
+        let appended = self.appended_to(table)?;
+        let leaves = |column: &Column| leaf_types(column.field.data_type()).into_iter().map(representative).collect::<Vec<_>>();
+        for column in self.columns.iter().filter(|column| column.input.is_some()) {
+            let wanted = appended.columns.iter().find(|other| other.input == column.input).map(leaves).unwrap_or_default();
+            if leaves(column).iter().any(|leaf| !leaf.is_null() && !wanted.contains(leaf)) {
+                let name = column.field.name();
+                return Err(Error::invalid(format!(
+                    "the table was made meanwhile, with another type for column {name:?}; retry"
+                )));
+            }
         }
-        Ok(Self { columns, partitions: self.partitions.clone(), metadata: self.metadata.clone() })
+        Ok(())
     }
 
     /// A hash that is the same for layouts that differ only in order and representation.
@@ -104,9 +124,12 @@ fn matched(new: &Field, table: &Field) -> Option<Field> {
     let data_type = match (new.data_type(), table.data_type()) {
         (DataType::Null, typed) => typed.clone(),
         (_, DataType::Null) => return Some(new.clone().with_name(table.name()).with_nullable(true)),
-        (DataType::Struct(from), DataType::Struct(to)) if from.len() == to.len() => {
-            let mut unused: Vec<_> = from.iter().map(Some).collect();
-            let fields = to.iter().map(|field| matched(unused[column_position(from, field.name())?].take()?, field));
+        (DataType::Struct(from), DataType::Struct(to)) => {
+            let places = Some(places_by_name(to, from)).filter(|places| places.iter().flatten().count() == from.len())?;
+            let fields = to.iter().zip(places).map(|(field, at)| match at {
+                Some(at) => matched(&from[at], field),
+                None => field.is_nullable().then(|| Field::clone(field)),
+            });
             DataType::Struct(fields.collect::<Option<_>>()?)
         }
         (DataType::Map(from, is_sorted), DataType::Map(to, was_sorted)) => {
@@ -115,7 +138,7 @@ fn matched(new: &Field, table: &Field) -> Option<Field> {
         }
         (DataType::FixedSizeList(_, from), DataType::FixedSizeList(_, to)) if from != to => return None,
         (from, to) if is_list(from) && is_list(to) => matched_in_order(from, to)?,
-        (from, to) if representative(from) == representative(to) => to.clone(),
+        (from, to) if representative(from) == representative(to) || may_fit(from, to) => to.clone(),
         _ => return None,
     };
     Some(table.clone().with_data_type(data_type).with_nullable(new.is_nullable() || table.is_nullable()))

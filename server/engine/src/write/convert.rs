@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use arrow::array::{
     Array, ArrayRef, AsArray as _, Decimal128Array, FixedSizeListArray, GenericListArray, GenericListViewArray, LargeListArray,
-    MapArray, OffsetSizeTrait, Scalar, StringArray, StructArray, UInt64Array, downcast_run_array, make_array, new_null_array,
+    MapArray, NullArray, OffsetSizeTrait, RecordBatch, Scalar, StringArray, StructArray, UInt64Array, downcast_run_array,
+    make_array, new_null_array,
 };
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::kernels::cmp;
@@ -16,8 +17,9 @@ use arrow::error::ArrowError;
 use flightcache_datafusion::schema::fixed_bytes;
 use flightcache_proto::Error;
 use flightcache_proto::scan::MAX_ROW_BYTES;
-use flightcache_table::column_position;
+use flightcache_table::places_by_name;
 
+use super::exact::{cast_exactly, may_fit};
 use super::layout::{Column, representative};
 use super::size::{span, viewed};
 
@@ -25,8 +27,9 @@ type Result<T, E = ArrowError> = std::result::Result<T, E>;
 
 impl Column {
     /// Its values from several batches, as one array that shares no memory with them.
-    pub(super) fn gather<'a>(&self, arrays: impl Iterator<Item = &'a ArrayRef>) -> Result<ArrayRef, Error> {
-        let converted = arrays.map(|array| convert(array, self.physical.data_type())).collect::<Result<Vec<_>>>();
+    pub(super) fn gather(&self, batches: &[RecordBatch]) -> Result<ArrayRef, Error> {
+        let converted = batches.iter().map(|batch| convert_at(batch.columns(), self.input, batch.num_rows(), &self.physical));
+        let converted = converted.collect::<Result<Vec<_>>>();
         let joined = converted.and_then(|arrays| match &arrays[..] {
             [one] => flightcache_piece::copy(&one.to_data()).map(make_array),
             several => concat(&several.iter().map(AsRef::as_ref).collect::<Vec<_>>()),
@@ -55,6 +58,11 @@ impl Column {
     }
 }
 
+/// One of some columns, or else NULLs.
+fn convert_at(columns: &[ArrayRef], at: Option<usize>, rows: usize, to: &FieldRef) -> Result<ArrayRef> {
+    at.map_or_else(|| convert(&NullArray::new(rows), to.data_type()), |at| convert(&columns[at], to.data_type()))
+}
+
 fn convert(array: &dyn Array, to: &DataType) -> Result<ArrayRef> {
     use DataType as T;
     let from = array.data_type();
@@ -70,18 +78,22 @@ fn convert(array: &dyn Array, to: &DataType) -> Result<ArrayRef> {
             array => convert(&picked(array.values(), (0..array.len()).map(|row| array.get_physical_index(row)))?, to),
             _ => Err(mismatch())
         ),
-        (T::Struct(own), T::Struct(fields)) if own.len() == fields.len() => {
-            let place = |(at, field): (usize, &FieldRef)| {
-                if own[at].name() == field.name() { Some(at) } else { column_position(own, field.name()) }
+        (T::Struct(own), T::Struct(fields)) => {
+            let places = if own.iter().map(|field| field.name()).eq(fields.iter().map(|field| field.name())) {
+                (0..own.len()).map(Some).collect()
+            } else {
+                places_by_name(fields, own)
             };
-            let places = fields.iter().enumerate().map(place).collect::<Option<Vec<_>>>().ok_or_else(mismatch)?;
+            if places.iter().flatten().count() < own.len() {
+                return Err(mismatch());
+            }
             Ok(Arc::new(of_struct(array.as_struct(), &places, fields)?))
         }
         (T::Map(..), T::Map(entry, is_sorted)) => {
             let T::Struct(fields) = entry.data_type() else { return Err(mismatch()) };
             let map = array.as_map();
             let used = span(map.value_offsets(), &(0..map.len()));
-            let entries = of_struct(&map.entries().slice(used.start, used.len()), &[0, 1], fields)?;
+            let entries = of_struct(&map.entries().slice(used.start, used.len()), &[Some(0), Some(1)], fields)?;
             let offsets = OffsetBuffer::from_lengths(map.offsets().lengths());
             Ok(Arc::new(MapArray::try_new(Arc::clone(entry), offsets, entries, map.nulls().cloned(), *is_sorted)?))
         }
@@ -100,12 +112,13 @@ fn convert(array: &dyn Array, to: &DataType) -> Result<ArrayRef> {
             cast(&list, to)
         }
         _ if representative(from) == representative(to) => of_leaf(array, to),
+        _ if may_fit(from, to) => of_leaf(&cast_exactly(array, to)?, to),
         _ => Err(mismatch()),
     }
 }
 
-fn of_struct(array: &StructArray, places: &[usize], fields: &Fields) -> Result<StructArray> {
-    let columns = places.iter().zip(fields).map(|(&at, field)| convert(array.column(at), field.data_type()));
+fn of_struct(array: &StructArray, places: &[Option<usize>], fields: &Fields) -> Result<StructArray> {
+    let columns = places.iter().zip(fields).map(|(&at, field)| convert_at(array.columns(), at, array.len(), field));
     StructArray::try_new(fields.clone(), columns.collect::<Result<_>>()?, array.nulls().cloned())
 }
 

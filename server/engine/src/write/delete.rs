@@ -62,7 +62,7 @@ impl Writer {
 pub(super) async fn in_scratch(scratch: &Arc<Scratch>, request: &DeleteRequest) -> Result<Deleted> {
     let url = request.url.as_str();
     let named = (url != SCRATCH_ROOT).then(|| DatasetName::from_url(url)).transpose()?;
-    scratch.catch_up().await;
+    scratch.caught_up().await?;
     let mut names = scratch.names(&named.as_ref().map(|name| as_directory(name.as_str())).unwrap_or_default());
     if !request.recursive {
         return match named.filter(|name| names.is_empty() || scratch.schema_tag(name).is_some()) {

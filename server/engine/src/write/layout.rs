@@ -29,6 +29,8 @@ const MAX_COLUMN_LEAVES: usize = 1_024;
 
 #[derive(Clone)]
 pub(super) struct Layout {
+    /// How many columns the put's batches have.
+    pub(super) inputs: usize,
     pub(super) columns: Vec<Column>,
     /// Columns of the input that are not stored, since a `key=value` directory has their one value.
     pub(super) partitions: Vec<(Column, Option<String>)>,
@@ -37,8 +39,8 @@ pub(super) struct Layout {
 
 #[derive(Clone)]
 pub(super) struct Column {
-    /// Its place in the put's batches.
-    pub(super) input: usize,
+    /// Its place in the put's batches. Without one, it is NULL.
+    pub(super) input: Option<usize>,
     /// What readers get.
     pub(super) field: FieldRef,
     /// What the Parquet writer is given.
@@ -56,10 +58,11 @@ impl Layout {
         if let Some(name) = duplicate_name(schema.fields()) {
             return Err(Error::invalid(format!("duplicate column {name:?}; give each column a name of its own")));
         }
-        let columns = schema.fields().iter().enumerate().map(|(input, field)| Column::new(input, field));
+        let columns = schema.fields().iter().enumerate().map(|(input, field)| Column::new(Some(input), field));
         let mut metadata = schema.metadata().clone();
         metadata.retain(|key, _| key != ARROW_SCHEMA_META_KEY && !key.starts_with("flightcache."));
-        let layout = Self { columns: columns.take(MAX_LEAVES + 1).collect::<Result<_>>()?, partitions: Vec::new(), metadata };
+        let columns = columns.take(MAX_LEAVES + 1).collect::<Result<_>>()?;
+        let layout = Self { inputs: schema.fields().len(), columns, partitions: Vec::new(), metadata };
         if layout.leaves() > MAX_LEAVES {
             return Err(Error::new(
                 ErrorKind::ResourceExhausted,
@@ -82,7 +85,7 @@ impl Layout {
 }
 
 impl Column {
-    pub(super) fn new(input: usize, field: &Field) -> Result<Self> {
+    pub(super) fn new(input: Option<usize>, field: &Field) -> Result<Self> {
         let refused =
             |cause: String| Error::new(ErrorKind::Unsupported, format!("column {:?} cannot be written: {cause}", field.name()));
         let field = stored(field, 0).map_err(refused)?;

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! `layout.rs` decides how columns are stored, and `append.rs` matches them to an existing table. `formats.rs` protects Iceberg and Delta
-//! tables. `budget.rs` bounds all puts together.
+//! tables. `budget.rs` bounds all puts together. `partitioned.rs` splits a put into `key=value` directories.
 //!
 //! Each put and delete is a task of its own. If its caller leaves before the commit, or anything fails or panics, it removes what it has sent.
 //! From the commit on it runs to its end, so that no node misses the change.
@@ -16,9 +16,11 @@ mod budget;
 mod convert;
 mod delete;
 mod encoder;
+mod exact;
 mod fill;
 mod formats;
 mod layout;
+mod partitioned;
 mod pipeline;
 mod row_groups;
 mod size;
@@ -56,6 +58,7 @@ use crate::store::peers::PeerPool;
 /// How long a server that stops waits for commits and aborts.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const COMMIT_LOCKS: usize = 256;
+const UNWRITTEN: &str = "; nothing was written";
 
 pub(crate) type Batches = BoxStream<'static, Result<RecordBatch>>;
 
@@ -257,4 +260,12 @@ fn is_glob(url: &str) -> bool {
 
 fn about(url: &str, error: &Error) -> Error {
     Error::new(error.kind, format!("{url}: {error}"))
+}
+
+/// An error from before the commit. One about a lost node or a store that is down says so, as a later one leaves the outcome open.
+fn unwritten(error: Error) -> Error {
+    if error.kind != ErrorKind::Unavailable {
+        return error;
+    }
+    Error::new(error.kind, format!("{error}{UNWRITTEN}"))
 }

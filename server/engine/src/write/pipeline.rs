@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use super::encoder::FileEncoder;
 use super::layout::Layout;
 use super::row_groups::{RowGroup, RowGroups};
-use super::{Batches, PutCall, Writer, about};
+use super::{Batches, PutCall, Writer, about, unwritten};
 
 /// The columns of a row group are encoded by one task for each so many of its bytes.
 const TASK_BYTES: usize = 1 << 20;
@@ -79,7 +79,7 @@ impl Writer {
             let result = AssertUnwindSafe(try_join3(gather, encode, send)).catch_unwind().await;
             result.unwrap_or_else(|_| Err(Error::internal(format!("{url}: writing panicked; the log says why"))))
         };
-        let (rows, (), bytes) = call.unless_cancelled(stages.boxed()).await?;
+        let (rows, (), bytes) = call.unless_cancelled(stages.boxed()).await.map_err(unwritten)?;
         Ok((rows, bytes))
     }
 

@@ -102,7 +102,7 @@ impl<'a> RowGroups<'a> {
             && let Some(input) = &mut self.input
         {
             tokio::task::consume_budget().await;
-            let columns = self.layout.columns.len() + self.layout.partitions.len();
+            let columns = self.layout.inputs;
             match input.try_next().await? {
                 None => self.input = None,
                 Some(batch) if batch.num_columns() != columns => {
@@ -126,7 +126,7 @@ impl<'a> RowGroups<'a> {
         let max_rows = MAX_ROWS - group.rows;
         let slice = move || {
             let batches = take_rows(&layout, &mut queue, max_rows, max_bytes)?;
-            let gather = |column: &Column| column.gather(batches.iter().map(|batch| batch.column(column.input)));
+            let gather = |column: &Column| column.gather(&batches);
             for (column, stated) in &layout.partitions {
                 column.check_partition(&gather(column)?, stated.as_deref())?;
             }
@@ -185,9 +185,9 @@ fn take_rows(
 /// What the first rows of a batch take in the stored types; `limit + 1` if it is more.
 fn bytes_of(layout: &Layout, batch: &RecordBatch, rows: usize, limit: usize) -> usize {
     let columns = layout.columns.iter().chain(layout.partitions.iter().map(|(column, _)| column));
-    let sizes = columns.map(|column| match batch.column(column.input) {
-        nulls if nulls.data_type().is_null() => rows.saturating_mul(fixed_bytes(column.physical.data_type()) as usize),
-        array => expanded_bytes(array, 0..rows, limit),
+    let sizes = columns.map(|column| match column.input.map(|at| batch.column(at)) {
+        Some(array) if !array.data_type().is_null() => expanded_bytes(array, 0..rows, limit),
+        _ => rows.saturating_mul(fixed_bytes(column.physical.data_type()) as usize),
     });
     sum(sizes, limit).min(limit + 1)
 }

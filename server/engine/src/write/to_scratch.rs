@@ -9,7 +9,7 @@ use flightcache_scratch::{DatasetName, Put, PutOptions, Scratch};
 
 use super::layout::Layout;
 use super::pipeline::Sink;
-use super::{Batches, PutCall, Writer, about, as_directory};
+use super::{Batches, PutCall, Writer, about, as_directory, unwritten};
 
 impl Sink for Put {
     async fn send(&mut self, bytes: Bytes) -> Result<()> {
@@ -42,21 +42,22 @@ impl Writer {
     ) -> Result<Written> {
         let PutRequest { url, mode, ttl, redundancy, token, .. } = call.request.clone();
         let name = DatasetName::from_url(&url)?;
-        scratch.catch_up().await;
+        scratch.caught_up().await.map_err(unwritten)?;
         check_spelling(scratch, &name)?;
         let mut schema_tag = layout.schema_tag();
         if mode == PutMode::Append {
             let directory = as_directory(&name.url());
             // The tag is read first: if the dataset is replaced by another schema from here on, the commit fails.
             if let Some(tag) = scratch.schema_tag(&name)
-                && let Some(table) = call.unless_cancelled(self.existing_table(&directory, &directory)).await?
+                && let Some(table) =
+                    call.unless_cancelled(self.existing_table(&directory, &directory)).await.map_err(unwritten)?
             {
                 layout = layout.appended_to(&table).map_err(|error| about(&url, &error))?;
                 schema_tag = tag;
             }
         }
         let options = PutOptions { mode, ttl, redundancy, token, owner: call.caller.name().to_owned(), schema_tag };
-        let mut put = scratch.put(name, options).await?;
+        let mut put = scratch.put(name, options).await.map_err(unwritten)?;
         let (rows, _) = self.encode(call, &Arc::new(layout), batches, &mut put).await?;
         put.commit(rows).await
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flightcache_base::caller::Caller;
 use flightcache_object::{Freshness, IfExists, ObjectRef, Upload, hive_directories};
-use flightcache_proto::write::{PutMode, Written};
+use flightcache_proto::write::{PutMode, PutRequest, Written};
 use flightcache_proto::{Error, ErrorKind, Result, Version};
 use futures::TryStreamExt as _;
 use futures::future::try_join;
@@ -21,7 +21,7 @@ use super::append::ExistingTable;
 use super::layout::Layout;
 use super::pipeline::Sink;
 use super::spool::Spool;
-use super::{Batches, COMMIT_LOCKS, Change, PutCall, Writer, about, as_directory};
+use super::{Batches, COMMIT_LOCKS, Change, PutCall, Writer, about, as_directory, unwritten};
 
 /// Keys that are listed to tell whether a prefix has data. Markers of directories may come first.
 const PROBED_KEYS: usize = 100;
@@ -30,12 +30,12 @@ pub const OTHER_EXTENSIONS: [&str; 13] =
     ["csv", "tsv", "txt", "json", "jsonl", "ndjson", "arrow", "feather", "avro", "orc", "xlsx", "gz", "zst"];
 
 /// The object that a put writes.
-struct Target {
-    object: ObjectRef,
-    if_exists: IfExists,
-    layout: Arc<Layout>,
+pub(super) struct Target {
+    pub(super) object: ObjectRef,
+    pub(super) if_exists: IfExists,
+    pub(super) layout: Arc<Layout>,
     /// The prefix of an append that found no table. Another put may make one before the commit.
-    new_table: Option<String>,
+    pub(super) new_table: Option<String>,
 }
 
 struct StoreSink {
@@ -59,10 +59,21 @@ impl Writer {
         url: &str,
         call: &PutCall,
         layout: Layout,
+        batches: Batches,
+        change: &mut Option<Change>,
+    ) -> Result<Written> {
+        let target = call.unless_cancelled(Box::pin(self.target(url, call, layout))).await.map_err(unwritten)?;
+        self.write_object(url, call, &target, batches, change).await
+    }
+
+    pub(super) async fn write_object(
+        &self,
+        url: &str,
+        call: &PutCall,
+        target: &Target,
         mut batches: Batches,
         change: &mut Option<Change>,
     ) -> Result<Written> {
-        let target = call.unless_cancelled(Box::pin(self.target(url, call, layout))).await?;
         let object = &target.object;
         if target.if_exists != IfExists::Overwrite
             && let Some(head) = call.unless_cancelled(object.head()).await?
@@ -75,7 +86,7 @@ impl Writer {
         }
         let upload = Upload::begin(object.clone(), target.if_exists, Arc::clone(&self.budget.upload_bytes)).await?;
         let mut sink = StoreSink { upload, spool: Some(self.spool()) };
-        let written = Box::pin(self.upload(url, call, &target, batches, &mut sink, change)).await;
+        let written = Box::pin(self.upload(url, call, target, batches, &mut sink, change)).await;
         sink.upload.close().await;
         written
     }
@@ -101,11 +112,11 @@ impl Writer {
             if let Some(directory) = new_table
                 && let Some(table) = self.current_table(directory).await?
             {
-                layout.appended_to(&table).map_err(|error| about(url, &error))?;
+                layout.check_fits(&table).map_err(|error| about(url, &error))?;
             }
             Ok(Some(lock))
         };
-        let _lock = call.unless_cancelled(last_check).await?;
+        let _lock = call.unless_cancelled(last_check).await.map_err(unwritten)?;
         let committed = sink.upload.commit().await;
         let written = match committed {
             Ok(version) => {
@@ -129,12 +140,7 @@ impl Writer {
     async fn target(&self, url: &str, call: &PutCall, mut layout: Layout) -> Result<Target> {
         let request = &call.request;
         let refused = |cause: &str| Error::invalid(format!("{url}: {cause}"));
-        if request.ttl.is_some() {
-            return Err(refused("a ttl is for scratch:// datasets only; in a store, use its lifecycle rules"));
-        }
-        if request.redundancy.is_some() {
-            return Err(refused("redundancy is for scratch:// datasets only"));
-        }
+        check_options(url, request)?;
         let directory = as_directory(url);
         let ((), has_data) = try_join(self.check_outside_tables(url), self.has_data(&directory)).await?;
         let is_prefix = url.ends_with('/') || has_data;
@@ -163,19 +169,13 @@ impl Writer {
             }
         };
         let if_exists = match request.mode {
-            PutMode::Append if request.token.is_none() => IfExists::Overwrite,
-            _ if object.source().freshness() == Freshness::Immutable => IfExists::Fail,
-            PutMode::Replace => IfExists::Overwrite,
-            PutMode::Create => IfExists::Fail,
-            PutMode::Append => IfExists::PreferToFail,
+            PutMode::Append => if_appended_exists(&object, request),
+            PutMode::Replace if object.source().freshness() != Freshness::Immutable => IfExists::Overwrite,
+            PutMode::Replace | PutMode::Create => IfExists::Fail,
         };
         let stated: Vec<_> = hive_directories(object.path_in_source()).collect();
         if object.url() != url {
-            if self.is_hidden_by_object(&directory).await? {
-                return Err(refused(
-                    "an object of this name already exists, and no rows can be added to it; use a prefix of another name",
-                ));
-            }
+            self.check_not_hidden(&directory).await?;
             layout = layout.in_partition(&stated).map_err(|error| about(url, &error))?;
         }
         let mut new_table = None;
@@ -210,18 +210,21 @@ impl Writer {
         self.existing_table(&format!("{parent}*=*/"), parent).await
     }
 
-    /// Whether readers who leave out a directory's closing slash get an object instead.
-    async fn is_hidden_by_object(&self, directory: &str) -> Result<bool> {
-        let Ok(object) = self.object(directory.trim_end_matches('/')) else { return Ok(false) };
+    /// Fails if readers who leave out a directory's closing slash get an object instead.
+    pub(super) async fn check_not_hidden(&self, directory: &str) -> Result<()> {
+        let Ok(object) = self.object(directory.trim_end_matches('/')) else { return Ok(()) };
         match object.head().await {
+            Ok(Some(head)) if head.size > 0 => Err(Error::invalid(format!(
+                "{directory}: an object of this name already exists, and no rows can be added to it; use a prefix of another name"
+            ))),
             // The credentials may be limited to the directory.
-            Err(error) if error.kind == ErrorKind::Denied => Ok(false),
-            head => Ok(head?.is_some_and(|head| head.size > 0)),
+            Err(error) if error.kind != ErrorKind::Denied => Err(error),
+            _ => Ok(()),
         }
     }
 
     /// The table in a directory by a new listing, whatever its source's freshness.
-    async fn current_table(&self, directory: &str) -> Result<Option<ExistingTable>> {
+    pub(super) async fn current_table(&self, directory: &str) -> Result<Option<ExistingTable>> {
         self.catalog.tables().invalidate(directory);
         self.existing_table(directory, directory).await
     }
@@ -233,6 +236,24 @@ impl Writer {
     /// The object at a URL for which rights have been checked.
     pub(super) fn object(&self, url: &str) -> Result<ObjectRef> {
         self.catalog.sources().object(url, &Caller::everybody())
+    }
+}
+
+pub(super) fn check_options(url: &str, request: &PutRequest) -> Result<()> {
+    let cause = match request {
+        PutRequest { ttl: Some(_), .. } => "a ttl is for scratch:// datasets only; in a store, use its lifecycle rules",
+        PutRequest { redundancy: Some(_), .. } => "redundancy is for scratch:// datasets only",
+        _ => return Ok(()),
+    };
+    Err(Error::invalid(format!("{url}: {cause}")))
+}
+
+/// Without a token, an appended object has a name of its own.
+pub(super) fn if_appended_exists(object: &ObjectRef, request: &PutRequest) -> IfExists {
+    match request.token {
+        None => IfExists::Overwrite,
+        Some(_) if object.source().freshness() == Freshness::Immutable => IfExists::Fail,
+        Some(_) => IfExists::PreferToFail,
     }
 }
 
@@ -253,7 +274,7 @@ fn exists(url: &str, call: &PutCall, object: &ObjectRef, version: Option<&Versio
 }
 
 /// The name for a token is a stored format: a retry after an upgrade has to find it.
-fn appended_name(token: Option<&str>) -> String {
+pub(super) fn appended_name(token: Option<&str>) -> String {
     match token {
         Some(token) => format!("part-t{:032x}.parquet", xxh3_128(token.as_bytes())),
         None => format!("part-{}-{:016x}.parquet", chrono::Utc::now().format("%Y%m%dT%H%M%S%6f"), rand::random::<u64>()),

@@ -18,6 +18,8 @@ pub(super) struct Bucket {
     transport: Transport,
     is_express: bool,
     pub(super) has_endpoint: bool,
+    /// All parts of an upload but the last need one size.
+    pub(super) needs_equal_parts: bool,
     /// Where a directory bucket's sessions are created, if the source has an endpoint.
     session_url: Option<String>,
     /// The lock guards reading and replacing only.
@@ -50,7 +52,18 @@ impl Bucket {
         let has_own_region = options.has_own(&[Key::Region, Key::DefaultRegion]);
         let of_zone = (is_express && endpoint.is_none() && !has_own_region).then(|| region_of_zone(name)).flatten();
         let region = of_zone.or_else(|| settings.region.clone()).unwrap_or_else(|| DEFAULT_REGION.to_owned());
-        Self { template, transport, is_express, has_endpoint: endpoint.is_some(), session_url, region: Mutex::new(region) }
+        // Cloudflare R2 has the region `auto`, also behind a proxy.
+        let needs_equal_parts =
+            region == "auto" || endpoint.as_deref().is_some_and(|url| url.contains(".r2.cloudflarestorage.com"));
+        Self {
+            template,
+            transport,
+            is_express,
+            has_endpoint: endpoint.is_some(),
+            needs_equal_parts,
+            session_url,
+            region: Mutex::new(region),
+        }
     }
 
     pub(super) fn has_conditional_put(&self) -> bool {

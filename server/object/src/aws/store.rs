@@ -56,6 +56,10 @@ impl S3Store {
         !self.own.bucket().has_endpoint
     }
 
+    pub(crate) fn needs_equal_parts(&self) -> bool {
+        self.own.bucket().needs_equal_parts
+    }
+
     fn longest_prefix(&self, key: &str) -> Option<Arc<Client>> {
         let mut vended = self.vended.lock().unwrap_or_else(PoisonError::into_inner);
         if vended.is_empty() {

@@ -21,7 +21,7 @@ pub(super) fn browse(scratch: Arc<Scratch>, url: String, caller: Caller) -> Resu
         caller.check_read(&url)?;
     }
     let page = async move {
-        scratch.catch_up().await;
+        scratch.caught_up().await?;
         let name = url.strip_prefix(SCRATCH_ROOT).unwrap_or_default().trim_end_matches('/');
         let within = Caller::within(&url);
         let mut datasets = scratch.datasets(name);

@@ -243,7 +243,7 @@ fn header(head: &http::response::Parts, name: &str) -> Option<String> {
 }
 
 /// The text of the first element of this name. The document may be cut off after it.
-fn xml_field(xml: &[u8], name: &str) -> Option<String> {
+pub(super) fn xml_field(xml: &[u8], name: &str) -> Option<String> {
     let mut reader = quick_xml::Reader::from_reader(xml);
     loop {
         match reader.read_event().ok()? {

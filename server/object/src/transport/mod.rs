@@ -24,6 +24,7 @@ mod token_service;
 mod write;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -99,6 +100,8 @@ struct Shared {
     requests: IntCounter,
     retried: IntCounter,
     throttled: IntCounter,
+    /// The store has refused an upload without a checksum, as a bucket with Object Lock does.
+    needs_checksums: AtomicBool,
 }
 
 impl Transport {
@@ -124,6 +127,7 @@ impl Transport {
             requests: metrics.store_http_requests.clone(),
             retried: metrics.store_retries.clone(),
             throttled: metrics.store_throttled.clone(),
+            needs_checksums: AtomicBool::new(false),
         }))
     }
 

@@ -2,13 +2,20 @@
 //!
 //! A retry may follow an attempt that took effect. `upload.rs` recognises its own object then.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use flightcache_proto::ErrorKind;
 use http::header::IF_NONE_MATCH;
-use http::{HeaderValue, Method};
-use object_store::client::{HttpRequest, HttpResponse};
+use http::{HeaderValue, Method, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use md5::{Digest as _, Md5};
+use object_store::client::{HttpError, HttpRequest, HttpResponse};
 use tokio::time::{Instant, timeout};
 
+use super::failure::xml_field;
 use super::retry::with_retries;
 use super::{Failure, Progress, RetryPolicy, Secrets, Shared, response};
 
@@ -16,6 +23,8 @@ use super::{Failure, Progress, RetryPolicy, Secrets, Shared, response};
 const SLOWEST_BYTES_PER_SECOND: u64 = 256 << 10;
 /// S3 sends the head of its response at once, and may then take minutes to assemble an object.
 const COMPLETION_TIMEOUT: Duration = Duration::from_mins(5);
+const MAX_COMPLETION_BYTES: usize = 1 << 20;
+const CONTENT_MD5: &str = "content-md5";
 
 tokio::task_local! {
     static IF_ABSENT: ();
@@ -27,9 +36,23 @@ pub(crate) async fn complete_if_absent<T>(completion: impl Future<Output = T>) -
 }
 
 impl Shared {
-    pub(super) async fn send_write(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
+    /// Uploads get a checksum once the store has asked for one: it costs time, and directory buckets refuse it.
+    pub(super) async fn send_write(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
+        if request.method() != Method::PUT {
+            return self.send_with_retries(request).await;
+        }
+        if !self.needs_checksums.load(Ordering::Relaxed) {
+            match self.send_with_retries(request.clone()).await {
+                Err(failure) if asks_for_checksum(&failure) => self.needs_checksums.store(true, Ordering::Relaxed),
+                result => return result,
+            }
+        }
+        self.send_with_retries(with_checksum(request).await).await
+    }
+
+    async fn send_with_retries(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
         let mut policy = self.policy;
-        if request.method() == Method::POST && request.uri().query().is_some_and(|query| query.contains("uploadId=")) {
+        if is_completion(&request) {
             policy = RetryPolicy { body_idle: COMPLETION_TIMEOUT, deadline: COMPLETION_TIMEOUT, ..policy };
             if IF_ABSENT.try_with(|()| ()).is_ok() {
                 // The signature need not cover this header.
@@ -49,17 +72,73 @@ impl Shared {
     async fn attempt_write(&self, request: &HttpRequest, policy: RetryPolicy) -> Result<HttpResponse, Failure> {
         self.requests.inc();
         let patience = policy.timeout + Duration::from_secs(request.body().content_length() as u64 / SLOWEST_BYTES_PER_SECOND);
-        let failure = match timeout(patience, self.client.execute(request.clone())).await {
+        let response = match timeout(patience, self.client.execute(request.clone())).await {
             Ok(Ok(accepted)) if accepted.status().is_success() => {
-                return Ok(response::with_idle_timeout(accepted, policy, Progress::default(), None));
+                let accepted = response::with_idle_timeout(accepted, policy, Progress::default(), None);
+                if is_completion(request) { with_true_status(accepted).await } else { Ok(accepted) }
             }
-            Ok(Ok(refused)) => Failure::of_write(self.cloud, refused, &Secrets::of(request)).await,
-            Ok(Err(error)) => Failure::unreached(&self.cloud.to_string(), request.uri(), &error),
-            Err(_) => Failure::silent(self.cloud, patience),
+            Ok(response) => response,
+            Err(_) => return Err(Failure::silent(self.cloud, patience)),
         };
+        let mut failure = match response {
+            Ok(accepted) if accepted.status().is_success() => return Ok(accepted),
+            Ok(refused) => Failure::of_write(self.cloud, refused, &Secrets::of(request)).await,
+            Err(error) => Failure::unreached(&self.cloud.to_string(), request.uri(), &error),
+        };
+        if failure.status == Some(StatusCode::NOT_IMPLEMENTED) && request.headers().contains_key(IF_NONE_MATCH) {
+            "the store has no conditional writes: it responds to If-None-Match with 501. Use mode replace, or set the source's option \
+             conditional_put = \"disabled\", which allows appends with a token"
+                .clone_into(&mut failure.message);
+        }
         if failure.is_throttling() {
             self.throttled.inc();
         }
         Err(failure)
     }
+}
+
+fn is_completion(request: &HttpRequest) -> bool {
+    request.method() == Method::POST && request.uri().query().is_some_and(|query| query.contains("uploadId="))
+}
+
+/// S3 sends 200 before it assembles an object, and any error in the body. That gets the status which its code has otherwise.
+async fn with_true_status(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let (mut head, body) = response.into_parts();
+    let body = Limited::new(body, MAX_COMPLETION_BYTES).collect().await.map_err(|error| {
+        error
+            .downcast::<HttpError>()
+            .map_or_else(|_| Failure::new(ErrorKind::Unavailable, "the response is too long".to_owned()).into(), |error| *error)
+    })?;
+    let body = body.to_bytes();
+    head.status = match xml_field(&body, "Code").as_deref() {
+        None if xml_field(&body, "ETag").is_some() => head.status,
+        None => StatusCode::BAD_GATEWAY,
+        Some("InternalError") => StatusCode::INTERNAL_SERVER_ERROR,
+        Some("SlowDown" | "ServiceUnavailable") => StatusCode::SERVICE_UNAVAILABLE,
+        Some("AccessDenied") => StatusCode::FORBIDDEN,
+        Some("NoSuchUpload" | "NoSuchBucket") => StatusCode::NOT_FOUND,
+        Some("PreconditionFailed") => StatusCode::PRECONDITION_FAILED,
+        Some(_) => StatusCode::BAD_REQUEST,
+    };
+    Ok(HttpResponse::from_parts(head, body.into()))
+}
+
+/// AWS names the header in an `InvalidRequest`, and `MinIO` says `MissingContentMD5`.
+fn asks_for_checksum(failure: &Failure) -> bool {
+    let message = failure.message.to_ascii_lowercase().replace('-', "");
+    failure.status == Some(StatusCode::BAD_REQUEST) && (message.contains("contentmd5") || message.contains("xamzchecksum"))
+}
+
+/// The signature need not cover `Content-MD5`.
+async fn with_checksum(mut request: HttpRequest) -> HttpRequest {
+    let mut body = request.body().clone();
+    let mut digest = Md5::new();
+    while let Some(Ok(frame)) = body.frame().await {
+        digest.update(frame.data_ref().map_or(&[][..], |data| data));
+        tokio::task::yield_now().await;
+    }
+    if let Ok(value) = HeaderValue::try_from(BASE64_STANDARD.encode(digest.finalize())) {
+        request.headers_mut().insert(CONTENT_MD5, value);
+    }
+    request
 }

@@ -22,12 +22,14 @@ const LOG_TARGET: &str = "flightcache_scratch::change";
 const RETIRED_MS: u64 = 5_000;
 const EXPIRIES_AT_A_TIME: usize = 16;
 
-/// What becomes of a change that cannot be stored. The caller gets the error in both cases.
+/// What becomes of a change that cannot be stored. The caller gets the error, unless it is ignored.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum IfUnstored {
     Discard,
     /// It holds on other nodes already, or it frees space.
     Apply,
+    /// It applies, and other nodes have to store it.
+    Ignore,
 }
 
 /// The replaced versions of each dataset, with the time at which each goes.
@@ -86,7 +88,7 @@ impl Scratch {
         if let Err(error) = &stored {
             tracing::error!(target: LOG_TARGET, %error, "cannot store a scratch manifest");
             if if_unstored == IfUnstored::Discard {
-                return stored;
+                return Err(name.error(error.kind, format!("{error}; nothing was written")));
             }
         }
         let mut removed: Vec<Part> = old.parts.iter().filter(|part| new.part(part.id).is_none()).cloned().collect();
@@ -104,7 +106,7 @@ impl Scratch {
         self.reconcile_shards(name);
         self.announce_removed(name, &removed);
         self.repair.inspect(name.clone());
-        stored
+        if if_unstored == IfUnstored::Ignore { Ok(()) } else { stored }
     }
 
     /// Compares a name's shards with its manifest. Requires the name's lock.

@@ -1,5 +1,6 @@
 //! What a node reports of the datasets and of itself. Nothing here makes a call or checks rights.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use flightcache_proto::write::{DatasetHealth, DatasetInfo};
@@ -38,18 +39,22 @@ pub(super) struct Counters {
 impl Scratch {
     /// `None` if it does not exist.
     pub fn dataset(&self, name: &DatasetName) -> Option<DatasetInfo> {
-        describe(&*self.names.live(name, self.host.now_ms())?, &self.members())
+        describe(&*self.names.live(name, self.host.now_ms()).filter(|_| !self.awaits_peer())?, &self.members())
     }
 
     /// The datasets whose names begin so, sorted.
     pub fn datasets(&self, name_prefix: &str) -> Vec<DatasetInfo> {
         let members = self.members();
-        self.names.all_live(name_prefix, self.host.now_ms()).iter().filter_map(|manifest| describe(manifest, &members)).collect()
+        self.listed(name_prefix).iter().filter_map(|manifest| describe(manifest, &members)).collect()
     }
 
     /// The names that begin so, sorted.
     pub fn names(&self, name_prefix: &str) -> Vec<DatasetName> {
-        self.names.all_live(name_prefix, self.host.now_ms()).iter().map(|manifest| manifest.name.clone()).collect()
+        self.listed(name_prefix).iter().map(|manifest| manifest.name.clone()).collect()
+    }
+
+    fn listed(&self, name_prefix: &str) -> Vec<Arc<Manifest>> {
+        if self.awaits_peer() { Vec::new() } else { self.names.all_live(name_prefix, self.host.now_ms()) }
     }
 
     /// The [`crate::PutOptions::schema_tag`] that an append needs; `None` if the dataset does not exist.

@@ -9,14 +9,14 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::Scratch;
+use super::{MANIFESTS, SHARDS, Scratch};
 use crate::id::Id;
-use crate::lock;
 use crate::manifest::Manifest;
 use crate::name::DatasetName;
 use crate::names::combined;
 use crate::shards::{ShardHeader, ShardKey};
 use crate::stripe::{FRAME_BYTES, MAX_WINDOW_STRIPES};
+use crate::{files, lock};
 
 const VERSION: u8 = 1;
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,7 +27,7 @@ const MAX_FRAMES_BYTES: usize = MAX_WINDOW_STRIPES * FRAME_BYTES;
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Request {
-    /// → the free bytes of the quota.
+    /// → the free bytes of the quota and the disk. Fails if the node cannot write.
     FreeBytes,
     Write {
         header: ShardHeader,
@@ -115,7 +115,7 @@ impl Scratch {
 
     async fn handle(self: &Arc<Self>, request: Request, frames: Bytes) -> Result<Bytes> {
         match request {
-            Request::FreeBytes => to_json(&self.blocking(|scratch| Ok(scratch.make_room(MAX_FRAMES_BYTES))).await?),
+            Request::FreeBytes => to_json(&self.blocking(Self::free_bytes).await?),
             Request::Write { header, stripe, seal } => {
                 let write = move |scratch: &Self| {
                     scratch.make_room(frames.len());
@@ -143,6 +143,12 @@ impl Scratch {
             }
             Request::Bucket { bucket } => to_json(&self.names.digests_in(bucket)),
         }
+    }
+
+    fn free_bytes(&self) -> Result<u64> {
+        let quota = self.make_room(MAX_FRAMES_BYTES);
+        let Some(directory) = &self.config.directory else { return Ok(quota) };
+        [MANIFESTS, SHARDS].iter().try_fold(quota, |free, name| Ok(free.min(files::room_in(&directory.join(name))?)))
     }
 
     /// Removes retired versions if fewer bytes are free. Returns the free bytes.

@@ -180,7 +180,7 @@ impl Scratch {
         let members = self.members();
         let is_unavailable = |earlier: &Part| health(&earlier.layout, &members) == DatasetHealth::Unavailable;
         if Some(part.expires_ms) > manifest.expires_ms() && manifest.parts.iter().any(is_unavailable) {
-            let cause = "its ttl cannot be extended while too few of its shards are on live nodes; append without one";
+            let cause = "its ttl cannot be extended while too few of its shards are on live nodes; nothing was written, so append without one";
             return Err(manifest.name.error(ErrorKind::Unavailable, cause));
         }
         let written = written(manifest, &part);
@@ -222,10 +222,11 @@ impl Put {
     /// Makes the bytes a part of the dataset. Returns once distinct nodes have all shards and the manifest, and all other members that
     /// respond have the manifest. If the future is dropped, the put happens whole or not at all.
     pub async fn commit(mut self, rows: u64) -> Result<Written> {
-        let mut upload = self.take_upload().await?;
+        let unwritten = |error: Error| Error::new(error.kind, format!("{error}; nothing was written"));
+        let mut upload = self.take_upload().await.map_err(unwritten)?;
         if let Err(error) = upload.seal().await {
             upload.discard().await;
-            return Err(error);
+            return Err(unwritten(error));
         }
         let Self { scratch, name, options, size_bytes, .. } = self;
         let part = Part {
@@ -240,8 +241,9 @@ impl Put {
             is_adaptive: options.redundancy.is_none(),
             layout: upload.layout.clone(),
         };
+        let is_holder = part.layout.held_by(&scratch.config.node) > 0;
         let edit = move |scratch: &Scratch, manifest: &mut Manifest| scratch.add_part(manifest, part, &options);
-        scratch.commit(name, Some(upload), IfUnstored::Discard, edit).await
+        scratch.commit(name, Some(upload), if is_holder { IfUnstored::Discard } else { IfUnstored::Ignore }, edit).await
     }
 
     /// Chooses the holders, the first time. Leaves the put broken.
@@ -251,7 +253,7 @@ impl Put {
             Stage::Uploading(upload) => return Ok(upload),
             Stage::Broken => return Err(self.name.error(ErrorKind::Internal, "the put continued after a failure")),
         };
-        let mut candidates = self.scratch.candidates().await;
+        let (mut candidates, failure) = self.scratch.candidates().await;
         // The final size is unknown, and the fullest holder limits it. So the default leaves out nodes with far less room than two others.
         if let Some(second) = candidates.get(1).filter(|_| self.options.redundancy.is_none()) {
             let least_bytes = second.free_bytes / 4;
@@ -260,7 +262,10 @@ impl Put {
         let redundancy = self.options.redundancy.or_else(|| default_redundancy(self.size_bytes, &candidates));
         // Other nodes that are full or silent fail the put. They do not reduce it to one copy.
         let redundancy = redundancy.unwrap_or_else(|| Redundancy::cheapest_for(self.scratch.members().active().count().min(2)));
-        check_nodes(&self.name, redundancy, candidates.len())?;
+        check_nodes(&self.name, redundancy, candidates.len()).map_err(|error| match failure {
+            Some(cause) => Error::new(cause.kind, format!("{error} ({cause})")),
+            None => error,
+        })?;
         let content = self.scratch.id_after(Id::default());
         let mut upload = Upload::of_layout(&self.scratch, &self.name, content, content, redundancy, &candidates);
         upload.write(&buffer).await?;

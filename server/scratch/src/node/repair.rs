@@ -163,7 +163,7 @@ impl Scratch {
         indexes: &[usize],
         is_draining: bool,
     ) -> Result<Upload> {
-        let candidates = self.candidates().await;
+        let (candidates, _) = self.candidates().await;
         let (upload, bytes) = match plan::plan(part, indexes, is_draining, &candidates) {
             None => return Err(name.error(ErrorKind::ResourceExhausted, "no node that responds has room for its shards")),
             Some(Plan::Place(holders)) => {

@@ -4,13 +4,15 @@
 //! 2. A node that sees a member appear fetches the manifests in which the two differ, and its reads and writes wait for that. So a node that
 //!    was down or cut off learns of deletes before it serves. A node that stood still does it with all members.
 //! 3. It does the same with one member every second, which makes up for lost calls. Equal nodes exchange one digest.
+//!
+//! A node that restarts with datasets and remembers other members (`peers.rs`) serves none until step 2 has succeeded with one member.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use flightcache_proto::{Error, ErrorKind, Node, Result};
+use flightcache_proto::{Error, ErrorKind, Node, NodeState, Result};
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::{Notify, watch};
@@ -37,6 +39,8 @@ type NodeRun = (String, u64);
 #[derive(Default)]
 pub(super) struct SyncState {
     has_joined: AtomicBool,
+    /// It had other members before its restart, and has met none since.
+    pub(super) awaits_peer: AtomicBool,
     met: watch::Sender<Met>,
     /// A request waits for a member to be met.
     wanted: Notify,
@@ -47,6 +51,8 @@ pub(super) struct SyncState {
 #[derive(Default)]
 struct Met {
     runs: HashSet<NodeRun>,
+    /// The other members as `peers.rs` last noted them.
+    noted: Vec<Node>,
     /// `None` until this node has joined.
     as_of: Option<Instant>,
 }
@@ -72,13 +78,35 @@ impl Scratch {
         self.sync.wanted.notify_one();
     }
 
+    /// Says that the members from before this node's restart are gone. Blocks.
+    pub fn forget_peers(&self) -> Result<()> {
+        self.sync.awaits_peer.store(false, Ordering::Relaxed);
+        self.peers.replace(BTreeSet::new())
+    }
+
+    /// Whether its manifests may lack deletes that other nodes have acknowledged.
+    pub(super) fn awaits_peer(&self) -> bool {
+        self.sync.awaits_peer.load(Ordering::Relaxed)
+    }
+
     /// Returns once this node has the manifests of members that have just appeared, or after 30 seconds. Usually there are none.
     pub async fn catch_up(&self) {
         // Reads and writes wait again, and report the failure.
         _ = self.caught_up().await;
     }
 
-    pub(super) async fn caught_up(&self) -> Result<()> {
+    /// Like [`Scratch::catch_up`]. Fails unless this node may serve datasets then.
+    pub async fn caught_up(&self) -> Result<()> {
+        self.meet_all().await?;
+        if !self.awaits_peer() {
+            return Ok(());
+        }
+        let message = "this node has restarted and reaches no other member of its cluster, so its datasets may be deleted or outdated. \
+                       Start another node, or if all are gone, restart this one with --scratch-alone on";
+        Err(Error::new(ErrorKind::Unavailable, message))
+    }
+
+    async fn meet_all(&self) -> Result<()> {
         let has_met_all = |met: &Met| self.host.members().iter().all(|node| met.contains(&run_of(node)));
         if has_met_all(&self.sync.met.borrow()) {
             return Ok(());
@@ -94,17 +122,35 @@ impl Scratch {
         if !self.sync.has_joined.load(Ordering::Relaxed) {
             return;
         }
-        let members: Vec<NodeRun> = self.host.members().iter().map(run_of).collect();
+        let nodes = self.host.members();
+        let members: Vec<NodeRun> = nodes.iter().map(run_of).collect();
         self.sync.met.send_modify(|met| met.runs.retain(|run| members.contains(run)));
         let is_new = |run: &&NodeRun| run.0 != self.config.node && !self.sync.met.borrow().contains(run);
         let meetings: Vec<_> = members.iter().filter(is_new).map(|(node, _)| self.meet(node)).collect();
         let is_current = self.sync.met.borrow().is_current();
         let results = join_all(meetings).await;
         // After a start or a standstill, at least one member has to respond.
-        if !is_current && !results.is_empty() && !results.contains(&true) {
+        if (!is_current || self.awaits_peer()) && !results.is_empty() && !results.contains(&true) {
             return;
         }
-        self.sync.met.send_replace(Met { runs: members.into_iter().collect(), as_of: Some(Instant::now()) });
+        let noted = self.note_peers(nodes).await;
+        self.sync.met.send_replace(Met { runs: members.into_iter().collect(), noted, as_of: Some(Instant::now()) });
+    }
+
+    /// Remembers the other members, and returns them. A node that drains forgets none: the whole cluster may be stopping.
+    async fn note_peers(self: &Arc<Self>, nodes: Vec<Node>) -> Vec<Node> {
+        if self.awaits_peer() && !self.names.has_live(self.host.now_ms()) {
+            self.sync.awaits_peer.store(false, Ordering::Relaxed);
+        }
+        let (own, others): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| node.id == self.config.node);
+        let is_noted = self.sync.met.borrow().noted == others;
+        if !is_noted && !self.awaits_peer() && own.iter().all(|node| node.state != NodeState::Draining) {
+            let others = others.clone();
+            if let Err(error) = self.blocking(move |scratch| scratch.peers.note(&others)).await {
+                tracing::error!(target: LOG_TARGET, %error, "cannot store the members of the cluster");
+            }
+        }
+        others
     }
 
     /// Tries twice, as a connection that broke during a partition fails once.
@@ -129,6 +175,12 @@ impl Scratch {
     }
 
     async fn sync_with(self: &Arc<Self>, node: &str) -> Result<()> {
+        self.fetch_differences(node).await?;
+        self.sync.awaits_peer.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn fetch_differences(self: &Arc<Self>, node: &str) -> Result<()> {
         let ours = self.names.bucket_digests();
         let theirs: Option<Vec<u64>> = self.call(node, Request::BucketDigests { unless: combined(&ours) }).await?;
         let Some(theirs) = theirs else { return Ok(()) };

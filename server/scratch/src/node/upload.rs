@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use flightcache_proto::Result;
 use flightcache_proto::write::Redundancy;
+use flightcache_proto::{Error, Result};
 use futures::future::join_all;
 
 use super::Scratch;
@@ -52,13 +52,16 @@ pub(super) fn default_redundancy(size_bytes: u64, candidates: &[Candidate]) -> O
 }
 
 impl Scratch {
-    /// The active members that respond, the emptiest first.
-    pub(super) async fn candidates(self: &Arc<Self>) -> Vec<Candidate> {
+    /// The active members that respond and can write, the emptiest first; and why another one cannot.
+    pub(super) async fn candidates(self: &Arc<Self>) -> (Vec<Candidate>, Option<Error>) {
         let nodes: Vec<String> = self.members().active().map(str::to_owned).collect();
-        let ask = |node: String| async { Some(Candidate { free_bytes: self.call(&node, Request::FreeBytes).await.ok()?, node }) };
-        let mut candidates: Vec<Candidate> = join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect();
+        let ask = |node: String| async { Ok(Candidate { free_bytes: self.call(&node, Request::FreeBytes).await?, node }) };
+        let mut failure = None;
+        let responses = join_all(nodes.into_iter().map(ask)).await.into_iter();
+        let mut candidates: Vec<Candidate> =
+            responses.filter_map(|response| response.map_err(|e| failure = Some(e)).ok()).collect();
         candidates.sort_by_key(|candidate| Reverse(candidate.free_bytes));
-        candidates
+        (candidates, failure)
     }
 
     /// A place for a new shard, which wins against one with the stamp `after`.

@@ -309,3 +309,55 @@ async fn a_quota_error_says_whether_deleting_helps() {
     let error = cluster.put(0, "second", replace("1"), &data(0, 600_000)).await.unwrap_err();
     assert!(error.message.contains("is full; delete datasets"), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_restarts_alone_serves_nothing_until_a_member_or_the_operator_speaks() {
+    let cluster = on_disk(3);
+    let bytes = data(0, 10);
+    for dataset in ["deleted", "kept"] {
+        cluster.put(0, dataset, replace("3"), &bytes).await.unwrap();
+    }
+    cluster.kill(2);
+    cluster.node(0).delete(&name("deleted")).await.unwrap();
+    cluster.kill(0);
+    cluster.kill(1);
+    for _ in 0..2 {
+        cluster.start(2);
+        pass(60).await;
+        assert!(cluster.get(2, "deleted").await.unwrap_err().message.contains("--scratch-alone"));
+        assert_eq!(cluster.put(2, "new", replace("1"), &bytes).await.unwrap_err().kind, ErrorKind::Unavailable);
+        assert!(cluster.node(2).names("").is_empty());
+        cluster.kill(2);
+    }
+    [2, 0].into_iter().for_each(|at| cluster.start(at));
+    cluster.assert_has("deleted", &[]).await;
+    cluster.assert_has("kept", &[&bytes]).await;
+    [2, 0].into_iter().for_each(|at| cluster.kill(at));
+    cluster.start(2);
+    cluster.node(2).forget_peers().unwrap();
+    cluster.assert_has("kept", &[&bytes]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_node_of_a_cluster_that_drained_restarts_alone() {
+    let cluster = on_disk(2);
+    cluster.put(0, "t", replace(""), &data(0, 10)).await.unwrap();
+    cluster.drain(1).await;
+    pass(1).await;
+    [1, 0].into_iter().for_each(|at| cluster.kill(at));
+    cluster.start(0);
+    cluster.assert_has("t", &[&data(0, 10)]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_default_skips_a_node_that_cannot_write() {
+    let cluster = on_disk(3);
+    pass(1).await;
+    std::fs::remove_dir_all(cluster.directory(2)).unwrap();
+    for (at, size) in [(0, 10), (0, 300_000), (2, 300_000)] {
+        cluster.put(at, "t", replace(""), &data(0, size)).await.unwrap();
+        cluster.assert_has("t", &[&data(0, size)]).await;
+    }
+    let error = cluster.put(0, "t", replace("3"), &data(0, 10)).await.unwrap_err();
+    assert!(error.message.contains("node-2") && error.message.ends_with("nothing was written"), "{error}");
+}

@@ -122,7 +122,9 @@ impl PutMessages {
 
     /// The first message's descriptor. The rest of that message is still to be read.
     pub(in crate::flight) async fn descriptor(&mut self) -> Result<FlightDescriptor> {
-        let first = self.next_small().await?.ok_or_else(|| Error::invalid("DoPut cannot be read: it is empty"))?;
+        let empty = "DoPut cannot be read: it is empty, and names no table. ADBC sends that to ingest no rows. Make an empty table with \
+                     CREATE OR REPLACE TABLE name (column type, …); pandas' if_exists=\"replace\" has dropped the old one by now";
+        let first = self.next_small().await?.ok_or_else(|| Error::invalid(empty))?;
         Ok(self.first.insert(first).flight_descriptor.take().unwrap_or_default())
     }
 

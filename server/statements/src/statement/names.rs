@@ -88,7 +88,10 @@ fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str) -> Result<Name
 pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
     let extras = [
         (!create.order_exprs.is_empty(), "WITH ORDER"),
-        (!create.options.is_empty(), "OPTIONS: sources are declared in the server's settings"),
+        (
+            create.options.iter().any(|(name, _)| !name.eq_ignore_ascii_case("allow_moved_paths")),
+            "OPTIONS other than allow_moved_paths: sources are declared in the server's settings",
+        ),
         (!create.constraints.is_empty(), "constraints"),
         (create.unbounded, "UNBOUNDED"),
         (!FORMATS.contains(&create.file_type.to_ascii_lowercase().as_str()), "another format than PARQUET, ICEBERG or DELTA"),
@@ -112,10 +115,14 @@ pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
         ));
     }
     let columns = create.columns.iter().map(|column| format!("{} {}", column.name, column.data_type)).collect();
-    let url = TableDefinition::new(&url, columns, create.table_partition_cols)?.to_string();
+    let mut table = TableDefinition::new(&url, columns, create.table_partition_cols)?;
+    for (name, value) in &create.options {
+        let value = value.to_string().trim_matches('\'').to_ascii_lowercase().parse();
+        table.allow_moved_paths = value.map_err(|_| Error::invalid(format!("the option {name} has to be true or false")))?;
+    }
     Ok(NameChange::Create {
         name,
-        definition: Definition::Table(url),
+        definition: Definition::Table(table.to_string()),
         if_not_exists: create.if_not_exists,
         or_replace: create.or_replace,
     })

@@ -24,8 +24,8 @@ use super::words::{Words, expected};
 const CREATE_FORM: &str = "CREATE [OR REPLACE] TABLE [IF NOT EXISTS] name [WITH (ttl = '…', redundancy = '…')] AS query, or CREATE TABLE name \
                            (column type [NOT NULL], …) [WITH (…)], without keys, defaults or other constraints";
 const INSERT_FORM: &str = "INSERT INTO name [(column, …)] followed by VALUES or a query";
-const COPY_FORM: &str =
-    "COPY table or COPY (query), then TO 'URL' [(FORMAT parquet, MODE replace | create | append, TTL '…', REDUNDANCY '…')]";
+const COPY_FORM: &str = "COPY table or COPY (query), then TO 'URL' [(FORMAT parquet, MODE replace | create | append, \
+                         PARTITION_BY (column, …), TTL '…', REDUNDANCY '…')]";
 
 pub(crate) struct WriteStatement {
     pub(crate) destination: Destination,
@@ -77,7 +77,7 @@ fn create(mut words: Words<'_>, mode: PutMode, sql: &str) -> Result<WriteStateme
     let columns = words.parenthesized();
     if words.take("WITH") {
         for (name, value) in words.parenthesized().and_then(options).ok_or_else(|| expected(CREATE_FORM))? {
-            destination.set_option(&name, &value)?;
+            destination.set_option(&name, &value.join(", "))?;
         }
     }
     let input = match (columns, words.take("AS")) {
@@ -111,7 +111,7 @@ fn insert(mut words: Words<'_>, sql: &str) -> Result<WriteStatement> {
 fn copy(mut words: Words<'_>, sql: &str) -> Result<WriteStatement> {
     let other_form = || expected(COPY_FORM);
     let start = words;
-    let query = match words.parenthesized() {
+    let mut query = match words.parenthesized() {
         Some(query) if is_query(query) => text(query, sql)?.to_owned(),
         Some(_) => return Err(other_form()),
         None => {
@@ -126,26 +126,40 @@ fn copy(mut words: Words<'_>, sql: &str) -> Result<WriteStatement> {
         )));
     }
     let mut given = Vec::new();
-    if words.take("STORED AS") {
-        given.push(("format".to_owned(), words.name().ok_or_else(other_form)?));
+    loop {
+        if words.take("STORED AS") {
+            given.push(("format".to_owned(), vec![words.name().ok_or_else(other_form)?]));
+        } else if words.take("PARTITIONED BY") {
+            given.push(("partition_by".to_owned(), names(&mut words).ok_or_else(other_form)?));
+        } else {
+            break;
+        }
     }
     if words.take_any(&["WITH", "OPTIONS"]) || !words.is_empty() {
         given.extend(words.parenthesized().and_then(options).filter(|_| words.is_empty()).ok_or_else(other_form)?);
     }
     let extension = url.rsplit('.').next().unwrap_or_default().to_ascii_lowercase();
     if OTHER_EXTENSIONS.contains(&extension.as_str()) && given.iter().all(|(name, _)| name != "format") {
-        given.push(("format".to_owned(), extension));
+        given.push(("format".to_owned(), vec![extension]));
     }
     let mut destination = Destination::new("COPY TO", url, PutMode::Replace);
-    for (name, value) in given {
+    for (name, values) in given {
+        let value = values.join(", ");
         match (name.as_str(), value.to_ascii_lowercase().as_str()) {
             ("format", "parquet") | ("compression", "zstd") => {}
             ("format" | "compression", _) => {
                 return Err(Error::new(ErrorKind::Unsupported, format!("COPY writes Parquet with zstd, not {value}")));
             }
             ("mode", _) => destination.request.mode = value.parse()?,
+            ("append", "" | "true") => destination.request.mode = PutMode::Append,
+            ("partition_by", _) if destination.partition_by.is_empty() && !values.is_empty() => destination.partition_by = values,
+            ("partition_by", _) => return Err(other_form()),
             _ => destination.set_option(&name, &value)?,
         }
+    }
+    if !destination.partition_by.is_empty() {
+        let keys: Vec<String> = destination.partition_by.iter().map(|key| sort_key(key)).collect();
+        query = format!("SELECT * FROM ({query}) AS copied ORDER BY {}", keys.join(", "));
     }
     Ok(WriteStatement { destination, input: Input::Query(query) })
 }
@@ -154,22 +168,37 @@ fn is_query(mut words: Words<'_>) -> bool {
     words.take_any(&["SELECT", "WITH", "VALUES", "FROM", "TABLE", "SUMMARIZE"]) || words.take_token(&Token::LParen)
 }
 
-/// Reads `name [=] value, …`. No name may come twice.
-fn options(mut words: Words<'_>) -> Option<Vec<(String, String)>> {
+/// A column's name in SQL. One that may have been written without quotes is found in any letter case.
+fn sort_key(name: &str) -> String {
+    let is_plain =
+        name.starts_with(|c: char| c.is_ascii_lowercase()) && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_'));
+    if is_plain { format!("copied.{name}") } else { format!("\"{}\"", name.replace('"', "\"\"")) }
+}
+
+/// Reads `(name, …)`.
+fn names(words: &mut Words<'_>) -> Option<Vec<String>> {
+    let mut list = words.parenthesized()?;
+    list.names(&Token::Comma).filter(|_| list.is_empty())
+}
+
+/// Reads `name [[=] value], …`, where a value may be a list of names. No name may come twice.
+fn options(mut words: Words<'_>) -> Option<Vec<(String, Vec<String>)>> {
     let mut options = Vec::new();
     let mut seen = HashSet::new();
     loop {
         let name = words.name()?.to_ascii_lowercase();
         words.take_token(&Token::Eq);
-        let value = match words.next_token()? {
-            Token::Word(word) => &word.value,
-            Token::SingleQuotedString(text) | Token::Number(text, _) => text,
-            _ => return None,
+        let mut ahead = words;
+        let values = match ahead.next_token() {
+            None | Some(Token::Comma) => Vec::new(),
+            Some(Token::LParen) => names(&mut words)?,
+            Some(Token::Number(digits, _)) => words.next_token().map(|_| vec![digits.clone()])?,
+            Some(_) => vec![words.name()?],
         };
         if !seen.insert(name.clone()) {
             return None;
         }
-        options.push((name, value.clone()));
+        options.push((name, values));
         if !words.take_token(&Token::Comma) {
             return words.is_empty().then_some(options);
         }

@@ -216,7 +216,7 @@ impl Sql {
     /// Writes batches as a change of the caller's connection, which no rollback undoes. Returns their rows.
     pub async fn put(&self, target: Target, schema: SchemaRef, batches: Batches, caller: &Caller) -> Result<u64> {
         caller.transaction().check_change(&target.summary)?;
-        match self.engine.put(target.request, schema, batches, caller).await {
+        match self.engine.put_partitioned(target.request, target.partition_by, schema, batches, caller).await {
             Ok(written) => {
                 caller.transaction().record_change(target.summary);
                 Ok(written.rows)

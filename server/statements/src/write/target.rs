@@ -27,6 +27,8 @@ pub struct Destination {
     pub request: PutRequest,
     pub must_exist: bool,
     pub(crate) if_not_exists: bool,
+    /// The columns that become `key=value` directories. The rows have to be sorted by them.
+    pub(crate) partition_by: Vec<String>,
 }
 
 /// A destination that the caller may write.
@@ -36,6 +38,7 @@ pub struct Target {
     /// The table's columns, if it had to exist.
     pub(super) schema: Option<SchemaRef>,
     pub(super) if_not_exists: bool,
+    pub(super) partition_by: Vec<String>,
     /// `IF NOT EXISTS`, and it does.
     pub(super) is_skipped: bool,
 }
@@ -46,7 +49,7 @@ impl Destination {
         let summary = format!("{verb} {:?}", excerpt(&table));
         let mut request = PutRequest::new(table);
         request.mode = mode;
-        Self { summary, request, must_exist: false, if_not_exists: false }
+        Self { summary, request, must_exist: false, if_not_exists: false, partition_by: Vec::new() }
     }
 
     pub fn set_option(&mut self, name: &str, value: &str) -> Result<()> {
@@ -91,9 +94,9 @@ impl Sql {
                 schema = Some(columns.await?);
             }
         }
-        let Destination { summary, mut request, if_not_exists, .. } = destination;
+        let Destination { summary, mut request, if_not_exists, partition_by, .. } = destination;
         request.url = url;
-        Ok(Target { summary, request, schema, if_not_exists, is_skipped: table.is_none() })
+        Ok(Target { summary, request, schema, if_not_exists, partition_by, is_skipped: table.is_none() })
     }
 
     /// The definition's text of the table that a name stands for, or will. `None` if there is nothing to create.
@@ -152,7 +155,7 @@ impl Sql {
         }
         let (header, schema) = open.schema().await?;
         if !header.partitions.is_empty() {
-            return Err(refused("a partitioned table. Write COPY (query) TO 'the URL of one partition/' (MODE append)"));
+            return Err(refused("a partitioned table. Write COPY (query) TO 'URL' (PARTITION_BY (column, …), MODE append)"));
         }
         match schema.fields().iter().find_map(|field| conflict(field)) {
             Some(error) => Err(error),

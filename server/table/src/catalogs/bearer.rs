@@ -98,7 +98,13 @@ impl OAuthClient {
         let request = api::post(&self.url, self.headers.clone(), "application/x-www-form-urlencoded", form)?;
         let response: TokenResponse = client.send(&request, signer.filter(|_| self.is_at_catalog)).await.map_err(|failure| {
             let kind = if failure.kind == ErrorKind::Unavailable { ErrorKind::Unavailable } else { ErrorKind::Denied };
-            Error::new(kind, format!("no OAuth token from {}: {failure}", self.url))
+            let advice = match self.form.iter().find(|(name, _)| *name == "scope") {
+                Some((_, scope)) if failure.to_string().to_ascii_lowercase().contains("scope") => {
+                    format!("; the catalog's setting scope is {scope:?}, and Polaris needs scope = \"PRINCIPAL_ROLE:ALL\"")
+                }
+                _ => String::new(),
+            };
+            Error::new(kind, format!("no OAuth token from {}: {failure}{advice}", self.url))
         })?;
         let seconds = response.expires_in.as_u64().or_else(|| response.expires_in.as_str()?.parse().ok());
         let lifetime = seconds.map_or(Duration::MAX, Duration::from_secs);

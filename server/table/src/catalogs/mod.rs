@@ -6,7 +6,8 @@
 //! ```
 //!
 //! The server asks a catalog under its own identity, and all callers share the responses (`latest.rs`). A caller learns of a table only if
-//! they may read its location. A catalog never widens what may be read: a location has to lie in a declared source.
+//! they may read its location, or if it is granted by name. The location has to lie in a declared source, unless the catalog has
+//! `any_location`. Neither a grant nor that setting makes a URL readable: they widen only the [`Scope`] in which the table is opened.
 
 mod bearer;
 mod glue;
@@ -24,7 +25,7 @@ mod sigv4;
 mod tests;
 mod walk;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -68,10 +69,21 @@ pub struct CatalogListing {
     pub tables: Vec<(CatalogTableName, String)>,
 }
 
+/// The sources and the rights with which one table is read.
+#[derive(Clone)]
+pub(crate) struct Scope {
+    pub(crate) sources: SourceRegistry,
+    pub(crate) caller: Caller,
+}
+
 struct Catalog {
     name: String,
     protocol: Arc<dyn Protocol>,
     sources: SourceRegistry,
+    /// The options of stores outside the sources; `None` if tables there are refused.
+    store_options: Option<BTreeMap<String, String>>,
+    /// The sources with one more for such a table, by its location. The lock guards map operations only.
+    outside: Mutex<LruCache<String, SourceRegistry>>,
     listing_ttl: Duration,
     /// By the name as it was asked for. The lock guards map operations only.
     tables: Mutex<LruCache<CatalogTableName, Arc<Latest<Loaded>>>>,
@@ -84,6 +96,9 @@ struct Catalog {
 type Loaded = Option<Arc<Found>>;
 
 struct Found {
+    /// As the catalog spells it.
+    name: CatalogTableName,
+    sources: SourceRegistry,
     location: Option<String>,
     table: Result<CatalogTable>,
     ttl: Duration,
@@ -108,7 +123,7 @@ impl Catalogs {
         CatalogSettings::check_names(settings)?;
         let open = |settings: &CatalogSettings| {
             let protocol = connect(settings, timeout).map_err(|e| Error::invalid(format!("catalog {:?}: {e}", settings.name)))?;
-            Ok(Catalog::new(&settings.name, protocol, sources, freshness))
+            Ok(Catalog::new(&settings.name, protocol, sources, settings.store_options(), freshness))
         };
         let catalogs = settings.iter().map(open).collect::<Result<_>>()?;
         self.0.set(catalogs).map_err(|_| Error::internal("the catalogs are configured already"))
@@ -137,7 +152,7 @@ impl Catalogs {
     /// A table, as fresh as the source of its location asks, and when the catalog was asked for it. From then on this server reads the
     /// location with the credentials that the catalog vends. A table that the caller may not read is as unknown as any other name.
     pub async fn load(&self, name: &CatalogTableName, caller: &Caller) -> Result<(CatalogTable, Instant)> {
-        self.load_for(name, caller, &ScanMeter::preliminary()).await
+        self.load_for(name, caller, &ScanMeter::preliminary()).await.map(|(table, asked_at, _)| (table, asked_at))
     }
 
     /// [`Catalogs::load`] for the request of `meter`, which learns if the table is stale.
@@ -146,7 +161,7 @@ impl Catalogs {
         name: &CatalogTableName,
         caller: &Caller,
         meter: &ScanMeter,
-    ) -> Result<(CatalogTable, Instant)> {
+    ) -> Result<(CatalogTable, Instant, Scope)> {
         if name.parts().map(|part| part.len() + 1).sum::<usize>() > MAX_NAME_BYTES {
             return Err(Error::invalid(format!("the name of a catalog's table has more than {MAX_NAME_BYTES} bytes")));
         }
@@ -157,11 +172,15 @@ impl Catalogs {
         let loaded = catalog.load(name, meter).await;
         let loaded = loaded.map_err(|error| about_table(Error::new(error.kind, format!("catalog {}: {error}", catalog.name))))?;
         let (Some(found), asked_at) = loaded else { return Err(unknown()) };
-        if !found.location.as_ref().map_or_else(|| catalog.is_all_readable(caller), |location| caller.may_read(location)) {
+        // A directory's files are read by their URLs.
+        let is_granted = !matches!(found.table, Ok(CatalogTable::Parquet(_))) && found.name.is_granted_to(caller);
+        let reader =
+            found.location.as_ref().filter(|_| is_granted).map_or_else(|| caller.clone(), |location| caller.reading(location));
+        if !found.location.as_ref().map_or_else(|| catalog.is_all_readable(caller), |location| reader.may_read(location)) {
             caller.audit("refused", &shown(), 0, 0, "may not read the table's location");
             return Err(unknown());
         }
-        Ok((found.table.clone().map_err(about_table)?, asked_at))
+        Ok((found.table.clone().map_err(about_table)?, asked_at, Scope { sources: found.sources.clone(), caller: reader }))
     }
 
     /// Whether the catalog was asked for a table already. Credentials that it vended then renew themselves.
@@ -195,11 +214,19 @@ fn connect(settings: &CatalogSettings, timeout: Duration) -> Result<Arc<dyn Prot
 }
 
 impl Catalog {
-    fn new(name: &str, protocol: Arc<dyn Protocol>, sources: &SourceRegistry, freshness: Freshness) -> Arc<Self> {
+    fn new(
+        name: &str,
+        protocol: Arc<dyn Protocol>,
+        sources: &SourceRegistry,
+        store_options: Option<BTreeMap<String, String>>,
+        freshness: Freshness,
+    ) -> Arc<Self> {
         Arc::new(Self {
             name: name.to_owned(),
             protocol,
             sources: sources.clone(),
+            store_options,
+            outside: Mutex::new(LruCache::sparse(MAX_CACHED_TABLES)),
             listing_ttl: freshness.listing_ttl().min(MAX_LISTING_TTL),
             tables: Mutex::new(LruCache::sparse(MAX_CACHED_TABLES)),
             contents: Arc::default(),
@@ -212,7 +239,8 @@ impl Catalog {
     }
 
     fn is_all_readable(&self, caller: &Caller) -> bool {
-        self.sources.iter().all(|source| caller.may_read(source.root()))
+        let reads_anywhere = self.store_options.is_none() || caller.may_read("s3://");
+        reads_anywhere && self.sources.iter().all(|source| caller.may_read(source.root()))
     }
 
     async fn load(self: &Arc<Self>, name: &CatalogTableName, meter: &ScanMeter) -> Result<(Loaded, Instant)> {
@@ -234,7 +262,7 @@ impl Catalog {
         revalidation.serve(&self.origin, Subject::Table(name.to_string().into()), revalidate, cached, meter).await
     }
 
-    async fn fetch(self: Arc<Self>, name: CatalogTableName) -> Result<Loaded> {
+    async fn fetch(self: Arc<Self>, mut name: CatalogTableName) -> Result<Loaded> {
         let mut entry = Arc::clone(&self.protocol).load(&name.namespace, &name.table, true).await;
         // Some catalogs refuse a name with capital letters as invalid.
         if entry.as_ref().map_or_else(|error| error.kind == ErrorKind::InvalidRequest, Option::is_none)
@@ -242,22 +270,57 @@ impl Catalog {
             && (namespace != name.namespace || table != name.table)
         {
             entry = Arc::clone(&self.protocol).load(&namespace, &table, true).await;
+            name = CatalogTableName { namespace, table, ..name };
         }
-        Ok(entry?.map(|entry| Arc::new(self.admit(entry))))
+        let Some(entry) = entry? else { return Ok(None) };
+        if self.store_options.is_none() {
+            return Ok(Some(Arc::new(self.admit(name, entry))));
+        }
+        // Opening a store reads files.
+        let found = tokio::task::spawn_blocking(move || self.admit(name, entry)).await;
+        Ok(Some(Arc::new(found.map_err(|e| Error::internal(e.to_string()))?)))
     }
 
     /// Checks an entry's location against the sources, and hands them its credentials.
-    fn admit(&self, Entry { location, table, vended }: Entry) -> Found {
-        let source = match location.as_deref().map(|location| self.sources.source_of_directory(location)) {
-            Some(Ok(source)) => source,
-            Some(Err(outside)) => return Found { location, table: Err(outside), ttl: Duration::ZERO, revalidation: None },
-            None => return Found { location, table, ttl: Duration::ZERO, revalidation: None },
+    fn admit(&self, name: CatalogTableName, Entry { location, table, vended }: Entry) -> Found {
+        let found = Found { name, sources: self.sources.clone(), location, table, ttl: Duration::ZERO, revalidation: None };
+        let Some(location) = &found.location else { return found };
+        let admitted = self.sources_for(location, &found.table).and_then(|sources| {
+            let source = Arc::clone(sources.source_of_directory(location)?);
+            vended.iter().try_for_each(|vended| sources.vend(&vended.url, &vended.credentials, &vended.renewer))?;
+            Ok((sources, source))
+        });
+        match admitted {
+            Ok((sources, source)) if found.table.as_ref().err().is_none_or(|error| error.kind == ErrorKind::Unsupported) => {
+                Found {
+                    sources,
+                    ttl: source.freshness().listing_ttl(),
+                    revalidation: Some(Arc::clone(source.revalidation())),
+                    ..found
+                }
+            }
+            Ok(_) => found,
+            Err(error) => Found { table: Err(error), ..found },
+        }
+    }
+
+    /// The sources with which the table at a location is read. May block.
+    fn sources_for(&self, location: &str, table: &Result<CatalogTable>) -> Result<SourceRegistry> {
+        let Err(outside) = self.sources.source_of_directory(location) else { return Ok(self.sources.clone()) };
+        let options = match (&self.store_options, table) {
+            (_, Ok(CatalogTable::Parquet(_))) => return Err(outside),
+            (None, _) => {
+                return Err(Error::new(outside.kind, format!("{outside}. Declare a source, or set the catalog's any_location")));
+            }
+            (Some(options), _) => options,
         };
-        let vending = vended.iter().try_for_each(|vended| self.sources.vend(&vended.url, &vended.credentials, &vended.renewer));
-        let table = vending.and(table);
-        let is_lasting = table.as_ref().err().is_none_or(|error| error.kind == ErrorKind::Unsupported);
-        let ttl = if is_lasting { source.freshness().listing_ttl() } else { Duration::ZERO };
-        Found { location, table, ttl, revalidation: is_lasting.then(|| Arc::clone(source.revalidation())) }
+        let known = || self.outside.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(sources) = known().get(location) {
+            return Ok(sources.clone());
+        }
+        let sources = self.sources.with_undeclared(location, options)?;
+        known().put(location.to_owned(), sources.clone());
+        Ok(sources)
     }
 
     async fn contents(self: &Arc<Self>) -> Result<Arc<Contents>> {
@@ -281,8 +344,11 @@ impl Catalog {
                 return listing;
             }
         };
-        let is_readable = |location: &str| caller.may_read(location) && self.sources.source_of_directory(location).is_ok();
-        listing.tables = contents.tables.iter().filter(|(_, location)| is_readable(location)).cloned().collect();
+        let is_readable = |(name, location): &&(CatalogTableName, String)| {
+            (caller.may_read(location) || name.is_granted_to(caller))
+                && (self.store_options.is_some() || self.sources.source_of_directory(location).is_ok())
+        };
+        listing.tables = contents.tables.iter().filter(is_readable).cloned().collect();
         let namespaces = listing.tables.iter().map(|(name, _)| name.namespace.as_slice());
         let around: HashSet<&[String]> = namespaces.flat_map(|levels| (1..=levels.len()).map(move |n| &levels[..n])).collect();
         let sees_all = self.is_all_readable(caller);

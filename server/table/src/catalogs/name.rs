@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use flightcache_base::caller::Caller;
+
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CatalogTableName {
     pub catalog: String,
@@ -12,17 +14,8 @@ pub struct CatalogTableName {
 
 impl CatalogTableName {
     /// Reads three or more parts between dots. A part may be in double quotes, in which a quote is doubled. Letter case is kept.
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        let mut parts = Vec::new();
-        let mut rest = text;
-        loop {
-            let (part, after) = first_part(rest).filter(|(part, _)| !part.is_empty())?;
-            parts.push(part);
-            if after.is_empty() {
-                break;
-            }
-            rest = after.strip_prefix('.')?;
-        }
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut parts = split(text)?;
         let table = parts.pop().filter(|_| parts.len() >= 2)?;
         Some(Self { catalog: parts.remove(0), namespace: parts, table })
     }
@@ -32,8 +25,39 @@ impl CatalogTableName {
         text.contains('.') && Self::parse(text).is_some()
     }
 
+    /// Whether a role of the caller names this table, or a catalog or namespace around it followed by `.*`.
+    pub(crate) fn is_granted_to(&self, caller: &Caller) -> bool {
+        caller.granted_tables().any(|grant| {
+            let around = grant.strip_suffix(".*");
+            let Some(parts) = split(around.unwrap_or(grant)) else { return false };
+            let own = self.parts().count();
+            (if around.is_some() { parts.len() < own } else { parts.len() == own })
+                && parts[0].eq_ignore_ascii_case(&self.catalog)
+                && parts.iter().zip(self.parts()).skip(1).all(|(granted, own)| granted == own)
+        })
+    }
+
+    /// The catalog of an entry of a role's `tables`; `None` if that can name no table.
+    pub fn catalog_of_grant(grant: &str) -> Option<String> {
+        let around = grant.strip_suffix(".*");
+        let parts = split(around.unwrap_or(grant)).filter(|parts| around.is_some() || parts.len() >= 3)?;
+        parts.iter().all(|part| !part.contains(['*', '/'])).then(|| parts[0].clone())
+    }
+
     pub(super) fn parts(&self) -> impl Iterator<Item = &String> {
         [&self.catalog].into_iter().chain(&self.namespace).chain([&self.table])
+    }
+}
+
+fn split(mut text: &str) -> Option<Vec<String>> {
+    let mut parts = Vec::new();
+    loop {
+        let (part, after) = first_part(text).filter(|(part, _)| !part.is_empty())?;
+        parts.push(part);
+        if after.is_empty() {
+            return Some(parts);
+        }
+        text = after.strip_prefix('.')?;
     }
 }
 

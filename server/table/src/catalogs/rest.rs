@@ -162,7 +162,7 @@ impl RestCatalog {
     async fn renew(self: Arc<Self>, table_url: String, directory: String) -> Result<Option<ExpiringKeys>> {
         match self.get::<LoadedTable>(&table_url, true).await {
             Ok(loaded) => loaded.credentials_for(&directory),
-            Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Denied) => {
+            Err(error) if error.kind == ErrorKind::NotFound || is_refusal(error.kind) => {
                 flightcache_base::log!(info, catalog = self.settings.name, directory, %error, "the catalog vends no credentials any more");
                 Ok(None)
             }
@@ -207,8 +207,14 @@ impl Protocol for RestCatalog {
     async fn load(self: Arc<Self>, namespace: &[String], table: &str, is_read: bool) -> Result<Option<Entry>> {
         let config = self.config().await?;
         let Some(url) = config.table_url(namespace, table) else { return Ok(None) };
-        let wants_credentials = is_read && self.settings.vended_credentials != Some(false);
-        let loaded: LoadedTable = match self.get(&url, wants_credentials).await {
+        let mut wants_credentials = is_read && self.settings.vended_credentials != Some(false);
+        let mut response = self.get::<LoadedTable>(&url, wants_credentials).await;
+        if let Some(refusal) = response.as_ref().err().filter(|failure| wants_credentials && is_refusal(failure.kind)) {
+            flightcache_base::log!(debug, catalog = self.settings.name, %refusal, "asking for the table without vended credentials");
+            wants_credentials = false;
+            response = self.get(&url, false).await;
+        }
+        let loaded = match response {
             Ok(loaded) => loaded,
             Err(failure) if failure.kind == ErrorKind::NotFound => return Ok(None),
             Err(failure) => return Err(failure.into()),
@@ -216,7 +222,7 @@ impl Protocol for RestCatalog {
         let mut entry =
             Entry { location: Some(loaded.location()), table: loaded.table(config.plans_on_server), vended: Vec::new() };
         if wants_credentials && entry.table.is_ok() {
-            match loaded.check_signing().and_then(|()| self.vended(&loaded, &url)) {
+            match self.vended(&loaded, &url) {
                 Ok(vended) => entry.vended = vended,
                 Err(error) => entry.table = Err(error),
             }
@@ -240,6 +246,11 @@ impl ServerConfig {
         let table = Some(encoded(table)).filter(|table| is_segment(table))?;
         Some(format!("{}/{}/tables/{table}", self.namespaces_url, self.segment(namespace)?))
     }
+}
+
+/// How catalogs respond that cannot vend credentials, or may not: Polaris without STS with 400, others with 403 or 406.
+fn is_refusal(kind: ErrorKind) -> bool {
+    matches!(kind, ErrorKind::InvalidRequest | ErrorKind::Denied | ErrorKind::Unsupported)
 }
 
 fn encoded(name: &str) -> String {

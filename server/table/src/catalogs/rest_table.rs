@@ -8,7 +8,6 @@ use flightcache_object::aws::{ExpiringKeys, are_well_formed};
 use flightcache_proto::{Error, ErrorKind, Result};
 use object_store::aws::AwsCredential;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 use super::protocol::{CatalogTable, Properties, directory_of, unsupported, url_of};
 
@@ -24,7 +23,6 @@ pub(super) struct LoadedTable {
     #[serde(default)]
     config: Properties,
     storage_credentials: Option<Vec<StorageCredential>>,
-    remote_signing_config: Option<IgnoredAny>,
 }
 
 #[derive(Deserialize)]
@@ -52,18 +50,6 @@ impl LoadedTable {
         let metadata = self.metadata_location.as_deref().filter(|path| !path.is_empty());
         let metadata = metadata.ok_or_else(|| unsupported("the catalog states no metadata-location for this Iceberg table"))?;
         Ok(CatalogTable::Iceberg { location: self.location(), metadata_url: url_of(metadata) })
-    }
-
-    /// Fails if the catalog was asked for credentials, and offers only to sign requests itself.
-    pub(super) fn check_signing(&self) -> Result<()> {
-        let signs = self.remote_signing_config.is_some() || self.config.is("s3.remote-signing-enabled", "true");
-        if signs && self.credentials_for(&self.location())?.is_none() {
-            return Err(unsupported(
-                "the catalog offers only remote signing, which is not supported: let it vend credentials, or set \
-                 vended_credentials = false to read with the source's own",
-            ));
-        }
-        Ok(())
     }
 
     /// The location, and the directories in it that credentials are stated for. Prefixes elsewhere are not this table's to claim.
@@ -140,10 +126,5 @@ mod tests {
         let planned = |mode: &str, by_catalog: bool| loaded(json!({"config": {"scan-planning-mode": mode}})).table(by_catalog);
         assert!(planned("server", false).unwrap_err().message.contains("scan planning"));
         assert!(planned("", true).is_err() && planned("client", true).is_ok());
-        let mut config = json!({"s3.remote-signing-enabled": "true"});
-        assert!(loaded(json!({"config": config})).check_signing().unwrap_err().message.contains("remote signing"));
-        config["s3.access-key-id"] = json!("id");
-        config["s3.secret-access-key"] = json!("hush");
-        loaded(json!({"config": config})).check_signing().unwrap();
     }
 }

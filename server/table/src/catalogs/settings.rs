@@ -44,6 +44,7 @@ pub struct CatalogSettings {
     pub(super) kind: CatalogKind,
     pub(super) uri: Option<String>,
     pub(super) allow_http: Option<bool>,
+    pub(super) any_location: Option<bool>,
     pub(super) warehouse: Option<String>,
     pub(super) prefix: Option<String>,
     pub(super) vended_credentials: Option<bool>,
@@ -66,6 +67,9 @@ pub struct CatalogSettings {
     pub(super) session_token: Option<Secret>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) headers: BTreeMap<String, Secret>,
+    /// Options as a source has them, for the tables that lie in none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) store: BTreeMap<String, Secret>,
 }
 
 impl CatalogSettings {
@@ -76,6 +80,16 @@ impl CatalogSettings {
 
     pub fn kind(&self) -> CatalogKind {
         self.kind
+    }
+
+    /// Whether its tables are read wherever they lie.
+    pub fn has_any_location(&self) -> bool {
+        self.any_location == Some(true)
+    }
+
+    /// The options of the store of a table that lies in no source; `None` if such tables are refused.
+    pub(super) fn store_options(&self) -> Option<BTreeMap<String, String>> {
+        self.has_any_location().then(|| self.store.iter().map(|(name, value)| (name.clone(), value.0.clone())).collect())
     }
 
     /// What tells this catalog from others, for nodes to compare. Has no secret.
@@ -151,6 +165,7 @@ impl CatalogSettings {
             kind,
             uri: keys.text(&["uri", "glue.endpoint"])?,
             allow_http: keys.flag(&["allow_http"])?,
+            any_location: keys.flag(&["any_location"])?,
             warehouse: keys.text(&["warehouse"])?,
             prefix: None,
             vended_credentials: None,
@@ -171,7 +186,8 @@ impl CatalogSettings {
             secret_access_key: keys.text(&aws("secret_access_key"))?.map(Secret),
             secret_access_key_file: keys.text(&["secret_access_key_file"])?.map(PathBuf::from),
             session_token: keys.text(&aws("session_token"))?.map(Secret),
-            headers: keys.headers(),
+            headers: keys.below(&["headers.", "header."]),
+            store: keys.below(&["store."]),
         };
         match kind {
             CatalogKind::IcebergRest => catalog.read_rest(keys)?,
@@ -227,6 +243,7 @@ impl CatalogSettings {
             (self.client_id.is_some() && !self.has_client_secret(), "client_id needs a client_secret"),
             (self.access_key_id.is_some() != has_secret_key, "access_key_id and secret_access_key need each other"),
             (self.session_token.is_some() && !has_secret_key, "session_token needs access_key_id and secret_access_key"),
+            (!self.store.is_empty() && !self.has_any_location(), "the options of store need any_location = true"),
             (has_secret_key && !self.is_signed(), "AWS keys need sigv4 = true"),
             (!self.region.as_deref().is_none_or(is_word), "region is no name such as eu-west-1"),
             (!self.signing_name.as_deref().is_none_or(is_word), "signing_name is no name such as s3tables"),
@@ -292,10 +309,11 @@ impl Keys {
         }
     }
 
-    fn headers(&mut self) -> BTreeMap<String, Secret> {
-        let name_in = |key: &str| key.strip_prefix("headers.").or_else(|| key.strip_prefix("header.")).map(str::to_owned);
-        let headers = self.0.extract_if(.., |(key, _)| name_in(key).is_some());
-        headers.filter_map(|(key, value)| Some((name_in(&key)?, Secret(value)))).collect()
+    /// Takes the keys with one of these beginnings, and returns them without it.
+    fn below(&mut self, beginnings: &[&str]) -> BTreeMap<String, Secret> {
+        let name_in = |key: &str| beginnings.iter().find_map(|beginning| key.strip_prefix(beginning)).map(str::to_owned);
+        let taken = self.0.extract_if(.., |(key, _)| name_in(key).is_some());
+        taken.filter_map(|(key, value)| Some((name_in(&key)?, Secret(value)))).collect()
     }
 }
 

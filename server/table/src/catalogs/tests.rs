@@ -56,7 +56,7 @@ fn catalogs(tables: &[(&str, &str)]) -> (Catalogs, Arc<Memory>) {
     let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(InMemory::new()), Freshness::Immutable).unwrap();
     let sources = sources.with_store("s3://live/", Arc::new(InMemory::new()), Freshness::Always).unwrap();
     let sources = sources.with_stale_if_error(WINDOW);
-    let catalog = Catalog::new("prod", Arc::clone(&memory) as _, &sources, Freshness::default());
+    let catalog = Catalog::new("prod", Arc::clone(&memory) as _, &sources, None, Freshness::default());
     (Catalogs(OnceLock::from(vec![catalog])), memory)
 }
 

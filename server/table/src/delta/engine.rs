@@ -5,11 +5,12 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use arrow::array::{AsArray as _, RecordBatch};
 use bytes::Bytes;
 use delta_kernel::engine::arrow_conversion::TryIntoKernel as _;
 use delta_kernel::engine::arrow_expression::ArrowEvaluationHandler;
 use delta_kernel::engine::{arrow_utils, reader_options};
-use delta_kernel::schema::SchemaRef;
+use delta_kernel::schema::{SchemaRef, StructField};
 use delta_kernel::{
     Engine, EngineData, EvaluationHandler, FileDataReadResultIterator, FileMeta, FileSlice, FilteredEngineData, JsonHandler,
     KernelError, KernelResult, KernelResultIterator, KernelResultIteratorStatic, ParquetFooter, ParquetHandler, PredicateRef,
@@ -39,7 +40,6 @@ pub(super) struct LogListing {
     files: Vec<ListedName>,
 }
 
-/// The lock guards the two fields of `Progress` only.
 #[derive(Clone)]
 pub(super) struct LogEngine {
     pub(super) reader: MetadataReader,
@@ -55,6 +55,8 @@ struct Progress {
     listing: Option<Arc<LogListing>>,
     /// The first read that failed. The kernel would lose its kind.
     failure: Option<Error>,
+    /// The first schema that the replay met, which is the newest, and the URL of its file.
+    schema: Option<(String, String)>,
 }
 
 impl LogListing {
@@ -133,6 +135,10 @@ impl LogEngine {
         match error {
             KernelError::Backtraced { source, .. } => self.error(*source),
             KernelError::Unsupported(_) | KernelError::InvalidProtocol(_) => FORMAT.unsupported(location, text(&error)),
+            KernelError::Schema(message) if message.starts_with("Unsupported") => {
+                let column = self.progress().schema.as_ref().and_then(|(schema, url)| unsupported_column(schema, url));
+                FORMAT.unsupported(location, text(&column.unwrap_or(message)))
+            }
             KernelError::MaxCatalogVersion(_) => {
                 FORMAT.unsupported(location, "it is catalog-managed (catalogManaged), so its log may lack commits")
             }
@@ -147,6 +153,16 @@ impl LogEngine {
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps the schema among some actions. The kernel names no column if it refuses a type.
+    fn note_schema(&self, url: &str, actions: &RecordBatch) {
+        let schemas =
+            actions.column_by_name("metaData").and_then(|action| action.as_struct_opt()?.column_by_name("schemaString"));
+        let mut schemas = schemas.and_then(|schemas| schemas.as_string_opt::<i32>()).into_iter().flatten().flatten();
+        if let Some(schema) = schemas.find(|schema| !schema.is_empty()) {
+            self.progress().schema.get_or_insert_with(|| (schema.to_owned(), url.to_owned()));
+        }
     }
 
     fn wait<T>(&self, read: impl Future<Output = Result<T>>) -> KernelResult<T> {
@@ -203,6 +219,14 @@ impl LogEngine {
             file.and_then(|(url, bytes)| decode(url, bytes)).unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))
         }))
     }
+}
+
+/// Names the first column of a schema whose type the kernel lacks.
+fn unsupported_column(schema: &str, url: &str) -> Option<String> {
+    let schema: serde_json::Value = serde_json::from_str(schema).ok()?;
+    let field =
+        schema["fields"].as_array()?.iter().find(|field| serde_json::from_value::<StructField>((*field).clone()).is_err())?;
+    Some(format!("column {} has the type {}, by {}", field["name"], field["type"], url.strip_prefix(ROOT).unwrap_or(url)))
 }
 
 fn read_only<T>() -> KernelResult<T> {
@@ -288,7 +312,9 @@ impl JsonHandler for LogEngine {
     ) -> KernelResult<FileDataReadResultIterator> {
         let in_json = Arc::new(arrow_utils::json_arrow_schema(&schema)?);
         let order: Arc<[_]> = arrow_utils::build_json_reorder_indices(&schema)?.into();
+        let engine = self.clone();
         Ok(self.batches(files, move |url, bytes| {
+            let engine = engine.clone();
             if bytes.is_empty() {
                 return Err(KernelError::generic(format!("{url} is empty")));
             }
@@ -297,6 +323,7 @@ impl JsonHandler for LogEngine {
             let order = Arc::clone(&order);
             Ok(Box::new(builder.build(std::io::Cursor::new(bytes))?.map(move |batch| {
                 let batch = batch.map_err(|e| KernelError::generic(format!("{url}: {e}")))?;
+                engine.note_schema(&url, &batch);
                 Ok(Box::new(arrow_utils::fixup_json_read(batch, &order, &url)?) as _)
             })))
         }))
@@ -314,14 +341,18 @@ impl ParquetHandler for LogEngine {
         schema: SchemaRef,
         _: Option<PredicateRef>,
     ) -> KernelResult<FileDataReadResultIterator> {
+        let engine = self.clone();
         Ok(self.batches(files, move |url, bytes| {
+            let engine = engine.clone();
             let metadata = parquet_metadata(&url, &bytes)?;
             let (order, columns) = arrow_utils::parquet_read_plan(&schema, &metadata)?;
             let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(bytes, metadata).with_batch_size(BATCH_ROWS);
             let builder = builder.with_projection(columns.unwrap_or_else(parquet::arrow::ProjectionMask::all));
             let schema = Arc::clone(&schema);
             Ok(Box::new(builder.build()?.map(move |batch| {
-                Ok(Box::new(arrow_utils::fixup_parquet_read(batch?, &order, None, Some(&url), Some(&schema))?) as _)
+                let batch = batch?;
+                engine.note_schema(&url, &batch);
+                Ok(Box::new(arrow_utils::fixup_parquet_read(batch, &order, None, Some(&url), Some(&schema))?) as _)
             })))
         }))
     }

@@ -126,7 +126,7 @@ impl DeltaState {
         };
         let values = self.header.partitions.iter().map(value).collect::<Option<_>>();
         let values = values.ok_or_else(|| FORMAT.damaged(url, "a partition column is not in the schema"))?;
-        let mut file = reader.data_file(url, *size, PartitionValues::Stated(values))?;
+        let mut file = reader.data_file(self.header.identity, url, *size, PartitionValues::Stated(values))?;
         if let Some(descriptor) = deletes {
             file.deleted =
                 Some(Arc::new(DeletionVector::new(reader, self.header.identity, file.object.shared_url(), descriptor)?));

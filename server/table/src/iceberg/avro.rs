@@ -1,9 +1,11 @@
 //! The records of manifests and manifest lists, which are Avro files.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Once;
 
-use apache_avro::Schema;
 use apache_avro::types::Value;
+use apache_avro::validator::{self, RecordFieldNameValidator, SchemaNameValidator};
+use apache_avro::{AvroResult, Schema};
 use flightcache_proto::{Error, Result};
 
 use super::{FORMAT, values};
@@ -20,13 +22,35 @@ pub(super) struct Record<'a> {
     fields: &'a [(String, Value)],
 }
 
+/// Takes any name. Java and `PyIceberg` write partition columns such as `año` as they are, which Avro's specification forbids.
+struct AnyName;
+
+impl RecordFieldNameValidator for AnyName {
+    fn validate(&self, _: &str) -> AvroResult<()> {
+        Ok(())
+    }
+}
+
+impl SchemaNameValidator for AnyName {
+    /// Returns where the name begins after its namespace.
+    fn validate(&self, name: &str) -> AvroResult<usize> {
+        Ok(name.rfind('.').map_or(0, |dot| dot + 1))
+    }
+}
+
 /// Visits the records of a file. Returns the file's own metadata.
 pub(super) fn for_each(
     url: &str,
     bytes: &[u8],
     mut visit: impl FnMut(Record<'_>) -> Result<()>,
 ) -> Result<HashMap<String, Vec<u8>>> {
-    apache_avro::util::max_allocation_bytes(MAX_BLOCK_BYTES);
+    static CONFIGURED: Once = Once::new();
+    CONFIGURED.call_once(|| {
+        apache_avro::util::max_allocation_bytes(MAX_BLOCK_BYTES);
+        // A program that embeds the server may have set its own.
+        _ = validator::set_record_field_name_validator(Box::new(AnyName));
+        _ = validator::set_schema_name_validator(Box::new(AnyName));
+    });
     let reader = apache_avro::Reader::new(bytes).map_err(|e| FORMAT.damaged(url, e))?;
     if !is_bounded(reader.writer_schema(), &mut HashSet::new()) {
         return Err(FORMAT.damaged(url, "its Avro schema is not that of a manifest"));
@@ -138,7 +162,7 @@ impl<'a> Record<'a> {
         self.items(name).iter().filter_map(long)
     }
 
-    /// The values of a partition tuple, serialized as bounds are. Widened numbers are equal to what they were before.
+    /// The values of a data file's partition tuple, serialized as bounds are. Widened numbers are equal to what they were before.
     pub(super) fn partition_values(self) -> Result<Vec<Option<Box<[u8]>>>> {
         let serialized = |value: &Value| -> Option<Vec<u8>> {
             Some(match value {
@@ -161,6 +185,8 @@ impl<'a> Record<'a> {
             })
         };
         let value = |value: &Value| serialized(value).map(Into::into).ok_or_else(|| self.invalid("partition"));
-        self.fields.iter().map(|(_, field)| present(field).map(value).transpose()).collect()
+        // BigQuery writes NULL for the empty tuple.
+        let fields = if self.get("partition").is_some() { self.record("partition")?.fields } else { &[] };
+        fields.iter().map(|(_, field)| present(field).map(value).transpose()).collect()
     }
 }

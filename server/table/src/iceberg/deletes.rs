@@ -28,8 +28,8 @@ use super::metadata::TableMetadata;
 use super::transform::{PartitionField, Transform};
 use super::{FORMAT, values};
 use crate::rules::with_field_id;
-use crate::versioned::{Cached, MetadataReader, absolute_url, read_deletion_vector};
-use crate::{ColumnMapper, DataFile, DeletedRows, DeletedRowsSource, MappingRules, PartitionValues};
+use crate::versioned::{Cached, MetadataReader, read_deletion_vector};
+use crate::{ColumnMapper, DataFile, DeletedRows, DeletedRowsSource, FileRole, MappingRules, PartitionValues};
 
 /// The field id of `pos` in position delete files.
 const POSITION_ID: i32 = 2_147_483_545;
@@ -98,7 +98,7 @@ impl DeleteIndex {
         let mut by_key: HashMap<(Option<Partition>, Vec<i32>), Vec<_>> = HashMap::new();
         let mut outside = Vec::new();
         let mut bytes = 0;
-        let reads = futures::stream::iter(0..listed.len()).map(|at| Manifest::get(&reader, metadata.identity, &listed[at]));
+        let reads = futures::stream::iter(0..listed.len()).map(|at| Manifest::get(&reader, &metadata, &listed[at]));
         let mut manifests = reads.buffered(MANIFESTS_AT_A_TIME).boxed();
         while let Some(manifest) = manifests.try_next().await? {
             let spec = metadata.specs.get(&manifest.spec);
@@ -198,9 +198,11 @@ impl FileDeletes {
             let bytes = reader.read_range(&reader.object(&delete.url)?, offset..offset + length).await?;
             return read_deletion_vector(&bytes, delete.rows).map_err(|why| FORMAT.damaged(&delete.url, why));
         }
-        let delete_file = reader.data_file(&delete.url, delete.size, PartitionValues::Stated(Arc::default()))?;
+        let delete_file =
+            reader.data_file(metadata.identity, &delete.url, delete.size, PartitionValues::Stated(Arc::default()))?;
         let what = format!("positions {} {}", metadata.identity, delete.size);
-        let positions = reader.cached(&delete.url, &what, |reader| read_positions(reader, delete_file)).await?;
+        let positions =
+            reader.cached(&delete.url, &what, |reader| read_positions(reader, Arc::clone(metadata), delete_file)).await?;
         Ok(positions.get(file.object.url()).cloned().unwrap_or_default())
     }
 }
@@ -222,12 +224,16 @@ impl DeletedRowsSource for FileDeletes {
 }
 
 /// The positions of a position delete file, by data file.
-async fn read_positions(reader: MetadataReader, file: DataFile) -> Result<(HashMap<String, RoaringTreemap>, u64)> {
+async fn read_positions(
+    reader: MetadataReader,
+    table: Arc<TableMetadata>,
+    file: DataFile,
+) -> Result<(HashMap<String, RoaringTreemap>, u64)> {
     let url = file.object.shared_url();
     let field = |name: &str, data_type: DataType, id: i32| with_field_id(Field::new(name, data_type, false), id.into());
     let schema = Schema::new(vec![field("file_path", DataType::Utf8, FILE_PATH_ID), field("pos", DataType::Int64, POSITION_ID)]);
     let rules = MappingRules { by_field_id: true, is_declared: true, ..MappingRules::default() };
-    let mut batches = reader.files().rows(file, ColumnMapper::new(Arc::new(schema), rules), reader.deletes_role());
+    let mut batches = reader.files().rows(file, ColumnMapper::new(Arc::new(schema), rules), FileRole::Deletes);
     let mut by_data_file: HashMap<String, RoaringTreemap> = HashMap::new();
     let mut bytes = 0;
     while let Some(batch) = batches.try_next().await.map_err(|error| FORMAT.of_delete_file(error))? {
@@ -240,7 +246,7 @@ async fn read_positions(reader: MetadataReader, file: DataFile) -> Result<(HashM
             if positions[start..end].iter().any(|&position| position < 0) {
                 return Err(FORMAT.damaged(&url, "a deleted position is negative"));
             }
-            let of_file = by_data_file.entry(absolute_url(path).into()).or_insert_with_key(|path| {
+            let of_file = by_data_file.entry(table.paths.url(path)).or_insert_with_key(|path| {
                 bytes += path.len() as u64 + 256;
                 RoaringTreemap::new()
             });

@@ -1,6 +1,7 @@
 //! The live files of one manifest, in a compact form.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
 
 use arrow::datatypes::Field;
 use datafusion::common::ScalarValue;
@@ -8,9 +9,11 @@ use flightcache_proto::Result;
 
 use super::avro::{self, Record};
 use super::manifest_list::{ListedManifest, PartitionBounds, bucket_hashes, column_id, lacks_buckets, partition_range};
+use super::metadata::TableMetadata;
+use super::paths::Paths;
 use super::transform::PartitionField;
 use super::{FORMAT, values};
-use crate::versioned::{Cached, Containers, MetadataReader, Nulls, ValueRange, absolute_url};
+use crate::versioned::{Cached, Containers, MetadataReader, Nulls, ValueRange};
 
 pub(super) const MANIFESTS_AT_A_TIME: usize = 16;
 /// The field id of `file_path` in position delete files.
@@ -76,22 +79,26 @@ struct ColumnStatistics<'a> {
 }
 
 impl Manifest {
-    /// The manifest of the table with this `identity`.
-    pub(super) async fn get(reader: &MetadataReader, identity: u64, listed: &ListedManifest) -> Result<Cached<Self>> {
+    pub(super) async fn get(
+        reader: &MetadataReader,
+        table: &Arc<TableMetadata>,
+        listed: &ListedManifest,
+    ) -> Result<Cached<Self>> {
         let object = reader.object(&listed.url)?;
-        let what = format!("manifest {identity} {} {} {:?}", listed.length, listed.sequence, listed.files);
+        let what = format!("manifest {} {} {} {:?}", table.identity, listed.length, listed.sequence, listed.files);
         let load = |reader: MetadataReader| {
             let listed = listed.clone();
+            let table = Arc::clone(table);
             async move {
                 let file = reader.read(&object).await?;
                 let limits = reader.clone();
-                reader.parse(object.url(), move || Self::parse(&file.bytes, &listed, &limits)).await
+                reader.parse(object.url(), move || Self::parse(&file.bytes, &listed, &table.paths, &limits)).await
             }
         };
         reader.cached(&listed.url, &what, load).await
     }
 
-    fn parse(bytes: &[u8], listed: &ListedManifest, limits: &MetadataReader) -> Result<(Self, u64)> {
+    fn parse(bytes: &[u8], listed: &ListedManifest, paths: &Paths, limits: &MetadataReader) -> Result<(Self, u64)> {
         let url = &listed.url;
         let mut files = Vec::new();
         let mut partitions = Vec::new();
@@ -102,7 +109,7 @@ impl Manifest {
                 return Ok(());
             }
             let file = entry.record("data_file")?;
-            let partition = *places.entry(file.record("partition")?.partition_values()?).or_insert_with_key(|values| {
+            let partition = *places.entry(file.partition_values()?).or_insert_with_key(|values| {
                 let bounds = |value: &Option<Box<[u8]>>| {
                     let nulls = if value.is_some() { Nulls::None } else { Nulls::All };
                     PartitionBounds { lower: value.clone(), upper: value.clone(), nulls }
@@ -112,7 +119,7 @@ impl Manifest {
                 partitions.push(tuple);
                 partitions.len() - 1
             });
-            let file = ManifestEntry::of(file, entry.long("sequence_number").unwrap_or(listed.sequence), partition, url)?;
+            let file = ManifestEntry::of(file, entry.long("sequence_number").unwrap_or(listed.sequence), partition, url, paths)?;
             if file.deletes.is_some() != listed.is_of_deletes {
                 return Err(FORMAT.damaged(url, "it mixes data files and delete files"));
             }
@@ -121,7 +128,7 @@ impl Manifest {
             limits.check_size(url, weight_bytes as u64)
         })?;
         let is_whole =
-            listed.files.map_or(listed.length == 0 || listed.length == bytes.len() as u64, |stated| stated == files.len() as u64);
+            listed.length == bytes.len() as u64 || listed.files.map_or(listed.length == 0, |stated| stated == files.len() as u64);
         if !is_whole {
             return Err(FORMAT
                 .damaged(url, format_args!("it has {} live files, which is not what its manifest list states", files.len())));
@@ -133,14 +140,16 @@ impl Manifest {
 }
 
 impl ManifestEntry {
-    fn of(file: Record<'_>, sequence: i64, partition: usize, manifest: &str) -> Result<Self> {
-        let url = absolute_url(file.text("file_path").ok_or_else(|| file.invalid("file_path"))?);
+    fn of(file: Record<'_>, sequence: i64, partition: usize, manifest: &str, paths: &Paths) -> Result<Self> {
+        let url = paths.url(file.text("file_path").ok_or_else(|| file.invalid("file_path"))?);
         let format = file.text("file_format").ok_or_else(|| file.invalid("file_format"))?.to_uppercase();
         let rows = file.count("record_count");
-        let data_file = file.text("referenced_data_file").map(|path| absolute_url(path).into_owned());
+        let data_file = file.text("referenced_data_file").map(|path| paths.url(path));
         let deletes = match (file.long("content").unwrap_or_default(), format.as_str()) {
             (0, "PARQUET") => None,
-            (1, "PARQUET") => Some(DeleteKind::Positions { data_file: data_file.or_else(|| only_data_file(file)) }),
+            (1, "PARQUET") => {
+                Some(DeleteKind::Positions { data_file: data_file.or_else(|| only_data_file(file).map(|path| paths.url(path))) })
+            }
             (1, "PUFFIN") => Some(DeleteKind::Vector {
                 data_file: data_file.ok_or_else(|| file.invalid("referenced_data_file"))?,
                 offset: file.count("content_offset")?,
@@ -214,10 +223,10 @@ impl ManifestEntry {
 }
 
 /// The data file that all positions of a delete file are of, if its bounds show one.
-fn only_data_file(file: Record<'_>) -> Option<String> {
+fn only_data_file(file: Record<'_>) -> Option<&str> {
     let bound = |name: &str| file.records(name).find(|pair| pair.long("key") == Some(FILE_PATH_ID.into()))?.bytes("value");
     let path = bound("lower_bounds").filter(|&lower| Some(lower) == bound("upper_bounds"))?;
-    Some(absolute_url(std::str::from_utf8(path).ok()?).into())
+    std::str::from_utf8(path).ok()
 }
 
 /// Bounds of more than 255 bytes are left out. Writers truncate them to 16 characters by default.

@@ -1,17 +1,19 @@
 //! The manifests of a snapshot, and the ranges of their partition values.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use arrow::datatypes::Field;
 use datafusion::common::ScalarValue;
 use flightcache_proto::Result;
 
 use super::avro::{self, Record};
-use super::metadata::SnapshotEntry;
+use super::metadata::{SnapshotEntry, TableMetadata};
+use super::paths::Paths;
 use super::transform::{PartitionField, Transform, bucket_hash};
 use super::{FORMAT, values};
 use crate::rules::field_id;
-use crate::versioned::{Containers, MetadataReader, Nulls, ValueRange, absolute_url};
+use crate::versioned::{Containers, MetadataReader, Nulls, ValueRange};
 
 /// A manifest, as a list states it.
 #[derive(Clone, Debug, Default)]
@@ -44,7 +46,11 @@ pub(super) struct ManifestRanges<'a> {
 }
 
 /// The manifests that have live entries, oldest first.
-pub(super) async fn read(reader: &MetadataReader, snapshot: &SnapshotEntry) -> Result<Vec<ListedManifest>> {
+pub(super) async fn read(
+    reader: &MetadataReader,
+    metadata: &Arc<TableMetadata>,
+    snapshot: &SnapshotEntry,
+) -> Result<Vec<ListedManifest>> {
     if snapshot.key_id.is_some() {
         return Err(FORMAT.unsupported(reader.location(), "it uses encryption"));
     }
@@ -54,18 +60,19 @@ pub(super) async fn read(reader: &MetadataReader, snapshot: &SnapshotEntry) -> R
         return Ok(paths
             .iter()
             .rev()
-            .map(|path| ListedManifest { url: absolute_url(path).into(), ..ListedManifest::default() })
+            .map(|path| ListedManifest { url: metadata.paths.url(path), ..ListedManifest::default() })
             .collect());
     };
-    let object = reader.object(&absolute_url(list))?;
+    let object = reader.object(&metadata.paths.url(list))?;
     let file = reader.read(&object).await?;
     let url = object.shared_url();
     let limits = reader.clone();
+    let metadata = Arc::clone(metadata);
     let parse = move || {
         let mut manifests = Vec::new();
         let mut bytes = 0;
         avro::for_each(&url, &file.bytes, |record| {
-            let manifest = ListedManifest::of(record, &url)?;
+            let manifest = ListedManifest::of(record, &url, &metadata.paths)?;
             bytes += manifest.weight_bytes();
             manifests.push(manifest);
             limits.check_size(&url, bytes)
@@ -85,7 +92,7 @@ pub(super) async fn read(reader: &MetadataReader, snapshot: &SnapshotEntry) -> R
 }
 
 impl ListedManifest {
-    fn of(record: Record<'_>, list: &str) -> Result<Self> {
+    fn of(record: Record<'_>, list: &str, paths: &Paths) -> Result<Self> {
         if record.bytes("key_metadata").is_some_and(|key| !key.is_empty()) {
             return Err(FORMAT.unsupported(list, "it uses encryption"));
         }
@@ -98,9 +105,9 @@ impl ListedManifest {
             nulls: if summary.flag("contains_null") == Some(false) { Nulls::None } else { Nulls::Unknown },
         };
         Ok(Self {
-            url: absolute_url(record.text("manifest_path").ok_or_else(|| record.invalid("manifest_path"))?).into(),
+            url: paths.url(record.text("manifest_path").ok_or_else(|| record.invalid("manifest_path"))?),
             length: record.count("manifest_length")?,
-            spec: Some(record.count("partition_spec_id")? as i32),
+            spec: record.long("partition_spec_id").map(|id| id as i32),
             is_of_deletes: record.long("content").is_some_and(|content| content != 0),
             sequence: record.long("sequence_number").unwrap_or_default(),
             files: count("added").ok().zip(count("existing").ok()).map(|(added, existing)| added + existing),

@@ -15,12 +15,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::schema::TableSchema;
 use super::FORMAT;
+use super::paths::{Paths, normalized};
 use super::transform::PartitionField;
 use crate::definition::TimeTravel;
-use crate::versioned::{Cached, MetadataReader, absolute_url};
+use crate::versioned::{Cached, MetadataReader};
 
-/// The word for a metadata file in the keys of the cache.
-const CACHED_AS: &str = "metadata";
 const GZIP_MAGIC: [u8; 2] = [0x1F, 0x8B];
 /// Parsed metadata takes less than this for each byte of its JSON.
 const BYTES_PER_JSON_BYTE: u64 = 4;
@@ -37,10 +36,10 @@ pub(super) struct TableMetadata {
     pub(super) url: String,
     /// A hash of the file's bytes.
     pub(super) hash: u64,
-    /// A hash of the table's UUID.
+    /// A hash of the table's UUID, and of how its paths are read.
     pub(super) identity: u64,
-    /// Canonical, and ends in `/`.
-    pub(super) location: String,
+    pub(super) uuid: String,
+    pub(super) paths: Paths,
     pub(super) last_updated_ms: i64,
     /// The names of the metadata files that it follows on.
     pub(super) earlier_files: HashSet<String>,
@@ -139,14 +138,16 @@ impl MetadataFile {
     ) -> Result<Cached<Self>> {
         let since = Instant::now();
         let is_usable = |file: &Self| is_wanted(file) || file.asked_at > since;
-        reader.cached_if(object.url(), CACHED_AS, is_usable, |reader, stale| Self::load(reader, object.clone(), stale)).await
+        reader
+            .cached_if(object.url(), cached_as(reader), is_usable, |reader, stale| Self::load(reader, object.clone(), stale))
+            .await
     }
 
     /// The file as fresh as its source asks, or as the store had it no earlier than `since`.
     pub(super) async fn fresh(reader: &MetadataReader, object: &ObjectRef, since: Option<Instant>) -> Result<Cached<Self>> {
         let file = object.clone();
         let load = move |reader: MetadataReader, stale: Option<Cached<Self>>| Self::load(reader, file, stale);
-        reader.fresh(object.url(), CACHED_AS, since, |file: &Self| file.asked_at, load).await
+        reader.fresh(object.url(), cached_as(reader), since, |file: &Self| file.asked_at, load).await
     }
 
     /// The read is not conditional: `SeaweedFS`'s catalog overwrites metadata files without changing their entity tags.
@@ -159,15 +160,21 @@ impl MetadataFile {
         } else {
             let url = object.url().to_owned();
             let max_bytes = reader.max_bytes() / BYTES_PER_JSON_BYTE;
-            let (metadata, bytes) = reader.parse(object.url(), move || parse(url, &read.bytes, max_bytes)).await?;
+            let is_moved = reader.is_moved();
+            let (metadata, bytes) = reader.parse(object.url(), move || parse(url, &read.bytes, max_bytes, is_moved)).await?;
             (Arc::new(metadata), bytes)
         };
         Ok((Self { metadata, version, asked_at, bytes }, bytes))
     }
 }
 
+/// The word for a metadata file in the keys of the cache.
+fn cached_as(reader: &MetadataReader) -> &'static str {
+    if reader.is_moved() { "moved metadata" } else { "metadata" }
+}
+
 /// The metadata, and the bytes that it takes.
-fn parse(url: String, bytes: &[u8], max_bytes: u64) -> Result<(TableMetadata, u64)> {
+fn parse(url: String, bytes: &[u8], max_bytes: u64, is_moved: bool) -> Result<(TableMetadata, u64)> {
     let mut unzipped = Vec::new();
     let text = if bytes.starts_with(&GZIP_MAGIC) {
         flate2::read::MultiGzDecoder::new(bytes)
@@ -198,10 +205,17 @@ fn parse(url: String, bytes: &[u8], max_bytes: u64) -> Result<(TableMetadata, u6
         json.partition_specs.unwrap_or_else(|| vec![Spec { spec_id: 0, fields: json.partition_spec.unwrap_or_default() }]);
     let name_of = |file: LoggedFile| file.metadata_file.rsplit('/').next().unwrap_or_default().to_owned();
     let refs = json.refs.unwrap_or_default();
+    let snapshots = json.snapshots.unwrap_or_default();
+    let paths = Paths::new(&url, &json.location, is_moved, |location| {
+        let mut named = snapshots.iter().flat_map(|entry| entry.manifest_list.iter().chain(entry.manifests.iter().flatten()));
+        properties.contains_key("write.metadata.path") || named.any(|path| normalized(path).starts_with(location))
+    });
+    let uuid = json.table_uuid.unwrap_or_default();
     let metadata = TableMetadata {
         hash: xxh3_64(bytes),
-        identity: xxh3_64(json.table_uuid.unwrap_or_default().as_bytes()),
-        location: format!("{}/", absolute_url(&json.location).trim_end_matches('/')),
+        identity: xxh3_64(format!("{uuid} {}", paths.key()).as_bytes()),
+        uuid,
+        paths,
         last_updated_ms: json.last_updated_ms.unwrap_or_default(),
         earlier_files: json.metadata_log.into_iter().flatten().map(name_of).collect(),
         schemas,
@@ -210,7 +224,7 @@ fn parse(url: String, bytes: &[u8], max_bytes: u64) -> Result<(TableMetadata, u6
         default_spec: json.default_spec_id.unwrap_or_default(),
         name_mapping: properties.get("schema.name-mapping.default").and_then(|mapping| Some(mapping.as_str()?.to_owned())),
         current_snapshot: json.current_snapshot_id.filter(|&id| id != -1).or(refs.get("main").map(|main| main.snapshot_id)),
-        snapshots: json.snapshots.unwrap_or_default(),
+        snapshots,
         snapshot_log: json.snapshot_log.unwrap_or_default(),
         refs,
         url,
@@ -222,7 +236,7 @@ impl TableMetadata {
     /// The ids of a state's snapshot and schema. The table and its branches have the current schema; any other snapshot has its own.
     pub(super) fn resolve(&self, travel: &TimeTravel) -> Result<(Option<i64>, i32)> {
         let not_found =
-            |what: String| Error::new(ErrorKind::NotFound, format!("{}: the Iceberg table has no {what}", self.location));
+            |what: String| Error::new(ErrorKind::NotFound, format!("{}: the Iceberg table has no {what}", self.paths.location));
         let id = match travel {
             TimeTravel::Latest => return Ok((self.current_snapshot, self.current_schema)),
             TimeTravel::Version(version) => {

@@ -6,8 +6,8 @@
 //!                                                                                 delete files --deletes.rs--> bitmaps
 //! ```
 //!
-//! `values.rs` reads bounds and defaults, and `transform.rs` makes ranges of partition values. Manifests are cached one by one, so a commit
-//! costs only its new ones.
+//! `values.rs` reads bounds and defaults, and `transform.rs` makes ranges of partition values. `paths.rs` finds the files of a table that
+//! was moved. Manifests are cached one by one, so a commit costs only its new ones.
 
 mod avro;
 mod deletes;
@@ -15,6 +15,7 @@ mod manifest;
 mod manifest_list;
 mod metadata;
 mod newest;
+mod paths;
 mod state;
 mod transform;
 mod values;
@@ -68,12 +69,20 @@ async fn open(
     travel: &TimeTravel,
 ) -> Result<VersionedTable> {
     let metadata = &file.metadata;
-    let reader = MetadataReader::new(context, FORMAT, &metadata.location, false).map_err(|error| {
-        Error::new(ErrorKind::Denied, format!("{}: the Iceberg table's location cannot be read: {}", metadata.url, error.message))
+    let location = &metadata.paths.location;
+    let of_copy = |error: Error| {
+        if metadata.url.starts_with(location) || !matches!(error.kind, ErrorKind::Denied | ErrorKind::NotFound) {
+            return error;
+        }
+        Error::new(error.kind, format!("{error}. If the table was moved or copied, name it with the option allow_moved_paths"))
+    };
+    let reader = MetadataReader::new(context, FORMAT, location, false).map_err(|error| {
+        of_copy(Error::new(ErrorKind::Denied, format!("{}: the Iceberg table's location cannot be read: {error}", metadata.url)))
     })?;
     let reader = reader.confirmed_at(confirmed_at);
     let (snapshot, schema) = metadata.resolve(travel)?;
-    Ok(VersionedTable { state: IcebergState::get(&reader, metadata, snapshot, schema).await?.into_state(), reader })
+    let state = IcebergState::get(&reader, metadata, snapshot, schema).await.map_err(of_copy)?;
+    Ok(VersionedTable { state: state.into_state(), reader })
 }
 
 /// Loads the state that a ticket names. The caller checks that it is the same.
@@ -82,7 +91,7 @@ pub(super) async fn open_pinned(reader: &MetadataReader, pinned: &PinnedState) -
         return Err(Error::internal("the state is not Iceberg's"));
     };
     let file = MetadataFile::get(reader, &reader.object(metadata_url)?, |file| file.metadata.hash == *metadata_hash).await?;
-    if file.metadata.hash != *metadata_hash || file.metadata.location != pinned.location {
+    if file.metadata.hash != *metadata_hash || file.metadata.paths.location != pinned.location {
         return Err(Error::new(ErrorKind::NotFound, format!("{metadata_url}: overwritten since the scan was planned")));
     }
     Ok(IcebergState::get(reader, &file.metadata, *snapshot, *schema).await?.into_state())

@@ -127,7 +127,7 @@ async fn check_unambiguous(
     let is_doubt = |(at, file): &(usize, &ListedName)| *at == 0 || file.modified_ms >= highest.modified_ms;
     for (_, other) in strays.into_iter().enumerate().filter(is_doubt).take(MAX_DOUBTS) {
         let (_, file) = read(reader, other, true).await?;
-        if file.metadata.identity != newest.identity || file.metadata.last_updated_ms > newest.last_updated_ms {
+        if file.metadata.uuid != newest.uuid || file.metadata.last_updated_ms > newest.last_updated_ms {
             return Err(ambiguous(other));
         }
     }

@@ -1,8 +1,9 @@
 //! One snapshot of an Iceberg table with one of its schemas.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use arrow::datatypes::Field;
 use datafusion::common::ScalarValue;
 use flightcache_proto::Result;
 use flightcache_proto::table::TableSummary;
@@ -17,10 +18,12 @@ use super::manifest_list::{self, ListedManifest, ManifestRanges, column_id};
 use super::metadata::TableMetadata;
 use super::transform::{PartitionField, Transform};
 use super::{FORMAT, values};
+use crate::rules::field_id;
 use crate::versioned::{
-    Cached, MetadataReader, PinnedAt, PinnedState, Pruner, Selection, StateHeader, TableState, absolute_url, path_hash,
+    Cached, Containers, MetadataReader, Nulls, PinnedAt, PinnedState, Pruner, Selection, StateHeader, TableState, ValueRange,
+    path_hash,
 };
-use crate::{DataFile, PartitionValues};
+use crate::{DataFile, FieldNames, MappingRules, PartitionValues};
 
 /// Estimated bytes of a field of the schema, and of a file in the index.
 const FIELD_BYTES: u64 = 512;
@@ -45,6 +48,37 @@ struct FileIndex {
     is_indexed: Vec<bool>,
 }
 
+/// Ranges of a table with a name mapping. A file that has no column of a mapped name yields the default or NULL, whatever its manifest states.
+struct MaybeUnmapped<'a> {
+    stated: &'a dyn Containers,
+    rules: &'a MappingRules,
+}
+
+impl MaybeUnmapped<'_> {
+    fn has_default(&self, column: &Field) -> bool {
+        field_id(column).is_some_and(|id| self.rules.defaults.contains_key(id))
+    }
+}
+
+impl Containers for MaybeUnmapped<'_> {
+    fn count(&self) -> usize {
+        self.stated.count()
+    }
+
+    fn ranges(&self, column: &Field) -> Vec<ValueRange> {
+        if self.has_default(column) {
+            return vec![ValueRange::default(); self.count()];
+        }
+        let mut ranges = self.stated.ranges(column);
+        ranges.iter_mut().filter(|range| range.nulls == Nulls::None).for_each(|range| range.nulls = Nulls::Unknown);
+        ranges
+    }
+
+    fn lacks(&self, column: &Field, values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
+        self.stated.lacks(column, values).filter(|_| !self.has_default(column))
+    }
+}
+
 impl IcebergState {
     pub(super) async fn get(
         reader: &MetadataReader,
@@ -52,11 +86,11 @@ impl IcebergState {
         snapshot: Option<i64>,
         schema: i32,
     ) -> Result<Cached<Self>> {
-        let what = format!("state {} {snapshot:?} {schema}", metadata.hash);
+        let what = format!("state {} {snapshot:?} {schema}{}", metadata.hash, if reader.is_moved() { " moved" } else { "" });
         let id = xxh3_64(format!("{} {what}", metadata.url).as_bytes()).max(1);
         let entry = snapshot.map(|id| metadata.snapshot(id)).transpose()?;
         if let Some(list) = entry.and_then(|entry| entry.manifest_list.as_ref()) {
-            reader.object(&absolute_url(list))?;
+            reader.object(&metadata.paths.url(list))?;
         }
         let state =
             reader.cached(&metadata.url, &what, |reader| Self::load(reader, Arc::clone(metadata), id, snapshot, schema)).await?;
@@ -75,7 +109,7 @@ impl IcebergState {
         let (schema, rules) = metadata.to_arrow(fields)?;
         let entry = snapshot.map(|id| metadata.snapshot(id)).transpose()?;
         let manifests = match entry {
-            Some(entry) => manifest_list::read(&reader, entry).await?,
+            Some(entry) => manifest_list::read(&reader, &metadata, entry).await?,
             None => Vec::new(),
         };
         let source =
@@ -88,7 +122,7 @@ impl IcebergState {
             metadata.specs.get(&metadata.default_spec).into_iter().flatten().filter(|field| field.transform != Transform::Void);
         let summary = TableSummary {
             format: "iceberg".to_owned(),
-            location: metadata.location.clone(),
+            location: metadata.paths.location.clone(),
             snapshot: snapshot.map(|id| id.to_string()),
             committed_at_ms: entry.map(|entry| entry.timestamp_ms),
             partitioning: partitioning.map(|field| field.transform.of_column(source(field).unwrap_or(&field.name))).collect(),
@@ -100,7 +134,7 @@ impl IcebergState {
             + files * INDEXED_FILE_BYTES;
         let at =
             PinnedAt::Iceberg { metadata_url: metadata.url.clone(), metadata_hash: metadata.hash, snapshot, schema: schema_id };
-        let pinned = PinnedState { id, location: metadata.location.clone(), at };
+        let pinned = PinnedState { id, location: metadata.paths.location.clone(), at };
         let header = StateHeader { pinned, identity: metadata.identity, schema: Arc::new(schema), rules, partitions, summary };
         let outside = reader.outside(manifests.iter().map(|manifest| manifest.url.as_str()));
         let (deletes, data): (Vec<_>, Vec<_>) = manifests.into_iter().partition(|manifest| manifest.is_of_deletes);
@@ -111,7 +145,7 @@ impl IcebergState {
     /// The data manifests at these places, in that order. Their files are indexed.
     fn manifests<'a>(&'a self, places: Vec<usize>, reader: &'a MetadataReader) -> BoxStream<'a, Result<Cached<Manifest>>> {
         let read = move |at: usize| async move {
-            let manifest = Manifest::get(reader, self.header.identity, &self.data[at]).await?;
+            let manifest = Manifest::get(reader, &self.metadata, &self.data[at]).await?;
             let mut index = self.index();
             if !std::mem::replace(&mut index.is_indexed[at], true) {
                 let places = manifest.files.iter().enumerate().map(|(row, file)| (path_hash(&file.url), (at as u32, row as u32)));
@@ -131,11 +165,11 @@ impl IcebergState {
     }
 
     fn spec(&self, manifest: &Manifest) -> Result<&[PartitionField]> {
-        let spec = self
-            .metadata
-            .specs
-            .get(&manifest.spec)
-            .filter(|spec| manifest.partitions.iter().all(|tuple| tuple.len() == spec.len()));
+        let fits = |spec: &&Vec<PartitionField>| {
+            let is_void = spec.iter().all(|field| field.transform == Transform::Void);
+            is_void || manifest.partitions.iter().all(|tuple| tuple.len() == spec.len())
+        };
+        let spec = self.metadata.specs.get(&manifest.spec).filter(fits);
         let invalid =
             || FORMAT.damaged(&self.metadata.url, format_args!("a manifest does not fit the partition spec {}", manifest.spec));
         spec.map(Vec::as_slice).ok_or_else(invalid)
@@ -164,13 +198,21 @@ impl IcebergState {
             };
             stated.push((column.name().clone(), value.ok_or_else(invalid)?));
         }
-        let mut file = reader.data_file(&entry.url, entry.size, PartitionValues::Stated(stated.into()))?;
+        let mut file = reader.data_file(self.header.identity, &entry.url, entry.size, PartitionValues::Stated(stated.into()))?;
         let Some(deletes) = deletes.and_then(|index| index.of_file(manifest, entry, &file, reader)) else {
             return Ok((file, entry.rows));
         };
         let live_rows = entry.rows.saturating_sub(deletes.max_rows());
         file.deleted = Some(Arc::new(deletes));
         Ok((file, live_rows))
+    }
+
+    /// The places of the manifests or files that may have matching rows.
+    fn kept(&self, pruner: Option<&Pruner>, stated: &dyn Containers) -> Vec<usize> {
+        match &self.header.rules.by_name {
+            FieldNames::Mapped(_) => Pruner::kept(pruner, &MaybeUnmapped { stated, rules: &self.header.rules }),
+            _ => Pruner::kept(pruner, stated),
+        }
     }
 
     fn index(&self) -> MutexGuard<'_, FileIndex> {
@@ -190,13 +232,13 @@ impl TableState for IcebergState {
         reader: &'a MetadataReader,
     ) -> BoxFuture<'a, Result<()>> {
         async move {
-            let kept = Pruner::kept(pruner, &ManifestRanges { manifests: &self.data, specs: &self.metadata.specs });
+            let kept = self.kept(pruner, &ManifestRanges { manifests: &self.data, specs: &self.metadata.specs });
             let deletes = if kept.is_empty() { None } else { self.delete_index(reader).await? };
             let mut manifests = self.manifests(kept, reader);
             while !selection.is_full()
                 && let Some(manifest) = manifests.try_next().await?
             {
-                for at in Pruner::kept(pruner, &FileRanges { manifest: &manifest, spec: self.spec(&manifest)? }) {
+                for at in self.kept(pruner, &FileRanges { manifest: &manifest, spec: self.spec(&manifest)? }) {
                     if selection.is_full() {
                         break;
                     }
@@ -221,7 +263,7 @@ impl TableState for IcebergState {
                 while place().is_none() && manifests.try_next().await?.is_some() {}
             }
             let Some((at, row)) = place() else { return Ok(None) };
-            let manifest = Manifest::get(reader, self.header.identity, &self.data[at as usize]).await?;
+            let manifest = Manifest::get(reader, &self.metadata, &self.data[at as usize]).await?;
             let Some(entry) = manifest.files.get(row as usize).filter(|entry| *entry.url == *url) else { return Ok(None) };
             let deletes = self.delete_index(reader).await?;
             Ok(Some(self.data_file(&manifest, entry, deletes.as_ref(), reader)?.0))

@@ -193,9 +193,9 @@ impl MetadataCache {
         before.is_some_and(|before| before != identity)
     }
 
-    /// When this node first saw the table that is at a location now.
-    pub(super) fn known_since(&self, location: &str) -> Option<Instant> {
-        self.known().peek(location)?.known_since
+    /// When this node first saw the table at a location, if that has this identity.
+    pub(super) fn known_since(&self, location: &str, format: Format, identity: u64) -> Option<Instant> {
+        self.known().peek(location).filter(|table| table.identities[format as usize] == Some(identity))?.known_since
     }
 
     /// Notes that a location no longer has a table.

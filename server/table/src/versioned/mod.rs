@@ -97,7 +97,7 @@ impl VersionedTable {
         let header = self.state.header();
         let schema = Arc::clone(&header.schema);
         let mut snapshot = Snapshot::new(header.pinned.id, files, move || schema);
-        snapshot.rules = header.rules.clone();
+        snapshot.rules = MappingRules { table: Some(definition.url().into()), ..header.rules.clone() };
         snapshot.partitions.clone_from(&header.partitions);
         snapshot.pinned = Some(definition.pinned_at(&header.pinned).to_string());
         snapshot.summary = Some(header.summary.clone());

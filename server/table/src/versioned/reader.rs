@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::cache::{Cached, MetadataCache};
 use super::format::Format;
-use crate::{DataFile, DataFileReader, FileOrigin, FileRole, PartitionValues};
+use crate::{DataFile, DataFileReader, FileOrigin, PartitionValues, TableIdentity};
 
 /// Larger metadata files are refused, and so are those that would take more than half of capacity and reserve.
 const MAX_FILE_BYTES: u64 = 1 << 30;
@@ -35,6 +35,7 @@ pub(crate) struct ReadContext {
     pub(crate) caller: Caller,
     pub(crate) meter: Arc<ScanMeter>,
     pub(crate) arrived_at: Instant,
+    pub(crate) is_moved: bool,
 }
 
 /// Reads the metadata of one table for one request. Cheap to clone.
@@ -106,9 +107,9 @@ impl MetadataReader {
         &self.context.files
     }
 
-    /// The role of this table's delete files.
-    pub(crate) fn deletes_role(&self) -> FileRole {
-        FileRole::Deletes { table_known_since: self.context.cache.known_since(&self.location).unwrap_or(self.context.arrived_at) }
+    /// Whether the table's definition says that it was moved or copied here.
+    pub(crate) fn is_moved(&self) -> bool {
+        self.context.is_moved
     }
 
     /// Whether what the store said at this time is as fresh as the source asks.
@@ -125,9 +126,11 @@ impl MetadataReader {
         })
     }
 
-    /// A Parquet file that the table's metadata names.
-    pub(crate) fn data_file(&self, url: &str, size: u64, partition_values: PartitionValues) -> Result<DataFile> {
-        let origin = FileOrigin::Metadata { is_current: self.is_current };
+    /// A Parquet file that the metadata of the table with this `identity` names.
+    pub(crate) fn data_file(&self, identity: u64, url: &str, size: u64, partition_values: PartitionValues) -> Result<DataFile> {
+        let known_since =
+            self.context.cache.known_since(&self.location, self.format, identity).unwrap_or(self.context.arrived_at);
+        let origin = FileOrigin::Metadata { is_current: self.is_current, table: TableIdentity { id: identity, known_since } };
         Ok(DataFile { size: Some(size), partition_values, origin, ..DataFile::new(self.object(url)?) })
     }
 

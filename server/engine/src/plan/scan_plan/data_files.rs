@@ -30,10 +30,7 @@ impl DataFileReader for CachedDataFiles {
         let batches = async_stream::try_stream! {
             let of_file = |error: Error| Error::new(error.kind, format!("{}: {}", file.object.url(), error.message));
             let footers = FooterReads::new(&catalog, &meter);
-            let planned = match role {
-                FileRole::Data => footers.footer(&file, false).await?,
-                FileRole::Deletes { table_known_since } => footers.footer_of_deletes(&file, table_known_since).await?,
-            };
+            let planned = footers.footer(&file, false).await?;
             if let Some(name) = mapper.first_missing(&planned.head).filter(|_| role != FileRole::Data) {
                 Err(of_file(Error::new(ErrorKind::Corrupt, format!("it lacks the column {name:?}"))))?;
             }

@@ -59,23 +59,6 @@ impl FooterReads {
         self.lock().entry(file.object.shared_url()).or_insert(footer).clone()
     }
 
-    /// The footer of a delete file. No ticket names such a file's version, so it is confirmed if it may be that of a table that was dropped:
-    /// if a peer told it, or if it was cached for a peer before this node knew the table.
-    pub(super) async fn footer_of_deletes(&self, file: &DataFile, table_known_since: Instant) -> Result<FooterRef> {
-        let Self { catalog, meter, .. } = self;
-        let footers = &catalog.footers;
-        let is_older = footers.resident_of(file.object.url()).is_some_and(|(_, confirmed_at)| confirmed_at < table_known_since);
-        let footer = async {
-            let known = footers.of_immutable(&file.object, file.size, |_| std::future::ready(None).boxed(), meter).await?;
-            if is_older || known.is_of_peer {
-                footers.confirmed_since(&file.object, None, table_known_since, meter).await
-            } else {
-                Ok(known)
-            }
-        };
-        self.found(file, footer.await, false)
-    }
-
     async fn read(&self, file: &DataFile, is_of_many: bool) -> Result<FooterRef> {
         let Self { catalog, meter, .. } = self;
         let object = &file.object;
@@ -83,10 +66,12 @@ impl FooterReads {
         let of_peers = catalog.footer_of_peers(object, share, meter);
         let asked_at = Instant::now();
         let named = share.and_then(|share| share.version.as_deref());
-        let footer = match named {
-            Some(version) if self.is_for_peer => catalog.footers.of_version(object, version, of_peers, meter).await,
-            None if self.is_for_peer => Err(Error::invalid("servers ask each other for versions, which they name")),
-            _ if file.origin != FileOrigin::Key => catalog.footers.of_immutable(object, file.size, of_peers, meter).await,
+        let footer = match (named, file.origin) {
+            (Some(version), _) if self.is_for_peer => catalog.footers.of_version(object, version, of_peers, meter).await,
+            (None, _) if self.is_for_peer => Err(Error::invalid("servers ask each other for versions, which they name")),
+            (_, FileOrigin::Metadata { table, .. }) => {
+                catalog.footers.of_table_file(object, file.size, table, named, of_peers, meter).await
+            }
             _ => catalog.footers.get(object, file.listed.as_ref().map(|(version, at)| (version, *at)), of_peers, meter).await,
         };
         let footer = match (footer, named) {
@@ -105,7 +90,9 @@ impl FooterReads {
     fn found(&self, file: &DataFile, footer: Result<Arc<PackedFooter>>, is_of_many: bool) -> Result<FooterRef> {
         let object = &file.object;
         match footer {
-            Err(error) if error.kind == ErrorKind::NotFound && file.origin == (FileOrigin::Metadata { is_current: true }) => {
+            Err(error)
+                if error.kind == ErrorKind::NotFound && matches!(file.origin, FileOrigin::Metadata { is_current: true, .. }) =>
+            {
                 let message =
                     format!("{}: the table's snapshot names this file, which does not exist; was it vacuumed?", object.url());
                 Err(Error::new(ErrorKind::NotFound, message))

@@ -101,7 +101,10 @@ impl Catalog {
         }
         let snapshot = table.snapshot(Wanted::default(), &footers).await?;
         let location = snapshot.summary.map(|summary| summary.location).unwrap_or_default();
-        let elsewhere = snapshot.files.into_iter().filter(|file| !file.object.url().starts_with(&location));
-        Ok(elsewhere.map(|file| UrlTarget::Object(file.object)).chain([self.sources().resolve(&location, caller)?]).collect())
+        // A catalog's table may be readable although its location is not.
+        let whole = self.sources().resolve(&location, caller).ok();
+        let mut elsewhere = snapshot.files;
+        elsewhere.retain(|file| whole.is_none() || !file.object.url().starts_with(&location));
+        Ok(elsewhere.into_iter().map(|file| UrlTarget::Object(file.object)).chain(whole).collect())
     }
 }

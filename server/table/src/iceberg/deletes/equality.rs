@@ -81,9 +81,9 @@ impl Group {
 
     async fn read(self: Arc<Self>, reader: MetadataReader, metadata: Arc<TableMetadata>) -> Result<(DeletedKeys, u64)> {
         let open = |delete: &Arc<DeleteFile>| {
-            let file = reader.data_file(&delete.url, delete.size, PartitionValues::Stated(Arc::default()))?;
+            let file = reader.data_file(metadata.identity, &delete.url, delete.size, PartitionValues::Stated(Arc::default()))?;
             let sequence = delete.sequence;
-            Ok(reader.files().rows(file, self.mapper(&metadata)?, reader.deletes_role()).map_ok(move |batch| (batch, sequence)))
+            Ok(reader.files().rows(file, self.mapper(&metadata)?, FileRole::Deletes).map_ok(move |batch| (batch, sequence)))
         };
         let files = self.files.iter().map(open).collect::<Result<Vec<_>>>()?;
         let mut batches = futures::stream::iter(files).flatten_unordered(FILES_AT_A_TIME).boxed();

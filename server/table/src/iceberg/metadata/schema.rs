@@ -166,7 +166,7 @@ impl TableMetadata {
         check_widths(&schema)?;
         let by_name = self.field_names()?;
         let defaults = Arc::new(defaults);
-        Ok((schema, MappingRules { by_field_id: true, by_name, defaults, is_declared: true, partitions_win: false }))
+        Ok((schema, MappingRules { by_field_id: true, by_name, defaults, is_declared: true, ..MappingRules::default() }))
     }
 
     /// The root field that leads to a key of equality deletes, from the newest schema that has it. The column may have been dropped since.

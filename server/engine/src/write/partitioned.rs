@@ -1,0 +1,222 @@
+//! A put into `key=value` directories, with one object for each.
+//!
+//! The rows come sorted by their keys, so each partition is one run. Only a few partitions are in flight, however many there are.
+//! Each object is committed on its own. After a failure or a cancellation, no further one begins, and those that are committed stay.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::compute::partition;
+use arrow::datatypes::{DataType, Schema};
+use arrow::error::ArrowError;
+use arrow::util::display::array_value_to_string;
+use flightcache_object::hive_directory;
+use flightcache_proto::write::{PutMode, Written};
+use flightcache_proto::{Error, Result};
+use flightcache_table::column_position;
+use futures::channel::mpsc;
+use futures::future::{BoxFuture, join};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, SinkExt as _, StreamExt as _, TryStreamExt as _};
+
+use super::layout::Layout;
+use super::to_store::{Target, appended_name, check_options, if_appended_exists};
+use super::{Batches, Change, Destination, PutCall, UNWRITTEN, Writer, about, as_directory};
+
+const PARTITIONS_AT_A_TIME: usize = 8;
+
+/// Takes an object that may have changed.
+type Publish<'a> = dyn Fn(Option<Change>) -> BoxFuture<'a, ()> + Sync + 'a;
+
+struct Partition {
+    /// Its directories, ending in `/`.
+    path: String,
+    batches: Batches,
+}
+
+#[derive(Default)]
+struct Progress {
+    objects: u64,
+    rows: u64,
+    bytes: u64,
+    failure: Option<Error>,
+}
+
+impl Progress {
+    fn add(&mut self, result: Result<Written>) {
+        match result {
+            Ok(written) => {
+                self.objects += 1;
+                self.rows += written.rows;
+                self.bytes += written.bytes;
+            }
+            Err(error) => _ = self.failure.get_or_insert(error),
+        }
+    }
+}
+
+impl Writer {
+    /// Writes batches that are sorted by the columns `keys`.
+    pub(crate) async fn put_partitioned(
+        &self,
+        call: &PutCall,
+        keys: &[String],
+        batches: Batches,
+        publish: &Publish<'_>,
+    ) -> Result<Written> {
+        let url = &call.request.url;
+        let Destination::Store(directory) = self.destination(url, &call.caller)? else {
+            return Err(Error::invalid(format!("{url}: a dataset has no partitions; write them to a prefix in a store")));
+        };
+        let directory = as_directory(&directory);
+        let mut keys =
+            keys.iter().map(|key| key_column(&call.schema, key)).collect::<Result<Vec<_>>>().map_err(|e| about(url, &e))?;
+        let _admitted = call.unless_cancelled(self.budget.admit(url)).await?;
+        let layout = Arc::new(call.unless_cancelled(Box::pin(self.partitioned_layout(&directory, call, &mut keys))).await?);
+
+        let name = appended_name(call.request.token.as_deref());
+        let (sender, mut partitions) = mpsc::channel(0);
+        let write = async {
+            let mut progress = Progress::default();
+            let mut in_flight = FuturesUnordered::new();
+            while progress.failure.is_none() {
+                tokio::select! {
+                    Some(written) = in_flight.next() => progress.add(written),
+                    next = partitions.next(), if in_flight.len() < PARTITIONS_AT_A_TIME => {
+                        let Some(Partition { path, batches }) = next else { break };
+                        let url = format!("{directory}{path}{name}");
+                        in_flight.push(self.write_partition(url, call, Arc::clone(&layout), batches, publish).boxed());
+                    }
+                }
+            }
+            drop(partitions);
+            while let Some(written) = in_flight.next().await {
+                progress.add(written);
+            }
+            progress
+        };
+        let (input, Progress { objects, rows, bytes, failure }) =
+            join(call.unless_cancelled(split(batches, &keys, sender)), write).await;
+        match input.err().or(failure) {
+            None => Ok(Written { url: directory, rows, bytes, ..Written::default() }),
+            Some(error) if objects == 0 => Err(error),
+            Some(error) => {
+                let cause = error.message.trim_end_matches(UNWRITTEN);
+                Err(Error::new(
+                    error.kind,
+                    format!("{cause}; other partitions were written and stay visible: {objects} objects named {name}"),
+                ))
+            }
+        }
+    }
+
+    async fn write_partition(
+        &self,
+        url: String,
+        call: &PutCall,
+        layout: Arc<Layout>,
+        batches: Batches,
+        publish: &Publish<'_>,
+    ) -> Result<Written> {
+        let object = self.object(&url)?;
+        let target = Target { if_exists: if_appended_exists(&object, &call.request), object, layout, new_table: None };
+        let mut change = None;
+        let written = self.write_object(&url, call, &target, batches, &mut change).await;
+        publish(change).await;
+        written
+    }
+
+    /// Makes all checks that need no rows. The keys get the spelling of the table's directories.
+    async fn partitioned_layout(&self, directory: &str, call: &PutCall, keys: &mut [(usize, String)]) -> Result<Layout> {
+        let refused = |cause: &str| Error::invalid(format!("{directory}: {cause}"));
+        check_options(directory, &call.request)?;
+        self.check_outside_tables(directory).await?;
+        self.check_not_hidden(directory).await?;
+        let mut layout = Layout::new(&call.schema).map_err(|error| about(directory, &error))?;
+        layout.columns.retain(|column| keys.iter().all(|(key, _)| column.input != Some(*key)));
+        if layout.columns.is_empty() || layout.columns.len() + keys.len() != layout.inputs {
+            return Err(refused("name each partition column once, and leave a column for the files"));
+        }
+        let table = match call.request.mode {
+            PutMode::Append => self.current_table(directory).await?,
+            _ if self.has_data(directory).await? => {
+                return Err(refused("it already exists, and a prefix cannot be replaced; use mode append, or delete it first"));
+            }
+            _ => None,
+        };
+        let Some(table) = table else { return Ok(layout) };
+        if !table.partitions.iter().map(|name| name.to_lowercase()).eq(keys.iter().map(|(_, name)| name.to_lowercase())) {
+            return Err(refused(&format!("the table is partitioned by ({})", table.partitions.join(", "))));
+        }
+        keys.iter_mut().zip(&table.partitions).for_each(|((_, name), spelled)| name.clone_from(spelled));
+        layout.appended_to(&table).map_err(|error| about(directory, &error))
+    }
+}
+
+/// The place and the name of a partition column.
+fn key_column(schema: &Schema, name: &str) -> Result<(usize, String)> {
+    let at =
+        column_position(schema.fields(), name).ok_or_else(|| Error::invalid(format!("no column {name:?} to partition by")))?;
+    let field = schema.field(at);
+    let values = if let DataType::Dictionary(_, values) = field.data_type() { values } else { field.data_type() };
+    let is_time = matches!(values, DataType::Date32 | DataType::Timestamp(..));
+    if values.is_string()
+        || values.is_integer()
+        || values.is_decimal()
+        || is_time
+        || matches!(values, DataType::Boolean | DataType::Null)
+    {
+        return Ok((at, field.name().clone()));
+    }
+    Err(Error::invalid(format!(
+        "column {name:?} is {values}, which no directory can name; cast it to text, an integer or a date"
+    )))
+}
+
+/// Sends each run of rows with the path of its directory. Ends early if the writes do.
+async fn split(mut batches: Batches, keys: &[(usize, String)], mut partitions: mpsc::Sender<Partition>) -> Result<()> {
+    let failed = |error: ArrowError| Error::invalid(format!("a partition value cannot be written: {error}"));
+    let mut current: Option<(String, mpsc::Sender<Option<RecordBatch>>)> = None;
+    while let Some(batch) = batches.try_next().await? {
+        let columns: Vec<ArrayRef> = keys.iter().map(|(at, _)| Arc::clone(batch.column(*at))).collect();
+        for run in partition(&columns).map_err(failed)?.ranges() {
+            let mut path = String::new();
+            for (column, (_, name)) in columns.iter().zip(keys) {
+                let first = column.slice(run.start, 1);
+                let value =
+                    (first.logical_null_count() == 0).then(|| array_value_to_string(&first, 0)).transpose().map_err(failed)?;
+                _ = write!(path, "{}/", hive_directory(name, value.as_deref()));
+            }
+            if let Some((_, mut rows)) = current.take_if(|(open, _)| *open != path) {
+                _ = rows.send(None).await;
+            }
+            if current.is_none() {
+                let (rows, received) = mpsc::channel(1);
+                if partitions.send(Partition { path: path.clone(), batches: until_end(received) }).await.is_err() {
+                    return Ok(());
+                }
+                current = Some((path, rows));
+            }
+            if let Some((_, rows)) = &mut current
+                && rows.send(Some(batch.slice(run.start, run.len()))).await.is_err()
+            {
+                return Ok(());
+            }
+        }
+    }
+    if let Some((_, mut rows)) = current {
+        _ = rows.send(None).await;
+    }
+    Ok(())
+}
+
+/// The batches before a `None`. Without that the partition is incomplete, and must not be committed.
+fn until_end(received: mpsc::Receiver<Option<RecordBatch>>) -> Batches {
+    let next = |mut received: mpsc::Receiver<_>| async move {
+        let item: Option<RecordBatch> =
+            received.next().await.ok_or_else(|| Error::internal("the rows of a partition broke off"))?;
+        Ok(item.map(|batch| (batch, received)))
+    };
+    futures::stream::try_unfold(received, next).boxed()
+}

@@ -1,0 +1,50 @@
+//! The other members that a node remembers across a restart. They may know of deletes that it has missed.
+//!
+//! The file `peers` is one record: a list of node ids. The lock is held while that is written, on a blocking thread.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Mutex;
+
+use flightcache_proto::{Node, NodeState, Result};
+
+use crate::{files, lock};
+
+pub(crate) struct Peers {
+    path: Option<PathBuf>,
+    ids: Mutex<BTreeSet<String>>,
+}
+
+impl Peers {
+    /// A damaged file counts as naming a node.
+    pub(crate) fn open(path: Option<PathBuf>) -> Result<Self> {
+        let stored = path.as_deref().filter(|path| path.exists()).map(files::read_record::<BTreeSet<String>>).transpose()?;
+        let ids = stored.map(|record| record.map_or_else(|| ["unknown".to_owned()].into(), |(ids, _)| ids));
+        Ok(Self { path, ids: ids.unwrap_or_default().into() })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.ids).is_empty()
+    }
+
+    /// Remembers the active ones of these members. Without any, it keeps those that vanished and forgets those that drain. Blocks.
+    pub(crate) fn note(&self, others: &[Node]) -> Result<()> {
+        let active = others.iter().filter(|node| node.state != NodeState::Draining);
+        let mut ids: BTreeSet<String> = active.map(|node| node.id.clone()).collect();
+        if ids.is_empty() {
+            ids.clone_from(&lock(&self.ids));
+            ids.retain(|id| others.iter().all(|node| node.id != *id));
+        }
+        self.replace(ids)
+    }
+
+    /// Blocks.
+    pub(crate) fn replace(&self, ids: BTreeSet<String>) -> Result<()> {
+        let mut stored = lock(&self.ids);
+        if let Some(path) = self.path.as_ref().filter(|_| *stored != ids) {
+            files::write(path, &files::record(&ids)?)?;
+        }
+        *stored = ids;
+        Ok(())
+    }
+}

@@ -1,0 +1,77 @@
+//! Where the files are that a table's metadata names.
+//!
+//! | the metadata | the table's location | its paths |
+//! |---|---|---|
+//! | lies in the location that it states, or is a copy that names the original's files | the stated one | as they are |
+//! | states another location than that of its manifest lists | its own directory | as they are |
+//! | states a relative location, or the table is declared as moved | its own directory | rebased from the stated location |
+
+use std::borrow::Cow;
+
+use crate::versioned::absolute_url;
+
+pub(super) struct Paths {
+    /// Canonical, and ends in `/`.
+    pub(super) location: String,
+    /// The stated location, if paths below it are rebased.
+    moved_from: Option<String>,
+}
+
+impl Paths {
+    /// `is_in_use` tells whether the table has metadata below a directory.
+    pub(super) fn new(metadata_url: &str, stated: &str, is_moved: bool, is_in_use: impl Fn(&str) -> bool) -> Self {
+        let stated = format!("{}/", normalized(stated).trim_end_matches('/'));
+        let is_rebased = is_moved || !stated.contains("://");
+        let directory = metadata_url.rsplit_once('/').and_then(|(directory, _)| directory.strip_suffix("/metadata"));
+        match directory.map(|directory| format!("{directory}/")) {
+            Some(location) if is_rebased => Self { location, moved_from: Some(stated) },
+            Some(location) if !metadata_url.starts_with(&stated) && !is_in_use(&stated) => Self { location, moved_from: None },
+            _ => Self { location: stated, moved_from: None },
+        }
+    }
+
+    /// The canonical URL of a path. A relative one outside the stated location counts from the table's.
+    pub(super) fn url(&self, path: &str) -> String {
+        let path = normalized(path);
+        match self.moved_from.as_deref().and_then(|stated| path.strip_prefix(stated)) {
+            None if path.contains("://") => path.into_owned(),
+            rest => [&self.location, rest.unwrap_or(&path)].concat(),
+        }
+    }
+
+    /// Differs between two ways to read the same metadata.
+    pub(super) fn key(&self) -> String {
+        format!("{} {:?}", self.location, self.moved_from)
+    }
+}
+
+/// A canonical URL, or a relative path. `PyIceberg` reads `file://wh/t` and `file:wh/t` as `wh/t`.
+pub(super) fn normalized(path: &str) -> Cow<'_, str> {
+    let local = path.strip_prefix("file://").or_else(|| path.strip_prefix("file:")).unwrap_or(path);
+    if local.starts_with('/') || local.starts_with("localhost/") || local.contains("://") {
+        return absolute_url(path);
+    }
+    local.trim_start_matches("./").replace("//", "/").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_relative_and_moved_paths_are_rebased() {
+        for (stated, is_moved, path, location, url) in [
+            ("s3a://lake/t", false, "s3a://lake/t/data/a", "s3://lake/t/", "s3://lake/t/data/a"),
+            ("s3://old/t", false, "s3://old/t/data/a", "s3://old/t/", "s3://old/t/data/a"),
+            ("s3://old/t", true, "s3://old/t/data/a", "s3://lake/t/", "s3://lake/t/data/a"),
+            ("s3://old/t", true, "s3://old/t2/a", "s3://lake/t/", "s3://old/t2/a"),
+            ("s3://stale/t", false, "s3://lake/t/data/a", "s3://lake/t/", "s3://lake/t/data/a"),
+            ("./wh/t", false, "wh/t/data/a", "s3://lake/t/", "s3://lake/t/data/a"),
+            ("file://wh/t/", false, "file://wh/t//data/a", "s3://lake/t/", "s3://lake/t/data/a"),
+            ("s3://lake/t", false, "data/a", "s3://lake/t/", "s3://lake/t/data/a"),
+        ] {
+            let paths = Paths::new("s3://lake/t/metadata/v1.metadata.json", stated, is_moved, |used| used == "s3://old/t/");
+            assert_eq!((paths.location.as_str(), paths.url(path).as_str()), (location, url), "{stated} {path}");
+        }
+    }
+}
