@@ -494,7 +494,7 @@ def test_copy_writes_partitions(nodes, out):
 def test_a_partitioned_copy_that_fails_says_what_stays(node, out):
     copy = f"COPY (SELECT value AS k, {{}} AS id FROM range(40)) TO '{out / 't/'}' (PARTITION_BY k)"
     with pytest.raises(adbc.Error, match="zero"):
-        execute(node, copy.format("1 // (39 - value) + 1 % (39 - value)"))
+        execute(node, copy.format("1 % (39 - value)"))
     assert out.names() == []
     out.store.intercept = lambda request: xml_error(403, "AccessDenied", "No") if request.method == "PUT" and "k=12/" in request.path else None
     with pytest.raises(adbc.Error, match="stay visible") as failed:

@@ -12,6 +12,7 @@ import pyarrow.flight as flight
 import pytest
 from access import Authority, new_token, section, toml
 from clouds import emulators
+from clouds.gateway import Response
 from doors import Doors, cluster, rows_of, until
 from formats.delta import Delta
 from formats.iceberg import Iceberg, IcebergV3
