@@ -141,6 +141,7 @@ def test_a_name_grants_its_table_and_no_url(lake, tmp_path, catalog, location):
     grants = {"one": f"{catalog}.sales.orders", "namespace": f"{catalog.upper()}.sales.*", "all": f"{catalog}.*"}
     tokens = {name: new_token() for name in grants}
     roles = [{"name": name, "tables": [grant], "tokens": {name: tokens[name][1]}} for name, grant in grants.items()]
+    roles[-1] |= {"manage": True, "read": ["s3://warehouse/"]}
     with cluster(conftest, 1, *flags(tmp_path, lake.toml + section(roles, authority)), env=lake.env) as [server]:
         one, namespace, everything = (User(server, authority, secret) for secret, _ in tokens.values())
         assert everything.scan(f"{catalog}.hr.salaries") == 1
@@ -154,3 +155,6 @@ def test_a_name_grants_its_table_and_no_url(lake, tmp_path, catalog, location):
                 user.client.do_get(share.ticket, user.options).read_all()
             with pytest.raises(flight.FlightUnauthorizedError):
                 user.scan(f"{location}/data/0.parquet")
+        for table in ("sales.orders", "hr.salaries"):
+            everything.sql(f"CREATE VIEW {table.partition('.')[2]} AS SELECT id FROM {catalog}.{table}")
+        assert one.sql("SELECT sum(id) FROM orders") == [(4,)] and [row[2] for row in one.sql("SHOW VIEWS")] == ["orders"]

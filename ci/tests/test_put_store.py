@@ -488,6 +488,16 @@ def test_copy_writes_partitions(nodes, out):
             execute(nodes[0], f"COPY {rows} TO '{out / 't/'}' {clause}")
     execute(nodes[0], f"COPY (SELECT 'a' AS key, 7::INT AS id, 2033 AS year) TO '{out / 't/'}' STORED AS PARQUET PARTITIONED BY (year, key) OPTIONS (MODE append)")
     assert nodes[1].scan(out / "t/", filter="year = 2033").to_pylist() == [{"id": 7, "year": 2033, "Key": "a"}]
+    for row, target, keys, cause in [
+        ("'oops' AS id, 'a' AS key", "t/year=2034/", "key", "schema differs"),
+        ("8 AS id, 'a' AS key, 2035 AS year", "t/year=2034/", "key", "2034"),
+        ("8 AS id, 'a' AS key, 'x' AS year", "t/", "year, key", "x does not fit"),
+    ]:
+        with pytest.raises(adbc.Error, match=cause):
+            execute(nodes[0], f"COPY (SELECT {row}) TO '{out / target}' (PARTITION_BY ({keys}), APPEND)")
+    execute(nodes[0], f"COPY (SELECT 8 AS id, 'a' AS key, 2034::DECIMAL(6, 1) AS year) TO '{out / 't/'}' (PARTITION_BY (year, key), APPEND)")
+    execute(nodes[0], f"COPY (SELECT 9 AS id, 'b' AS key, 2034 AS year) TO '{out / 't/year=2034/'}' (PARTITION_BY key, APPEND)")
+    assert nodes[1].scan(out / "t/", filter="year = 2034").sort_by("id").to_pydict() == {"id": [8, 9], "year": [2034, 2034], "Key": ["a", "b"]}
 
 
 @on("s3")

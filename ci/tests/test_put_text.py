@@ -76,6 +76,10 @@ def test_forms_of_one_table(cli, form):
     ("a,b,c\n1\n2,x,y\n", "--short-rows", [1, 2], ""),
     ("Anna,unknown,3\nTom,5,4\n", "", ["Tom"], "line 1 is read as the header"),
     ("Anna,DE\nTom,DE\n", "", ["Tom"], "line 1 is read as the header"),
+    ("SKU-001,red\nSKU-002,blue\n", "", ["SKU-002"], "line 1 is read as the header"),
+    ("Anna,-\nTom,5\n", "", ["Tom"], "line 1 is read as the header"),
+    ("NA,Namibia\nDE,Germany\n", "", ["DE"], "line 1 is read as the header"),
+    ("a\n+1\n+41\n", "", ["+1", "+41"], ""),
     ("region,NA,EU\nx,1,2\n", "", ["x"], "line 1 is read as the header"),
     *[(f"a\n{text}\n".encode(name), f"--encoding {name}", [text], "") for name, text in [
         ("cp1250", "Łódź"), ("cp1251", "Москва"), ("iso-8859-15", "€"), ("mac_roman", "Größe"), ("cp932", "東京ソ"), ("gbk", "北京"), ("cp949", "서울"),

@@ -1,6 +1,7 @@
 //! Text as an array of a given type. Arrow's casts round, truncate and overflow silently, so each value is checked and respelled first.
 
 use std::borrow::Cow;
+use std::net::Ipv4Addr;
 
 use arrow::array::timezone::Tz;
 use arrow::array::{Array as _, ArrayRef, StringArray, StringBuilder, new_null_array};
@@ -88,8 +89,12 @@ impl Spelling {
             return None;
         }
         if matches!(data_type, DataType::Timestamp(_, Some(_))) {
-            let lacks_zone = self.zone.is_none() && self.moment(text)?.offset.is_none();
-            return lacks_zone.then(|| "has no offset, and the table has instants: add --time-zone, such as UTC".to_owned());
+            let moment = self.moment(text).filter(|moment| moment.offset.is_none())?;
+            let Some(zone) = self.zone else {
+                return Some("has no offset, and the table has instants: add --time-zone, such as UTC".to_owned());
+            };
+            let is_unique = zone.offset_from_local_datetime(&moment.date.and_time(moment.time?)).single().is_some();
+            return (!is_unique).then(|| "is skipped or repeated when the clocks change: write it with its offset".to_owned());
         }
         let number = Number::parse(text, self.mark).filter(|_| data_type.is_numeric())?;
         let is_rounded = match data_type {
@@ -97,7 +102,8 @@ impl Spelling {
             DataType::Float64 => !number.fits_f64(),
             _ => false,
         };
-        let is_code = number.is_code() || (number.has_bare_exponent && !data_type.is_floating());
+        let is_code =
+            number.is_code() || text.parse::<Ipv4Addr>().is_ok() || (number.has_bare_exponent && !data_type.is_floating());
         let loss =
             if is_code { "looks like a code, and would lose its spelling" } else { is_rounded.then_some("would be rounded")? };
         Some(format!("{loss} as the table's {data_type}. --type \"{}={data_type}\" allows that", field.name()))

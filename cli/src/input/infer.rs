@@ -13,7 +13,7 @@ use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, TimeUnit};
 
 use super::convert::is_null_word;
 use super::date::{DateOrder, Moment};
-use super::number::{DecimalMark, Number, is_non_finite};
+use super::number::{DecimalMark, Number, is_digits, is_non_finite};
 use super::quoted;
 
 pub(super) const MARKS: [DecimalMark; 2] = [DecimalMark::Point, DecimalMark::Comma];
@@ -144,6 +144,11 @@ impl TrailingZeros {
     }
 }
 
+/// `xxx-xxx` for an identifier such as `SKU-001`. `None` for a text without digits.
+pub(super) fn shape(text: &str) -> Option<String> {
+    text.contains(|c: char| c.is_ascii_digit()).then(|| text.replace(char::is_alphanumeric, "x"))
+}
+
 /// What the cells of one column of CSV have shown.
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
@@ -153,6 +158,8 @@ pub(super) struct Evidence {
     pub(super) null_word: Example,
     /// A cell that equals the first one of its column.
     pub(super) repeated_name: Example,
+    /// The [`shape`] of the first value.
+    pub(super) shape: Option<String>,
     booleans: u64,
     /// By [`MARKS`].
     pub(super) numbers: Ways,
@@ -164,7 +171,7 @@ pub(super) struct Evidence {
     /// Such as `1E5`. That is a code, unless another value is a float beyond doubt.
     has_bare_exponent: bool,
     has_float: bool,
-    /// Such as 192.168.100.200, which could have points between its thousands.
+    /// Such as 192.168.100.200, which could have points between its thousands, and the dialling code +41.
     addresses: u64,
     /// By [`ORDERS`].
     pub(super) dates: Ways,
@@ -183,6 +190,9 @@ impl Evidence {
     pub(super) fn observe(&mut self, line: u64, text: &str, order: Option<DateOrder>) {
         if is_null_word(text) {
             return self.null_word.note(!text.is_empty(), line, text);
+        }
+        if self.values == 0 {
+            self.shape = shape(text);
         }
         self.values += 1;
         self.booleans += u64::from(text.eq_ignore_ascii_case("true") || text.eq_ignore_ascii_case("false"));
@@ -205,6 +215,7 @@ impl Evidence {
             self.has_bare_exponent |= number.has_bare_exponent;
             self.has_float |= !number.is_integer() && !number.has_bare_exponent;
             self.addresses += u64::from(number.is_grouped() && text.parse::<Ipv4Addr>().is_ok());
+            self.addresses += u64::from(way == 0 && text.strip_prefix('+').is_some_and(is_digits));
         }
         let dates = ORDERS.map(|way| if is_word || is_number { None } else { Moment::parse(text, order.unwrap_or(way)) });
         self.dates.observe(&dates, line, text);

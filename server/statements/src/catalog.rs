@@ -167,8 +167,12 @@ impl StatementSchema {
         let is_named = &*reference.catalog == CATALOG && !is_url(name);
         if is_named && let Some(named) = self.tables.find(name, self.cache.caller())? {
             view.names.insert(named.name, self.tables.urls_of(&named.text)?);
-        } else {
-            view.urls.extend(self.lock().by_name.get(reference).map(|table| table.url.clone()));
+        } else if let Some(ResolvedTable { text, url }) = self.lock().by_name.get(reference).cloned() {
+            if &*reference.catalog == CATALOG {
+                view.urls.insert(url);
+            } else {
+                view.names.insert(format!("{}{text}", ViewDefinition::OF_CATALOG), [url].into());
+            }
         }
         Ok(())
     }

@@ -84,6 +84,10 @@ impl Sql {
     /// Opens a new table, or plans a new view: what it reads has to be there. `None` if there is nothing to do.
     async fn resolved(&self, mut change: NameChange, caller: &Caller) -> Result<Option<NameChange>> {
         if let NameChange::Create { name, definition, if_not_exists, .. } = &mut change {
+            // The name would hide a dataset that this node does not serve yet.
+            if let Some(scratch) = self.engine.scratch() {
+                flightcache_guard::exempt_future(scratch.caught_up()).await?;
+            }
             let names = self.names(&Handle::default(), None, caller, &Arc::default());
             match definition {
                 Definition::Table(text) => drop(names.open(text).await.map_err(|e| from_datafusion(&e))?),

@@ -153,13 +153,23 @@ impl TableRegistry {
     fn may_read(&self, text: &str, caller: &Caller) -> bool {
         match NameKind::of(text) {
             NameKind::Table => TableDefinition::may_read(text, caller),
-            NameKind::View => self.urls_of(text).is_ok_and(|urls| urls.iter().all(|url| TableDefinition::may_read(url, caller))),
+            NameKind::View => {
+                let is_granted = |name: &str| {
+                    name.strip_prefix(ViewDefinition::OF_CATALOG).is_some_and(|name| TableDefinition::may_read(name, caller))
+                };
+                self.urls_except(text, &is_granted)
+                    .is_ok_and(|urls| urls.iter().all(|url| TableDefinition::may_read(url, caller)))
+            }
         }
     }
 
     /// The URLs that a definition reads, through views at any depth. A name that is gone counts with the URLs that it had, so a broken view
     /// keeps its readers and gains none. No I/O.
     pub fn urls_of(&self, text: &str) -> Result<BTreeSet<String>> {
+        self.urls_except(text, &|_| false)
+    }
+
+    fn urls_except(&self, text: &str, is_left_out: &dyn Fn(&str) -> bool) -> Result<BTreeSet<String>> {
         let configured = self.configured();
         let created = self.created();
         let mut urls = BTreeSet::new();
@@ -172,7 +182,7 @@ impl TableRegistry {
             }
             let view = ViewDefinition::parse(text)?;
             urls.extend(view.urls);
-            for (name, former_urls) in view.names {
+            for (name, former_urls) in view.names.into_iter().filter(|(name, _)| !is_left_out(name)) {
                 match configured.get(&name).map(String::as_str).or_else(|| created.text(&name)) {
                     Some(text) => pending.extend(visited.insert(name).then_some(text)),
                     None => urls.extend(former_urls.into_iter().chain(self.datasets.url(&name))),

@@ -168,7 +168,12 @@ impl Tables {
         if let Some(name) = name {
             let is_open = self.sources.source_of_directory(&pinned.location).is_ok() && caller.may_read(&pinned.location);
             if !is_open {
-                scope = self.catalogs.load_for(&name, caller, footers.meter()).await?.2;
+                let (found, _, granted) = self.catalogs.load_for(&name, caller, footers.meter()).await?;
+                // Another table may lie below the one that is granted.
+                if matches!(found, CatalogTable::Iceberg { location, .. } | CatalogTable::Delta { location } if location == pinned.location)
+                {
+                    scope = granted;
+                }
             // The catalog may vend the credentials for the files. If it fails, the source's own may do.
             } else if !self.catalogs.was_loaded(&name) && self.catalogs.load(&name, caller).await.is_err() {
                 flightcache_base::log!(debug, table = %name, "the catalog does not answer for a ticket's table");

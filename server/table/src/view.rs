@@ -25,7 +25,7 @@ pub struct ViewDefinition {
     /// A name for each of the query's columns, or none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub columns: Vec<String>,
-    /// The URLs in the query, and the locations of the external catalogs' tables in it.
+    /// The URLs in the query.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub urls: BTreeSet<String>,
     /// The tables and views that the query names, each with the URLs that it read when this view was created.
@@ -34,6 +34,9 @@ pub struct ViewDefinition {
 }
 
 impl ViewDefinition {
+    /// Precedes the name of an external catalog's table in [`Self::names`]. No other name can begin so.
+    pub const OF_CATALOG: &str = "catalog://";
+
     /// A definition that does not say yet what it reads.
     pub fn new(query: String, columns: Vec<String>) -> Result<Self> {
         check_length(&query)?;

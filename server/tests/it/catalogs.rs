@@ -299,7 +299,9 @@ async fn failures_have_their_kind_and_show_no_secret() {
     let cache = start(with_catalog("iceberg-rest", &catalog, "token = 'hush'")).await;
     // A plain request, which no client repeats.
     let read = async |table: &str| cache.do_get(json!({"url": format!("prod.sales.{table}")}).to_string()).await;
-    assert_eq!(read("busy").await.unwrap().iter().map(RecordBatch::num_rows).sum::<usize>(), ICEBERG_ROWS);
+    for table in ["busy", "signed"] {
+        assert_eq!(read(table).await.unwrap().iter().map(RecordBatch::num_rows).sum::<usize>(), ICEBERG_ROWS);
+    }
     for (table, kind, named) in [
         ("none", ErrorKind::NotFound, "no such table"),
         ("down", ErrorKind::Unavailable, "in maintenance"),
@@ -307,7 +309,6 @@ async fn failures_have_their_kind_and_show_no_secret() {
         ("moved", ErrorKind::Unsupported, "redirects"),
         ("garbled", ErrorKind::Corrupt, "JSON"),
         ("planned", ErrorKind::Unsupported, "scan planning"),
-        ("signed", ErrorKind::Unsupported, "remote signing"),
     ] {
         let status = tonic::Status::from(read(table).await.unwrap_err());
         let message = status.message();

@@ -7,7 +7,7 @@ use flightcache::Result;
 
 use super::rows::{Rows, positional_name};
 use crate::input::convert::{Spelling, is_null_word, is_text};
-use crate::input::infer::{Evidence, Example, MARKS, ORDERS, Ways};
+use crate::input::infer::{Evidence, Example, MARKS, ORDERS, Ways, shape};
 use crate::input::number::DecimalMark;
 use crate::input::{InputArgs, Progress, at_line, quoted};
 
@@ -90,10 +90,13 @@ fn check_header(rows: &Rows, evidence: &[Evidence], args: &InputArgs) -> Result<
     if named.clone().any(|column| is_value(&column)) && named.clone().all(|column| is_value(&column) || !is_typed(column.1)) {
         return Err(at_line(rows.first_line, "it looks like data rather than names: add --no-header, or --header"));
     }
-    let is_repeated =
-        |(name, column): &(&String, &Evidence)| column.repeated_name.0.is_some() && args.position(name) == usize::MAX;
-    let has_proof = named.clone().any(|column| is_typed(column.1));
-    let doubtful = named.clone().find(|column| is_value(column) || (!has_proof && is_repeated(column)));
+    let is_blank = |name: &str| is_null_word(name) || !name.contains(char::is_alphanumeric);
+    let is_like_values = |(name, column): &(&String, &Evidence)| {
+        let has_their_shape = column.shape.is_some() && column.shape == shape(name);
+        (column.repeated_name.0.is_some() || has_their_shape || is_blank(name)) && args.position(name) == usize::MAX
+    };
+    let has_proof = named.clone().any(|(name, column)| is_typed(column) && !is_blank(name));
+    let doubtful = named.clone().find(|column| is_value(column) || (!has_proof && is_like_values(column)));
     Ok(doubtful.map(|(name, _)| {
         format!("line {} is read as the header, though {} looks like a value; see --no-header", rows.first_line, quoted(name))
     }))

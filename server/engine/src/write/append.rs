@@ -22,7 +22,7 @@ use super::layout::{Column, Layout, representative, with_children};
 const MAX_RESTARTS: usize = 3;
 
 pub(super) struct ExistingTable {
-    schema: SchemaRef,
+    pub(super) schema: SchemaRef,
     /// The columns that `key=value` directories have.
     pub(super) partitions: Vec<String>,
 }

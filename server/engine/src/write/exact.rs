@@ -14,7 +14,9 @@ pub(super) fn may_fit(from: &DataType, to: &DataType) -> bool {
     use DataType::{Duration, Time32, Time64, Timestamp};
     match (from, to) {
         (Timestamp(_, from), Timestamp(_, to)) => from.is_some() == to.is_some(),
-        (Time32(_) | Time64(_), Time32(_) | Time64(_)) | (Duration(_), Duration(_)) => true,
+        (Time32(_) | Time64(_), Time32(_) | Time64(_)) | (Duration(_), Duration(_)) | (Timestamp(_, None), DataType::Date32) => {
+            true
+        }
         _ => from.is_numeric() && to.is_numeric(),
     }
 }

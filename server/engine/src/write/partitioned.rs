@@ -11,7 +11,7 @@ use arrow::compute::partition;
 use arrow::datatypes::{DataType, Schema};
 use arrow::error::ArrowError;
 use arrow::util::display::array_value_to_string;
-use flightcache_object::hive_directory;
+use flightcache_object::{hive_directories, hive_directory};
 use flightcache_proto::write::{PutMode, Written};
 use flightcache_proto::{Error, Result};
 use flightcache_table::column_position;
@@ -20,9 +20,10 @@ use futures::future::{BoxFuture, join};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _, TryStreamExt as _};
 
+use super::exact::cast_exactly;
 use super::layout::Layout;
 use super::to_store::{Target, appended_name, check_options, if_appended_exists};
-use super::{Batches, Change, Destination, PutCall, UNWRITTEN, Writer, about, as_directory};
+use super::{Batches, Change, Destination, PutCall, UNWRITTEN, Writer, about, as_directory, unwritten};
 
 const PARTITIONS_AT_A_TIME: usize = 8;
 
@@ -73,7 +74,9 @@ impl Writer {
         let mut keys =
             keys.iter().map(|key| key_column(&call.schema, key)).collect::<Result<Vec<_>>>().map_err(|e| about(url, &e))?;
         let _admitted = call.unless_cancelled(self.budget.admit(url)).await?;
-        let layout = Arc::new(call.unless_cancelled(Box::pin(self.partitioned_layout(&directory, call, &mut keys))).await?);
+        let layout = Arc::new(
+            call.unless_cancelled(Box::pin(self.partitioned_layout(&directory, call, &mut keys))).await.map_err(unwritten)?,
+        );
 
         let name = appended_name(call.request.token.as_deref());
         let (sender, mut partitions) = mpsc::channel(0);
@@ -127,39 +130,65 @@ impl Writer {
         written
     }
 
-    /// Makes all checks that need no rows. The keys get the spelling of the table's directories.
-    async fn partitioned_layout(&self, directory: &str, call: &PutCall, keys: &mut [(usize, String)]) -> Result<Layout> {
+    /// Makes all checks that need no rows. The keys get the spelling and the types of the table's directories.
+    async fn partitioned_layout(&self, directory: &str, call: &PutCall, keys: &mut [Key]) -> Result<Layout> {
         let refused = |cause: &str| Error::invalid(format!("{directory}: {cause}"));
         check_options(directory, &call.request)?;
         self.check_outside_tables(directory).await?;
         self.check_not_hidden(directory).await?;
         let mut layout = Layout::new(&call.schema).map_err(|error| about(directory, &error))?;
-        layout.columns.retain(|column| keys.iter().all(|(key, _)| column.input != Some(*key)));
-        if layout.columns.is_empty() || layout.columns.len() + keys.len() != layout.inputs {
+        layout.columns.retain(|column| keys.iter().all(|key| column.input != Some(key.input)));
+        let object = self.object(&format!("{directory}part-0.parquet"))?;
+        let stated: Vec<_> = hive_directories(object.path_in_source()).collect();
+        let names: Vec<String> =
+            stated.iter().map(|(name, _)| name).chain(keys.iter().map(|key| &key.name)).map(|name| name.to_lowercase()).collect();
+        if layout.columns.is_empty()
+            || keys.iter().any(|key| names.iter().filter(|name| **name == key.name.to_lowercase()).count() > 1)
+        {
             return Err(refused("name each partition column once, and leave a column for the files"));
         }
-        let table = match call.request.mode {
+        let layout = layout.in_partition(&stated).map_err(|error| about(directory, &error))?;
+        let mut table = match call.request.mode {
             PutMode::Append => self.current_table(directory).await?,
             _ if self.has_data(directory).await? => {
                 return Err(refused("it already exists, and a prefix cannot be replaced; use mode append, or delete it first"));
             }
             _ => None,
         };
+        if table.is_none() {
+            table = self.other_partitions(directory, object.source().root(), &call.caller).await?;
+        }
         let Some(table) = table else { return Ok(layout) };
-        if !table.partitions.iter().map(|name| name.to_lowercase()).eq(keys.iter().map(|(_, name)| name.to_lowercase())) {
+        if !table.partitions.iter().map(|name| name.to_lowercase()).eq(names) {
             return Err(refused(&format!("the table is partitioned by ({})", table.partitions.join(", "))));
         }
-        keys.iter_mut().zip(&table.partitions).for_each(|((_, name), spelled)| name.clone_from(spelled));
+        for (key, name) in keys.iter_mut().zip(&table.partitions[stated.len()..]) {
+            key.name.clone_from(name);
+            let data_type = table.schema.field_with_name(name).ok().map(|field| values_of(field.data_type()));
+            key.table_type = data_type.filter(|data_type| !data_type.is_string() && !data_type.is_null()).cloned();
+        }
         layout.appended_to(&table).map_err(|error| about(directory, &error))
     }
 }
 
-/// The place and the name of a partition column.
-fn key_column(schema: &Schema, name: &str) -> Result<(usize, String)> {
-    let at =
+/// A partition column.
+struct Key {
+    /// Its place in the batches.
+    input: usize,
+    name: String,
+    /// What its values have to fit, so that the table's column keeps its type.
+    table_type: Option<DataType>,
+}
+
+fn values_of(data_type: &DataType) -> &DataType {
+    if let DataType::Dictionary(_, values) = data_type { values } else { data_type }
+}
+
+fn key_column(schema: &Schema, name: &str) -> Result<Key> {
+    let input =
         column_position(schema.fields(), name).ok_or_else(|| Error::invalid(format!("no column {name:?} to partition by")))?;
-    let field = schema.field(at);
-    let values = if let DataType::Dictionary(_, values) = field.data_type() { values } else { field.data_type() };
+    let field = schema.field(input);
+    let values = values_of(field.data_type());
     let is_time = matches!(values, DataType::Date32 | DataType::Timestamp(..));
     if values.is_string()
         || values.is_integer()
@@ -167,7 +196,7 @@ fn key_column(schema: &Schema, name: &str) -> Result<(usize, String)> {
         || is_time
         || matches!(values, DataType::Boolean | DataType::Null)
     {
-        return Ok((at, field.name().clone()));
+        return Ok(Key { input, name: field.name().clone(), table_type: None });
     }
     Err(Error::invalid(format!(
         "column {name:?} is {values}, which no directory can name; cast it to text, an integer or a date"
@@ -175,14 +204,18 @@ fn key_column(schema: &Schema, name: &str) -> Result<(usize, String)> {
 }
 
 /// Sends each run of rows with the path of its directory. Ends early if the writes do.
-async fn split(mut batches: Batches, keys: &[(usize, String)], mut partitions: mpsc::Sender<Partition>) -> Result<()> {
+async fn split(mut batches: Batches, keys: &[Key], mut partitions: mpsc::Sender<Partition>) -> Result<()> {
     let failed = |error: ArrowError| Error::invalid(format!("a partition value cannot be written: {error}"));
     let mut current: Option<(String, mpsc::Sender<Option<RecordBatch>>)> = None;
     while let Some(batch) = batches.try_next().await? {
-        let columns: Vec<ArrayRef> = keys.iter().map(|(at, _)| Arc::clone(batch.column(*at))).collect();
+        let column = |key: &Key| match (batch.column(key.input), &key.table_type) {
+            (column, Some(data_type)) if column.logical_null_count() < column.len() => cast_exactly(column, data_type),
+            (column, _) => Ok(Arc::clone(column)),
+        };
+        let columns = keys.iter().map(column).collect::<Result<Vec<ArrayRef>, _>>().map_err(failed)?;
         for run in partition(&columns).map_err(failed)?.ranges() {
             let mut path = String::new();
-            for (column, (_, name)) in columns.iter().zip(keys) {
+            for (column, Key { name, .. }) in columns.iter().zip(keys) {
                 let first = column.slice(run.start, 1);
                 let value =
                     (first.logical_null_count() == 0).then(|| array_value_to_string(&first, 0)).transpose().map_err(failed)?;

@@ -76,7 +76,7 @@ impl Writer {
     ) -> Result<Written> {
         let object = &target.object;
         if target.if_exists != IfExists::Overwrite
-            && let Some(head) = call.unless_cancelled(object.head()).await?
+            && let Some(head) = call.unless_cancelled(object.head()).await.map_err(unwritten)?
         {
             let duplicate = exists(url, call, object, head.version.as_ref())?;
             // The first attempt may have ended before it told the other nodes.
@@ -84,7 +84,8 @@ impl Writer {
             while call.unless_cancelled(batches.try_next()).await?.is_some() {}
             return Ok(duplicate);
         }
-        let upload = Upload::begin(object.clone(), target.if_exists, Arc::clone(&self.budget.upload_bytes)).await?;
+        let upload =
+            Upload::begin(object.clone(), target.if_exists, Arc::clone(&self.budget.upload_bytes)).await.map_err(unwritten)?;
         let mut sink = StoreSink { upload, spool: Some(self.spool()) };
         let written = Box::pin(self.upload(url, call, target, batches, &mut sink, change)).await;
         sink.upload.close().await;
@@ -199,7 +200,7 @@ impl Writer {
     }
 
     /// The table that a new partition joins, if the caller may know of it: for `t/year=2031/month=1/`, that of `t/*=*/`.
-    async fn other_partitions(&self, directory: &str, root: &str, caller: &Caller) -> Result<Option<ExistingTable>> {
+    pub(super) async fn other_partitions(&self, directory: &str, root: &str, caller: &Caller) -> Result<Option<ExistingTable>> {
         let mut parent = directory;
         for segment in directory[root.len()..].split_inclusive('/').rev().take_while(|segment| segment.contains('=')) {
             parent = &parent[..parent.len() - segment.len()];

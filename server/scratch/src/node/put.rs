@@ -110,7 +110,10 @@ impl Scratch {
             manifest.parts.clear();
             Ok(Deleted { objects: 1, bytes })
         };
-        self.commit(name.clone(), None, IfUnstored::Apply, edit).await
+        self.commit(name.clone(), None, IfUnstored::Apply, edit).await.map_err(|error| match error.kind {
+            ErrorKind::Unavailable => Error::new(error.kind, format!("{error}; the dataset may be deleted nevertheless")),
+            _ => error,
+        })
     }
 
     /// The id of the next write. The manifest is expired up to its time, and will outlive all earlier writes.

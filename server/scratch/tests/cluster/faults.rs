@@ -329,10 +329,12 @@ async fn a_node_that_restarts_alone_serves_nothing_until_a_member_or_the_operato
         assert!(cluster.node(2).names("").is_empty());
         cluster.kill(2);
     }
-    [2, 0].into_iter().for_each(|at| cluster.start(at));
+    cluster.start(2);
+    cluster.start(0);
     cluster.assert_has("deleted", &[]).await;
     cluster.assert_has("kept", &[&bytes]).await;
-    [2, 0].into_iter().for_each(|at| cluster.kill(at));
+    cluster.kill(2);
+    cluster.kill(0);
     cluster.start(2);
     cluster.node(2).forget_peers().unwrap();
     cluster.assert_has("kept", &[&bytes]).await;
@@ -344,7 +346,8 @@ async fn the_last_node_of_a_cluster_that_drained_restarts_alone() {
     cluster.put(0, "t", replace(""), &data(0, 10)).await.unwrap();
     cluster.drain(1).await;
     pass(1).await;
-    [1, 0].into_iter().for_each(|at| cluster.kill(at));
+    cluster.kill(1);
+    cluster.kill(0);
     cluster.start(0);
     cluster.assert_has("t", &[&data(0, 10)]).await;
 }

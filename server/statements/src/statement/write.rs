@@ -146,7 +146,7 @@ fn copy(mut words: Words<'_>, sql: &str) -> Result<WriteStatement> {
     for (name, values) in given {
         let value = values.join(", ");
         match (name.as_str(), value.to_ascii_lowercase().as_str()) {
-            ("format", "parquet") | ("compression", "zstd") => {}
+            ("format", "parquet") | ("compression", "zstd") | ("append", "false") => {}
             ("format" | "compression", _) => {
                 return Err(Error::new(ErrorKind::Unsupported, format!("COPY writes Parquet with zstd, not {value}")));
             }
@@ -170,8 +170,8 @@ fn is_query(mut words: Words<'_>) -> bool {
 
 /// A column's name in SQL. One that may have been written without quotes is found in any letter case.
 fn sort_key(name: &str) -> String {
-    let is_plain =
-        name.starts_with(|c: char| c.is_ascii_lowercase()) && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_'));
+    let is_plain = name.starts_with(char::is_alphabetic)
+        && name.chars().all(|c| (c.is_alphanumeric() || c == '_') && !c.is_ascii_uppercase());
     if is_plain { format!("copied.{name}") } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 

@@ -57,7 +57,10 @@ impl Destination {
             "ttl" => self.request.ttl = Some(parse_ttl(value)?),
             "redundancy" => self.request.redundancy = Some(value.parse()?),
             _ => {
-                let message = format!("{} takes no option {name:?}; a dataset has ttl and redundancy", self.summary);
+                let message = format!(
+                    "{} takes no option {name:?}; a dataset has ttl and redundancy, and COPY also mode and partition_by",
+                    self.summary
+                );
                 return Err(Error::new(ErrorKind::Unsupported, message));
             }
         }
@@ -75,7 +78,10 @@ impl Sql {
 
     pub async fn target(&self, destination: Destination, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Target> {
         if let Some(scratch) = self.engine.scratch().filter(|_| !destination.request.url.contains("://")) {
-            scratch.catch_up().await;
+            let caught_up = scratch.caught_up().await;
+            if !self.tables.is_defined(&destination.request.url) {
+                caught_up?;
+            }
         }
         let mut schema = None;
         let mut url = destination.request.url.clone();

@@ -30,12 +30,17 @@ impl Paths {
         }
     }
 
-    /// The canonical URL of a path. A relative one outside the stated location counts from the table's.
+    /// The canonical URL of a path. A relative one counts from where a relative location does, or else from the table's directory.
     pub(super) fn url(&self, path: &str) -> String {
         let path = normalized(path);
-        match self.moved_from.as_deref().and_then(|stated| path.strip_prefix(stated)) {
+        let stated = self.moved_from.as_deref();
+        match stated.and_then(|stated| path.strip_prefix(stated)) {
+            Some(rest) => [&self.location, rest].concat(),
             None if path.contains("://") => path.into_owned(),
-            rest => [&self.location, rest.unwrap_or(&path)].concat(),
+            None => {
+                let base = stated.and_then(|stated| self.location.strip_suffix(stated)).filter(|base| base.ends_with('/'));
+                [base.unwrap_or(&self.location), &path].concat()
+            }
         }
     }
 
@@ -68,6 +73,7 @@ mod tests {
             ("s3://stale/t", false, "s3://lake/t/data/a", "s3://lake/t/", "s3://lake/t/data/a"),
             ("./wh/t", false, "wh/t/data/a", "s3://lake/t/", "s3://lake/t/data/a"),
             ("file://wh/t/", false, "file://wh/t//data/a", "s3://lake/t/", "s3://lake/t/data/a"),
+            ("t", false, "files/a", "s3://lake/t/", "s3://lake/files/a"),
             ("s3://lake/t", false, "data/a", "s3://lake/t/", "s3://lake/t/data/a"),
         ] {
             let paths = Paths::new("s3://lake/t/metadata/v1.metadata.json", stated, is_moved, |used| used == "s3://old/t/");
