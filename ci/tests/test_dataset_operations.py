@@ -36,6 +36,7 @@ def test_settings_add_up_and_load_back(tmp_path):
         "scratch_capacity": "2.0 GiB",
         "scratch_ttl": "2h",
         "scratch_max_ttl": "2h",
+        "scratch_alone": "off",
         "scratch_repair_delay": "10s",
         "scratch_repair_rate": "8.0 MiB",
     }

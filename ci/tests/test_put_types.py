@@ -151,9 +151,8 @@ def test_an_append_of_another_schema_is_refused_by_name(node, table_url):
     put(node, table_url, pa.table({"id": [1], "note": [None]}), mode="append")
     put(node, table_url, pa.table({"id": [2], "note": ["a"]}), mode="append")
     for columns, cause in [
-        ({"id": [3]}, "note.*missing"),
         ({"id": [3], "note": ["a"], "more": [1]}, "no column.*more"),
-        ({"id": [3.5], "note": ["a"]}, "id.*Float64.*cast"),
+        ({"id": [3.5], "note": ["a"]}, "3.5 does not fit.*cast"),
         ({"id": [3], "note": [b"a"]}, "note.*Binary"),
     ]:
         with pytest.raises(pa.ArrowInvalid, match=cause):

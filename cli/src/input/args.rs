@@ -36,8 +36,12 @@ pub(crate) struct InputArgs {
     /// Read every column without a --type as text.
     #[arg(long)]
     all_text: bool,
-    /// The encoding of text without a byte order mark, such as utf-8, utf-16, windows-1250, iso-8859-15, gbk or euc-kr.
-    #[arg(long, value_parser = super::lines::encoding)]
+    #[arg(
+        long,
+        value_parser = super::lines::encoding,
+        help = "The encoding of text without a byte order mark [possible values: utf-8, utf-16le, utf-16be, windows-1252, windows-1250, \
+                iso-8859-15, gbk, euc-kr, or another label of the WHATWG Encoding Standard]"
+    )]
     pub(super) encoding: Option<&'static Encoding>,
     /// Leave out so many lines at the start, such as a title.
     #[arg(long, value_name = "N", default_value_t = 0)]
