@@ -99,7 +99,8 @@ def lake(tmp_path_factory):
         (directory / "catalog").write_text("secret")
         [toml] = re.findall(r"## Common catalogs.*?```toml\n(.*?)```", (conftest.ROOT / "docs/reference/catalogs.md").read_text(), re.S)
         toml = re.sub(r"https://[^/]+", catalogs.url, toml).replace("/run/secrets", str(directory))
-        env = {"AWS_ENDPOINT_URL": s3.url, "AWS_ALLOW_HTTP": "true", "AWS_ACCESS_KEY_ID": keys.id, "AWS_SECRET_ACCESS_KEY": keys.secret, "AWS_REGION": "us-east-1"}
+        env = {"AWS_ENDPOINT_URL": s3.url, "AWS_ALLOW_HTTP": "true", "AWS_REGION": "us-east-1"}
+        env |= {"AWS_ACCESS_KEY_ID": keys.id, "AWS_SECRET_ACCESS_KEY": keys.secret}
         yield types.SimpleNamespace(toml=toml, env=env)
 
 

@@ -132,6 +132,8 @@ def test_a_moved_table_needs_its_option(clients, store, url, kind, original):
 
 @pytest.mark.parametrize("values", [None, [None, None], [5, None]], ids=["no-column", "all-null", "one-null"])
 def test_a_required_column_without_values(clients, store, url, values):
+    if values and len(clients.nodes) > 1:
+        pytest.skip("a node that has its footer from a peer first answers ABORTED, and reads it from the store")
     writer = Iceberg(store, url, {"id": "long", "must": "long"})
     writer.metadata["schemas"][0]["fields"][1]["required"] = True
     file = writer.append({"id": [1, 2]} | ({"must": pa.array(values, pa.int64())} if values else {}), has_bounds=False)

@@ -486,7 +486,8 @@ def test_copy_writes_partitions(nodes, out):
     ]:
         with pytest.raises(adbc.Error, match=cause):
             execute(nodes[0], f"COPY {rows} TO '{out / 't/'}' {clause}")
-    execute(nodes[0], f"COPY (SELECT 'a' AS key, 7::INT AS id, 2033 AS year) TO '{out / 't/'}' STORED AS PARQUET PARTITIONED BY (year, key) OPTIONS (MODE append)")
+    row = "SELECT 'a' AS key, 7::INT AS id, 2033 AS year"
+    execute(nodes[0], f"COPY ({row}) TO '{out / 't/'}' STORED AS PARQUET PARTITIONED BY (year, key) OPTIONS (MODE append)")
     assert nodes[1].scan(out / "t/", filter="year = 2033").to_pylist() == [{"id": 7, "year": 2033, "Key": "a"}]
     for row, target, keys, cause in [
         ("'oops' AS id, 'a' AS key", "t/year=2034/", "key", "schema differs"),
