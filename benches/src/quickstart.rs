@@ -4,7 +4,7 @@ pub(crate) mod lake;
 mod open_orders;
 mod summary;
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +36,8 @@ const DISTANCE: Distance = Distance { latency: Duration::from_millis(30), bandwi
 /// Of the lake's tables.
 const SCALE: f64 = 0.1;
 const LAKE: &str = "s3://lake/";
+/// Beside the server's other ports, and not where a real `PostgreSQL` is.
+const POSTGRES: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 50_054);
 
 /// Arguments of `quickstart`.
 #[derive(Args, Debug)]
@@ -76,7 +78,7 @@ async fn run_on(options: &Options, files: Files, scale: f64) -> Result<(), Box<d
 /// All that is printed. What is left is a server, and the directory of its tables.
 async fn show(options: &Options, files: Files, scale: f64) -> Result<(Server, TempDir), Box<dyn std::error::Error>> {
     // Else the system may give them to a client of the replay, and keep them for a minute after it.
-    let usual_ports = [Settings::default().listen, Settings::default().admin].map(TcpListener::bind);
+    let usual_ports = [Settings::default().listen, Settings::default().admin, POSTGRES].map(TcpListener::bind);
     replay_traces(options, files).await?;
     drop(usual_ports);
     let directory = tempfile::tempdir()?;
@@ -94,7 +96,8 @@ async fn show(options: &Options, files: Files, scale: f64) -> Result<(Server, Te
         println!("Full report: {}", report.display());
     } else {
         let page = format!("http://{}/", server.admin_addr());
-        println!("{}", summary::invitation(&report, &server.flight_addr().to_string(), &page));
+        let postgres = server.postgres_addr().unwrap_or(POSTGRES).to_string();
+        println!("{}", summary::invitation(&report, &server.flight_addr().to_string(), &page, &postgres));
     }
     Ok((server, directory))
 }
@@ -165,6 +168,7 @@ async fn serve_lake(directory: &Path, scale: f64) -> Result<Server, Box<dyn std:
     let settings = Settings {
         listen: free(defaults.listen),
         admin: free(defaults.admin),
+        postgres: Some(free(POSTGRES)),
         tables: tables.into_iter().chain([delta_table]).collect(),
         drain: Duration::from_secs(1),
         scratch_capacity: ByteSize::mib(256),

@@ -101,6 +101,7 @@ class Server:
         assert line[:2] == ["flightcache-server", "ready"], line
         self.uri = line[2].removeprefix("flight=")
         self.admin = line[3].removeprefix("admin=")
+        self.postgres = line[-1].removeprefix("postgres=") if line[-1].startswith("postgres=") else None
         self.client = flight.connect(self.uri)
 
     def scan(self, url, **scan):

@@ -1,4 +1,4 @@
-"""The Flight SQL JDBC driver, and a JVM that makes calls with it."""
+"""The JDBC drivers of Flight SQL and PostgreSQL, and a JVM that makes calls with one."""
 
 import decimal
 import fcntl
@@ -13,9 +13,10 @@ import pytest
 SOURCES = pathlib.Path(__file__).parent / "jdbc"
 # The last two options save start-up time.
 JAVA = ["java", "--add-opens=java.base/java.nio=ALL-UNNAMED", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+GROUPS = {"flight-sql-jdbc-driver": "org.apache.arrow", "postgresql": "org.postgresql"}
 
 
-def jar(version):
+def jar(version, artifact="flight-sql-jdbc-driver"):
     """The driver's file, from Maven's repository. Skips the test where it cannot be had."""
     missing = [program for program in ("java", "mvn") if shutil.which(program) is None]
     if missing:
@@ -25,9 +26,10 @@ def jar(version):
     # Other workers may be fetching it too.
     with (directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        driver = directory / f"flight-sql-jdbc-driver-{version}.jar"
+        driver = directory / f"{artifact}-{version}.jar"
         if not driver.exists():
-            goal = ["dependency:copy-dependencies", f"-Ddriver={version}", f"-DoutputDirectory={directory}"]
+            goal = ["dependency:copy-dependencies", f"-Dgroup={GROUPS[artifact]}", f"-Dartifact={artifact}", f"-Ddriver={version}",
+                    f"-DoutputDirectory={directory}"]
             fetch = ["mvn", "--quiet", "--batch-mode", "--file", SOURCES / "pom.xml", *goal]
             fetched = subprocess.run(fetch, capture_output=True, text=True, timeout=600, check=False)
             if fetched.returncode:
@@ -42,9 +44,9 @@ class JdbcError(Exception):
 class Jvm:
     """Runs `jdbc/Calls.java`. Its time zone is not UTC, as on most analysts' machines."""
 
-    def __init__(self, version):
+    def __init__(self, version, artifact="flight-sql-jdbc-driver"):
         self.version = version
-        command = [*JAVA, "-Duser.timezone=Asia/Kolkata", "-cp", jar(version), SOURCES / "Calls.java"]
+        command = [*JAVA, "-Duser.timezone=Asia/Kolkata", "-cp", jar(version, artifact), SOURCES / "Calls.java"]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8")
 
     def __call__(self, *words):

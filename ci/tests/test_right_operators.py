@@ -57,6 +57,8 @@ IN_ANY_ORDER = [
     "SELECT count(DISTINCT k), count(DISTINCT v) FROM t WHERE k = 1 AND v = 15",
     "SELECT w, round(corr(id + 1700000000, k), 3) FROM (SELECT id, k, 1 AS w FROM u UNION ALL SELECT id, k, 2 FROM t) GROUP BY w",
     "SELECT count(*), sum(m) FROM (SELECT quantile_cont(i, 0.9) m FROM range(220000) q(i) GROUP BY i * 7 % 220009)",
+    "SELECT quantile_cont(v * 1e9, 0.1234567), quantile_cont(DISTINCT v * 1e9, 0.7654321) FROM t",
+    "SELECT microsecond(INTERVAL '67.25 seconds'), date_part('milliseconds', to_seconds(id) + INTERVAL '7.25 seconds') FROM t",
     "SELECT k, percentile_cont(0.25) WITHIN GROUP (ORDER BY v DESC) FROM t GROUP BY k",
     "SELECT sum(z) FROM (SELECT NULL AS z UNION ALL SELECT k FROM t)",
     "SELECT id, count(*) OVER (ORDER BY to_timestamp(id * 3600) RANGE INTERVAL 2 HOUR PRECEDING) FROM t",

@@ -318,5 +318,5 @@ def test_the_recorded_sample_opens_and_new_views_are_stored_like_it(tmp_path):
     assert versions(tmp_path / "tables.jsonl") == versions(SAMPLE), "record a sample of the new version, and keep reading the old ones"
     with keeping(tmp_path) as (server, connection):
         assert rows(connection, "SELECT * FROM added") == [(2,)]
-        server.act("tables", {"tables": [{"name": "newer", "url": '{"view":2,"query":"SELECT 1"}', "at": 1}]})
+        server.act("tables", {"tables": [{"name": "newer", "url": '{"view":3,"query":"SELECT 1"}', "at": 1}]})
         assert "not found" in refusal(connection, "SELECT * FROM newer")

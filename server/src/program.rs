@@ -13,6 +13,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use crate::access::AUDIT_TARGET;
 use crate::server::Server;
 use crate::settings::{Flags, LogFormat, Settings};
+use crate::sql::CATALOG;
 use crate::telemetry::log::LogWriter;
 
 /// Runs a server until it is told to stop, or prints its settings.
@@ -97,7 +98,8 @@ async fn serve(settings: &Settings, lines: &LogWriter) -> ExitCode {
     lines.count_dropped(server.engine().metrics().log_lines_dropped.clone());
     let unix = server.unix_path().map_or_else(String::new, |path| format!(" unix=grpc+unix://{}", path.display()));
     let (flight, admin) = if server.has_tls() { ("grpc+tls", "https") } else { ("grpc+tcp", "http") };
-    let addresses = format!("flight={flight}://{} admin={admin}://{}{unix}", server.flight_addr(), server.admin_addr());
+    let postgres = server.postgres_addr().map_or_else(String::new, |addr| format!(" postgres=postgresql://{addr}/{CATALOG}"));
+    let addresses = format!("flight={flight}://{} admin={admin}://{}{unix}{postgres}", server.flight_addr(), server.admin_addr());
     if settings.open && settings.access.is_none() {
         let writes = if settings.has_scratch() || !settings.writable.is_empty() { " write, delete," } else { "" };
         tracing::warn!("open: whoever reaches this server may read,{writes} evict and drain");

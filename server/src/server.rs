@@ -1,4 +1,4 @@
-//! A running server: the Flight port, the admin port, and how they stop.
+//! A running server: its ports, and how they stop.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -12,6 +12,7 @@ use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, FILE_DESCRIPTOR_SET, Node, NodeState, Result, SlotMap};
 use flightcache_scratch::Scratch;
 use futures::FutureExt as _;
+use futures::future::OptionFuture;
 use http::HeaderValue;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -27,6 +28,7 @@ use crate::connections::stop_requested;
 use crate::engine::{Engine, EngineConfig};
 use crate::flight::{FlightPort, FlightcacheService, PortBounds, UnixSocket, serve};
 use crate::object::{SourceConfig, SourceDefaults, SourceRegistry};
+use crate::postgres::PostgresPort;
 use crate::readiness::Readiness;
 use crate::reload::Reloader;
 use crate::scratch::ClusterHost;
@@ -51,12 +53,14 @@ const LAST_HAND_OVER: Duration = Duration::from_secs(1);
 pub struct Server {
     flight_addr: SocketAddr,
     admin_addr: SocketAddr,
+    postgres_addr: Option<SocketAddr>,
     unix_path: Option<PathBuf>,
     access: Arc<Access>,
     engine: Arc<Engine>,
     sql: Arc<Sql>,
     readiness: Readiness,
     stop: watch::Sender<bool>,
+    /// With the Unix socket and the `PostgreSQL` port.
     flight: JoinHandle<()>,
     admin: JoinHandle<()>,
     /// What requests under way may need until they end.
@@ -86,6 +90,8 @@ impl Server {
         let flight_listener = listen(settings.listen).await?;
         let admin_listener = listen(settings.admin).await?;
         let local_addr = |listener: &TcpListener| listener.local_addr().map_err(|e| Error::internal(e.to_string()));
+        let postgres_listener = OptionFuture::from(settings.postgres.map(listen)).await.transpose()?;
+        let postgres_addr = postgres_listener.as_ref().map(local_addr).transpose()?;
         let unix_socket = match &settings.listen_unix {
             Some(path) => Some(UnixSocket::bind(path).await?),
             None => None,
@@ -182,6 +188,8 @@ impl Server {
         let spans = settings.otlp.as_ref().map(export).transpose()?;
         let queue = spans.as_ref().map(|spans| Arc::clone(spans.queue()));
         let port = FlightPort::new(Arc::clone(&sql), Arc::clone(&access), routes, stopped.clone(), bounds, queue);
+        let postgres = PostgresPort::new(Arc::clone(&sql), Arc::clone(&access), bounds, port.request_budget(), stopped.clone());
+        let postgres = OptionFuture::from(postgres_listener.map(|listener| postgres.serve(listener)));
         let secure = |listener, port| SecureListener::new(listener, Arc::clone(&access), port, settings.handshake_timeout);
         let flight_listener = secure(flight_listener, Port::Flight);
         let over_tcp = serve(flight_listener, port.clone());
@@ -191,7 +199,7 @@ impl Server {
             }
         };
         let flight = async move {
-            tokio::join!(over_tcp, over_unix);
+            tokio::join!(over_tcp, over_unix, postgres);
         };
         let admin = AdminConfig {
             timeout: settings.handshake_timeout,
@@ -200,7 +208,8 @@ impl Server {
             is_loopback: admin_addr.ip().is_loopback(),
             prices: settings.prices,
         };
-        let admin = Admin::new(admin, Arc::clone(&sql), Arc::clone(&access), readiness.flag());
+        let admin = Admin::new(admin, Arc::clone(&sql), Arc::clone(&access), readiness.flag())
+            .with_reader_timeout(settings.reader_timeout);
         let admin_listener = secure(admin_listener, Port::Admin);
         let admin = admin.serve(admin_listener, stopped.clone());
         let (flight, admin) = (tokio::spawn(flight), tokio::spawn(admin));
@@ -233,6 +242,7 @@ impl Server {
         Ok(Self {
             flight_addr,
             admin_addr,
+            postgres_addr,
             unix_path,
             access,
             engine,
@@ -273,6 +283,11 @@ impl Server {
     /// Address of the admin port.
     pub fn admin_addr(&self) -> SocketAddr {
         self.admin_addr
+    }
+
+    /// Address of the `PostgreSQL` port, if that is on.
+    pub fn postgres_addr(&self) -> Option<SocketAddr> {
+        self.postgres_addr
     }
 
     /// What the server knows.

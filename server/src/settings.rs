@@ -68,7 +68,11 @@ pub struct Settings {
     /// Unix socket that serves the same to clients of the same host, as `grpc+unix://PATH`. Who may use it is up to its directory.
     #[arg(long, env = "FLIGHTCACHE_LISTEN_UNIX", value_name = "PATH")]
     pub listen_unix: Option<PathBuf>,
-    /// Connections served at a time, over TCP and as many over the Unix socket. The next ones wait to be accepted.
+    /// Address at which to speak `PostgreSQL`'s protocol, for BI tools and drivers. Off by default.
+    #[arg(long, env = "FLIGHTCACHE_POSTGRES", value_name = "ADDR", value_parser = values::address_or_port)]
+    #[serde(with = "keys::address_or_port")]
+    pub postgres: Option<SocketAddr>,
+    /// Connections served at a time on each port, and over the Unix socket. The next ones wait to be accepted, or are refused by --postgres.
     #[arg(long, env = "FLIGHTCACHE_CONNECTIONS", value_name = "N")]
     pub connections: usize,
     /// Time a new connection has to begin to speak HTTP/2; on the admin port, to ask and to take its answer.
@@ -353,6 +357,7 @@ impl Default for Settings {
         Self {
             listen: SocketAddr::from(([127, 0, 0, 1], 50_051)),
             listen_unix: None,
+            postgres: None,
             connections: 4_096,
             handshake_timeout: Duration::from_secs(10),
             reader_timeout: Duration::from_mins(5),

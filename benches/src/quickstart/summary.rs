@@ -68,18 +68,18 @@ pub(super) fn query(first: Duration, cached: Duration, repeated: Duration) -> St
 }
 
 /// What to do next with the server that runs.
-pub(super) fn invitation(report: &Path, flight: &str, page: &str) -> String {
+pub(super) fn invitation(report: &Path, flight: &str, page: &str, postgres: &str) -> String {
     // Where commands look by themselves.
     let server =
         if flight == "127.0.0.1:50051" { String::new() } else { format!("export FLIGHTCACHE_SERVER=grpc://{flight}\n  ") };
     format!(
         "Full report: {}\n\n\
          A server is running in front of a small lake. Its page: {page}\n\
-         open_orders is a Delta table with the versions 0 to 2.\n\
-         Ask the server from another terminal, here:\n\n  \
+         Its Delta table open_orders has the versions 0 to 2. In another terminal, here:\n\n  \
          {server}cargo flightcache sql 'SELECT avg(l_tax) FROM lineitem'\n  \
          cargo flightcache sql 'SELECT count(*) FROM open_orders VERSION AS OF 0'\n  \
          cargo flightcache get s3://lake/orders.parquet --limit 5\n  \
+         psql postgresql://{postgres}/flightcache -c '\\d lineitem'\n  \
          python3 -m venv .venv && .venv/bin/pip install pyarrow adbc-driver-flightsql\n  \
          .venv/bin/python examples/first_query.py grpc://{flight}\n  \
          cargo flightcache sql\n\n\
@@ -111,6 +111,7 @@ mod tests {
             Path::new("/home/somebody/flightcache/flightcache-report.html"),
             "127.0.0.1:41234",
             "http://127.0.0.1:41235/",
+            "127.0.0.1:41236",
         );
         let query = query(Duration::from_millis(1_234), Duration::from_millis(12), Duration::from_millis(3));
         let screen = format!("{}\n\n{}\n{query}\n{page}", headlines(&replays).join("\n"), chart(&replays));

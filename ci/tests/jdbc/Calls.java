@@ -133,6 +133,8 @@ public final class Calls {
           Class<?> type = method.getParameterTypes()[at];
           if (type == int.class) {
             values[at] = Integer.valueOf(words[at]);
+          } else if (type == boolean.class) {
+            values[at] = Boolean.valueOf(words[at]);
           } else if (!words[at].equals("null")) {
             values[at] = type == String[].class ? words[at].split(",") : words[at];
           }

@@ -7,12 +7,14 @@
   <version>0</version>
   <packaging>pom</packaging>
   <properties>
+    <group>org.apache.arrow</group>
+    <artifact>flight-sql-jdbc-driver</artifact>
     <driver>18.3.0</driver>
   </properties>
   <dependencies>
     <dependency>
-      <groupId>org.apache.arrow</groupId>
-      <artifactId>flight-sql-jdbc-driver</artifactId>
+      <groupId>${group}</groupId>
+      <artifactId>${artifact}</artifactId>
       <version>${driver}</version>
     </dependency>
   </dependencies>

@@ -42,7 +42,12 @@ impl ConnectionInfo {
         Self { address: "unix".to_owned(), is_private: true, ..Self::default() }
     }
 
-    fn plain(address: SocketAddr) -> Self {
+    pub(crate) fn encrypted(address: SocketAddr, stream: &TlsStream<TcpStream>) -> Self {
+        let certificate = stream.get_ref().1.peer_certificates().and_then(ClientCertificate::read).map(Arc::new);
+        Self { is_private: true, certificate, ..Self::plain(address) }
+    }
+
+    pub(crate) fn plain(address: SocketAddr) -> Self {
         let is_private = address.ip().to_canonical().is_loopback();
         Self { address: address.to_string(), is_private, ..Self::default() }
     }
@@ -78,14 +83,7 @@ impl SecureListener {
         self.oldest.push_back(self.handshakes.spawn(async move {
             let why = match tokio::time::timeout(timeout, acceptor.accept(stream)).await {
                 Ok(Ok(stream)) => {
-                    let certificates = stream.get_ref().1.peer_certificates();
-                    let certificate = certificates.and_then(ClientCertificate::read).map(Arc::new);
-                    let info = ConnectionInfo {
-                        address: address.to_string(),
-                        is_private: true,
-                        certificate,
-                        transactions: Arc::default(),
-                    };
+                    let info = ConnectionInfo::encrypted(address, &stream);
                     return Some((Either::Right(Box::new(stream)), info));
                 }
                 Ok(Err(error)) => error.to_string(),

@@ -20,11 +20,14 @@ pub enum Port {
     Flight,
     /// HTTP/1.1.
     Admin,
+    /// `PostgreSQL`'s protocol.
+    Postgres,
 }
 
 pub(super) struct TlsAcceptors {
     flight: TlsAcceptor,
     admin: TlsAcceptor,
+    postgres: TlsAcceptor,
     /// Who says which client certificates are valid. None: none are.
     authorities: Option<Authorities>,
     /// When the server's certificate expires, in seconds since 1970.
@@ -68,13 +71,20 @@ impl TlsAcceptors {
             config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
             TlsAcceptor::from(Arc::new(config))
         };
-        Ok(Self { flight: acceptor(&[b"h2"]), admin: acceptor(&[b"http/1.1"]), authorities, expires_at })
+        Ok(Self {
+            flight: acceptor(&[b"h2"]),
+            admin: acceptor(&[b"http/1.1"]),
+            postgres: acceptor(&[b"postgresql"]),
+            authorities,
+            expires_at,
+        })
     }
 
     pub(super) fn of(&self, port: Port) -> &TlsAcceptor {
         match port {
             Port::Flight => &self.flight,
             Port::Admin => &self.admin,
+            Port::Postgres => &self.postgres,
         }
     }
 

@@ -1,8 +1,9 @@
-//! The admin port: metrics, health, readiness, and the page for operators. Apart from the data port, so that it answers when that is busy.
+//! The admin port: metrics, health, readiness, the page for operators, and SQL over HTTP. Apart from the data port, so that it answers when that is busy.
 
 mod history;
 mod page;
 mod sources;
+mod sql;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -49,6 +50,7 @@ pub struct Admin {
     page: Arc<Page>,
     is_loopback: bool,
     timeout: Duration,
+    reader_timeout: Duration,
     max_connections: usize,
 }
 
@@ -56,11 +58,17 @@ pub struct Admin {
 struct Deadline {
     at: watch::Sender<Instant>,
     timeout: Duration,
+    reader_timeout: Duration,
 }
 
 impl Deadline {
-    fn new(timeout: Duration) -> Self {
-        Self { at: watch::Sender::new(Instant::now() + timeout), timeout }
+    fn new(timeout: Duration, reader_timeout: Duration) -> Self {
+        Self { at: watch::Sender::new(Instant::now() + timeout), timeout, reader_timeout }
+    }
+
+    /// The client has to take the next part of a streamed response.
+    fn wait_for_reader(&self) {
+        self.at.send_replace(Instant::now() + self.reader_timeout);
     }
 
     fn extend(&self, more: Duration) {
@@ -91,16 +99,23 @@ impl Admin {
         let engine = Arc::clone(sql.engine());
         let AdminConfig { timeout, max_connections, host, is_loopback, prices } = config;
         let page = Arc::new(Page { sql, access, history: History::default(), prices, host });
-        Self { engine, ready, page, is_loopback, timeout, max_connections }
+        Self { engine, ready, page, is_loopback, timeout, reader_timeout: timeout, max_connections }
+    }
+
+    /// Sets the time after which a streamed response ends whose reader takes nothing of it.
+    #[must_use]
+    pub fn with_reader_timeout(self, reader_timeout: Duration) -> Self {
+        Self { reader_timeout, ..self }
     }
 
     /// Answers one request of each connection until told to stop.
     pub async fn serve(self, listener: SecureListener, stopped: watch::Receiver<bool>) {
         let (page, timeout, max_connections) = (Arc::clone(&self.page), self.timeout, self.max_connections);
         let engine = Arc::clone(&self.engine);
+        let reader_timeout = self.reader_timeout;
         let router = self.router();
         let connections = serve_connections(listener, max_connections, stopped.clone(), |stream, client| {
-            answer(stream, Arc::new(client), router.clone(), Deadline::new(timeout), stopped.clone())
+            answer(stream, Arc::new(client), router.clone(), Deadline::new(timeout, reader_timeout), stopped.clone())
         });
         tokio::select! {
             () = connections => {}

@@ -6,7 +6,6 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use arrow::array::Array as _;
@@ -21,7 +20,6 @@ use axum::routing::{get, post};
 use flightcache_proto::action::{StatementInfo, StatementsRequest, Stats};
 use flightcache_proto::text::HEADING_METADATA;
 use flightcache_proto::{Error, ErrorKind, Result};
-use futures::StreamExt as _;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -31,14 +29,13 @@ use super::{Deadline, Prices};
 use crate::access::{Access, Caller, ConnectionInfo};
 use crate::engine::{Hottest, TierCounts};
 use crate::sql::{Handle, Sql};
-use crate::telemetry::answer_report::{AnswerReport, Question};
-use crate::telemetry::meter::ScanMeter;
 use crate::telemetry::slow_requests::SlowRequest;
 
 const HTML: &str = include_str!("page/index.html");
 const CSS: &str = include_str!("page/page.css");
 const SCRIPT: &str = include_str!("page/page.js");
 
+const SQL_PATH: &str = "/api/sql";
 /// Browsers let a website send it to its own server only.
 const PAGE_HEADER: HeaderName = HeaderName::from_static("x-flightcache-page");
 /// Nothing from elsewhere, nothing within other pages, no forms that lead away.
@@ -77,7 +74,7 @@ pub(super) fn router(page: Arc<Page>) -> Router {
         .route("/", get(|| async { ([(header::CONTENT_TYPE, "text/html; charset=utf-8")], HTML) }))
         .route("/api/figures", get(figures))
         .route("/api/cancel", post(cancel))
-        .route("/api/sql", post(sql))
+        .route(SQL_PATH, post(sql))
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(middleware::from_fn_with_state(Arc::clone(&page), admit));
     asked
@@ -99,7 +96,7 @@ async fn admit(
 ) -> Response {
     let headers = request.headers();
     let is_data = request.uri().path().starts_with("/api/");
-    if let Err(error) = page.check_origin(headers, is_data) {
+    if let Err(error) = page.check_origin(headers, is_data, request.uri().path() == SQL_PATH) {
         return refusal(&error);
     }
     match page.access.authenticate(headers, &client).await {
@@ -120,7 +117,7 @@ async fn admit(
 }
 
 impl Page {
-    fn check_origin(&self, headers: &HeaderMap, is_data: bool) -> Result<()> {
+    fn check_origin(&self, headers: &HeaderMap, is_data: bool, is_sql: bool) -> Result<()> {
         let denied = |message: String| Err(Error::new(ErrorKind::Denied, message));
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         let host = text(header::HOST).unwrap_or_default();
@@ -133,7 +130,13 @@ impl Page {
         if !is_data {
             return Ok(());
         }
-        if !headers.contains_key(PAGE_HEADER) {
+        if is_sql && !headers.contains_key(PAGE_HEADER) && !super::sql::needs_preflight(headers) {
+            return denied(
+                "any website could send this request: add Content-Type: application/json or application/sql, or a bearer"
+                    .to_owned(),
+            );
+        }
+        if !is_sql && !headers.contains_key(PAGE_HEADER) {
             return denied(format!("this is for the server's own page: others need the header {PAGE_HEADER}"));
         }
         match text(header::ORIGIN) {
@@ -254,8 +257,12 @@ async fn sql(
     State(page): State<Arc<Page>>,
     Extension(caller): Extension<Caller>,
     Extension(deadline): Extension<Deadline>,
+    headers: HeaderMap,
     body: Bytes,
 ) -> Response {
+    if !headers.contains_key(PAGE_HEADER) {
+        return super::sql::respond(&page.sql, caller, deadline, &headers, &body).await;
+    }
     deadline.extend(page.sql.timeout());
     let answer = async { answer(&page.sql, parse::<SqlRequest>(&body)?.statement, &caller).await }.await;
     // To take the answer.
@@ -265,10 +272,9 @@ async fn sql(
 
 /// The first rows of a statement's answer.
 async fn answer(sql: &Arc<Sql>, text: String, caller: &Caller) -> Result<SqlAnswer> {
-    let (started, meter) = (Instant::now(), Arc::new(ScanMeter::default()));
-    let mut stream = sql.run(Handle::of(text.trim_end_matches([';', ' ', '\n'])), caller, &meter).await?;
-    let question = Question::Statement { text, urls: stream.urls };
-    let mut report = AnswerReport::new(question, sql.engine().metrics(), sql.engine().slow_requests(), caller, &meter, started);
+    let started = Instant::now();
+    let mut stream =
+        crate::response::Response::start(sql, Handle::of(text.trim_end_matches([';', ' ', '\n'])), &text, caller).await?;
     let column = |field: &Arc<arrow::datatypes::Field>| AnswerColumn {
         name: field.name().clone(),
         heading: field.metadata().get(HEADING_METADATA).cloned(),
@@ -277,8 +283,7 @@ async fn answer(sql: &Arc<Sql>, text: String, caller: &Caller) -> Result<SqlAnsw
     let mut answer = SqlAnswer { columns: stream.schema.fields().iter().map(column).collect(), ..SqlAnswer::default() };
     let mut bytes = 0;
     let failed = |error: arrow::error::ArrowError| Error::internal(format!("the answer cannot be shown: {error}"));
-    'all: while let Some(batch) = stream.batches.next().await {
-        let batch = batch.inspect_err(|error| report.ended(Some(error.kind)))?;
+    'all: while let Some(batch) = stream.next().await? {
         let options = FormatOptions::default().with_display_error(true);
         let columns = batch.columns().iter().map(|column| ArrayFormatter::try_new(column.as_ref(), &options));
         let columns = columns.collect::<std::result::Result<Vec<_>, _>>().map_err(failed)?;
@@ -295,9 +300,8 @@ async fn answer(sql: &Arc<Sql>, text: String, caller: &Caller) -> Result<SqlAnsw
             answer.rows.push(values);
         }
     }
-    meter.rows.fetch_add(answer.rows.len() as u64, Ordering::Relaxed);
-    meter.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-    report.ended(None);
+    stream.count(answer.rows.len() as u64, bytes);
+    stream.finish();
     answer.elapsed_ms = started.elapsed().as_millis() as u64;
     Ok(answer)
 }
@@ -332,7 +336,7 @@ impl fmt::Write for Cell {
     }
 }
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     serde_json::from_slice(body).map_err(|e| Error::invalid(format!("not the JSON that is taken here: {e}")))
 }
 
@@ -343,7 +347,7 @@ fn json(answer: &impl Serialize) -> Response {
     }
 }
 
-fn refusal(error: &Error) -> Response {
+pub(super) fn refusal(error: &Error) -> Response {
     #[derive(Serialize)]
     struct Refusal<'a> {
         error: &'a str,

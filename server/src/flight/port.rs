@@ -167,6 +167,11 @@ impl FlightPort {
         }
     }
 
+    /// That of the server, for its other ports.
+    pub(crate) fn request_budget(&self) -> Arc<RequestBudget> {
+        Arc::clone(&self.request_budget)
+    }
+
     #[must_use]
     pub fn over_unix_socket(self) -> Self {
         Self { is_local: true, ..self }

@@ -29,7 +29,7 @@ const CONNECTION_SHARE: usize = 4;
 
 /// A bound on the bytes of requests that are kept at a time.
 #[derive(Debug)]
-pub(super) struct RequestBudget {
+pub(crate) struct RequestBudget {
     /// Locked while the count changes. The parent's lock is taken inside it, never the other way round.
     used: Mutex<usize>,
     capacity: usize,
@@ -43,7 +43,7 @@ impl RequestBudget {
         Arc::new(Self { used: Mutex::default(), capacity, own: 0, parent: None })
     }
 
-    pub(super) fn connection(self: &Arc<Self>) -> Arc<Self> {
+    pub(crate) fn connection(self: &Arc<Self>) -> Arc<Self> {
         let capacity = (self.capacity / CONNECTION_SHARE).max(OWN_BYTES);
         Arc::new(Self { used: Mutex::default(), capacity, own: OWN_BYTES, parent: Some(Arc::clone(self)) })
     }
@@ -91,17 +91,17 @@ impl RequestBudget {
 
 /// Bytes taken from a budget; given back when it is dropped.
 #[derive(Debug)]
-pub(super) struct RequestBytes {
+pub(crate) struct RequestBytes {
     budget: Arc<RequestBudget>,
     bytes: AtomicUsize,
 }
 
 impl RequestBytes {
-    pub(super) fn new(budget: &Arc<RequestBudget>) -> Self {
+    pub(crate) fn new(budget: &Arc<RequestBudget>) -> Self {
         Self { budget: Arc::clone(budget), bytes: AtomicUsize::new(0) }
     }
 
-    pub(super) fn grow(&self, bytes: usize) -> Result<()> {
+    pub(crate) fn grow(&self, bytes: usize) -> Result<()> {
         if !self.budget.take(bytes) {
             let message = "the requests under way take all the memory that a connection, or the server, has for them: ask for less at a time, or later";
             return Err(Error::new(ErrorKind::ResourceExhausted, message));
@@ -111,7 +111,7 @@ impl RequestBytes {
     }
 
     /// Takes more, or gives some back.
-    pub(super) fn resize(&mut self, bytes: usize) -> Result<()> {
+    pub(crate) fn resize(&mut self, bytes: usize) -> Result<()> {
         let now = *self.bytes.get_mut();
         if bytes > now {
             return self.grow(bytes - now);

@@ -80,7 +80,10 @@ impl Settings {
             return access.check();
         }
         let gossip = self.cluster.is_some().then(|| ("gossip", self.gossip_addr()));
-        let ports = [("listen", self.listen), ("admin", self.admin)].into_iter().chain(gossip);
+        let ports = [("listen", self.listen), ("admin", self.admin)]
+            .into_iter()
+            .chain(gossip)
+            .chain(self.postgres.map(|addr| ("postgres", addr)));
         match ports.into_iter().find(|(_, addr)| !self.open && !addr.ip().is_loopback()) {
             Some((name, addr)) => Err(Error::invalid(format!(
                 "{name}: others reach {addr}, and nobody would be asked who they are: set [access] in the config file, or pass --open \

@@ -13,8 +13,10 @@ use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, 
 use datafusion::common::{ResolvedTableReference, Result as PlanResult, TableReference};
 use datafusion::execution::SessionState;
 use flightcache_datafusion::{CachedTable, time_travel, to_datafusion};
+use flightcache_postgres::catalog::{Listing, PG_CATALOG};
 use flightcache_proto::Result;
 use flightcache_table::{NameKind, NamedDefinition, TableDefinition, TableRegistry, ViewDefinition};
+use tokio::sync::OnceCell;
 
 use super::external_catalogs::ExternalCatalogs;
 use super::information_schema::{InformationSchema, ListingScope};
@@ -38,6 +40,8 @@ pub(super) struct StatementSchema {
     given: BTreeMap<String, String>,
     /// The lock guards map operations only. It is not held while a table is opened.
     opened: Mutex<OpenTables>,
+    /// What `pg_catalog` shows, once the statement has asked.
+    pub(super) listing: OnceCell<Arc<Listing>>,
 }
 
 #[derive(Default)]
@@ -65,7 +69,7 @@ impl StatementSchema {
         states: Arc<SessionStates>,
         given: BTreeMap<String, String>,
     ) -> Self {
-        Self { cache, tables, catalogs, states, given, opened: Mutex::default() }
+        Self { cache, tables, catalogs, states, given, opened: Mutex::default(), listing: OnceCell::new() }
     }
 
     /// The tables and views that were named and made at run time, with their definitions.
@@ -332,6 +336,9 @@ impl SchemaProvider for LazySchema {
     }
 
     async fn table(&self, name: &str) -> PlanResult<Option<Arc<dyn TableProvider>>> {
+        if self.catalog == CATALOG && self.schema == PG_CATALOG {
+            return super::pg_catalog::table(self.resolver.names(), name).await;
+        }
         self.resolver.table(&self.catalog, &self.schema, name).await
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use flightcache_base::caller::Caller;
 use flightcache_engine::engine::Engine;
+use flightcache_postgres::SCHEMA_SEPARATOR;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{CatalogListing, CatalogTable, CatalogTableName};
 use tokio::runtime::Handle;
@@ -72,9 +73,12 @@ impl ExternalCatalogs {
     }
 }
 
-/// The namespaces that a schema may stand for. A dot separates levels, or else is a part of the one level's name.
+/// The namespaces that a schema may stand for. A dot separates levels, or else is a part of the one level's name. A search path stands for
+/// each of its schemas.
 fn namespaces(schema: &str) -> Vec<Vec<String>> {
-    let mut namespaces = vec![schema.split('.').map(str::to_owned).collect(), vec![schema.to_owned()]];
+    let spellings = |schema: &str| [schema.split('.').map(str::to_owned).collect(), vec![schema.to_owned()]];
+    let path = schema.split(SCHEMA_SEPARATOR).filter(|first| *first != schema);
+    let mut namespaces: Vec<Vec<String>> = path.chain([schema]).flat_map(spellings).collect();
     namespaces.dedup();
     namespaces
 }

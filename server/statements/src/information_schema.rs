@@ -20,7 +20,6 @@ use datafusion::logical_expr::{Expr, LogicalPlan, TableProviderFilterPushDown, T
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
-use flightcache_base::telemetry::log::excerpt;
 use flightcache_table::ViewDefinition;
 use futures::StreamExt as _;
 
@@ -31,7 +30,7 @@ use super::{CATALOG, SCHEMA, show};
 
 const SETTINGS_TABLE: &str = "df_settings";
 const NAME_COLUMNS: [&str; 3] = ["table_catalog", "table_schema", "table_name"];
-const TABLES_AT_A_TIME: usize = 8;
+pub(super) const TABLES_AT_A_TIME: usize = 8;
 
 /// Which tables a statement's information schema has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +84,11 @@ impl InformationSchema {
 
         let needs_columns = table == "columns";
         let opening = futures::stream::iter(selected_tables(&names, state, filters)?).map(|name| async move {
-            let table = if needs_columns { self.readable(&name).await } else { self.unplanned_view(&name) };
+            let table = if needs_columns {
+                NameResolver::listed(&self.names, name.each_ref().map(String::as_str)).await
+            } else {
+                self.unplanned_view(&name)
+            };
             (name, table)
         });
         let tables: Vec<_> = opening.buffered(TABLES_AT_A_TIME).collect().await;
@@ -106,20 +109,6 @@ impl InformationSchema {
         let named = if catalog == CATALOG { self.names.named(name).ok()?? } else { return None };
         let definition = show::create_view(&named.name, &ViewDefinition::parse(&named.text).ok()?);
         Some(Arc::new(ViewTable::new(LogicalPlan::default(), Some(definition))))
-    }
-
-    async fn readable(&self, [catalog, schema, name]: &[String; 3]) -> Option<Arc<dyn TableProvider>> {
-        NameResolver::new(Arc::clone(&self.names)).table(catalog, schema, name).await.unwrap_or_else(|error| {
-            flightcache_base::log!(
-                warn,
-                catalog,
-                schema,
-                name,
-                cause = excerpt(&error.strip_backtrace()),
-                "a table cannot be read"
-            );
-            None
-        })
     }
 }
 
@@ -212,15 +201,19 @@ fn selected_tables(names: &TableNames, state: &dyn Session, filters: &[Expr]) ->
     Ok(tables.into_iter().zip(passes).filter_map(|(table, passes)| passes.then_some(table)).collect())
 }
 
-/// For each row of the first `N` of [`NAME_COLUMNS`], whether it may pass the filters. Filters that need other columns pass every row.
+/// For each row of the first `N` of [`NAME_COLUMNS`], whether it may pass the filters.
 fn selected<const N: usize>(state: &dyn Session, filters: &[Expr], columns: [Vec<String>; N]) -> Result<Vec<bool>> {
     let columns = columns.map(|values| Arc::new(StringArray::from(values)) as ArrayRef);
-    let batch = RecordBatch::try_from_iter(NAME_COLUMNS.into_iter().zip(columns))?;
+    passing(state, filters, &RecordBatch::try_from_iter(NAME_COLUMNS.into_iter().zip(columns))?)
+}
+
+/// For each row, whether it may pass the filters. Filters that need other columns pass every row.
+pub(super) fn passing(state: &dyn Session, filters: &[Expr], batch: &RecordBatch) -> Result<Vec<bool>> {
     let schema = DFSchema::try_from(batch.schema())?;
     let mut passes = vec![true; batch.num_rows()];
     for filter in filters {
         let filter = state.create_physical_expr(filter.clone(), &schema);
-        let Ok(values) = filter.and_then(|filter| filter.evaluate(&batch)?.into_array(batch.num_rows())) else { continue };
+        let Ok(values) = filter.and_then(|filter| filter.evaluate(batch)?.into_array(batch.num_rows())) else { continue };
         let Some(values) = values.as_boolean_opt() else { continue };
         for (row, passes) in passes.iter_mut().enumerate() {
             *passes &= values.is_valid(row) && values.value(row);

@@ -7,7 +7,7 @@
 //!                                                     (CachedTable and all below it: flightcache-datafusion)
 //! ```
 //!
-//! Names may also be those of Iceberg REST and Glue catalogs (`external_catalogs.rs`). `information_schema.rs` lists all names. Views are
+//! Names may also be those of Iceberg REST and Glue catalogs (`external_catalogs.rs`). `information_schema.rs` lists all names, and `pg_catalog/` does so for `PostgreSQL`'s clients. Views are
 //! inlined (`views.rs`), and `SHOW` becomes a query (`show.rs`).
 //!
 //! In a cluster, statements that read much run on all nodes (`stages/`).
@@ -36,6 +36,7 @@ mod local;
 mod long_values;
 mod memory;
 mod parameters;
+mod pg_catalog;
 mod plan;
 mod plan_version;
 mod replicate_tables;

@@ -31,7 +31,7 @@ use super::statement::Statement;
 use super::statement_limits::MAX_SQL_BYTES;
 use super::token_stream::{EXECUTABLE_COMMENT, for_each_token};
 
-const FUNCTION: &str = "flightcache_values";
+pub(super) const FUNCTION: &str = "flightcache_values";
 const QUOTE: &str = "$rows$";
 /// Rows of fewer bytes are left to the planner.
 const MIN_BYTES: usize = 64 << 10;

@@ -36,7 +36,7 @@ pub struct Parameters {
 
 impl Parameters {
     /// Encodes one row of a batch of parameters.
-    pub(super) fn of_row(row: &RecordBatch) -> Result<Self> {
+    pub fn of_row(row: &RecordBatch) -> Result<Self> {
         let encode = || {
             // A view would take the text of all rows with it.
             let schema = Arc::new(sql_schema(row.schema_ref()));

@@ -62,6 +62,7 @@ impl SessionStates {
         base.register_function_rewrite(Arc::new(StepBound)).map_err(|e| Error::internal(e.strip_backtrace()))?;
         base.register_expr_planner(Arc::new(OperandPlanner)).map_err(|e| Error::internal(e.strip_backtrace()))?;
         flightcache_datafusion::checked::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
+        flightcache_postgres::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
         super::long_values::register(&mut base);
         super::setting_functions::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
         let joining_on_disk = base.config().clone().set_bool("datafusion.optimizer.prefer_hash_join", false);

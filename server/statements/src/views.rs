@@ -18,6 +18,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableType}
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
+use flightcache_base::telemetry::log::excerpt;
 use flightcache_datafusion::{answer_schema, time_travel, to_datafusion};
 use flightcache_engine::plan::sql_schema;
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -26,9 +27,10 @@ use flightcache_table::{NamedDefinition, ViewDefinition};
 use super::catalog::{StatementCatalogs, StatementSchema};
 use super::error::from_datafusion;
 use super::information_schema::ListingScope;
+use super::pg_catalog::default_scope;
 use super::plan::logical_plan;
 use super::state::Spilling;
-use super::statement::Statement;
+use super::statement::{Grammar, Statement};
 use super::{CATALOG, SCHEMA};
 
 /// Views over views are planned by recursion, to this depth.
@@ -100,8 +102,29 @@ impl NameResolver {
         Ok(Some(table))
     }
 
+    /// A table or view of a listing. One that cannot be read is logged, and has no columns.
+    pub(super) async fn listed(
+        names: &Arc<StatementSchema>,
+        [catalog, schema, name]: [&str; 3],
+    ) -> Option<Arc<dyn TableProvider>> {
+        Self::new(Arc::clone(names)).table(catalog, schema, name).await.unwrap_or_else(|error| {
+            flightcache_base::log!(
+                warn,
+                catalog,
+                schema,
+                name,
+                cause = excerpt(&error.strip_backtrace()),
+                "a table cannot be read"
+            );
+            None
+        })
+    }
+
     /// Plans a new view. Adds to its definition what it reads, and all its columns if it names some.
     pub(super) async fn define(&self, name: &str, definition: &mut ViewDefinition) -> Result<()> {
+        if self.names.cache().caller().postgres().is_some() {
+            definition.set_postgres();
+        }
         let inner = self.within(name);
         let view = inner.plan(definition, true).await?;
         if !definition.columns.is_empty() {
@@ -152,11 +175,15 @@ impl NameResolver {
     /// Plans the last view of the path. Only a new view may name fewer columns than its query has.
     async fn plan(&self, definition: &ViewDefinition, is_new: bool) -> Result<View> {
         let failed = |error: DataFusionError| from_datafusion(&error);
-        let parsed = Statement::parse_query(&definition.query)?;
+        let grammar = if definition.is_postgres() { Grammar::Postgres } else { Grammar::Own };
+        let parsed = Statement::parse_query(&definition.query, grammar)?;
         if !matches!(&parsed, Parsed::Statement(sql) if matches!(**sql, Sql::Query(_))) {
             return Err(Error::invalid("a view is defined by a query, such as SELECT"));
         }
         let mut state = self.names.state(Spilling::AsEstimated, Utc::now(), 1)?;
+        if grammar == Grammar::Postgres {
+            self.names.use_postgres(&mut state, default_scope(), &definition.query).await?;
+        }
         state.register_catalog_list(Arc::new(StatementCatalogs::new(self.clone(), ListingScope::All)));
         let plan = logical_plan(&state, parsed, &definition.query).await?;
         let depth = self.resolved.depth() + 1;

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::definition::MAX_DEFINITION_BYTES;
 
 const VERSION: u64 = 1;
+/// The same fields, with a query in `PostgreSQL`'s dialect. A release without that would give it other results.
+const POSTGRES_VERSION: u64 = 2;
 /// Every version begins so.
 const PREFIX: &str = r#"{"view":"#;
 
@@ -43,6 +45,14 @@ impl ViewDefinition {
         Ok(Self { version: VERSION, query, columns, urls: BTreeSet::new(), names: BTreeMap::new() })
     }
 
+    pub fn is_postgres(&self) -> bool {
+        self.version == POSTGRES_VERSION
+    }
+
+    pub fn set_postgres(&mut self) {
+        self.version = POSTGRES_VERSION;
+    }
+
     /// Whether a definition's text is that of a view, of any version.
     pub fn is_view(text: &str) -> bool {
         text.starts_with(PREFIX)
@@ -51,8 +61,9 @@ impl ViewDefinition {
     pub fn parse(text: &str) -> Result<Self> {
         check_length(text)?;
         let view: Self = serde_json::from_str(text).map_err(|e| Error::invalid(format!("a view's definition: {e}")))?;
-        if view.version != VERSION {
-            let message = format!("a view's definition has version {}, and this server reads version {VERSION}", view.version);
+        if !(VERSION..=POSTGRES_VERSION).contains(&view.version) {
+            let message =
+                format!("a view's definition has version {}, and this server reads up to {POSTGRES_VERSION}", view.version);
             return Err(Error::new(ErrorKind::Unsupported, message));
         }
         Ok(view)
@@ -83,6 +94,6 @@ mod tests {
         let text = view.to_text().unwrap();
         assert!(ViewDefinition::is_view(&text) && TableDefinition::parse(&text).is_err());
         assert_eq!(ViewDefinition::parse(&text).unwrap(), view);
-        assert_eq!(ViewDefinition::parse(&text.replace(":1,", ":2,")).unwrap_err().kind, ErrorKind::Unsupported);
+        assert_eq!(ViewDefinition::parse(&text.replace(":1,", ":3,")).unwrap_err().kind, ErrorKind::Unsupported);
     }
 }

@@ -11,7 +11,7 @@
 
 mod headings;
 mod inner_order;
-mod nodes;
+pub mod nodes;
 pub mod parameters;
 mod relations;
 mod syntax;
@@ -30,7 +30,7 @@ use datafusion::sql::parser::Statement;
 pub use self::headings::{HEADING, Headings};
 pub use self::inner_order::keep_inner_order;
 use self::relations::DeferredPlanner;
-pub use self::relations::{WithFileNames, repeated_name};
+pub use self::relations::{AGAIN, WithFileNames, repeated_name};
 use self::syntax::Rewritten;
 pub use self::syntax::{ROW_COLUMN, is_own_table_function};
 pub use self::tokens::{MATERIALIZED_ALIAS, standard_tokens};

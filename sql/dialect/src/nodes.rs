@@ -64,7 +64,7 @@ pub(crate) fn take_body(body: &mut SetExpr) -> SetExpr {
 }
 
 /// Takes an expression, and leaves `NULL`.
-pub(crate) fn take_expr(expr: &mut Expr) -> Expr {
+pub fn take_expr(expr: &mut Expr) -> Expr {
     std::mem::replace(expr, Expr::value(Value::Null))
 }
 
@@ -96,12 +96,16 @@ pub(crate) fn by_positions(columns: usize, options: OrderByOptions) -> Vec<Order
     (1..=columns).map(|position| OrderByExpr { expr: number(position), options, with_fill: None }).collect()
 }
 
-pub(crate) fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
+pub fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
     Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
 }
 
-pub(crate) fn call<const N: usize>(name: &str, arguments: [Expr; N]) -> Expr {
-    let args = arguments.map(|argument| FunctionArg::Unnamed(FunctionArgExpr::Expr(argument))).into();
+pub fn call<const N: usize>(name: &str, arguments: [Expr; N]) -> Expr {
+    call_of(name, arguments.into())
+}
+
+pub fn call_of(name: &str, arguments: Vec<Expr>) -> Expr {
+    let args = arguments.into_iter().map(|argument| FunctionArg::Unnamed(FunctionArgExpr::Expr(argument))).collect();
     Expr::Function(Function {
         name: ObjectName::from(vec![Ident::new(name)]),
         uses_odbc_syntax: false,
@@ -114,12 +118,12 @@ pub(crate) fn call<const N: usize>(name: &str, arguments: [Expr; N]) -> Expr {
     })
 }
 
-pub(crate) fn quoted(name: &str) -> Ident {
+pub fn quoted(name: &str) -> Ident {
     Ident::with_quote('"', name)
 }
 
 /// A name as the planner reads it.
-pub(crate) fn normalized(name: &Ident) -> String {
+pub fn normalized(name: &Ident) -> String {
     if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
 }
 
@@ -131,12 +135,12 @@ pub(crate) fn is_named(name: &ObjectName, word: &str) -> bool {
     matches!(&name.0[..], [only] if only.as_ident().is_some_and(|only| normalized(only) == word))
 }
 
-pub(crate) fn is_wildcard(item: &SelectItem) -> bool {
+pub fn is_wildcard(item: &SelectItem) -> bool {
     matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..))
 }
 
 /// Calls `visit` for each expression within a node, inner ones first. It leaves out subqueries, which have their own columns.
-pub(crate) fn for_own_expressions(node: &mut impl SyntaxNode, mut visit: impl FnMut(&mut Expr)) {
+pub fn for_own_expressions(node: &mut impl SyntaxNode, mut visit: impl FnMut(&mut Expr)) {
     struct OwnExpressions<'a> {
         depth: usize,
         visit: &'a mut dyn FnMut(&mut Expr),

@@ -155,8 +155,11 @@ fn part(name: &str, time: &Expr, schema: &DFSchema) -> Option<Expr> {
         "microsecond",
     ];
     let folded = name.to_lowercase();
-    let function = parts::NUMBERS.iter().chain(zone::clock::PARTS).find(|function| function.names.contains(&folded.as_str()));
-    if let Some(function) = function.filter(|_| !BUILT_IN.contains(&folded.as_str())) {
+    let is_fraction_of_span = ["millisecond", "microsecond"].contains(&folded.trim_end_matches('s'))
+        && matches!(time.get_type(schema), Ok(DataType::Interval(_) | DataType::Duration(_)));
+    let own_name = if is_fraction_of_span { folded.trim_end_matches('s') } else { &folded };
+    let function = parts::NUMBERS.iter().chain(zone::clock::PARTS).find(|function| function.names.contains(&own_name));
+    if let Some(function) = function.filter(|_| is_fraction_of_span || !BUILT_IN.contains(&own_name)) {
         return Some(cast(function.call(vec![time.clone()]), DataType::Int32));
     }
     if !matches!(time.get_type(schema), Ok(DataType::Duration(_))) {

@@ -14,7 +14,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use self::prefix::covers;
 pub use self::prefix::{canonical_prefix, literal_part};
 pub use self::role::Role;
-pub use self::session::{Session, SessionState};
+pub use self::session::{PostgresSession, Session, SessionState};
 pub use self::transaction::{Transaction, Transactions};
 
 /// The target of the audit log's lines.
@@ -70,6 +70,16 @@ impl Caller {
     /// The session's `TimeZone`, if it is set. Fails if the session was lost.
     pub fn time_zone(&self) -> Result<Option<Arc<str>>> {
         self.session().map_or(Ok(None), Session::time_zone)
+    }
+
+    pub fn postgres(&self) -> Option<&Arc<PostgresSession>> {
+        self.session()?.postgres()
+    }
+
+    /// All of the session that a statement's plan depends on. Fails if the session was lost.
+    pub fn plan_context(&self) -> Result<String> {
+        let names = self.postgres().map(|session| (&session.database, &session.search_path));
+        Ok(format!("{:?} {names:?}", self.time_zone()?))
     }
 
     /// The caller's state on the request's connection.

@@ -1,5 +1,6 @@
 //! The settings that a caller has made. A door reads them from its protocol, and statements read and change them.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -14,11 +15,30 @@ pub enum SessionState {
 
 /// The lock guards one read or one write of the state.
 #[derive(Debug)]
-pub struct Session(Mutex<SessionState>);
+pub struct Session(Mutex<SessionState>, Option<Arc<PostgresSession>>);
+
+/// What the statements of a `PostgreSQL` connection see of it. The door makes a new one when a setting changes.
+#[derive(Debug, Default)]
+pub struct PostgresSession {
+    pub database: String,
+    pub search_path: Vec<String>,
+    pub settings: BTreeMap<String, String>,
+    /// What calls of `set_config` ask of the door: name, value, and whether it ends with the transaction. The lock guards one push or take.
+    pub requests: Mutex<Vec<(String, String, bool)>>,
+}
 
 impl Session {
     pub fn new(state: SessionState) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(state)))
+        Arc::new(Self(Mutex::new(state), None))
+    }
+
+    /// A session whose statements are in `PostgreSQL`'s dialect.
+    pub fn of_postgres(zone: Arc<str>, postgres: PostgresSession) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(SessionState::Open(Some(zone))), Some(Arc::new(postgres))))
+    }
+
+    pub fn postgres(&self) -> Option<&Arc<PostgresSession>> {
+        self.1.as_ref()
     }
 
     pub fn state(&self) -> SessionState {

@@ -9,6 +9,7 @@
 mod collector;
 mod key;
 
+use std::hash::Hash as _;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -49,6 +50,7 @@ impl PlannedStatement {
         }
         let bytes = self.analysed.key.as_ref().and_then(|key| key.at(self.now, &options));
         let Some(mut bytes) = bytes else { return Ok((None, None)) };
+        self.names.cache().caller().plan_context().map_err(to_datafusion)?.hash(&mut key::KeyWriter(&mut bytes));
         let physical = if self.names.has_all_objects() { None } else { Some(self.physical(sql, spilling).await?) };
         let urls = self.names.identify(&mut key::KeyWriter(&mut bytes));
         Ok((urls.map(|urls| AnswerKey { bytes, urls }), physical))

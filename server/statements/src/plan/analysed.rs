@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{Fields, SchemaRef};
 use datafusion::catalog::TableProvider;
+use datafusion::common::config::Dialect;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{DataFusionError, ResolvedTableReference, TableReference, internal_err};
 use datafusion::datasource::cte_worktable::CteWorkTable;
@@ -50,7 +51,9 @@ impl AnalysedStatement {
         let headings = Headings::new(&parsed, &handle.sql);
         let plan = logical_plan(state, parsed, &handle.sql).await?;
         let values = handle.values()?;
-        let Bound { plan, parameters } = parameters::bind(plan, values.as_ref()).map_err(failed)?;
+        let Bound { plan, parameters, inferred } = parameters::bind(plan, values.as_ref()).map_err(failed)?;
+        let is_postgres = state.config_options().sql_parser.dialect == Dialect::PostgreSQL;
+        let parameters = if is_postgres { inferred } else { parameters };
         let is_bound = values.is_some() || parameters.fields().is_empty();
         let analyse = |plan| state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {});
         let plan = match plan {
@@ -66,14 +69,19 @@ impl AnalysedStatement {
 
     /// Takes the request's tables out of the plan, if it is a plain query of such tables. Then other requests can use it.
     pub(super) fn shareable(self, handle: &Handle, names: &StatementSchema, is_reuse_on: bool) -> Result<Self, DataFusionError> {
-        if !self.is_bound || !is_query_of_tables(&self.plan, names)? {
+        // `PostgreSQL`'s clients ask for the types of parameters before each run.
+        let is_postgres = names.cache().caller().postgres().is_some();
+        if !(self.is_bound || is_postgres)
+            || !is_query_of_tables(&self.plan, names)?
+            || names.is_private_to_session(&self.plan)?
+        {
             return Ok(self);
         }
         let plan = with_sources(self.plan, |scan| {
             let is_table = provider(scan).is_some_and(|table| table.is::<CachedTable>());
             Ok(is_table.then(|| Arc::new(LogicalTableSource::new(scan.source.schema())) as _))
         })?;
-        let key = if is_reuse_on { StatementKey::new(handle, &plan)? } else { None };
+        let key = if is_reuse_on && self.is_bound { StatementKey::new(handle, &plan)? } else { None };
         Ok(Self { plan, tables: Some(names.schemas()), key, ..self })
     }
 

@@ -1,4 +1,4 @@
-//! The statements that were analysed last, by their text, parameters and time zone. They hold no table and no rows, so all callers share them.
+//! The statements that were analysed last, by their text, parameters and session. They hold no table and no rows, so all callers share them.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -16,8 +16,8 @@ const MAX_STATEMENT_BYTES: usize = 1 << 20;
 /// Longer texts and parameters are not looked up.
 const MAX_HANDLE_BYTES: usize = 64 << 10;
 
-/// The text, the encoded parameters, and the session's time zone.
-type Key = (String, Option<Vec<u8>>, Option<String>);
+/// The text, the encoded parameters, and what the session adds to them.
+type Key = (String, Option<Vec<u8>>, String);
 
 /// A statement, and the views that are inlined in it.
 #[derive(Clone)]
@@ -41,14 +41,14 @@ impl Default for StatementCache {
 }
 
 impl StatementCache {
-    pub(super) fn get(&self, handle: &Handle, zone: Option<&str>) -> Option<CachedStatement> {
-        let key = key(handle, zone)?;
+    pub(super) fn get(&self, handle: &Handle, context: &str) -> Option<CachedStatement> {
+        let key = key(handle, context)?;
         self.lock().statements.get(&key).map(|(statement, _)| statement.clone())
     }
 
     /// Keeps a statement if other requests can use it, and it is small.
-    pub(super) fn keep(&self, handle: &Handle, zone: Option<&str>, statement: CachedStatement) {
-        let Some(key) = key(handle, zone) else { return };
+    pub(super) fn keep(&self, handle: &Handle, context: &str, statement: CachedStatement) {
+        let Some(key) = key(handle, context) else { return };
         // The key of its answer has the text and the parameters too, less densely.
         let view_bytes: usize = statement.views.values().map(|view| view.text.len()).sum();
         let bytes = statement.analysed.shared_bytes().map(|bytes| bytes + 8 * handle.encoded_len() + view_bytes);
@@ -75,7 +75,7 @@ impl StatementCache {
     }
 }
 
-fn key(handle: &Handle, zone: Option<&str>) -> Option<Key> {
+fn key(handle: &Handle, context: &str) -> Option<Key> {
     (handle.encoded_len() <= MAX_HANDLE_BYTES)
-        .then(|| (handle.sql.clone(), handle.parameters.as_ref().map(prost::Message::encode_to_vec), zone.map(str::to_owned)))
+        .then(|| (handle.sql.clone(), handle.parameters.as_ref().map(prost::Message::encode_to_vec), context.to_owned()))
 }

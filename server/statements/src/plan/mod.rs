@@ -36,7 +36,7 @@ use super::information_schema::ListingScope;
 use super::session::Sql;
 use super::show;
 use super::state::Spilling;
-use super::statement::{Show, Statement};
+use super::statement::{Grammar, Show, Statement};
 use super::views::NameResolver;
 
 /// What a handle's text asks for.
@@ -65,10 +65,10 @@ impl Sql {
     pub(super) fn read(&self, handle: &Handle, caller: &Caller, meter: &ScanMeter) -> Result<StatementRequest> {
         // A lost session fails only the statements that need it.
         let cached =
-            caller.time_zone().ok().and_then(|zone| flightcache_guard::exempt(|| self.plans.get(handle, zone.as_deref())));
+            caller.plan_context().ok().and_then(|context| flightcache_guard::exempt(|| self.plans.get(handle, &context)));
         let query = match cached {
             Some(analysed) => Query::Analysed(analysed),
-            None => match Statement::parse(&handle.sql)? {
+            None => match Statement::parse_in(&handle.sql, Grammar::of(caller))? {
                 Statement::Query(parsed) => Query::Parsed(parsed),
                 Statement::Show(show) => Query::Show(show),
                 change => return Ok(StatementRequest::Change(change)),
@@ -88,7 +88,8 @@ impl Sql {
         meter: &Arc<ScanMeter>,
     ) -> Result<PlannedStatement> {
         let started = Instant::now();
-        let zone = caller.time_zone()?;
+        let context = caller.plan_context()?;
+        let grammar = Grammar::of(caller);
         // So `now()` can be stored in microseconds.
         let now = Utc::now().trunc_subsecs(6);
         let open = |limit| Arc::new(self.names(handle, limit, caller, meter));
@@ -104,28 +105,29 @@ impl Sql {
             {
                 return Ok(planned(Arc::clone(analysed), names));
             }
-            Query::Analysed(_) => Statement::parse_query(&handle.sql)?,
+            Query::Analysed(_) => Statement::parse_query(&handle.sql, grammar)?,
             Query::Show(show) => {
                 let handle = Handle::of(show::query(show, &names).await?);
-                let analysed = analyse(&handle, Statement::parse_query(&handle.sql)?, &names, now).await?;
+                let analysed =
+                    analyse(&handle, Statement::parse_query(&handle.sql, Grammar::Own)?, Grammar::Own, &names, now).await?;
                 return Ok(planned(Arc::new(analysed), names));
             }
         };
         if let Some(limit) = bare_limit(&handle.sql) {
             let names = open(Some(limit));
-            match analyse(handle, parsed.clone(), &names, now).await {
+            match analyse(handle, parsed.clone(), grammar, &names, now).await {
                 // Later objects may have a column that the first ones lack, and no view is found with a limit.
                 Err(error) if error.kind == ErrorKind::NotFound => {}
                 analysed => return Ok(planned(Arc::new(analysed?), names)),
             }
         }
-        let analysed = analyse(handle, parsed, &names, now).await?;
+        let analysed = analyse(handle, parsed, grammar, &names, now).await?;
         let analysed =
             Arc::new(analysed.shareable(handle, &names, self.engine.results().is_on()).map_err(|error| from_datafusion(&error))?);
         flightcache_guard::exempt(|| {
             self.plans.keep(
                 handle,
-                zone.as_deref(),
+                &context,
                 CachedStatement { analysed: Arc::clone(&analysed), views: Arc::new(names.views()) },
             );
         });
@@ -133,8 +135,17 @@ impl Sql {
     }
 }
 
-async fn analyse(handle: &Handle, parsed: Parsed, names: &Arc<StatementSchema>, now: DateTime<Utc>) -> Result<AnalysedStatement> {
+async fn analyse(
+    handle: &Handle,
+    parsed: Parsed,
+    grammar: Grammar,
+    names: &Arc<StatementSchema>,
+    now: DateTime<Utc>,
+) -> Result<AnalysedStatement> {
     let mut state = names.state(Spilling::AsEstimated, now, 1)?;
+    if grammar == Grammar::Postgres {
+        names.use_postgres(&mut state, names.scope(), &handle.sql).await?;
+    }
     state
         .register_catalog_list(Arc::new(StatementCatalogs::new(NameResolver::new(Arc::clone(names)), ListingScope::of(&parsed))));
     AnalysedStatement::new(&state, parsed, handle).await

@@ -49,6 +49,7 @@ impl PlannedStatement {
             Some(optimised) => optimised,
             None => rules::optimize(plan, &state).await?,
         };
+        let optimised = self.names.narrow_column_scans(optimised)?;
         let plan = state.query_planner().create_physical_plan(&optimised, &state).await?;
         let explained = match optimised {
             LogicalPlan::Explain(explain) if explain.logical_optimization_succeeded => Some(explain.plan),

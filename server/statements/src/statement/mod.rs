@@ -11,8 +11,9 @@ mod write;
 
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
-use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect};
 use datafusion::sql::sqlparser::tokenizer::{TokenWithSpan, Tokenizer};
+use flightcache_base::caller::Caller;
 use flightcache_datafusion::time_travel;
 use flightcache_proto::{Error, ErrorKind, Result};
 
@@ -35,9 +36,26 @@ pub(super) enum Statement {
     Write,
 }
 
+/// The dialect of a statement's text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Grammar {
+    Own,
+    Postgres,
+}
+
+impl Grammar {
+    pub(super) fn of(caller: &Caller) -> Self {
+        if caller.postgres().is_some() { Self::Postgres } else { Self::Own }
+    }
+}
+
 impl Statement {
     /// Reads exactly one statement. Placeholders may be written `$1` or `?`.
     pub(super) fn parse(sql: &str) -> Result<Self> {
+        Self::parse_in(sql, Grammar::Own)
+    }
+
+    pub(super) fn parse_in(sql: &str, grammar: Grammar) -> Result<Self> {
         let mut tokens = tokenize(sql)?;
         let mut words = Words::of_one_statement(&tokens)?;
         if let Some(statement) = session::parse(words) {
@@ -57,11 +75,12 @@ impl Statement {
             return Err(refused("EXPLAIN of EXPLAIN"));
         }
         flightcache_datafusion::number_placeholders(&mut tokens);
-        let mut statements = time_travel::parse_statements(tokens, &GenericDialect {}).map_err(|e| from_datafusion(&e))?;
+        let dialect: &dyn Dialect = if grammar == Grammar::Postgres { &PostgreSqlDialect {} } else { &GenericDialect {} };
+        let mut statements = time_travel::parse_statements(tokens, dialect).map_err(|e| from_datafusion(&e))?;
         let parsed = statements.pop_front().ok_or_else(|| Error::invalid("the statement is empty"))?;
         statement_limits::check_statement(&parsed)?;
         if is_question(&parsed) {
-            table_functions::check(&parsed)?;
+            table_functions::check(&parsed, grammar)?;
             return Ok(Self::Query(Box::new(parsed)));
         }
         match parsed {
@@ -71,8 +90,8 @@ impl Statement {
     }
 
     /// Reads a statement that `DataFusion` has to plan.
-    pub(super) fn parse_query(sql: &str) -> Result<Parsed> {
-        match Self::parse(sql)? {
+    pub(super) fn parse_query(sql: &str, grammar: Grammar) -> Result<Parsed> {
+        match Self::parse_in(sql, grammar)? {
             Self::Query(parsed) => Ok(*parsed),
             _ => Err(Error::invalid(format!("{} is no query", first_words(sql)))),
         }

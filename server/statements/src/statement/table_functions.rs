@@ -9,15 +9,18 @@ use datafusion::sql::sqlparser::ast::{
 use flightcache_dialect::walk::visit;
 use flightcache_proto::{Error, ErrorKind, Result};
 
-pub(super) fn check(statement: &Parsed) -> Result<()> {
+use super::super::long_values;
+use super::Grammar;
+
+pub(super) fn check(statement: &Parsed, grammar: Grammar) -> Result<()> {
     match statement {
-        Parsed::Explain(explain) => check(&explain.statement),
-        Parsed::Statement(sql) => visit(&**sql, &mut ConstantArguments).break_value().map_or(Ok(()), Err),
+        Parsed::Explain(explain) => check(&explain.statement, grammar),
+        Parsed::Statement(sql) => visit(&**sql, &mut ConstantArguments(grammar)).break_value().map_or(Ok(()), Err),
         _ => Ok(()),
     }
 }
 
-struct ConstantArguments;
+struct ConstantArguments(Grammar);
 
 impl Visitor for ConstantArguments {
     type Break = Error;
@@ -28,6 +31,12 @@ impl Visitor for ConstantArguments {
             TableFactor::Function { name, args, .. } => (name, args),
             _ => return ControlFlow::Continue(()),
         };
+        // That dialect makes a subquery or `UNNEST` of all others, unless their arguments are constant.
+        let is_of_engine =
+            ["range", long_values::FUNCTION].iter().any(|function| name.to_string().to_lowercase().contains(function));
+        if self.0 == Grammar::Postgres && matches!(table, TableFactor::Table { .. }) && !is_of_engine {
+            return ControlFlow::Continue(());
+        }
         // The dialect checks the arguments of its own functions, such as `read_parquet`.
         if flightcache_dialect::is_own_table_function(name) || arguments.iter().all(is_constant) {
             return ControlFlow::Continue(());

@@ -56,7 +56,7 @@ impl Insert {
     }
 
     /// The parameters of its query, and those that stand alone, in the order in which drivers bind them.
-    pub(super) fn parameters(&self, of_query: &Schema) -> Result<SchemaRef> {
+    pub(super) fn parameters(&self, of_query: &Schema, is_exact: bool) -> Result<SchemaRef> {
         let key = |name: &str| (parameter_position(name).unwrap_or(usize::MAX), name.to_owned());
         let mut fields: BTreeMap<_, _> = of_query.fields().iter().map(|field| (key(field.name()), Field::clone(field))).collect();
         let mut by_type: HashMap<&DataType, Field> = HashMap::new();
@@ -64,7 +64,7 @@ impl Insert {
             let Cell::Parameter(name) = cell else { continue };
             let data_type = self.schema.field(at).data_type();
             if !by_type.contains_key(data_type) {
-                by_type.insert(data_type, announced(data_type)?);
+                by_type.insert(data_type, if is_exact { Field::new("", data_type.clone(), true) } else { announced(data_type)? });
             }
             fields.insert(key(name), by_type[data_type].clone().with_name(name));
         }

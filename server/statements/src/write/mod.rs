@@ -141,7 +141,7 @@ impl Sql {
             None => Arc::new(Schema::empty()),
         };
         if let Rows::Inserted(insert) = rows {
-            parameters = insert.parameters(&parameters)?;
+            parameters = insert.parameters(&parameters, caller.postgres().is_some())?;
         }
         Ok(PreparedStatement { parameters, ..prepared })
     }

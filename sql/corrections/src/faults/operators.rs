@@ -16,6 +16,7 @@ async fn operators_are_wrong() {
             "SELECT a.k, b.id FROM t b RIGHT JOIN (SELECT * FROM t WHERE id > 0) a ON a.id = b.id + 2 WHERE abs(a.k) = b.k OR abs(a.k) = 1",
             "",
         ),
+        ("`interpolate` of operators/quantiles.rs", "SELECT round(quantile_cont(id * 1e9, 0.1234567)) FROM t", "1246913400.0"),
         ("`push_filter` of operators/rules.rs", "SELECT count(*) FROM t HAVING random() > 2", ""),
         ("`extremes` of flightcache_datafusion", "SELECT min(x) FROM t WHERE id = 1 GROUP BY k", "inf"),
         ("`drop_repeated` of operators/calls.rs", "SELECT first_value(x ORDER BY id, id DESC) FROM t GROUP BY k", "2.0; inf"),

@@ -87,7 +87,8 @@ impl AggregateUDFImpl for Plain {
     }
 
     fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
-        self.inner.accumulator(args)
+        let inner = self.inner.accumulator(args.clone())?;
+        Ok(if self.inner.name() == "percentile_cont" { Box::new(Quantiles::new(inner, &args)) } else { inner })
     }
 
     fn supports_within_group_clause(&self) -> bool {
@@ -99,7 +100,7 @@ impl AggregateUDFImpl for Plain {
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(Box::new(Quantiles(self.inner.create_groups_accumulator(args)?)))
+        Ok(Box::new(Quantiles::new(self.inner.create_groups_accumulator(args.clone())?, &args)))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {

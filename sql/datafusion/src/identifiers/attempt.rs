@@ -16,6 +16,14 @@ use crate::wide_selects;
 #[derive(Debug)]
 pub struct SyntaxRewrites(pub Vec<fn(&mut Statement) -> Result<()>>);
 
+/// An extension of a session's configuration: the rewrite of another dialect. It comes before all others.
+#[allow(clippy::type_complexity)] // It has no other use.
+pub struct DialectRewrite(pub Box<dyn Fn(&mut Statement, &SessionState) -> Result<()> + Send + Sync>);
+
+fn rewrite_dialect(state: &SessionState, statement: &mut Statement) -> Result<()> {
+    state.config().get_extension::<DialectRewrite>().map_or(Ok(()), |rewrite| rewrite.0(statement, state))
+}
+
 /// Plans a statement. If two columns have one name, it plans what `parse_again` returns, with other names for them.
 pub(super) async fn plan(
     state: &SessionState,
@@ -33,11 +41,13 @@ pub(super) async fn plan(
 
 /// The tables that planning opens, those of `read_parquet` included.
 pub(super) fn tables(state: &SessionState, mut statement: Statement) -> Result<Vec<TableReference>> {
+    rewrite_dialect(state, &mut statement)?;
     flightcache_dialect::rewrite(state, &mut statement, ColumnNames::AsWritten, with_file_names)?;
     state.resolve_table_references(&statement)
 }
 
 async fn plan_with(state: &SessionState, mut statement: Statement, names: ColumnNames) -> Result<LogicalPlan> {
+    rewrite_dialect(state, &mut statement)?;
     if let Some(rewrites) = state.config().get_extension::<SyntaxRewrites>() {
         rewrites.0.iter().try_for_each(|rewrite| rewrite(&mut statement))?;
     }

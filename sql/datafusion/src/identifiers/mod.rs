@@ -15,14 +15,14 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{Expr, Ident};
-use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, dialect_from_str};
+use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect, dialect_from_str};
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Word};
 use flightcache_dialect::walk::visit_expressions_mut;
 use flightcache_piece::children;
 
-pub use self::attempt::SyntaxRewrites;
+pub use self::attempt::{DialectRewrite, SyntaxRewrites};
 use crate::literals::{keep_digits_of_statement, may_have_long_number};
 use crate::{conflicts, number_placeholders, schema, time_travel, to_datafusion};
 
@@ -81,7 +81,7 @@ pub fn table_spelling<'a>(
 ///
 /// A statement that uses a column without a common type fails with that conflict. Long numbers [keep their digits](crate::keep_digits).
 pub async fn plan_statement(state: &SessionState, mut statement: Statement, sql: &str) -> Result<LogicalPlan> {
-    if may_have_long_number(sql) {
+    if has_doubles(state) && may_have_long_number(sql) {
         keep_digits_of_statement(&mut statement);
     }
     let parse_again = || parse_exactly(state, tokenize(state, sql)?);
@@ -172,7 +172,10 @@ fn dialect(state: &SessionState) -> Box<dyn Dialect> {
 }
 
 fn tokenize(state: &SessionState, sql: &str) -> Result<Vec<TokenWithSpan>> {
-    let mut tokens = Tokenizer::new(&*dialect(state), sql).tokenize_with_location().map_err(ParserError::from)?;
+    // `PostgreSQL`'s statements have the tokens of all others.
+    let dialect = Some(dialect(state)).filter(|dialect| !dialect.is::<PostgreSqlDialect>());
+    let mut tokens =
+        Tokenizer::new(dialect.as_deref().unwrap_or(&GenericDialect), sql).tokenize_with_location().map_err(ParserError::from)?;
     number_placeholders(&mut tokens);
     Ok(tokens)
 }
@@ -184,8 +187,15 @@ fn parse(state: &SessionState, tokens: Vec<TokenWithSpan>) -> Result<Statement> 
 
 fn parse_exactly(state: &SessionState, tokens: Vec<TokenWithSpan>) -> Result<Statement> {
     let mut statement = parse(state, tokens)?;
-    keep_digits_of_statement(&mut statement);
+    if has_doubles(state) {
+        keep_digits_of_statement(&mut statement);
+    }
     Ok(statement)
+}
+
+/// Whether a number with a fraction is read as a double.
+fn has_doubles(state: &SessionState) -> bool {
+    !state.config_options().sql_parser.parse_float_as_decimal
 }
 
 async fn plan_tokens(state: &SessionState, tokens: Vec<TokenWithSpan>) -> Result<LogicalPlan> {

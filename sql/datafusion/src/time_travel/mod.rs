@@ -21,7 +21,7 @@ use datafusion::sql::parser::{DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::ast::{
     Ident, ObjectName, ObjectNamePart, Query, Statement as Sql, TableAlias, TableFactor, VisitorMut,
 };
-use datafusion::sql::sqlparser::dialect::Dialect;
+use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect};
 use datafusion::sql::sqlparser::tokenizer::{Span, TokenWithSpan};
 use flightcache_dialect::walk::visit_mut;
 use flightcache_proto::Error;
@@ -77,7 +77,15 @@ pub fn without_clauses(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
 pub fn parse_statements(mut tokens: Vec<TokenWithSpan>, dialect: &dyn Dialect) -> Result<VecDeque<Statement>> {
     let clauses = clause::take(&mut tokens);
     let tokens = flightcache_dialect::standard_tokens(tokens)?;
-    let parsed = DFParserBuilder::new(tokens).with_dialect(dialect).build().and_then(|mut parser| parser.parse_statements());
+    let parse = |tokens: Vec<TokenWithSpan>, dialect: &dyn Dialect| {
+        DFParserBuilder::new(tokens).with_dialect(dialect).build()?.parse_statements()
+    };
+    // `PostgreSQL`'s grammar decides what it knows, such as the precedence of `||`. It lacks the clauses from `DuckDB`.
+    let parsed = if dialect.is::<PostgreSqlDialect>() {
+        parse(tokens.clone(), dialect).or_else(|error| parse(tokens, &GenericDialect).map_err(|_| error))
+    } else {
+        parse(tokens, dialect)
+    };
     let mut statements = parsed.map_err(|error| if clauses.has_expression { invalid(NOT_A_LITERAL) } else { error })?;
     let mut renamer = TableRenamer { clauses: clauses.taken, scopes: Vec::new() };
     for statement in &mut statements {

@@ -16,7 +16,7 @@ mod values;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow::datatypes::{Fields, Schema, SchemaRef};
+use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::common::{ParamValues, Result};
 use datafusion::logical_expr::LogicalPlan;
 
@@ -29,17 +29,20 @@ pub struct Bound {
     pub plan: LogicalPlan,
     /// As announced to clients: by position, then the named ones by name. No type is Null.
     pub parameters: SchemaRef,
+    /// The same, with the types that their places have.
+    pub inferred: SchemaRef,
 }
 
 /// Puts values in the places of a plan's parameters. Without `values` it puts typed NULLs there: that plan only tells the schema of the answer.
 pub fn bind(plan: LogicalPlan, values: Option<&ParamValues>) -> Result<Bound> {
     let mut names: Vec<String> = plan.get_parameter_names()?.into_iter().collect();
     if names.is_empty() {
-        return Ok(Bound { plan, parameters: Arc::new(Schema::empty()) });
+        return Ok(Bound { plan, parameters: Arc::new(Schema::empty()), inferred: Arc::new(Schema::empty()) });
     }
     names.sort_by_cached_key(|name| (position(name).unwrap_or(usize::MAX), name.clone()));
     let mut inferred = inference::infer(&plan)?;
     let mut fields = Vec::with_capacity(names.len());
+    let mut exact = Vec::with_capacity(names.len());
     let mut constants = HashMap::with_capacity(names.len());
     for name in &names {
         let parameter = inferred.remove(name).unwrap_or_default();
@@ -49,12 +52,13 @@ pub fn bind(plan: LogicalPlan, values: Option<&ParamValues>) -> Result<Bound> {
         };
         constants.insert(name.get(1..).unwrap_or_default().to_owned(), constant.into());
         fields.push(parameter.announced(name));
+        exact.push(Field::new(name, parameter.data_type, true));
     }
     values::check(&plan, &constants)?;
     let bound = plan.clone().replace_params_with_values(&ParamValues::Map(constants));
     // A function may refuse NULL where it takes a value.
     let plan = if values.is_some() { bound? } else { bound.unwrap_or(plan) };
-    Ok(Bound { plan, parameters: Arc::new(Schema::new(Fields::from(fields))) })
+    Ok(Bound { plan, parameters: Arc::new(Schema::new(fields)), inferred: Arc::new(Schema::new(exact)) })
 }
 
 /// The number in `$1`.

@@ -19,7 +19,7 @@ use crate::nodes::{as_number, by_positions, derived, for_own_expressions, is_sub
 use crate::walk::visit_expressions;
 
 /// A plan cannot have two columns of one name. In that of an answer, the second `a` is `a:again:1`.
-const AGAIN: &str = ":again:";
+pub const AGAIN: &str = ":again:";
 const HIDDEN_KEY: &str = "__order_key_";
 
 /// The name that was asked for, if a plan's column repeats the name of another.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use datafusion::execution::SessionState;
-use datafusion::sql::sqlparser::ast::{Expr, Function, Ident, OrderBy, Select, TableAlias, TableFactor};
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Function, Ident, OrderBy, Select, TableAlias, TableFactor};
 
 use super::tables;
 use crate::nodes::{self, for_own_expressions, is_subquery, normalized, take_expr};
@@ -61,7 +61,9 @@ pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>
         let mut has_any = false;
         for_own_expressions(call, |expr| has_any |= matches!(expr, Expr::AnyOp { .. } | Expr::AllOp { .. }));
         for_own_expressions(call, |expr| {
-            if matches!(expr, Expr::Cast { .. }) || is_subquery(expr) && !(has_any && matches!(expr, Expr::Subquery(_))) {
+            if matches!(expr, Expr::Cast { .. } | Expr::BinaryOp { op: BinaryOperator::Custom(_), .. })
+                || is_subquery(expr) && !(has_any && matches!(expr, Expr::Subquery(_)))
+            {
                 *expr = (0..position.unwrap_or(0)).fold(take_expr(expr), |inner, _| nodes::call("coalesce", [inner]));
             }
         });
@@ -72,7 +74,10 @@ pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>
 fn text(call: &Function, with_casts: bool) -> String {
     let mut call = call.clone();
     for_own_expressions(&mut call, |expr| match expr {
-        Expr::Cast { expr: inner, .. } if !with_casts => *expr = take_expr(inner),
+        // An operator of a planner's own may stand for a cast.
+        Expr::Cast { expr: inner, .. } | Expr::BinaryOp { left: inner, op: BinaryOperator::Custom(_), .. } if !with_casts => {
+            *expr = take_expr(inner);
+        }
         _ if !with_casts && is_subquery(expr) => *expr = nodes::number(0),
         Expr::Nested(inner) => *expr = take_expr(inner),
         Expr::Identifier(name) => name.quote_style = None,

@@ -1,9 +1,11 @@
 //! `year`, `dayname`, `epoch_ms` and their kin. Nearly all are rewritten to `date_part`, which scans evaluate and prune by.
 
-use arrow::array::{ArrayRef, Date32Array};
-use arrow::datatypes::{DataType, Date32Type, TimeUnit};
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray as _, Date32Array};
+use arrow::datatypes::{DataType, Date32Type, Int64Type, IntervalMonthDayNanoType, TimeUnit};
 use chrono::Datelike as _;
-use datafusion::common::{Result, exec_datafusion_err};
+use datafusion::common::{Result, exec_datafusion_err, internal_err};
 use datafusion::functions::expr_fn::{date_part, round};
 use datafusion::logical_expr::expr::Case;
 use datafusion::logical_expr::simplify::ExprSimplifyResult;
@@ -15,6 +17,7 @@ use super::{DAY_NAMES, MONTH_NAMES};
 use crate::arguments::Arguments;
 use crate::forms::Form::{self, Of};
 use crate::forms::Gives::{BigInt, Date, Double, Text, Timestamp};
+use crate::forms::INTERVAL;
 use crate::forms::Takes::{Integer, Interval, Moment, Time};
 use crate::function::{Call, Function, becomes};
 
@@ -49,8 +52,12 @@ pub(crate) const NUMBERS: &[Function] = &[
     Function::new(&["hour"], "time", "The hour, from 0 to 23.", OF_TIME).rewrite(same_part),
     Function::new(&["minute"], "time", "The minute.", OF_TIME).rewrite(same_part),
     Function::new(&["second"], "time", "The whole second.", OF_TIME).rewrite(same_part),
-    Function::new(&["millisecond"], "time", "The milliseconds since the minute began.", OF_TIME).rewrite(same_part),
-    Function::new(&["microsecond"], "time", "The microseconds since the minute began.", OF_TIME).rewrite(same_part),
+    Function::new(&["millisecond"], "time", "The milliseconds since the minute began.", OF_TIME)
+        .rewrite(part_of_point)
+        .kernel(|arguments| within_minute(arguments, 1_000_000)),
+    Function::new(&["microsecond"], "time", "The microseconds since the minute began.", OF_TIME)
+        .rewrite(part_of_point)
+        .kernel(|arguments| within_minute(arguments, 1_000)),
 ];
 
 pub(crate) const FUNCTIONS: &[Function] = &[
@@ -100,6 +107,21 @@ pub(crate) fn by_day(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
 
 fn same_part(call: Call<'_>) -> Result<ExprSimplifyResult> {
     becomes(part(call.name, call))
+}
+
+/// `date_part` drops an interval's fraction of a second, unless it has less than two seconds.
+fn part_of_point(call: Call<'_>) -> Result<ExprSimplifyResult> {
+    if matches!(call.types[0], DataType::Interval(_) | DataType::Duration(_)) { call.keep() } else { same_part(call) }
+}
+
+fn within_minute(arguments: &Arguments, unit_ns: i64) -> Result<ArrayRef> {
+    // Constant folding asks this before the rewrite, and leaves the call if it fails.
+    if !matches!(arguments.array(0).data_type(), DataType::Interval(_) | DataType::Duration(_)) {
+        return internal_err!("a part of a time was not rewritten");
+    }
+    let intervals = crate::arguments::cast(arguments.array(0), &INTERVAL)?;
+    let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
+    Ok(Arc::new(intervals.unary::<_, Int64Type>(|interval| interval.nanoseconds % (60 * SECOND_NS) / unit_ns)))
 }
 
 fn part(name: &str, mut call: Call<'_>) -> Expr {

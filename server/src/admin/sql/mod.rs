@@ -1,0 +1,224 @@
+//! `POST /api/sql`: a statement's rows as JSON, JSON lines, CSV or Arrow, streamed.
+//!
+//! The status is sent with the first batch. After that, an error ends the body with its message, in a way that is not valid in the format,
+//! and the connection is cut without the last chunk. So neither a parser nor an HTTP client takes it for the end.
+
+mod encoder;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::array::{ArrayRef, RecordBatch};
+use axum::body::Body;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse as _, Response as HttpResponse};
+use datafusion::common::ScalarValue;
+use datafusion::logical_expr::binary::type_union_resolution;
+use flightcache_base::caller::{Session, SessionState};
+use flightcache_proto::{Error, ErrorKind, Result};
+use serde::Deserialize;
+use serde_json::Value as Json;
+use tokio::time::Instant;
+
+use self::encoder::Encoder;
+use super::Deadline;
+use super::page::{parse, refusal};
+use crate::access::Caller;
+use crate::response::Response;
+use crate::sql::{Handle, Parameters, Sql, canonical_time_zone};
+
+/// A body of this type is the statement itself.
+const SQL_TYPE: &str = "application/sql";
+const JSON_TYPE: &str = "application/json";
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Request {
+    #[serde(alias = "sql", alias = "query")]
+    statement: String,
+    /// A list for `$1` or `?`, or an object for `$name`.
+    #[serde(default, alias = "params")]
+    parameters: Json,
+    /// Seconds, or a time such as `500ms`.
+    #[serde(default)]
+    timeout: Json,
+    time_zone: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Format {
+    Json,
+    JsonLines,
+    Csv,
+    Arrow,
+}
+
+/// The first type of a format is the one that it is sent as.
+const TYPES: [(&str, Format); 8] = [
+    (JSON_TYPE, Format::Json),
+    ("application/x-ndjson", Format::JsonLines),
+    ("text/csv", Format::Csv),
+    ("application/vnd.apache.arrow.stream", Format::Arrow),
+    ("application/jsonl", Format::JsonLines),
+    ("*/*", Format::Json),
+    ("application/*", Format::Json),
+    ("text/*", Format::Csv),
+];
+
+fn content_type(headers: &HeaderMap) -> String {
+    let value = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
+}
+
+/// Whether a browser lets another website send this request only after asking, which this server never allows.
+pub(super) fn needs_preflight(headers: &HeaderMap) -> bool {
+    let is_bearer =
+        |value: &header::HeaderValue| value.as_bytes().get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"bearer "));
+    [JSON_TYPE, SQL_TYPE].contains(&content_type(headers).as_str()) || headers.get(header::AUTHORIZATION).is_some_and(is_bearer)
+}
+
+/// The format that `Accept` prefers. Of equal ones, a named one comes before a wildcard.
+fn format(headers: &HeaderMap) -> Option<Format> {
+    let accepted = headers.get(header::ACCEPT).map_or(Some("*/*"), |value| value.to_str().ok())?;
+    let offers = accepted.rsplit(',').filter_map(|offer| {
+        let mut parts = offer.split(';').map(str::trim);
+        let name = parts.next()?;
+        let (_, format) = TYPES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
+        let quality = parts.find_map(|part| part.strip_prefix("q=")?.parse::<f32>().ok()).unwrap_or(1.0);
+        (quality > 0.0).then_some((((quality * 1e3) as u32, !name.contains('*')), *format))
+    });
+    offers.max_by_key(|(rank, _)| *rank).map(|(_, format)| format)
+}
+
+pub(super) async fn respond(
+    sql: &Arc<Sql>,
+    caller: Caller,
+    deadline: Deadline,
+    headers: &HeaderMap,
+    body: &[u8],
+) -> HttpResponse {
+    let Some(format) = format(headers) else {
+        let names = TYPES.map(|(name, _)| name)[..4].join(", ");
+        return (StatusCode::NOT_ACCEPTABLE, refusal(&Error::invalid(format!("Accept names none of {names}")))).into_response();
+    };
+    deadline.extend(sql.timeout());
+    let started = start(sql, caller, headers, body).await;
+    deadline.reset();
+    let mut encoder = match started {
+        Ok(running) => Encoder::new(format, running),
+        Err(error) if error.message.contains("took longer than") => {
+            return (StatusCode::GATEWAY_TIMEOUT, refusal(&error)).into_response();
+        }
+        Err(error) => return refusal(&error),
+    };
+    let timeout = sql.timeout();
+    let chunks = async_stream::stream! {
+        let mut has_more = encoder.begin().map(|()| true);
+        while has_more == Ok(true) {
+            deadline.extend(timeout);
+            has_more = encoder.fill().await;
+            deadline.wait_for_reader();
+            if let Err(error) = &has_more {
+                encoder.fail(error);
+            }
+            yield Ok(encoder.take());
+        }
+        if let Err(error) = has_more {
+            // The connection sends what it has only while the body has nothing more.
+            tokio::task::yield_now().await;
+            yield Err(error);
+        }
+    };
+    let name = TYPES.iter().find(|(_, known)| *known == format).map_or(JSON_TYPE, |(name, _)| name);
+    let name = if format == Format::Csv { "text/csv; charset=utf-8; header=present" } else { name };
+    ([(header::CONTENT_TYPE, name)], Body::from_stream(chunks)).into_response()
+}
+
+/// Runs a request's statement up to its first batch.
+async fn start(sql: &Arc<Sql>, mut caller: Caller, headers: &HeaderMap, body: &[u8]) -> Result<Running> {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    let request = if content_type(headers) == JSON_TYPE || body.trim_ascii_start().starts_with(b"{") {
+        parse(body)?
+    } else {
+        let statement = String::from_utf8(body.to_vec()).map_err(|_| Error::invalid("the statement is not UTF-8"))?;
+        Request { statement, ..Request::default() }
+    };
+    let timeout = match &request.timeout {
+        Json::Null => Some(sql.timeout()),
+        Json::String(text) => humantime::parse_duration(text).ok(),
+        seconds => seconds.as_f64().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
+    };
+    let timeout = timeout
+        .filter(|timeout| !timeout.is_zero())
+        .ok_or_else(|| Error::invalid("timeout is seconds above 0, or a time such as \"500ms\""))?;
+    let limit = TimeLimit { timeout, ends_at: Instant::now() + timeout.min(sql.timeout()) };
+    if let Some(zone) = &request.time_zone {
+        caller = caller.in_session(Session::new(SessionState::Open(Some(canonical_time_zone(zone)?))));
+    }
+    let mut handle = Handle::of(&request.statement);
+    if let Some(parameters) = parameters(&request.parameters)? {
+        handle = handle.bind(parameters)?;
+    }
+    let mut response = limit.of(Response::start(sql, handle, &request.statement, &caller)).await?;
+    let batch = limit.of(response.next()).await?;
+    Ok(Running { response, limit, batch })
+}
+
+fn parameters(given: &Json) -> Result<Option<Parameters>> {
+    let named: Vec<(String, &Json)> = match given {
+        Json::Null => Vec::new(),
+        Json::Array(values) => values.iter().enumerate().map(|(at, value)| (at.to_string(), value)).collect(),
+        Json::Object(values) => {
+            values.iter().map(|(name, value)| (format!("${}", name.trim_start_matches('$')), value)).collect()
+        }
+        _ => return Err(Error::invalid("parameters is a list, or an object")),
+    };
+    let column = |(name, value): (String, &Json)| {
+        let array = constant(value)
+            .and_then(|constant| constant.to_array().ok())
+            .ok_or_else(|| Error::invalid("a parameter is null, a boolean, a string, a number, or a list of one of those"))?;
+        Ok((name, array))
+    };
+    let columns = named.into_iter().map(column).collect::<Result<Vec<(String, ArrayRef)>>>()?;
+    RecordBatch::try_from_iter(columns).ok().map(|row| Parameters::of_row(&row)).transpose()
+}
+
+fn constant(value: &Json) -> Option<ScalarValue> {
+    Some(match value {
+        Json::Null => ScalarValue::Null,
+        Json::Bool(value) => (*value).into(),
+        Json::String(text) => text.as_str().into(),
+        Json::Number(number) => {
+            number.as_i64().map(Into::into).or(number.as_u64().map(Into::into)).or(number.as_f64().map(Into::into))?
+        }
+        Json::Array(items) => {
+            let items: Vec<ScalarValue> =
+                items.iter().map(|item| constant(item).filter(|_| !item.is_array())).collect::<Option<_>>()?;
+            let types: Vec<_> = items.iter().map(ScalarValue::data_type).chain([arrow::datatypes::DataType::Null]).collect();
+            let common = type_union_resolution(&types)?;
+            let items: Vec<ScalarValue> = items.iter().map(|item| item.cast_to(&common).ok()).collect::<Option<_>>()?;
+            ScalarValue::List(ScalarValue::new_list_nullable(&items, &common))
+        }
+        Json::Object(_) => return None,
+    })
+}
+
+#[derive(Clone, Copy)]
+struct TimeLimit {
+    timeout: Duration,
+    ends_at: Instant,
+}
+
+impl TimeLimit {
+    async fn of<T>(self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let message = || format!("the statement took longer than {:?}, which is its timeout", self.timeout);
+        tokio::time::timeout_at(self.ends_at, work).await.map_err(|_| Error::new(ErrorKind::ResourceExhausted, message()))?
+    }
+}
+
+struct Running {
+    response: Response,
+    limit: TimeLimit,
+    /// The rows that come next. `None` at the end.
+    batch: Option<RecordBatch>,
+}

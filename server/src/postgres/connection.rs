@@ -1,0 +1,337 @@
+//! The messages of one connection: simple queries, and the extended protocol's statements and portals.
+//!
+//! `Bind` puts each value into the statement's text, as a constant of its type. A parameter so means what it does in `PostgreSQL`, and prunes
+//! as a constant does. Logs get the text without the values.
+
+use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, SchemaRef};
+use flightcache_postgres::values::text_of_binary;
+use flightcache_postgres::{Scalar, Type};
+use futures::FutureExt as _;
+use pgwire::messages::PgWireFrontendMessage as Request;
+use pgwire::messages::data::{NoData, ParameterDescription};
+use pgwire::messages::extendedquery::{Bind, BindComplete, CloseComplete, Parse, ParseComplete};
+use pgwire::messages::response::{EmptyQueryResponse, ReadyForQuery, TransactionStatus};
+use pgwire::messages::startup::{Authentication, BackendKeyData, ParameterStatus, SecretKey};
+
+use super::Registration;
+use super::command::Command;
+use super::execute::Portal;
+use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, PROTOCOL_VIOLATION, Result, SYNTAX_ERROR};
+use super::rows::{self, Formats};
+use super::script;
+use super::session::Session;
+use super::settings::{REPORTED, Settings};
+use super::wire::{Reader, Writer, not_utf8};
+use crate::connections::stop_requested;
+use crate::flight::{RequestBudget, RequestBytes};
+use crate::sql::{Handle, MAX_SQL_BYTES, PreparedStatement};
+
+/// Prepared statements of one connection. Drivers keep a few hundred.
+const MAX_STATEMENTS: usize = 10_000;
+/// What a statement or a portal takes beside its text.
+pub(super) const ENTRY_BYTES: usize = 256;
+/// `Describe` and `Close` name a statement so, and else a portal.
+const STATEMENT: u8 = b'S';
+
+pub(super) struct Connection {
+    pub(super) registration: Registration,
+    pub(super) session: Session,
+    pub(super) writer: Writer,
+    pub(super) budget: Arc<RequestBudget>,
+    pub(super) statements: HashMap<String, Statement>,
+    /// Cursors too. A portal is taken out while it runs, so a cancellation or an error drops it.
+    pub(super) portals: HashMap<String, Portal>,
+    /// The settings that the client was last told.
+    reported: Option<Settings>,
+}
+
+pub(super) struct Statement {
+    text: Arc<str>,
+    /// `None` where the client has stated none.
+    types: Vec<Option<Type>>,
+    /// The types of its columns, if the client was told them.
+    described: Option<Vec<Type>>,
+    _bytes: RequestBytes,
+}
+
+impl Connection {
+    pub(super) fn new(registration: Registration, session: Session, writer: Writer, budget: Arc<RequestBudget>) -> Self {
+        Self { registration, session, writer, budget, statements: HashMap::new(), portals: HashMap::new(), reported: None }
+    }
+
+    pub(super) async fn serve(mut self: Box<Self>, mut reader: Reader) {
+        if let Err(failure) = self.converse(&mut reader).await {
+            tracing::debug!(cause = failure.message, "a connection to the PostgreSQL port ended");
+            let Self { writer, .. } = { *self };
+            writer.close(&failure).boxed().await;
+            reader.linger().boxed().await;
+        }
+    }
+
+    async fn converse(&mut self, reader: &mut Reader) -> Result<()> {
+        let Registration { port, process_id, secret, cancelled } = &self.registration;
+        let (port, cancelled) = (Arc::clone(port), Arc::clone(cancelled));
+        self.writer.send(&Authentication::Ok)?;
+        self.writer.send(&BackendKeyData::new(*process_id, SecretKey::I32(*secret)))?;
+        self.ready().await?;
+        // After an error, the extended protocol ignores all up to `Sync`.
+        let mut is_skipping = false;
+        let mut is_idle = true;
+        loop {
+            let (request, readable) = tokio::select! {
+                biased;
+                () = stop_requested(port.stopped.clone()), if is_idle => {
+                    return Err(Failure::new("57P01", "terminating connection, as the server stops").fatal());
+                }
+                request = reader.next() => request?,
+                () = tokio::time::sleep(port.bounds.reader_timeout), if self.portals.values().any(Portal::is_running) => {
+                    self.portals.values_mut().for_each(Portal::time_out);
+                    continue;
+                }
+            };
+            is_idle = matches!(request, Request::Sync(_)) || matches!(request, Request::Query(_)) && !is_skipping;
+            match request {
+                Request::Terminate(_) => return Ok(()),
+                Request::Sync(_) => {}
+                _ if is_skipping => {}
+                request => {
+                    let handled = tokio::select! {
+                        biased;
+                        () = cancelled.notified() => Err(Failure::new(CANCELLED, "canceling statement due to user request")),
+                        handled = AssertUnwindSafe(self.handle(request, readable).boxed()).catch_unwind() => {
+                            handled.unwrap_or_else(|_| Err(Failure::new("XX000", "the connection panicked; the server's log says why").fatal()))
+                        }
+                        failure = reader.closed() => Err(failure),
+                    };
+                    if let Err(mut failure) = handled {
+                        if failure.is_fatal {
+                            return Err(failure);
+                        }
+                        self.session.fail(&mut failure);
+                        self.writer.fail(&failure)?;
+                        is_skipping = true;
+                    }
+                }
+            }
+            if is_idle {
+                is_skipping = false;
+                self.ready().await?;
+            } else if is_skipping || self.writer.is_full() {
+                self.writer.flush().await?;
+            }
+        }
+    }
+
+    /// Ends an implicit transaction, and tells the client how things stand.
+    async fn ready(&mut self) -> Result<()> {
+        if self.session.status == TransactionStatus::Idle {
+            self.end_transaction(true)?;
+        }
+        let settings = &self.session.settings;
+        if self.reported.as_ref() != Some(settings) {
+            for name in
+                REPORTED.into_iter().filter(|name| self.reported.as_ref().is_none_or(|old| old.get(name) != settings.get(name)))
+            {
+                self.writer.send(&ParameterStatus::new(name.to_owned(), settings.get(name).to_owned()))?;
+            }
+            self.reported = Some(settings.clone());
+        }
+        self.writer.send(&ReadyForQuery::new(self.session.status))?;
+        self.writer.flush().await?;
+        self.writer.release_memory();
+        Ok(())
+    }
+
+    async fn handle(&mut self, request: Request, readable: Result<()>) -> Result<()> {
+        readable?;
+        match request {
+            Request::Query(query) => self.query(&query.query).await,
+            Request::Parse(parse) => self.parse(parse),
+            Request::Bind(bind) => self.bind(bind).await,
+            Request::Describe(target) if target.target_type == STATEMENT => {
+                self.describe_statement(&target.name.unwrap_or_default()).await
+            }
+            Request::Describe(target) => self.describe_portal(target.name.unwrap_or_default()).await,
+            Request::Execute(execute) => {
+                let name = execute.name.unwrap_or_default();
+                let mut portal = self.take_portal(&name)?;
+                self.execute(&mut portal, u64::try_from(execute.max_rows).ok().filter(|rows| *rows > 0), false).await?;
+                self.portals.insert(name, portal);
+                Ok(())
+            }
+            Request::Close(target) => {
+                let name = target.name.unwrap_or_default();
+                if target.target_type == STATEMENT {
+                    self.statements.remove(&name);
+                } else {
+                    self.portals.remove(&name);
+                }
+                self.writer.send(&CloseComplete::new())
+            }
+            Request::Flush(_) => self.writer.flush().await,
+            // What a client sends of a `COPY FROM` that was refused.
+            _ => Ok(()),
+        }
+    }
+
+    async fn query(&mut self, text: &str) -> Result<()> {
+        self.statements.remove("");
+        self.portals.remove("");
+        let mut statements = script::statements(text).peekable();
+        if statements.peek().is_none() {
+            return self.writer.send(&EmptyQueryResponse::new());
+        }
+        for sql in statements {
+            let mut portal = Portal::new(sql.into(), Command::parse(sql)?, RequestBytes::new(&self.budget));
+            self.execute(&mut portal, None, true).await?;
+            if self.writer.is_full() {
+                self.writer.flush().await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn parse(&mut self, Parse { name, query, type_oids, .. }: Parse) -> Result<()> {
+        let name = name.unwrap_or_default();
+        if name.is_empty() {
+            self.statements.remove("");
+        }
+        if self.statements.contains_key(&name) {
+            return Err(Failure::new("42P05", format!("prepared statement \"{name:.100}\" already exists")));
+        }
+        if self.statements.len() >= MAX_STATEMENTS {
+            return Err(Failure::new(
+                LIMIT_EXCEEDED,
+                format!("a connection may have {MAX_STATEMENTS} prepared statements: close some"),
+            ));
+        }
+        let mut statements = script::statements(&query);
+        let text = statements.next().unwrap_or_default();
+        if statements.next().is_some() {
+            return Err(Failure::new(SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement"));
+        }
+        let stated = type_oids.into_iter().map(|oid| match (oid, Type::of_oid(oid)) {
+            // 705 is `unknown`.
+            (0 | 705, _) => Ok(None),
+            (_, None) => {
+                Err(Failure::new("42704", format!("parameters of the type with OID {oid} are not supported: send text")))
+            }
+            (_, known) => Ok(known),
+        });
+        let types = script::parameter_types(text, stated.collect::<Result<_>>()?);
+        let bytes = RequestBytes::new(&self.budget);
+        bytes.grow(ENTRY_BYTES + name.len() + text.len() + size_of_val(&types[..]))?;
+        self.statements.insert(name, Statement { text: text.into(), types, described: None, _bytes: bytes });
+        self.writer.send(&ParseComplete::new())
+    }
+
+    fn statement(&mut self, name: &str) -> Result<&mut Statement> {
+        self.statements
+            .get_mut(name)
+            .ok_or_else(|| Failure::new("26000", format!("prepared statement \"{name:.100}\" does not exist")))
+    }
+
+    /// Plans a statement without values. `None` for one that the engine does not run.
+    async fn plan(&mut self, text: &str, types: &[Option<Type>]) -> Result<Option<PreparedStatement>> {
+        let typed = |index: usize| {
+            let name = format!("${}", index + 1);
+            types[index].map_or_else(|| name.clone(), |of_type| script::typed(&name, of_type))
+        };
+        let command = Command::parse(&script::with_constants(text, MAX_SQL_BYTES, typed).ok_or_else(too_long)?)?;
+        self.check_not_failed(&command)?;
+        let (Command::Query(sql) | Command::Change(sql, _) | Command::Copy(sql, _) | Command::Declare { query: sql, .. }) =
+            command
+        else {
+            return Ok(None);
+        };
+        let port = &self.registration.port;
+        let caller = self.session.reader(&port.access)?;
+        Ok(Some(port.sql.prepare(Handle::of(sql), false, &caller, &Arc::default()).await?))
+    }
+
+    /// The type of each parameter. Those that are not stated get that of their place, or else text.
+    async fn parameter_types(&mut self, name: &str) -> Result<Vec<Type>> {
+        let Statement { text, types, .. } = self.statement(name)?;
+        let (text, mut types) = (Arc::clone(text), types.clone());
+        if types.contains(&None)
+            && let Some(planned) = self.plan(&text, &types).await?
+        {
+            for field in planned.parameters.fields() {
+                let open = field.name().get(1..).and_then(|number| types.get_mut(number.parse::<usize>().ok()?.checked_sub(1)?));
+                // A parameter's place tells no extension type.
+                let is_uuid = |data_type: &DataType| *data_type == DataType::FixedSizeBinary(16);
+                let has_uuids =
+                    is_uuid(field.data_type()) || matches!(field.data_type(), DataType::List(item) if is_uuid(item.data_type()));
+                let inferred = Type::of_field(field);
+                open.map(|open| open.get_or_insert(if has_uuids { Type { scalar: Scalar::Uuid, ..inferred } } else { inferred }));
+            }
+        }
+        let types: Vec<Type> = types.into_iter().map(|known| known.unwrap_or(Scalar::Text.into())).collect();
+        self.statement(name)?.types = types.iter().copied().map(Some).collect();
+        Ok(types)
+    }
+
+    async fn describe_statement(&mut self, name: &str) -> Result<()> {
+        let parameters = self.parameter_types(name).await?;
+        let Statement { text, types, .. } = self.statement(name)?;
+        let (text, types) = (Arc::clone(text), types.clone());
+        let schema: Option<SchemaRef> = match Command::parse(&text)? {
+            Command::Query(_) => self.plan(&text, &types).await?.map(|planned| planned.schema),
+            command => self.local_schema(&command)?,
+        };
+        self.writer.send(&ParameterDescription::new(parameters.into_iter().map(Type::oid).collect()))?;
+        let Some(schema) = schema else { return self.writer.send(&NoData::new()) };
+        let types = rows::types(&schema);
+        rows::describe(&schema, &types, &Formats::default(), &mut self.writer)?;
+        self.statement(name)?.described = Some(types);
+        Ok(())
+    }
+
+    async fn bind(&mut self, bind: Bind) -> Result<()> {
+        let portal_name = bind.portal_name.unwrap_or_default();
+        if portal_name.is_empty() {
+            self.portals.remove("");
+        }
+        let name = bind.statement_name.unwrap_or_default();
+        let types = self.parameter_types(&name).await?;
+        if bind.parameters.len() != types.len() {
+            let message =
+                format!("bind message supplies {} parameters, but the statement requires {}", bind.parameters.len(), types.len());
+            return Err(Failure::new(PROTOCOL_VIOLATION, message));
+        }
+        let formats = Formats(bind.parameter_format_codes);
+        formats.check(types.len())?;
+        let bytes = RequestBytes::new(&self.budget);
+        let mut constants = Vec::with_capacity(types.len());
+        for (at, (value, of_type)) in bind.parameters.iter().zip(types).enumerate() {
+            let text = match value {
+                Some(value) if formats.is_binary(at) => Some(text_of_binary(of_type, value)?),
+                value => value.as_ref().map(|text| text.to_vec()),
+            };
+            let text = text
+                .map(|text| String::from_utf8(text).ok().filter(|text| !text.contains('\0')).ok_or_else(not_utf8))
+                .transpose()?;
+            constants.push(script::constant(text.as_deref(), of_type));
+            bytes.grow(constants[at].len())?;
+        }
+        let Statement { text, described, .. } = self.statement(&name)?;
+        let sql = script::with_constants(text, MAX_SQL_BYTES, |index| constants[index].clone()).ok_or_else(too_long)?;
+        let mut bytes = bytes;
+        bytes.resize(
+            ENTRY_BYTES + portal_name.len() + text.len() + sql.len() + size_of_val(&bind.result_column_format_codes[..]),
+        )?;
+        let mut portal = Portal::new(Arc::clone(text), Command::parse(&sql)?, bytes);
+        portal.formats = Formats(bind.result_column_format_codes);
+        portal.described = described.clone().map(|types| (types, !constants.is_empty()));
+        self.add_portal(portal_name, portal)?;
+        self.writer.send(&BindComplete::new())
+    }
+}
+
+fn too_long() -> Failure {
+    Failure::new(LIMIT_EXCEEDED, format!("a statement may have {MAX_SQL_BYTES} bytes with its parameters"))
+}

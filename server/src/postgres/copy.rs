@@ -1,0 +1,145 @@
+//! The formats of `COPY … TO STDOUT`: text, CSV and binary.
+
+use std::io::Write as _;
+
+use flightcache_postgres::Type;
+use flightcache_postgres::values::Value;
+
+use super::command::syntax_error;
+use super::failure::{Failure, NOT_SUPPORTED, Result};
+use super::script::Lexer;
+
+/// The signature, no flags, and no extension.
+pub(super) const BINARY_HEADER: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
+
+#[derive(Debug)]
+pub(super) enum CopyFormat {
+    Binary,
+    Lines(Lines),
+}
+
+#[derive(Debug)]
+pub(super) struct Lines {
+    pub(super) has_header: bool,
+    delimiter: u8,
+    null: String,
+    /// Of CSV: the quote, and what escapes it.
+    quotes: Option<[u8; 2]>,
+    is_all_quoted: bool,
+}
+
+impl CopyFormat {
+    /// Reads `[WITH] (FORMAT csv, HEADER)`, or the older `[WITH] CSV HEADER`.
+    pub(super) fn parse(mut words: Lexer<'_>) -> Result<Self> {
+        words.accept("WITH");
+        if let Some(options) = words.bracketed() {
+            if !words.is_at_end() {
+                return Err(syntax_error(words));
+            }
+            words = Lexer::new(options);
+        }
+        let mut format = "text".to_owned();
+        let mut has_header = false;
+        let mut is_all_quoted = false;
+        let [mut delimiter, mut null, mut quote, mut escape] = [const { None }; 4];
+        while !words.is_at_end() {
+            let before = words;
+            let option = if words.accept_any(&["FORCE_QUOTE *", "FORCE QUOTE *"]).is_some() {
+                Some("*".to_owned())
+            } else {
+                words.value()
+            };
+            words.accept("AS");
+            let mut value = || words.value().ok_or_else(|| syntax_error(before));
+            match option.as_deref().ok_or_else(|| syntax_error(before))? {
+                "format" => format = value()?,
+                name @ ("csv" | "binary") => name.clone_into(&mut format),
+                "delimiter" => delimiter = Some(value()?),
+                "null" => null = Some(value()?),
+                "quote" => quote = Some(value()?),
+                "escape" => escape = Some(value()?),
+                "encoding" if value()?.to_ascii_lowercase().replace('-', "") == "utf8" => {}
+                "*" => is_all_quoted = true,
+                "header" => {
+                    let stated = words.accept_any(&[
+                        "true", "on", "1", "'true'", "'t'", "'on'", "false", "off", "0", "'false'", "'f'", "'off'",
+                    ]);
+                    has_header = stated.is_none_or(|stated| !stated.contains(['f', '0']));
+                }
+                other => {
+                    return Err(Failure::new(
+                        NOT_SUPPORTED,
+                        format!("this form of the option {other:.100} of COPY is not supported"),
+                    ));
+                }
+            }
+            words.accept(",");
+        }
+        let byte = |given: Option<String>, default: u8| match given.as_ref().map(String::as_bytes) {
+            None => Ok(default),
+            Some(&[byte]) if !b"\n\r".contains(&byte) => Ok(byte),
+            Some(_) => {
+                Err(Failure::new(NOT_SUPPORTED, "a delimiter, a quote and an escape of COPY are one byte, and no line break"))
+            }
+        };
+        let (default_delimiter, default_null, quotes) = match format.as_str() {
+            "binary" => return Ok(Self::Binary),
+            "text" => (b'\t', "\\N", None),
+            "csv" => {
+                let quote = byte(quote, b'"')?;
+                (b',', "", Some([quote, byte(escape, quote)?]))
+            }
+            other => return Err(Failure::new("22023", format!("COPY format \"{other:.100}\" not recognized"))),
+        };
+        let null = null.unwrap_or_else(|| default_null.to_owned());
+        Ok(Self::Lines(Lines { has_header, delimiter: byte(delimiter, default_delimiter)?, null, quotes, is_all_quoted }))
+    }
+}
+
+impl Lines {
+    pub(super) fn write<'a>(
+        &self,
+        values: impl ExactSizeIterator<Item = (Value<'a>, Type)>,
+        is_header: bool,
+        out: &mut Vec<u8>,
+    ) -> Result<()> {
+        let is_alone = values.len() == 1;
+        for (at, (value, sent_as)) in values.enumerate() {
+            out.extend((at > 0).then_some(self.delimiter));
+            if matches!(value, Value::Null) {
+                out.extend_from_slice(self.null.as_bytes());
+                continue;
+            }
+            let start = out.len();
+            value.write_text(sent_as, out);
+            let text = &out[start..];
+            let has = |special: &[u8]| text.iter().any(|byte| *byte == self.delimiter || special.contains(byte));
+            match self.quotes {
+                // A line of `\.` would end the data.
+                Some([quote, escape])
+                    if self.is_all_quoted && !is_header
+                        || has(&[quote, b'\n', b'\r'])
+                        || text == self.null.as_bytes()
+                        || is_alone && text == b"\\." =>
+                {
+                    let text = out.split_off(start);
+                    out.push(quote);
+                    out.extend(
+                        text.into_iter()
+                            .flat_map(|byte| [quote, escape].contains(&byte).then_some(escape).into_iter().chain([byte])),
+                    );
+                    out.push(quote);
+                }
+                None if has(b"\\\x08\t\n\x0b\x0c\r") => {
+                    for byte in out.split_off(start) {
+                        let letter = (8..=13).contains(&byte).then(|| b"btnvfr"[usize::from(byte - 8)]);
+                        out.extend((letter.is_some() || byte == b'\\' || byte == self.delimiter).then_some(b'\\'));
+                        out.push(letter.unwrap_or(byte));
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(out.write_all(b"\n")?)
+    }
+}

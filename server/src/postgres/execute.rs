@@ -1,0 +1,289 @@
+//! Runs the command of a portal.
+
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+use flightcache_postgres::Type;
+use pgwire::messages::data::NoData;
+use pgwire::messages::extendedquery::PortalSuspended;
+use pgwire::messages::response::{CommandComplete, EmptyQueryResponse, TransactionStatus};
+
+use super::command::Command;
+use super::connection::{Connection, ENTRY_BYTES};
+use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, Result};
+use super::rows::{self, Formats, Rows};
+use super::settings::READ_ONLY;
+use crate::flight::RequestBytes;
+use crate::response::{self, Response};
+use crate::sql::Handle;
+
+/// Portals and cursors of one connection.
+const MAX_PORTALS: usize = 1_000;
+
+/// A statement with its values.
+pub(super) struct Portal {
+    /// As the client sent it, for logs.
+    text: Arc<str>,
+    command: Command,
+    pub(super) formats: Formats,
+    /// The types that the client expects, and whether the statement has parameters.
+    pub(super) described: Option<(Vec<Type>, bool)>,
+    /// Once a query has started.
+    rows: Option<Rows>,
+    /// It outlives a transaction that commits.
+    is_held: bool,
+    /// Its transaction has not ended yet.
+    is_new: bool,
+    _bytes: RequestBytes,
+}
+
+impl Portal {
+    pub(super) fn new(text: Arc<str>, command: Command, bytes: RequestBytes) -> Self {
+        Self {
+            text,
+            command,
+            formats: Formats::default(),
+            described: None,
+            rows: None,
+            is_held: false,
+            is_new: true,
+            _bytes: bytes,
+        }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.rows.as_ref().is_some_and(Rows::is_running)
+    }
+
+    pub(super) fn time_out(&mut self) {
+        self.rows.iter_mut().for_each(Rows::time_out);
+    }
+}
+
+fn no_cursor(name: &str) -> Failure {
+    Failure::new("34000", format!("cursor \"{name:.100}\" does not exist"))
+}
+
+impl Connection {
+    pub(super) fn take_portal(&mut self, name: &str) -> Result<Portal> {
+        self.portals.remove(name).ok_or_else(|| no_cursor(name))
+    }
+
+    pub(super) fn add_portal(&mut self, name: String, portal: Portal) -> Result<()> {
+        if self.portals.contains_key(&name) {
+            return Err(Failure::new("42P03", format!("cursor \"{name:.100}\" already exists")));
+        }
+        if self.portals.len() >= MAX_PORTALS {
+            return Err(Failure::new(
+                LIMIT_EXCEEDED,
+                format!("a connection may have {MAX_PORTALS} portals and cursors: close some"),
+            ));
+        }
+        self.portals.insert(name, portal);
+        Ok(())
+    }
+
+    pub(super) fn end_transaction(&mut self, is_commit: bool) -> Result<()> {
+        self.portals.retain(|_, portal| portal.is_held && (!std::mem::take(&mut portal.is_new) || is_commit));
+        self.session.end(is_commit)
+    }
+
+    pub(super) fn check_not_failed(&self, command: &Command) -> Result<()> {
+        if self.session.status == TransactionStatus::Error
+            && !matches!(command, Command::End { .. } | Command::RollbackTo(_) | Command::Empty)
+        {
+            return Err(Failure::new("25P02", "current transaction is aborted, commands ignored until end of transaction block"));
+        }
+        Ok(())
+    }
+
+    /// The columns of a command that the door answers itself.
+    pub(super) fn local_schema(&self, command: &Command) -> Result<Option<SchemaRef>> {
+        Ok(match command {
+            Command::Show(name) => Some(self.show(name.as_deref())?.schema),
+            Command::Fetch { name, is_move: false, .. } => {
+                self.portals.get(name).and_then(|cursor| Some(Arc::clone(&cursor.rows.as_ref()?.schema)))
+            }
+            _ => None,
+        })
+    }
+
+    fn show(&self, name: Option<&str>) -> Result<Rows> {
+        let settings = &self.session.settings;
+        if let Some(name) = name {
+            let (own, value) = settings.find(name)?;
+            return Rows::of_texts(vec![(if own.eq_ignore_ascii_case(name) { own } else { name }, vec![value])]);
+        }
+        let all = settings.all();
+        let (names, values) = all.iter().map(|(name, value)| (name.as_str(), value.as_str())).unzip();
+        Rows::of_texts(vec![("name", names), ("setting", values), ("description", vec![""; all.len()])])
+    }
+
+    async fn start_query(&mut self, sql: &str, text: &str) -> Result<Rows> {
+        let port = &self.registration.port;
+        let caller = self.session.reader(&port.access)?;
+        let response = Response::start(&port.sql, Handle::of(sql), text, &caller).await?;
+        Rows::new(response, caller.time_zone()?.as_deref().unwrap_or("UTC"))
+    }
+
+    /// Starts a portal that returns rows, unless it runs already.
+    async fn start(&mut self, portal: &mut Portal) -> Result<()> {
+        self.check_not_failed(&portal.command)?;
+        let mut rows = match (&portal.rows, &portal.command) {
+            (None, Command::Query(sql)) => self.start_query(sql, &portal.text).await?,
+            (None, Command::Show(name)) => self.show(name.as_deref())?,
+            _ => return Ok(()),
+        };
+        if let Some((types, has_parameters)) = &portal.described {
+            rows.send_as(types, *has_parameters)?;
+        }
+        portal.rows = Some(rows);
+        Ok(())
+    }
+
+    /// A query starts here, which spares planning it twice.
+    pub(super) async fn describe_portal(&mut self, name: String) -> Result<()> {
+        let mut portal = self.take_portal(&name)?;
+        let timeout = self.session.settings.timeout();
+        within(timeout, self.start(&mut portal)).await?;
+        match (&portal.rows, self.local_schema(&portal.command)?) {
+            (Some(rows), _) => rows::describe(&rows.schema, &rows.types, &portal.formats, &mut self.writer)?,
+            (None, Some(schema)) => rows::describe(&schema, &rows::types(&schema), &portal.formats, &mut self.writer)?,
+            (None, None) => self.writer.send(&NoData::new())?,
+        }
+        self.portals.insert(name, portal);
+        Ok(())
+    }
+
+    /// A simple query describes its rows itself.
+    pub(super) async fn execute(&mut self, portal: &mut Portal, limit: Option<u64>, is_simple: bool) -> Result<()> {
+        let timeout = self.session.settings.timeout();
+        match within(timeout, self.run(portal, limit, is_simple)).await? {
+            Some(tag) if tag.is_empty() => self.writer.send(&EmptyQueryResponse::new()),
+            Some(tag) => self.writer.send(&CommandComplete::new(tag)),
+            None => self.writer.send(&PortalSuspended::new()),
+        }
+    }
+
+    /// Returns the tag of its completion, or `None` if it has more rows.
+    async fn run(&mut self, portal: &mut Portal, limit: Option<u64>, is_simple: bool) -> Result<Option<String>> {
+        self.start(portal).await?;
+        if let Some(rows) = &mut portal.rows {
+            if is_simple {
+                rows::describe(&rows.schema, &rows.types, &portal.formats, &mut self.writer)?;
+            }
+            let count = rows.send(limit.unwrap_or(u64::MAX), &portal.formats, &mut self.writer).await?;
+            self.session.apply_requests()?;
+            let tag = if matches!(portal.command, Command::Show(_)) { "SHOW".to_owned() } else { format!("SELECT {count}") };
+            return Ok((Some(count) != limit).then_some(tag));
+        }
+        // Nothing runs twice.
+        let tag = match std::mem::replace(&mut portal.command, Command::Empty) {
+            Command::Change(sql, tag) => {
+                let port = &self.registration.port;
+                let caller = self.session.writer(&port.access)?;
+                let count = response::change(&port.sql, Handle::of(sql), &portal.text, &caller).await?;
+                self.session.record_change();
+                tag.replace("{}", &count.to_string())
+            }
+            Command::Copy(sql, format) => {
+                format!("COPY {}", self.start_query(&sql, &portal.text).await?.copy(&format, &mut self.writer).await?)
+            }
+            Command::Declare { name, query, is_binary, is_held } => {
+                if !is_held {
+                    self.session.check_in_transaction("DECLARE CURSOR")?;
+                }
+                let bytes = RequestBytes::new(&self.budget);
+                bytes.grow(ENTRY_BYTES + name.len() + portal.text.len() + query.len())?;
+                let mut cursor = Portal::new(Arc::clone(&portal.text), Command::Query(query), bytes);
+                cursor.formats = Formats(vec![is_binary.into()]);
+                cursor.is_held = is_held;
+                self.start(&mut cursor).await?;
+                self.add_portal(name, cursor)?;
+                "DECLARE CURSOR".to_owned()
+            }
+            Command::Fetch { name, count, is_move } => {
+                let mut cursor = self.take_portal(&name)?;
+                self.start(&mut cursor).await?;
+                let rows = cursor.rows.as_mut().ok_or_else(|| no_cursor(&name))?;
+                let formats = if is_simple { &cursor.formats } else { &portal.formats };
+                if is_simple && !is_move {
+                    rows::describe(&rows.schema, &rows.types, formats, &mut self.writer)?;
+                }
+                let limit = count.unwrap_or(u64::MAX);
+                let count = if is_move {
+                    rows.skip(limit, &mut self.writer).await?
+                } else {
+                    rows.send(limit, formats, &mut self.writer).await?
+                };
+                self.portals.insert(name, cursor);
+                format!("{} {count}", if is_move { "MOVE" } else { "FETCH" })
+            }
+            command => self.change_session(command)?.to_owned(),
+        };
+        Ok(Some(tag))
+    }
+
+    fn change_session(&mut self, command: Command) -> Result<&'static str> {
+        let session = &mut self.session;
+        Ok(match command {
+            Command::Set { name, value, is_local } => session.settings.set(&name, value.as_deref(), is_local).map(|()| "SET")?,
+            Command::Reset(Some(name)) => session.settings.set(&name, None, false).map(|()| "RESET")?,
+            Command::Reset(None) => {
+                session.settings.reset_all();
+                "RESET"
+            }
+            Command::Close(Some(name)) => self.take_portal(&name).map(|_| "CLOSE CURSOR")?,
+            Command::Close(None) => {
+                self.portals.clear();
+                "CLOSE CURSOR ALL"
+            }
+            Command::Deallocate(Some(name)) => {
+                let missing = || Failure::new("26000", format!("prepared statement \"{name:.100}\" does not exist"));
+                self.statements.remove(&name).map(|_| "DEALLOCATE").ok_or_else(missing)?
+            }
+            Command::Deallocate(None) => {
+                self.statements.retain(|name, _| name.is_empty());
+                "DEALLOCATE ALL"
+            }
+            Command::DiscardAll => {
+                session.settings.reset_all();
+                self.statements.retain(|name, _| name.is_empty());
+                self.portals.clear();
+                "DISCARD ALL"
+            }
+            Command::Begin { is_read_only } => {
+                if std::mem::replace(&mut session.status, TransactionStatus::Transaction) != TransactionStatus::Idle {
+                    self.writer.warn("25001", "there is already a transaction in progress")?;
+                }
+                is_read_only
+                    .map(|is_on| session.settings.set(READ_ONLY, Some(&is_on.to_string()), true))
+                    .transpose()
+                    .map(|_| "BEGIN")?
+            }
+            Command::End { is_commit, is_chained } => {
+                if session.status == TransactionStatus::Idle {
+                    self.writer.warn("25P01", "there is no transaction in progress")?;
+                }
+                let is_commit = is_commit && session.status != TransactionStatus::Error;
+                self.end_transaction(is_commit)?;
+                if is_chained {
+                    self.session.status = TransactionStatus::Transaction;
+                }
+                if is_commit { "COMMIT" } else { "ROLLBACK" }
+            }
+            Command::Savepoint(name) => session.save(name, RequestBytes::new(&self.budget)).map(|()| "SAVEPOINT")?,
+            Command::Release(name) => session.leave(&name, false).map(|()| "RELEASE")?,
+            Command::RollbackTo(name) => session.leave(&name, true).map(|()| "ROLLBACK")?,
+            Command::Nothing(tag) => tag,
+            _ => "",
+        })
+    }
+}
+
+async fn within<T>(timeout: Option<std::time::Duration>, work: impl Future<Output = Result<T>>) -> Result<T> {
+    let Some(timeout) = timeout else { return work.await };
+    tokio::time::timeout(timeout, work)
+        .await
+        .map_err(|_| Failure::new(CANCELLED, "canceling statement due to statement timeout"))?
+}

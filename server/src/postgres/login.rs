@@ -1,0 +1,160 @@
+//! From a new connection to a session: TLS, the start-up message, and the password. Or a cancel request, which needs no login.
+//!
+//! Nothing is read ahead here, so nothing that arrived in clear text is taken for a part of the encrypted stream.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue};
+use pgwire::messages::response::ErrorResponse;
+use pgwire::messages::startup::{Authentication, NegotiateProtocolVersion, Startup};
+use pgwire::messages::{DecodeContext, Message};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio_util::either::Either;
+
+use super::PostgresPort;
+use super::connection::Connection;
+use super::failure::{Failure, NOT_SUPPORTED, PROTOCOL_VIOLATION, Result};
+use super::session::Session;
+use super::settings::Settings;
+use super::wire::{self, Reader};
+use crate::access::{Caller, ConnectionInfo, Port, SecureStream};
+use crate::sql::CATALOG;
+
+/// What a first message has in place of the protocol's version.
+const CANCEL_REQUEST: u32 = 80_877_102;
+const TLS_REQUEST: u32 = 80_877_103;
+const GSS_REQUEST: u32 = 80_877_104;
+const MAX_STARTUP_BYTES: usize = 10_000;
+/// Tokens that list many groups reach 16 KB.
+const MAX_PASSWORD_BYTES: usize = 32 << 10;
+
+/// `None` if the connection has ended. The client has then been told why.
+pub(super) async fn log_in(
+    port: &Arc<PostgresPort>,
+    stream: TcpStream,
+    address: SocketAddr,
+) -> Option<(Box<Connection>, Reader)> {
+    // Without it a small response waits 40 ms.
+    let _ = stream.set_nodelay(true);
+    let mut stream: SecureStream = Either::Left(stream);
+    let mut client = ConnectionInfo::plain(address);
+    let mut requests = 0;
+    let admitted = loop {
+        let packet = match read_packet(&mut stream, MAX_STARTUP_BYTES).await {
+            Ok(packet) => packet,
+            Err(failure) => break Err(failure),
+        };
+        let words: Vec<i32> = packet.as_chunks().0.iter().take(5).map(|word| i32::from_be_bytes(*word)).collect();
+        requests += 1;
+        match (&words[1..], port.access.tls_acceptor(Port::Postgres), stream) {
+            (&[code, process_id, secret], ..) if code as u32 == CANCEL_REQUEST => {
+                port.cancel(process_id, secret);
+                return None;
+            }
+            (&[code], Some(acceptor), Either::Left(mut plain)) if code as u32 == TLS_REQUEST => {
+                plain.write_u8(b'S').await.ok()?;
+                let encrypted = acceptor.accept(plain).await.ok()?;
+                client = ConnectionInfo::encrypted(address, &encrypted);
+                stream = Either::Right(Box::new(encrypted));
+            }
+            (&[code], _, unchanged) if [TLS_REQUEST, GSS_REQUEST].contains(&(code as u32)) && requests <= 2 => {
+                stream = unchanged;
+                stream.write_u8(b'N').await.ok()?;
+            }
+            (.., unchanged) => {
+                stream = unchanged;
+                break admit(port, &mut stream, &client, packet).await;
+            }
+        }
+    };
+    match admitted {
+        Ok((session, registration)) => {
+            let budget = port.request_budget.connection();
+            let (reader, writer) = wire::split(stream, &budget, port.bounds.reader_timeout);
+            Some((Box::new(Connection::new(registration, session, writer, budget)), reader))
+        }
+        Err(failure) => {
+            tracing::debug!(%address, cause = failure.message, "a login to the PostgreSQL port failed");
+            let _ = send(&mut stream, &ErrorResponse::new(failure.fields("FATAL"))).await;
+            let _ = stream.shutdown().await;
+            None
+        }
+    }
+}
+
+/// A message from its length on.
+async fn read_packet(stream: &mut SecureStream, max_bytes: usize) -> Result<BytesMut> {
+    let length = stream.read_u32().await?;
+    if !(5..=max_bytes).contains(&(length as usize)) {
+        return Err(Failure::new(
+            PROTOCOL_VIOLATION,
+            format!("a message of {length} bytes before the login; at most {max_bytes} are read"),
+        ));
+    }
+    let mut packet = BytesMut::zeroed(length as usize);
+    packet[..4].copy_from_slice(&length.to_be_bytes());
+    stream.read_exact(&mut packet[4..]).await?;
+    Ok(packet)
+}
+
+async fn send(stream: &mut SecureStream, message: &impl Message) -> Result<()> {
+    let mut bytes = BytesMut::new();
+    message.encode(&mut bytes)?;
+    stream.write_all(&bytes).await?;
+    Ok(stream.flush().await?)
+}
+
+async fn admit(
+    port: &Arc<PostgresPort>,
+    stream: &mut SecureStream,
+    client: &ConnectionInfo,
+    mut packet: BytesMut,
+) -> Result<(Session, super::Registration)> {
+    let startup = Startup::decode(&mut packet, &DecodeContext::default()).ok().flatten();
+    let Startup { protocol_number_minor, mut parameters, .. } =
+        startup.ok_or_else(|| Failure::new(NOT_SUPPORTED, "this port speaks version 3.0 of PostgreSQL's protocol"))?;
+    let extensions: Vec<String> = parameters.extract_if(.., |name, _| name.starts_with("_pq_.")).map(|(name, _)| name).collect();
+    if protocol_number_minor > 0 || !extensions.is_empty() {
+        send(stream, &NegotiateProtocolVersion::new(Startup::PROTOCOL_VERSION_3_0, extensions)).await?;
+    }
+    let caller = authenticate(port, stream, client).await?;
+    let registration = port.register()?;
+    let user = parameters.remove("user").unwrap_or_default();
+    let asked = parameters.remove("database").filter(|name| !name.is_empty()).unwrap_or_else(|| CATALOG.to_owned());
+    let mut databases = std::iter::once(CATALOG.to_owned()).chain(port.sql.external_catalogs(&caller).names());
+    let database = databases.find(|name| name.eq_ignore_ascii_case(&asked)).ok_or_else(|| {
+        Failure::new("3D000", format!("database \"{asked}\" does not exist: connect to {CATALOG}, or to a catalog by its name"))
+    })?;
+    let user = if port.access.is_open() { &user } else { caller.name() };
+    let settings = Settings::at_login(user, registration.process_id, parameters)?;
+    Ok((Session::new(caller, database, settings), registration))
+}
+
+/// The user's name means nothing, as for HTTP's Basic credentials.
+async fn authenticate(port: &PostgresPort, stream: &mut SecureStream, client: &ConnectionInfo) -> Result<Caller> {
+    let mut headers = HeaderMap::new();
+    if (port.access.is_open() || client.certificate.is_some())
+        && let Ok(caller) = port.access.authenticate(&headers, client).await
+    {
+        return Ok(caller);
+    }
+    // Before the client can send it.
+    if !port.access.takes_credentials(client) {
+        let message = "a password is not taken over a connection that is not encrypted: connect with sslmode=verify-full, and give the server a \
+                       certificate. Or set `plaintext = true` in its [access] if something else encrypts";
+        return Err(Failure::new("28000", message));
+    }
+    send(stream, &Authentication::CleartextPassword).await?;
+    if stream.read_u8().await? != b'p' {
+        return Err(Failure::new(PROTOCOL_VIOLATION, "expected a password"));
+    }
+    let packet = read_packet(stream, MAX_PASSWORD_BYTES).await?;
+    let bearer = HeaderValue::from_bytes(&[b"Bearer ", packet[4..].strip_suffix(&[0]).unwrap_or_default().trim_ascii()].concat());
+    headers.extend(bearer.ok().map(|bearer| (AUTHORIZATION, bearer)));
+    let refused = |error| Failure { message: format!("password authentication failed: {error}"), ..Failure::from(error) };
+    port.access.authenticate(&headers, client).await.map_err(refused)
+}

@@ -1,0 +1,239 @@
+//! A result on its way to the client. It holds one batch, and asks for the next only once the socket has taken that.
+
+use std::io::Write as _;
+use std::sync::Arc;
+
+use arrow::array::timezone::Tz;
+use arrow::array::{ArrayRef, RecordBatch, StringArray};
+use arrow::datatypes::{DataType, Schema, SchemaRef};
+use flightcache_postgres::values::{Column, Value};
+use flightcache_postgres::{Scalar, Type};
+use flightcache_proto::Error;
+use pgwire::messages::copy::{CopyDone, CopyOutResponse};
+use pgwire::messages::data::{FieldDescription, RowDescription};
+
+use super::copy::{BINARY_HEADER, CopyFormat};
+use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, NOT_SUPPORTED, PROTOCOL_VIOLATION, Result};
+use super::wire::Writer;
+use crate::response::Response;
+
+/// The format of each column, as `Bind` states it: none for text, or one for all.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Formats(pub(super) Vec<i16>);
+
+impl Formats {
+    pub(super) fn is_binary(&self, at: usize) -> bool {
+        self.0.get(at).or(self.0.first()) == Some(&1)
+    }
+
+    pub(super) fn check(&self, count: usize) -> Result<()> {
+        if self.0.len() > 1 && self.0.len() != count || self.0.iter().any(|code| !(0..=1).contains(code)) {
+            return Err(Failure::new(
+                PROTOCOL_VIOLATION,
+                format!("bind message has {} formats for {count} values", self.0.len()),
+            ));
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn types(schema: &Schema) -> Vec<Type> {
+    schema.fields().iter().map(|field| Type::of_field(field)).collect()
+}
+
+pub(super) fn describe(schema: &Schema, types: &[Type], formats: &Formats, writer: &mut Writer) -> Result<()> {
+    check_width(schema)?;
+    let fields = schema.fields().iter().zip(types).enumerate().map(|(at, (field, sent_as))| {
+        let modifier = if sent_as.scalar == Scalar::Numeric { Type::modifier(field.data_type()) } else { -1 };
+        let name = field.name().replace('\0', "\u{fffd}");
+        FieldDescription::new(name, 0, 0, sent_as.oid(), sent_as.bytes(), modifier, formats.is_binary(at).into())
+    });
+    writer.send(&RowDescription::new(fields.collect()))
+}
+
+fn check_width(schema: &Schema) -> Result<()> {
+    i16::try_from(schema.fields().len()).map(drop).map_err(|_| Failure::new(LIMIT_EXCEEDED, "a result may have 32,767 columns"))
+}
+
+pub(super) struct Rows {
+    pub(super) schema: SchemaRef,
+    pub(super) types: Vec<Type>,
+    zone: Tz,
+    source: Source,
+    columns: Vec<Column>,
+    /// Those of the columns' rows that are not sent yet.
+    left: std::ops::Range<usize>,
+    has_warned: bool,
+}
+
+enum Source {
+    Running(Box<Response>),
+    Batch(RecordBatch),
+    Ended,
+    TimedOut,
+}
+
+impl Rows {
+    pub(super) fn new(response: Response, zone: &str) -> Result<Self> {
+        Self::of(Arc::clone(&response.schema), Source::Running(Box::new(response)), zone)
+    }
+
+    pub(super) fn of_texts(columns: Vec<(&str, Vec<&str>)>) -> Result<Self> {
+        let columns = columns.into_iter().map(|(name, texts)| (name, Arc::new(StringArray::from(texts)) as ArrayRef));
+        let batch = RecordBatch::try_from_iter(columns).map_err(|e| Error::internal(e.to_string()))?;
+        Self::of(batch.schema(), Source::Batch(batch), "UTC")
+    }
+
+    fn of(schema: SchemaRef, source: Source, zone: &str) -> Result<Self> {
+        check_width(&schema)?;
+        let zone = zone.parse().map_err(|_| Error::internal(format!("no time zone {zone}")))?;
+        Ok(Self { types: types(&schema), schema, zone, source, columns: Vec::new(), left: 0..0, has_warned: false })
+    }
+
+    /// The client decodes by the types that it was told for the statement. A parameter's value may have changed one, as NaN or NULL does.
+    pub(super) fn send_as(&mut self, described: &[Type], has_parameters: bool) -> Result<()> {
+        let holds = |((told, own), field): ((&Type, &Type), &Arc<arrow::datatypes::Field>)| {
+            let is_wider =
+                told.is_text() || own.is_number() && matches!(told.scalar, Scalar::Numeric | Scalar::Float8) && !told.is_array;
+            told == own || *field.data_type() == DataType::Null || has_parameters && is_wider
+        };
+        if described.len() != self.types.len() || !described.iter().zip(&self.types).zip(self.schema.fields()).all(holds) {
+            return Err(Failure::new(NOT_SUPPORTED, "cached plan must not change result type"));
+        }
+        self.types = described.to_vec();
+        Ok(())
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        matches!(self.source, Source::Running(_))
+    }
+
+    /// Stops the statement of a client that reads no more.
+    pub(super) fn time_out(&mut self) {
+        if self.is_running() {
+            self.source = Source::TimedOut;
+            self.columns = Vec::new();
+            self.left = 0..0;
+        }
+    }
+
+    /// Sends up to `limit` rows. Returns their count.
+    pub(super) async fn send(&mut self, limit: u64, formats: &Formats, writer: &mut Writer) -> Result<u64> {
+        formats.check(self.types.len())?;
+        self.each(limit, writer, |row, writer| writer.send_with(b'D', |out| row.write_fields(formats, out))).await
+    }
+
+    pub(super) async fn skip(&mut self, limit: u64, writer: &mut Writer) -> Result<u64> {
+        self.each(limit, writer, |_, _| Ok(0)).await
+    }
+
+    /// Sends all rows, each in a message of its own.
+    pub(super) async fn copy(&mut self, format: &CopyFormat, writer: &mut Writer) -> Result<u64> {
+        let code = i8::from(matches!(format, CopyFormat::Binary));
+        writer.send(&CopyOutResponse::new(code, self.types.len() as i16, vec![code.into(); self.types.len()]))?;
+        let count = match format {
+            CopyFormat::Binary => {
+                let mut header = BINARY_HEADER;
+                let binary = Formats(vec![1]);
+                let count = self.each(u64::MAX, writer, |row, writer| {
+                    writer.send_with(b'd', |out| {
+                        out.extend_from_slice(std::mem::take(&mut header));
+                        row.write_fields(&binary, out)
+                    })
+                });
+                let count = count.await?;
+                writer.send_with(b'd', |out| Ok(out.write_all(&[header, &[0xff, 0xff]].concat())?))?;
+                count
+            }
+            CopyFormat::Lines(lines) => {
+                if lines.has_header {
+                    let names = self.schema.fields().iter().map(|field| (Value::Text(field.name()), Scalar::Text.into()));
+                    writer.send_with(b'd', |out| lines.write(names, true, out))?;
+                }
+                self.each(u64::MAX, writer, |row, writer| writer.send_with(b'd', |out| lines.write(row.values(), false, out)))
+                    .await?
+            }
+        };
+        writer.send(&CopyDone::new()).map(|()| count)
+    }
+
+    /// `send` returns the bytes of a row.
+    async fn each(
+        &mut self,
+        limit: u64,
+        writer: &mut Writer,
+        mut send: impl FnMut(&Row<'_>, &mut Writer) -> Result<usize>,
+    ) -> Result<u64> {
+        let mut count = 0;
+        while count < limit && (!self.left.is_empty() || self.read_batch(writer).await?) {
+            let before = count;
+            let mut bytes = 0;
+            while count < limit
+                && !writer.is_full()
+                && let Some(at) = self.left.next()
+            {
+                bytes += send(&Row { rows: self, at }, writer)?;
+                count += 1;
+            }
+            if let Source::Running(response) = &self.source {
+                response.count(count - before, bytes);
+            }
+            if writer.is_full() {
+                writer.flush().await?;
+                tokio::task::consume_budget().await;
+            }
+        }
+        Ok(count)
+    }
+
+    /// Returns whether there was another batch.
+    async fn read_batch(&mut self, writer: &mut Writer) -> Result<bool> {
+        self.columns.clear();
+        let batch = match &mut self.source {
+            Source::Running(response) => response.next().await?,
+            Source::Batch(batch) => Some(batch.clone()),
+            Source::Ended => None,
+            Source::TimedOut => {
+                return Err(Failure::new(CANCELLED, "the cursor was closed, as nothing was fetched from it for too long"));
+            }
+        };
+        if batch.is_none() || !self.is_running() {
+            self.source = Source::Ended;
+        }
+        let Some(batch) = batch else { return Ok(false) };
+        for (field, array) in self.schema.fields().iter().zip(batch.columns()) {
+            let column = Column::new(field, array, Some(self.zone))
+                .map_err(|e| Error::invalid(format!("column {:?}: {e}", field.name())))?;
+            let column = column.in_microseconds();
+            if column.is_truncated && !std::mem::replace(&mut self.has_warned, true) {
+                let message = format!(
+                    "column {:?} has nanoseconds, and PostgreSQL's types have microseconds: cast it to text for all digits",
+                    field.name()
+                );
+                writer.warn("01004", &message)?;
+            }
+            self.columns.push(column);
+        }
+        self.left = 0..batch.num_rows();
+        Ok(true)
+    }
+}
+
+struct Row<'a> {
+    rows: &'a Rows,
+    at: usize,
+}
+
+impl Row<'_> {
+    fn values(&self) -> impl ExactSizeIterator<Item = (Value<'_>, Type)> {
+        self.rows.columns.iter().zip(&self.rows.types).map(|(column, sent_as)| (column.value(self.at), *sent_as))
+    }
+
+    fn write_fields(&self, formats: &Formats, out: &mut Vec<u8>) -> Result<()> {
+        out.extend_from_slice(&(self.rows.types.len() as u16).to_be_bytes());
+        for (at, (value, sent_as)) in self.values().enumerate() {
+            value.write_field(sent_as, formats.is_binary(at), out)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,163 @@
+//! A connection's caller, settings and transaction.
+//!
+//! A transaction only groups settings and cursors: each query reads its own snapshot, and changes are refused within one. Outside of one, the
+//! statements up to the next `ReadyForQuery` form an implicit transaction. Changes are allowed there, and no error or `ROLLBACK` hides that
+//! they stay.
+
+use std::sync::{Arc, PoisonError};
+
+use flightcache_base::caller::{PostgresSession, Session as CallerSession, Transactions};
+use flightcache_postgres::split_names;
+use pgwire::messages::response::TransactionStatus;
+
+use super::failure::{Failure, NOT_SUPPORTED, Result};
+use super::settings::{READ_ONLY, SEARCH_PATH, Settings};
+use crate::access::{Access, Caller};
+use crate::flight::RequestBytes;
+use crate::sql::{CATALOG, SCHEMA};
+
+pub(super) struct Session {
+    caller: Caller,
+    database: String,
+    pub(super) settings: Settings,
+    /// As they were when the transaction began.
+    before: Settings,
+    /// What statements see, and the settings that it was made of.
+    shown: Option<(Arc<CallerSession>, Settings)>,
+    transactions: Arc<Transactions>,
+    pub(super) status: TransactionStatus,
+    savepoints: Vec<(String, Settings, RequestBytes)>,
+    /// The implicit transaction has made a change.
+    has_changed: bool,
+}
+
+impl Session {
+    pub(super) fn new(caller: Caller, database: String, settings: Settings) -> Self {
+        Self {
+            caller,
+            database,
+            before: settings.clone(),
+            settings,
+            shown: None,
+            transactions: Arc::default(),
+            status: TransactionStatus::Idle,
+            savepoints: Vec::new(),
+            has_changed: false,
+        }
+    }
+
+    /// The caller of a query, with the rights of now. The engine refuses it any change.
+    pub(super) fn reader(&mut self, access: &Access) -> Result<Caller> {
+        let caller = access.renew(&self.caller).map_err(|error| Failure::from(error).fatal())?;
+        let unchanged = self.shown.take().filter(|(_, settings)| *settings == self.settings);
+        let session = unchanged.map_or_else(|| self.for_statements(), |(session, _)| Ok(session))?;
+        self.shown = Some((Arc::clone(&session), self.settings.clone()));
+        let caller = caller.on(&self.transactions).in_session(session);
+        caller.transaction().set_read_only(true);
+        Ok(caller)
+    }
+
+    fn for_statements(&self) -> Result<Arc<CallerSession>> {
+        let session = PostgresSession {
+            database: self.database.clone(),
+            search_path: self.search_path(),
+            settings: self.settings.all(),
+            ..PostgresSession::default()
+        };
+        Ok(CallerSession::of_postgres(self.settings.zone()?, session))
+    }
+
+    /// The caller of a change, if the connection may make one now.
+    pub(super) fn writer(&mut self, access: &Access) -> Result<Caller> {
+        let refusal = if self.status != TransactionStatus::Idle {
+            "a change is refused inside a transaction, as ROLLBACK could not undo it: turn on autocommit"
+        } else if self.settings.get(READ_ONLY) == "on" {
+            "a change is refused in a read-only transaction"
+        } else if self.database != CATALOG || !self.search_path().iter().any(|schema| schema == SCHEMA) {
+            "changes are made in the schema public of the database flightcache only"
+        } else {
+            let caller = self.reader(access)?;
+            caller.transaction().set_read_only(false);
+            return Ok(caller);
+        };
+        Err(Failure::new("25006", refusal))
+    }
+
+    /// `pg_catalog` comes first anyway, and no user has a schema.
+    fn search_path(&self) -> Vec<String> {
+        let mut schemas = split_names(self.settings.get(SEARCH_PATH), ',');
+        schemas.retain(|schema| !["", "$user", "pg_catalog", "pg_temp"].contains(&schema.as_str()));
+        schemas
+    }
+
+    pub(super) fn record_change(&mut self) {
+        self.has_changed = true;
+    }
+
+    /// Applies a statement's calls of `set_config`.
+    pub(super) fn apply_requests(&mut self) -> Result<()> {
+        self.take_requests().into_iter().try_for_each(|(name, value, is_local)| self.settings.set(&name, Some(&value), is_local))
+    }
+
+    fn take_requests(&self) -> Vec<(String, String, bool)> {
+        let session = self.shown.as_ref().and_then(|(session, _)| session.postgres());
+        session
+            .map(|session| std::mem::take(&mut *session.requests.lock().unwrap_or_else(PoisonError::into_inner)))
+            .unwrap_or_default()
+    }
+
+    /// Takes an error into account, and adds to it what stays.
+    pub(super) fn fail(&mut self, failure: &mut Failure) {
+        self.take_requests();
+        if std::mem::take(&mut self.has_changed) {
+            failure.message.push_str(". The changes that were sent together with this statement, before it, stay");
+        }
+        if self.status == TransactionStatus::Idle {
+            self.settings = self.before.clone();
+        } else {
+            self.status = TransactionStatus::Error;
+        }
+    }
+
+    /// Ends the transaction, be it implicit or not. A rollback fails if there is a change that it cannot undo.
+    pub(super) fn end(&mut self, is_commit: bool) -> Result<()> {
+        if !is_commit {
+            self.settings = self.before.clone();
+        }
+        self.settings.end_transaction();
+        self.before = self.settings.clone();
+        self.status = TransactionStatus::Idle;
+        self.savepoints.clear();
+        if std::mem::take(&mut self.has_changed) && !is_commit {
+            return Err(Failure::new(NOT_SUPPORTED, "ROLLBACK has undone nothing: the changes before it took effect at once"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_in_transaction(&self, statement: &str) -> Result<()> {
+        if self.status == TransactionStatus::Idle {
+            return Err(Failure::new("25P01", format!("{statement} can only be used in transaction blocks")));
+        }
+        Ok(())
+    }
+
+    pub(super) fn save(&mut self, name: String, bytes: RequestBytes) -> Result<()> {
+        self.check_in_transaction("SAVEPOINT")?;
+        bytes.grow(size_of::<(String, Settings, RequestBytes)>() + name.len() + self.settings.bytes())?;
+        self.savepoints.push((name, self.settings.clone(), bytes));
+        Ok(())
+    }
+
+    /// Drops the savepoints after the latest of a name. It returns to that one, or else drops it too.
+    pub(super) fn leave(&mut self, name: &str, is_rollback: bool) -> Result<()> {
+        self.check_in_transaction(if is_rollback { "ROLLBACK TO SAVEPOINT" } else { "RELEASE SAVEPOINT" })?;
+        let at = self.savepoints.iter().rposition(|(known, ..)| known == name);
+        let at = at.ok_or_else(|| Failure::new("3B001", format!("savepoint \"{name:.100}\" does not exist")))?;
+        if is_rollback {
+            self.settings = self.savepoints[at].1.clone();
+            self.status = TransactionStatus::Transaction;
+        }
+        self.savepoints.truncate(at + usize::from(is_rollback));
+        Ok(())
+    }
+}

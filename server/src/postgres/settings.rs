@@ -1,0 +1,266 @@
+//! A connection's settings. Each is honoured, or accepted where it cannot change a result, or refused.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::failure::{Failure, LIMIT_EXCEEDED, NOT_SUPPORTED, Result};
+use crate::sql::canonical_time_zone;
+
+pub(super) const TIME_ZONE: &str = "TimeZone";
+pub(super) const SEARCH_PATH: &str = "search_path";
+pub(super) const READ_ONLY: &str = "transaction_read_only";
+pub(super) const DEFAULT_READ_ONLY: &str = "default_transaction_read_only";
+const TIMEOUT: &str = "statement_timeout";
+pub(super) const ONE_ISOLATION_LEVEL: &str =
+    "only READ COMMITTED is supported: each statement reads its own snapshot. Use VERSION AS OF to read one state twice";
+
+/// The client is told their values at the start, and when they change.
+pub(super) const REPORTED: [&str; 13] = [
+    "application_name",
+    "client_encoding",
+    "DateStyle",
+    DEFAULT_READ_ONLY,
+    "in_hot_standby",
+    "integer_datetimes",
+    "IntervalStyle",
+    "is_superuser",
+    "server_encoding",
+    "server_version",
+    "session_authorization",
+    "standard_conforming_strings",
+    TIME_ZONE,
+];
+
+/// Names and values of all that a connection has set.
+const MAX_BYTES: usize = 16 << 10;
+
+#[derive(Clone, Copy)]
+enum Takes {
+    Anything,
+    /// Only words of this list, which all mean the same.
+    Only(&'static str),
+    Boolean,
+    Zone,
+    Time,
+}
+
+const SETTINGS: [(&str, &str, Takes); 30] = [
+    (TIME_ZONE, "UTC", Takes::Zone),
+    (SEARCH_PATH, "\"$user\", public", Takes::Anything),
+    (TIMEOUT, "0", Takes::Time),
+    (READ_ONLY, "off", Takes::Boolean),
+    (DEFAULT_READ_ONLY, "off", Takes::Boolean),
+    ("application_name", "", Takes::Anything),
+    ("client_min_messages", "notice", Takes::Anything),
+    ("jit", "off", Takes::Anything),
+    // `SQL_ASCII` asks for no conversion.
+    ("client_encoding", "UTF8", Takes::Only("utf8 utf-8 unicode sql_ascii")),
+    // The order applies to dates such as 01/02/03 only, which are errors here.
+    ("DateStyle", "ISO, MDY", Takes::Only("iso mdy dmy ymd us european")),
+    ("IntervalStyle", "postgres", Takes::Only("postgres")),
+    ("extra_float_digits", "1", Takes::Only("1 2 3")),
+    ("bytea_output", "hex", Takes::Only("hex")),
+    ("standard_conforming_strings", "on", Takes::Only("on true")),
+    ("transaction_isolation", "read committed", Takes::Only("read committed uncommitted")),
+    ("default_transaction_isolation", "read committed", Takes::Only("read committed uncommitted")),
+    ("lc_numeric", "C", Takes::Only("c en_us.utf-8")),
+    ("lc_time", "C", Takes::Only("c en_us.utf-8")),
+    ("role", "none", Takes::Only("none")),
+    ("replication", "off", Takes::Only("off false 0")),
+    ("lc_collate", "C", Takes::Only("")),
+    ("lc_ctype", "C", Takes::Only("")),
+    ("default_table_access_method", "heap", Takes::Only("heap")),
+    ("in_hot_standby", "off", Takes::Only("")),
+    ("integer_datetimes", "on", Takes::Only("")),
+    ("is_superuser", "off", Takes::Only("")),
+    ("max_identifier_length", "63", Takes::Only("")),
+    ("max_index_keys", "32", Takes::Only("")),
+    ("server_encoding", "UTF8", Takes::Only("")),
+    ("server_version_num", "150000", Takes::Only("")),
+];
+
+/// The beginnings of the names that tune a `PostgreSQL` server, or what this one lacks.
+const WITHOUT_EFFECT: &str = "enable_ geqo jit_ log_ tcp_ idle_ max_parallel_ lock_timeout work_mem maintenance_work_mem temp_buffers \
+    plan_cache_mode random_page_cost effective_cache_size cursor_tuple_fraction join_collapse_limit from_collapse_limit synchronous_commit \
+    synchronize_seqscans row_security check_function_bodies escape_string_warning lc_messages lc_monetary xmloption transaction_timeout";
+
+type Values = BTreeMap<String, String>;
+
+/// Cheap to clone, which is how a transaction remembers them.
+#[derive(Clone, Debug)]
+pub(super) struct Settings {
+    /// What `RESET` returns to, beside the defaults.
+    at_login: Arc<Values>,
+    of_session: Arc<Values>,
+    /// They end with the transaction.
+    local: Arc<Values>,
+}
+
+impl PartialEq for Settings {
+    fn eq(&self, other: &Self) -> bool {
+        self.of_session == other.of_session && self.local == other.local
+    }
+}
+
+impl Settings {
+    /// `parameters` are those of the start-up message. Its `options` may have more, as `-c name=value`.
+    pub(super) fn at_login(user: &str, process_id: i32, mut parameters: Values) -> Result<Self> {
+        let options = parameters.remove("options").unwrap_or_default().replace("\\ ", "\0");
+        let mut values = Values::new();
+        for option in options.split_whitespace().filter(|option| *option != "-c") {
+            let setting = option.trim_start_matches("--").trim_start_matches("-c").split_once('=');
+            let (name, value) =
+                setting.ok_or_else(|| Failure::new(NOT_SUPPORTED, format!("the option {option} is not -c name=value")))?;
+            parameters.insert(name.replace('-', "_"), value.replace('\0', " "));
+        }
+        for (name, value) in &parameters {
+            values.extend([checked(name, value)?]);
+        }
+        let version = format!("{} (Flightcache {})", flightcache_postgres::VERSION, env!("CARGO_PKG_VERSION"));
+        let own = [
+            ("session_authorization", user.to_owned()),
+            ("server_version", version),
+            ("flightcache.backend_pid", process_id.to_string()),
+        ];
+        values.extend(own.map(|(name, value)| (name.to_owned(), value)));
+        Ok(Self { at_login: Arc::new(values), of_session: Arc::default(), local: Arc::default() })
+    }
+
+    /// By its name in any letter case: its own name, and its value.
+    pub(super) fn find(&self, name: &str) -> Result<(&str, &str)> {
+        let name =
+            if name.eq_ignore_ascii_case(READ_ONLY) && !self.local.contains_key(READ_ONLY) { DEFAULT_READ_ONLY } else { name };
+        self.layered().find(|(known, _)| known.eq_ignore_ascii_case(name)).ok_or_else(|| unknown(name))
+    }
+
+    pub(super) fn get(&self, name: &str) -> &str {
+        self.find(name).map_or("", |(_, value)| value)
+    }
+
+    pub(super) fn all(&self) -> Values {
+        self.layered().map(|(name, _)| (name.to_owned(), self.get(name).to_owned())).collect()
+    }
+
+    /// The value that holds comes first.
+    fn layered(&self) -> impl Iterator<Item = (&str, &str)> {
+        let set = [&self.local, &self.of_session, &self.at_login].into_iter().flat_map(|values| values.iter());
+        set.map(|(name, value)| (name.as_str(), value.as_str())).chain(SETTINGS.iter().map(|(name, value, _)| (*name, *value)))
+    }
+
+    /// No value resets it.
+    pub(super) fn set(&mut self, name: &str, value: Option<&str>, is_local: bool) -> Result<()> {
+        let reset = Self { of_session: Arc::default(), local: Arc::default(), ..self.clone() };
+        let (name, value) = match (value, reset.find(name)) {
+            (Some(value), _) => checked(name, value)?,
+            (None, Ok((own, value))) if own.eq_ignore_ascii_case(name) => (own.to_owned(), value.to_owned()),
+            (None, found) => checked(name, found.map_or("", |(_, value)| value))?,
+        };
+        if self.bytes() + name.len() + value.len() > MAX_BYTES {
+            return Err(Failure::new(LIMIT_EXCEEDED, format!("a connection's settings may have {MAX_BYTES} bytes")));
+        }
+        Arc::make_mut(&mut self.local).remove(&name);
+        Arc::make_mut(if is_local || name == READ_ONLY { &mut self.local } else { &mut self.of_session }).insert(name, value);
+        Ok(())
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.of_session.iter().chain(&*self.local).map(|(name, value)| name.len() + value.len() + 64).sum()
+    }
+
+    pub(super) fn reset_all(&mut self) {
+        self.of_session = Arc::default();
+        self.end_transaction();
+    }
+
+    pub(super) fn end_transaction(&mut self) {
+        if !self.local.is_empty() {
+            self.local = Arc::default();
+        }
+    }
+
+    pub(super) fn zone(&self) -> Result<Arc<str>> {
+        zone(self.get(TIME_ZONE))
+    }
+
+    pub(super) fn timeout(&self) -> Option<Duration> {
+        time(self.get(TIMEOUT)).filter(|timeout| !timeout.is_zero())
+    }
+}
+
+fn unknown(name: &str) -> Failure {
+    Failure::new("42704", format!("unrecognized configuration parameter \"{name:.100}\""))
+}
+
+/// The name and the value as they are shown.
+fn checked(name: &str, value: &str) -> Result<(String, String)> {
+    let lower = name.to_ascii_lowercase();
+    let Some(&(name, default, takes)) = SETTINGS.iter().find(|(known, ..)| known.eq_ignore_ascii_case(name)) else {
+        let is_users_own = lower.contains('.') && !lower.starts_with("flightcache.");
+        let has_no_effect = is_users_own || WITHOUT_EFFECT.split(' ').any(|start| lower.starts_with(start));
+        return match lower.as_str() {
+            "session_authorization" | "server_version" => {
+                Err(Failure::new("55P02", format!("parameter \"{lower}\" cannot be changed")))
+            }
+            _ if has_no_effect => Ok((lower, value.to_owned())),
+            _ => Err(unknown(name)),
+        };
+    };
+    let invalid = || Failure::new("22023", format!("invalid value for parameter \"{name}\": \"{value:.100}\""));
+    let words = value.to_ascii_lowercase();
+    let value = match takes {
+        Takes::Anything => value.replace('\0', "?"),
+        Takes::Only(list)
+            if words
+                .trim_matches('\'')
+                .split([',', ' '])
+                .all(|word| word.is_empty() || list.split(' ').any(|known| known == word)) =>
+        {
+            default.to_owned()
+        }
+        Takes::Only(_) if name.ends_with("isolation") => return Err(Failure::new(NOT_SUPPORTED, ONE_ISOLATION_LEVEL)),
+        Takes::Only(_) => {
+            return Err(Failure::new(
+                NOT_SUPPORTED,
+                format!("parameter \"{name}\" is \"{default}\", and cannot be \"{value:.100}\""),
+            ));
+        }
+        Takes::Boolean if ["on", "true", "yes", "1", "t"].contains(&words.as_str()) => "on".to_owned(),
+        Takes::Boolean => {
+            ["off", "false", "no", "0", "f"].contains(&words.as_str()).then(|| "off".to_owned()).ok_or_else(invalid)?
+        }
+        Takes::Zone => match zone(value).map_err(|_| invalid())? {
+            named if named.eq_ignore_ascii_case(value) && !named.starts_with(['+', '-']) => named.to_string(),
+            _ => value.to_owned(),
+        },
+        Takes::Time => time(value).map(|_| value.to_owned()).ok_or_else(invalid)?,
+    };
+    Ok((name.to_owned(), value))
+}
+
+/// Milliseconds, unless it has a unit.
+fn time(value: &str) -> Option<Duration> {
+    value.trim().parse().map(Duration::from_millis).ok().or_else(|| humantime::parse_duration(value).ok())
+}
+
+/// The zone at an offset east of UTC, as `PostgreSQL` spells it.
+pub(super) fn zone_of_offset(offset: &str) -> String {
+    format!("<{offset}>{}", opposite(offset))
+}
+
+fn opposite(offset: &str) -> String {
+    offset.strip_prefix('-').map_or_else(|| format!("-{}", offset.trim_start_matches('+')), |digits| format!("+{digits}"))
+}
+
+/// A number counts hours east of UTC. Other offsets count west, as POSIX has it: `UTC+3`, `-05:30`.
+fn zone(value: &str) -> Result<Arc<str>> {
+    let posix = value.rsplit_once('>').map_or_else(|| value.trim_start_matches(char::is_alphabetic), |(_, offset)| offset);
+    let east = match value.parse::<f64>() {
+        Ok(hours) => {
+            format!("{}{}:{:02}", if hours < 0.0 { '-' } else { '+' }, hours.abs().trunc(), (hours.abs().fract() * 60.0).round())
+        }
+        Err(_) if !posix.is_empty() && posix.chars().all(|c| c.is_ascii_digit() || "+-:".contains(c)) => opposite(posix),
+        Err(_) => value.to_owned(),
+    };
+    Ok(canonical_time_zone(&east)?)
+}

@@ -1,0 +1,189 @@
+//! The messages of a connection that has logged in. An idle connection holds no large buffer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use pgwire::messages::response::{ErrorResponse, NoticeResponse};
+use pgwire::messages::{DecodeContext, Message, PgWireFrontendMessage};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
+
+use super::failure::{Failure, LIMIT_EXCEEDED, PROTOCOL_VIOLATION, Result};
+use crate::access::SecureStream;
+use crate::flight::{RequestBudget, RequestBytes};
+
+/// As a request of Flight.
+const MAX_MESSAGE_BYTES: usize = 16 << 20;
+const READ_BYTES: usize = 4 << 10;
+/// What is read of the next messages while one is handled, to learn that the client has gone.
+const AHEAD_BYTES: usize = 16 << 10;
+/// Output is sent once there is so much.
+const WRITE_BYTES: usize = 64 << 10;
+/// A client may close its side and still wait for a short statement.
+const CLOSE_GRACE: Duration = Duration::from_secs(1);
+
+pub(super) struct Reader {
+    stream: ReadHalf<SecureStream>,
+    buffer: BytesMut,
+    /// Of the last message, until the next is asked for.
+    held: RequestBytes,
+    /// For the rest of a message that has begun.
+    timeout: Duration,
+}
+
+pub(super) struct Writer {
+    stream: WriteHalf<SecureStream>,
+    /// Whole messages, whenever a future of this connection may be dropped.
+    pub(super) buffer: Vec<u8>,
+    sent: usize,
+    timeout: Duration,
+}
+
+pub(super) fn split(stream: SecureStream, budget: &Arc<RequestBudget>, timeout: Duration) -> (Reader, Writer) {
+    let (input, output) = tokio::io::split(stream);
+    let reader = Reader { stream: input, buffer: BytesMut::new(), held: RequestBytes::new(budget), timeout };
+    (reader, Writer { stream: output, buffer: Vec::new(), sent: 0, timeout })
+}
+
+impl Reader {
+    /// The next message, or the error of one that is not UTF-8. Dropping the future loses nothing.
+    pub(super) async fn next(&mut self) -> Result<(PgWireFrontendMessage, Result<()>)> {
+        if self.buffer.is_empty() {
+            self.held.resize(0)?;
+            self.buffer = BytesMut::with_capacity(READ_BYTES);
+            self.read().await?;
+        }
+        let timed_out = |_| Failure::new(PROTOCOL_VIOLATION, "the rest of a message did not arrive").fatal();
+        let length = tokio::time::timeout(self.timeout, self.read_message()).await.map_err(timed_out)??;
+        let mut frame = self.buffer.split_to(length);
+        // The decoder would replace what is not UTF-8, and take a text without its end for an empty one.
+        let texts = match frame[0] {
+            b'Q' => 1,
+            b'P' => 2,
+            _ => 0,
+        };
+        let mut parts = frame[5..].splitn(texts + 1, |byte| *byte == 0);
+        let is_text = parts.by_ref().take(texts).filter(|text| str::from_utf8(text).is_ok()).count() == texts;
+        if parts.next().is_none_or(|rest| texts == 1 && !rest.is_empty()) {
+            return Err(Failure::new(PROTOCOL_VIOLATION, "invalid string in message").fatal());
+        }
+        let mut context = DecodeContext::default();
+        (context.awaiting_frontend_ssl, context.awaiting_frontend_startup) = (false, false);
+        let message = PgWireFrontendMessage::decode(&mut frame, &context)?;
+        let message = message.ok_or_else(|| Failure::new(PROTOCOL_VIOLATION, "invalid message").fatal())?;
+        Ok((message, if is_text { Ok(()) } else { Err(not_utf8()) }))
+    }
+
+    /// Returns the bytes of the first message, once they are all there.
+    async fn read_message(&mut self) -> Result<usize> {
+        while self.buffer.len() < 5 {
+            self.read().await?;
+        }
+        let length = u32::from_be_bytes([self.buffer[1], self.buffer[2], self.buffer[3], self.buffer[4]]) as usize;
+        if length < 4 || !b"QPBDECSHXdcf".contains(&self.buffer[0]) {
+            return Err(Failure::new(PROTOCOL_VIOLATION, format!("invalid message of type {}", self.buffer[0])).fatal());
+        }
+        if length > MAX_MESSAGE_BYTES {
+            return Err(Failure::new(
+                LIMIT_EXCEEDED,
+                format!("a message of {length} bytes; at most {MAX_MESSAGE_BYTES} are read"),
+            )
+            .fatal());
+        }
+        self.held.resize(length).map_err(|error| Failure::from(error).fatal())?;
+        self.buffer.reserve((length + 1).saturating_sub(self.buffer.len()));
+        while self.buffer.len() <= length {
+            self.read().await?;
+        }
+        Ok(length + 1)
+    }
+
+    async fn read(&mut self) -> Result<()> {
+        if self.buffer.len() == self.buffer.capacity() {
+            self.buffer.reserve(READ_BYTES);
+        }
+        match self.stream.read_buf(&mut self.buffer).await? {
+            0 => Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Completes if the client has gone.
+    pub(super) async fn closed(&mut self) -> Failure {
+        while self.buffer.len() < AHEAD_BYTES {
+            if let Err(failure) = self.read().await {
+                tokio::time::sleep(CLOSE_GRACE).await;
+                return failure;
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Ignores what the client still sends, for a moment. Closing with unread input would reset the connection, and lose the last error.
+    pub(super) async fn linger(mut self) {
+        self.buffer = BytesMut::new();
+        drop(self.held);
+        let _ = tokio::time::timeout(CLOSE_GRACE, tokio::io::copy(&mut self.stream, &mut tokio::io::sink())).await;
+    }
+}
+
+pub(super) fn not_utf8() -> Failure {
+    Failure::new("22021", "invalid byte sequence for encoding \"UTF8\"")
+}
+
+impl Writer {
+    pub(super) fn send(&mut self, message: &impl Message) -> Result<()> {
+        let mut bytes = BytesMut::new();
+        message.encode(&mut bytes)?;
+        self.buffer.extend_from_slice(&bytes);
+        Ok(())
+    }
+
+    /// Appends a message whose body `write` appends. Nothing stays of one that fails.
+    pub(super) fn send_with(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<usize> {
+        let start = self.buffer.len();
+        self.buffer.extend_from_slice(&[kind, 0, 0, 0, 0]);
+        let too_large = |_| Failure::new(LIMIT_EXCEEDED, "a row has more than 2 GiB");
+        let length = write(&mut self.buffer).and_then(|()| i32::try_from(self.buffer.len() - start - 1).map_err(too_large));
+        let length = length.inspect_err(|_| self.buffer.truncate(start))?;
+        self.buffer[start + 1..start + 5].copy_from_slice(&length.to_be_bytes());
+        Ok(length as usize + 1)
+    }
+
+    pub(super) fn fail(&mut self, failure: &Failure) -> Result<()> {
+        self.send(&ErrorResponse::new(failure.fields(if failure.is_fatal { "FATAL" } else { "ERROR" })))
+    }
+
+    pub(super) fn warn(&mut self, code: &'static str, message: &str) -> Result<()> {
+        self.send(&NoticeResponse::new(Failure::new(code, message).fields("WARNING")))
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.buffer.len() >= WRITE_BYTES
+    }
+
+    /// Waits until the client has taken all. Dropping the future loses nothing.
+    pub(super) async fn flush(&mut self) -> Result<()> {
+        let timed_out = |_| std::io::Error::from(std::io::ErrorKind::TimedOut);
+        while self.sent < self.buffer.len() {
+            match tokio::time::timeout(self.timeout, self.stream.write(&self.buffer[self.sent..])).await.map_err(timed_out)?? {
+                0 => return Err(std::io::Error::from(std::io::ErrorKind::WriteZero).into()),
+                written => self.sent += written,
+            }
+        }
+        self.buffer.clear();
+        self.sent = 0;
+        Ok(tokio::time::timeout(self.timeout, self.stream.flush()).await.map_err(timed_out)??)
+    }
+
+    pub(super) fn release_memory(&mut self) {
+        self.buffer.shrink_to(READ_BYTES);
+    }
+
+    /// Sends a last error, unless the client takes nothing.
+    pub(super) async fn close(mut self, failure: &Failure) {
+        let _ = self.fail(failure);
+        let _ = tokio::time::timeout(CLOSE_GRACE, self.flush()).await;
+        let _ = tokio::time::timeout(CLOSE_GRACE, self.stream.shutdown()).await;
+    }
+}

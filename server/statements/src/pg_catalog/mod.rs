@@ -1,0 +1,133 @@
+//! `PostgreSQL`'s catalog over the names that a statement's caller may read, and the functions that ask about its connection.
+//!
+//! Names are listed once for a statement. Only the tables of columns open anything (`columns.rs`).
+
+mod columns;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError};
+
+use datafusion::catalog::{MemTable, TableProvider};
+use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{Result as PlanResult, exec_err};
+use datafusion::execution::{FunctionRegistry as _, SessionState};
+use datafusion::logical_expr::{Expr, LogicalPlan, ScalarUDF, Volatility};
+use flightcache_base::caller::PostgresSession;
+use flightcache_postgres::catalog::{self, LOOKUP, Listing};
+use flightcache_postgres::{Scope, text_function};
+use flightcache_proto::Result;
+use flightcache_table::ViewDefinition;
+
+use self::columns::ColumnsTable;
+use super::catalog::StatementSchema;
+use super::error::from_datafusion;
+use super::{CATALOG, SCHEMA};
+
+const CURRENT_SETTING: &str = "current_setting";
+const SET_CONFIG: &str = "set_config";
+/// Calls of `set_config` in one statement.
+const MAX_REQUESTS: usize = 100;
+
+/// That of all views.
+pub(super) fn default_scope() -> Scope {
+    Scope { database: CATALOG.to_owned(), search_path: vec![SCHEMA.to_owned()], is_default: true }
+}
+
+pub(super) async fn table(names: &Arc<StatementSchema>, name: &str) -> PlanResult<Option<Arc<dyn TableProvider>>> {
+    // With a limit, tables would show only the columns of their first files. The statement is planned again without one.
+    let Some(table) = catalog::table(name).filter(|_| !names.cache().has_limit()) else { return Ok(None) };
+    let listing = names.listing().await;
+    Ok(Some(if table.relation_keys().is_empty() {
+        Arc::new(MemTable::try_new(Arc::clone(&table.schema), vec![vec![table.rows(&listing)?]])?)
+    } else {
+        Arc::new(ColumnsTable::new(table, listing, Arc::clone(names)))
+    }))
+}
+
+impl StatementSchema {
+    pub(super) fn scope(&self) -> Scope {
+        self.cache().caller().postgres().map_or_else(default_scope, |session| Scope {
+            database: session.database.clone(),
+            search_path: session.search_path.clone(),
+            is_default: session.database == CATALOG && session.search_path.iter().any(|schema| schema == SCHEMA),
+        })
+    }
+
+    /// Has a copy of a session plan `sql` in `PostgreSQL`'s dialect.
+    pub(super) async fn use_postgres(&self, state: &mut SessionState, scope: Scope, sql: &str) -> Result<()> {
+        let mut functions = self.cache().caller().postgres().map_or_else(Vec::new, |session| setting_functions(session).into());
+        if Listing::is_asked_by(sql) {
+            functions.push(self.listing().await.lookup());
+        }
+        let registered = functions.into_iter().try_for_each(|function| state.register_udf(Arc::new(function)).map(drop));
+        registered.and_then(|()| flightcache_postgres::use_dialect(state, scope)).map_err(|error| from_datafusion(&error))
+    }
+
+    /// Whether a plan has a function that holds what only this caller may see.
+    pub(super) fn is_private_to_session(&self, plan: &LogicalPlan) -> PlanResult<bool> {
+        if self.cache().caller().postgres().is_none() && !self.listing.initialized() {
+            return Ok(false);
+        }
+        let is_private = |expr: &Expr| {
+            Ok(matches!(expr, Expr::ScalarFunction(call) if [LOOKUP, CURRENT_SETTING, SET_CONFIG].contains(&call.name())))
+        };
+        let found = plan.apply_with_subqueries(|node| {
+            node.apply_expressions(|expr| {
+                Ok(if expr.exists(is_private)? { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+            })
+        });
+        Ok(found? == TreeNodeRecursion::Stop)
+    }
+
+    async fn listing(&self) -> Arc<Listing> {
+        let list = async || {
+            let scope = self.scope();
+            let names = if scope.database == CATALOG {
+                let query = |name: &str| Some(ViewDefinition::parse(&self.named(name).ok()??.text).ok()?.query);
+                BTreeMap::from([(
+                    SCHEMA.to_owned(),
+                    self.own_names().into_iter().map(|name| (name.clone(), query(&name))).collect(),
+                )])
+            } else {
+                let schemas = self.catalogs().table_names().await.remove(&scope.database).unwrap_or_default();
+                schemas
+                    .into_iter()
+                    .map(|(schema, tables)| (schema, tables.into_iter().map(|name| (name, None)).collect()))
+                    .collect()
+            };
+            let mut listing = Listing::new(&scope, &names);
+            listing.databases = std::iter::once(CATALOG.to_owned()).chain(self.catalogs().names()).collect();
+            listing.settings = self.cache().caller().postgres().map(|session| session.settings.clone()).unwrap_or_default();
+            Arc::new(listing)
+        };
+        Arc::clone(self.listing.get_or_init(list).await)
+    }
+}
+
+/// `current_setting(name[, missing_ok])`, and `set_config(name, value, is_local)`, which takes effect when its statement has ended.
+fn setting_functions(session: &Arc<PostgresSession>) -> [ScalarUDF; 2] {
+    let read = Arc::clone(session);
+    let current_setting = text_function(CURRENT_SETTING, Volatility::Immutable, move |arguments| {
+        let Some(name) = arguments[0] else { return Ok(None) };
+        match read.settings.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)) {
+            None if arguments.get(1) != Some(&Some("true")) => exec_err!("unrecognized configuration parameter \"{name:.100}\""),
+            found => Ok(found.map(|(_, value)| value.clone())),
+        }
+    });
+    let written = Arc::clone(session);
+    let set_config = text_function(SET_CONFIG, Volatility::Volatile, move |arguments| {
+        let [Some(name), Some(value), Some(is_local)] = *arguments else {
+            return exec_err!("set_config takes a name, a value and a boolean");
+        };
+        // The request outlives the statement's job.
+        flightcache_guard::exempt(|| {
+            let mut requests = written.requests.lock().unwrap_or_else(PoisonError::into_inner);
+            if requests.len() == MAX_REQUESTS || name.len() + value.len() > 64 << 10 {
+                return exec_err!("a statement takes {MAX_REQUESTS} calls of set_config, each of up to 64 KiB");
+            }
+            requests.push((name.to_owned(), value.to_owned(), is_local.starts_with('t')));
+            Ok(Some(value.to_owned()))
+        })
+    });
+    [current_setting, set_config]
+}

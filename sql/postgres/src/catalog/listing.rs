@@ -1,0 +1,132 @@
+//! The names that one caller sees in one database, and their OIDs.
+//!
+//! An OID is a hash of the name, so that all nodes and connections agree on it without a record.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use datafusion::common::{Result, exec_err};
+use datafusion::logical_expr::{ScalarUDF, Volatility};
+
+use super::{INFORMATION_SCHEMA, PG_CATALOG, TABLES};
+use crate::kernels::text_function;
+use crate::names::{quote_name, split_names};
+use crate::syntax::Scope;
+
+/// The function through which statements ask a listing.
+pub const LOOKUP: &str = "_pg_lookup";
+/// Lower OIDs are the system's.
+const FIRST_OID: u32 = 16_384;
+const FIRST_CATALOG_OID: usize = 12_000;
+
+#[derive(Debug)]
+pub struct Listing {
+    pub(super) database: String,
+    pub databases: Vec<String>,
+    pub settings: BTreeMap<String, String>,
+    pub(super) schemas: BTreeMap<String, u32>,
+    pub relations: Vec<Relation>,
+    /// The place of each relation.
+    by_oid: HashMap<u32, usize>,
+    search_path: Vec<String>,
+}
+
+/// A table or a view.
+#[derive(Debug)]
+pub struct Relation {
+    pub(super) oid: u32,
+    pub schema: String,
+    pub name: String,
+    /// A view's query.
+    pub(super) definition: Option<String>,
+    /// Its name alone finds it.
+    is_visible: bool,
+}
+
+/// FNV-1a, within the positive 32-bit integers that some clients read an OID as.
+pub(super) fn oid_of(name: &str) -> u32 {
+    let hash = name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    FIRST_OID + hash % (1 << 30)
+}
+
+impl Listing {
+    /// `names` has the tables of each schema, and for each view its query.
+    pub fn new(scope: &Scope, names: &BTreeMap<String, BTreeMap<String, Option<String>>>) -> Self {
+        let mut taken = HashSet::new();
+        let mut unique_oid = |name: &str| (oid_of(name)..u32::MAX).find(|oid| taken.insert(*oid)).unwrap_or_default();
+        let mut schemas = BTreeMap::from([(PG_CATALOG.to_owned(), 11), (INFORMATION_SCHEMA.to_owned(), 13_000)]);
+        let mut relations = Vec::new();
+        for (schema, tables) in names {
+            schemas.insert(schema.clone(), if schema == "public" { 2_200 } else { unique_oid(schema) });
+            for (name, definition) in tables {
+                let first =
+                    scope.search_path.iter().find(|schema| names.get(*schema).is_some_and(|tables| tables.contains_key(name)));
+                let oid = unique_oid(&format!("{schema}.{name}"));
+                relations.push(Relation {
+                    oid,
+                    schema: schema.clone(),
+                    name: name.clone(),
+                    definition: definition.clone(),
+                    is_visible: first == Some(schema),
+                });
+            }
+        }
+        Self {
+            database: scope.database.clone(),
+            databases: Vec::new(),
+            settings: BTreeMap::new(),
+            schemas,
+            by_oid: relations.iter().enumerate().map(|(at, relation)| (relation.oid, at)).collect(),
+            relations,
+            search_path: scope.search_path.clone(),
+        }
+    }
+
+    /// Whether a statement may call [`LOOKUP`].
+    pub fn is_asked_by(sql: &str) -> bool {
+        let has = |word: &str| sql.as_bytes().windows(word.len()).any(|window| window.eq_ignore_ascii_case(word.as_bytes()));
+        ["regclass", "regnamespace", "pg_table_is_visible", "pg_get_viewdef"].into_iter().any(has)
+    }
+
+    /// The function [`LOOKUP`]`(question, name or OID)`.
+    pub fn lookup(self: Arc<Self>) -> ScalarUDF {
+        text_function(LOOKUP, Volatility::Immutable, move |arguments| match arguments {
+            [Some(question), Some(key)] => self.answer(question, key),
+            _ => Ok(None),
+        })
+    }
+
+    fn answer(&self, question: &str, key: &str) -> Result<Option<String>> {
+        let number: Option<u32> = key.parse().ok();
+        let parts = split_names(key, '.');
+        if question.starts_with("schema") {
+            return match self.schemas.iter().find(|(name, oid)| number == Some(**oid) || parts == [name.as_str()]) {
+                Some((name, oid)) => Ok(Some(if question == "schema" { oid.to_string() } else { quote_name(name) })),
+                None if number.is_some() => Ok(Some(key.to_owned())),
+                None => exec_err!("schema \"{key:.100}\" does not exist"),
+            };
+        }
+        let named = |schema: &String, name: &String| {
+            self.relations.iter().find(|relation| relation.schema == *schema && relation.name == *name)
+        };
+        let relation = match (number, &parts[..]) {
+            (Some(oid), _) => self.by_oid.get(&oid).map(|at| &self.relations[*at]),
+            (None, [.., schema, name]) => named(schema, name),
+            (None, names) => self.search_path.iter().find_map(|schema| named(schema, names.first()?)),
+        };
+        let own = TABLES.iter().position(|table| table.name == parts.join(".").trim_start_matches("pg_catalog."));
+        Ok(match (question, relation) {
+            ("visible", _) => relation.map(|relation| relation.is_visible.to_string()),
+            ("definition", _) => relation.and_then(|relation| relation.definition.clone()),
+            ("relation name", Some(Relation { name, is_visible: true, .. })) => Some(quote_name(name)),
+            ("relation name", Some(Relation { schema, name, .. })) => {
+                Some(format!("{}.{}", quote_name(schema), quote_name(name)))
+            }
+            (_, Some(relation)) => Some(relation.oid.to_string()),
+            _ if number.is_some() => Some(key.to_owned()),
+            ("relation name", None) if own.is_some() => parts.last().cloned(),
+            _ if own.is_some() || question == "relation or null" => own.map(|at| (FIRST_CATALOG_OID + at).to_string()),
+            _ => return exec_err!("relation \"{key:.100}\" does not exist"),
+        })
+    }
+}

@@ -1,0 +1,261 @@
+//! The functions that plans call where the engine's own give other results. They are hidden, and all nodes have them.
+
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::{ArrayRef, AsArray as _, IntervalMonthDayNanoArray, StringArray, new_empty_array};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
+use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, internal_err};
+use datafusion::execution::{FunctionRegistry as _, SessionState};
+use datafusion::logical_expr::{
+    ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+};
+
+use crate::names::{quote_literal, quote_name};
+use crate::types::{INTERVAL, Scalar, Type};
+use crate::values::{self, Column, Numbers, Value};
+
+type Compute = dyn Fn(&[ArrayRef], &[FieldRef]) -> Result<ArrayRef> + Send + Sync;
+
+/// `(value, NULL of the wanted type, zone)`: converts a value by way of its text.
+pub(crate) static CONVERT: LazyLock<ScalarUDF> = LazyLock::new(|| function("_pg_convert", None, Volatility::Immutable, convert));
+/// `(value, NULL of JSON, zone)`
+pub(crate) static TO_JSON: LazyLock<ScalarUDF> = LazyLock::new(|| function("_pg_to_json", None, Volatility::Immutable, to_json));
+/// `(interval, factor, divisor)`
+pub(crate) static SCALE: LazyLock<ScalarUDF> =
+    LazyLock::new(|| function("_pg_scale", Some(INTERVAL), Volatility::Immutable, scale));
+/// `(double)`: to the nearest whole number, and halves to the even one.
+pub(crate) static ROUND: LazyLock<ScalarUDF> = LazyLock::new(|| {
+    function("_pg_round", Some(DataType::Float64), Volatility::Immutable, |arguments, _| {
+        Ok(Arc::new(
+            cast(&arguments[0], &DataType::Float64)?.as_primitive::<Float64Type>().unary::<_, Float64Type>(f64::round_ties_even),
+        ))
+    })
+});
+
+type OfTexts = fn(&[Option<&str>]) -> Result<Option<String>>;
+
+const TEXT_FUNCTIONS: [(&str, OfTexts); 8] = [
+    ("_pg_size_pretty", |arguments| Ok(arguments[0].and_then(|bytes| bytes.parse().ok()).map(size_pretty))),
+    ("_pg_quote_ident", |arguments| Ok(arguments[0].map(quote_name))),
+    ("_pg_quote_literal", |arguments| Ok(arguments[0].map(quote_literal))),
+    ("_pg_format", format),
+    ("_pg_like_escape", |arguments| Ok(arguments[0].zip(arguments.get(1).copied().flatten()).map(like_escape))),
+    ("_pg_format_type", |arguments| Ok(arguments[0].map(|oid| format_type(oid, arguments.get(1).copied().flatten())))),
+    ("_pg_to_regtype", |arguments| Ok(arguments[0].and_then(type_oid))),
+    ("_pg_regtype", |arguments| {
+        arguments[0]
+            .map(|name| type_oid(name).ok_or_else(|| exec_datafusion_err!("type \"{name:.100}\" does not exist")))
+            .transpose()
+    }),
+];
+
+/// Adds the functions to a session.
+pub fn register(state: &mut SessionState) -> Result<()> {
+    let of_texts = TEXT_FUNCTIONS.map(|(name, compute)| text_function(name, Volatility::Immutable, compute));
+    for function in [&CONVERT, &TO_JSON, &SCALE, &ROUND].map(|function| ScalarUDF::clone(function)).into_iter().chain(of_texts) {
+        state.register_udf(Arc::new(function))?;
+    }
+    Ok(())
+}
+
+/// A function that takes one or more values of any types as text, and returns text.
+pub fn text_function(
+    name: &'static str,
+    volatility: Volatility,
+    compute: impl Fn(&[Option<&str>]) -> Result<Option<String>> + Send + Sync + 'static,
+) -> ScalarUDF {
+    function(name, Some(DataType::Utf8), volatility, move |arguments, _| {
+        let texts = arguments.iter().map(|argument| Ok(cast(argument, &DataType::Utf8)?)).collect::<Result<Vec<_>>>()?;
+        let mut columns: Vec<_> = texts.iter().map(|texts| texts.as_string::<i32>().iter()).collect();
+        let rows =
+            (0..texts[0].len()).map(|_| compute(&columns.iter_mut().map(|texts| texts.next().flatten()).collect::<Vec<_>>()));
+        Ok(Arc::new(rows.collect::<Result<StringArray>>()?))
+    })
+}
+
+fn function(
+    name: &'static str,
+    returns: Option<DataType>,
+    volatility: Volatility,
+    compute: impl Fn(&[ArrayRef], &[FieldRef]) -> Result<ArrayRef> + Send + Sync + 'static,
+) -> ScalarUDF {
+    let takes_three = returns.is_none() || returns == Some(INTERVAL);
+    let signature = if takes_three { Signature::any(3, volatility) } else { Signature::variadic_any(volatility) };
+    ScalarUDF::new_from_impl(Kernel { name, signature, returns, compute: Arc::new(compute) })
+}
+
+struct Kernel {
+    name: &'static str,
+    signature: Signature,
+    /// `None`: what its second argument is.
+    returns: Option<DataType>,
+    compute: Arc<Compute>,
+}
+
+impl fmt::Debug for Kernel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+impl PartialEq for Kernel {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name
+    }
+}
+
+impl Eq for Kernel {}
+
+impl Hash for Kernel {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.name.hash(state);
+    }
+}
+
+impl ScalarUDFImpl for Kernel {
+    fn name(&self) -> &str {
+        self.name
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        self.returns.as_ref().or(types.get(1)).cloned().map_or_else(|| internal_err!("{} lacks its type", self.name), Ok)
+    }
+
+    fn return_field_from_args(&self, call: ReturnFieldArgs) -> Result<FieldRef> {
+        let types: Vec<DataType> = call.arg_fields.iter().map(|field| field.data_type().clone()).collect();
+        let metadata = call.arg_fields.get(1).filter(|_| self.returns.is_none()).map(|field| field.metadata().clone());
+        Ok(Arc::new(Field::new(self.name, self.return_type(&types)?, true).with_metadata(metadata.unwrap_or_default())))
+    }
+
+    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let arguments = call.args.iter().map(|argument| argument.to_array(call.number_rows)).collect::<Result<Vec<_>>>()?;
+        if call.number_rows == 0 {
+            return Ok(ColumnarValue::Array(new_empty_array(call.return_type())));
+        }
+        (self.compute)(&arguments, &call.arg_fields).map(ColumnarValue::Array)
+    }
+}
+
+/// The first argument, with its instants in the zone that the third one names.
+fn in_zone(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<(Column, Arc<str>)> {
+    let zone: Arc<str> = ScalarValue::try_from_array(&arguments[2], 0)?.to_string().into();
+    Ok((Column::new(&fields[0], &arguments[0], Some(zone.parse()?))?, zone))
+}
+
+fn convert(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<ArrayRef> {
+    let (column, zone) = in_zone(arguments, fields)?;
+    let from = Type::of_field(&fields[0]);
+    let to = Type::of_field(&fields[1]);
+    let texts = (0..arguments[0].len()).map(|row| match column.value(row) {
+        // So many digits of a float count.
+        Value::Float4(number) if to.scalar == Scalar::Numeric => Some(format!("{number:.5e}")),
+        Value::Float8(number) if to.scalar == Scalar::Numeric => Some(format!("{number:.14e}")),
+        value => value.text(from).map(|text| String::from_utf8_lossy(&text).into_owned()),
+    });
+    if to.is_text() || to == Scalar::Numeric.into() {
+        let strict = arrow::compute::CastOptions { safe: false, ..Default::default() };
+        let texts = texts.map(|text| if to.is_text() { text } else { text.map(|text| without_exponent(text, &zone)) });
+        return Ok(arrow::compute::cast_with_options(&texts.collect::<StringArray>(), fields[1].data_type(), &strict)?);
+    }
+    let parse = |text: Option<String>| {
+        text.map_or(Ok(ScalarValue::Null), |text| values::parse(&text, to, &zone))?.cast_to(fields[1].data_type())
+    };
+    ScalarValue::iter_to_array(texts.map(parse).collect::<Result<Vec<_>>>()?)
+}
+
+/// Arrow's cast of text to decimals reads no exponent.
+fn without_exponent(text: String, zone: &Arc<str>) -> String {
+    let plain = match values::parse(&text, Scalar::Numeric.into(), zone) {
+        Ok(ScalarValue::Decimal128(Some(digits), _, scale)) => Value::Numeric(arrow::datatypes::i256::from_i128(digits), scale),
+        Ok(ScalarValue::Decimal256(Some(digits), _, scale)) => Value::Numeric(digits, scale),
+        _ if text.parse::<f64>().is_ok_and(|number| number.abs() < 1e-40) => Value::Int(0),
+        _ => return text,
+    };
+    String::from_utf8(plain.text(Scalar::Numeric.into()).unwrap_or_default()).unwrap_or(text)
+}
+
+fn to_json(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<ArrayRef> {
+    let (column, _) = in_zone(arguments, fields)?;
+    let json = |row| {
+        let value = Some(column.value(row)).filter(|value| !matches!(value, Value::Null))?;
+        let mut text = Vec::new();
+        value.write_json(Numbers::Plain, &mut text);
+        String::from_utf8(text).ok()
+    };
+    Ok(Arc::new((0..arguments[0].len()).map(json).collect::<StringArray>()))
+}
+
+fn scale(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<ArrayRef> {
+    let intervals = Column::new(&fields[0], &arguments[0], None)?;
+    let factors = cast(&arguments[1], &DataType::Float64)?;
+    let divisors = cast(&arguments[2], &DataType::Float64)?;
+    let numbers = factors.as_primitive::<Float64Type>().iter().zip(divisors.as_primitive::<Float64Type>());
+    let scaled = numbers.enumerate().map(|(row, numbers)| match (intervals.value(row), numbers) {
+        (Value::Interval(_), (_, Some(0.0))) => exec_err!("division by zero"),
+        (Value::Interval(interval), (Some(factor), Some(divisor))) => {
+            let scaled = interval.map(|count| count * factor / divisor).and_then(values::Interval::to_arrow);
+            scaled.map(Some).ok_or_else(|| exec_datafusion_err!("interval out of range"))
+        }
+        _ => Ok(None),
+    });
+    Ok(Arc::new(scaled.collect::<Result<IntervalMonthDayNanoArray>>()?))
+}
+
+/// `format` with `%s`, `%I`, `%L` and `%%`.
+fn format(arguments: &[Option<&str>]) -> Result<Option<String>> {
+    let Some(mut rest) = arguments[0] else { return Ok(None) };
+    let mut arguments = arguments[1..].iter();
+    let mut text = String::new();
+    while let Some((plain, field)) = rest.split_once('%') {
+        text.push_str(plain);
+        let mut next = || arguments.next().ok_or_else(|| exec_datafusion_err!("too few arguments for format()"));
+        match field.chars().next() {
+            Some('%') => text.push('%'),
+            Some('s') => text.push_str(next()?.unwrap_or_default()),
+            Some('L') => text.push_str(&next()?.map_or_else(|| "NULL".to_owned(), quote_literal)),
+            Some('I') => text.push_str(&quote_name(next()?.ok_or_else(|| exec_datafusion_err!("NULL is no name for format()"))?)),
+            _ => return exec_err!("format() takes %s, %I, %L and %%, without positions or widths"),
+        }
+        rest = &field[1..];
+    }
+    Ok(Some(text + rest))
+}
+
+/// A pattern of `LIKE`, with a backslash in place of another escape character.
+fn like_escape((pattern, escape): (&str, &str)) -> String {
+    let mut converted = String::new();
+    let mut characters = pattern.chars();
+    while let Some(character) = characters.next() {
+        let is_escape = escape.starts_with(character);
+        converted.extend((is_escape || character == '\\').then_some('\\'));
+        converted.extend(if is_escape { characters.next() } else { Some(character) });
+    }
+    converted
+}
+
+fn format_type(oid: &str, modifier: Option<&str>) -> String {
+    let Some(known) = oid.parse().ok().and_then(Type::of_oid) else { return if oid == "0" { "-" } else { "???" }.to_owned() };
+    match modifier.and_then(|modifier| known.digits(modifier.parse().ok()?)) {
+        Some((precision, scale)) => known.to_string().replace("numeric", &format!("numeric({precision},{scale})")),
+        None => known.to_string(),
+    }
+}
+
+fn type_oid(name: &str) -> Option<String> {
+    let oid = Type::of_name(name.to_ascii_lowercase().trim_start_matches("pg_catalog.")).map(Type::oid);
+    oid.or_else(|| name.parse().ok()).map(|oid| oid.to_string())
+}
+
+/// In the first unit of which it is fewer than 10,240.
+fn size_pretty(bytes: i64) -> String {
+    let units = ["bytes", "kB", "MB", "GB", "TB", "PB"].into_iter().zip(0..);
+    let mut sizes = units.map(|(unit, power)| ((bytes as f64 / 1024_f64.powi(power)).round(), unit));
+    sizes.find(|(size, _)| size.abs() < 10_240.0).map(|(size, unit)| format!("{size} {unit}")).unwrap_or_default()
+}

@@ -1,0 +1,44 @@
+//! What makes the engine look like `PostgreSQL` 15 to its clients. It knows nothing of the protocol, and reads no table.
+//!
+//! ```text
+//!  syntax tree --syntax/--> tree with hooks --DataFusion's planner, which calls planner/--> plan, which may call kernels.rs
+//!  Arrow array --values/--> text, binary or JSON            text --values/--> constant
+//! ```
+//!
+//! All differences are settled while a statement is planned. So a plan needs no dialect, and views of both dialects mix.
+//!
+//! Reading order: [`Type`], [`values`], [`use_dialect`], [`catalog`].
+
+pub mod catalog;
+mod kernels;
+mod names;
+mod planner;
+mod syntax;
+mod types;
+pub mod values;
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::config::Dialect;
+use datafusion::execution::{FunctionRegistry as _, SessionState};
+use flightcache_datafusion::identifiers::DialectRewrite;
+
+pub use self::kernels::{register, text_function};
+pub use self::names::{quote_literal, quote_name, split_names};
+pub use self::syntax::{SCHEMA_SEPARATOR, Scope};
+pub use self::types::{Scalar, Type};
+
+/// The release whose behaviour is followed.
+pub const VERSION: &str = "15.0";
+
+/// Has a copy of a session plan its statement as `PostgreSQL` reads it. The session must have a time zone, and the functions of [`register`].
+pub fn use_dialect(state: &mut SessionState, scope: Scope) -> Result<()> {
+    let options = state.config_mut().options_mut();
+    options.sql_parser.dialect = Dialect::PostgreSQL;
+    options.sql_parser.parse_float_as_decimal = true;
+    let zone = options.execution.time_zone.as_deref().unwrap_or("UTC").into();
+    let rewrite = DialectRewrite(Box::new(move |statement, state| syntax::rewrite(statement, state, &scope)));
+    state.config_mut().set_extension(Arc::new(rewrite));
+    state.register_expr_planner(Arc::new(planner::Planner { zone }))
+}

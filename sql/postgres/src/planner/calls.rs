@@ -1,0 +1,128 @@
+//! Functions whose results have other types than the engine's. That decides what follows: `sum(bigint) / 2` has a fraction.
+
+use arrow::datatypes::DataType;
+use datafusion::common::Result;
+use datafusion::functions::expr_fn::{floor, nullif};
+use datafusion::functions_aggregate::count::count_udaf;
+
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::{Expr, WindowFunctionDefinition, cast, lit};
+use flightcache_datafusion::checked::sum_udaf;
+
+use super::{Place, text};
+use crate::kernels::{ROUND, SCALE};
+use crate::types::{ANY_NUMERIC, Scalar, TIMESTAMP};
+
+/// The functions that get a hook.
+pub(crate) const HOOKED: &str = "sum avg percentile_cont row_number rank dense_rank ntile cardinality date_trunc date_part round trunc floor \
+    ceil ceiling sign power pow sqrt exp ln log concat concat_ws";
+
+/// The functions whose arguments meet in one type.
+pub(crate) const CHOICES: &str = "coalesce nullif greatest least";
+
+impl Place<'_> {
+    pub(super) fn call(&self, mut call: Expr) -> Result<Expr> {
+        let (name, arguments) = match &mut call {
+            Expr::AggregateFunction(call) => (call.func.name(), &mut call.params.args),
+            Expr::WindowFunction(call) => (call.fun.name(), &mut call.params.args),
+            Expr::ScalarFunction(call) => return self.scalar_call(call.clone()),
+            // The planner names a call by an alias so.
+            Expr::Alias(alias) => return self.call(std::mem::take(&mut alias.expr)),
+            _ => return Ok(call),
+        };
+        let first = arguments.first().map_or(DataType::Null, |first| self.data_type(first));
+        Ok(match name {
+            "sum" if matches!(first, DataType::Int64 | DataType::UInt32) => cast(call, DataType::Decimal128(20, 0)),
+            "sum" if matches!(first, DataType::UInt8 | DataType::UInt16) => cast(call, DataType::Int64),
+            "sum" if first == DataType::Float32 => cast(call, DataType::Float32),
+            // With the 16 places that a quotient of this type has.
+            "avg" if first.is_integer() => {
+                cast(with_function(&call, true), ANY_NUMERIC) / nullif(with_function(&call, false), lit(0_i64))
+            }
+            "percentile_cont" if first.is_numeric() => {
+                for argument in arguments.iter_mut() {
+                    *argument = cast(std::mem::take(argument), DataType::Float64);
+                }
+                call
+            }
+            "row_number" | "rank" | "dense_rank" => cast(call, DataType::Int64),
+            "ntile" => cast(call, DataType::Int32),
+            _ => call,
+        })
+    }
+
+    fn scalar_call(&self, ScalarFunction { func, mut args }: ScalarFunction) -> Result<Expr> {
+        let types: Vec<DataType> = args.iter().map(|argument| self.data_type(argument)).collect();
+        let double = |expr| cast(expr, DataType::Float64);
+        Ok(match (func.name(), &types[..]) {
+            ("cardinality", _) => cast(func.call(args), DataType::Int32),
+            ("date_trunc", [_, DataType::Date32 | DataType::Date64]) => {
+                args[1] = cast(std::mem::take(&mut args[1]), TIMESTAMP);
+                self.cast(func.call(args), Scalar::Timestamptz.into())?
+            }
+            ("date_part", [_, _]) => double(self.part(&func, args)),
+            // `extract` has a third argument, as it returns `numeric`.
+            ("date_part", [_, _, _]) => {
+                args.pop();
+                let part = self.part(&func, args);
+                let places = if self.data_type(&part).is_integer() || types[1] == DataType::Date32 { 0 } else { 6 };
+                cast(
+                    if places == 0 { part } else { self.cast(part, Scalar::Numeric.into())? },
+                    DataType::Decimal128(20 + places, places as i8),
+                )
+            }
+            ("round", [number]) if !number.is_decimal() => ROUND.call(args),
+            ("round" | "trunc", [number, _]) if number.is_integer() => {
+                args[0] = cast(std::mem::take(&mut args[0]), ANY_NUMERIC);
+                func.call(args)
+            }
+            ("floor" | "ceil", [DataType::Decimal128(_, 1..)]) => cast(func.call(args), DataType::Decimal128(38, 0)),
+            ("sign", [number]) => {
+                cast(func.call(args), if number.is_decimal() { DataType::Decimal128(1, 0) } else { DataType::Float64 })
+            }
+            ("floor" | "ceil" | "trunc", [number]) if !number.is_decimal() => func.call(args.into_iter().map(double).collect()),
+            ("power" | "sqrt" | "exp" | "ln" | "log", _) => func.call(args.into_iter().map(double).collect()),
+            ("concat" | "concat_ws", _) => {
+                // Unlike a cast, these write a boolean as `t`.
+                let text = |(argument, data_type): (Expr, &DataType)| match data_type {
+                    DataType::Boolean => Ok(datafusion::functions::expr_fn::left(cast(argument, DataType::Utf8), lit(1))),
+                    _ => self.cast(argument, Scalar::Text.into()),
+                };
+                func.call(args.into_iter().zip(&types).map(text).collect::<Result<_>>()?)
+            }
+            _ => func.call(args),
+        })
+    }
+
+    /// The engine's seconds have no fraction.
+    fn part(&self, date_part: &datafusion::logical_expr::ScalarUDF, mut args: Vec<Expr>) -> Expr {
+        let mut time = args.swap_remove(1);
+        let Some(name) = text(&args[0]).map(str::to_ascii_lowercase) else { return date_part.call(vec![args.remove(0), time]) };
+        let of = |name: &str, time: Expr| date_part.call(vec![lit(name), time]);
+        let is_interval = matches!(self.data_type(&time), DataType::Interval(_));
+        if matches!(self.data_type(&time), DataType::Duration(_)) && name != "epoch" {
+            time = SCALE.call(vec![time, lit(1.0), lit(1.0)]);
+        }
+        match name.trim_end_matches('s') {
+            "second" | "sec" => cast(of("microsecond", time), DataType::Float64) / lit(1e6),
+            "millisecond" | "msec" => cast(of("microsecond", time), DataType::Float64) / lit(1e3),
+            // A year has 365.25 days here, and 12 months of 30 days in the engine.
+            "epoch" if is_interval => {
+                of("epoch", time.clone()) + floor(cast(of("year", time), DataType::Float64)) * lit(5.25 * 86_400.0)
+            }
+            _ => of(&name, time),
+        }
+    }
+}
+
+/// The sum or the count of what an average is taken of.
+fn with_function(average: &Expr, is_sum: bool) -> Expr {
+    let function = if is_sum { sum_udaf() } else { count_udaf() };
+    let mut call = average.clone();
+    match &mut call {
+        Expr::AggregateFunction(call) => call.func = function,
+        Expr::WindowFunction(call) => call.fun = WindowFunctionDefinition::AggregateUDF(function),
+        _ => {}
+    }
+    call
+}

@@ -1,0 +1,143 @@
+//! Casts, written or implied.
+
+use arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::{Result, ScalarValue, plan_err};
+use datafusion::functions::expr_fn::round;
+use datafusion::logical_expr::expr::Cast;
+use datafusion::logical_expr::{Expr, cast, lit};
+
+use super::{Place, text};
+use crate::kernels::{CONVERT, ROUND, TO_JSON};
+use crate::types::{Scalar, Type};
+use crate::values;
+
+impl Place<'_> {
+    pub(super) fn cast(&self, expr: Expr, to: Type) -> Result<Expr> {
+        if let Some(text) = text(&expr) {
+            return Ok(self.literal(values::parse(text, to, self.zone)?, to));
+        }
+        let field = to.field(self.zone);
+        let native = |expr| cast(expr, field.data_type().clone());
+        let from = self.data_type(&expr);
+        let from_type = self.field(&expr).map(|field| Type::of_field(&field));
+        Ok(match (expr, to.scalar) {
+            (Expr::Literal(ScalarValue::Null, _), _) => self.null(to)?,
+            // No decimal is NaN or infinite.
+            (Expr::Literal(ScalarValue::Float64(Some(number)), _), Scalar::Numeric) if !number.is_finite() => lit(number),
+            (Expr::Literal(ScalarValue::Int64(Some(number)), _), Scalar::Int4) if !to.is_array => {
+                i32::try_from(number).map_or_else(|_| native(lit(number)), lit)
+            }
+            (expr, _) if from.is_null() || matches!(expr, Expr::Placeholder(_)) => {
+                Expr::Cast(Cast::new_from_field(Box::new(expr), field.into()))
+            }
+            (Expr::ScalarFunction(mut list), scalar) if to.is_array && list.name() == "make_array" && !list.args.is_empty() => {
+                list.args = list.args.into_iter().map(|item| self.cast(item, scalar.into())).collect::<Result<_>>()?;
+                Expr::ScalarFunction(list)
+            }
+            (expr, _) if from_type == Some(to) && !from.is_integer() => expr,
+            (expr, _) if to.is_array && !from.is_string() => native(expr),
+            (expr, _) if to.is_text() && (from.is_string() || from.is_integer() || from == DataType::Boolean) => native(expr),
+            (expr, Scalar::Int2 | Scalar::Int4 | Scalar::Int8 | Scalar::Oid) if !to.is_array => native(match from {
+                _ if from.is_floating() => ROUND.call(vec![expr]),
+                _ if from.is_decimal() => round(vec![expr]),
+                _ if from.is_temporal() => return plan_err!("cannot cast a time to {to}: use extract(epoch FROM …)"),
+                _ => expr,
+            }),
+            (expr, Scalar::Numeric) if from.is_integer() => cast(expr, DataType::Decimal128(20, 0)),
+            (_, Scalar::Date | Scalar::Time | Scalar::Timestamp | Scalar::Timestamptz) if from.is_numeric() => {
+                return plan_err!("cannot cast a number to {to}: use to_timestamp");
+            }
+            (
+                expr,
+                Scalar::Bool
+                | Scalar::Float4
+                | Scalar::Float8
+                | Scalar::Date
+                | Scalar::Time
+                | Scalar::Timestamp
+                | Scalar::Timestamptz,
+            ) if !to.is_array => native(expr),
+            (expr, _) => CONVERT.call(vec![expr, self.null(to)?, lit(&**self.zone)]),
+        })
+    }
+
+    /// Reads a string constant as the type of the operand that it meets.
+    pub(super) fn read_as(&self, operand: &mut Expr, other: &Expr) -> Result<()> {
+        let Some(field) = text(operand).and_then(|_| self.field(other)) else { return Ok(()) };
+        let of_type = Type::of_field(&field);
+        // The engine compares nanoseconds with all digits of a text.
+        let has_nanoseconds =
+            matches!(field.data_type(), DataType::Timestamp(TimeUnit::Nanosecond, _) | DataType::Time64(TimeUnit::Nanosecond));
+        let has_long_fraction = text(operand)
+            .and_then(|text| text.split_once('.'))
+            .is_some_and(|(_, fraction)| fraction.bytes().take_while(u8::is_ascii_digit).count() > 6);
+        if !(of_type.is_text() || of_type.scalar == Scalar::Json || has_nanoseconds && has_long_fraction) {
+            *operand = self.cast(std::mem::take(operand), of_type)?;
+        }
+        Ok(())
+    }
+
+    /// Beside a float, a decimal is a double. The engine would make the float a decimal.
+    pub(super) fn meet(&self, operands: &mut [&mut Expr]) -> Result<()> {
+        let types: Vec<DataType> = operands.iter().map(|operand| self.data_type(operand)).collect();
+        let typed = types.iter().position(|data_type| !data_type.is_null() && !data_type.is_string());
+        if let Some(typed) = typed.filter(|_| types.iter().any(DataType::is_string)).map(|at| operands[at].clone()) {
+            operands.iter_mut().try_for_each(|operand| self.read_as(operand, &typed))?;
+        }
+        if types.iter().any(DataType::is_floating) {
+            for (operand, _) in operands.iter_mut().zip(&types).filter(|(_, data_type)| data_type.is_decimal()) {
+                **operand = cast(std::mem::take(operand), DataType::Float64);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn unify(&self, mut expr: Expr) -> Result<Expr> {
+        match &mut expr {
+            Expr::InList(list) => self.meet(&mut std::iter::once(&mut *list.expr).chain(&mut list.list).collect::<Vec<_>>())?,
+            Expr::Between(between) => self.meet(&mut [&mut between.expr, &mut between.low, &mut between.high])?,
+            Expr::BinaryExpr(binary) => self.meet(&mut [&mut binary.left, &mut binary.right])?,
+            Expr::ScalarFunction(call) => self.meet(&mut call.args.iter_mut().collect::<Vec<_>>())?,
+            Expr::Case(case) => {
+                let (mut tests, mut results): (Vec<_>, Vec<_>) =
+                    case.when_then_expr.iter_mut().map(|(when, then)| (&mut **when, &mut **then)).unzip();
+                tests.extend(case.expr.as_deref_mut());
+                results.extend(case.else_expr.as_deref_mut());
+                self.meet(&mut tests)?;
+                self.meet(&mut results)?;
+            }
+            _ => {}
+        }
+        Ok(expr)
+    }
+
+    /// An argument of `generate_series`, in the types that the engine's takes. `start` is the first.
+    pub(super) fn bound(&self, mut expr: Expr, start: &Expr) -> Result<Expr> {
+        if self.data_type(start).is_temporal() && text(&expr).is_some_and(|text| !self.is_point_in_time(text)) {
+            return self.cast(expr, Scalar::Interval.into());
+        }
+        self.read_as(&mut expr, start)?;
+        Ok(match self.data_type(&expr) {
+            DataType::Date32 => self.bound(self.cast(expr, Scalar::Timestamptz.into())?, start)?,
+            DataType::Timestamp(_, zone) => cast(expr, DataType::Timestamp(TimeUnit::Nanosecond, zone)),
+            integer if integer.is_integer() => cast(expr, DataType::Int64),
+            _ => expr,
+        })
+    }
+
+    pub(super) fn is_point_in_time(&self, text: &str) -> bool {
+        values::parse(text, Scalar::Date.into(), self.zone).is_ok()
+    }
+
+    /// What the functions of `syntax/functions.rs` need of an argument.
+    pub(super) fn form(&self, expr: Expr, form: &str) -> Result<Expr> {
+        let from = self.data_type(&expr);
+        Ok(match form {
+            "json" => TO_JSON.call(vec![expr, self.null(Scalar::Json.into())?, lit(&**self.zone)]),
+            "type name" => lit(self.field(&expr).map(|field| Type::of_field(&field).to_string()).unwrap_or_default()),
+            // What is rounded to the places of a `numeric`.
+            "digits" if from.is_floating() || text(&expr).is_some() => self.cast(expr, Scalar::Numeric.into())?,
+            _ => expr,
+        })
+    }
+}

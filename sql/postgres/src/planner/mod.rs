@@ -1,0 +1,92 @@
+//! The differences that depend on the types of operands.
+//!
+//! The planner asks its extensions about each binary operator, and only there with the schema at hand. So `syntax/` writes casts and calls
+//! as operators of its own, the *hooks*: `x::int` reaches [`Planner`] as `x <cast> 'int4'`, and leaves as the cast that `x`'s type needs.
+
+mod calls;
+mod casts;
+mod operators;
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, FieldRef};
+use datafusion::common::metadata::FieldMetadata;
+use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::{Expr, ExprSchemable as _};
+use datafusion::sql::sqlparser::ast::BinaryOperator;
+
+pub(crate) use self::calls::{CHOICES, HOOKED};
+use crate::types::Type;
+
+/// The right operand names the type.
+pub(crate) const CAST: &str = "<cast>";
+/// The left operand is a call, as the engine would make it.
+pub(crate) const CALL: &str = "<call>";
+/// The operands of the left expression meet in one type.
+pub(crate) const UNIFY: &str = "<unify>";
+/// The left operand gets the form that the right one names.
+pub(crate) const AS: &str = "<as>";
+/// An argument of `generate_series`, and its first one.
+pub(crate) const BOUND: &str = "<bound>";
+/// `= ANY (array)`
+pub(crate) const AMONG: &str = "<among>";
+
+#[derive(Debug)]
+pub(crate) struct Planner {
+    pub(crate) zone: Arc<str>,
+}
+
+/// Where an expression is planned.
+struct Place<'a> {
+    schema: &'a DFSchema,
+    zone: &'a Arc<str>,
+}
+
+impl ExprPlanner for Planner {
+    fn plan_binary_op(&self, expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+        let place = Place { schema, zone: &self.zone };
+        let BinaryOperator::Custom(hook) = &expr.op else { return place.operator(expr) };
+        let name = text(&expr.right).unwrap_or_default();
+        Ok(PlannerResult::Planned(match (hook.as_str(), Type::of_name(name)) {
+            (CAST, Some(to)) => place.cast(expr.left, to)?,
+            (CALL, _) => place.call(expr.left)?,
+            (UNIFY, _) => place.unify(expr.left)?,
+            (AS, _) => place.form(expr.left, name)?,
+            (BOUND, _) => place.bound(expr.left, &expr.right)?,
+            (AMONG, _) => place.among(expr.left, expr.right)?,
+            _ => return Ok(PlannerResult::Original(expr)),
+        }))
+    }
+}
+
+impl Place<'_> {
+    fn field(&self, expr: &Expr) -> Option<FieldRef> {
+        expr.to_field(self.schema).ok().map(|(_, field)| field)
+    }
+
+    /// `Null` if it is not known. Then the planner has its own say.
+    fn data_type(&self, expr: &Expr) -> DataType {
+        match expr.get_type(self.schema) {
+            Ok(DataType::Dictionary(_, values)) => *values,
+            known => known.unwrap_or(DataType::Null),
+        }
+    }
+
+    fn literal(&self, value: ScalarValue, of_type: Type) -> Expr {
+        let field = of_type.field(self.zone);
+        Expr::Literal(value, Some(FieldMetadata::from(field.metadata())).filter(|metadata| !metadata.is_empty()))
+    }
+
+    fn null(&self, of_type: Type) -> Result<Expr> {
+        Ok(self.literal(ScalarValue::try_new_null(of_type.field(self.zone).data_type())?, of_type))
+    }
+}
+
+/// A string constant. It has no type of its own, and is read as what it meets.
+fn text(expr: &Expr) -> Option<&str> {
+    match expr {
+        Expr::Literal(ScalarValue::Utf8(Some(text)), None) => Some(text),
+        _ => None,
+    }
+}

@@ -1,0 +1,114 @@
+//! Comparisons and arithmetic.
+
+use arrow::array::Array as _;
+use arrow::datatypes::DataType;
+use datafusion::common::{Result, ScalarValue};
+use datafusion::functions::expr_fn::power;
+use datafusion::functions_nested::expr_fn::array_has;
+use datafusion::logical_expr::planner::{PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::{Expr, cast, lit};
+use datafusion::sql::sqlparser::ast::BinaryOperator as Op;
+
+use super::{Place, text};
+use crate::kernels::SCALE;
+use crate::types::{INTERVAL, Scalar, TIMESTAMP, Type};
+
+fn is_span(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Interval(_) | DataType::Duration(_))
+}
+
+impl Place<'_> {
+    pub(super) fn operator(
+        &self,
+        RawBinaryExpr { op, mut left, mut right }: RawBinaryExpr,
+    ) -> Result<PlannerResult<RawBinaryExpr>> {
+        match op {
+            Op::Eq | Op::NotEq | Op::Lt | Op::LtEq | Op::Gt | Op::GtEq | Op::Modulo => self.meet(&mut [&mut left, &mut right])?,
+            Op::PGExp => return self.call(power(left, right)).map(PlannerResult::Planned),
+            Op::StringConcat => {
+                for operand in [&mut left, &mut right] {
+                    let data_type = self.data_type(operand);
+                    if !(data_type.is_string() || data_type.is_binary() || data_type.is_null()) {
+                        *operand = self.cast(std::mem::take(operand), Scalar::Text.into())?;
+                    }
+                }
+            }
+            Op::Multiply | Op::Divide => {
+                if op == Op::Multiply && is_span(&self.data_type(&right)) {
+                    std::mem::swap(&mut left, &mut right);
+                }
+                if is_span(&self.data_type(&left)) {
+                    let number = self.cast(right, Scalar::Float8.into())?;
+                    let [factor, divisor] = if op == Op::Multiply { [number, lit(1.0)] } else { [lit(1.0), number] };
+                    return Ok(PlannerResult::Planned(SCALE.call(vec![left, factor, divisor])));
+                }
+                self.meet_in_arithmetic(&mut left, &mut right)?;
+            }
+            Op::Plus | Op::Minus => {
+                let types = [&left, &right].map(|operand| self.data_type(operand));
+                for (operand, other) in [&mut left, &mut right].into_iter().zip(types.iter().rev()) {
+                    // Only a difference takes a second point in time.
+                    let is_point = |text| op == Op::Minus && self.is_point_in_time(text);
+                    if other.is_temporal() && text(operand).is_some_and(|text| !is_point(text)) {
+                        *operand = self.cast(std::mem::take(operand), Scalar::Interval.into())?;
+                    }
+                }
+                self.meet_in_arithmetic(&mut left, &mut right)?;
+                match (self.data_type(&left), self.data_type(&right)) {
+                    (DataType::Date32, DataType::Date32) => {
+                        return Ok(PlannerResult::Planned(cast(left, DataType::Int32) - cast(right, DataType::Int32)));
+                    }
+                    (DataType::Date32, span) if is_span(&span) => left = cast(left, TIMESTAMP),
+                    (span, DataType::Date32) if is_span(&span) => right = cast(right, TIMESTAMP),
+                    (DataType::Duration(_), DataType::Interval(_)) => left = SCALE.call(vec![left, lit(1.0), lit(1.0)]),
+                    (DataType::Interval(_), DataType::Duration(_)) => right = SCALE.call(vec![right, lit(1.0), lit(1.0)]),
+                    (DataType::Date32, DataType::Time32(_) | DataType::Time64(_)) => {
+                        let since_midnight = cast(self.cast(right, Scalar::Text.into())?, DataType::Utf8);
+                        (left, right) =
+                            (cast(left, TIMESTAMP), cast(self.cast(since_midnight, Scalar::Interval.into())?, INTERVAL));
+                    }
+                    _ => {}
+                }
+            }
+            _ => {}
+        }
+        Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }))
+    }
+
+    /// Only two `real`s give a `real`.
+    fn meet_in_arithmetic(&self, left: &mut Expr, right: &mut Expr) -> Result<()> {
+        self.meet(&mut [left, right])?;
+        let types = [&*left, &*right].map(|operand| self.data_type(operand));
+        if types.contains(&DataType::Float32) && types.iter().any(DataType::is_integer) {
+            *right = cast(std::mem::take(right), DataType::Float64);
+        }
+        Ok(())
+    }
+
+    /// `value = ANY (array)`. With a constant array that is `IN`, which prunes row groups.
+    pub(super) fn among(&self, mut value: Expr, mut array: Expr) -> Result<Expr> {
+        let item = self.field(&value).map_or(Scalar::Text, |field| Type::of_field(&field).scalar);
+        if text(&array).is_some() || matches!(array, Expr::Placeholder(_) | Expr::Literal(ScalarValue::Null, _)) {
+            array = self.cast(array, Type { scalar: item, is_array: true })?;
+        }
+        let items = match array {
+            Expr::Literal(ScalarValue::List(list), _) if list.is_valid(0) => {
+                let items = list.value(0);
+                (0..items.len()).map(|row| ScalarValue::try_from_array(&items, row).map(lit)).collect::<Result<Vec<_>>>()?
+            }
+            Expr::ScalarFunction(list) if list.name() == "make_array" => list.args,
+            array if self.data_type(&array).is_null() => return self.null(Scalar::Bool.into()),
+            array => {
+                if let DataType::List(item) = self.data_type(&array) {
+                    self.read_as(&mut value, &self.null(Type::of_field(&item))?)?;
+                }
+                // A NULL item may be the value.
+                let has_null =
+                    datafusion::functions_nested::expr_fn::array_position(array.clone(), lit(ScalarValue::Null), lit(1))
+                        .is_not_null();
+                return Ok(array_has(array, value).or(has_null.and(self.null(Scalar::Bool.into())?)));
+            }
+        };
+        if items.is_empty() { Ok(lit(false)) } else { self.unify(value.in_list(items, false)) }
+    }
+}

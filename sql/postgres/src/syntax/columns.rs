@@ -1,0 +1,112 @@
+//! The names of columns without an alias: `count` for `count(*)`, `day` for `day::text`, and `?column?` for `1 + 1`.
+
+use std::collections::HashSet;
+
+use datafusion::sql::sqlparser::ast::{
+    AccessExpr, Expr, OrderBy, OrderByKind, Select, SelectItem, SetExpr, TrimWhereField, TypedString,
+};
+use flightcache_dialect::AGAIN;
+use flightcache_dialect::nodes::{for_own_expressions, normalized, quoted, take_expr};
+
+use crate::types::Type;
+
+/// Gives each computed column its name as an alias.
+///
+/// The planner would put an alias in place of a column of that name in `HAVING` and in computed sort keys. There, and where a name is
+/// repeated, the alias gets a suffix that the result's schema leaves out.
+pub(super) fn name(select: &mut Select, order_by: &mut Option<OrderBy>) {
+    let is_computed = |item: &SelectItem| matches!(item, SelectItem::UnnamedExpr(expr) if column(expr).is_none());
+    if !select.projection.iter().any(is_computed) {
+        return;
+    }
+    let mut taken: HashSet<String> = select.projection.iter().filter(|item| !is_computed(item)).filter_map(of_item).collect();
+    let mut named = taken.clone();
+    let computed_keys = sort_keys(order_by).filter(|key| !matches!(key, Expr::Identifier(_)));
+    for clause in computed_keys.chain(&mut select.having).chain(&mut select.qualify) {
+        for_own_expressions(clause, |expr| taken.extend(column(expr)));
+    }
+    for (at, item) in select.projection.iter_mut().enumerate().filter(|(_, item)| is_computed(item)) {
+        let name = of_item(item).unwrap_or_else(|| "?column?".to_owned());
+        let alias = if taken.insert(name.clone()) { name.clone() } else { format!("{name}{AGAIN}{at}") };
+        // A bare sort key means the first column of that name.
+        if named.insert(name.clone()) {
+            for key in sort_keys(order_by).filter(|key| matches!(key, Expr::Identifier(key) if normalized(key) == name)) {
+                *key = Expr::Identifier(quoted(&alias));
+            }
+        }
+        if let SelectItem::UnnamedExpr(expr) = item {
+            *item = SelectItem::ExprWithAlias { expr: take_expr(expr), alias: quoted(&alias) };
+        }
+    }
+}
+
+fn sort_keys(order_by: &mut Option<OrderBy>) -> impl Iterator<Item = &mut Expr> {
+    let keys = if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order_by { &mut keys[..] } else { &mut [] };
+    keys.iter_mut().map(|key| &mut key.expr)
+}
+
+pub(super) fn of_item(item: &SelectItem) -> Option<String> {
+    match item {
+        SelectItem::UnnamedExpr(expr) => own_name(expr).or_else(|| kind(expr)),
+        SelectItem::ExprWithAlias { alias, .. } => Some(normalized(alias)),
+        _ => None,
+    }
+}
+
+fn column(expr: &Expr) -> Option<String> {
+    match expr {
+        Expr::Identifier(name) if !super::functions::is_keyword(name) => Some(normalized(name)),
+        Expr::CompoundIdentifier(parts) => parts.last().map(normalized),
+        _ => None,
+    }
+}
+
+/// A name that a cast passes on.
+fn own_name(expr: &Expr) -> Option<String> {
+    let name = match expr {
+        Expr::Identifier(name) => return Some(normalized(name)),
+        Expr::Function(call) => return call.name.0.last()?.as_ident().map(normalized),
+        Expr::Nested(inner) | Expr::Cast { expr: inner, .. } | Expr::Collate { expr: inner, .. } => return own_name(inner),
+        Expr::Case { else_result, .. } => return own_name(else_result.as_ref()?),
+        Expr::CompoundFieldAccess { root, access_chain } => {
+            let field =
+                access_chain.iter().rev().find_map(|step| if let AccessExpr::Dot(field) = step { Some(field) } else { None });
+            return own_name(field.unwrap_or(root));
+        }
+        Expr::Subquery(query) => {
+            let SetExpr::Select(select) = &*query.body else { return None };
+            return of_item(select.projection.first()?);
+        }
+        Expr::Exists { negated: false, .. } => "exists",
+        Expr::Array(_) => "array",
+        Expr::Tuple(_) => "row",
+        Expr::Extract { .. } => "extract",
+        Expr::Ceil { .. } => "ceil",
+        Expr::Floor { .. } => "floor",
+        Expr::Position { .. } => "position",
+        Expr::Overlay { .. } => "overlay",
+        Expr::AtTimeZone { .. } => "timezone",
+        Expr::Substring { shorthand: true, .. } => "substr",
+        Expr::Substring { .. } => "substring",
+        Expr::Trim { trim_where: Some(TrimWhereField::Leading), .. } => "ltrim",
+        Expr::Trim { trim_where: Some(TrimWhereField::Trailing), .. } => "rtrim",
+        Expr::Trim { .. } => "btrim",
+        other => return column(other),
+    };
+    Some(name.to_owned())
+}
+
+/// The name of what has none of its own.
+fn kind(expr: &Expr) -> Option<String> {
+    match expr {
+        Expr::Nested(inner) => kind(inner),
+        // The door puts parameters in brackets, with their types.
+        Expr::Cast { expr, .. } if matches!(&**expr, Expr::Nested(inner) if matches!(**inner, Expr::Nested(_))) => None,
+        Expr::Cast { data_type, .. } | Expr::TypedString(TypedString { data_type, .. }) => Some(
+            Type::of_sql(data_type).map_or_else(|| data_type.to_string().to_lowercase(), |known| known.entry().name.to_owned()),
+        ),
+        Expr::Interval(_) => Some("interval".to_owned()),
+        Expr::Case { .. } => Some("case".to_owned()),
+        _ => None,
+    }
+}

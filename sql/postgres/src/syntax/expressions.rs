@@ -1,0 +1,222 @@
+//! Gives expressions their [hooks](crate::planner), and spells operators as the engine does.
+
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator as Op, CastKind, CharacterLength, DataType, ExactNumberInfo, Expr, Function, FunctionArg, FunctionArgExpr,
+    FunctionArguments, Ident, Interval, ObjectName, TypedString, UnaryOperator, Value,
+};
+use flightcache_dialect::nodes::{binary, call, for_own_expressions, normalized, take_expr};
+
+use super::functions::arguments;
+use crate::planner::{AMONG, AS, CALL, CAST, CHOICES, HOOKED, UNIFY};
+use crate::types::{Scalar, Type};
+
+pub(super) fn string(text: &str) -> Expr {
+    Expr::value(Value::SingleQuotedString(text.to_owned()))
+}
+
+fn nested(expr: Expr) -> Expr {
+    Expr::Nested(Box::new(expr))
+}
+
+pub(super) fn hook(left: Expr, hook: &str, right: Expr) -> Expr {
+    nested(binary(left, Op::Custom(hook.to_owned()), right))
+}
+
+fn hooked(expr: &mut Expr, name: &str) {
+    *expr = hook(take_expr(expr), name, Expr::value(Value::Null));
+}
+
+fn cast_to(expr: Expr, to: impl Into<Type>) -> Expr {
+    hook(expr, CAST, string(&to.into().name()))
+}
+
+fn not(expr: Expr) -> Expr {
+    nested(Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) })
+}
+
+/// A small whole number is an `integer`, and to the engine a `bigint`. That matters where it decides the type of a result.
+pub(super) fn narrow(expr: &mut Expr) {
+    let mut number = &*expr;
+    while let Expr::Nested(inner) | Expr::UnaryOp { op: UnaryOperator::Minus, expr: inner } = number {
+        number = inner;
+    }
+    if matches!(number, Expr::Value(value) if matches!(&value.value, Value::Number(digits, _) if digits.parse::<i32>().is_ok())) {
+        *expr = cast_to(take_expr(expr), Scalar::Int4);
+    }
+}
+
+/// Its operands are rewritten already.
+pub(super) fn rewrite(expr: &mut Expr) {
+    match expr {
+        Expr::Value(value) => match &value.value {
+            Value::EscapedStringLiteral(text) | Value::UnicodeStringLiteral(text) | Value::NationalStringLiteral(text) => {
+                *expr = string(text);
+            }
+            Value::DollarQuotedString(text) => *expr = string(&text.value),
+            Value::Number(digits, _)
+                if digits.contains(['e', 'E']) || digits.parse::<i64>().is_err() && !digits.contains('.') =>
+            {
+                let fits = crate::values::parse(digits, Scalar::Numeric.into(), &"UTC".into()).is_ok();
+                *expr = cast_to(string(digits), if fits { Scalar::Numeric } else { Scalar::Float8 });
+            }
+            _ => {}
+        },
+        Expr::CompoundIdentifier(parts)
+            if parts.len() > 2 && matches!(&*normalized(&parts[0]), "pg_catalog" | "information_schema") =>
+        {
+            parts.remove(0);
+        }
+        Expr::Cast { kind: CastKind::Cast | CastKind::DoubleColon, expr: inner, data_type, format: None, .. } => {
+            if let Some(cast) = cast(inner, data_type) {
+                *expr = cast;
+            }
+        }
+        Expr::TypedString(TypedString { data_type, value, .. }) => {
+            if let Some(cast) = value.value.clone().into_string().and_then(|text| cast(&mut string(&text), data_type)) {
+                *expr = cast;
+            }
+        }
+        Expr::Interval(Interval { value, leading_field, last_field: None, .. }) => {
+            if let Expr::Value(value) = &**value
+                && let Value::SingleQuotedString(text) = &value.value
+            {
+                match leading_field {
+                    None => *expr = cast_to(string(text), Scalar::Interval),
+                    Some(unit) if text.trim().parse::<i64>().is_ok() => {
+                        *expr = cast_to(string(&format!("{text} {unit}")), Scalar::Interval);
+                    }
+                    Some(_) => {}
+                }
+            }
+        }
+        // Text is ordered by its code points.
+        Expr::Collate { expr: inner, collation }
+            if ["default", "\"default\"", "\"C\"", "\"POSIX\""]
+                .contains(&collation.to_string().trim_start_matches("pg_catalog.")) =>
+        {
+            *expr = take_expr(inner);
+        }
+        Expr::Like { pattern, escape_char, .. } | Expr::ILike { pattern, escape_char, .. } => {
+            if let Some(escape) =
+                escape_char.take_if(|escape| escape.value.clone().into_string().is_some_and(|text| text.chars().count() < 2))
+            {
+                **pattern = call("_pg_like_escape", [take_expr(pattern), Expr::Value(escape)]);
+            }
+        }
+        Expr::BinaryOp { left, op, right } => {
+            if let Op::PGCustomBinaryOperator(name) = op {
+                let known = [Op::PGRegexMatch, Op::PGRegexIMatch, Op::PGRegexNotMatch, Op::PGRegexNotIMatch, Op::Eq, Op::NotEq];
+                if let Some(known) = known.into_iter().find(|known| name.last() == Some(&known.to_string())) {
+                    *op = known;
+                }
+            }
+            if matches!(op, Op::Plus | Op::Minus | Op::Multiply | Op::Divide | Op::Modulo | Op::BitwiseAnd | Op::BitwiseOr) {
+                narrow(left);
+                narrow(right);
+            }
+        }
+        Expr::AnyOp { left, compare_op: Op::Eq, right, .. } if !matches!(**right, Expr::Subquery(_)) => {
+            *expr = hook(take_expr(left), AMONG, take_expr(right));
+        }
+        Expr::AllOp { left, compare_op: Op::NotEq, right } if !matches!(**right, Expr::Subquery(_)) => {
+            *expr = not(hook(take_expr(left), AMONG, take_expr(right)));
+        }
+        Expr::InList { expr: value, .. } | Expr::Between { expr: value, .. } if !matches!(**value, Expr::Tuple(_)) => {
+            hooked(expr, UNIFY);
+        }
+        Expr::Case { conditions, else_result, .. } => {
+            conditions.iter_mut().map(|when| &mut when.result).chain(else_result.as_deref_mut()).for_each(narrow);
+            hooked(expr, UNIFY);
+        }
+        Expr::Array(array) => {
+            array.elem.iter_mut().for_each(narrow);
+            hooked(expr, UNIFY);
+        }
+        Expr::Extract { field, expr: time, .. } => {
+            let name = field.to_string().trim_matches('\'').to_lowercase();
+            *expr = call("date_part", [string(&name), take_expr(time), Expr::value(Value::Null)]);
+            hooked(expr, CALL);
+        }
+        Expr::Ceil { .. } | Expr::Floor { .. } => hooked(expr, CALL),
+        Expr::Function(_) => function(expr),
+        _ => {}
+    }
+}
+
+/// `None` for a type that only the engine has. `inner` is then left as it is.
+fn cast(inner: &mut Expr, data_type: &DataType) -> Option<Expr> {
+    let to = Type::of_sql(data_type)?;
+    let inner = take_expr(inner);
+    let native = |inner| Expr::Cast {
+        kind: CastKind::Cast,
+        expr: Box::new(inner),
+        data_type: data_type.clone(),
+        array: false,
+        format: None,
+    };
+    let cut = |inner, length: u64| call("left", [cast_to(inner, to), Expr::value(Value::Number(length.to_string(), false))]);
+    Some(match data_type {
+        DataType::Numeric(digits) | DataType::Decimal(digits) if *digits != ExactNumberInfo::None => {
+            native(hook(inner, AS, string("digits")))
+        }
+        DataType::Varchar(Some(CharacterLength::IntegerLength { length, .. }))
+        | DataType::CharacterVarying(Some(CharacterLength::IntegerLength { length, .. }))
+        | DataType::Char(Some(CharacterLength::IntegerLength { length, .. }))
+        | DataType::Character(Some(CharacterLength::IntegerLength { length, .. })) => cut(inner, *length),
+        DataType::Array(_) if to.scalar == Scalar::Numeric && data_type.to_string().contains('(') => native(cast_to(inner, to)),
+        DataType::Char(None) | DataType::Character(None) => cut(inner, 1),
+        DataType::Timestamp(Some(places @ (0 | 3)), _) => {
+            let (unit, half) = if *places == 0 { ("second", "500 ms") } else { ("millisecond", "500 us") };
+            call("date_trunc", [string(unit), binary(cast_to(inner, to), Op::Plus, cast_to(string(half), Scalar::Interval))])
+        }
+        DataType::Timestamp(Some(1 | 2 | 4 | 5 | 7..), _) | DataType::Time(Some(..6), _) => native(inner),
+        _ => cast_to(inner, to),
+    })
+}
+
+fn function(expr: &mut Expr) {
+    let Expr::Function(function) = expr else { return };
+    super::tables::strip_catalog(&mut function.name);
+    let name = function.name.to_string().to_ascii_lowercase();
+    let is_among = |names: &str| names.split(' ').any(|known| known == name);
+    let rename = |function: &mut Function, name: &str| function.name = ObjectName::from(vec![Ident::new(name)]);
+    if is_among(CHOICES) || is_among("sum min max") {
+        arguments(function).into_iter().for_each(narrow);
+    }
+    match (name.as_str(), &mut arguments(function)[..]) {
+        ("_pg_as", [value, form]) => *expr = hook(take_expr(value), AS, take_expr(form)),
+        ("format", values) => {
+            for value in values.iter_mut().skip(1) {
+                **value = cast_to(take_expr(value), Scalar::Text);
+            }
+            rename(function, "_pg_format");
+        }
+        ("json_build_object" | "jsonb_build_object", _) => {
+            rename(function, "named_struct");
+            *expr = hook(take_expr(expr), AS, string("json"));
+        }
+        ("generate_series", _) => *expr = call("unnest", [take_expr(expr)]),
+        ("percentile_disc" | "mode", _) => {
+            if let ([key], FunctionArguments::List(list)) = (&mut function.within_group[..], &mut function.args)
+                && key.options.asc != Some(false)
+            {
+                list.args.insert(0, FunctionArg::Unnamed(FunctionArgExpr::Expr(take_expr(&mut key.expr))));
+                function.within_group.clear();
+                rename(function, if name == "mode" { "mode" } else { "quantile_disc" });
+            }
+        }
+        _ if is_among(CHOICES) => hooked(expr, UNIFY),
+        _ if is_among(HOOKED) => hooked(expr, CALL),
+        _ => {}
+    }
+}
+
+/// Whether a table function can take it: it needs no column and no clock.
+pub(super) fn is_constant(expr: &mut Expr) -> bool {
+    let mut is_constant = true;
+    for_own_expressions(expr, |part| {
+        is_constant &=
+            matches!(part, Expr::Value(_) | Expr::Nested(_) | Expr::UnaryOp { .. } | Expr::BinaryOp { op: Op::Custom(_), .. });
+    });
+    is_constant
+}

@@ -1,0 +1,231 @@
+//! Functions that stand for expressions.
+
+use std::ops::ControlFlow;
+
+use datafusion::common::{Result, not_impl_err};
+use datafusion::sql::sqlparser::ast::{
+    Array, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Query,
+    SelectItem, SetExpr, TableFactor, TableWithJoins, Value,
+};
+use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::parser::Parser;
+use flightcache_dialect::nodes::{normalized, take_expr};
+use flightcache_dialect::walk::visit_expressions_mut;
+
+use super::Scope;
+use super::expressions::string;
+use super::tables::strip_catalog;
+
+/// Any number of arguments.
+const ANY: usize = usize::MAX;
+
+/// Names, the number of arguments, and the expression. `$last` is the last argument. `_pg_lookup` asks the caller's catalog.
+const FUNCTIONS: &[(&str, usize, &str)] = &[
+    // The connection
+    ("current_database current_catalog", 0, "$database"),
+    ("current_schema", 0, "$schemas[1]"),
+    ("current_schemas", 1, "CASE WHEN $1 THEN array_prepend('pg_catalog', $schemas) ELSE $schemas END"),
+    ("current_user current_role session_user user", 0, "current_setting('session_authorization')"),
+    ("pg_get_userbyid", 1, "CASE WHEN $1 IS NOT NULL THEN current_setting('session_authorization') END"),
+    ("pg_backend_pid", 0, "current_setting('flightcache.backend_pid')::int"),
+    ("version", 0, "'PostgreSQL ' || current_setting('server_version')"),
+    ("pg_client_encoding getdatabaseencoding pg_encoding_to_char", ANY, "'UTF8'"),
+    ("pg_is_in_recovery pg_is_other_temp_schema", ANY, "false"),
+    ("pg_my_temp_schema", 0, "0"),
+    // No lock can be held.
+    ("pg_advisory_unlock_all", 0, "''"),
+    // The catalog shows what the caller may read, and nothing has a comment, a default or a known size.
+    (
+        "has_table_privilege has_column_privilege has_any_column_privilege has_schema_privilege has_database_privilege",
+        ANY,
+        "$last ~* 'select|usage|connect'",
+    ),
+    ("obj_description col_description shobj_description pg_get_expr pg_get_constraintdef pg_get_indexdef", ANY, "NULL::text"),
+    ("pg_get_serial_sequence pg_get_partkeydef pg_get_triggerdef pg_tablespace_location", ANY, "NULL::text"),
+    (
+        "pg_table_size pg_relation_size pg_total_relation_size pg_indexes_size pg_database_size pg_stat_get_live_tuples",
+        ANY,
+        "NULL::int8",
+    ),
+    ("pg_size_pretty", 1, "_pg_size_pretty($1)"),
+    ("pg_type_is_visible pg_function_is_visible pg_collation_is_visible", 1, "true"),
+    ("pg_table_is_visible", 1, "_pg_lookup('visible', $1)::bool"),
+    ("pg_get_viewdef", ANY, "_pg_lookup('definition', $1)"),
+    ("to_regclass", 1, "_pg_lookup('relation or null', $1)::int8"),
+    ("to_regtype", 1, "_pg_to_regtype($1)::int8"),
+    ("format_type", 2, "_pg_format_type($1, $2)"),
+    ("pg_typeof", 1, "_pg_as($1, 'type name')"),
+    // Text and JSON
+    ("quote_ident", 1, "_pg_quote_ident($1)"),
+    ("quote_literal", 1, "_pg_quote_literal($1::text)"),
+    ("to_json to_jsonb row_to_json array_to_json", 1, "_pg_as($1, 'json')"),
+    ("regexp_matches", ANY, ""),
+    // Arrays
+    ("array_length array_upper", 2, "nullif(list_length($1, $2)::int, 0)"),
+    ("array_lower", 2, "nullif(least(list_length($1, $2)::int, 1), 0)"),
+    // Numbers and times
+    ("mod", 2, "$1 % $2"),
+    ("div", 2, "trunc($1::numeric / $2)::numeric(38, 0)"),
+    ("date", 1, "$1::date"),
+    ("localtimestamp", 0, "now()::timestamp"),
+    ("localtime", 0, "now()::time"),
+    ("transaction_timestamp statement_timestamp clock_timestamp", 0, "now()"),
+    ("date_trunc", 3, "date_trunc($1, $2::timestamptz AT TIME ZONE $3) AT TIME ZONE $3"),
+];
+
+/// The types that are the OID of something, each with the expressions for that OID and for its name.
+const REFERENCES: [(&str, &str, &str); 3] = [
+    ("regclass", "_pg_lookup('relation', $1)::int8", "_pg_lookup('relation name', $1)"),
+    ("regnamespace", "_pg_lookup('schema', $1)::int8", "_pg_lookup('schema name', $1)"),
+    ("regtype", "_pg_regtype($1)::int8", "_pg_format_type(_pg_regtype($1))"),
+];
+
+/// The functions without brackets that the parser takes for columns.
+pub(super) fn is_keyword(name: &Ident) -> bool {
+    name.quote_style.is_none()
+        && ["current_schema", "current_role"].iter().any(|keyword| name.value.eq_ignore_ascii_case(keyword))
+}
+
+pub(super) fn arguments(call: &mut Function) -> Vec<&mut Expr> {
+    let FunctionArguments::List(list) = &mut call.args else { return Vec::new() };
+    list.args
+        .iter_mut()
+        .filter_map(|argument| if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = argument { Some(expr) } else { None })
+        .collect()
+}
+
+/// The result is in brackets, so that the walk visits all of it.
+pub(super) fn expand(expr: &mut Expr, scope: &Scope) -> Result<()> {
+    let find = |name: &str, count: usize| {
+        FUNCTIONS.iter().find(|(names, takes, _)| [count, ANY].contains(takes) && names.split(' ').any(|known| known == name))
+    };
+    let (template, arguments) = match expr {
+        Expr::Identifier(name) if is_keyword(name) => (find(&normalized(name), 0).map_or("", |found| found.2), Vec::new()),
+        Expr::Function(call) if call.over.is_none() && call.filter.is_none() => {
+            strip_catalog(&mut call.name);
+            let name = call.name.to_string().to_ascii_lowercase();
+            if let (FunctionArguments::Subquery(query), "array") = (&mut call.args, name.as_str()) {
+                *expr = array_of(query, scope)?;
+                return Ok(());
+            }
+            let is_plain = !matches!(&call.args, FunctionArguments::List(list) if list.duplicate_treatment.is_some() || !list.clauses.is_empty());
+            let arguments = arguments(call);
+            match find(&name, arguments.len()).filter(|_| is_plain) {
+                Some((.., "")) => return not_impl_err!("{name} is not supported: use regexp_match, or the operator ~"),
+                Some((.., template)) => (*template, arguments),
+                None => return Ok(()),
+            }
+        }
+        Expr::Cast { expr: inner, data_type, .. } => match (reference(data_type), data_type) {
+            (Some((_, oid, _)), _) => (oid, vec![&mut **inner]),
+            (_, DataType::Custom(name, _)) if name.to_string().ends_with("regproc") => {
+                ("replace($1, 'pg_catalog.', '')", vec![&mut **inner])
+            }
+            (_, data_type) if crate::Type::of_sql(data_type).is_some_and(crate::Type::is_text) => match named_reference(inner) {
+                Some((name, of)) => (name, vec![of]),
+                None => return Ok(()),
+            },
+            _ => return Ok(()),
+        },
+        Expr::BinaryOp { left, op: BinaryOperator::StringConcat, right } => {
+            show_name(left);
+            show_name(right);
+            return Ok(());
+        }
+        Expr::Substring { expr, substring_from: Some(pattern), substring_for: None, shorthand: false, .. }
+            if is_pattern(pattern) =>
+        {
+            ("array_element(regexp_match($1, $2), 1)", vec![&mut **expr, pattern])
+        }
+        _ => return Ok(()),
+    };
+    *expr = filled(template, &arguments.into_iter().map(take_expr).collect::<Vec<_>>(), scope)?;
+    Ok(())
+}
+
+fn is_pattern(expr: &Expr) -> bool {
+    match expr {
+        Expr::Nested(inner) => is_pattern(inner),
+        Expr::Value(value) => value.value.clone().into_string().is_some(),
+        _ => false,
+    }
+}
+
+fn reference(data_type: &DataType) -> Option<(&'static str, &'static str, &'static str)> {
+    let name = match data_type {
+        DataType::Regclass => "regclass".to_owned(),
+        DataType::Custom(name, _) => normalized(name.0.last()?.as_ident()?),
+        _ => return None,
+    };
+    REFERENCES.into_iter().find(|(known, ..)| *known == name)
+}
+
+/// For `x::regclass`, the expression for its name, and `x`.
+fn named_reference(expr: &mut Expr) -> Option<(&'static str, &mut Expr)> {
+    match expr {
+        Expr::Nested(inner) => named_reference(inner),
+        Expr::Cast { expr, data_type, .. } => Some((reference(data_type)?.2, expr)),
+        _ => None,
+    }
+}
+
+/// A reference is shown as its name.
+pub(super) fn show_name(expr: &mut Expr) {
+    if named_reference(expr).is_some() {
+        *expr = Expr::Cast {
+            kind: CastKind::Cast,
+            expr: Box::new(take_expr(expr)),
+            data_type: DataType::Text,
+            array: false,
+            format: None,
+        };
+    }
+}
+
+fn filled(template: &str, arguments: &[Expr], scope: &Scope) -> Result<Expr> {
+    let mut expr = Parser::new(&GenericDialect {}).try_with_sql(template)?.parse_expr()?;
+    let _ = visit_expressions_mut(&mut expr, |part| {
+        if let Expr::Value(value) = part
+            && let Value::Placeholder(name) = &value.value
+        {
+            let filling = match name.as_str() {
+                "$database" => Some(string(&scope.database)),
+                "$schemas" => Some(Expr::Array(Array {
+                    elem: scope.search_path.iter().map(|schema| string(schema)).collect(),
+                    named: true,
+                })),
+                "$last" => arguments.last().cloned(),
+                position => position[1..].parse::<usize>().ok().and_then(|position| arguments.get(position - 1).cloned()),
+            };
+            *part = Expr::Nested(Box::new(filling.unwrap_or(Expr::value(Value::Null))));
+        }
+        ControlFlow::<()>::Continue(())
+    });
+    Ok(Expr::Nested(Box::new(expr)))
+}
+
+/// `ARRAY(query)`
+fn array_of(query: &mut Query, scope: &Scope) -> Result<Expr> {
+    // A subquery cannot unnest a column of the outer query. This form needs none.
+    if let SetExpr::Select(select) = &*query.body
+        && let ([SelectItem::UnnamedExpr(item)], [TableWithJoins { relation, .. }]) = (&select.projection[..], &select.from[..])
+        && let TableFactor::Table { name, args: Some(list), alias: Some(alias), .. } = relation
+        && let [FunctionArg::Unnamed(FunctionArgExpr::Expr(list))] = &list.args[..]
+        && name.to_string().ends_with("unnest")
+        && query.to_string() == format!("SELECT {item} FROM {name}({list}) {alias}")
+    {
+        let template = format!("coalesce(list_transform($1, {} -> $2), ARRAY[])", alias.name);
+        return filled(&template, &[list.clone(), item.clone()], scope);
+    }
+    let mut array = filled("coalesce((SELECT array_agg(item) FROM (SELECT 1) AS items(item)), ARRAY[])", &[], scope)?;
+    let _ = visit_expressions_mut(&mut array, |expr| {
+        if let Expr::Subquery(outer) = expr
+            && let SetExpr::Select(select) = &mut *outer.body
+            && let TableFactor::Derived { subquery, .. } = &mut select.from[0].relation
+        {
+            std::mem::swap(&mut **subquery, query);
+        }
+        ControlFlow::<()>::Continue(())
+    });
+    Ok(array)
+}

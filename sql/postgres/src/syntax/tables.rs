@@ -1,0 +1,148 @@
+//! The names of tables, and functions in their place.
+
+use datafusion::common::Result;
+use datafusion::sql::sqlparser::ast::{
+    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, SelectItem, SetExpr, TableAlias,
+    TableAliasColumnDef, TableFactor,
+};
+use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::parser::Parser;
+use flightcache_dialect::nodes::{call_of, normalized, quoted, take_expr};
+
+use super::expressions::{hook, is_constant};
+use super::{Rewriter, SCHEMA_SEPARATOR};
+use crate::catalog::{self, INFORMATION_SCHEMA, PG_CATALOG};
+use crate::planner::BOUND;
+
+fn parts(name: &ObjectName) -> Vec<String> {
+    name.0.iter().filter_map(|part| part.as_ident().map(normalized)).collect()
+}
+
+/// All functions are in `pg_catalog`.
+pub(super) fn strip_catalog(name: &mut ObjectName) {
+    if name.0.len() == 2 && parts(name).first().is_some_and(|schema| schema == PG_CATALOG) {
+        name.0.remove(0);
+    }
+}
+
+/// The catalog's table that a qualified name stands for.
+pub(super) fn catalog_table(name: &ObjectName) -> Option<&'static catalog::Table> {
+    match &parts(name)[..] {
+        [schema, table] if schema == PG_CATALOG => catalog::table(table),
+        _ => None,
+    }
+}
+
+fn alias_of(name: Ident) -> TableAlias {
+    TableAlias { explicit: true, name, columns: Vec::new(), at: None }
+}
+
+impl Rewriter<'_> {
+    /// Makes a name independent of the connection. A table of the catalog becomes `pg_catalog."its name"`.
+    pub(super) fn qualify(&self, name: &mut ObjectName) {
+        let scope = self.scope;
+        let parts = parts(name);
+        let is_common = |table: &String| {
+            self.common_tables.iter().any(|(names, visible)| names.iter().take(*visible).any(|name| name == table))
+        };
+        let of_catalog = match &parts[..] {
+            [table] if is_common(table) || table.contains("://") => return,
+            [table] => catalog::table(table),
+            [database, _, _] if *database != scope.database => return,
+            [.., schema, table] if schema == INFORMATION_SCHEMA => catalog::table(&format!("{schema}.{table}")),
+            [.., schema, table] if schema == PG_CATALOG => catalog::table(table),
+            _ => None,
+        };
+        let before = match (of_catalog, &parts[..]) {
+            (Some(table), _) => return *name = vec![quoted(PG_CATALOG), quoted(table.name)].into(),
+            (None, [_]) if !scope.is_default => vec![scope.database.clone(), scope.search_path.join(SCHEMA_SEPARATOR)],
+            (None, [_, _]) => vec![scope.database.clone()],
+            _ => return,
+        };
+        name.0.splice(0..0, ObjectName::from(before.iter().map(|part| quoted(part)).collect::<Vec<_>>()).0);
+    }
+
+    /// A function of one value is a table of one row.
+    pub(super) fn select_scalar(&self, table: &mut TableFactor) -> Result<()> {
+        let TableFactor::Table { name, args: Some(list), alias, with_ordinality: false, .. } = table else { return Ok(()) };
+        strip_catalog(name);
+        let function = parts(name).concat();
+        if self.state.table_functions().contains_key(&function) || !self.state.scalar_functions().contains_key(&function) {
+            return Ok(());
+        }
+        let mut subquery = Parser::new(&GenericDialect {}).try_with_sql("SELECT 1")?.parse_query()?;
+        if let (SetExpr::Select(select), Expr::Function(mut call)) = (&mut *subquery.body, call_of(&function, Vec::new())) {
+            if let FunctionArguments::List(own) = &mut call.args {
+                own.args = std::mem::take(&mut list.args);
+            }
+            select.projection = vec![SelectItem::UnnamedExpr(Expr::Function(call))];
+        }
+        name_column(alias, &function);
+        *table = TableFactor::Derived { lateral: true, subquery, alias: alias.take(), sample: None };
+        Ok(())
+    }
+
+    pub(super) fn table(&self, table: &mut TableFactor) {
+        match table {
+            TableFactor::Table { name, args: None, alias, .. } => {
+                let own = name.0.last().and_then(|last| last.as_ident()).cloned();
+                self.qualify(name);
+                if alias.is_none() && catalog_table(name).is_some() {
+                    *alias = own.map(alias_of);
+                }
+            }
+            TableFactor::Table { name, args, alias, with_ordinality, .. } => {
+                strip_catalog(name);
+                let function = parts(name).concat();
+                let list = args.iter_mut().flat_map(|list| &mut list.args);
+                let mut values: Vec<_> = list
+                    .filter_map(|argument| {
+                        if let FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) = argument { Some(value) } else { None }
+                    })
+                    .collect();
+                let array_exprs = match function.as_str() {
+                    "pg_get_keywords" => {
+                        *args = None;
+                        return self.table(table);
+                    }
+                    "unnest" => values.into_iter().map(take_expr).collect(),
+                    "generate_series" => {
+                        let Some(start) = values.first().map(|start| Expr::clone(start)) else { return };
+                        for value in &mut values {
+                            **value = hook(take_expr(value), BOUND, start.clone());
+                        }
+                        if !*with_ordinality && values.iter_mut().all(|value| is_constant(value)) {
+                            return name_column(alias, &function);
+                        }
+                        vec![call_of(&function, values.into_iter().map(take_expr).collect())]
+                    }
+                    _ => return,
+                };
+                let with_ordinality = *with_ordinality;
+                if function != "unnest" && !with_ordinality {
+                    name_column(alias, &function);
+                }
+                *table = TableFactor::UNNEST {
+                    alias: alias.take(),
+                    array_exprs,
+                    with_offset: false,
+                    with_offset_alias: None,
+                    with_ordinality,
+                };
+                self.table(table);
+            }
+            TableFactor::UNNEST { alias, array_exprs, with_ordinality: false, .. } if array_exprs.len() == 1 => {
+                name_column(alias, "unnest");
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The column of a function is named as its table is.
+fn name_column(alias: &mut Option<TableAlias>, function: &str) {
+    let alias = alias.get_or_insert_with(|| alias_of(Ident::new(function)));
+    if alias.columns.is_empty() {
+        alias.columns.push(TableAliasColumnDef { name: alias.name.clone(), data_type: None });
+    }
+}

@@ -1,0 +1,186 @@
+//! The binary format. Numbers are big-endian, and times count from the year 2000.
+
+use flightcache_proto::{Error, Result};
+
+use super::text::write_array;
+use super::{DAY_S, Interval, Value};
+use crate::types::{Scalar, Type};
+
+/// From 1970 to 2000.
+const EPOCH_DAYS: i64 = 10_957;
+/// What the sign of a `numeric` may say besides positive and negative.
+const NOT_FINITE: [(u16, &str); 3] = [(0xc000, "NaN"), (0xd000, "Infinity"), (0xf000, "-Infinity")];
+const NEGATIVE: u16 = 0x4000;
+
+impl Value<'_> {
+    /// Appends a value with its length before it, or the length -1 for NULL.
+    pub fn write_field(self, sent_as: Type, is_binary: bool, out: &mut Vec<u8>) -> Result<()> {
+        out.extend_from_slice(&(-1_i32).to_be_bytes());
+        let start = out.len();
+        match self {
+            Self::Null => return Ok(()),
+            _ if is_binary => self.write_binary(sent_as, out).ok_or_else(|| {
+                let text = self.text(sent_as).unwrap_or_default();
+                Error::invalid(format!("{:.100} is out of range for type {sent_as}", String::from_utf8_lossy(&text)))
+            })?,
+            _ => self.write_text(sent_as, out),
+        }
+        let length = (out.len() - start) as u32;
+        out[start - 4..start].copy_from_slice(&length.to_be_bytes());
+        Ok(())
+    }
+
+    fn write_binary(self, sent_as: Type, out: &mut Vec<u8>) -> Option<()> {
+        let float = || String::from_utf8(self.text(sent_as)?).ok()?.parse::<f64>().ok();
+        match (self, sent_as.scalar) {
+            (Self::List(items, from, to), scalar) if sent_as.is_array => {
+                let has_null = items.values(from..to).any(|item| matches!(item, Self::Null));
+                let header = [u32::from(to > from), has_null.into(), scalar as u32, (to - from) as u32, 1];
+                out.extend(header.iter().take(if to > from { 5 } else { 3 }).flat_map(|word| word.to_be_bytes()));
+                items.values(from..to).try_for_each(|item| item.write_field(scalar.into(), true, out).ok())?;
+            }
+            (_, Scalar::Text | Scalar::Json) => self.write_text(sent_as, out),
+            (Self::Bool(value), Scalar::Bool) => out.push(value.into()),
+            (Self::Int(value), Scalar::Int2) => out.extend(i16::try_from(value).ok()?.to_be_bytes()),
+            (Self::Int(value), Scalar::Int4) => out.extend(i32::try_from(value).ok()?.to_be_bytes()),
+            (Self::Int(value), Scalar::Int8) => out.extend(value.to_be_bytes()),
+            (Self::Float4(value), Scalar::Float4) => out.extend(value.to_be_bytes()),
+            (Self::Float8(value), Scalar::Float8) => out.extend(value.to_be_bytes()),
+            (_, Scalar::Float8) => out.extend(float()?.to_be_bytes()),
+            (_, Scalar::Numeric) => write_numeric(&self.text(sent_as)?, out)?,
+            (Self::Bytes(bytes) | Self::Uuid(bytes), _) => out.extend_from_slice(bytes),
+            (Self::Infinite { is_negative }, Scalar::Date) => {
+                out.extend(if is_negative { i32::MIN } else { i32::MAX }.to_be_bytes());
+            }
+            (Self::Infinite { is_negative }, _) => out.extend(if is_negative { i64::MIN } else { i64::MAX }.to_be_bytes()),
+            (Self::Date(days), _) => out.extend(i32::try_from(days - EPOCH_DAYS).ok()?.to_be_bytes()),
+            (Self::Time(nanoseconds), _) => out.extend((nanoseconds / 1_000).to_be_bytes()),
+            (Self::Timestamp(seconds, nanoseconds, _), _) => {
+                let whole = seconds.checked_sub(EPOCH_DAYS * DAY_S)?.checked_mul(1_000_000)?;
+                out.extend(whole.checked_add((nanoseconds / 1_000).into())?.to_be_bytes());
+            }
+            (Self::Interval(interval), _) => {
+                let interval = interval.to_arrow()?;
+                out.extend((interval.nanoseconds / 1_000).to_be_bytes());
+                out.extend([interval.days, interval.months].into_iter().flat_map(i32::to_be_bytes));
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+}
+
+/// A `numeric` has digits of base 10,000, after their count, the power of the first, the sign, and the decimal places.
+fn write_numeric(text: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    let text = str::from_utf8(text).ok()?;
+    if let Some((sign, _)) = NOT_FINITE.iter().find(|(_, name)| *name == text) {
+        out.extend([0, 0, *sign, 0].into_iter().flat_map(u16::to_be_bytes));
+        return Some(());
+    }
+    let unsigned = text.trim_start_matches('-');
+    let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
+    let mut padded = b"000"[..whole.len().next_multiple_of(4) - whole.len()].to_vec();
+    padded.extend(whole.bytes().chain(fraction.bytes()));
+    padded.resize(padded.len().next_multiple_of(4), b'0');
+    let groups: Vec<u16> = padded.chunks(4).map(|group| str::from_utf8(group).ok()?.parse().ok()).collect::<Option<_>>()?;
+    let first = groups.iter().position(|group| *group != 0);
+    let kept = &groups[first.unwrap_or(0)..groups.iter().rposition(|group| *group != 0).map_or(0, |last| last + 1)];
+    let weight = first.map_or(0, |first| whole.len().div_ceil(4) as i16 - 1 - first as i16);
+    let header =
+        [kept.len() as u16, weight as u16, if unsigned.len() < text.len() { NEGATIVE } else { 0 }, fraction.len() as u16];
+    out.extend(header.iter().chain(kept).flat_map(|word| word.to_be_bytes()));
+    Some(())
+}
+
+/// The text of a parameter that was sent in the binary format.
+pub fn text_of_binary(sent_as: Type, bytes: &[u8]) -> Result<Vec<u8>> {
+    let text = if sent_as.is_array { read_array(sent_as.scalar, bytes) } else { read_scalar(sent_as.scalar, bytes) };
+    text.ok_or_else(|| Error::invalid(format!("incorrect binary data format for type {sent_as}")))
+}
+
+fn read_scalar(scalar: Scalar, bytes: &[u8]) -> Option<Vec<u8>> {
+    let int4 = || bytes.try_into().ok().map(i32::from_be_bytes);
+    let int8 = || bytes.try_into().ok().map(i64::from_be_bytes);
+    let value = match scalar {
+        Scalar::Char | Scalar::Name | Scalar::Text | Scalar::Bpchar | Scalar::Varchar | Scalar::Json => {
+            return Some(bytes.to_vec());
+        }
+        Scalar::Jsonb => return bytes.strip_prefix(&[1]).map(<[u8]>::to_vec),
+        Scalar::Numeric => return read_numeric(bytes).map(String::into_bytes),
+        Scalar::Date if [i32::MIN, i32::MAX].contains(&int4()?) => Value::Infinite { is_negative: int4()? < 0 },
+        Scalar::Timestamp | Scalar::Timestamptz if [i64::MIN, i64::MAX].contains(&int8()?) => {
+            Value::Infinite { is_negative: int8()? < 0 }
+        }
+        Scalar::Bool => Value::Bool(u8::from_be_bytes(bytes.try_into().ok()?) != 0),
+        Scalar::Bytea => Value::Bytes(bytes),
+        Scalar::Uuid => Value::Uuid(Some(bytes).filter(|bytes| bytes.len() == 16)?),
+        Scalar::Int2 => Value::Int(i16::from_be_bytes(bytes.try_into().ok()?).into()),
+        Scalar::Int4 => Value::Int(int4()?.into()),
+        Scalar::Oid => Value::Int((int4()? as u32).into()),
+        Scalar::Int8 => Value::Int(int8()?),
+        Scalar::Float4 => Value::Float4(f32::from_bits(int4()? as u32)),
+        Scalar::Float8 => Value::Float8(f64::from_bits(int8()? as u64)),
+        Scalar::Date => Value::Date(i64::from(int4()?) + EPOCH_DAYS),
+        Scalar::Time => Value::Time(int8()?.checked_mul(1_000).filter(|time| *time >= 0)?),
+        Scalar::Timestamp | Scalar::Timestamptz => {
+            let seconds = int8()?.div_euclid(1_000_000) + EPOCH_DAYS * DAY_S;
+            Value::Timestamp(seconds, int8()?.rem_euclid(1_000_000) as u32 * 1_000, (scalar == Scalar::Timestamptz).then_some(0))
+        }
+        Scalar::Interval => {
+            let (time, mut rest) = bytes.split_first_chunk()?;
+            let nanoseconds = i64::from_be_bytes(*time).checked_mul(1_000)?;
+            Value::Interval(Interval { nanoseconds, days: take_int4(&mut rest)?.into(), months: take_int4(&mut rest)?.into() })
+        }
+    };
+    value.text(scalar.into())
+}
+
+fn take_int4(bytes: &mut &[u8]) -> Option<i32> {
+    let (first, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(i32::from_be_bytes(*first))
+}
+
+/// An array of one dimension.
+fn read_array(scalar: Scalar, mut bytes: &[u8]) -> Option<Vec<u8>> {
+    let [dimensions, _has_null, oid] = [(); 3].map(|()| take_int4(&mut bytes));
+    let count = match dimensions? {
+        0 => 0,
+        1 => [(); 2].map(|()| take_int4(&mut bytes))[0]?,
+        _ => return None,
+    };
+    // A driver may send items of a narrower type.
+    let scalar = Type::of_oid(oid? as u32).map_or(scalar, |stated| stated.scalar);
+    let mut left = count;
+    let items = (0..count).map_while(|_| {
+        let item = match usize::try_from(take_int4(&mut bytes)?) {
+            Ok(length) => Some(read_scalar(scalar, bytes.split_off(..length)?)?),
+            Err(_) => None,
+        };
+        left -= 1;
+        Some(item)
+    });
+    let mut text = Vec::new();
+    write_array(items, &mut text);
+    (left == 0).then_some(text)
+}
+
+/// As digits and an exponent, which is short whatever the header says.
+fn read_numeric(bytes: &[u8]) -> Option<String> {
+    let words: Vec<u16> = bytes.chunks(2).map(|word| word.try_into().ok().map(u16::from_be_bytes)).collect::<Option<_>>()?;
+    let (&[count, weight, sign, places], groups) = words.split_first_chunk()?;
+    if let Some((_, name)) = NOT_FINITE.iter().find(|(special, _)| *special == sign) {
+        return Some((*name).to_owned());
+    }
+    if groups.len() != usize::from(count) || groups.iter().any(|group| *group > 9_999) {
+        return None;
+    }
+    let mut digits = groups.iter().map(|group| format!("{group:04}")).collect::<Vec<_>>().concat();
+    let mut exponent = 4 * (i32::from(weight as i16) + 1 - i32::from(count));
+    while exponent < -i32::from(places) && digits.ends_with('0') {
+        digits.pop();
+        exponent += 1;
+    }
+    let zeros = (exponent + i32::from(places)).clamp(0, 76);
+    Some(format!("{}0{digits}{}e{}", if sign == NEGATIVE { "-" } else { "" }, "0".repeat(zeros as usize), exponent - zeros))
+}

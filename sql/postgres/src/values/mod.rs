@@ -1,0 +1,262 @@
+//! Values in `PostgreSQL`'s formats (its manual's chapters *Data Types* and *Frontend/Backend Protocol*).
+//!
+//! ```text
+//!  array --Column--> Value --+-- text.rs --> text --input.rs, interval.rs--> constant
+//!                            +-- binary.rs <--> bytes
+//!                            +-- json.rs --> JSON
+//! ```
+
+mod binary;
+mod calendar;
+mod input;
+mod interval;
+mod json;
+mod text;
+
+use std::ops::Range;
+
+use arrow::array::timezone::Tz;
+use arrow::array::{Array, ArrayRef, AsArray as _, LargeBinaryArray, LargeStringArray};
+use arrow::buffer::{BooleanBuffer, NullBuffer, OffsetBuffer, ScalarBuffer};
+use arrow::compute::cast;
+use arrow::datatypes::{
+    DataType, Decimal128Type, Decimal256Type, Field, Float32Type, Float64Type, Int64Type, IntervalMonthDayNano,
+    IntervalMonthDayNanoType, TimeUnit, i256,
+};
+use arrow::error::ArrowError;
+
+pub use self::binary::text_of_binary;
+pub(crate) use self::input::parse;
+pub(crate) use self::interval::Interval;
+pub use self::json::Numbers;
+use crate::types::{INTERVAL, Scalar, Type};
+
+const SECOND_NS: i64 = 1_000_000_000;
+const DAY_S: i64 = 86_400;
+const DAY_NS: i64 = DAY_S * SECOND_NS;
+
+#[derive(Clone, Copy)]
+pub enum Value<'a> {
+    Null,
+    Bool(bool),
+    Int(i64),
+    Float4(f32),
+    Float8(f64),
+    /// Digits, and their scale.
+    Numeric(i256, i8),
+    Text(&'a str),
+    Json(&'a str),
+    Bytes(&'a [u8]),
+    Uuid(&'a [u8]),
+    /// Days since 1970.
+    Date(i64),
+    /// Nanoseconds since midnight.
+    Time(i64),
+    /// Seconds since 1970 and nanoseconds. An instant has the offset that it is shown at, in seconds.
+    Timestamp(i64, u32, Option<i32>),
+    /// A date or timestamp before or after all others. The largest number stands for it, as in the files of `DuckDB`.
+    Infinite {
+        is_negative: bool,
+    },
+    Interval(Interval),
+    /// The items from one row up to another.
+    List(&'a Column, usize, usize),
+    /// The keys and values from one row up to another.
+    Map(&'a [Column; 2], usize, usize),
+    Struct(&'a [(String, Column)], usize),
+}
+
+/// An array whose values can be read one by one.
+pub struct Column {
+    nulls: Option<NullBuffer>,
+    values: Values,
+    /// Digits below a microsecond were dropped.
+    pub is_truncated: bool,
+}
+
+enum Values {
+    Null,
+    Bool(BooleanBuffer),
+    Int(ScalarBuffer<i64>),
+    Float4(ScalarBuffer<f32>),
+    Float8(ScalarBuffer<f64>),
+    Decimal(ScalarBuffer<i128>, i8),
+    WideDecimal(ScalarBuffer<i256>, i8),
+    Text(LargeStringArray),
+    Json(LargeStringArray),
+    Bytes(LargeBinaryArray),
+    Uuid(LargeBinaryArray),
+    /// With the units of a day.
+    Date(ScalarBuffer<i64>, i64),
+    /// These three have the nanoseconds of a unit.
+    Time(ScalarBuffer<i64>, i64),
+    Duration(ScalarBuffer<i64>, i64),
+    Timestamp(ScalarBuffer<i64>, i64, Option<Tz>),
+    Interval(ScalarBuffer<IntervalMonthDayNano>),
+    List(OffsetBuffer<i64>, Box<Column>),
+    Map(OffsetBuffer<i32>, Box<[Column; 2]>),
+    Struct(Vec<(String, Column)>),
+    /// For each row, its member and its row in that.
+    Union(Vec<(usize, usize)>, Vec<Column>),
+}
+
+impl Column {
+    /// Instants are shown in `zone`, or else in their own.
+    pub fn new(field: &Field, array: &ArrayRef, zone: Option<Tz>) -> Result<Self, ArrowError> {
+        use DataType as T;
+        let integers =
+            |array: &ArrayRef| Ok::<_, ArrowError>(cast(array, &T::Int64)?.as_primitive::<Int64Type>().values().clone());
+        let scalar = Type::of_arrow(array.data_type(), field.extension_type_name()).scalar;
+        let values = match array.data_type() {
+            T::Null => Values::Null,
+            T::Boolean => Values::Bool(array.as_boolean().values().clone()),
+            T::UInt64 => return Self::new(field, &cast(array, &T::Decimal128(20, 0))?, zone),
+            T::Decimal32(_, scale) | T::Decimal64(_, scale) => {
+                return Self::new(field, &cast(array, &T::Decimal128(38, *scale))?, zone);
+            }
+            T::Dictionary(_, values) => return Self::new(field, &cast(array, values)?, zone),
+            T::RunEndEncoded(_, values) => return Self::new(field, &cast(array, values.data_type())?, zone),
+            T::Int8 | T::Int16 | T::Int32 | T::Int64 | T::UInt8 | T::UInt16 | T::UInt32 => Values::Int(integers(array)?),
+            T::Float16 | T::Float32 => Values::Float4(cast(array, &T::Float32)?.as_primitive::<Float32Type>().values().clone()),
+            T::Float64 => Values::Float8(array.as_primitive::<Float64Type>().values().clone()),
+            T::Decimal128(_, scale) => Values::Decimal(array.as_primitive::<Decimal128Type>().values().clone(), *scale),
+            T::Decimal256(_, scale) => Values::WideDecimal(array.as_primitive::<Decimal256Type>().values().clone(), *scale),
+            T::Utf8 | T::LargeUtf8 | T::Utf8View => {
+                let texts = cast(array, &T::LargeUtf8)?.as_string().clone();
+                if scalar == Scalar::Json { Values::Json(texts) } else { Values::Text(texts) }
+            }
+            T::Binary | T::LargeBinary | T::BinaryView | T::FixedSizeBinary(_) => {
+                let bytes = cast(array, &T::LargeBinary)?.as_binary().clone();
+                if scalar == Scalar::Uuid { Values::Uuid(bytes) } else { Values::Bytes(bytes) }
+            }
+            T::Date32 => Values::Date(integers(array)?, 1),
+            T::Date64 => Values::Date(integers(array)?, DAY_S * 1_000),
+            T::Time32(unit) => Values::Time(integers(&cast(array, &T::Int32)?)?, nanoseconds(*unit)),
+            T::Time64(unit) => Values::Time(integers(array)?, nanoseconds(*unit)),
+            T::Duration(unit) => Values::Duration(integers(array)?, nanoseconds(*unit)),
+            T::Timestamp(unit, own) => {
+                let shown_in = own.as_deref().map(|own| zone.map_or_else(|| own.parse(), Ok)).transpose()?;
+                Values::Timestamp(integers(array)?, nanoseconds(*unit), shown_in)
+            }
+            T::Interval(_) => {
+                Values::Interval(cast(array, &INTERVAL)?.as_primitive::<IntervalMonthDayNanoType>().values().clone())
+            }
+            T::List(item) | T::LargeList(item) | T::ListView(item) | T::LargeListView(item) | T::FixedSizeList(item, _) => {
+                let lists = cast(array, &T::LargeList(item.clone()))?;
+                let lists = lists.as_list::<i64>();
+                Values::List(lists.offsets().clone(), Box::new(Self::new(item, lists.values(), zone)?))
+            }
+            T::Map(..) => {
+                let maps = array.as_map();
+                let (key, value) = maps.entries_fields();
+                Values::Map(
+                    maps.offsets().clone(),
+                    Box::new([Self::new(key, maps.keys(), zone)?, Self::new(value, maps.values(), zone)?]),
+                )
+            }
+            T::Struct(fields) => {
+                let members = fields.iter().zip(array.as_struct().columns());
+                let members = members.map(|(field, array)| Ok((field.name().clone(), Self::new(field, array, zone)?)));
+                Values::Struct(members.collect::<Result<_, ArrowError>>()?)
+            }
+            T::Union(fields, _) => {
+                let union = array.as_union();
+                let member = |row| fields.iter().position(|(id, _)| id == union.type_id(row)).unwrap_or_default();
+                let members = fields.iter().map(|(id, field)| Self::new(field, union.child(id), zone));
+                Values::Union(
+                    (0..union.len()).map(|row| (member(row), union.value_offset(row))).collect(),
+                    members.collect::<Result<_, _>>()?,
+                )
+            }
+        };
+        Ok(Self { nulls: array.nulls().cloned(), values, is_truncated: false })
+    }
+
+    /// Drops the digits below a microsecond, which `PostgreSQL`'s times lack. JSON keeps them.
+    #[must_use]
+    pub fn in_microseconds(mut self) -> Self {
+        let nulls = self.nulls.clone();
+        let mut is_truncated = false;
+        let mut truncate = |row: usize, value: i64| {
+            is_truncated |= value % 1_000 != 0 && nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
+            value.div_euclid(1_000)
+        };
+        match &mut self.values {
+            Values::Time(values, unit @ 1) | Values::Duration(values, unit @ 1) | Values::Timestamp(values, unit @ 1, _) => {
+                *values = values.iter().enumerate().map(|(row, value)| truncate(row, *value)).collect();
+                *unit = 1_000;
+            }
+            Values::Interval(values) => {
+                let truncated = |(row, value): (usize, &IntervalMonthDayNano)| {
+                    IntervalMonthDayNano::new(value.months, value.days, truncate(row, value.nanoseconds).saturating_mul(1_000))
+                };
+                *values = values.iter().enumerate().map(truncated).collect();
+            }
+            Values::List(_, items) if !matches!(items.values, Values::List(..)) => {
+                let null = Self { nulls: None, values: Values::Null, is_truncated: false };
+                **items = std::mem::replace(&mut **items, null).in_microseconds();
+                is_truncated = items.is_truncated;
+            }
+            _ => {}
+        }
+        Self { is_truncated, ..self }
+    }
+
+    pub fn value(&self, row: usize) -> Value<'_> {
+        if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
+            return Value::Null;
+        }
+        match &self.values {
+            Values::Null => Value::Null,
+            Values::Bool(values) => Value::Bool(values.value(row)),
+            Values::Int(values) => Value::Int(values[row]),
+            Values::Float4(values) => Value::Float4(values[row]),
+            Values::Float8(values) => Value::Float8(values[row]),
+            Values::Decimal(values, scale) => Value::Numeric(i256::from_i128(values[row]), *scale),
+            Values::WideDecimal(values, scale) => Value::Numeric(values[row], *scale),
+            Values::Text(values) => Value::Text(values.value(row)),
+            Values::Json(values) => Value::Json(values.value(row)),
+            Values::Bytes(values) => Value::Bytes(values.value(row)),
+            Values::Uuid(values) => Value::Uuid(values.value(row)),
+            Values::Date(values, 1) if values[row].abs() == i64::from(i32::MAX) => {
+                Value::Infinite { is_negative: values[row] < 0 }
+            }
+            Values::Timestamp(values, ..) if values[row].checked_abs() == Some(i64::MAX) => {
+                Value::Infinite { is_negative: values[row] < 0 }
+            }
+            Values::Date(values, day) => Value::Date(values[row].div_euclid(*day)),
+            Values::Time(values, unit) => Value::Time(values[row].saturating_mul(*unit)),
+            Values::Duration(values, unit) => {
+                let day = DAY_NS / unit;
+                Value::Interval(Interval { months: 0, days: values[row] / day, nanoseconds: values[row] % day * unit })
+            }
+            Values::Timestamp(values, unit, zone) => {
+                let second = SECOND_NS / unit;
+                let seconds = values[row].div_euclid(second);
+                let offset = zone.map(|zone| calendar::offset_at(zone, seconds));
+                Value::Timestamp(seconds, (values[row].rem_euclid(second) * unit) as u32, offset)
+            }
+            Values::Interval(values) => {
+                let IntervalMonthDayNano { months, days, nanoseconds } = values[row];
+                Value::Interval(Interval { months: months.into(), days: days.into(), nanoseconds })
+            }
+            Values::List(offsets, items) => Value::List(items, offsets[row] as usize, offsets[row + 1] as usize),
+            Values::Map(offsets, entries) => Value::Map(entries, offsets[row] as usize, offsets[row + 1] as usize),
+            Values::Struct(members) => Value::Struct(members, row),
+            Values::Union(rows, members) => members[rows[row].0].value(rows[row].1),
+        }
+    }
+
+    fn values(&self, rows: Range<usize>) -> impl Iterator<Item = Value<'_>> {
+        rows.map(|row| self.value(row))
+    }
+}
+
+fn nanoseconds(unit: TimeUnit) -> i64 {
+    match unit {
+        TimeUnit::Second => SECOND_NS,
+        TimeUnit::Millisecond => 1_000_000,
+        TimeUnit::Microsecond => 1_000,
+        TimeUnit::Nanosecond => 1,
+    }
+}
