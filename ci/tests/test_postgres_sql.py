@@ -23,9 +23,9 @@ def outcome(connection, sql, is_binary=False):
     return {"columns": columns, "rows": comparable(cursor.fetchall())}, ""
 
 
-@pytest.fixture(scope="module")
-def connections(sides):  # noqa: F811
-    settings = {"autocommit": True, "options": "-c TimeZone=Europe/Paris"}
+@pytest.fixture(scope="module", params=["Europe/Paris", "UTC"])
+def connections(request, sides):  # noqa: F811
+    settings = {"autocommit": True, "options": f"-c TimeZone={request.param}"}
     with psycopg.connect(sides.ours, **settings) as ours, psycopg.connect(sides.reference, **settings) as reference:
         yield ours, reference
 

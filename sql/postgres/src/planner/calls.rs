@@ -11,7 +11,7 @@ use flightcache_datafusion::checked::sum_udaf;
 
 use super::{Place, text};
 use crate::kernels::{ROUND, SCALE};
-use crate::types::{ANY_NUMERIC, Scalar, TIMESTAMP};
+use crate::types::{ANY_NUMERIC, Scalar, TIMESTAMP, Type};
 
 /// The functions that get a hook.
 pub(crate) const HOOKED: &str = "sum avg percentile_cont row_number rank dense_rank ntile cardinality date_trunc date_part round trunc floor \
@@ -58,7 +58,9 @@ impl Place<'_> {
             ("cardinality", _) => cast(func.call(args), DataType::Int32),
             ("date_trunc", [_, DataType::Date32 | DataType::Date64]) => {
                 args[1] = cast(std::mem::take(&mut args[1]), TIMESTAMP);
-                self.cast(func.call(args), Scalar::Timestamptz.into())?
+                // In UTC only the type changes, by casts that scans compute.
+                let local = if &**self.zone == "UTC" { cast(func.call(args), DataType::Int64) } else { func.call(args) };
+                cast(local, Type::from(Scalar::Timestamptz).field(self.zone).data_type().clone())
             }
             ("date_part", [_, _]) => double(self.part(&func, args)),
             // `extract` has a third argument, as it returns `numeric`.
@@ -66,10 +68,7 @@ impl Place<'_> {
                 args.pop();
                 let part = self.part(&func, args);
                 let places = if self.data_type(&part).is_integer() || types[1] == DataType::Date32 { 0 } else { 6 };
-                cast(
-                    if places == 0 { part } else { self.cast(part, Scalar::Numeric.into())? },
-                    DataType::Decimal128(20 + places, places as i8),
-                )
+                cast(part, DataType::Decimal128(20 + places, places as i8))
             }
             ("round", [number]) if !number.is_decimal() => ROUND.call(args),
             ("round" | "trunc", [number, _]) if number.is_integer() => {
