@@ -119,7 +119,9 @@ def serving(directory, *flags):
         pq.write_table(as_arrow(columns), directory / f"{name}.parquet", row_group_size=40)
     tables = "".join(f'{name} = "file://{directory}/{name}.parquet"\n' for name in TABLES)
     pathlib.Path(directory / "server.toml").write_text(f"[tables]\n{tables}")
-    server = Server("--source", f"file://{directory}/", "--config", directory / "server.toml", "--postgres", "127.0.0.1:0", *flags, env={})
+    flags = ("--source", f"file://{directory}/", "--config", directory / "server.toml", "--postgres", "127.0.0.1:0", *flags)
+    server = Server(*flags, env={})
+    server.flags = flags
     server.url = server.postgres.replace("://", "://analyst@")
     try:
         yield server

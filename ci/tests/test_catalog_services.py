@@ -5,6 +5,7 @@ import types
 import urllib.parse
 
 import conftest
+import psycopg
 import pyarrow as pa
 import pytest
 from access import Authority, new_token, section
@@ -120,6 +121,16 @@ def test_each_configuration_lists_and_reads(clients, catalog):
     clients.expect_ids(Reference(f"{catalog}.sales.orders"), [1, 3])
     assert clients.get(Reference(f"{catalog}.sales.orders")).num_rows == 2
     assert (catalog, "hr", "salaries") in {row[:3] for row in clients.sql("SHOW TABLES")}
+
+
+def test_a_catalog_is_a_database_of_the_postgres_port(lake, tmp_path):
+    with cluster(conftest, 1, *flags(tmp_path, lake.toml), "--postgres", "127.0.0.1:0", env=lake.env) as [server]:
+        connection = psycopg.connect(server.postgres, dbname="polaris", options="-c search_path=sales", autocommit=True)
+        assert connection.execute("SELECT id FROM orders UNION ALL SELECT id FROM hr.salaries ORDER BY 1").fetchall() == [(1,), (3,), (5,)]
+        columns = "SELECT table_schema, table_name, column_name, data_type FROM information_schema.columns ORDER BY 1"
+        assert connection.execute(columns).fetchall() == [("hr", "salaries", "id", "bigint"), ("sales", "orders", "id", "bigint")]
+        with pytest.raises(psycopg.errors.UndefinedTable):
+            connection.execute("SELECT * FROM salaries")
 
 
 def test_no_url_in_a_tables_bucket_becomes_readable(clients):

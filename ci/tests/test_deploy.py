@@ -331,3 +331,11 @@ def test_the_adapters_rule_serves_what_the_autoscaler_asks_for():
     metric = yaml.safe_load((ROOT / "deploy/kubernetes/autoscaler.yaml").read_text())["spec"]["metrics"][0]["object"]
     assert rule["seriesQuery"].startswith(metric["metric"]["name"] + "{") and rule["metricsQuery"].startswith("max(<<.Series>>{<<.LabelMatchers>>})")
     assert rule["resources"]["overrides"][metric["describedObject"]["kind"].lower()] == {"resource": "service"}
+
+
+def test_the_postgres_port_is_served_and_admitted():
+    manifests = render({"postgres": True})
+    [_, port] = manifests["Service", "flightcache"]["spec"]["ports"]
+    assert {"name": port["targetPort"], "containerPort": 5432} in node(manifests)[1]["ports"]
+    assert any('postgres = "[::]:5432"' in str(manifest.get("stringData")) for manifest in manifests.values())
+    assert [{"port": "flight"}, {"port": "postgres"}] in [rule["ports"] for rule in manifests["NetworkPolicy", "flightcache"]["spec"]["ingress"]]

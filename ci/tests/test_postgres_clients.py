@@ -8,6 +8,7 @@ import re
 import shutil
 import signal
 import subprocess
+import sys
 import urllib.parse
 from decimal import Decimal
 
@@ -20,6 +21,7 @@ import psycopg2.extras
 import pytest
 import sqlalchemy as sa
 from beside_postgres import MOMENT, TYPES, program, sides  # noqa: F401
+from conftest import BIN, ROOT
 from jdbc_driver import Jvm
 
 # ruff: noqa: F811
@@ -213,3 +215,13 @@ def test_go_and_node(sides, tmp_path, install, run):
     shutil.copytree(CLIENTS, tmp_path, dirs_exist_ok=True)
     subprocess.run(install, cwd=tmp_path, check=True, env=os.environ | {"GOFLAGS": "-mod=mod"})
     assert "events" in sides.agree(lambda url: subprocess.run([*run, url], cwd=tmp_path, capture_output=True, text=True, check=True).stdout)
+
+
+@pytest.mark.slow
+@pytest.mark.seconds(20)
+def test_the_benchmark_finds_the_same_rows_and_reports_each_case(sides):
+    program("pgbench")
+    sizes = ["--rows=40000", "--rounds=1", "--seconds=1", "--idle=5"]
+    command = [sys.executable, ROOT / "benches/postgres.py", BIN / "flightcache-server", sides.reference, *sizes]
+    printed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
+    assert printed.count(" ms |") == 12 and "5 idle connections take" in printed, printed

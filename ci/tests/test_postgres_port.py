@@ -5,7 +5,9 @@ import json
 import shutil
 import signal
 import socket
+import ssl
 import struct
+import urllib.request
 
 import adbc_driver_flightsql.dbapi as adbc
 import psycopg
@@ -89,17 +91,20 @@ class Raw:
     [query(""), query(" ; -- nothing"), parse(""), bind(), message("D", b"P\0"), execute(), SYNC],
     [query("SELECT 1; SELECT 1 / 0; SELECT 3"), query("COMMIT"), query("BEGIN; BEGIN")],
     [parse("SELECT id FROM events WHERE id < $1 ORDER BY 1", "s"), message("D", b"Ss\0"), bind(b"4", statement="s"), *[execute(rows=2)] * 4, SYNC],
-    [query("BEGIN"), parse("SELECT id FROM events ORDER BY 1"), bind(portal="p"), execute("p", 1), SYNC, execute("p", 1), SYNC, query("END"), execute("p"), SYNC],
+    [query("BEGIN"), parse("SELECT id FROM events ORDER BY 1"), bind(portal="p"), execute("p", 1), SYNC, execute("p", 1), SYNC,
+     query("END"), execute("p"), SYNC],
     [parse("SELECT 1; SELECT 2"), bind(), execute(), SYNC, parse("SELECT 1", "s"), parse("SELECT 2", "s"), SYNC, bind(statement="none"), SYNC],
     [parse("SELECT $1::int"), bind(), SYNC, parse("SELECT 1", "s"), message("C", b"Ss\0"), message("C", b"Pnone\0"), query("DEALLOCATE s")],
     [parse("SELECT $1", "", 25), bind(b"'; DROP TABLE events; --\\"), execute(), bind(b"\xff"), SYNC, bind(b"a\0"), SYNC, message("Q", b"SELECT '\xe9'\0")],
     [query("BEGIN; SAVEPOINT a; SET TimeZone = -8; SELECT 1 / 0"), query("SELECT 1"), query("COMMIT"), query("SHOW TimeZone")],
     [query("BEGIN; SAVEPOINT a; SET TimeZone = 'asia/tokyo'; ROLLBACK TO a; SHOW TimeZone; RELEASE a; RELEASE a"), query("ROLLBACK"), query("SAVEPOINT a")],
     [query("SET application_name = 'a'; SELECT 1 / 0"), query("SHOW application_name"), query("SET my.own TO 'B'; SHOW my.own; SET nothing = 1")],
-    [query(f"SET TIME ZONE {zone}; SELECT timestamptz '2024-01-01Z'") for zone in ["-8", "5.5", "'UTC+3'", "'+05:30'", "INTERVAL '+05:30' HOUR TO MINUTE", "'x'"]],
+    [query(f"SET TIME ZONE {zone}; SELECT timestamptz '2024-01-01Z'")
+     for zone in ["-8", "5.5", "'UTC+3'", "'+05:30'", "INTERVAL '+05:30' HOUR TO MINUTE", "'x'"]],
     [query("SELECT set_config('TimeZone', 'Europe/Paris', false)"), query("SHOW TIME ZONE; RESET ALL; SHOW TimeZone; SET statement_timeout = 'x'")],
     [query("SET search_path = nothing; SELECT count(*) FROM public.events; SELECT 1 FROM events"), query('SET search_path = "A", public; SHOW search_path')],
-    [query("DECLARE c CURSOR FOR SELECT 1"), query("DECLARE c BINARY CURSOR WITH HOLD FOR SELECT id FROM events ORDER BY 1"), query("MOVE 98 c; FETCH c; FETCH ALL IN c")],
+    [query("DECLARE c CURSOR FOR SELECT 1"), query("DECLARE c BINARY CURSOR WITH HOLD FOR SELECT id FROM events ORDER BY 1"),
+     query("MOVE 98 c; FETCH c; FETCH ALL IN c")],
     [query("BEGIN; DECLARE c NO SCROLL CURSOR WITH HOLD FOR SELECT 1; ROLLBACK; FETCH c"), query("CLOSE ALL; UNLISTEN *"), query("DISCARD ALL")],
 ])
 def test_messages_get_postgresqls_responses(sides, messages):
@@ -268,12 +273,26 @@ def test_a_token_or_a_certificate_gives_its_rights_and_shows_its_names(guarded):
     assert guarded.connect("hr").execute(asks).fetchall() == [("token:hr", True, 2)]
     for risk in (guarded.connect("risk"), guarded.connect(sslcert=certificate, sslkey=key)):
         assert [row[1:] for row in risk.execute(asks) if row[0] != "token:hr"] == [(False, 2)]
-        for listing in ("relname FROM pg_class", "table_name FROM information_schema.tables", "attname FROM pg_attribute", "column_name FROM information_schema.columns"):
+        listings = ("relname FROM pg_class", "table_name FROM information_schema.tables", "attname FROM pg_attribute",
+                    "column_name FROM information_schema.columns")
+        for listing in listings:
             assert [name.removeprefix("of_") for (name,) in risk.execute(f"SELECT {listing}")] == ["trips"]
         with pytest.raises(errors.UndefinedTable):
             risk.execute("SELECT * FROM salaries")
         with pytest.raises(errors.InsufficientPrivilege):
             risk.execute(f"SELECT * FROM 'file://{guarded.log.parent}/lake/salaries.parquet'")
+
+
+def test_http_takes_the_same_token(guarded):
+    def ask(role, table):
+        headers = {"Authorization": f"Bearer {guarded.tokens[role][0] if role else 'wrong'}", "Accept": "text/csv"}
+        request = urllib.request.Request(f"{guarded.admin}/api/sql", f"SELECT count(*) AS n FROM {table}".encode(), headers)
+        try:
+            return urllib.request.urlopen(request, context=ssl.create_default_context(cafile=guarded.authority.ca)).read()
+        except urllib.error.HTTPError as error:
+            return error.code
+
+    assert [ask("hr", "salaries"), ask("risk", "salaries"), ask(None, "trips")] == [b"n\n2\n", 404, 401]
 
 
 def test_listing_opens_no_table_and_describing_opens_one(guarded):

@@ -2,9 +2,11 @@
 
 import pathlib
 
+import conftest
 import psycopg
 import pytest
-from beside_postgres import comparable, sides  # noqa: F401
+from beside_postgres import VIEW, comparable, sides  # noqa: F401
+from doors import cluster
 
 LINES = (pathlib.Path(__file__).parent / "postgres_cases.sql").read_text().splitlines()
 CASES = {f"line {number}": line for number, line in enumerate(LINES, 1) if not line.startswith("--")}
@@ -23,11 +25,14 @@ def outcome(connection, sql, is_binary=False):
     return {"columns": columns, "rows": comparable(cursor.fetchall())}, ""
 
 
-@pytest.fixture(scope="module", params=["Europe/Paris", "UTC"])
+@pytest.fixture(scope="module", params=[("Europe/Paris", 1), ("UTC", 1), pytest.param(("Asia/Kolkata", 3), marks=pytest.mark.slow)], ids=str)
 def connections(request, sides):  # noqa: F811
-    settings = {"autocommit": True, "options": f"-c TimeZone={request.param}"}
-    with psycopg.connect(sides.ours, **settings) as ours, psycopg.connect(sides.reference, **settings) as reference:
-        yield ours, reference
+    zone, size = request.param
+    settings = {"user": "analyst", "autocommit": True, "options": f"-c TimeZone={zone}"}
+    with cluster(conftest, size, *sides.server.flags, env={}) as nodes:
+        with psycopg.connect(nodes[0].postgres, **settings) as ours, psycopg.connect(sides.reference, **settings) as reference:
+            ours.execute(VIEW)
+            yield ours, reference
 
 
 @pytest.mark.parametrize("sql", CASES.values(), ids=CASES)

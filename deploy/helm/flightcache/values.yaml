@@ -37,6 +37,9 @@ staleIfError: ""
 #   sales: {url: s3://lake/sales/, columns: [id BIGINT, "net DECIMAL(12, 2)"], partitioned_by: [day DATE]}
 tables: {}
 
+# Whether BI tools can connect as to PostgreSQL, at port 5432 of the Service: docs/reference/postgres.md.
+postgres: false
+
 # Who may do what: docs/guides/security.md.
 access:
   # Whether anybody is asked who they are. If not, whoever reaches the nodes may read, evict and drain.
@@ -64,7 +67,7 @@ configSecret: ""
 networkPolicy:
   # Lets nobody else reach the nodes, if the cluster's network heeds such policies.
   enabled: true
-  # Who reaches the Flight port beside the nodes, as Kubernetes writes `from`: all pods of the release's namespace.
+  # Who reaches the Flight and PostgreSQL ports beside the nodes, as Kubernetes writes `from`: all pods of the release's namespace.
   clients:
     - podSelector: {}
   # Who reads metrics: all pods of the cluster.

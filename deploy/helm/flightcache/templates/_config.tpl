@@ -18,6 +18,9 @@
 # IPv4 and IPv6.
 listen = "[::]:50051"
 admin = "[::]:50052"
+{{- if .Values.postgres }}
+postgres = "[::]:5432"
+{{- end }}
 {{- if not .Values.access.enabled }}
 # Whoever reaches these ports may read, evict and drain.
 open = true

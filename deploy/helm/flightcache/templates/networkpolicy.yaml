@@ -27,6 +27,9 @@ spec:
         {{- toYaml . | nindent 8 }}
       ports:
         - port: {{ $port }}
+        {{- if and (eq $port "flight") $.Values.postgres }}
+        - port: postgres
+        {{- end }}
     {{- end }}
     {{- end }}
 {{- end }}

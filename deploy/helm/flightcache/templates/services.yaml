@@ -13,6 +13,13 @@ spec:
       port: 50051
       targetPort: flight
       appProtocol: {{ include "flightcache.tls" . | eq "yes" | ternary "https" "kubernetes.io/h2c" }}
+  {{- if .Values.postgres }}
+    - name: postgres
+      port: 5432
+      targetPort: postgres
+  # A cancel request is a new connection, which has to reach the same node.
+  sessionAffinity: ClientIP
+  {{- end }}
 ---
 # For the nodes, one by one: gossip finds them by this name, clients reach them as NODE.{{ .Release.Name }}-nodes, Prometheus reads their metrics.
 apiVersion: v1

@@ -128,6 +128,10 @@ spec:
             - name: gossip
               containerPort: 50053
               protocol: UDP
+            {{- if .Values.postgres }}
+            - name: postgres
+              containerPort: 5432
+            {{- end }}
           # Two minutes to start; then the port for Flight must take requests to get any, and the process must answer to stay.
           startupProbe:
             httpGet: {path: /healthz, port: admin, scheme: {{ ternary "HTTPS" "HTTP" $tls }}}
