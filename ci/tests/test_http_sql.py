@@ -65,6 +65,7 @@ def test_parameters_are_values(server):
     statement = "SELECT id FROM events WHERE kind = ? AND day > ? AND price < ? AND ok = ? AND (? IS NULL) AND id = ANY (?) ORDER BY 1"
     assert rows(server, statement, parameters=["view", "2024-06-01", 99.5, True, None, [12, 27, 28, 87]]) == [{"id": 12}, {"id": 27}]
     assert rows(server, "SELECT $text AS a", parameters={"text": "'; DROP TABLE events"}) == [{"a": "'; DROP TABLE events"}]
+    assert rows(server, "SELECT ? AS a, ? AS b", parameters=[0.1 + 0.2, "1" * 30]) == [{"a": 0.1 + 0.2, "b": "1" * 30}]
     exact = {"u": 2**64 - 1, "d": "0.0000000001"}
     assert rows(server, "SELECT k FROM types WHERE u64 = $u AND d38 = $d", parameters=exact) == [{"k": 2}]
     assert json.load(post(server, {"statement": "CREATE TABLE made AS SELECT * FROM events WHERE id < ?", "parameters": [5]}))["row_count"] == 5
@@ -75,6 +76,8 @@ def test_parameters_are_values(server):
     ("SELECT 1 / (id - id) FROM events", {}, 400, "zero"),
     ({"statement": "SELECT ?"}, {}, 400, "not bound"),
     ({"statement": "SELECT ?", "parameters": [{"a": 1}]}, {}, 400, "a parameter is"),
+    ({"statement": 'SELECT ? AS "\\"', "parameters": [10**29 + 1]}, {}, 400, "would lose digits"),
+    ("SELECT 'took longer than'::INT", {}, 400, "cast"),
     ({"statement": "SELECT 1", "limit": 1}, {}, 400, "unknown field"),
     ({"statement": "SELECT 1", "timeout": -1}, {}, 400, "timeout"),
     ({"statement": "SELECT count(*) FROM range(1000000000000) WHERE value % 7 = 8", "timeout": "50ms"}, {}, 504, "50ms"),

@@ -72,7 +72,13 @@ impl Command {
                 all_or(&mut words, Lexer::value).map(Self::Deallocate)
             }
             "DISCARD" if words.accept("ALL") => Some(Self::DiscardAll),
-            "DISCARD" => words.accept_any(&["PLANS", "SEQUENCES", "TEMP", "TEMPORARY"]).map(|_| Self::Nothing("DISCARD")),
+            "DISCARD" => words.accept_any(&["PLANS", "SEQUENCES", "TEMP", "TEMPORARY"]).map(|what| {
+                Self::Nothing(match what {
+                    "PLANS" => "DISCARD PLANS",
+                    "SEQUENCES" => "DISCARD SEQUENCES",
+                    _ => "DISCARD TEMP",
+                })
+            }),
             "UNLISTEN" => words.token().map(|_| Self::Nothing("UNLISTEN")),
             "BEGIN" | "START" => {
                 words.accept_any(&["TRANSACTION", "WORK"]);

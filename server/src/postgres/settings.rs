@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flightcache_postgres::offset_of_posix_zone;
+
 use super::failure::{Failure, LIMIT_EXCEEDED, NOT_SUPPORTED, Result};
 use crate::sql::canonical_time_zone;
 
@@ -245,22 +247,16 @@ fn time(value: &str) -> Option<Duration> {
 
 /// The zone at an offset east of UTC, as `PostgreSQL` spells it.
 pub(super) fn zone_of_offset(offset: &str) -> String {
-    format!("<{offset}>{}", opposite(offset))
+    format!("<{offset}>{}", offset_of_posix_zone(offset).unwrap_or_default())
 }
 
-fn opposite(offset: &str) -> String {
-    offset.strip_prefix('-').map_or_else(|| format!("-{}", offset.trim_start_matches('+')), |digits| format!("+{digits}"))
-}
-
-/// A number counts hours east of UTC. Other offsets count west, as POSIX has it: `UTC+3`, `-05:30`.
+/// A number counts hours east of UTC.
 fn zone(value: &str) -> Result<Arc<str>> {
-    let posix = value.rsplit_once('>').map_or_else(|| value.trim_start_matches(char::is_alphabetic), |(_, offset)| offset);
     let east = match value.parse::<f64>() {
         Ok(hours) => {
             format!("{}{}:{:02}", if hours < 0.0 { '-' } else { '+' }, hours.abs().trunc(), (hours.abs().fract() * 60.0).round())
         }
-        Err(_) if !posix.is_empty() && posix.chars().all(|c| c.is_ascii_digit() || "+-:".contains(c)) => opposite(posix),
-        Err(_) => value.to_owned(),
+        Err(_) => offset_of_posix_zone(value).unwrap_or_else(|| value.to_owned()),
     };
     Ok(canonical_time_zone(&east)?)
 }

@@ -38,7 +38,9 @@ impl ExternalCatalogs {
 
     /// A table's name in its catalog, and its location. `None` if the catalog has no such table.
     pub(super) async fn find(&self, catalog: &str, schema: &str, table: &str) -> Result<Option<(CatalogTableName, String)>> {
-        for namespace in namespaces(schema) {
+        // A search path stands for each of its schemas.
+        let schemas = if self.caller.postgres().is_some() { schema.split(SCHEMA_SEPARATOR).collect() } else { vec![schema] };
+        for namespace in schemas.into_iter().flat_map(namespaces) {
             let name = CatalogTableName { catalog: catalog.to_owned(), namespace, table: table.to_owned() };
             let Self { engine, caller, .. } = self.clone();
             let asked = name.clone();
@@ -73,12 +75,9 @@ impl ExternalCatalogs {
     }
 }
 
-/// The namespaces that a schema may stand for. A dot separates levels, or else is a part of the one level's name. A search path stands for
-/// each of its schemas.
+/// The namespaces that a schema may stand for. A dot separates levels, or else is a part of the one level's name.
 fn namespaces(schema: &str) -> Vec<Vec<String>> {
-    let spellings = |schema: &str| [schema.split('.').map(str::to_owned).collect(), vec![schema.to_owned()]];
-    let path = schema.split(SCHEMA_SEPARATOR).filter(|first| *first != schema);
-    let mut namespaces: Vec<Vec<String>> = path.chain([schema]).flat_map(spellings).collect();
+    let mut namespaces = vec![schema.split('.').map(str::to_owned).collect(), vec![schema.to_owned()]];
     namespaces.dedup();
     namespaces
 }

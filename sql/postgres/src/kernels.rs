@@ -4,7 +4,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{ArrayRef, AsArray as _, IntervalMonthDayNanoArray, StringArray, new_empty_array};
+use arrow::array::{ArrayRef, AsArray as _, IntervalMonthDayNanoArray, ListBuilder, StringArray, StringBuilder, new_empty_array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, internal_err};
@@ -13,7 +13,8 @@ use datafusion::logical_expr::{
     ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
-use crate::names::{quote_literal, quote_name};
+use crate::names::{quote_literal, quote_name, split_names};
+use crate::patterns;
 use crate::types::{INTERVAL, Scalar, Type};
 use crate::values::{self, Column, Numbers, Value};
 
@@ -37,12 +38,16 @@ pub(crate) static ROUND: LazyLock<ScalarUDF> = LazyLock::new(|| {
 
 type OfTexts = fn(&[Option<&str>]) -> Result<Option<String>>;
 
-const TEXT_FUNCTIONS: [(&str, OfTexts); 8] = [
+const TEXT_FUNCTIONS: [(&str, OfTexts); 12] = [
     ("_pg_size_pretty", |arguments| Ok(arguments[0].and_then(|bytes| bytes.parse().ok()).map(size_pretty))),
     ("_pg_quote_ident", |arguments| Ok(arguments[0].map(quote_name))),
     ("_pg_quote_literal", |arguments| Ok(arguments[0].map(quote_literal))),
     ("_pg_format", format),
-    ("_pg_like_escape", |arguments| Ok(arguments[0].zip(arguments.get(1).copied().flatten()).map(like_escape))),
+    ("_pg_like_escape", |arguments| Ok(arguments[0].zip(arguments.get(1).copied().flatten()).map(patterns::like))),
+    ("_pg_regex", |arguments| Ok(arguments[0].map(patterns::regex))),
+    ("_pg_similar", |arguments| Ok(arguments[0].map(patterns::similar))),
+    ("_pg_replacement", |arguments| Ok(arguments[0].map(patterns::replacement))),
+    ("_pg_base64", |arguments| Ok(arguments[0].map(base64))),
     ("_pg_format_type", |arguments| Ok(arguments[0].map(|oid| format_type(oid, arguments.get(1).copied().flatten())))),
     ("_pg_to_regtype", |arguments| Ok(arguments[0].and_then(type_oid))),
     ("_pg_regtype", |arguments| {
@@ -55,7 +60,15 @@ const TEXT_FUNCTIONS: [(&str, OfTexts); 8] = [
 /// Adds the functions to a session.
 pub fn register(state: &mut SessionState) -> Result<()> {
     let of_texts = TEXT_FUNCTIONS.map(|(name, compute)| text_function(name, Volatility::Immutable, compute));
-    for function in [&CONVERT, &TO_JSON, &SCALE, &ROUND].map(|function| ScalarUDF::clone(function)).into_iter().chain(of_texts) {
+    let lists = [
+        list_function("_pg_regexp_match", patterns::groups),
+        list_function("_pg_parse_ident", |arguments, (): &mut ()| {
+            Ok(arguments[0].map(|name| split_names(name, '.').into_iter().map(Some).collect()))
+        }),
+    ];
+    for function in
+        [&CONVERT, &TO_JSON, &SCALE, &ROUND].map(|function| ScalarUDF::clone(function)).into_iter().chain(of_texts).chain(lists)
+    {
         state.register_udf(Arc::new(function))?;
     }
     Ok(())
@@ -68,12 +81,29 @@ pub fn text_function(
     compute: impl Fn(&[Option<&str>]) -> Result<Option<String>> + Send + Sync + 'static,
 ) -> ScalarUDF {
     function(name, Some(DataType::Utf8), volatility, move |arguments, _| {
-        let texts = arguments.iter().map(|argument| Ok(cast(argument, &DataType::Utf8)?)).collect::<Result<Vec<_>>>()?;
-        let mut columns: Vec<_> = texts.iter().map(|texts| texts.as_string::<i32>().iter()).collect();
-        let rows =
-            (0..texts[0].len()).map(|_| compute(&columns.iter_mut().map(|texts| texts.next().flatten()).collect::<Vec<_>>()));
-        Ok(Arc::new(rows.collect::<Result<StringArray>>()?))
+        Ok(Arc::new(StringArray::from(for_rows(arguments, &compute)?)))
     })
+}
+
+type ListOfTexts<Kept> = fn(&[Option<&str>], &mut Kept) -> Result<Option<Vec<Option<String>>>>;
+
+/// The same, with an array of text as its result. `compute` may keep something from row to row.
+fn list_function<Kept: Default + 'static>(
+    name: &'static str,
+    compute: ListOfTexts<Kept>,
+) -> ScalarUDF {
+    function(name, Some(DataType::new_list(DataType::Utf8, true)), Volatility::Immutable, move |arguments, _| {
+        let mut kept = Kept::default();
+        let mut lists = ListBuilder::new(StringBuilder::new());
+        lists.extend(for_rows(arguments, |row| compute(row, &mut kept))?);
+        Ok(Arc::new(lists.finish()))
+    })
+}
+
+fn for_rows<T>(arguments: &[ArrayRef], mut compute: impl FnMut(&[Option<&str>]) -> Result<T>) -> Result<Vec<T>> {
+    let texts = arguments.iter().map(|argument| Ok(cast(argument, &DataType::Utf8)?)).collect::<Result<Vec<_>>>()?;
+    let mut columns: Vec<_> = texts.iter().map(|texts| texts.as_string::<i32>().iter()).collect();
+    (0..texts[0].len()).map(|_| compute(&columns.iter_mut().map(|texts| texts.next().flatten()).collect::<Vec<_>>())).collect()
 }
 
 fn function(
@@ -228,16 +258,11 @@ fn format(arguments: &[Option<&str>]) -> Result<Option<String>> {
     Ok(Some(text + rest))
 }
 
-/// A pattern of `LIKE`, with a backslash in place of another escape character.
-fn like_escape((pattern, escape): (&str, &str)) -> String {
-    let mut converted = String::new();
-    let mut characters = pattern.chars();
-    while let Some(character) = characters.next() {
-        let is_escape = escape.starts_with(character);
-        converted.extend((is_escape || character == '\\').then_some('\\'));
-        converted.extend(if is_escape { characters.next() } else { Some(character) });
-    }
-    converted
+/// The engine's lacks the padding, and a line break after each 76 characters.
+fn base64(unpadded: &str) -> String {
+    let mut bytes = unpadded.as_bytes().to_vec();
+    bytes.resize(bytes.len().next_multiple_of(4), b'=');
+    bytes.chunks(76).map(String::from_utf8_lossy).collect::<Vec<_>>().join("\n")
 }
 
 fn format_type(oid: &str, modifier: Option<&str>) -> String {

@@ -12,6 +12,7 @@
 pub mod catalog;
 mod kernels;
 mod names;
+mod patterns;
 mod planner;
 mod syntax;
 mod types;
@@ -25,7 +26,7 @@ use datafusion::execution::{FunctionRegistry as _, SessionState};
 use flightcache_datafusion::identifiers::DialectRewrite;
 
 pub use self::kernels::{register, text_function};
-pub use self::names::{quote_literal, quote_name, split_names};
+pub use self::names::{offset_of_posix_zone, quote_literal, quote_name, split_names};
 pub use self::syntax::{SCHEMA_SEPARATOR, Scope};
 pub use self::types::{Scalar, Type};
 

@@ -41,3 +41,11 @@ pub fn split_names(text: &str, separator: char) -> Vec<String> {
     names.push(name);
     names
 }
+
+/// The offset east of UTC of a zone such as `UTC+3`, `-05:30` or `<+02>-02`. Those count west.
+pub fn offset_of_posix_zone(zone: &str) -> Option<String> {
+    let west = zone.rsplit_once('>').map_or_else(|| zone.trim_start_matches(char::is_alphabetic), |(_, offset)| offset);
+    let digits = west.trim_start_matches(['+', '-']);
+    let is_offset = !digits.is_empty() && digits.chars().all(|character| character.is_ascii_digit() || character == ':');
+    is_offset.then(|| format!("{}{digits}", if west.starts_with('-') { '+' } else { '-' }))
+}

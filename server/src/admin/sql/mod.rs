@@ -106,7 +106,7 @@ pub(super) async fn respond(
     deadline.reset();
     let mut encoder = match started {
         Ok(running) => Encoder::new(format, running),
-        Err(error) if error.message.contains("took longer than") => {
+        Err(error) if error.kind == ErrorKind::ResourceExhausted && error.message.contains("took longer than") => {
             return (StatusCode::GATEWAY_TIMEOUT, refusal(&error)).into_response();
         }
         Err(error) => return refusal(&error),
@@ -138,6 +138,7 @@ pub(super) async fn respond(
 async fn start(sql: &Arc<Sql>, mut caller: Caller, headers: &HeaderMap, body: &[u8]) -> Result<Running> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let request = if content_type(headers) == JSON_TYPE || body.trim_ascii_start().starts_with(b"{") {
+        check_digits(body)?;
         parse(body)?
     } else {
         let statement = String::from_utf8(body.to_vec()).map_err(|_| Error::invalid("the statement is not UTF-8"))?;
@@ -162,6 +163,19 @@ async fn start(sql: &Arc<Sql>, mut caller: Caller, headers: &HeaderMap, body: &[
     let mut response = limit.of(Response::start(sql, handle, &request.statement, &caller)).await?;
     let batch = limit.of(response.next()).await?;
     Ok(Running { response, limit, batch })
+}
+
+/// Refuses a number that neither a 64-bit integer nor a double holds.
+fn check_digits(json: &[u8]) -> Result<()> {
+    let digits = |number: &str| number.split('e').next().unwrap_or_default().replace('.', "").trim_matches('0').to_owned();
+    let unescaped = String::from_utf8_lossy(json).replace(r"\\", "").replace("\\\"", "");
+    let words = unescaped.split('"').step_by(2).flat_map(|outside| outside.split(|c: char| !c.is_ascii_digit() && c != '.'));
+    for number in words.filter(|number| number.len() > 15 && number.parse::<u64>().is_err()) {
+        if number.parse::<f64>().is_ok_and(|double| digits(&format!("{double:e}")) != digits(number)) {
+            return Err(Error::invalid(format!("the number {number:.100} would lose digits: send it as a string, and cast it")));
+        }
+    }
+    Ok(())
 }
 
 fn parameters(given: &Json) -> Result<Option<Parameters>> {

@@ -7,7 +7,8 @@
 
 use arrow::datatypes::{DataType, IntervalUnit};
 use datafusion::common::{DFSchema, ScalarValue};
-use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable as _, JoinConstraint, LogicalPlan, Operator, SortExpr};
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable as _, JoinConstraint, LogicalPlan, Operator, SortExpr};
 use flightcache_datafusion::markers::Marker;
 
 use super::simplifier::is_comparison;
@@ -34,6 +35,10 @@ pub(super) fn canonicalize_operands(expr: &mut Expr, schema: &DFSchema) {
         }
         Expr::ScalarFunction(call) if matches!(call.name(), "greatest" | "least" | "nullif") => {
             call.args.iter_mut().for_each(|argument| canonicalize(argument, schema));
+            let is_plain_interval = |argument: &Expr| is_interval(argument, schema) && Marker::of(argument).is_none();
+            if call.args.iter().all(is_plain_interval) {
+                *expr = chosen_interval(call, schema);
+            }
         }
         Expr::AggregateFunction(call) => {
             arguments(call.func.name(), call.params.distinct, &mut call.params.args, schema);
@@ -46,6 +51,18 @@ pub(super) fn canonicalize_operands(expr: &mut Expr, schema: &DFSchema) {
         }
         _ => {}
     }
+}
+
+pub(crate) fn is_interval(expr: &Expr, schema: &DFSchema) -> bool {
+    matches!(expr.get_type(schema), Ok(DataType::Interval(IntervalUnit::MonthDayNano)))
+}
+
+/// The call chooses among canonical intervals, and the result is that argument as it was.
+fn chosen_interval(call: &ScalarFunction, schema: &DFSchema) -> Expr {
+    let mut keys = call.args.clone();
+    compared(&mut keys, schema);
+    let choices = keys.iter().cloned().map(Box::new).zip(call.args.iter().cloned().map(Box::new)).collect();
+    Expr::Case(Case::new(Some(Box::new(call.func.call(keys))), choices, None))
 }
 
 /// Rewrites the keys of a sort or a join. Those of an aggregate have names, which the caller of [`canonicalize`] keeps.
@@ -77,9 +94,9 @@ pub(super) fn canonicalize(expr: &mut Expr, schema: &DFSchema) {
 
 fn arguments(function: &str, is_distinct: bool, arguments: &mut [Expr], schema: &DFSchema) {
     for (at, argument) in arguments.iter_mut().enumerate() {
-        if is_distinct && function == "count" {
+        if is_distinct && function == "count" || at == 1 && COMPARES_KEYS.contains(&function) {
             compared([argument], schema);
-        } else if is_distinct || at == 0 && COMPARES_VALUES.contains(&function) || at == 1 && COMPARES_KEYS.contains(&function) {
+        } else if is_distinct || at == 0 && COMPARES_VALUES.contains(&function) {
             canonicalize(argument, schema);
         }
     }

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use datafusion::execution::session_state::SessionStateBuilder;
 use flightcache_datafusion::markers::Marker;
 
+pub(crate) use self::floats::is_interval;
 pub use self::simplifier::simplify_filter;
 use self::simplifier::{GuardedSimplifier, OrientFilters};
 pub(crate) use self::types::ChooseTypes;

@@ -3,17 +3,19 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::{AggregateFunction, WindowFunction};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, SortExpr, WindowFunctionDefinition};
+use datafusion::logical_expr::{AggregateUDF, Expr, ExprSchemable as _, LogicalPlan, SortExpr, WindowFunctionDefinition};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use flightcache_datafusion::aggregate::extremes;
+use flightcache_datafusion::markers::Marker;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use super::plain::{PlainAggregates, is_mergeable};
 use super::rules::Rewritten;
+use crate::expressions::is_interval;
 
 #[derive(Debug)]
 pub(super) struct CorrectCalls(pub(super) PlainAggregates);
@@ -27,16 +29,26 @@ impl OptimizerRule for CorrectCalls {
         Some(ApplyOrder::BottomUp)
     }
 
-    fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Rewritten {
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
         if !matches!(plan, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)) {
             return Ok(Transformed::no(plan));
         }
         let input = Arc::clone(plan.inputs()[0].schema());
         rewrite_calls(plan, &mut |expr| match expr {
-            Expr::AggregateFunction(call) => Ok(self.correct_aggregate(call)),
+            Expr::AggregateFunction(call) => {
+                let has_key = extreme_by_length(&mut call.func, &mut call.params.args, &input, config);
+                call.params.distinct &= !has_key;
+                Ok(self.correct_aggregate(call) || has_key)
+            }
             Expr::WindowFunction(call) => {
+                let has_key = match &mut call.fun {
+                    WindowFunctionDefinition::AggregateUDF(function) => {
+                        extreme_by_length(function, &mut call.params.args, &input, config)
+                    }
+                    WindowFunctionDefinition::WindowUDF(_) => false,
+                };
                 let has_floats = call.params.args.iter().any(|value| value.get_type(&*input).is_ok_and(|of| of.is_floating()));
-                Ok(self.correct_window(call, has_floats))
+                Ok(self.correct_window(call, has_floats) || has_key)
             }
             _ => Ok(false),
         })
@@ -71,6 +83,25 @@ impl CorrectCalls {
         let is_exact = matches!(function.name(), "sum" | "avg") && !has_floats && !call.params.distinct;
         !is_whole_partition && !is_exact && self.0.get(function).map(|plain| *function = plain).is_some()
     }
+}
+
+/// Arrow orders intervals by their parts, so `max(x)` becomes `arg_max(x, canonical x)`. Returns whether the call has changed.
+fn extreme_by_length(
+    function: &mut Arc<AggregateUDF>,
+    arguments: &mut Vec<Expr>,
+    input: &DFSchema,
+    config: &dyn OptimizerConfig,
+) -> bool {
+    if let ("min" | "max", [value]) = (function.name(), &arguments[..])
+        && is_interval(value, input)
+        && let Some(by_key) =
+            config.function_registry().and_then(|functions| functions.udaf(&format!("arg_{}", function.name())).ok())
+    {
+        arguments.push(Marker::Canonical.function().call(vec![value.clone()]));
+        *function = by_key;
+        return true;
+    }
+    false
 }
 
 fn ignores_order(aggregate: &str) -> bool {

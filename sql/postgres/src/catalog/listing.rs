@@ -85,7 +85,7 @@ impl Listing {
     /// Whether a statement may call [`LOOKUP`].
     pub fn is_asked_by(sql: &str) -> bool {
         let has = |word: &str| sql.as_bytes().windows(word.len()).any(|window| window.eq_ignore_ascii_case(word.as_bytes()));
-        ["regclass", "regnamespace", "pg_table_is_visible", "pg_get_viewdef"].into_iter().any(has)
+        ["regclass", "regnamespace", "pg_table_is_visible", "pg_get_viewdef", "_privilege"].into_iter().any(has)
     }
 
     /// The function [`LOOKUP`]`(question, name or OID)`.

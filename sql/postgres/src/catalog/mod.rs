@@ -18,6 +18,7 @@ pub use self::listing::{LOOKUP, Listing, Relation};
 
 pub const PG_CATALOG: &str = "pg_catalog";
 pub(crate) const INFORMATION_SCHEMA: &str = "information_schema";
+pub(crate) const RECEIVE_FUNCTIONS: &str = "pg_receive_functions";
 
 /// The columns of a row that differ from their defaults.
 type Row = Vec<(&'static str, String)>;

@@ -1,11 +1,13 @@
 //! The rows of the catalog's tables.
 
+use std::collections::BTreeSet;
+
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, Schema};
 use datafusion::common::Result;
 
 use super::listing::{Listing, Relation, oid_of};
-use super::{Row, Table};
+use super::{RECEIVE_FUNCTIONS, Row, Table};
 use crate::names::RESERVED;
 use crate::types::{Scalar, Type};
 
@@ -48,6 +50,10 @@ impl Table {
             "pg_user" => vec![row![usename: user]],
             "pg_settings" => listing.settings.iter().map(|(name, value)| row![name: name, setting: value]).collect(),
             "pg_type" => Type::all().map(type_row).collect(),
+            RECEIVE_FUNCTIONS => {
+                let names: BTreeSet<_> = Type::all().flat_map(type_row).filter(|(column, _)| *column == "typreceive").collect();
+                names.iter().map(|(_, name)| row![oid: name, proname: name]).collect()
+            }
             "pg_get_keywords" => RESERVED.split(' ').map(|word| row![word: word]).collect(),
             "information_schema.character_sets" => vec![row![default_collate_catalog: listing.database]],
             "information_schema.schemata" => listing

@@ -4,18 +4,19 @@ use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::functions::expr_fn::{floor, nullif};
 use datafusion::functions_aggregate::count::count_udaf;
-
+use datafusion::logical_expr::binary::type_union_resolution;
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Expr, WindowFunctionDefinition, cast, lit};
 use flightcache_datafusion::checked::sum_udaf;
 
-use super::{Place, text};
+use super::{Place, as_interval, text};
 use crate::kernels::{ROUND, SCALE};
+use crate::names::offset_of_posix_zone;
 use crate::types::{ANY_NUMERIC, Scalar, TIMESTAMP, Type};
 
 /// The functions that get a hook.
 pub(crate) const HOOKED: &str = "sum avg percentile_cont row_number rank dense_rank ntile cardinality date_trunc date_part round trunc floor \
-    ceil ceiling sign power pow sqrt exp ln log concat concat_ws";
+    ceil ceiling sign power pow sqrt exp ln log timezone lag lead regr_count array_position array_ndims regexp_count regexp_instr";
 
 /// The functions whose arguments meet in one type.
 pub(crate) const CHOICES: &str = "coalesce nullif greatest least";
@@ -35,7 +36,22 @@ impl Place<'_> {
             "sum" if matches!(first, DataType::Int64 | DataType::UInt32) => cast(call, DataType::Decimal128(20, 0)),
             "sum" if matches!(first, DataType::UInt8 | DataType::UInt16) => cast(call, DataType::Int64),
             "sum" if first == DataType::Float32 => cast(call, DataType::Float32),
-            // With the 16 places that a quotient of this type has.
+            "avg" if matches!(first, DataType::Interval(_)) => {
+                SCALE.call(vec![with_function(&call, true), lit(1.0), nullif(with_function(&call, false), lit(0_i64))])
+            }
+            // The engine would cut the default down to the type of the value.
+            "lag" | "lead" => {
+                if let [value, _, default] = &mut arguments[..] {
+                    self.meet(&mut [value, default])?;
+                    if let Some(common) = type_union_resolution(&[first.clone(), self.data_type(default)])
+                        && first.is_integer()
+                        && !common.is_integer()
+                    {
+                        *value = cast(std::mem::take(value), common);
+                    }
+                }
+                call
+            }
             "avg" if first.is_integer() => {
                 cast(with_function(&call, true), ANY_NUMERIC) / nullif(with_function(&call, false), lit(0_i64))
             }
@@ -45,7 +61,7 @@ impl Place<'_> {
                 }
                 call
             }
-            "row_number" | "rank" | "dense_rank" => cast(call, DataType::Int64),
+            "row_number" | "rank" | "dense_rank" | "regr_count" => cast(call, DataType::Int64),
             "ntile" => cast(call, DataType::Int32),
             _ => call,
         })
@@ -55,7 +71,18 @@ impl Place<'_> {
         let types: Vec<DataType> = args.iter().map(|argument| self.data_type(argument)).collect();
         let double = |expr| cast(expr, DataType::Float64);
         Ok(match (func.name(), &types[..]) {
-            ("cardinality", _) => cast(func.call(args), DataType::Int32),
+            ("cardinality" | "array_position" | "array_ndims" | "regexp_count" | "regexp_instr", _) => {
+                cast(func.call(args), DataType::Int32)
+            }
+            ("timezone", [_, time]) => {
+                if *time == DataType::Date32 || text(&args[1]).is_some() {
+                    args[1] = self.cast(std::mem::take(&mut args[1]), Scalar::Timestamptz.into())?;
+                }
+                if let Some(offset) = text(&args[0]).and_then(fixed_offset) {
+                    args[0] = lit(offset);
+                }
+                func.call(args)
+            }
             ("date_trunc", [_, DataType::Date32 | DataType::Date64]) => {
                 args[1] = cast(std::mem::take(&mut args[1]), TIMESTAMP);
                 // In UTC only the type changes, by casts that scans compute.
@@ -81,14 +108,6 @@ impl Place<'_> {
             }
             ("floor" | "ceil" | "trunc", [number]) if !number.is_decimal() => func.call(args.into_iter().map(double).collect()),
             ("power" | "sqrt" | "exp" | "ln" | "log", _) => func.call(args.into_iter().map(double).collect()),
-            ("concat" | "concat_ws", _) => {
-                // Unlike a cast, these write a boolean as `t`.
-                let text = |(argument, data_type): (Expr, &DataType)| match data_type {
-                    DataType::Boolean => Ok(datafusion::functions::expr_fn::left(cast(argument, DataType::Utf8), lit(1))),
-                    _ => self.cast(argument, Scalar::Text.into()),
-                };
-                func.call(args.into_iter().zip(&types).map(text).collect::<Result<_>>()?)
-            }
             _ => func.call(args),
         })
     }
@@ -100,7 +119,7 @@ impl Place<'_> {
         let of = |name: &str, time: Expr| date_part.call(vec![lit(name), time]);
         let is_interval = matches!(self.data_type(&time), DataType::Interval(_));
         if matches!(self.data_type(&time), DataType::Duration(_)) && name != "epoch" {
-            time = SCALE.call(vec![time, lit(1.0), lit(1.0)]);
+            time = as_interval(time);
         }
         match name.trim_end_matches('s') {
             "second" | "sec" => cast(of("microsecond", time), DataType::Float64) / lit(1e6),
@@ -124,4 +143,14 @@ fn with_function(average: &Expr, is_sum: bool) -> Expr {
         _ => {}
     }
     call
+}
+
+/// After `AT TIME ZONE`, an abbreviation has no daylight saving, even if a zone of that name has.
+fn fixed_offset(zone: &str) -> Option<String> {
+    match zone.to_ascii_uppercase().as_str() {
+        "WET" => Some("+00".to_owned()),
+        "CET" | "MET" => Some("+01".to_owned()),
+        "EET" => Some("+02".to_owned()),
+        _ => offset_of_posix_zone(zone),
+    }
 }

@@ -2,13 +2,13 @@
 
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{Result, ScalarValue, plan_err};
-use datafusion::functions::expr_fn::round;
+use datafusion::functions::expr_fn::{greatest, left, round};
 use datafusion::logical_expr::expr::Cast;
 use datafusion::logical_expr::{Expr, cast, lit};
 
-use super::{Place, text};
+use super::{Place, as_interval, text};
 use crate::kernels::{CONVERT, ROUND, TO_JSON};
-use crate::types::{Scalar, Type};
+use crate::types::{Scalar, TIMESTAMP, Type};
 use crate::values;
 
 impl Place<'_> {
@@ -47,6 +47,8 @@ impl Place<'_> {
             (_, Scalar::Date | Scalar::Time | Scalar::Timestamp | Scalar::Timestamptz) if from.is_numeric() => {
                 return plan_err!("cannot cast a number to {to}: use to_timestamp");
             }
+            // The engine would take the date in UTC of a text with an offset.
+            (expr, Scalar::Date) if from.is_string() && !to.is_array => native(cast(expr, TIMESTAMP)),
             (
                 expr,
                 Scalar::Bool
@@ -92,19 +94,33 @@ impl Place<'_> {
         Ok(())
     }
 
+    /// Beside an interval, a difference of times keeps its days.
+    fn meet_in_result(&self, operands: &mut [&mut Expr]) -> Result<()> {
+        self.meet(operands)?;
+        let types: Vec<DataType> = operands.iter().map(|operand| self.data_type(operand)).collect();
+        if types.iter().any(|data_type| matches!(data_type, DataType::Interval(_))) {
+            for (operand, _) in
+                operands.iter_mut().zip(&types).filter(|(_, data_type)| matches!(data_type, DataType::Duration(_)))
+            {
+                **operand = as_interval(std::mem::take(operand));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn unify(&self, mut expr: Expr) -> Result<Expr> {
         match &mut expr {
             Expr::InList(list) => self.meet(&mut std::iter::once(&mut *list.expr).chain(&mut list.list).collect::<Vec<_>>())?,
             Expr::Between(between) => self.meet(&mut [&mut between.expr, &mut between.low, &mut between.high])?,
             Expr::BinaryExpr(binary) => self.meet(&mut [&mut binary.left, &mut binary.right])?,
-            Expr::ScalarFunction(call) => self.meet(&mut call.args.iter_mut().collect::<Vec<_>>())?,
+            Expr::ScalarFunction(call) => self.meet_in_result(&mut call.args.iter_mut().collect::<Vec<_>>())?,
             Expr::Case(case) => {
                 let (mut tests, mut results): (Vec<_>, Vec<_>) =
                     case.when_then_expr.iter_mut().map(|(when, then)| (&mut **when, &mut **then)).unzip();
                 tests.extend(case.expr.as_deref_mut());
                 results.extend(case.else_expr.as_deref_mut());
                 self.meet(&mut tests)?;
-                self.meet(&mut results)?;
+                self.meet_in_result(&mut results)?;
             }
             _ => {}
         }
@@ -134,6 +150,14 @@ impl Place<'_> {
         let from = self.data_type(&expr);
         Ok(match form {
             "json" => TO_JSON.call(vec![expr, self.null(Scalar::Json.into())?, lit(&**self.zone)]),
+            "document" if from.is_nested() => self.form(expr, "json")?,
+            // Unlike a cast, the output of a boolean is `t`.
+            "output" if from == DataType::Boolean => left(cast(expr, DataType::Utf8), lit(1)),
+            "output" => self.cast(expr, Scalar::Text.into())?,
+            // The engine counts a negative index from the end.
+            "index" if from.is_signed_integer() && !matches!(expr, Expr::Literal(ScalarValue::Int64(Some(0..)), _)) => {
+                greatest(vec![cast(expr, DataType::Int64), lit(0_i64)])
+            }
             "type name" => lit(self.field(&expr).map(|field| Type::of_field(&field).to_string()).unwrap_or_default()),
             // What is rounded to the places of a `numeric`.
             "digits" if from.is_floating() || text(&expr).is_some() => self.cast(expr, Scalar::Numeric.into())?,

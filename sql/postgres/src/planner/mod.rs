@@ -13,10 +13,11 @@ use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::metadata::FieldMetadata;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{Expr, ExprSchemable as _};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 pub(crate) use self::calls::{CHOICES, HOOKED};
+use crate::kernels::SCALE;
 use crate::types::Type;
 
 /// The right operand names the type.
@@ -89,4 +90,9 @@ fn text(expr: &Expr) -> Option<&str> {
         Expr::Literal(ScalarValue::Utf8(Some(text)), None) => Some(text),
         _ => None,
     }
+}
+
+/// A difference of two times as days and a time of day. Scans compute differences only without this.
+fn as_interval(duration: Expr) -> Expr {
+    SCALE.call(vec![duration, lit(1.0), lit(1.0)])
 }

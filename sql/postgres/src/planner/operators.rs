@@ -9,7 +9,7 @@ use datafusion::logical_expr::planner::{PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{Expr, cast, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator as Op;
 
-use super::{Place, text};
+use super::{Place, as_interval, text};
 use crate::kernels::SCALE;
 use crate::types::{INTERVAL, Scalar, TIMESTAMP, Type};
 
@@ -60,8 +60,10 @@ impl Place<'_> {
                     }
                     (DataType::Date32, span) if is_span(&span) => left = cast(left, TIMESTAMP),
                     (span, DataType::Date32) if is_span(&span) => right = cast(right, TIMESTAMP),
-                    (DataType::Duration(_), DataType::Interval(_)) => left = SCALE.call(vec![left, lit(1.0), lit(1.0)]),
-                    (DataType::Interval(_), DataType::Duration(_)) => right = SCALE.call(vec![right, lit(1.0), lit(1.0)]),
+                    (DataType::Duration(_), DataType::Interval(_) | DataType::Timestamp(_, Some(_))) => left = as_interval(left),
+                    (DataType::Interval(_) | DataType::Timestamp(_, Some(_)), DataType::Duration(_)) => {
+                        right = as_interval(right);
+                    }
                     (DataType::Date32, DataType::Time32(_) | DataType::Time64(_)) => {
                         let since_midnight = cast(self.cast(right, Scalar::Text.into())?, DataType::Utf8);
                         (left, right) =

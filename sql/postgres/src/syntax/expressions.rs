@@ -1,8 +1,9 @@
 //! Gives expressions their [hooks](crate::planner), and spells operators as the engine does.
 
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator as Op, CastKind, CharacterLength, DataType, ExactNumberInfo, Expr, Function, FunctionArg, FunctionArgExpr,
-    FunctionArguments, Ident, Interval, ObjectName, TypedString, UnaryOperator, Value,
+    AccessExpr, BinaryOperator as Op, CastKind, CharacterLength, DataType, ExactNumberInfo, Expr, Function, FunctionArg,
+    FunctionArgExpr, FunctionArguments, Ident, Interval, ObjectName, Subscript, TypedString, UnaryOperator, Value,
+    WindowFrameBound, WindowSpec, WindowType,
 };
 use flightcache_dialect::nodes::{binary, call, for_own_expressions, normalized, take_expr};
 
@@ -43,6 +44,49 @@ pub(super) fn narrow(expr: &mut Expr) {
     if matches!(number, Expr::Value(value) if matches!(&value.value, Value::Number(digits, _) if digits.parse::<i32>().is_ok())) {
         *expr = cast_to(take_expr(expr), Scalar::Int4);
     }
+}
+
+/// `-x ^ 2` is `(-x) ^ 2`.
+pub(super) fn bind_sign(expr: &mut Expr) {
+    let Expr::UnaryOp { op: UnaryOperator::Minus, expr: power } = expr else { return };
+    if matches!(**power, Expr::BinaryOp { op: Op::PGExp, .. }) {
+        *expr = take_expr(power);
+        let mut base = expr;
+        while let Expr::BinaryOp { left, op: Op::PGExp, .. } = base {
+            base = left;
+        }
+        *base = nested(Expr::UnaryOp { op: UnaryOperator::Minus, expr: Box::new(take_expr(base)) });
+    }
+}
+
+/// The planner takes only constants as the bounds of a frame.
+pub(super) fn unhook_frame(window: &mut WindowSpec) {
+    let bounds =
+        window.window_frame.iter_mut().flat_map(|frame| std::iter::once(&mut frame.start_bound).chain(&mut frame.end_bound));
+    for bound in bounds {
+        if let WindowFrameBound::Preceding(Some(offset)) | WindowFrameBound::Following(Some(offset)) = bound
+            && let Expr::Nested(inner) = &mut **offset
+            && let Expr::BinaryOp { left, op: Op::Custom(_), right } = &mut **inner
+            && **right == string("interval")
+        {
+            let value = Box::new(take_expr(left));
+            **offset = Expr::Interval(Interval {
+                value,
+                leading_field: None,
+                leading_precision: None,
+                last_field: None,
+                fractional_seconds_precision: None,
+            });
+        }
+    }
+}
+
+fn pass_through(function: &str, expr: &mut Expr) {
+    *expr = call(function, [take_expr(expr)]);
+}
+
+fn in_form(form: &str, expr: &mut Expr) {
+    *expr = hook(take_expr(expr), AS, string(form));
 }
 
 /// Its operands are rewritten already.
@@ -114,6 +158,39 @@ pub(super) fn rewrite(expr: &mut Expr) {
                 narrow(left);
                 narrow(right);
             }
+            match op {
+                Op::PGRegexMatch | Op::PGRegexIMatch | Op::PGRegexNotMatch | Op::PGRegexNotIMatch => {
+                    pass_through("_pg_regex", right);
+                }
+                Op::Arrow | Op::LongArrow => in_form("document", left),
+                _ => {}
+            }
+        }
+        Expr::SimilarTo { negated, expr: text, pattern, escape_char } => {
+            if let Some(escape) = escape_char.take() {
+                **pattern = call("_pg_like_escape", [take_expr(pattern), Expr::Value(escape)]);
+            }
+            pass_through("_pg_similar", pattern);
+            *expr = nested(binary(
+                take_expr(text),
+                if *negated { Op::PGRegexNotMatch } else { Op::PGRegexMatch },
+                take_expr(pattern),
+            ));
+        }
+        Expr::AtTimeZone { timestamp, time_zone } => {
+            *expr = call("timezone", [take_expr(time_zone), take_expr(timestamp)]);
+            hooked(expr, CALL);
+        }
+        Expr::CompoundFieldAccess { access_chain, .. } => {
+            for step in access_chain {
+                match step {
+                    AccessExpr::Subscript(Subscript::Index { index }) => in_form("index", index),
+                    AccessExpr::Subscript(Subscript::Slice { lower_bound, upper_bound, .. }) => {
+                        lower_bound.iter_mut().chain(upper_bound).for_each(|bound| in_form("index", bound));
+                    }
+                    AccessExpr::Dot(_) => {}
+                }
+            }
         }
         Expr::AnyOp { left, compare_op: Op::Eq, right, .. } if !matches!(**right, Expr::Subquery(_)) => {
             *expr = hook(take_expr(left), AMONG, take_expr(right));
@@ -174,26 +251,43 @@ fn cast(inner: &mut Expr, data_type: &DataType) -> Option<Expr> {
     })
 }
 
+/// The functions whose second argument is a regular expression.
+const TAKE_REGEX: &str = "regexp_like regexp_match regexp_count regexp_instr regexp_replace regexp_split_to_array";
+
 fn function(expr: &mut Expr) {
     let Expr::Function(function) = expr else { return };
     super::tables::strip_catalog(&mut function.name);
     let name = function.name.to_string().to_ascii_lowercase();
     let is_among = |names: &str| names.split(' ').any(|known| known == name);
     let rename = |function: &mut Function, name: &str| function.name = ObjectName::from(vec![Ident::new(name)]);
-    if is_among(CHOICES) || is_among("sum min max") {
+    if let Some(WindowType::WindowSpec(window)) = &mut function.over {
+        unhook_frame(window);
+    }
+    if is_among(TAKE_REGEX) {
+        arguments(function).into_iter().skip(1).take(1).for_each(|pattern| pass_through("_pg_regex", pattern));
+    }
+    if is_among(CHOICES) || is_among("sum min max lag lead array_append array_prepend list_remove_all list_replace_all") {
         arguments(function).into_iter().for_each(narrow);
     }
     match (name.as_str(), &mut arguments(function)[..]) {
         ("_pg_as", [value, form]) => *expr = hook(take_expr(value), AS, take_expr(form)),
         ("format", values) => {
-            for value in values.iter_mut().skip(1) {
-                **value = cast_to(take_expr(value), Scalar::Text);
-            }
+            values.iter_mut().skip(1).for_each(|value| in_form("output", value));
             rename(function, "_pg_format");
         }
+        ("concat" | "concat_ws", values) => values.iter_mut().for_each(|value| in_form("output", value)),
+        ("regexp_match", _) => rename(function, "_pg_regexp_match"),
+        ("regexp_replace", [_, _, replacement, ..]) => pass_through("_pg_replacement", replacement),
+        ("sha256", _) => *expr = call("decode", [take_expr(expr), string("hex")]),
+        ("encode", [_, form]) if form.to_string().to_ascii_lowercase().contains("'base64'") => pass_through("_pg_base64", expr),
+        ("json_agg" | "jsonb_agg", _) => {
+            rename(function, "array_agg");
+            in_form("json", expr);
+        }
+        (_, [document, ..]) if name.starts_with("json_extract") || is_among("json_array_length") => in_form("document", document),
         ("json_build_object" | "jsonb_build_object", _) => {
             rename(function, "named_struct");
-            *expr = hook(take_expr(expr), AS, string("json"));
+            in_form("json", expr);
         }
         ("generate_series", _) => *expr = call("unnest", [take_expr(expr)]),
         ("percentile_disc" | "mode", _) => {

@@ -9,7 +9,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
-use flightcache_dialect::nodes::{normalized, take_expr};
+use flightcache_dialect::nodes::{binary, normalized, take_expr};
 use flightcache_dialect::walk::visit_expressions_mut;
 
 use super::Scope;
@@ -35,11 +35,9 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     // No lock can be held.
     ("pg_advisory_unlock_all", 0, "''"),
     // The catalog shows what the caller may read, and nothing has a comment, a default or a known size.
-    (
-        "has_table_privilege has_column_privilege has_any_column_privilege has_schema_privilege has_database_privilege",
-        ANY,
-        "$last ~* 'select|usage|connect'",
-    ),
+    ("has_table_privilege has_any_column_privilege", 2, "$1::regclass IS NOT NULL AND $2 ~* 'select'"),
+    ("has_table_privilege has_any_column_privilege", 3, "$2::regclass IS NOT NULL AND $3 ~* 'select'"),
+    ("has_column_privilege has_schema_privilege has_database_privilege", ANY, "$last ~* 'select|usage|connect'"),
     ("obj_description col_description shobj_description pg_get_expr pg_get_constraintdef pg_get_indexdef", ANY, "NULL::text"),
     ("pg_get_serial_sequence pg_get_partkeydef pg_get_triggerdef pg_tablespace_location", ANY, "NULL::text"),
     (
@@ -59,19 +57,36 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     ("quote_ident", 1, "_pg_quote_ident($1)"),
     ("quote_literal", 1, "_pg_quote_literal($1::text)"),
     ("to_json to_jsonb row_to_json array_to_json", 1, "_pg_as($1, 'json')"),
-    ("regexp_matches", ANY, ""),
+    ("parse_ident", 1, "_pg_parse_ident($1)"),
     // Arrays
     ("array_length array_upper", 2, "nullif(list_length($1, $2)::int, 0)"),
     ("array_lower", 2, "nullif(least(list_length($1, $2)::int, 1), 0)"),
+    ("array_remove", 2, "CASE WHEN $2 IS NULL THEN list_compact($1) ELSE list_remove_all($1, $2) END"),
+    (
+        "array_replace",
+        3,
+        "CASE WHEN $2 IS NULL THEN list_transform($1, item -> coalesce(item, $3)) ELSE list_replace_all($1, $2, $3) END",
+    ),
     // Numbers and times
     ("mod", 2, "$1 % $2"),
     ("div", 2, "trunc($1::numeric / $2)::numeric(38, 0)"),
     ("date", 1, "$1::date"),
+    ("make_time", 3, "make_timestamp(2000, 1, 1, $1, $2, $3)::time"),
     ("localtimestamp", 0, "now()::timestamp"),
     ("localtime", 0, "now()::time"),
     ("transaction_timestamp statement_timestamp clock_timestamp", 0, "now()"),
     ("date_trunc", 3, "date_trunc($1, $2::timestamptz AT TIME ZONE $3) AT TIME ZONE $3"),
 ];
+
+/// The engine's functions of these names mean something else.
+const REFUSED: [(&str, &str); 2] = [("regexp_matches", "regexp_match, or the operator ~"), ("array_dims", "array_length")];
+
+/// `json #> path`, with the path as a JSON pointer.
+const JSON_PATH: &str =
+    "($1, list_to_string(list_transform($2::text[], step -> '/' || replace(replace(step, '~', '~0'), '/', '~1')), ''))";
+
+/// The most items of an array that `ANY` and `ALL` are spelled out for.
+const MAX_SPELLED_ITEMS: usize = 100;
 
 /// The types that are the OID of something, each with the expressions for that OID and for its name.
 const REFERENCES: [(&str, &str, &str); 3] = [
@@ -108,10 +123,12 @@ pub(super) fn expand(expr: &mut Expr, scope: &Scope) -> Result<()> {
                 *expr = array_of(query, scope)?;
                 return Ok(());
             }
+            if let Some((_, other)) = REFUSED.iter().find(|(refused, _)| *refused == name) {
+                return not_impl_err!("{name} is not supported: use {other}");
+            }
             let is_plain = !matches!(&call.args, FunctionArguments::List(list) if list.duplicate_treatment.is_some() || !list.clauses.is_empty());
             let arguments = arguments(call);
             match find(&name, arguments.len()).filter(|_| is_plain) {
-                Some((.., "")) => return not_impl_err!("{name} is not supported: use regexp_match, or the operator ~"),
                 Some((.., template)) => (*template, arguments),
                 None => return Ok(()),
             }
@@ -132,6 +149,11 @@ pub(super) fn expand(expr: &mut Expr, scope: &Scope) -> Result<()> {
             show_name(right);
             return Ok(());
         }
+        Expr::BinaryOp { left, op: op @ (BinaryOperator::HashArrow | BinaryOperator::HashLongArrow), right } => {
+            let function = if *op == BinaryOperator::HashArrow { "json_extract" } else { "json_extract_string" };
+            *expr = filled(&format!("{function}{JSON_PATH}"), &[take_expr(left), take_expr(right)], scope)?;
+            return Ok(());
+        }
         Expr::Substring { expr, substring_from: Some(pattern), substring_for: None, shorthand: false, .. }
             if is_pattern(pattern) =>
         {
@@ -141,6 +163,39 @@ pub(super) fn expand(expr: &mut Expr, scope: &Scope) -> Result<()> {
     };
     *expr = filled(template, &arguments.into_iter().map(take_expr).collect::<Vec<_>>(), scope)?;
     Ok(())
+}
+
+/// `x > ANY (ARRAY[1, 2])` is `x > 1 OR x > 2`. The engine's overlooks NULL items, and has no `LIKE ANY`.
+pub(super) fn spell_out(expr: &mut Expr) {
+    fn items(array: &Expr) -> Option<Vec<Expr>> {
+        match array {
+            Expr::Nested(inner) => items(inner),
+            Expr::Array(array) => (1..=MAX_SPELLED_ITEMS).contains(&array.elem.len()).then(|| array.elem.clone()),
+            _ => None,
+        }
+    }
+    let (array, join) = match expr {
+        Expr::AnyOp { compare_op, right, .. } if *compare_op != BinaryOperator::Eq => (right, BinaryOperator::Or),
+        Expr::AllOp { compare_op, right, .. } if *compare_op != BinaryOperator::NotEq => (right, BinaryOperator::And),
+        Expr::Like { any: true, pattern, .. } | Expr::ILike { any: true, pattern, .. } => (pattern, BinaryOperator::Or),
+        _ => return,
+    };
+    let Some(items) = items(array) else { return };
+    **array = Expr::value(Value::Null);
+    let tests = items.into_iter().map(|item| {
+        let mut test = expr.clone();
+        match &mut test {
+            Expr::AnyOp { left, compare_op, .. } | Expr::AllOp { left, compare_op, .. } => {
+                test = binary(take_expr(left), compare_op.clone(), item);
+            }
+            Expr::Like { any, pattern, .. } | Expr::ILike { any, pattern, .. } => (*any, **pattern) = (false, item),
+            _ => {}
+        }
+        Expr::Nested(Box::new(test))
+    });
+    if let Some(all) = tests.reduce(|all, test| binary(all, join.clone(), test)) {
+        *expr = Expr::Nested(Box::new(all));
+    }
 }
 
 fn is_pattern(expr: &Expr) -> bool {

@@ -16,7 +16,9 @@ use std::ops::ControlFlow;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{Expr, Query, Select, SelectItem, SetExpr, Statement as Sql, TableFactor, VisitorMut};
+use datafusion::sql::sqlparser::ast::{
+    Expr, NamedWindowDefinition, NamedWindowExpr, Query, Select, SelectItem, SetExpr, Statement as Sql, TableFactor, VisitorMut,
+};
 use flightcache_dialect::nodes::normalized;
 use flightcache_dialect::walk::visit_mut;
 
@@ -103,6 +105,12 @@ impl VisitorMut for Rewriter<'_> {
                 expressions::narrow(expr);
             }
         }
+        for NamedWindowDefinition(_, window) in &mut select.named_window {
+            if let NamedWindowExpr::WindowSpec(window) = window {
+                expressions::unhook_frame(window);
+            }
+        }
+        select.from.iter_mut().flat_map(|tables| &mut tables.joins).for_each(tables::join_receive_functions);
         empty::simplify(select, self.state);
         ControlFlow::Continue(())
     }
@@ -117,6 +125,8 @@ impl VisitorMut for Rewriter<'_> {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> Flow {
+        functions::spell_out(expr);
+        expressions::bind_sign(expr);
         flow(functions::expand(expr, self.scope))
     }
 

@@ -2,8 +2,8 @@
 
 use datafusion::common::Result;
 use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, SelectItem, SetExpr, TableAlias,
-    TableAliasColumnDef, TableFactor,
+    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Join, JoinConstraint, JoinOperator, ObjectName, SelectItem,
+    SetExpr, TableAlias, TableAliasColumnDef, TableFactor,
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
@@ -30,6 +30,18 @@ pub(super) fn catalog_table(name: &ObjectName) -> Option<&'static catalog::Table
     match &parts(name)[..] {
         [schema, table] if schema == PG_CATALOG => catalog::table(table),
         _ => None,
+    }
+}
+
+/// `pg_proc` lists no functions. Those that `pg_type.typreceive` names are in a table of their own, as Npgsql tells arrays by them.
+pub(super) fn join_receive_functions(join: &mut Join) {
+    use JoinOperator::{Inner, Left, LeftOuter};
+    if let TableFactor::Table { name, .. } = &mut join.relation
+        && catalog_table(name).is_some_and(|table| table.name == "pg_proc")
+        && let JoinOperator::Join(on) | Inner(on) | Left(on) | LeftOuter(on) = &join.join_operator
+        && matches!(on, JoinConstraint::On(on) if on.to_string().to_ascii_lowercase().contains("typreceive"))
+    {
+        *name = vec![quoted(PG_CATALOG), quoted(catalog::RECEIVE_FUNCTIONS)].into();
     }
 }
 

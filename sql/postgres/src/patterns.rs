@@ -1,0 +1,106 @@
+//! `PostgreSQL`'s patterns, in the syntax of the engine's (`PostgreSQL`'s manual, section 9.7).
+
+use datafusion::common::{Result, exec_datafusion_err};
+use regex::{Regex, RegexBuilder};
+
+/// A pattern of `LIKE`, with a backslash in place of another escape character.
+pub(crate) fn like((pattern, escape): (&str, &str)) -> String {
+    let mut converted = String::new();
+    let mut characters = pattern.chars();
+    while let Some(character) = characters.next() {
+        let is_escape = escape.starts_with(character);
+        converted.extend((is_escape || character == '\\').then_some('\\'));
+        converted.extend(if is_escape { characters.next() } else { Some(character) });
+    }
+    converted
+}
+
+/// A regular expression. Its `.` matches a line break too.
+pub(crate) fn regex(pattern: &str) -> String {
+    let dot = if pattern.contains('.') { "(?s)" } else { "" };
+    dot.to_owned() + &convert(pattern, |_| None)
+}
+
+/// The regular expression for a pattern of `SIMILAR TO`.
+pub(crate) fn similar(pattern: &str) -> String {
+    let special = |character| match character {
+        '%' => Some(".*"),
+        '_' => Some("."),
+        '.' => Some(r"\."),
+        '^' => Some(r"\^"),
+        '$' => Some(r"\$"),
+        _ => None,
+    };
+    format!("(?s)^(?:{})$", convert(pattern, special))
+}
+
+/// `special` replaces characters that are neither escaped nor in brackets.
+fn convert(pattern: &str, special: impl Fn(char) -> Option<&'static str>) -> String {
+    let mut converted = String::new();
+    let mut rest = pattern;
+    let mut is_in_brackets = false;
+    while let Some(first) = rest.chars().next() {
+        let length = match first {
+            '\\' => 1 + rest[1..].chars().next().map_or(0, char::len_utf8),
+            '[' if !is_in_brackets => {
+                ["[^]", "[]", "["].iter().find(|start| rest.starts_with(**start)).map_or(1, |start| start.len())
+            }
+            '[' if rest.starts_with("[:") => rest.find(":]").map_or(1, |end| end + 2),
+            _ => first.len_utf8(),
+        };
+        let token;
+        (token, rest) = rest.split_at(length);
+        converted.push_str(match token {
+            r"\y" => r"\b",
+            r"\Y" => r"\B",
+            r"\m" => r"\b{start}",
+            r"\M" => r"\b{end}",
+            r"\Z" => r"\z",
+            r"\b" => r"\x08",
+            r"\B" => r"\\",
+            r"\<" | r"\>" => &token[1..],
+            "[" if is_in_brackets => r"\[",
+            "&" if is_in_brackets => r"\&",
+            "~" if is_in_brackets => r"\~",
+            _ => special(first).filter(|_| !is_in_brackets).unwrap_or(token),
+        });
+        is_in_brackets = if is_in_brackets { token != "]" } else { first == '[' };
+    }
+    converted
+}
+
+/// The third argument of `regexp_replace`.
+pub(crate) fn replacement(text: &str) -> String {
+    let mut converted = String::new();
+    let mut characters = text.chars().peekable();
+    while let Some(character) = characters.next() {
+        match (character, characters.next_if(|next| character == '\\' && matches!(next, '1'..='9' | '&' | '\\'))) {
+            // A group that does not exist is empty. It parts the backslash from a digit, which the engine would take for a group.
+            (_, Some('\\')) | ('\\', None) => converted.push_str(r"\${none}"),
+            (_, Some(group)) => converted.extend(['$', '{', if group == '&' { '0' } else { group }, '}']),
+            ('$', None) => converted.push_str("$$"),
+            (_, None) => converted.push(character),
+        }
+    }
+    converted
+}
+
+/// `regexp_match(text, converted pattern[, flags])`: each group, or the whole match if there is none. `last` keeps the compiled pattern.
+pub(crate) fn groups(arguments: &[Option<&str>], last: &mut Option<(Regex, bool)>) -> Result<Option<Vec<Option<String>>>> {
+    let (text, pattern, ignores_case) = match *arguments {
+        [Some(text), Some(pattern)] | [Some(text), Some(pattern), Some("" | "c")] => (text, pattern, false),
+        [Some(text), Some(pattern), Some("i")] => (text, pattern, true),
+        _ if arguments.contains(&None) => return Ok(None),
+        _ => return Err(exec_datafusion_err!("regexp_match takes a text, a pattern, and the flag i or c")),
+    };
+    let compile = || RegexBuilder::new(pattern).case_insensitive(ignores_case).build();
+    let regex = match last.take().filter(|(regex, flag)| regex.as_str() == pattern && *flag == ignores_case) {
+        Some((regex, _)) => regex,
+        None => compile().map_err(|error| exec_datafusion_err!("invalid regular expression: {error}"))?,
+    };
+    let groups = regex
+        .captures(text)
+        .map(|groups| groups.iter().skip(usize::from(groups.len() > 1)).map(|group| Some(group?.as_str().to_owned())).collect());
+    *last = Some((regex, ignores_case));
+    Ok(groups)
+}
