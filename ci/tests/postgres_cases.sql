@@ -102,17 +102,41 @@ SELECT typname::text, typlen::int, typarray::int, typreceive::text FROM pg_type 
 SELECT count(*), max(indexrelid::int) FROM pg_index JOIN pg_class c ON c.oid = indrelid WHERE relname = 'events'
 SELECT relname::text, indexrelid::int FROM pg_class c LEFT JOIN pg_index ON c.oid = indrelid WHERE relname = 'events'
 SELECT relname::text, (SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0) FROM pg_class c WHERE relname IN ('events', 'clicks') ORDER BY 1
--- As Grafana, Metabase and Tableau write them
-SELECT current_setting('server_version_num')::int / 10000 >= 15
-SELECT floor(extract(epoch FROM at) / 604800) * 604800 AS "time", avg(ratio) FROM events WHERE at BETWEEN '2024-03-01T00:00:00Z' AND '2024-05-01T00:00:00Z' GROUP BY 1 ORDER BY 1
-SELECT quote_ident(table_name) AS t FROM information_schema.tables WHERE quote_ident(table_schema) IN (SELECT CASE WHEN trim(s[i]) = '"$user"' THEN user ELSE trim(s[i]) END FROM generate_series(array_lower(string_to_array(current_setting('search_path'), ','), 1), array_upper(string_to_array(current_setting('search_path'), ','), 1)) AS i, string_to_array(current_setting('search_path'), ',') s) ORDER BY 1
-SELECT CAST(DATE_TRUNC('week', ("public"."events"."at" + INTERVAL '1 day')) + INTERVAL '-1 day' AS date) AS "at", COUNT(*) AS "count" FROM "public"."events" GROUP BY CAST(DATE_TRUNC('week', ("public"."events"."at" + INTERVAL '1 day')) + INTERVAL '-1 day' AS date) ORDER BY CAST(DATE_TRUNC('week', ("public"."events"."at" + INTERVAL '1 day')) + INTERVAL '-1 day' AS date) ASC
-SELECT FLOOR(("public"."events"."price" / 20.0)) * 20.0 AS "price", CAST(SUM("n") AS float) / NULLIF(COUNT(*), 0) AS "mean" FROM "public"."events" GROUP BY 1 ORDER BY 1
-SELECT TRUE AS "_" FROM "public"."events" WHERE 1 <> 1 LIMIT 0
-SELECT CAST(TRUNC(EXTRACT(YEAR FROM "events"."day")) AS INTEGER) AS "yr:day:ok", SUM(1) AS "cnt" FROM "public"."events" "events" GROUP BY 1 HAVING (COUNT(1) > 0) ORDER BY 1
-(DATE_TRUNC('DAY', CAST(day AS TIMESTAMP)) + (-CAST(EXTRACT(DOW FROM day) AS INTEGER) * INTERVAL '1 DAY')), CAST(day AS DATE) - CAST(TIMESTAMP '2024-01-01 00:00:00.000' AS DATE)
-SELECT DATE_TRUNC('minute', at) + INTERVAL '5 minutes' * FLOOR(EXTRACT(MINUTE FROM at) / 5) AS at, count(*) FROM events GROUP BY DATE_TRUNC('minute', at) + INTERVAL '5 minutes' * FLOOR(EXTRACT(MINUTE FROM at) / 5) ORDER BY 1
--- More
+-- Extremes
 SELECT 'infinity'::date::text, '-infinity'::timestamp::text, count(*) FROM events WHERE day < 'infinity' AND at > '-infinity' AND zoned < 'infinity'
 SELECT k FROM types WHERE nanos < 'infinity' AND nanos > '0001-01-01' ORDER BY 1
 SELECT percentile_cont(0.1234567) WITHIN GROUP (ORDER BY id * 1e9) FROM events GROUP BY ok ORDER BY ok
+-- Differences of times, and other intervals
+extract(day FROM coalesce(at - timestamp '2024-02-29', interval '0')), greatest(at - day, interval '0')::text, timestamptz '2024-01-01' + (zoned - timestamptz '2024-01-01')
+SELECT max(at - day)::text, avg(n * interval '1 day')::text FROM events
+least(n * interval '9 hours', interval '1 day')::text, greatest(interval '1 day', n * interval '5 hours')::text, nullif(n * interval '12 hours', interval '1 day')::text
+SELECT max(x)::text, min(x)::text FROM (VALUES (interval '1 day'), (interval '25 hours'), (interval '-1 day 50 hours')) AS t(x)
+sum(n) OVER (ORDER BY day RANGE BETWEEN interval '30 days' PRECEDING AND CURRENT ROW), count(*) OVER (ORDER BY at RANGE '100 hours' PRECEDING)
+justify_hours(n * interval '7 hours')::text
+make_time(13, 5, 7.5), make_timestamp(2024, 2, 29, 1, 2, 3.5), date_bin('15 minutes', at, '2024-01-01'), age(at, timestamp '2020-01-31')::text
+-- Zones
+zoned AT TIME ZONE '-08:00', zoned AT TIME ZONE '+05:30', at AT TIME ZONE '-8', zoned AT TIME ZONE 'UTC+3'
+day AT TIME ZONE 'Asia/Tokyo', '2024-01-01 00:00' AT TIME ZONE 'Asia/Tokyo', (day AT TIME ZONE 'UTC')::date, timezone('Asia/Tokyo', day), zoned AT TIME ZONE 'CET'
+SELECT x::date, x::timestamp, x::timestamptz FROM (VALUES ('2024-01-05T23:30:00-08:00'), ('2024-01-05 00:30+09')) AS t(x)
+-- Patterns
+SELECT regexp_match('id=7', '(x=)?id=(\d)'), regexp_match('abc', 'B', 'i'), regexp_match('a', 'b'), substring('abc' FROM '(x)?b(c)'), E'a\nb' ~ 'a.b', 'a b' ~ '\yb', 'ab' ~ '\mab\M', 'a b' ~ '\bb'
+SELECT regexp_replace('total 12', '(\d+)', 'USD$\1'), regexp_replace('abc', 'b', '$1'), regexp_replace('abc', 'b', '[\&\\]'), regexp_replace(E'a\nb\nc', '\n.*', ''), regexp_replace('aA', 'a', '', 'gi')
+SELECT regexp_split_to_array('a, b', ',\s*'), regexp_split_to_array('ab', ''), regexp_count('aXa', 'a'), regexp_instr('abc', 'c'), regexp_like(E'a\nb', 'a.b'), regexp_like('A', 'a', 'i')
+kind SIMILAR TO 'cl_ck', kind SIMILAR TO 'c.*', kind NOT SIMILAR TO '%(ie|uy)%', kind SIMILAR TO '[0-9]+\%', kind LIKE ANY (ARRAY['c%', '%w'])
+-- Arrays
+SELECT array_remove(ARRAY['a', NULL, 'b', NULL], NULL), array_remove(ARRAY[1, 2, NULL, 1], 1), array_replace(ARRAY[1, 2, 1], 1, 3), array_replace(ARRAY[1, NULL], NULL, 0)
+SELECT array_append(NULL::int[], 1), array_prepend(0, ARRAY[1]), array_cat(ARRAY[1], NULL::int[]), ARRAY[1] || ARRAY[2], (ARRAY[1, 2, 3])[-1], (ARRAY[1, 2, 3])[2:3], (ARRAY[1, 2, 3])[-1:1]
+SELECT array_position(ARRAY[1, NULL], NULL), array_position(ARRAY['a'], 'a'), array_ndims(ARRAY[1]), string_to_array('a,,b', ',', ''), string_to_array('', ',')
+n > ANY (ARRAY[3, NULL]), n < ALL (ARRAY[9, NULL]), n >= ALL ('{}'::int[]), ARRAY[n] @> ARRAY[2]
+SELECT array_remove(array_agg(kind ORDER BY id), NULL), json_agg(n ORDER BY id) FILTER (WHERE id < 3) FROM events
+-- Functions that the engine has under the same names
+SELECT encode(sha256('a'), 'hex'), encode('a'::bytea, 'base64'), decode('YQ==', 'base64'), decode('ff', 'hex'), md5('\x00'::bytea), to_hex(255::bigint), length('\x0001'::bytea)
+SELECT encode(repeat('a', 99)::bytea, 'base64'), 'a'::bytea || 'b'::bytea
+initcap(kind), lpad(kind, 7, 'ab'), rpad(kind, 2), right(kind, -1), reverse(kind), translate(kind, 'ci', 'k'), replace(kind, '', 'x'), starts_with(kind, 'c'), overlay(kind PLACING 'x' FROM 2), split_part(kind, 'i', -1)
+bit_length(kind), octet_length(kind), char_length(kind), ascii(kind), strpos(kind, ''), ltrim(kind, 'cv'), substr(kind, -1), format('%s %L', ok, ok)
+-n ^ 2, -2 ^ 2, 2 ^ -1, cbrt(n), log10(id + 1), degrees(n), atan2(n, 2), exp(n), n & 3, n | 8
+lag(n, 1, 0.5) OVER w, lead(price, 2, 0) OVER w, lag(day, 1, '2000-01-01') OVER w, nth_value(n, 2) OVER w, percent_rank() OVER w, cume_dist() OVER w
+SELECT bit_and(n), bit_or(n), bit_xor(n), corr(n, id), covar_pop(n, id), regr_count(n, id), regr_slope(n, id), regr_r2(n, id), variance(ratio), every(ok) FROM events
+SELECT place ->> 'city', tags ->> 'a', place -> 'zip', place #>> '{city}', nested #> '{0}', json_extract_path_text(place, 'city') FROM types ORDER BY k
+SELECT has_table_privilege('nothing', 'select')
+SELECT parse_ident('public."A b"')

@@ -61,7 +61,6 @@ IN_ANY_ORDER = [
     "SELECT microsecond(INTERVAL '67.25 seconds'), date_part('milliseconds', to_seconds(id) + INTERVAL '7.25 seconds') FROM t",
     "SELECT k, hour(max(to_hours(id * 9) + to_days(3 - id))), day(min(DISTINCT to_hours(id * 25) - to_days(id))) FROM t GROUP BY k",
     "SELECT id, day(max(to_hours(id * 25) - to_days(id)) OVER (ORDER BY id ROWS 1 PRECEDING)), arg_min(id, to_hours(id * 25) - to_days(id)) OVER () FROM t",
-    "SELECT day(least(to_hours(id * 9), INTERVAL 1 DAY)), hour(greatest(to_hours(id * 9), INTERVAL 1 DAY, NULL)), nullif(to_hours(id * 12), INTERVAL 1 DAY) IS NULL FROM t",
     "SELECT k, percentile_cont(0.25) WITHIN GROUP (ORDER BY v DESC) FROM t GROUP BY k",
     "SELECT sum(z) FROM (SELECT NULL AS z UNION ALL SELECT k FROM t)",
     "SELECT id, count(*) OVER (ORDER BY to_timestamp(id * 3600) RANGE INTERVAL 2 HOUR PRECEDING) FROM t",

@@ -88,10 +88,7 @@ pub fn text_function(
 type ListOfTexts<Kept> = fn(&[Option<&str>], &mut Kept) -> Result<Option<Vec<Option<String>>>>;
 
 /// The same, with an array of text as its result. `compute` may keep something from row to row.
-fn list_function<Kept: Default + 'static>(
-    name: &'static str,
-    compute: ListOfTexts<Kept>,
-) -> ScalarUDF {
+fn list_function<Kept: Default + 'static>(name: &'static str, compute: ListOfTexts<Kept>) -> ScalarUDF {
     function(name, Some(DataType::new_list(DataType::Utf8, true)), Volatility::Immutable, move |arguments, _| {
         let mut kept = Kept::default();
         let mut lists = ListBuilder::new(StringBuilder::new());

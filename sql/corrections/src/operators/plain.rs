@@ -23,6 +23,10 @@ pub(super) fn is_mergeable(aggregate: &str) -> bool {
         || ["var", "stddev", "covar", "regr_", "bit_", "bool_"].iter().any(|prefix| aggregate.starts_with(prefix))
 }
 
+fn slides_by_merging(aggregate: &str) -> bool {
+    is_mergeable(aggregate) || matches!(aggregate, "arg_min" | "arg_max")
+}
+
 /// The plain forms by the names of their aggregates. They have names of their own, by which other nodes find them.
 #[derive(Debug)]
 pub(super) struct PlainAggregates(HashMap<String, Arc<AggregateUDF>>);
@@ -33,7 +37,7 @@ impl PlainAggregates {
         // `variance` is a shorthand, which is replaced while a statement is planned.
         let needed = aggregates.iter().filter(|inner| match inner.name() {
             "variance" => false,
-            name => is_mergeable(name) || matches!(name, "array_agg" | "string_agg" | "percentile_cont"),
+            name => slides_by_merging(name) || matches!(name, "array_agg" | "string_agg" | "percentile_cont"),
         });
         Self(needed.map(|inner| (inner.name().to_owned(), Arc::new(plain(inner).into()))).collect())
     }
@@ -104,7 +108,7 @@ impl AggregateUDFImpl for Plain {
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
-        if !is_mergeable(self.inner.name()) {
+        if !slides_by_merging(self.inner.name()) {
             return self.inner.create_sliding_accumulator(args);
         }
         let builder = AggregateExprBuilder::new(Arc::clone(&self.inner), args.exprs.to_vec());

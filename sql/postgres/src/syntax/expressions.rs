@@ -81,6 +81,10 @@ pub(super) fn unhook_frame(window: &mut WindowSpec) {
     }
 }
 
+fn is_value(expr: &Expr) -> bool {
+    if let Expr::Nested(inner) = expr { is_value(inner) } else { matches!(expr, Expr::Value(_)) }
+}
+
 fn pass_through(function: &str, expr: &mut Expr) {
     *expr = call(function, [take_expr(expr)]);
 }
@@ -162,7 +166,12 @@ pub(super) fn rewrite(expr: &mut Expr) {
                 Op::PGRegexMatch | Op::PGRegexIMatch | Op::PGRegexNotMatch | Op::PGRegexNotIMatch => {
                     pass_through("_pg_regex", right);
                 }
-                Op::Arrow | Op::LongArrow => in_form("document", left),
+                // Before anything but a constant, `->` may be a lambda's.
+                Op::Arrow if is_value(right) => {
+                    in_form("document", left);
+                    *expr = cast_to(take_expr(expr), Scalar::Json);
+                }
+                Op::LongArrow => in_form("document", left),
                 _ => {}
             }
         }

@@ -150,8 +150,9 @@ pub(super) fn expand(expr: &mut Expr, scope: &Scope) -> Result<()> {
             return Ok(());
         }
         Expr::BinaryOp { left, op: op @ (BinaryOperator::HashArrow | BinaryOperator::HashLongArrow), right } => {
-            let function = if *op == BinaryOperator::HashArrow { "json_extract" } else { "json_extract_string" };
-            *expr = filled(&format!("{function}{JSON_PATH}"), &[take_expr(left), take_expr(right)], scope)?;
+            let (function, cast) =
+                if *op == BinaryOperator::HashArrow { ("json_extract", "::json") } else { ("json_extract_string", "") };
+            *expr = filled(&format!("{function}{JSON_PATH}{cast}"), &[take_expr(left), take_expr(right)], scope)?;
             return Ok(());
         }
         Expr::Substring { expr, substring_from: Some(pattern), substring_for: None, shorthand: false, .. }
