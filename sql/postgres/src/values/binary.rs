@@ -47,7 +47,13 @@ impl Value<'_> {
             (Self::Float4(value), Scalar::Float4) => out.extend(value.to_be_bytes()),
             (Self::Float8(value), Scalar::Float8) => out.extend(value.to_be_bytes()),
             (_, Scalar::Float8) => out.extend(float()?.to_be_bytes()),
-            (_, Scalar::Numeric) => write_numeric(&self.text(sent_as)?, out)?,
+            (_, Scalar::Numeric) => {
+                let start = out.len();
+                self.write_text(sent_as, out);
+                let end = out.len();
+                append_numeric(start, out)?;
+                out.drain(start..end);
+            }
             (Self::Bytes(bytes) | Self::Uuid(bytes), _) => out.extend_from_slice(bytes),
             (Self::Infinite { is_negative }, Scalar::Date) => {
                 out.extend(if is_negative { i32::MIN } else { i32::MAX }.to_be_bytes());
@@ -70,25 +76,36 @@ impl Value<'_> {
     }
 }
 
-/// A `numeric` has digits of base 10,000, after their count, the power of the first, the sign, and the decimal places.
-fn write_numeric(text: &[u8], out: &mut Vec<u8>) -> Option<()> {
-    let text = str::from_utf8(text).ok()?;
-    if let Some((sign, _)) = NOT_FINITE.iter().find(|(_, name)| *name == text) {
+/// Appends the `numeric` whose text is `out[start..]`. It has digits of base 10,000, after their count, the power of the first, the sign, and
+/// the decimal places.
+fn append_numeric(start: usize, out: &mut Vec<u8>) -> Option<()> {
+    let end = out.len();
+    if let Some((sign, _)) = NOT_FINITE.iter().find(|(_, name)| *name.as_bytes() == out[start..]) {
         out.extend([0, 0, *sign, 0].into_iter().flat_map(u16::to_be_bytes));
         return Some(());
     }
-    let unsigned = text.trim_start_matches('-');
-    let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
-    let mut padded = b"000"[..whole.len().next_multiple_of(4) - whole.len()].to_vec();
-    padded.extend(whole.bytes().chain(fraction.bytes()));
-    padded.resize(padded.len().next_multiple_of(4), b'0');
-    let groups: Vec<u16> = padded.chunks(4).map(|group| str::from_utf8(group).ok()?.parse().ok()).collect::<Option<_>>()?;
-    let first = groups.iter().position(|group| *group != 0);
-    let kept = &groups[first.unwrap_or(0)..groups.iter().rposition(|group| *group != 0).map_or(0, |last| last + 1)];
-    let weight = first.map_or(0, |first| whole.len().div_ceil(4) as i16 - 1 - first as i16);
-    let header =
-        [kept.len() as u16, weight as u16, if unsigned.len() < text.len() { NEGATIVE } else { 0 }, fraction.len() as u16];
-    out.extend(header.iter().chain(kept).flat_map(|word| word.to_be_bytes()));
+    let first = start + usize::from(out.get(start) == Some(&b'-'));
+    let point = (first..end).find(|at| out[*at] == b'.').unwrap_or(end);
+    let places = end.saturating_sub(point + 1);
+    let mut weight = (point - first).div_ceil(4) as i16 - 1;
+    let (mut group, mut digits) = (0_u16, (point - first).next_multiple_of(4) - (point - first));
+    out.extend_from_slice(&[0; 8]);
+    let groups_at = out.len();
+    for at in (first..point).chain(point + 1..point + 1 + places.next_multiple_of(4)) {
+        group = group * 10 + if at < end { char::from(out[at]).to_digit(10)? as u16 } else { 0 };
+        digits += 1;
+        match (digits % 4, group) {
+            (0, 0) if out.len() == groups_at => weight -= 1,
+            (0, _) => out.extend_from_slice(&std::mem::take(&mut group).to_be_bytes()),
+            _ => {}
+        }
+    }
+    while out[groups_at..].ends_with(&[0, 0]) {
+        out.truncate(out.len() - 2);
+    }
+    let count = (out.len() - groups_at) as u16 / 2;
+    let header = [count, if count == 0 { 0 } else { weight as u16 }, if first > start { NEGATIVE } else { 0 }, places as u16];
+    out[end..groups_at].copy_from_slice(header.map(u16::to_be_bytes).as_flattened());
     Some(())
 }
 
