@@ -1,7 +1,7 @@
 //! Whose statement is next: so many run at a time, and of those that wait the one whose caller has the fewest running comes first. Callers
 //! with equally many take turns.
 //!
-//! An eighth more may run for callers that have none running. So one caller cannot make all others wait.
+//! An eighth more, and at least one, may run for callers that have none running. So one caller cannot make all others wait.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -63,7 +63,8 @@ impl Turns {
             let Queue { at_a_time, running, waiting } = &*queue;
             let taken: usize = running.values().sum();
             let running_of = |waiting: &WaitingStatement| running.get(&waiting.caller).copied().unwrap_or(0);
-            let has_room = |waiting| taken < at_a_time + if running_of(waiting) == 0 { at_a_time / SPARE_SHARE } else { 0 };
+            let has_room =
+                |waiting| taken < at_a_time + if running_of(waiting) == 0 { at_a_time.div_ceil(SPARE_SHARE) } else { 0 };
             let next = waiting.iter().enumerate().min_by_key(|(at, waiting)| (running_of(waiting), *at));
             let next = next.filter(|&(_, waiting)| has_room(waiting)).map(|(at, _)| at);
             let Some(WaitingStatement { caller, begin }) = next.and_then(|next| queue.waiting.remove(next)) else { return };
@@ -104,6 +105,7 @@ mod tests {
     async fn who_has_least_running_is_next() {
         let turns = Turns::new(2);
         let (first, second) = (turns.next("etl").await, turns.next("etl").await);
+        let spare = turns.next("other").await;
         let [mut etl, mut left, mut bi, mut last] = ["etl", "bi", "bi", "etl"].map(|caller| Box::pin(turns.next(caller)));
         for waiting in [&mut etl, &mut left, &mut bi, &mut last] {
             assert!(waiting.now_or_never().is_none());
@@ -112,7 +114,7 @@ mod tests {
         drop(first);
         assert!((&mut etl).now_or_never().is_none(), "it came first, but one of its caller's runs");
         let of_bi = bi.now_or_never().unwrap();
-        drop(second);
+        drop((second, spare));
         let third = etl.now_or_never().unwrap();
         assert!((&mut last).now_or_never().is_none());
         drop((of_bi, third));
@@ -123,17 +125,20 @@ mod tests {
 
     #[test]
     fn one_caller_cannot_take_the_spare_turns() {
-        let turns = Turns::new(8);
-        let etl: Vec<_> = (0..9).filter_map(|_| turns.next("etl").now_or_never()).collect();
-        assert_eq!(etl.len(), 8);
-        let bi = turns.next("bi").now_or_never();
-        assert!(bi.is_some() && turns.next("third").now_or_never().is_none());
+        for at_a_time in [1, 4, 8] {
+            let turns = Turns::new(at_a_time);
+            let etl: Vec<_> = (0..9).filter_map(|_| turns.next("etl").now_or_never()).collect();
+            assert_eq!(etl.len(), at_a_time);
+            let bi = turns.next("bi").now_or_never();
+            assert!(bi.is_some() && turns.next("third").now_or_never().is_none());
+        }
     }
 
     #[tokio::test]
     async fn callers_take_turns_where_one_statement_runs_at_a_time() {
         let turns = Turns::new(1);
         let mut running = turns.next("etl").await;
+        let _spare = turns.next("other").await;
         let mut waiting = ["etl", "etl", "bi", "bi"].map(|caller| Box::pin(turns.next(caller)));
         assert!(waiting.iter_mut().all(|waiting| waiting.now_or_never().is_none()));
         for next in [2, 0, 3, 1] {
