@@ -35,7 +35,6 @@ const HTML: &str = include_str!("page/index.html");
 const CSS: &str = include_str!("page/page.css");
 const SCRIPT: &str = include_str!("page/page.js");
 
-const SQL_PATH: &str = "/api/sql";
 /// Browsers let a website send it to its own server only.
 const PAGE_HEADER: HeaderName = HeaderName::from_static("x-flightcache-page");
 /// Nothing from elsewhere, nothing within other pages, no forms that lead away.
@@ -74,7 +73,7 @@ pub(super) fn router(page: Arc<Page>) -> Router {
         .route("/", get(|| async { ([(header::CONTENT_TYPE, "text/html; charset=utf-8")], HTML) }))
         .route("/api/figures", get(figures))
         .route("/api/cancel", post(cancel))
-        .route(SQL_PATH, post(sql))
+        .route("/api/sql", post(sql))
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(middleware::from_fn_with_state(Arc::clone(&page), admit));
     asked
@@ -96,7 +95,7 @@ async fn admit(
 ) -> Response {
     let headers = request.headers();
     let is_data = request.uri().path().starts_with("/api/");
-    if let Err(error) = page.check_origin(headers, is_data, request.uri().path() == SQL_PATH) {
+    if let Err(error) = page.check_origin(headers, is_data, request.uri().path() == "/api/sql") {
         return refusal(&error);
     }
     match page.access.authenticate(headers, &client).await {
