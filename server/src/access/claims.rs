@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flightcache_base::caller::Role;
+use flightcache_base::caller::{LoginClaims, Role};
+use flightcache_proto::{Error, ErrorKind, Result};
 use serde_json::Value;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -37,27 +38,44 @@ impl Claims {
 
     /// Whether a claim has this value, or lists it.
     pub(super) fn has(&self, name: &str, value: &str) -> bool {
-        let claims = match self {
-            Self::All(claims) => claims,
-            Self::Matched(matched) => return matched.contains(&fingerprint(name, value)),
-        };
-        match name {
-            // Many providers let users type any address. Some write the flag as a string.
-            "email" => {
-                any_at(claims, Some("email_verified"), &|flag| flag == "true")
-                    && any_at(claims, Some(name), &|email| email.eq_ignore_ascii_case(value))
-            }
-            // Scopes are separated by spaces (RFC 8693, 4.2).
-            "scope" | "scp" => any_at(claims, Some(name), &|scopes| scopes.split(' ').any(|scope| scope == value)),
-            _ => any_at(claims, Some(name), &|text| text == value),
+        match self {
+            Self::All(claims) if name == "email" => any_value(claims, name, &mut |email| email.eq_ignore_ascii_case(value)),
+            Self::All(claims) => any_value(claims, name, &mut |text| text == value),
+            Self::Matched(matched) => matched.contains(&fingerprint(name, value)),
         }
+    }
+}
+
+impl LoginClaims for Claims {
+    fn values(&self, name: &str) -> Result<Vec<String>> {
+        let Self::All(claims) = self else {
+            let message = "the short bearer from the handshake holds no claims: send the token itself as the bearer";
+            return Err(Error::new(ErrorKind::Denied, message));
+        };
+        let mut values = Vec::new();
+        any_value(claims, name, &mut |value| {
+            values.push(value.to_owned());
+            false
+        });
+        Ok(values)
+    }
+}
+
+/// Whether some value of a claim satisfies `test`.
+fn any_value(claims: &Value, name: &str, test: &mut dyn FnMut(&str) -> bool) -> bool {
+    match name {
+        // Many providers let users type any address. Some write the flag as a string.
+        "email" => any_at(claims, Some("email_verified"), &mut |flag| flag == "true") && any_at(claims, Some(name), test),
+        // Scopes are separated by spaces (RFC 8693, 4.2).
+        "scope" | "scp" => any_at(claims, Some(name), &mut |scopes| scopes.split(' ').any(&mut *test)),
+        _ => any_at(claims, Some(name), test),
     }
 }
 
 /// Whether the text of some scalar at `path` satisfies `test`. Lists are searched at every level.
 ///
 /// A dot in the path either leads into an object or is part of a key: `kubernetes.io.namespace` finds `{"kubernetes.io": {"namespace": …}}`.
-fn any_at(value: &Value, path: Option<&str>, test: &dyn Fn(&str) -> bool) -> bool {
+fn any_at(value: &Value, path: Option<&str>, test: &mut dyn FnMut(&str) -> bool) -> bool {
     match (value, path) {
         (Value::Array(items), _) => items.iter().any(|item| any_at(item, path, test)),
         (Value::Object(members), Some(path)) => {

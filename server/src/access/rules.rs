@@ -32,7 +32,7 @@ struct AccessFiles {
 
 pub(super) struct Rules {
     files: AccessFiles,
-    roles: Vec<Arc<Role>>,
+    roles: Arc<[Arc<Role>]>,
     pub(super) tls: Option<TlsAcceptors>,
     pub(super) cluster: ClusterSecrets,
     pub(super) issuer: Option<Arc<Issuer>>,
@@ -148,7 +148,8 @@ impl Rules {
                 !roles.is_empty() && self.tls.as_ref().is_some_and(|tls| tls.vouch_for(certificate))
             }
         };
-        let caller = identity.into_caller(address, roles);
+        let claims = if let Identity::User(user) = &identity { Some(Box::new(user.claims.clone()) as _) } else { None };
+        let caller = identity.into_caller(address, roles).logged_in(Arc::clone(&self.roles), claims);
         if is_admitted { Ok(caller) } else { Err(unauthenticated(format!("{} has no role on this server", caller.name()))) }
     }
 }

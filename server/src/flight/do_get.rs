@@ -25,8 +25,8 @@ use super::message::{Frame, MemoryGuard, Message};
 use super::reader_timeouts::ReaderTimeouts;
 use super::request_memory::{CountedBody, RequestBytes, parsed_bytes};
 use super::response::{AnyBody, response_of};
-use super::sql;
 use super::status::count_failure;
+use super::{sql, view_scans};
 use crate::access::Caller;
 use crate::catalog::{Purpose, ScanPlan};
 use crate::engine::Engine;
@@ -61,6 +61,9 @@ pub(super) async fn respond(
         let ticket = Ticket::parse(&ticket)?;
         bytes.grow(parsed_bytes(ticket.request()))?;
         describe(ticket.request(), &meter);
+        if let Some(url) = sql.owned_view(&ticket.request().url, caller) {
+            return view_scans::open(sql, &ScanRequest { url, ..ticket.request().clone() }, caller, &meter).boxed().await;
+        }
         if let Some(epoch) = epoch.filter(|epoch| *epoch != NO_EPOCH) {
             engine.peers().check_route(&ticket, epoch)?;
         }

@@ -42,7 +42,9 @@ fn sources_and_tables(sql: &Sql, caller: &Caller) -> EntryPages {
         let location = definition.map(|definition| definition.url().to_owned()).filter(|url| url.contains("://"));
         table_entry(name, location)
     };
-    let own: Vec<ListEntry> = sql.table_names(caller).into_iter().map(named).collect();
+    // The tables of writers' schemas are listed below `scratch://`.
+    let in_public = sql.table_names(caller).into_iter().filter(|name| caller.split_schema(name).is_none());
+    let own: Vec<ListEntry> = in_public.map(named).collect();
     let catalogs = sql.external_catalogs(caller);
     let of_catalogs = async move {
         let tables = catalogs.list(CATALOG_WAIT).await.into_iter().flat_map(|listing| listing.tables);

@@ -32,6 +32,7 @@ mod session_cookie;
 mod sql;
 mod status;
 mod unix;
+mod view_scans;
 mod views;
 mod write_buffer;
 

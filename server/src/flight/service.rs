@@ -19,8 +19,8 @@ use super::do_get::describe;
 use super::encode::encapsulated_schema;
 use super::port::LocalClient;
 use super::request_memory::{RequestBytes, parsed_bytes};
-use super::sql;
 use super::status::{count_failure, status};
+use super::{sql, view_scans};
 use crate::access::{Access, Caller, bearer_of};
 use crate::catalog::PackedFooter;
 use crate::engine::Engine;
@@ -75,6 +75,9 @@ impl FlightcacheService {
         let started = Instant::now();
         let request = scan_of(&descriptor, bytes)?;
         describe(&request, meter);
+        if let Some(url) = self.sql.owned_view(&request.url, caller) {
+            return Box::pin(view_scans::info(&self.sql, descriptor, ScanRequest { url, ..request }, caller, meter)).await;
+        }
         let url = request.url.clone();
         let plan = self.engine.plan_to_read(crate::catalog::Purpose::Read, &Ticket::Scan(request), caller, meter).await;
         let plan = audited(caller, "describe", &url, plan)?;
@@ -135,6 +138,10 @@ impl FlightcacheService {
         }
         let request = scan_of(descriptor, bytes)?;
         describe(&request, meter);
+        if let Some(url) = self.sql.owned_view(&request.url, caller) {
+            let scan = ScanRequest { url, ..request };
+            return Ok(SchemaResult { schema: Box::pin(view_scans::schema(&self.sql, &scan, caller, meter)).await? });
+        }
         let url = request.url.clone();
         let plan = self.engine.catalog().plan(&Ticket::Scan(request), caller, meter).await;
         let plan = audited(caller, "describe", &url, plan)?;
@@ -243,6 +250,10 @@ impl FlightService for FlightcacheService {
         let Action { r#type, body } = request.into_inner();
         meter.describe("flightcache.action", &r#type);
         let results = match sql::run(&self.sql, &r#type, &body, &caller, &meter).await {
+            None => view_scans::act(&self.sql, &r#type, &body, &caller, &meter).await,
+            results => results,
+        };
+        let results = match results {
             Some(results) => results.map(|results| futures::stream::iter(results).map(Ok).boxed()),
             None => actions::run(&self.sql, &r#type, &body, &caller, &meter).await,
         };

@@ -58,6 +58,9 @@ impl Command {
         let command = match first.as_str() {
             "INSERT" => return Ok(Self::Change(sql.to_owned(), "INSERT 0 {}")),
             "CREATE" | "DROP" => return Ok(Self::Change(sql.to_owned(), change_tag(&first, words))),
+            "GRANT" => return Ok(Self::Change(sql.to_owned(), "GRANT")),
+            "REVOKE" => return Ok(Self::Change(sql.to_owned(), "REVOKE")),
+            "ALTER" if words.accept("VIEW") => return Ok(Self::Change(sql.to_owned(), "ALTER VIEW")),
             "COPY" => return copy(sql, words),
             "DECLARE" => return declare(words),
             "SET" => set(&mut words)?,
@@ -115,7 +118,7 @@ pub(super) fn syntax_error(mut words: Lexer<'_>) -> Failure {
 
 /// The engine's own forms of `SHOW`.
 fn is_listing(name: &str) -> bool {
-    ["tables", "views", "schemas", "catalogs", "databases", "functions"].contains(&name)
+    ["tables", "views", "schemas", "catalogs", "databases", "functions", "grants"].contains(&name)
 }
 
 /// `None` if neither comes next.

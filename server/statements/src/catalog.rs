@@ -12,13 +12,17 @@ use datafusion::catalog::information_schema::INFORMATION_SCHEMA;
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, TableProvider};
 use datafusion::common::{ResolvedTableReference, Result as PlanResult, TableReference};
 use datafusion::execution::SessionState;
+use flightcache_base::caller::Caller;
 use flightcache_datafusion::{CachedTable, time_travel, to_datafusion};
+use flightcache_postgres::SCHEMA_SEPARATOR;
 use flightcache_postgres::catalog::{Listing, PG_CATALOG};
 use flightcache_proto::Result;
-use flightcache_table::{NameKind, NamedDefinition, TableDefinition, TableRegistry, ViewDefinition};
+use flightcache_proto::write::SCRATCH_ROOT;
+use flightcache_table::{NameKind, NamedDefinition, TableDefinition, TableRegistry, ViewDefinition, name_in_schema};
 use tokio::sync::OnceCell;
 
 use super::external_catalogs::ExternalCatalogs;
+use super::granted::GrantedView;
 use super::information_schema::{InformationSchema, ListingScope};
 use super::local::LocalCache;
 use super::state::{SessionStates, Spilling};
@@ -28,6 +32,14 @@ use super::{CATALOG, SCHEMA};
 /// The views that a statement reads, at any depth, by their names as the queries spell them.
 pub(super) type UsedViews = BTreeMap<String, NamedDefinition>;
 
+/// A view that a caller may see.
+pub(super) enum FoundView {
+    /// The caller may read its tables.
+    Plain(NamedDefinition),
+    /// The caller needs a grant to read it.
+    Granted(NamedDefinition),
+}
+
 /// The names of one statement.
 ///
 /// The lock guards map operations only.
@@ -35,7 +47,11 @@ pub(super) struct StatementSchema {
     cache: LocalCache,
     tables: Arc<TableRegistry>,
     catalogs: ExternalCatalogs,
-    states: Arc<SessionStates>,
+    pub(super) states: Arc<SessionStates>,
+    /// What the statement reads with the rights of each role that owns a granted view. The lock guards map operations only.
+    owners: Arc<Mutex<HashMap<String, LocalCache>>>,
+    /// These are the names within a granted view.
+    is_of_owner: bool,
     /// Names that came with the statement; they win.
     given: BTreeMap<String, String>,
     /// The lock guards map operations only. It is not held while a table is opened.
@@ -49,6 +65,7 @@ struct OpenTables {
     by_text: HashMap<String, Arc<dyn TableProvider>>,
     by_name: BTreeMap<ResolvedTableReference, ResolvedTable>,
     views: UsedViews,
+    granted: BTreeMap<ResolvedTableReference, Arc<GrantedView>>,
     /// The names that were made at run time, with their definitions.
     created: BTreeMap<String, String>,
 }
@@ -69,7 +86,44 @@ impl StatementSchema {
         states: Arc<SessionStates>,
         given: BTreeMap<String, String>,
     ) -> Self {
-        Self { cache, tables, catalogs, states, given, opened: Mutex::default(), listing: OnceCell::new() }
+        let owners = Arc::default();
+        Self {
+            cache,
+            tables,
+            catalogs,
+            states,
+            owners,
+            is_of_owner: false,
+            given,
+            opened: Mutex::default(),
+            listing: OnceCell::new(),
+        }
+    }
+
+    /// The names within a view that this role owns. No handle supplies any. `None` if there is no such role.
+    pub(super) fn of_owner(&self, role: &str) -> Option<Self> {
+        let owner = self.cache.caller().as_owner(role)?;
+        let catalogs = self.catalogs.for_caller(owner.clone());
+        let mut owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = owners.entry(role.to_owned()).or_insert_with(|| self.cache.for_caller(owner)).clone();
+        let names = Self::new(cache, Arc::clone(&self.tables), catalogs, Arc::clone(&self.states), BTreeMap::new());
+        Some(Self { owners: Arc::clone(&self.owners), is_of_owner: true, ..names })
+    }
+
+    /// The granted views that were opened by these names.
+    pub(super) fn granted(&self) -> Vec<Arc<GrantedView>> {
+        self.lock().granted.values().cloned().collect()
+    }
+
+    /// Returns the view to use: the first that was opened by a name holds.
+    pub(super) fn add_granted(&self, name: ResolvedTableReference, view: Arc<GrantedView>) -> Arc<GrantedView> {
+        Arc::clone(self.lock().granted.entry(name).or_insert(view))
+    }
+
+    /// The cache through which a scan of the statement reads.
+    pub(super) fn cache_of(&self, text: &str) -> LocalCache {
+        let owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
+        owners.values().find(|cache| cache.has_opened(text)).unwrap_or(&self.cache).clone()
     }
 
     /// The tables and views that were named and made at run time, with their definitions.
@@ -77,16 +131,21 @@ impl StatementSchema {
         self.lock().created.clone()
     }
 
-    /// What the statement reads.
+    /// What the statement reads, also through granted views. This is for logs, not for the caller.
     pub(super) fn urls(&self) -> Vec<String> {
-        let urls: BTreeSet<String> = self.lock().by_name.values().map(|table| table.url.clone()).collect();
+        let mut urls: BTreeSet<String> = self.lock().by_name.values().map(|table| table.url.clone()).collect();
+        urls.extend(self.granted().iter().flat_map(|view| view.names.urls()));
         urls.into_iter().collect()
     }
 
-    /// The table that a name was resolved to.
+    /// The table or granted view that a name was resolved to.
     pub(super) fn opened(&self, name: &TableReference) -> Option<Arc<dyn TableProvider>> {
         let opened = self.lock();
-        opened.by_text.get(&opened.by_name.get(&name.clone().resolve(CATALOG, SCHEMA))?.text).cloned()
+        let name = name.clone().resolve(CATALOG, SCHEMA);
+        match opened.by_name.get(&name) {
+            Some(table) => opened.by_text.get(&table.text).cloned(),
+            None => opened.granted.get(&name).map(|view| Arc::clone(view) as _),
+        }
     }
 
     /// The names that were resolved, each with its table's schema.
@@ -96,6 +155,7 @@ impl StatementSchema {
             .by_name
             .iter()
             .filter_map(|(name, table)| Some((name.clone(), opened.by_text.get(&table.text)?.schema())))
+            .chain(opened.granted.iter().map(|(name, view)| (name.clone(), view.schema())))
             .collect()
     }
 
@@ -103,6 +163,7 @@ impl StatementSchema {
     pub(super) fn has_all_objects(&self) -> bool {
         let texts: Vec<String> = self.lock().by_text.keys().cloned().collect();
         texts.iter().all(|text| self.cache.has_all_objects(text))
+            && self.granted().iter().all(|view| view.names.has_all_objects())
     }
 
     /// Writes what each name stands for, and what was read of each table. Returns the URLs of the tables and their objects, or `None` if an
@@ -113,12 +174,16 @@ impl StatementSchema {
         (names, views).hash(key);
         let mut urls = self.cache.identify(key)?;
         urls.extend(self.urls().into_iter().map(Arc::from));
+        for view in self.granted() {
+            urls.extend(view.names.identify(key)?);
+        }
         Some(urls)
     }
 
     /// Forgets what was read of the statement's tables: some of it turned out overwritten.
     pub(super) fn invalidate(&self) {
         self.cache.invalidate();
+        self.granted().iter().for_each(|view| view.names.invalidate());
     }
 
     /// The metadata of the files of a table that the statement has opened.
@@ -140,20 +205,53 @@ impl StatementSchema {
         self.states.of_statement(spilling, now, nodes, self.cache.caller().time_zone()?)
     }
 
-    /// The view of a name in the server's own schema. A statement sees one definition of it.
-    pub(super) fn view(&self, name: &str) -> PlanResult<Option<NamedDefinition>> {
+    /// The view of a name in the registry. A statement sees one definition of a plain view.
+    pub(super) fn view(&self, name: &str) -> PlanResult<Option<FoundView>> {
         // A view may filter or aggregate, so the first rows of its tables do not answer it. The statement is planned again without a limit.
         if self.cache.has_limit() {
             return Ok(None);
         }
         if let Some(known) = self.lock().views.get(name) {
-            return Ok(Some(known.clone()));
+            return Ok(Some(FoundView::Plain(known.clone())));
         }
-        let Some(view) = self.named(name)?.filter(|named| ViewDefinition::is_view(&named.text)) else { return Ok(None) };
+        let Some(mut view) = self.named(name)?.filter(|named| ViewDefinition::is_view(&named.text)) else { return Ok(None) };
+        if !self.may_read_tables_of(&view) {
+            return Ok(Some(FoundView::Granted(view)));
+        }
+        // Its writer could make it read anything that the owner may.
+        if self.is_of_owner && self.cache.caller().split_schema(&view.name).is_some() && !has_owner(&view.text) {
+            return Err(to_datafusion(self.cache.caller().denied(name, &format!("view {name:?} of a writer needs an owner"))));
+        }
+        view.text = ViewDefinition::query_only(&view.text).map_err(to_datafusion)?;
         let mut opened = self.lock();
         opened.created.insert(name.to_owned(), view.text.clone());
         opened.views.insert(name.to_owned(), view.clone());
-        Ok(Some(view))
+        Ok(Some(FoundView::Plain(view)))
+    }
+
+    /// Whether the caller reads a view with its own rights, and so may see its query. The tables of a view that came with the statement are
+    /// checked when it is planned.
+    pub(super) fn may_read_tables_of(&self, view: &NamedDefinition) -> bool {
+        self.given.contains_key(&view.name) || self.tables.may_read_tables(&view.text, self.cache.caller())
+    }
+
+    /// The registry's name for a table in a schema of the server's own catalog, or in the first of a search path that has it.
+    pub(super) fn registered_name(&self, schema: &str, table: &str) -> Option<String> {
+        let in_schema = |schema: &str| match schema {
+            SCHEMA => Some(table.to_owned()),
+            _ => self.cache.caller().has_schema(schema).then(|| name_in_schema(schema, table)),
+        };
+        if !schema.contains(SCHEMA_SEPARATOR) {
+            return in_schema(schema);
+        }
+        schema.split(SCHEMA_SEPARATOR).filter_map(in_schema).find(|name| !matches!(self.named(name), Ok(None)))
+    }
+
+    /// The views with an owner that the caller may see.
+    pub(super) fn owned_views(&self) -> Vec<NamedDefinition> {
+        let caller = self.cache.caller();
+        let views = self.tables.view_names(caller).into_iter().filter_map(|name| self.tables.get(&name, caller));
+        views.filter(|view| has_owner(&view.text)).collect()
     }
 
     pub(super) fn views(&self) -> UsedViews {
@@ -162,14 +260,17 @@ impl StatementSchema {
 
     /// Whether the caller may see all views of an earlier request, and they are unchanged.
     pub(super) fn has_views(&self, views: &UsedViews) -> bool {
-        views.iter().all(|(name, used)| self.view(name).is_ok_and(|view| view.is_some_and(|view| view.text == used.text)))
+        views.iter().all(|(name, used)| matches!(self.view(name), Ok(Some(FoundView::Plain(view))) if view.text == used.text))
     }
 
     /// Records in a new view that its query has resolved a name.
     pub(super) fn add_source(&self, reference: &ResolvedTableReference, view: &mut ViewDefinition) -> Result<()> {
         let name = time_travel::split_name(&reference.table).0;
         let is_named = &*reference.catalog == CATALOG && !is_url(name);
-        if is_named && let Some(named) = self.tables.find(name, self.cache.caller())? {
+        if is_named
+            && let Some(name) = self.registered_name(&reference.schema, name)
+            && let Some(named) = self.tables.find(&name, self.cache.caller())?
+        {
             view.names.insert(named.name, self.tables.urls_of(&named.text)?);
         } else if let Some(ResolvedTable { text, url }) = self.lock().by_name.get(reference).cloned() {
             if &*reference.catalog == CATALOG {
@@ -207,13 +308,13 @@ impl StatementSchema {
         Ok(Some(table))
     }
 
-    /// The names in the server's own schema that the caller may read.
-    pub(super) fn own_names(&self) -> BTreeSet<String> {
+    /// The names in the server's own catalog that the caller may see, by schema.
+    pub(super) fn own_names(&self) -> BTreeMap<String, BTreeSet<String>> {
         let caller = self.cache.caller();
         // A handle has a name as the statement spells it.
         let is_unknown = |name: &str| self.tables.spellings(name, caller).is_empty();
         let given = self.given.iter().filter(|(name, text)| self.may_use_given(text) && is_unknown(name));
-        given.map(|(name, _)| name.clone()).chain(self.tables.names(caller)).collect()
+        by_schema(given.map(|(name, _)| name.clone()).chain(self.tables.names(caller)), caller)
     }
 
     async fn resolve(&self, catalog: &str, schema: &str, name: &str) -> PlanResult<Option<ResolvedTable>> {
@@ -221,19 +322,17 @@ impl StatementSchema {
             let found = self.catalogs.find(catalog, schema, name).await.map_err(to_datafusion)?;
             return Ok(found.map(|(name, url)| ResolvedTable { text: name.to_string(), url }));
         }
-        if schema != SCHEMA {
-            return Ok(None);
-        }
-        let table = self.named(name)?.filter(|named| NameKind::of(&named.text) == NameKind::Table);
+        let Some(name) = self.registered_name(schema, name) else { return Ok(None) };
+        let table = self.named(&name)?.filter(|named| NameKind::of(&named.text) == NameKind::Table);
         let Some(NamedDefinition { text, is_created, .. }) = table else { return Ok(None) };
         if is_created {
-            self.lock().created.insert(name.to_owned(), text.clone());
+            self.lock().created.insert(name, text.clone());
         }
         let url = TableDefinition::parse(&text).map_err(to_datafusion)?.url().to_owned();
         Ok(Some(ResolvedTable { text, url }))
     }
 
-    /// What a URL, or a name in the server's own schema, stands for.
+    /// What a URL, or a name in the registry, stands for.
     pub(super) fn named(&self, name: &str) -> PlanResult<Option<NamedDefinition>> {
         let named = |text: &str, is_created| NamedDefinition { name: name.to_owned(), text: text.to_owned(), is_created };
         if is_url(name) {
@@ -255,6 +354,22 @@ impl StatementSchema {
     fn lock(&self) -> std::sync::MutexGuard<'_, OpenTables> {
         self.opened.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Sorts the registry's names into schemas. Those in which the caller may read or write are there even if they are empty.
+pub(super) fn by_schema(names: impl IntoIterator<Item = String>, caller: &Caller) -> BTreeMap<String, BTreeSet<String>> {
+    let is_open = |url: &str| caller.may_read(url) || caller.may_write(url);
+    let open = caller.schemas().filter(|schema| is_open(&format!("{SCRATCH_ROOT}{schema}/")));
+    let mut schemas: BTreeMap<_, _> = open.chain([SCHEMA]).map(|schema| (schema.to_owned(), BTreeSet::new())).collect();
+    for name in names {
+        let (schema, table) = caller.split_schema(&name).unwrap_or((SCHEMA, &name));
+        schemas.entry(schema.to_owned()).or_default().insert(table.to_owned());
+    }
+    schemas
+}
+
+pub(super) fn has_owner(text: &str) -> bool {
+    ViewDefinition::is_view(text) && ViewDefinition::parse(text).is_ok_and(|view| view.grants.is_some())
 }
 
 fn is_url(name: &str) -> bool {

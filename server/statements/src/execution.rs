@@ -123,7 +123,6 @@ impl StatementRun {
         spilling: Spilling,
         lost: &HashSet<String>,
     ) -> Result<()> {
-        planned.analysed.check_bound()?;
         let failed = |error: DataFusionError| from_datafusion(&error);
         let (key, physical) = planned.answer_key(sql, spilling).await.map_err(failed)?;
         let collector = match exempt_future(sql.look_up(key, &self.meter)).await {

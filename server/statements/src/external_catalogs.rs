@@ -31,6 +31,10 @@ impl ExternalCatalogs {
         Self { engine, caller, io }
     }
 
+    pub(super) fn for_caller(&self, caller: Caller) -> Self {
+        Self { caller, ..self.clone() }
+    }
+
     /// The names of the configured catalogs. No I/O.
     pub fn names(&self) -> Vec<String> {
         self.engine.catalog().tables().catalogs().names()

@@ -26,7 +26,7 @@ use futures::StreamExt as _;
 use super::catalog::StatementSchema;
 use super::external_catalogs::TableNames;
 use super::views::{NameResolver, ResolvedNames};
-use super::{CATALOG, SCHEMA, show};
+use super::{CATALOG, show};
 
 const SETTINGS_TABLE: &str = "df_settings";
 const NAME_COLUMNS: [&str; 3] = ["table_catalog", "table_schema", "table_name"];
@@ -72,7 +72,7 @@ impl InformationSchema {
         let mut names = if is_wanted { catalogs.table_names().await } else { TableNames::new() };
         match self.scope {
             ListingScope::All => {
-                names.insert(CATALOG.to_owned(), BTreeMap::from([(SCHEMA.to_owned(), self.names.own_names())]));
+                names.insert(CATALOG.to_owned(), self.names.own_names());
             }
             ListingScope::Named => {
                 for name in self.resolved.names() {
@@ -104,11 +104,12 @@ impl InformationSchema {
         Ok(listing)
     }
 
-    /// A view with its definition and without its columns.
-    fn unplanned_view(&self, [catalog, _, name]: &[String; 3]) -> Option<Arc<dyn TableProvider>> {
-        let named = if catalog == CATALOG { self.names.named(name).ok()?? } else { return None };
-        let definition = show::create_view(&named.name, &ViewDefinition::parse(&named.text).ok()?);
-        Some(Arc::new(ViewTable::new(LogicalPlan::default(), Some(definition))))
+    /// A view without its columns. It has its definition if the caller may read its tables.
+    fn unplanned_view(&self, [catalog, schema, name]: &[String; 3]) -> Option<Arc<dyn TableProvider>> {
+        let named =
+            if catalog == CATALOG { self.names.named(&self.names.registered_name(schema, name)?).ok()?? } else { return None };
+        let definition = show::create_view(&named.name, &ViewDefinition::parse(&named.text).ok()?, self.names.cache().caller());
+        Some(Arc::new(ViewTable::new(LogicalPlan::default(), self.names.may_read_tables_of(&named).then_some(definition))))
     }
 }
 

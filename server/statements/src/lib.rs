@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Names may also be those of Iceberg REST and Glue catalogs (`external_catalogs.rs`). `information_schema.rs` lists all names, and `pg_catalog/` does so for `PostgreSQL`'s clients. Views are
-//! inlined (`views.rs`), and `SHOW` becomes a query (`show.rs`).
+//! inlined (`views.rs`), behind a barrier if they are granted without their tables (`granted/`), and `SHOW` becomes a query (`show.rs`).
 //!
 //! In a cluster, statements that read much run on all nodes (`stages/`).
 //!
@@ -20,6 +20,7 @@
 
 mod answers;
 mod bare_limit;
+mod caller_functions;
 mod catalog;
 mod compact_batches;
 mod error;
@@ -28,6 +29,7 @@ mod external_catalogs;
 mod file_metadata;
 mod full_sorts;
 mod function_names;
+mod granted;
 mod handle;
 mod information_schema;
 mod joins;
@@ -66,7 +68,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use flightcache_table::MAX_NAME_BYTES;
+pub use flightcache_table::{MAX_NAME_BYTES, name_in_schema};
 
 pub use external_catalogs::TableNames;
 pub use handle::Handle;
@@ -84,7 +86,7 @@ const LOG_PATH: &str = "flightcache_server::sql";
 
 /// The server's own catalog.
 pub const CATALOG: &str = "flightcache";
-/// Its one schema, beside `information_schema`.
+/// Its default schema. Roles that write datasets make others.
 pub const SCHEMA: &str = "public";
 
 #[derive(Clone, Debug)]

@@ -59,6 +59,19 @@ impl LocalCache {
         &self.caller
     }
 
+    pub(super) fn meter(&self) -> &ScanMeter {
+        &self.meter
+    }
+
+    /// The cache for the same statement with other rights. It shares no look-ups, as those are not checked again.
+    pub(super) fn for_caller(&self, caller: Caller) -> Self {
+        Self::new(Arc::clone(&self.engine), caller, self.io.clone(), Arc::clone(&self.meter))
+    }
+
+    pub(super) fn has_opened(&self, url: &str) -> bool {
+        self.looked_up().open(url).is_some()
+    }
+
     /// Invalidates what was looked up, some of which turned out overwritten; the next statement asks the store.
     pub(super) fn invalidate(&self) {
         let looked_up = std::mem::take(&mut *self.looked_up());

@@ -25,6 +25,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::error::{cancelled, is_between_nodes, is_out_of_memory};
 use super::execution::{AnswerChannel, StatementRun};
+use super::granted;
 use super::handle::Handle;
 use super::long_values;
 use super::plan::{Query, StatementRequest};
@@ -284,6 +285,8 @@ impl Sql {
             };
             let planned = self.plan(handle, query, caller, &run.meter).await?;
             let names = Arc::clone(&planned.names);
+            planned.analysed.check_runnable(&names)?;
+            let shown = |error: Error| if names.granted().is_empty() { error } else { granted::errors::of_statement(error) };
             let ended = run.answer(planned, self, spilling, &lost).await;
             if ended.as_ref().is_err_and(|error| error.kind == ErrorKind::Changed) {
                 names.invalidate();
@@ -312,7 +315,7 @@ impl Sql {
                     };
                     if run.channel.has_sent() || restarts == MAX_RESTARTS {
                         let node = gone.first().map_or(String::new(), |node| format!("node {node} was lost: "));
-                        return Err(Error::new(ErrorKind::Unavailable, format!("{node}{}", error.message)));
+                        return Err(shown(Error::new(ErrorKind::Unavailable, format!("{node}{}", error.message))));
                     }
                     restarts += 1;
                     flightcache_base::log!(
@@ -324,7 +327,7 @@ impl Sql {
                     // If all are there, this one does without them.
                     lost.extend(if gone.is_empty() { std::mem::take(&mut run.nodes) } else { gone });
                 }
-                ended => return ended,
+                ended => return ended.map_err(shown),
             }
         }
     }

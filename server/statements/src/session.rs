@@ -18,12 +18,12 @@ use http::{Request, Response};
 use tokio::runtime::Handle as IoHandle;
 use uuid::Uuid;
 
-use super::catalog::StatementSchema;
+use super::catalog::{StatementSchema, by_schema, has_owner};
 use super::error::from_datafusion;
 use super::external_catalogs::ExternalCatalogs;
 use super::handle::Handle;
 use super::local::LocalCache;
-use super::plan::{StatementCache, StatementRequest};
+use super::plan::StatementRequest;
 use super::settings::{TIME_ZONE, set_option};
 use super::stages::Stages;
 use super::state::SessionStates;
@@ -39,7 +39,6 @@ pub struct Sql {
     pub(super) engine: Arc<Engine>,
     pub(super) tables: Arc<TableRegistry>,
     pub(super) states: Arc<SessionStates>,
-    pub(super) plans: StatementCache,
     runtime_env: Arc<RuntimeEnv>,
     /// None where there is one node.
     pub(super) stages: Option<Stages>,
@@ -85,7 +84,6 @@ impl Sql {
             engine,
             tables,
             states,
-            plans: StatementCache::default(),
             runtime_env,
             stages,
             io,
@@ -129,20 +127,29 @@ impl Sql {
         self.tables.catch_up().await;
     }
 
-    /// Names of the tables and views that the caller may read, ascending.
+    /// Names of the tables and views that the caller may see, ascending. `etl/orders` is in the schema `etl`.
     pub fn table_names(&self, caller: &Caller) -> Vec<String> {
         self.tables.names(caller)
     }
 
-    /// Names of the views whose tables the caller may all read.
+    /// The tables and views that the caller may see, by schema.
+    pub fn tables_by_schema(&self, caller: &Caller) -> BTreeMap<String, BTreeSet<String>> {
+        by_schema(self.table_names(caller), caller)
+    }
+
+    /// Names of the views that the caller may see.
     pub fn view_names(&self, caller: &Caller) -> BTreeSet<String> {
         self.tables.view_names(caller).into_iter().collect()
     }
 
-    /// The tables without the views, and what they stand for: a URL, or the text of a definition with declared columns.
+    /// The names that scans read, and what they stand for: a URL, or the text of a definition. That of a view with an owner has its name only.
     pub fn table_urls(&self, caller: &Caller) -> BTreeMap<String, String> {
-        let url = |name: String| self.tables.get(&name, caller).map(|table| (name, table.text));
-        self.table_names(caller).into_iter().filter_map(url).filter(|(_, text)| !ViewDefinition::is_view(text)).collect()
+        let url = |name: String| match self.tables.get(&name, caller)?.text {
+            // Clients take a name that stands for itself for a catalog's table.
+            text if has_owner(&text) => Some((name.clone(), serde_json::json!({"url": name}).to_string())),
+            text => (!ViewDefinition::is_view(&text)).then_some((name, text)),
+        };
+        self.table_names(caller).into_iter().filter_map(url).collect()
     }
 
     pub async fn table_schema(&self, name: &str, caller: &Caller) -> Result<SchemaRef> {

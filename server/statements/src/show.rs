@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use datafusion::common::ResolvedTableReference;
 use datafusion::sql::sqlparser::keywords::ALL_KEYWORDS;
+use flightcache_base::caller::Caller;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{NameKind, TableDefinition, ViewDefinition};
 
@@ -31,6 +32,7 @@ pub(super) async fn query(show: &Show, names: &StatementSchema) -> Result<String
                 catalog.as_deref().or(schema.as_ref().map(|_| CATALOG)).map(|name| catalog_name(name, names)).transpose()?;
             Ok(listing(*listed, catalog.as_deref(), schema.as_deref(), pattern.as_deref()))
         }
+        Show::Grants => grants(names),
         Show::Create(kind, name) => {
             let name = name.clone().resolve(CATALOG, SCHEMA);
             let (table, definition) = create_statement(*kind, &name, names).await?;
@@ -41,6 +43,25 @@ pub(super) async fn query(show: &Show, names: &StatementSchema) -> Result<String
             ))
         }
     }
+}
+
+/// A row for each role that may read a view without its tables, the owner included. Callers who may not manage see their own roles only.
+fn grants(names: &StatementSchema) -> Result<String> {
+    let caller = names.cache().caller();
+    let mut rows = String::new();
+    for view in names.owned_views() {
+        let Some(grants) = ViewDefinition::parse(&view.text)?.grants else { continue };
+        let (schema, name) = caller.split_schema(&view.name).unwrap_or((SCHEMA, &view.name));
+        let roles = grants.readers.iter().filter(|role| **role != grants.owner).chain([&grants.owner]);
+        for role in roles.filter(|role| caller.may_manage() || caller.role_names().any(|own| own == *role)) {
+            let privilege = if *role == grants.owner { "OWNER" } else { "SELECT" };
+            let _ = write!(rows, ", ({})", [schema, name, role.as_str(), privilege].map(literal).join(", "));
+        }
+    }
+    Ok(format!(
+        "SELECT * FROM (VALUES ('', '', '', ''){rows}) AS grants (table_schema, table_name, grantee, privilege_type) \
+         WHERE grantee <> '' ORDER BY 1, 2, 4, 3"
+    ))
 }
 
 /// A catalog's name as it is listed.
@@ -86,13 +107,18 @@ async fn create_statement(kind: NameKind, name: &ResolvedTableReference, names: 
         }
         let open = names.cache().open(&found.to_string()).await?;
         let (format, location) = open.table().format_and_location();
-        let statement = create_table(&found.table, &open.table().definition().clone().at(location), format)?;
+        let statement = create_table(&identifier(&found.table), &open.table().definition().clone().at(location), format)?;
         return Ok((found.table, statement));
     }
-    let named = if &*name.schema == SCHEMA { names.named(&name.table).map_err(|e| from_datafusion(&e))? } else { None };
-    let named = named.ok_or_else(unknown)?;
+    let registered = names.registered_name(&name.schema, &name.table).ok_or_else(unknown)?;
+    let named = names.named(&registered).map_err(|e| from_datafusion(&e))?.ok_or_else(unknown)?;
+    let caller = names.cache().caller();
     let statement = match (NameKind::of(&named.text), kind) {
-        (NameKind::View, _) => create_view(&named.name, &ViewDefinition::parse(&named.text)?),
+        (NameKind::View, _) if !names.may_read_tables_of(&named) => {
+            let message = format!("the query of view {:?} needs the right `read` on all its tables", name.table);
+            return Err(caller.denied(&named.name, &message));
+        }
+        (NameKind::View, _) => create_view(&named.name, &ViewDefinition::parse(&named.text)?, caller),
         (NameKind::Table, NameKind::View) => return Err(no_view()),
         (NameKind::Table, NameKind::Table) if named.name.contains("://") => {
             return Err(Error::invalid("SHOW CREATE TABLE takes a table's name; DESCRIBE takes a URL too"));
@@ -104,14 +130,13 @@ async fn create_statement(kind: NameKind, name: &ResolvedTableReference, names: 
                 Err(error) if error.kind == ErrorKind::NotFound => "PARQUET",
                 Err(error) => return Err(error),
             };
-            create_table(&named.name, &TableDefinition::parse(&named.text)?, format)?
+            create_table(&qualified(&named.name, caller), &TableDefinition::parse(&named.text)?, format)?
         }
     };
-    Ok((named.name, statement))
+    Ok((caller.split_schema(&named.name).map_or(&*named.name, |(_, table)| table).to_owned(), statement))
 }
 
 fn create_table(name: &str, table: &TableDefinition, format: &str) -> Result<String> {
-    let name = identifier(name);
     let location = literal(table.url());
     // Only the settings can name a table's earlier state. In SQL a view does that.
     if let Some((keyword, value)) = table.as_of() {
@@ -126,9 +151,16 @@ fn create_table(name: &str, table: &TableDefinition, format: &str) -> Result<Str
     Ok(format!("{statement} LOCATION {location}{options}"))
 }
 
-pub(super) fn create_view(name: &str, view: &ViewDefinition) -> String {
+pub(super) fn create_view(name: &str, view: &ViewDefinition, caller: &Caller) -> String {
     let columns: Vec<String> = view.columns.iter().map(String::as_str).map(identifier).collect();
-    format!("CREATE VIEW {}{} AS {}", identifier(name), in_parentheses(&columns), view.query)
+    format!("CREATE VIEW {}{} AS {}", qualified(name, caller), in_parentheses(&columns), view.query)
+}
+
+/// A name of the registry as SQL spells it.
+fn qualified(name: &str, caller: &Caller) -> String {
+    caller
+        .split_schema(name)
+        .map_or_else(|| identifier(name), |(schema, table)| format!("{}.{}", identifier(schema), identifier(table)))
 }
 
 fn in_parentheses(items: &[String]) -> String {

@@ -17,6 +17,7 @@ use flightcache_engine::plan::StepBound;
 use flightcache_proto::{Error, Result};
 
 use super::memory::OperatorMemory;
+use super::plan::StatementCache;
 use super::{CATALOG, SCHEMA, SqlConfig, rules};
 
 /// Memory that a sort keeps for merging what it spilled, at most: as by default.
@@ -49,6 +50,8 @@ pub(super) struct SessionStates {
     spilling: Opaque<SessionState>,
     /// The memory of one node. `None` if nothing may spill.
     memory_bytes: Option<u64>,
+    /// The statements and granted views that were analysed in these sessions.
+    pub(super) plans: StatementCache,
 }
 
 impl SessionStates {
@@ -65,13 +68,20 @@ impl SessionStates {
         flightcache_postgres::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
         super::long_values::register(&mut base);
         super::setting_functions::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
+        super::caller_functions::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
+        super::granted::scans::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
         let joining_on_disk = base.config().clone().set_bool("datafusion.optimizer.prefer_hash_join", false);
         let spilling = SessionStateBuilder::new_from_existing(base.clone())
             .with_config(joining_on_disk)
             .with_physical_optimizer_rules(rules::physical_rules(true))
             .build();
         let memory_bytes = (config.spill_bytes > 0).then_some(config.memory_bytes);
-        Ok(Self { base: Opaque::new(correct(base)), spilling: Opaque::new(correct(spilling)), memory_bytes })
+        Ok(Self {
+            base: Opaque::new(correct(base)),
+            spilling: Opaque::new(correct(spilling)),
+            memory_bytes,
+            plans: StatementCache::default(),
+        })
     }
 
     pub(super) fn base(&self) -> &SessionState {

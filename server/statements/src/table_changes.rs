@@ -6,14 +6,19 @@ use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::log::excerpt;
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, Result};
-use flightcache_table::NameKind;
+use flightcache_table::{NameKind, is_in_own_schema};
 
+use super::catalog::has_owner;
 use super::error::from_datafusion;
 use super::handle::Handle;
 use super::session::Sql;
 use super::settings::{TIME_ZONE, canonical_time_zone, set_option};
 use super::statement::{Definition, NameChange, SessionStatement, Statement};
 use super::views::NameResolver;
+
+pub(super) fn no_schema(schema: &str) -> Error {
+    Error::invalid(format!("schema {schema:?} does not exist: a role with write = [\"{SCRATCH_ROOT}{schema}/\"] makes it"))
+}
 
 impl Sql {
     /// Whether a change could be made; without I/O. Names are the same for all, so that whoever makes and drops them learns which there are.
@@ -26,7 +31,16 @@ impl Sql {
         if let Some(url) = self.dropped_dataset(change, caller) {
             return self.engine.writer().check(&url, caller);
         }
-        self.check_naming(caller)?;
+        match change {
+            NameChange::Create { schema: Some(schema), .. } if !caller.has_schema(schema) => {
+                self.check_schema(schema, caller)?;
+                return Err(no_schema(schema));
+            }
+            NameChange::Create { name, definition: Definition::View(_), .. } | NameChange::Drop { name, .. } => {
+                self.check_name(name, caller)?;
+            }
+            _ => self.check_naming(caller)?,
+        }
         match change {
             NameChange::Create { definition: Definition::Table(url), .. } => {
                 self.engine.catalog().tables().resolve(url, caller).map(drop)
@@ -35,8 +49,41 @@ impl Sql {
         }
     }
 
+    /// Whether the caller may create and drop a view of this name. A writer may in its schema, unless the view has an owner.
+    fn check_name(&self, name: &str, caller: &Caller) -> Result<()> {
+        if let Some((schema, _)) = name.split_once('/') {
+            self.check_schema(schema, caller)?;
+        }
+        if !is_in_own_schema(name, caller) {
+            return self.check_naming(caller);
+        }
+        match self.tables.get(name, &caller.unrestricted()) {
+            Some(named) if has_owner(&named.text) || (named.is_created && NameKind::of(&named.text) == NameKind::Table) => {
+                self.check_naming(caller)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The refusal does not tell whether the schema exists.
+    fn check_schema(&self, schema: &str, caller: &Caller) -> Result<()> {
+        let url = format!("{SCRATCH_ROOT}{schema}/");
+        if caller.may_write(&url) {
+            return Ok(());
+        }
+        if caller.may_manage() {
+            return self.check_naming(caller);
+        }
+        Err(caller.denied(&url, &format!("you may not change the schema {schema:?}: that needs the right `write` on {url}")))
+    }
+
     /// Datasets have their own rights, so turning them on takes this right from no role.
     fn check_naming(&self, caller: &Caller) -> Result<()> {
+        if !caller.may_manage() {
+            let message = "you may not manage this server: grants, views with an owner, and the external tables and views of the \
+                           schema public need the right `manage`";
+            return Err(caller.denied("", message));
+        }
         caller.check_manage_all(
             self.engine.catalog().sources().iter().map(|source| source.root()).filter(|root| *root != SCRATCH_ROOT),
         )
@@ -104,11 +151,14 @@ impl Sql {
         let before = *version.borrow();
         let dataset = self.dropped_dataset(&change, caller);
         match change {
-            NameChange::Create { name, definition, if_not_exists, or_replace } => {
+            NameChange::Grants { name, change } => self.change_grants(&name, change, caller).await?,
+            NameChange::Create { name, definition, if_not_exists, or_replace, .. } => {
                 let text = match definition {
                     Definition::Table(text) => text,
                     Definition::View(view) => view.to_text()?,
                 };
+                // The view may have got an owner while it was planned.
+                self.check_name(&name, caller)?;
                 self.tables.create(&name, &text, if_not_exists, or_replace).await?;
                 if let Some(other) = self.tables.spellings(&name, caller).into_iter().find(|other| *other != name) {
                     flightcache_base::log!(warn, name, other, "the names of two tables differ only in letter case");
@@ -134,7 +184,7 @@ impl Sql {
                     return Ok(());
                 }
                 // The name may have been a dataset's when the statement was checked.
-                self.check_naming(caller)?;
+                self.check_name(&name, caller)?;
                 self.tables.remove(&name, kind, if_exists, caller).await?;
                 flightcache_base::log!(info, name, "drop {kind}");
                 caller.audit(&format!("drop {kind} {name}"), "", 0, 0, "ok");

@@ -1,4 +1,4 @@
-//! Plans the views that a statement names, with its caller's rights.
+//! Plans the views that a statement names, with its caller's rights. If those are not enough, `granted/` does.
 //!
 //! 1. The planner asks for a name, and [`StatementSchema`] finds a view that the caller may see.
 //! 2. The view's query is planned as a statement of its own, so it sees none of the outer statement's names. It opens its tables through the
@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use chrono::Utc;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{DataFusionError, ResolvedTableReference, Result as PlanResult, internal_err};
+use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::sql::parser::Statement as Parsed;
@@ -22,16 +23,17 @@ use flightcache_base::telemetry::log::excerpt;
 use flightcache_datafusion::{answer_schema, time_travel, to_datafusion};
 use flightcache_engine::plan::sql_schema;
 use flightcache_proto::{Error, ErrorKind, Result};
-use flightcache_table::{NamedDefinition, ViewDefinition};
+use flightcache_table::ViewDefinition;
 
-use super::catalog::{StatementCatalogs, StatementSchema};
+use super::CATALOG;
+use super::catalog::{FoundView, StatementCatalogs, StatementSchema};
 use super::error::from_datafusion;
+use super::granted::GrantedView;
 use super::information_schema::ListingScope;
 use super::pg_catalog::default_scope;
 use super::plan::logical_plan;
 use super::state::Spilling;
 use super::statement::{Grammar, Statement};
-use super::{CATALOG, SCHEMA};
 
 /// Views over views are planned by recursion, to this depth.
 const MAX_DEPTH: usize = 32;
@@ -44,11 +46,14 @@ pub(super) struct NameResolver {
     names: Arc<StatementSchema>,
     /// The views of the whole statement. Failures are kept too: a query that fails is planned again, and so would be each view below it.
     /// The lock guards map operations only. It is not held while a view is planned.
-    planned: Arc<Mutex<HashMap<String, Result<Arc<View>>>>>,
+    planned: Arc<Mutex<HashMap<String, Result<PlannedView>>>>,
     /// The views that are being planned, the outermost first.
     path: Vec<String>,
     resolved: Arc<ResolvedNames>,
 }
+
+/// A view, and its depth.
+type PlannedView = (Arc<dyn TableProvider>, usize);
 
 /// The names that one query has resolved itself, each with the depth of its view: 0 for a table.
 #[derive(Debug, Default)]
@@ -66,7 +71,12 @@ impl ResolvedNames {
 
 impl NameResolver {
     pub(super) fn new(names: Arc<StatementSchema>) -> Self {
-        Self { names, planned: Arc::default(), path: Vec::new(), resolved: Arc::default() }
+        Self::below(names, Vec::new())
+    }
+
+    /// The resolver for a granted view, which is the last of `path`.
+    pub(super) fn below(names: Arc<StatementSchema>, path: Vec<String>) -> Self {
+        Self { names, planned: Arc::default(), path, resolved: Arc::default() }
     }
 
     pub(super) fn names(&self) -> &Arc<StatementSchema> {
@@ -80,24 +90,24 @@ impl NameResolver {
     /// Opens a table, or plans a view. `None` if the caller knows no such name.
     pub(super) async fn table(&self, catalog: &str, schema: &str, name: &str) -> PlanResult<Option<Arc<dyn TableProvider>>> {
         let mut view = None;
-        if (catalog, schema) == (CATALOG, SCHEMA) {
-            let (name, as_of) = time_travel::split_name(name);
+        let reference = ResolvedTableReference { catalog: catalog.into(), schema: schema.into(), table: name.into() };
+        let (unversioned, as_of) = time_travel::split_name(name);
+        if catalog == CATALOG
+            && let Some(name) = self.names.registered_name(schema, unversioned)
+        {
             // A view that is being created is not among the names yet.
-            self.check_cycle(name).map_err(to_datafusion)?;
-            view = self.names.view(name)?;
+            self.check_cycle(&name).map_err(to_datafusion)?;
+            view = self.names.view(&name)?;
             if view.is_some() && as_of.is_some() {
                 return Err(to_datafusion(Error::invalid(format!("{name:?} is a view, which has no versions"))));
             }
         }
         let (table, depth) = if let Some(view) = view {
-            let view = self.view(&view).await.map_err(to_datafusion)?;
-            let depth = view.depth;
-            (view as Arc<dyn TableProvider>, depth)
+            self.view(&view, &reference).await.map_err(to_datafusion)?
         } else {
             let Some(table) = self.names.table(catalog, schema, name).await? else { return Ok(None) };
             (table, 0)
         };
-        let reference = ResolvedTableReference { catalog: catalog.into(), schema: schema.into(), table: name.into() };
         lock(&self.resolved.0).insert(reference, depth);
         Ok(Some(table))
     }
@@ -136,18 +146,29 @@ impl NameResolver {
         Ok(())
     }
 
-    async fn view(&self, named: &NamedDefinition) -> Result<Arc<View>> {
+    async fn view(&self, found: &FoundView, reference: &ResolvedTableReference) -> Result<PlannedView> {
+        let (FoundView::Plain(named) | FoundView::Granted(named)) = found;
         self.check_cycle(&named.name)?;
         if self.path.len() >= MAX_DEPTH {
             return Err(too_deep());
         }
-        let known = lock(&self.planned).get(&named.name).cloned();
+        // A granted view is recorded by the name that the statement has for it.
+        let key = if matches!(found, FoundView::Granted(_)) { format!("{reference:?}") } else { named.name.clone() };
+        let known = lock(&self.planned).get(&key).cloned();
         if let Some(known) = known {
             return known;
         }
-        let view = match ViewDefinition::parse(&named.text) {
-            Ok(definition) => self.within(&named.name).plan(&definition, false).await.map(Arc::new),
-            Err(error) => Err(error),
+        let inner = self.within(&named.name);
+        let view: Result<PlannedView> = match (found, ViewDefinition::parse(&named.text)) {
+            (_, Err(error)) => Err(error),
+            (FoundView::Plain(_), Ok(definition)) => inner.plan(&definition, false).await.map(|view| {
+                let depth = view.depth;
+                (Arc::new(view) as _, depth)
+            }),
+            (FoundView::Granted(_), Ok(_)) => {
+                let view = GrantedView::open(named, &self.names, inner.path.clone()).await;
+                view.map(|view| (self.names.add_granted(reference.clone(), Arc::new(view)) as _, 1))
+            }
         };
         let view = view.map_err(|error| {
             if error.message.starts_with(IN_VIEW) {
@@ -155,7 +176,7 @@ impl NameResolver {
             }
             Error::new(error.kind, format!("{IN_VIEW}{}\" cannot be read: {}", named.name.escape_debug(), error.message))
         });
-        lock(&self.planned).insert(named.name.clone(), view.clone());
+        lock(&self.planned).insert(key, view.clone());
         view
     }
 
@@ -172,9 +193,8 @@ impl NameResolver {
         Err(Error::invalid(format!("{IN_VIEW}{}\" refers to itself: {cycle} -> {name}", name.escape_debug())))
     }
 
-    /// Plans the last view of the path. Only a new view may name fewer columns than its query has.
-    async fn plan(&self, definition: &ViewDefinition, is_new: bool) -> Result<View> {
-        let failed = |error: DataFusionError| from_datafusion(&error);
+    /// A view's query, and the session that plans it with these names.
+    pub(super) async fn parse(&self, definition: &ViewDefinition) -> Result<(SessionState, Parsed)> {
         let grammar = if definition.is_postgres() { Grammar::Postgres } else { Grammar::Own };
         let parsed = Statement::parse_query(&definition.query, grammar)?;
         if !matches!(&parsed, Parsed::Statement(sql) if matches!(**sql, Sql::Query(_))) {
@@ -185,6 +205,13 @@ impl NameResolver {
             self.names.use_postgres(&mut state, default_scope(), &definition.query).await?;
         }
         state.register_catalog_list(Arc::new(StatementCatalogs::new(self.clone(), ListingScope::All)));
+        Ok((state, parsed))
+    }
+
+    /// Plans the last view of the path. Only a new view may name fewer columns than its query has.
+    async fn plan(&self, definition: &ViewDefinition, is_new: bool) -> Result<View> {
+        let failed = |error: DataFusionError| from_datafusion(&error);
+        let (state, parsed) = self.parse(definition).await?;
         let plan = logical_plan(&state, parsed, &definition.query).await?;
         let depth = self.resolved.depth() + 1;
         if depth > MAX_DEPTH {
@@ -201,7 +228,7 @@ impl NameResolver {
 }
 
 /// The given names, and then those of the query's other columns.
-fn column_names(query: &Schema, given: &[String], is_new: bool) -> Result<Vec<String>> {
+pub(super) fn column_names(query: &Schema, given: &[String], is_new: bool) -> Result<Vec<String>> {
     let count = query.fields().len();
     // If `*` stands for other columns by now, the names might land on the wrong ones.
     if given.len() > count || (!is_new && !given.is_empty() && given.len() < count) {

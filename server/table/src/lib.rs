@@ -60,11 +60,11 @@ pub use self::field_names::{by_name as places_by_name, position as column_positi
 pub use self::file_metadata::of_part as metadata_of_part;
 pub use self::mapping::{ColumnMapper, ColumnSource};
 pub use self::names::MAX_NAME_BYTES;
-pub use self::names::{History, NameKind, NamedDefinition, TableRegistry, is_table_name};
+pub use self::names::{History, NameKind, NamedDefinition, TableRegistry, is_in_own_schema, is_table_name, name_in_schema};
 pub use self::rules::{FieldNames, MappingRules};
 pub use self::snapshot::{DataFile, FileHead, FileOrigin, LeftOut, PartitionValues, Snapshot, TableIdentity, TimestampNeed};
 use self::versioned::{MetadataCache, PinnedAt, VersionedTable};
-pub use self::view::ViewDefinition;
+pub use self::view::{Grants, ViewDefinition};
 
 /// The public path of this crate, for [`flightcache_base::log!`].
 const LOG_PATH: &str = "flightcache_server::table";

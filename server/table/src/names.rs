@@ -2,15 +2,16 @@
 //! [`ViewDefinition`], as text.
 //!
 //! Created names are a last-writer-wins map (`records.rs`), which replicates to all nodes of a cluster and is stored in the data directory
-//! (`file.rs`). Scratch datasets are tables too (`datasets.rs`).
+//! (`file.rs`). Scratch datasets are tables too (`datasets.rs`). `rights.rs` says who sees which name.
 
 mod datasets;
 mod file;
 mod records;
+mod rights;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use self::file::TableFile;
 pub use self::records::History;
 pub use self::records::MAX_NAME_BYTES;
 use self::records::{MAX_CREATED, Records, check_lengths};
-use super::definition::TableDefinition;
+pub use self::rights::{is_in_own_schema, name_in_schema};
 use super::view::ViewDefinition;
 
 /// The names that a server knows. A configured name hides a created one. Both hide a dataset of that name in any letter case.
@@ -138,58 +139,15 @@ impl TableRegistry {
         configured.iter().chain(created.tables()).map(|(name, _)| name.to_lowercase()).collect()
     }
 
-    /// What exactly this name stands for, if the caller may read that.
+    /// What exactly this name stands for, if the caller may see it.
     pub fn get(&self, name: &str, caller: &Caller) -> Option<NamedDefinition> {
         let (text, is_created) = match (self.configured().get(name), self.created().text(name)) {
             (Some(text), _) => (text.clone(), false),
             (None, Some(text)) => (text.to_owned(), true),
-            (None, None) => (self.datasets.url(name).filter(|_| !self.is_defined(name))?, false),
+            (None, None) => (self.datasets.url(name).filter(|_| is_table_name(name, caller) && !self.is_defined(name))?, false),
         };
         let named = NamedDefinition { name: name.to_owned(), text, is_created };
-        self.may_read(&named.text, caller).then_some(named)
-    }
-
-    /// Whether a caller may read a table, or everything that a view reads.
-    fn may_read(&self, text: &str, caller: &Caller) -> bool {
-        match NameKind::of(text) {
-            NameKind::Table => TableDefinition::may_read(text, caller),
-            NameKind::View => {
-                let is_granted = |name: &str| {
-                    name.strip_prefix(ViewDefinition::OF_CATALOG).is_some_and(|name| TableDefinition::may_read(name, caller))
-                };
-                self.urls_except(text, &is_granted)
-                    .is_ok_and(|urls| urls.iter().all(|url| TableDefinition::may_read(url, caller)))
-            }
-        }
-    }
-
-    /// The URLs that a definition reads, through views at any depth. A name that is gone counts with the URLs that it had, so a broken view
-    /// keeps its readers and gains none. No I/O.
-    pub fn urls_of(&self, text: &str) -> Result<BTreeSet<String>> {
-        self.urls_except(text, &|_| false)
-    }
-
-    fn urls_except(&self, text: &str, is_left_out: &dyn Fn(&str) -> bool) -> Result<BTreeSet<String>> {
-        let configured = self.configured();
-        let created = self.created();
-        let mut urls = BTreeSet::new();
-        let mut visited = HashSet::new();
-        let mut pending = vec![text];
-        while let Some(text) = pending.pop() {
-            if NameKind::of(text) == NameKind::Table {
-                urls.insert(TableDefinition::parse(text)?.url().to_owned());
-                continue;
-            }
-            let view = ViewDefinition::parse(text)?;
-            urls.extend(view.urls);
-            for (name, former_urls) in view.names.into_iter().filter(|(name, _)| !is_left_out(name)) {
-                match configured.get(&name).map(String::as_str).or_else(|| created.text(&name)) {
-                    Some(text) => pending.extend(visited.insert(name).then_some(text)),
-                    None => urls.extend(former_urls.into_iter().chain(self.datasets.url(&name))),
-                }
-            }
-        }
-        Ok(urls)
+        self.may_see(name, &named.text, caller).then_some(named)
     }
 
     /// A view that names this table or view in its query.
@@ -205,13 +163,19 @@ impl TableRegistry {
     }
 
     /// What a name stands for in this spelling, or else in another letter case. Only tables that the caller may read count. Fails if several
-    /// other spellings match.
+    /// other spellings match. A name in a writer's schema may be written `etl.orders`.
     pub fn find(&self, name: &str, caller: &Caller) -> Result<Option<NamedDefinition>> {
         if let Some(named) = self.get(name, caller) {
             return Ok(Some(named));
         }
         let spellings = self.spellings(name, caller);
-        Ok(table_spelling(&spellings, name)?.and_then(|spelling| self.get(spelling, caller)))
+        match (table_spelling(&spellings, name)?, name.split_once('.')) {
+            (Some(spelling), _) => Ok(self.get(spelling, caller)),
+            (None, Some((schema, table))) if !table.contains('.') && caller.has_schema(schema) => {
+                self.find(&name_in_schema(schema, table), caller)
+            }
+            (None, _) => Ok(None),
+        }
     }
 
     /// The names that equal this one in any letter case, of tables that the caller may read.
@@ -233,14 +197,14 @@ impl TableRegistry {
     fn names_where(&self, caller: &Caller, is_wanted: impl Fn(&str, &str) -> bool) -> Vec<String> {
         let configured = self.configured();
         let created = self.created();
-        let mut datasets = self.datasets.tables();
+        let mut datasets = self.datasets.tables(caller);
         if !datasets.is_empty() {
             let defined = self.defined_names();
             datasets.retain(|(name, _)| !defined.contains(&name.to_lowercase()));
         }
         let visible = created.tables().filter(|(name, _)| !configured.contains_key(*name));
         let all = configured.iter().chain(visible).chain(datasets.iter().map(|(name, url)| (name, url)));
-        let wanted = all.filter(|(name, text)| is_wanted(name, text) && self.may_read(text, caller));
+        let wanted = all.filter(|(name, text)| is_wanted(name, text) && self.may_see(name, text, caller));
         let mut names: Vec<String> = wanted.map(|(name, _)| name.clone()).collect();
         names.sort_unstable();
         names
@@ -260,12 +224,13 @@ impl TableRegistry {
             return if known == text || if_not_exists { Ok(()) } else { exists(known) };
         }
         if !self.is_defined(name)
-            && let Some(dataset) = self.spellings(name, &Caller::everybody()).first()
+            && let Some(dataset) = self.spellings(name, &Caller::everybody()).pop().or_else(|| self.datasets.url(name))
         {
             let message = format!("table {dataset:?} already exists, and holds written rows: drop it first");
             return if if_not_exists { Ok(()) } else { Err(Error::invalid(message)) };
         }
         let create = |records: &mut Records| {
+            let text = &*ViewDefinition::replacing(records.text(name), text)?;
             match records.text(name) {
                 Some(known) if known == text => return Ok(()),
                 Some(known) if !or_replace || NameKind::of(known) != NameKind::of(text) => {

@@ -2,10 +2,11 @@
 //!
 //! It is stored and replicated like a table's definition, as JSON that begins with its version:
 //! `{"view":1,"query":"SELECT id FROM trips","names":{"trips":["s3://lake/trips/"]}}`. A release without views cannot parse that as a table's
-//! definition. It stores the text and passes it on, and shows it to nobody.
+//! definition. It stores the text and passes it on, and shows it to nobody. A release without [`Grants`] does the same with a view that has them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flightcache_base::caller::Caller;
 use flightcache_proto::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,7 @@ use super::definition::MAX_DEFINITION_BYTES;
 const VERSION: u64 = 1;
 /// The same fields, with a query in `PostgreSQL`'s dialect. A release without that would give it other results.
 const POSTGRES_VERSION: u64 = 2;
+const GRANTS_VERSION: u64 = 1;
 /// Every version begins so.
 const PREFIX: &str = r#"{"view":"#;
 
@@ -33,6 +35,29 @@ pub struct ViewDefinition {
     /// The tables and views that the query names, each with the URLs that it read when this view was created.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub names: BTreeMap<String, BTreeSet<String>>,
+    /// Without them, the view grants nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grants: Option<Grants>,
+}
+
+/// The roles that may read a view without its tables, and the role whose rights they use.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Grants {
+    version: u64,
+    pub owner: String,
+    pub readers: BTreeSet<String>,
+}
+
+impl Grants {
+    pub fn new(owner: String, readers: BTreeSet<String>) -> Self {
+        Self { version: GRANTS_VERSION, owner, readers }
+    }
+
+    /// Whether the caller has the owner's role, or a reader's.
+    pub fn include(&self, caller: &Caller) -> bool {
+        self.version == GRANTS_VERSION && caller.role_names().any(|role| role == self.owner || self.readers.contains(role))
+    }
 }
 
 impl ViewDefinition {
@@ -42,7 +67,7 @@ impl ViewDefinition {
     /// A definition that does not say yet what it reads.
     pub fn new(query: String, columns: Vec<String>) -> Result<Self> {
         check_length(&query)?;
-        Ok(Self { version: VERSION, query, columns, urls: BTreeSet::new(), names: BTreeMap::new() })
+        Ok(Self { version: VERSION, query, columns, urls: BTreeSet::new(), names: BTreeMap::new(), grants: None })
     }
 
     pub fn is_postgres(&self) -> bool {
@@ -67,6 +92,19 @@ impl ViewDefinition {
             return Err(Error::new(ErrorKind::Unsupported, message));
         }
         Ok(view)
+    }
+
+    /// A view's text with only its query and columns, for tickets. The rest may name the tables of granted views.
+    pub fn query_only(text: &str) -> Result<String> {
+        Self { urls: BTreeSet::new(), names: BTreeMap::new(), grants: None, ..Self::parse(text)? }.to_text()
+    }
+
+    /// The text that a definition has if it replaces another. A view keeps its grants.
+    pub(crate) fn replacing(known: Option<&str>, text: &str) -> Result<String> {
+        match known.and_then(|known| Self::parse(known).ok()?.grants) {
+            grants @ Some(_) if Self::is_view(text) => Self { grants, ..Self::parse(text)? }.to_text(),
+            _ => Ok(text.to_owned()),
+        }
     }
 
     pub fn to_text(&self) -> Result<String> {

@@ -19,7 +19,7 @@ use datafusion::execution::SessionState;
 use datafusion::execution::session_state::SessionStateBuilder;
 
 pub use self::expressions::simplify_filter;
-pub use self::repeated::{CorrectedPlanner, RepeatedPlanner, mark_repeated};
+pub use self::repeated::{CorrectedPlanner, RepeatedPlanner, mark_repeated, prefix_repeated};
 
 /// Adds all corrections to a session. Call it once, after the session has its other functions and rules.
 pub fn correct(state: SessionState) -> SessionState {

@@ -15,6 +15,8 @@
 
 pub mod aggregate;
 pub mod amended;
+#[doc(hidden)]
+pub mod barrier;
 mod cache;
 pub mod calendar;
 pub mod checked;

@@ -1,5 +1,6 @@
 //! Who sent a request, and what they may do. The server's `access/` makes a [`Caller`] from credentials.
 
+mod login;
 mod prefix;
 mod role;
 mod session;
@@ -11,6 +12,8 @@ use std::sync::Arc;
 
 use flightcache_proto::{Error, ErrorKind, Result};
 
+use self::login::Login;
+pub use self::login::LoginClaims;
 use self::prefix::covers;
 pub use self::prefix::{canonical_prefix, literal_part};
 pub use self::role::Role;
@@ -24,7 +27,7 @@ const MAX_AUDITED_CHARS: usize = 64 << 10;
 
 /// Who asks, and what they may. Whatever leads to rows or names takes one. Cheap to clone.
 #[derive(Clone)]
-pub struct Caller(Arc<CallerRights>, Option<Arc<Transactions>>, Option<Arc<Session>>);
+pub struct Caller(Arc<CallerRights>, Option<Arc<Transactions>>, Option<Arc<Session>>, Option<Arc<Login>>);
 
 struct CallerRights {
     kind: CallerKind,
@@ -48,19 +51,19 @@ pub enum CallerKind {
 
 impl Caller {
     pub fn new(kind: CallerKind, name: String, address: &str, roles: Vec<Arc<Role>>, proof: impl Any + Send + Sync) -> Self {
-        Self(Arc::new(CallerRights { kind, proof: Box::new(proof), name, address: address.to_owned(), roles }), None, None)
+        Self(Arc::new(CallerRights { kind, proof: Box::new(proof), name, address: address.to_owned(), roles }), None, None, None)
     }
 
     /// The caller of a request that came over a connection with these transactions.
     #[must_use]
     pub fn on(self, connection: &Arc<Transactions>) -> Self {
-        Self(self.0, Some(Arc::clone(connection)), self.2)
+        Self(self.0, Some(Arc::clone(connection)), self.2, self.3)
     }
 
     /// The caller of a request that belongs to a session.
     #[must_use]
     pub fn in_session(self, session: Arc<Session>) -> Self {
-        Self(self.0, self.1, Some(session))
+        Self(self.0, self.1, Some(session), self.3)
     }
 
     pub fn session(&self) -> Option<&Session> {
@@ -153,7 +156,11 @@ impl Caller {
 
     /// Denied, and audited, unless [`Caller::may_write`] holds. The error does not tell whether the URL exists.
     pub fn check_write(&self, url: &str) -> Result<()> {
-        if self.may_write(url) { Ok(()) } else { Err(self.denied(url, &format!("{url}: you may not write this"))) }
+        if self.may_write(url) {
+            Ok(())
+        } else {
+            Err(self.denied(url, &format!("{url}: you may not write this: no role of yours has it in `write`")))
+        }
     }
 
     /// What they may read of a source: its root, or what their roles name within it.
@@ -212,7 +219,7 @@ impl Caller {
     }
 
     /// Every refusal is audited where it is made.
-    fn denied(&self, url: &str, message: &str) -> Error {
+    pub fn denied(&self, url: &str, message: &str) -> Error {
         self.audit("refused", url, 0, 0, message);
         Error::new(ErrorKind::Denied, message)
     }

@@ -125,7 +125,7 @@ impl Drop for AnswerReport {
                     elapsed_us = elapsed.as_micros() as u64,
                     "sql"
                 );
-                self.slow_requests.add(text, &self.caller, status, elapsed, stats);
+                self.slow_requests.add(text, &self.caller, status, elapsed, self.meter.shown());
                 self.caller.audit(text, &urls.join(" "), stats.rows, stats.bytes, status);
             }
         }

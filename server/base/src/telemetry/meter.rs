@@ -61,6 +61,7 @@ macro_rules! meter {
             /// The meter of the request that this counts a part of.
             whole: Option<Arc<Self>>,
             is_stale: AtomicBool,
+            is_concealed: AtomicBool,
             /// The metric of stale responses has counted the request.
             is_counted_stale: AtomicBool,
             /// The lock guards this field only.
@@ -145,6 +146,22 @@ impl ScanMeter {
         let threads = known.upgrade().filter(|threads| !threads.is_demoted()).map_or_else(lease, Ok)?;
         *known = Arc::downgrade(&threads);
         Ok(threads)
+    }
+
+    /// Notes that the request reads rows that its caller may not know of.
+    pub fn conceal(&self) {
+        self.is_concealed.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether its figures would tell its caller of hidden rows.
+    pub fn is_concealed(&self) -> bool {
+        self.is_concealed.load(Ordering::Relaxed)
+    }
+
+    /// The figures that the caller may see.
+    pub fn shown(&self) -> ScanStats {
+        let stats = self.snapshot();
+        if self.is_concealed() { ScanStats { rows: stats.rows, stale: stats.stale, ..ScanStats::default() } } else { stats }
     }
 
     /// Notes that the response is stale. Returns whether this is the first time for the request.

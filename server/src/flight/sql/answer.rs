@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use arrow_flight::sql::Command;
-use flightcache_proto::{Error, Result};
+use flightcache_proto::{Compression, Error, Result};
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 
@@ -49,7 +49,20 @@ pub(in super::super) async fn open(
             )
         }
     };
-    let mut encoder = Encoder::new(&answer.schema, None)?;
+    messages(sql, text, answer, None, caller, meter, started_at)
+}
+
+/// Encodes the rows of a statement, which logs show as `text`.
+pub(in super::super) fn messages(
+    sql: &Sql,
+    text: String,
+    answer: StatementStream,
+    compression: Option<Compression>,
+    caller: &Caller,
+    meter: &Arc<ScanMeter>,
+    started_at: Instant,
+) -> Result<BoxStream<'static, Result<Message>>> {
+    let mut encoder = Encoder::new(&answer.schema, compression)?;
     let metrics = Arc::clone(sql.engine().metrics());
     let question = Question::Statement { text, urls: answer.urls };
     let report = AnswerReport::new(question, sql.engine().metrics(), sql.engine().slow_requests(), caller, meter, started_at);

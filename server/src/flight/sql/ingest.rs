@@ -7,7 +7,7 @@ use flightcache_proto::write::PutMode;
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::super::put::{PutCall, no_schema};
-use crate::sql::{CATALOG, Destination, SCHEMA};
+use crate::sql::{CATALOG, Destination, SCHEMA, name_in_schema};
 
 /// Returns the rows that were written.
 pub(super) async fn ingest(mut call: PutCall, command: CommandStatementIngest) -> Result<u64> {
@@ -25,11 +25,14 @@ fn destination(command: CommandStatementIngest) -> Result<Destination> {
         let message = "there are no temporary tables. Ingest into an ordinary table: it expires by itself";
         return Err(Error::new(ErrorKind::Unsupported, message));
     }
-    for (given, own) in [(&command.catalog, CATALOG), (&command.schema, SCHEMA)] {
-        if let Some(other) = given.as_ref().filter(|given| !given.is_empty() && !given.eq_ignore_ascii_case(own)) {
-            return Err(Error::invalid(format!("tables are ingested into {CATALOG}.{SCHEMA}, not into {other:?}")));
-        }
+    let other = |given: Option<String>, own: &str| given.filter(|given| !given.is_empty() && !given.eq_ignore_ascii_case(own));
+    if let Some(other) = other(command.catalog, CATALOG) {
+        return Err(Error::invalid(format!("tables are ingested into the catalog {CATALOG}, not into {other:?}")));
     }
+    let table = match other(command.schema, SCHEMA) {
+        Some(schema) => name_in_schema(&schema, &command.table),
+        None => command.table,
+    };
     let options = command.table_definition_options.unwrap_or_default();
     let must_exist = match options.if_not_exist() {
         TableNotExistOption::Create => false,
@@ -43,7 +46,7 @@ fn destination(command: CommandStatementIngest) -> Result<Destination> {
         TableExistsOption::Replace => PutMode::Replace,
         TableExistsOption::Fail | TableExistsOption::Unspecified => PutMode::Create,
     };
-    let mut destination = Destination::new("the ingestion into", command.table, mode);
+    let mut destination = Destination::new("the ingestion into", table, mode);
     destination.must_exist = must_exist;
     for (name, value) in &command.options {
         destination.set_option(name, value)?;

@@ -23,7 +23,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use prost::Message as _;
 
 pub(super) use actions::{ACTIONS, run};
-pub(super) use answer::open;
+pub(super) use answer::{messages, open};
 pub(super) use driver_types::Types;
 pub(super) use put::{put, put_without_writing};
 

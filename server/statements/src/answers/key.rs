@@ -61,7 +61,7 @@ impl StatementKey {
     }
 
     /// The key of a run in which `now()` means `now`. `None` if no other run can have it.
-    pub(super) fn at(&self, now: DateTime<Utc>, options: &Arc<ConfigOptions>) -> Option<Vec<u8>> {
+    pub(crate) fn at(&self, now: DateTime<Utc>, options: &Arc<ConfigOptions>) -> Option<Vec<u8>> {
         let mut bytes = self.text_and_parameters.clone();
         options.execution.time_zone.hash(&mut KeyWriter(&mut bytes));
         for constant in &self.time_constants {

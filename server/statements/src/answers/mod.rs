@@ -1,7 +1,8 @@
 //! Whole answers of statements, reused while their tables stay as they are.
 //!
 //! 1. The statement opens its tables for its caller, as fresh as their sources ask. So a hit obeys what a miss obeys.
-//! 2. Its key is its text, parameters, time zone and time (`key.rs`), what its names stand for, and the snapshots and objects that it reads.
+//! 2. Its key is its text, parameters, time zone and time (`key.rs`), what it asks about its caller, what its names stand for, and the snapshots
+//!    and objects that it reads. A granted view adds the same of its own query.
 //! 3. On a miss it runs, and collects its batches while they are few (`collector.rs`). Statements with the same key wait for it.
 //!
 //! The answers are kept in the cache of `reuse/`.
@@ -48,8 +49,10 @@ impl PlannedStatement {
         if let Some(zone) = self.names.cache().caller().time_zone().map_err(to_datafusion)? {
             Arc::make_mut(&mut options).execution.time_zone = Some(zone.to_string());
         }
-        let bytes = self.analysed.key.as_ref().and_then(|key| key.at(self.now, &options));
-        let Some(mut bytes) = bytes else { return Ok((None, None)) };
+        let mut bytes = Vec::new();
+        if self.analysed.identify(&self.names, self.now, &options, &mut key::KeyWriter(&mut bytes)).is_none() {
+            return Ok((None, None));
+        }
         self.names.cache().caller().plan_context().map_err(to_datafusion)?.hash(&mut key::KeyWriter(&mut bytes));
         let physical = if self.names.has_all_objects() { None } else { Some(self.physical(sql, spilling).await?) };
         let urls = self.names.identify(&mut key::KeyWriter(&mut bytes));

@@ -4,7 +4,7 @@
 
 mod columns;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
 
 use datafusion::catalog::{MemTable, TableProvider};
@@ -49,7 +49,9 @@ impl StatementSchema {
         self.cache().caller().postgres().map_or_else(default_scope, |session| Scope {
             database: session.database.clone(),
             search_path: session.search_path.clone(),
-            is_default: session.database == CATALOG && session.search_path.iter().any(|schema| schema == SCHEMA),
+            is_default: session.database == CATALOG
+                && session.search_path.iter().any(|schema| schema == SCHEMA)
+                && !session.search_path.iter().any(|schema| self.cache().caller().has_schema(schema)),
         })
     }
 
@@ -83,11 +85,16 @@ impl StatementSchema {
         let list = async || {
             let scope = self.scope();
             let names = if scope.database == CATALOG {
-                let query = |name: &str| Some(ViewDefinition::parse(&self.named(name).ok()??.text).ok()?.query);
-                BTreeMap::from([(
-                    SCHEMA.to_owned(),
-                    self.own_names().into_iter().map(|name| (name.clone(), query(&name))).collect(),
-                )])
+                let query = |schema: &str, name: &str| {
+                    let named = self.named(&self.registered_name(schema, name)?).ok()??;
+                    let view = ViewDefinition::parse(&named.text).ok()?;
+                    Some(if self.may_read_tables_of(&named) { view.query } else { String::new() })
+                };
+                let with_queries = |(schema, names): (String, BTreeSet<String>)| {
+                    let tables: BTreeMap<_, _> = names.into_iter().map(|name| (name.clone(), query(&schema, &name))).collect();
+                    (schema, tables)
+                };
+                self.own_names().into_iter().map(with_queries).collect()
             } else {
                 let schemas = self.catalogs().table_names().await.remove(&scope.database).unwrap_or_default();
                 schemas

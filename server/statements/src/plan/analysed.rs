@@ -1,10 +1,12 @@
 //! A statement's logical plan, with settled names and types. It depends on the text, the parameters, the time zone and the schemas of its tables only.
 
+use std::hash::{Hash as _, Hasher};
 use std::sync::Arc;
 
 use arrow::datatypes::{Fields, SchemaRef};
+use chrono::{DateTime, Utc};
 use datafusion::catalog::TableProvider;
-use datafusion::common::config::Dialect;
+use datafusion::common::config::{ConfigOptions, Dialect};
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{DataFusionError, ResolvedTableReference, TableReference, internal_err};
 use datafusion::datasource::cte_worktable::CteWorkTable;
@@ -21,10 +23,13 @@ use flightcache_engine::plan::sql_schema;
 use flightcache_proto::{Error, Result};
 
 use super::super::answers::StatementKey;
+use super::super::caller_functions::CallerCalls;
 use super::super::catalog::StatementSchema;
 use super::super::error::from_datafusion;
+use super::super::granted::{self, GrantedView};
 use super::super::handle::Handle;
 use super::super::statement::refused_plan;
+use super::super::views::NameResolver;
 use super::super::{file_metadata, size};
 
 /// Estimated bytes of a plan's node or expression, and of each column of a node.
@@ -42,7 +47,8 @@ pub(crate) struct AnalysedStatement {
     pub(crate) parameters: SchemaRef,
     is_bound: bool,
     /// `None` if its answer is never reused.
-    pub(crate) key: Option<StatementKey>,
+    key: Option<StatementKey>,
+    caller_calls: CallerCalls,
 }
 
 impl AnalysedStatement {
@@ -64,7 +70,8 @@ impl AnalysedStatement {
             plan => analyse(plan.clone()).unwrap_or(plan),
         };
         let fields = headings.apply(sql_schema(&answer_schema(&plan)).fields());
-        Ok(Self { plan, tables: None, fields, parameters, is_bound, key: None })
+        let caller_calls = CallerCalls::of(&plan).map_err(failed)?;
+        Ok(Self { plan, tables: None, fields, parameters, is_bound, key: None, caller_calls })
     }
 
     /// Takes the request's tables out of the plan, if it is a plain query of such tables. Then other requests can use it.
@@ -78,7 +85,7 @@ impl AnalysedStatement {
             return Ok(self);
         }
         let plan = with_sources(self.plan, |scan| {
-            let is_table = provider(scan).is_some_and(|table| table.is::<CachedTable>());
+            let is_table = provider(scan).is_some_and(|table| table.is::<CachedTable>() || table.is::<GrantedView>());
             Ok(is_table.then(|| Arc::new(LogicalTableSource::new(scan.source.schema())) as _))
         })?;
         let key = if is_reuse_on && self.is_bound { StatementKey::new(handle, &plan)? } else { None };
@@ -86,26 +93,58 @@ impl AnalysedStatement {
     }
 
     /// Opens its tables by another request's names. Returns whether each is there, with the schema that it was analysed for.
-    pub(super) async fn holds_for(&self, names: &StatementSchema) -> Result<bool, DataFusionError> {
+    pub(super) async fn holds_for(&self, resolver: &NameResolver) -> Result<bool, DataFusionError> {
+        let names = resolver.names();
         let Some(tables) = &self.tables else { return Ok(false) };
         for (name, schema) in tables {
-            if names.table(&name.catalog, &name.schema, &name.table).await?.is_none_or(|table| table.schema() != *schema) {
+            let table = match names.table(&name.catalog, &name.schema, &name.table).await? {
+                Some(table) => Some(table),
+                None => Box::pin(resolver.table(&name.catalog, &name.schema, &name.table))
+                    .await?
+                    .filter(|view| view.is::<GrantedView>()),
+            };
+            if table.is_none_or(|table| table.schema() != *schema) {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// The plan over the tables of a request that it [holds for](Self::holds_for).
+    /// The plan over the tables of a request that it [holds for](Self::holds_for), and for that request's caller.
     pub(crate) fn plan(&self, names: &StatementSchema) -> Result<LogicalPlan, DataFusionError> {
+        let plan = self.caller_calls.bind(self.plan.clone(), names.cache().caller())?;
         if self.tables.is_none() {
-            return Ok(self.plan.clone());
+            return Ok(plan);
         }
-        with_sources(self.plan.clone(), |scan| match (provider(scan), names.opened(&scan.table_name)) {
+        with_sources(plan, |scan| match (provider(scan), names.opened(&scan.table_name)) {
             (Some(_), _) => Ok(None),
             (None, Some(table)) => Ok(Some(provider_as_source(table))),
             (None, None) => internal_err!("table {} was not opened", scan.table_name),
         })
+    }
+
+    /// Writes what determines its answer, besides the tables that it reads. `None` if no other run can have that answer.
+    pub(crate) fn identify(
+        &self,
+        names: &StatementSchema,
+        now: DateTime<Utc>,
+        options: &Arc<ConfigOptions>,
+        key: &mut impl Hasher,
+    ) -> Option<()> {
+        (self.key.as_ref()?.at(now, options)?, self.caller_calls.values(names.cache().caller()).ok()?).hash(key);
+        names.granted().iter().try_for_each(|view| view.identify(now, options, key))
+    }
+
+    /// The columns of its plan, under the names that a view gives them.
+    pub(crate) fn columns(&self) -> SchemaRef {
+        answer_schema(&self.plan)
+    }
+
+    /// Fails unless it may run with these names.
+    pub(crate) fn check_runnable(&self, names: &StatementSchema) -> Result<()> {
+        self.check_bound()?;
+        self.caller_calls.values(names.cache().caller()).map_err(|error| from_datafusion(&error))?;
+        if names.granted().is_empty() { Ok(()) } else { granted::check(&self.plan) }
     }
 
     /// See [`file_metadata::table_of`].

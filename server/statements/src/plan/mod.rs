@@ -22,7 +22,7 @@ use datafusion::sql::parser::Statement as Parsed;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::{ErrorKind, Result};
-use flightcache_table::metadata_of_part;
+use flightcache_table::{ViewDefinition, metadata_of_part};
 
 pub(super) use self::analysed::{AnalysedStatement, logical_plan};
 use self::cache::CachedStatement;
@@ -65,7 +65,7 @@ impl Sql {
     pub(super) fn read(&self, handle: &Handle, caller: &Caller, meter: &ScanMeter) -> Result<StatementRequest> {
         // A lost session fails only the statements that need it.
         let cached =
-            caller.plan_context().ok().and_then(|context| flightcache_guard::exempt(|| self.plans.get(handle, &context)));
+            caller.plan_context().ok().and_then(|context| flightcache_guard::exempt(|| self.states.plans.get(handle, &context)));
         let query = match cached {
             Some(analysed) => Query::Analysed(analysed),
             None => match Statement::parse_in(&handle.sql, Grammar::of(caller))? {
@@ -100,10 +100,8 @@ impl Sql {
         let names = open(None);
         let parsed = match query {
             Query::Parsed(parsed) => Parsed::clone(parsed),
-            Query::Analysed(CachedStatement { analysed, views })
-                if names.has_views(views) && analysed.holds_for(&names).await.map_err(|error| from_datafusion(&error))? =>
-            {
-                return Ok(planned(Arc::clone(analysed), names));
+            Query::Analysed(cached) if cached.holds_for(&NameResolver::new(Arc::clone(&names))).await? => {
+                return Ok(planned(Arc::clone(&cached.analysed), names));
             }
             Query::Analysed(_) => Statement::parse_query(&handle.sql, grammar)?,
             Query::Show(show) => {
@@ -122,16 +120,51 @@ impl Sql {
             }
         }
         let analysed = analyse(handle, parsed, grammar, &names, now).await?;
-        let analysed =
-            Arc::new(analysed.shareable(handle, &names, self.engine.results().is_on()).map_err(|error| from_datafusion(&error))?);
+        Ok(planned(keep(analysed, handle, &context, &names, self.engine.results().is_on())?, names))
+    }
+}
+
+/// Analyses the query of a granted view, unless that was done for the same schemas.
+pub(super) async fn analyse_view(view: &ViewDefinition, resolver: NameResolver) -> Result<Arc<AnalysedStatement>> {
+    let names = resolver.names();
+    let handle = Handle::of(&view.query);
+    let context = format!("view {} {}", view.is_postgres(), names.cache().caller().plan_context()?);
+    if let Some(cached) = flightcache_guard::exempt(|| names.states.plans.get(&handle, &context))
+        && cached.holds_for(&resolver).await?
+    {
+        return Ok(cached.analysed);
+    }
+    let (state, parsed) = resolver.parse(view).await?;
+    keep(AnalysedStatement::new(&state, parsed, &handle).await?, &handle, &context, names, true)
+}
+
+/// Caches a statement, if other requests can use it.
+fn keep(
+    analysed: AnalysedStatement,
+    handle: &Handle,
+    context: &str,
+    names: &StatementSchema,
+    is_reuse_on: bool,
+) -> Result<Arc<AnalysedStatement>> {
+    let analysed = Arc::new(analysed.shareable(handle, names, is_reuse_on).map_err(|error| from_datafusion(&error))?);
+    // On a search path, a view may be hidden by one that only another caller sees.
+    if names.views().is_empty() || names.scope().is_default {
         flightcache_guard::exempt(|| {
-            self.plans.keep(
+            names.states.plans.keep(
                 handle,
-                &context,
+                context,
                 CachedStatement { analysed: Arc::clone(&analysed), views: Arc::new(names.views()) },
             );
         });
-        Ok(planned(analysed, names))
+    }
+    Ok(analysed)
+}
+
+impl CachedStatement {
+    /// Opens its tables for another request. Returns whether those and its views are as it was analysed with.
+    async fn holds_for(&self, resolver: &NameResolver) -> Result<bool> {
+        Ok(resolver.names().has_views(&self.views)
+            && self.analysed.holds_for(resolver).await.map_err(|error| from_datafusion(&error))?)
     }
 }
 

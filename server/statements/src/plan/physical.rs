@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::{ExplainFormat, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::explain::ExplainExec;
@@ -17,7 +17,7 @@ use super::super::joins::end_joins_with;
 use super::super::session::Sql;
 use super::super::stages::ReadyPlan;
 use super::super::state::Spilling;
-use super::super::{rules, subqueries};
+use super::super::{granted, rules, size, subqueries};
 use super::PlannedStatement;
 
 /// A statement's operators. Planning them has described the objects of all its scans, and read no rows.
@@ -30,9 +30,24 @@ pub(crate) struct PhysicalPlan {
 
 impl PlannedStatement {
     pub(crate) async fn physical(&self, sql: &Sql, spilling: Spilling) -> Result<PhysicalPlan> {
-        let plan = self.analysed.plan(&self.names)?;
+        let mut plan = self.analysed.plan(&self.names)?;
         let nodes = if sql.stages.is_some() { sql.engine.slot_map().nodes().len().max(1) } else { 1 };
         let mut state = self.names.state(spilling, self.now, nodes).map_err(to_datafusion)?;
+        let has_granted_views = !self.names.granted().is_empty();
+        match &mut plan {
+            _ if !has_granted_views => {}
+            // Operators would show the views' tables and statistics.
+            LogicalPlan::Explain(explain) => {
+                state.config_mut().options_mut().explain.logical_plan_only = true;
+                if explain.explain_format == ExplainFormat::Tree {
+                    explain.explain_format = ExplainFormat::Indent;
+                }
+            }
+            _ => {
+                plan = granted::inline(plan)?;
+                size::check(&plan)?;
+            }
+        }
         // The results of scalar subqueries could not be sent to other nodes: where they can be joined instead, they are.
         let mut joined = None;
         if sql.stages.is_some() && subqueries::can_be_joined(&plan)? {
@@ -52,7 +67,7 @@ impl PlannedStatement {
         let optimised = self.names.narrow_column_scans(optimised)?;
         let plan = state.query_planner().create_physical_plan(&optimised, &state).await?;
         let explained = match optimised {
-            LogicalPlan::Explain(explain) if explain.logical_optimization_succeeded => Some(explain.plan),
+            LogicalPlan::Explain(explain) if explain.logical_optimization_succeeded && !has_granted_views => Some(explain.plan),
             _ => None,
         };
         Ok(PhysicalPlan { plan, state, explained })
@@ -72,7 +87,7 @@ impl PlannedStatement {
         // A statement whose rows all come at its end can still start over when it meets an overwrite.
         if plan.properties().emission_type != EmissionType::Final {
             for (scan, may_skip) in spread::requests(&*plan) {
-                self.names.cache().confirm(scan, may_skip, began_at).await.map_err(to_datafusion)?;
+                self.names.cache_of(&scan.url).confirm(scan, may_skip, began_at).await.map_err(to_datafusion)?;
             }
         }
         let ready = match (&sql.stages, explained, plan.downcast_ref::<ExplainExec>()) {

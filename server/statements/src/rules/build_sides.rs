@@ -18,11 +18,12 @@ use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJo
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
 use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
-use flightcache_corrections::{CorrectedPlanner, RepeatedPlanner};
+use flightcache_corrections::RepeatedPlanner;
 
 use super::estimate::Estimate;
 use super::join_order::build_cost;
 use super::repeated::RepeatedPlans;
+use crate::granted::BarrierPlanner;
 use crate::memory::{JoinBudget, hash_table_bytes, sort_merge_join};
 
 /// `ReorderJoins` has chosen an inner join's build side with key filters in mind. That stands unless the other side is this much cheaper.
@@ -46,8 +47,10 @@ pub(super) struct JoinPlanner {
 #[async_trait]
 impl QueryPlanner for JoinPlanner {
     async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
+        let mut extensions: Vec<Arc<dyn ExtensionPlanner + Send + Sync>> =
+            vec![Arc::new(RepeatedPlanner::default()), Arc::new(BarrierPlanner)];
         if !super::has_join(plan)? {
-            return CorrectedPlanner.create_physical_plan(plan, session).await;
+            return DefaultPhysicalPlanner::with_extension_planners(extensions).create_physical_plan(plan, session).await;
         }
         // Shared rows stay in one process, and in memory.
         let may_share = !self.is_cluster && session.config_options().optimizer.prefer_hash_join;
@@ -56,11 +59,8 @@ impl QueryPlanner for JoinPlanner {
         let mut chooser = Chooser { is_cluster: self.is_cluster, partitions, table_bytes: Vec::new() };
         let (chosen, _) = chooser.choose(repeated.mark(plan.clone())?.data)?;
         let budget = JoinBudget::new(session.config(), chooser.table_bytes.into_iter().map(|bytes| bytes as f64));
-        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![
-            Arc::new(ApplyChoices(budget)),
-            Arc::new(RepeatedPlanner::default()),
-        ]);
-        planner.create_physical_plan(&chosen, session).await
+        extensions.push(Arc::new(ApplyChoices(budget)));
+        DefaultPhysicalPlanner::with_extension_planners(extensions).create_physical_plan(&chosen, session).await
     }
 }
 

@@ -26,6 +26,7 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::OptimizerRule;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
+use flightcache_datafusion::barrier::RemoveBarriers;
 use flightcache_datafusion::checked::GuardArithmetic;
 use flightcache_datafusion::rules::{AggregatePushdown, EagerAggregation, UnorderPercentiles};
 
@@ -35,6 +36,7 @@ use self::join_filters::LocalJoinFilters;
 use self::join_order::ReorderJoins;
 use super::compact_batches::InsertCompactBatches;
 use super::full_sorts::FullSorts;
+use super::granted::PushHarmlessFilters;
 use super::joins::{CoalesceNestedLoopInput, HideLimitsFromStages, YieldInJoins};
 
 /// The rules for plans with joins. Each runs once, after all of `DataFusion`'s, and walks the plan by itself.
@@ -52,6 +54,7 @@ pub(super) fn physical_rules(spills: bool) -> Vec<Arc<dyn PhysicalOptimizerRule 
     rules.insert(before_filters, Arc::new(EagerAggregation));
     rules.insert(before_filters, Arc::new(UnorderPercentiles));
     rules.push(Arc::new(AggregatePushdown));
+    rules.push(Arc::new(RemoveBarriers));
     if spills {
         rules.push(Arc::new(FullSorts));
     }
@@ -73,6 +76,9 @@ pub(super) fn install(mut builder: SessionStateBuilder, is_cluster: bool) -> Ses
     config.options_mut().optimizer.join_reordering = false;
     // See `LocalJoinFilters`.
     config.options_mut().optimizer.enable_join_dynamic_filter_pushdown = is_cluster;
+    for rule in builder.optimizer().get_or_insert_default().rules.iter_mut().filter(|rule| rule.name() == "push_down_filter") {
+        *rule = Arc::new(PushHarmlessFilters(Arc::clone(rule)));
+    }
     builder
         .with_config(config)
         .with_query_planner(Arc::new(JoinPlanner { is_cluster }))

@@ -1,5 +1,6 @@
 //! Reads one statement's text, and refuses what the server does not do before anything is looked up.
 
+mod grants;
 mod names;
 mod session;
 mod show;
@@ -17,6 +18,7 @@ use flightcache_base::caller::Caller;
 use flightcache_datafusion::time_travel;
 use flightcache_proto::{Error, ErrorKind, Result};
 
+pub(super) use self::grants::GrantChange;
 pub(super) use self::names::{Definition, NameChange};
 pub(super) use self::session::SessionStatement;
 pub(super) use self::show::{Listed, Show};
@@ -64,7 +66,7 @@ impl Statement {
         if let Some(show) = show::parse(words) {
             return show.map(Self::Show);
         }
-        if let Some(change) = names::parse(words, sql) {
+        if let Some(change) = names::parse(words, sql).or_else(|| grants::parse(words)) {
             return change.map(Self::Name);
         }
         if write::is_write(words) {
@@ -122,8 +124,8 @@ fn is_question(statement: &Parsed) -> bool {
 
 fn refused(what: &str) -> Error {
     let message = format!(
-        "{what} is refused. This server takes SELECT, EXPLAIN of a query, SHOW, DESCRIBE, CREATE EXTERNAL TABLE, CREATE VIEW, DROP TABLE \
-         and DROP VIEW. Unless it is read only, it also takes CREATE TABLE, INSERT INTO and COPY"
+        "{what} is refused. This server takes SELECT, EXPLAIN of a query, SHOW, DESCRIBE, CREATE EXTERNAL TABLE, CREATE VIEW, DROP TABLE, \
+         DROP VIEW, GRANT, REVOKE and ALTER VIEW. Unless it is read only, it also takes CREATE TABLE, INSERT INTO and COPY"
     );
     Error::new(ErrorKind::Unsupported, message)
 }

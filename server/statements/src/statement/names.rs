@@ -7,10 +7,11 @@ use datafusion::sql::sqlparser::ast::{ColumnDef, ColumnOption};
 use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_datafusion::time_travel;
 use flightcache_proto::{Error, ErrorKind, Result};
-use flightcache_table::{NameKind, TableDefinition, ViewDefinition};
+use flightcache_table::{NameKind, TableDefinition, ViewDefinition, name_in_schema};
 
 use super::super::error::from_datafusion;
 use super::super::{CATALOG, SCHEMA};
+use super::grants::GrantChange;
 use super::words::{Words, expected};
 
 /// What `STORED AS` may say. The files at the location decide the format.
@@ -20,6 +21,8 @@ const FORMATS: [&str; 4] = ["parquet", "iceberg", "delta", "deltatable"];
 pub(crate) enum NameChange {
     Create {
         name: String,
+        /// The writer's schema that the statement names.
+        schema: Option<String>,
         definition: Definition,
         if_not_exists: bool,
         or_replace: bool,
@@ -30,6 +33,10 @@ pub(crate) enum NameChange {
         if_exists: bool,
         /// `CASCADE` or `RESTRICT`. Either holds only if no view reads the name.
         must_be_unused: bool,
+    },
+    Grants {
+        name: String,
+        change: GrantChange,
     },
 }
 
@@ -48,6 +55,7 @@ impl NameChange {
             Self::Create { name, definition: Definition::Table(_), .. } => format!("CREATE EXTERNAL TABLE {name:?}"),
             Self::Create { name, definition: Definition::View(_), .. } => format!("CREATE VIEW {name:?}"),
             Self::Drop { kind, name, .. } => format!("DROP {} {name:?}", kind.keyword()),
+            Self::Grants { name, .. } => format!("a change of the grants of {name:?}"),
         }
     }
 }
@@ -72,17 +80,25 @@ fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str) -> Result<Name
     if or_replace && if_not_exists {
         return Err(Error::invalid("CREATE VIEW takes OR REPLACE or IF NOT EXISTS, not both"));
     }
-    let name = new_name(&words.table_reference().ok_or_else(other_form)?)?;
+    let reference = words.table_reference().ok_or_else(other_form)?;
+    let name = new_name(&reference)?;
+    let schema = reference.schema().filter(|schema| *schema != SCHEMA).map(str::to_owned);
     let mut columns = Vec::new();
     if words.take_token(&Token::LParen) {
         columns = words.names(&Token::Comma).filter(|_| words.take_token(&Token::RParen)).ok_or_else(other_form)?;
+    }
+    // Every view is a barrier to those who may not read its tables.
+    if words.take("WITH") {
+        let mut option = words.parenthesized().ok_or_else(other_form)?;
+        let is_barrier = option.take("security_barrier") && (!option.take_token(&Token::Eq) || option.take_any(&["true", "on"]));
+        (is_barrier && option.is_empty()).then_some(()).ok_or_else(other_form)?;
     }
     let query = if words.take("AS") { words.text(sql) } else { None };
     let view = ViewDefinition::new(query.ok_or_else(other_form)?.to_owned(), columns)?;
     if words.has_parameter() {
         return Err(Error::invalid("a view's query takes no parameters"));
     }
-    Ok(NameChange::Create { name, definition: Definition::View(view), if_not_exists, or_replace })
+    Ok(NameChange::Create { name, schema, definition: Definition::View(view), if_not_exists, or_replace })
 }
 
 pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
@@ -101,7 +117,11 @@ pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
     }
     let [url] = <[String; 1]>::try_from(create.locations)
         .map_err(|urls| Error::invalid(format!("CREATE EXTERNAL TABLE takes one LOCATION, not {}", urls.len())))?;
-    let name = new_name(&object_name_to_table_reference(create.name, true).map_err(|e| from_datafusion(&e))?)?;
+    let reference = object_name_to_table_reference(create.name, true).map_err(|e| from_datafusion(&e))?;
+    if reference.schema().is_some_and(|schema| schema != SCHEMA) {
+        return Err(Error::invalid(format!("{reference} lies outside {CATALOG}.{SCHEMA}, which has all external tables")));
+    }
+    let name = new_name(&reference)?;
     let plain = |column: &&ColumnDef| {
         column
             .options
@@ -122,6 +142,7 @@ pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
     }
     Ok(NameChange::Create {
         name,
+        schema: None,
         definition: Definition::Table(table.to_string()),
         if_not_exists: create.if_not_exists,
         or_replace: create.or_replace,
@@ -140,10 +161,12 @@ fn new_name(reference: &TableReference) -> Result<String> {
     Ok(name)
 }
 
-/// A name within the one schema that the server has.
+/// The registry's name for a table or view of the server's own catalog. Whether its schema exists depends on the roles.
 pub(super) fn own_name(reference: &TableReference) -> Result<String> {
-    if reference.catalog().is_none_or(|catalog| catalog == CATALOG) && reference.schema().is_none_or(|schema| schema == SCHEMA) {
-        return Ok(reference.table().to_owned());
+    let table = reference.table();
+    match (reference.catalog().unwrap_or(CATALOG), reference.schema().unwrap_or(SCHEMA)) {
+        (CATALOG, SCHEMA) => Ok(table.to_owned()),
+        (CATALOG, schema) if !schema.contains(['/', ':']) && !table.contains('/') => Ok(name_in_schema(schema, table)),
+        _ => Err(Error::invalid(format!("{reference} lies outside {CATALOG}.{SCHEMA} and the schemas of writers"))),
     }
-    Err(Error::invalid(format!("{reference} lies outside {CATALOG}.{SCHEMA}")))
 }

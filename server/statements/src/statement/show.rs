@@ -13,6 +13,7 @@ use super::words::{Words, expected};
 pub(crate) enum Show {
     Setting(&'static Setting),
     Create(NameKind, TableReference),
+    Grants,
     /// Names, perhaps of one catalog or schema only, and like a pattern.
     List {
         listed: Listed,
@@ -46,6 +47,8 @@ pub(super) fn parse(mut words: Words<'_>) -> Option<Result<Show>> {
         list(words, Listed::Tables).ok_or_else(|| expected("SHOW TABLES [FROM [catalog.]schema] [LIKE 'pattern']"))
     } else if words.take("VIEWS") {
         list(words, Listed::Views).ok_or_else(|| expected("SHOW VIEWS [FROM [catalog.]schema] [LIKE 'pattern']"))
+    } else if words.take("GRANTS") {
+        words.is_empty().then_some(Show::Grants).ok_or_else(|| expected("SHOW GRANTS"))
     } else if words.take("FUNCTIONS") {
         list(words, Listed::Functions).ok_or_else(|| expected("SHOW FUNCTIONS [LIKE 'pattern']"))
     } else {

@@ -18,6 +18,7 @@ use flightcache_table::{NameKind, TableDefinition, is_table_name};
 use futures::FutureExt as _;
 
 use super::super::session::Sql;
+use super::super::table_changes::no_schema;
 
 /// What a statement or an ingestion says of its table.
 pub struct Destination {
@@ -108,7 +109,7 @@ impl Sql {
     /// The definition's text of the table that a name stands for, or will. `None` if there is nothing to create.
     fn table_to_write(&self, destination: &Destination, caller: &Caller) -> Result<Option<String>> {
         let PutRequest { url: name, mode, .. } = &destination.request;
-        let everybody = Caller::everybody();
+        let everybody = caller.unrestricted();
         let spellings = self.tables.spellings(name, &everybody);
         let is_known = |spelling: &&String| {
             let is_writable = |text: &str| directory_of(text).is_ok_and(|url| caller.may_write(&url));
@@ -125,12 +126,14 @@ impl Sql {
             return Ok(Some(named.text.clone()));
         }
         let url = DatasetName::new(name)?.url();
-        if !is_table_name(name) {
-            return Err(Error::invalid(format!(
-                "{name:?} cannot be a table's name. To write such a dataset, give its URL, '{url}'"
-            )));
-        }
         self.engine.writer().check(&url, caller)?;
+        if !is_table_name(name, caller) {
+            let cause = match name.split_once('/').filter(|(schema, _)| !caller.has_schema(schema)) {
+                Some((schema, _)) => no_schema(schema).message,
+                None => format!("{name:?} cannot be a table's name"),
+            };
+            return Err(Error::invalid(format!("{cause}. To write such a dataset, give its URL, '{url}'")));
+        }
         match existing {
             Some(_) if destination.if_not_exists => Ok(None),
             Some(named) if self.tables.is_defined(name) => {
@@ -175,13 +178,13 @@ impl Sql {
         if name.starts_with(SCRATCH_ROOT) {
             return Some(name.to_owned());
         }
-        let url = DatasetName::new(name).ok().filter(|_| is_table_name(name))?.url();
+        let url = DatasetName::new(name).ok().filter(|_| is_table_name(name, caller))?.url();
         let is_visible = !self.tables.spellings(name, caller).is_empty();
         if self.tables.is_defined(name) {
             // A caller without any right to the name is refused in the same words as for a free one.
             return (!is_visible && !caller.may_manage() && !caller.may_write(&url)).then_some(url);
         }
-        let found = self.tables.find(name, &Caller::everybody()).ok().flatten().map(|named| named.text);
+        let found = self.tables.find(name, &caller.unrestricted()).ok().flatten().map(|named| named.text);
         let found = found.filter(|url| url.starts_with(SCRATCH_ROOT) && (is_visible || caller.may_write(url)));
         found.or_else(|| (caller.may_write(&url) || !caller.may_manage()).then_some(url))
     }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flightcache_base::caller::Caller;
 use flightcache_datafusion::time_travel;
 use flightcache_guard::exempt;
 use flightcache_scratch::{DatasetName, Scratch};
@@ -15,7 +16,11 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
 /// Whether the dataset of this name is a table. Others are read by their URL: a name that could mean a catalog's table, or a table's
 /// earlier state, must not hide that.
-pub fn is_table_name(name: &str) -> bool {
+pub fn is_table_name(name: &str, caller: &Caller) -> bool {
+    is_plain_name(caller.split_schema(name).map_or(name, |(_, table)| table))
+}
+
+fn is_plain_name(name: &str) -> bool {
     !name.contains('/') && !CatalogTableName::is_name(name) && time_travel::split_name(name).1.is_none()
 }
 
@@ -30,17 +35,21 @@ impl Datasets {
         }
     }
 
-    /// The URL of the dataset that is the table of exactly this name.
+    /// The URL of the dataset of exactly this name, if that is a table, or would be one in a schema.
     pub(super) fn url(&self, name: &str) -> Option<String> {
-        let scratch = self.0.as_ref().filter(|_| is_table_name(name))?;
+        let scratch = self.0.as_ref().filter(|_| is_plain_name(name.split_once('/').map_or(name, |(_, table)| table)))?;
         let name = DatasetName::new(name).ok()?;
         exempt(|| scratch.schema_tag(&name)).map(|_| name.url())
     }
 
     /// The names and URLs of all that are tables.
-    pub(super) fn tables(&self) -> Vec<(String, String)> {
+    pub(super) fn tables(&self, caller: &Caller) -> Vec<(String, String)> {
         let names = self.0.as_ref().map(|scratch| exempt(|| scratch.names(""))).unwrap_or_default();
-        names.iter().filter(|name| is_table_name(name.as_str())).map(|name| (name.as_str().to_owned(), name.url())).collect()
+        names
+            .iter()
+            .filter(|name| is_table_name(name.as_str(), caller))
+            .map(|name| (name.as_str().to_owned(), name.url()))
+            .collect()
     }
 }
 

@@ -8,12 +8,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use datafusion::catalog::Session;
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchemaRef, Result, internal_err};
 use datafusion::execution::context::QueryPlanner;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{Expr, Extension, Limit, LogicalPlan, UserDefinedLogicalNode, UserDefinedLogicalNodeCore, lit};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
+use flightcache_dialect::walk::PlanWalks as _;
 
 use self::exec::{RepeatedExec, SharedRows};
 
@@ -25,6 +27,16 @@ pub fn mark_repeated(name: String, input: LogicalPlan) -> LogicalPlan {
 /// Marks a copy of a plan that is yet to be optimised. The limit stops conditions without columns, which the optimizer would move into one copy.
 pub(crate) fn repeat(name: String, input: LogicalPlan) -> LogicalPlan {
     LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(i64::MAX))), input: Arc::new(mark_repeated(name, input)) })
+}
+
+/// Gives the marked copies in a plan other names, before it becomes part of a plan that was analysed without it.
+pub fn prefix_repeated(plan: LogicalPlan, prefix: &str) -> Result<LogicalPlan> {
+    let renamed = plan.transform_up_with_subqueries_dyn(|node| {
+        let marked = if let LogicalPlan::Extension(marked) = &node { marked.node.as_any().downcast_ref() } else { None };
+        let Some(Repeated { name, input }) = marked else { return Ok(Transformed::no(node)) };
+        Ok(Transformed::yes(mark_repeated(format!("{prefix}{name}"), input.clone())))
+    });
+    Ok(renamed?.data)
 }
 
 /// Whether a plan is a result of [`repeat`].

@@ -9,6 +9,7 @@ use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::prelude::SessionConfig;
 
+pub(crate) use aggregates::is_total_cast;
 pub use aggregates::{AggregatePushdown, EagerAggregation, UnorderPercentiles};
 pub use reroute::Reroute;
 

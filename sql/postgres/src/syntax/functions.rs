@@ -25,7 +25,7 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     ("current_database current_catalog", 0, "$database"),
     ("current_schema", 0, "$schemas[1]"),
     ("current_schemas", 1, "CASE WHEN $1 THEN array_prepend('pg_catalog', $schemas) ELSE $schemas END"),
-    ("current_user current_role session_user user", 0, "current_setting('session_authorization')"),
+    ("current_user current_role session_user user", 0, "_current_user()"),
     ("pg_get_userbyid", 1, "CASE WHEN $1 IS NOT NULL THEN current_setting('session_authorization') END"),
     ("pg_backend_pid", 0, "current_setting('flightcache.backend_pid')::int"),
     ("version", 0, "'PostgreSQL ' || current_setting('server_version')"),

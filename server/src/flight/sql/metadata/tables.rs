@@ -13,7 +13,7 @@ use futures::StreamExt as _;
 
 use super::super::driver_types::driver_schema;
 use crate::access::Caller;
-use crate::sql::{CATALOG, SCHEMA, Sql, TableNames};
+use crate::sql::{CATALOG, SCHEMA, Sql, TableNames, name_in_schema};
 use crate::telemetry::log::excerpt;
 
 pub(super) const TABLE: &str = "TABLE";
@@ -28,7 +28,7 @@ pub(super) async fn table_names(sql: &Sql, catalog: Option<&str>, caller: &Calle
     let catalogs = sql.external_catalogs(caller);
     let is_external = catalog.is_none_or(|catalog| catalogs.names().iter().any(|name| name == catalog));
     let mut names = if is_external { catalogs.table_names().await } else { TableNames::new() };
-    names.insert(CATALOG.to_owned(), [(SCHEMA.to_owned(), sql.table_names(caller).into_iter().collect())].into());
+    names.insert(CATALOG.to_owned(), sql.tables_by_schema(caller));
     names
 }
 
@@ -87,7 +87,8 @@ fn matching(all: &TableNames, views: &BTreeSet<String>, command: &CommandGetTabl
     for (catalog, schemas) in all {
         for (schema, names) in schemas {
             for name in names {
-                let is_view = catalog == CATALOG && views.contains(name);
+                let is_view = catalog == CATALOG
+                    && views.contains(&if schema == SCHEMA { name.clone() } else { name_in_schema(schema, name) });
                 builder.append(catalog, schema, name, if is_view { VIEW } else { TABLE }, &Schema::empty())?;
             }
         }

@@ -160,7 +160,7 @@ fn is_total_operation(binary: &BinaryExpr, result: &DataType) -> bool {
     }
 }
 
-fn is_total_cast(from: &DataType, to: &DataType) -> bool {
+pub(crate) fn is_total_cast(from: &DataType, to: &DataType) -> bool {
     use DataType::{Date32, Decimal128, Dictionary, Timestamp};
     match (from, to) {
         _ if CastExpr::check_bigger_cast(to, from) => true,

@@ -151,7 +151,8 @@ impl Pushdown<'_> {
         let may_end_early = |enough: usize| estimator.as_ref().is_none_or(|known| known.most_groups(&over_table) > enough as f64);
         let hardly_reduces =
             |known: &Estimator<'_>| known.rows >= SMALL_REQUEST_ROWS && known.most_reduction(&over_table) < MIN_REDUCTION;
-        if self.enough_groups.is_some_and(may_end_early)
+        if scan.has_hidden_rows
+            || self.enough_groups.is_some_and(may_end_early)
             || estimator.as_ref().is_some_and(hardly_reduces)
             || (self.is_ordered && !is_known_to_reduce(&over_table, MIN_SORTED_REDUCTION))
         {

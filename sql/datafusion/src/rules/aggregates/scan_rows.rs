@@ -11,6 +11,7 @@ use datafusion::physical_plan::repartition::RepartitionExec;
 
 use super::expressions::inlined;
 use super::{Expr, Plan};
+use crate::barrier::BarrierExec;
 use crate::source::CachedSource;
 use crate::spread::cached_scan;
 
@@ -22,6 +23,8 @@ pub(super) struct ScanRows<'a> {
     pub(super) columns: Vec<Expr>,
     /// The filters above the scan, over the table's columns, lowest first.
     pub(super) filters: Vec<Expr>,
+    /// Some of those filters lie below a barrier, so the scan returns hidden rows.
+    pub(super) has_hidden_rows: bool,
 }
 
 impl<'a> ScanRows<'a> {
@@ -30,7 +33,7 @@ impl<'a> ScanRows<'a> {
         if let Some((config, source)) = cached_scan(&**plan) {
             let is_whole = config.limit.is_none() && source.aggregate.is_none();
             let columns = source.projection.source.expr_iter().collect();
-            return is_whole.then_some(Self { config, source, columns, filters: Vec::new() });
+            return is_whole.then_some(Self { config, source, columns, filters: Vec::new(), has_hidden_rows: false });
         }
         if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
             let rows = Self::of(projection.input())?;
@@ -44,6 +47,9 @@ impl<'a> ScanRows<'a> {
                 rows.columns = kept.iter().map(|&column| Arc::clone(&rows.columns[column])).collect();
             }
             return Some(rows);
+        }
+        if let Some(barrier) = plan.downcast_ref::<BarrierExec>() {
+            return Self::of(&barrier.input).map(|rows| Self { has_hidden_rows: !rows.filters.is_empty(), ..rows });
         }
         Self::of(passed_on(plan)?)
     }

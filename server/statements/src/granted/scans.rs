@@ -1,0 +1,209 @@
+//! Scans of a view that has an owner. Each becomes a statement, so it has the barrier and the limits of statements.
+//!
+//! A client's `DataFusion` sees the view as a table of one object, which has one row group and no statistics.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use arrow::array::AsArray as _;
+use arrow::datatypes::{DataType, Int64Type, Schema, SchemaRef};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result as PlanResult, Statistics, exec_err, plan_datafusion_err};
+use datafusion::execution::{FunctionRegistry as _, SessionState};
+use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
+use datafusion::logical_expr::{ColumnarValue, Expr, Volatility, create_udf};
+use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_datafusion::{predicate, schema, statistics, to_datafusion};
+use flightcache_dialect::walk::ExprWalks as _;
+use flightcache_engine::plan::StepBound;
+use flightcache_proto::action::{TableInfo, TableObject, TablePart, TableRequest};
+use flightcache_proto::predicate::{Predicate, VERSION};
+use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
+use flightcache_table::column_position;
+use futures::{StreamExt as _, TryStreamExt as _};
+
+use super::super::catalog::has_owner;
+use super::super::error::from_datafusion;
+use super::super::handle::Handle;
+use super::super::run::StatementStream;
+use super::super::session::Sql;
+
+/// The function that stands for a scan's predicate. It takes that in hexadecimal digits.
+const PREDICATE: &str = "_predicate";
+/// As for the filter of any other scan.
+const MAX_FILTER_BYTES: usize = 1 << 20;
+
+impl Sql {
+    /// The name of the view that a scan's table stands for, if that has an owner and the caller may see it. No I/O.
+    pub fn owned_view(&self, table: &str, caller: &Caller) -> Option<String> {
+        if table.contains("://") {
+            return None;
+        }
+        let mut keys: BTreeMap<String, String> = serde_json::from_str(table).unwrap_or_default();
+        let name = keys.remove("url").filter(|_| keys.is_empty());
+        let named = self.tables.find(name.as_deref().unwrap_or(table), caller).ok()??;
+        has_owner(&named.text).then_some(named.name)
+    }
+
+    /// The schema of a scan of a view.
+    pub async fn view_scan_schema(
+        self: &Arc<Self>,
+        scan: &ScanRequest,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<SchemaRef> {
+        let schema = self.prepare(self.statement_of(scan, caller).await?, false, caller, meter).await?.schema;
+        Ok(if has_no_columns(scan) { Arc::new(Schema::empty()) } else { schema })
+    }
+
+    pub async fn scan_view(
+        self: &Arc<Self>,
+        scan: &ScanRequest,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<StatementStream> {
+        let mut rows = self.run(self.statement_of(scan, caller).await?, caller, meter).await?;
+        if has_no_columns(scan) {
+            rows.schema = Arc::new(Schema::empty());
+            rows.batches = rows.batches.map(|batch| batch?.project(&[]).map_err(|e| Error::internal(e.to_string()))).boxed();
+        }
+        Ok(rows)
+    }
+
+    /// A view as the action `flightcache.table` describes tables. Clients take its number of rows for exact, so the rows are counted.
+    pub async fn describe_view(
+        self: &Arc<Self>,
+        request: TableRequest,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<TableInfo> {
+        let columns = self.table_schema(&request.url, caller).await?;
+        let mut objects = Vec::new();
+        if request.part != Some(TablePart::Schema) {
+            let count = Handle::of(format!("SELECT count(*) FROM {}", quoted(&request.url)));
+            let counted: Vec<_> = self.run(count, caller, meter).await?.batches.try_collect().await?;
+            let rows = counted.iter().flat_map(|batch| batch.column(0).as_primitive::<Int64Type>().values()).sum::<i64>() as u64;
+            let width = columns.fields().iter().map(|field| schema::fixed_bytes(field.data_type())).sum::<u64>();
+            let row_groups = vec![(rows, rows.saturating_mul(width))];
+            let columns = columns.fields().len() as u64;
+            objects.push(TableObject {
+                url: request.url,
+                bytes: 1,
+                row_groups,
+                offsets: vec![0],
+                columns,
+                ..TableObject::default()
+            });
+        }
+        let unknown = vec![Statistics::new_unknown(&columns); objects.len()];
+        Ok(TableInfo {
+            predicate_version: VERSION,
+            schema: schema::write(&columns),
+            objects_total: objects.len() as u64,
+            statistics: statistics::write(&columns, &unknown).map_err(|error| from_datafusion(&error))?,
+            objects,
+            ..TableInfo::default()
+        })
+    }
+
+    async fn statement_of(&self, scan: &ScanRequest, caller: &Caller) -> Result<Handle> {
+        let view = &scan.url;
+        if scan.rows.is_some() || scan.aggregation.is_some() {
+            let message = format!("{view:?} is a view: a scan of it takes neither row numbers nor an aggregation");
+            return Err(Error::new(ErrorKind::Unsupported, message));
+        }
+        let columns = match scan.columns.as_deref() {
+            None => "*".to_owned(),
+            Some([]) => "1".to_owned(),
+            Some(names) => {
+                let schema = self.table_schema(view, caller).await?;
+                let spelled = |name: &String| match column_position(schema.fields(), name) {
+                    Some(at) => Ok(quoted(schema.field(at).name())),
+                    None => Err(Error::new(ErrorKind::NotFound, format!("view {view:?} has no column {name:?}"))),
+                };
+                names.iter().map(spelled).collect::<Result<Vec<_>>>()?.join(", ")
+            }
+        };
+        let mut sql = format!("SELECT {columns} FROM {} WHERE true", quoted(view));
+        if let Some(filter) = &scan.filter {
+            check_enclosed(filter)?;
+            // The filter may end in a comment.
+            let _ = write!(sql, " AND ({filter}\n)");
+        }
+        if let Some(bytes) = &scan.predicate {
+            // A server may skip hints.
+            let exact = Predicate { hints: Vec::new(), ..Predicate::parse(bytes)? }.to_bytes();
+            let _ = write!(sql, " AND {PREDICATE}('");
+            for byte in exact {
+                let _ = write!(sql, "{byte:02x}");
+            }
+            sql.push_str("')");
+        }
+        if let Some(limit) = scan.limit {
+            let _ = write!(sql, " LIMIT {}", limit.min(i64::MAX as u64));
+        }
+        Ok(Handle::of(sql))
+    }
+}
+
+fn has_no_columns(scan: &ScanRequest) -> bool {
+    scan.columns.as_ref().is_some_and(Vec::is_empty)
+}
+
+fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// Refuses a filter that would not stay within the parentheses around it.
+fn check_enclosed(filter: &str) -> Result<()> {
+    if filter.len() > MAX_FILTER_BYTES {
+        return Err(Error::invalid(format!("filter of {} bytes; at most {MAX_FILTER_BYTES} are read", filter.len())));
+    }
+    let tokens = Tokenizer::new(&GenericDialect {}, filter).tokenize().map_err(|e| Error::invalid(format!("filter: {e}")))?;
+    let depth = tokens.iter().try_fold(0_usize, |depth, token| match token {
+        Token::LParen => Some(depth + 1),
+        Token::RParen => depth.checked_sub(1),
+        _ => Some(depth),
+    });
+    if depth == Some(0) { Ok(()) } else { Err(Error::invalid("filter: its parentheses do not match")) }
+}
+
+pub(crate) fn register(state: &mut SessionState) -> PlanResult<()> {
+    let unread = |_: &[ColumnarValue]| exec_err!("{PREDICATE} was not read");
+    let function = create_udf(PREDICATE, vec![DataType::Utf8], DataType::Boolean, Volatility::Immutable, Arc::new(unread));
+    state.register_udf(Arc::new(function))?;
+    state.register_function_rewrite(Arc::new(ReadPredicates))
+}
+
+/// Replaces a call of [`PREDICATE`] by the expression that it holds.
+#[derive(Debug)]
+struct ReadPredicates;
+
+impl FunctionRewrite for ReadPredicates {
+    fn name(&self) -> &'static str {
+        "read_predicates"
+    }
+
+    fn rewrite(&self, expr: Expr, schema: &DFSchema, options: &ConfigOptions) -> PlanResult<Transformed<Expr>> {
+        let digits = match &expr {
+            Expr::ScalarFunction(call) if call.name() == PREDICATE => {
+                call.args.first().and_then(|text| text.as_literal()?.try_as_str()?)
+            }
+            _ => return Ok(Transformed::no(expr)),
+        };
+        let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
+        let bytes: Option<Vec<u8>> = digits.and_then(|digits| digits.as_bytes().chunks(2).map(byte).collect());
+        let bytes = bytes.ok_or_else(|| plan_datafusion_err!("{PREDICATE} takes hexadecimal digits"))?;
+        let read = Predicate::parse(&bytes).and_then(|parsed| predicate::read(&parsed)).map_err(to_datafusion)?;
+        let bound = read.transform_up_dyn(|part| match part {
+            Expr::Column(column) => Ok(Transformed::yes(schema.qualified_field_with_unqualified_name(&column.name)?.into())),
+            other => StepBound.rewrite(other, schema, options),
+        });
+        Ok(Transformed::yes(bound?.data))
+    }
+}

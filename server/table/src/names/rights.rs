@@ -1,0 +1,104 @@
+//! Which names a caller may see, and which URLs it needs for them.
+
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+
+use flightcache_base::caller::Caller;
+use flightcache_proto::write::SCRATCH_ROOT;
+use flightcache_proto::{Error, ErrorKind, Result};
+
+use super::super::definition::TableDefinition;
+use super::super::view::{Grants, ViewDefinition};
+use super::{NameKind, Origin, TableRegistry};
+
+/// The name under which the registry has a table or view of a writer's schema. It is also the name of the table's dataset.
+pub fn name_in_schema(schema: &str, table: &str) -> String {
+    format!("{schema}/{table}")
+}
+
+/// Whether a name is in a schema that the caller may write.
+pub fn is_in_own_schema(name: &str, caller: &Caller) -> bool {
+    caller.split_schema(name).is_some_and(|(schema, _)| caller.may_write(&format!("{SCRATCH_ROOT}{schema}/")))
+}
+
+fn is_granted(text: &str, caller: &Caller) -> bool {
+    ViewDefinition::is_view(text)
+        && ViewDefinition::parse(text).is_ok_and(|view| view.grants.is_some_and(|to| to.include(caller)))
+}
+
+impl TableRegistry {
+    /// Whether a caller knows of a name. A writer knows its own schema, even what it may not read there.
+    pub(super) fn may_see(&self, name: &str, text: &str, caller: &Caller) -> bool {
+        let Some((schema, _)) =
+            caller.split_schema(name).filter(|_| ViewDefinition::is_view(text) || text.starts_with(SCRATCH_ROOT))
+        else {
+            return self.may_read_tables(text, caller) || is_granted(text, caller);
+        };
+        let may_enter =
+            !ViewDefinition::is_view(text) || caller.may_manage() || caller.may_read(&format!("{SCRATCH_ROOT}{schema}/"));
+        is_in_own_schema(name, caller) || is_granted(text, caller) || (may_enter && self.may_read_tables(text, caller))
+    }
+
+    /// Whether a caller may read a table, or all that a view names. A view below it counts with its tables, unless it is granted.
+    pub fn may_read_tables(&self, text: &str, caller: &Caller) -> bool {
+        if NameKind::of(text) == NameKind::Table {
+            return TableDefinition::may_read(text, caller);
+        }
+        let needs_no_urls = |name: &str, text: Option<&str>| match name.strip_prefix(ViewDefinition::OF_CATALOG) {
+            Some(name) => TableDefinition::may_read(name, caller),
+            None => text.is_some_and(|text| is_granted(text, caller)),
+        };
+        self.urls_except(text, &needs_no_urls).is_ok_and(|urls| urls.iter().all(|url| TableDefinition::may_read(url, caller)))
+    }
+
+    /// The URLs that a definition reads, through views at any depth. A name that is gone counts with the URLs that it had, so a broken view
+    /// keeps its readers and gains none. No I/O.
+    pub fn urls_of(&self, text: &str) -> Result<BTreeSet<String>> {
+        self.urls_except(text, &|_, _| false)
+    }
+
+    /// `is_left_out` gets each name, and its definition's text if it has one.
+    fn urls_except(&self, text: &str, is_left_out: &dyn Fn(&str, Option<&str>) -> bool) -> Result<BTreeSet<String>> {
+        let configured = self.configured();
+        let created = self.created();
+        let mut urls = BTreeSet::new();
+        let mut visited = HashSet::new();
+        let mut pending = vec![text];
+        while let Some(text) = pending.pop() {
+            if NameKind::of(text) == NameKind::Table {
+                urls.insert(TableDefinition::parse(text)?.url().to_owned());
+                continue;
+            }
+            let view = ViewDefinition::parse(text)?;
+            urls.extend(view.urls);
+            for (name, former_urls) in view.names {
+                match configured.get(&name).map(String::as_str).or_else(|| created.text(&name)) {
+                    text if is_left_out(&name, text) => {}
+                    Some(text) => pending.extend(visited.insert(name).then_some(text)),
+                    None => urls.extend(former_urls.into_iter().chain(self.datasets.url(&name))),
+                }
+            }
+        }
+        Ok(urls)
+    }
+
+    /// Replaces the owner and the readers of a view, atomically on this node. Returns the view's new text.
+    pub async fn change_grants(
+        self: &Arc<Self>,
+        name: &str,
+        changed: impl FnOnce(Option<Grants>) -> Result<Option<Grants>>,
+    ) -> Result<String> {
+        let mut text = String::new();
+        self.change(Origin::Statement, |records| {
+            let known = records.text(name).ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no view {name:?}")))?;
+            let mut view = ViewDefinition::parse(known)?;
+            view.grants = changed(view.grants)?;
+            text = view.to_text()?;
+            // Also if nothing has changed here: a REVOKE has to win over a GRANT that this node has yet to hear of.
+            records.write(name, Some(&text));
+            Ok(())
+        })
+        .await?;
+        Ok(text)
+    }
+}
