@@ -141,8 +141,8 @@ class User:
 class Team:
     """The servers of one lake. Each user has a token of its name, and a role of its name."""
 
-    def __init__(self, directory, nodes, flags, settings):
-        self.directory, self.settings = directory, settings
+    def __init__(self, directory, orders, nodes, flags, settings):
+        self.directory, self.orders, self.settings = directory, orders, settings
         self.lake = f"file://{directory}/lake/"
         self.roles = {name: {"name": name, "tokens": {name: digest_of(f"fct_{name}")}} for name in USERS}
         self.roles["admin"] |= {"read": [self.lake], "manage": True}
@@ -194,8 +194,8 @@ class Team:
 @contextlib.contextmanager
 def team(directory, *flags, nodes=1, seed=1, hidden_seed=2, **settings):
     """Servers on which `VIEWS` are granted to both tenants."""
-    started = Team(directory, nodes, flags, settings)
-    started.orders = write_lake(directory / "lake", seed, hidden_seed)
+    orders = write_lake(directory / "lake", seed, hidden_seed)
+    started = Team(directory, orders, nodes, flags, settings)
     try:
         started.start()
         for name, query in VIEWS.items():

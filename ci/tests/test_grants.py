@@ -10,6 +10,7 @@ import pyarrow.flight as flight
 import pyarrow.parquet as pq
 import pytest
 from conftest import ROOT
+from deltalake import write_deltalake
 from doors import until
 from guarded import field
 from issuer import Issuer
@@ -96,6 +97,23 @@ def test_a_comparison_of_days_passes_as_bounds(lake):
     query = """SELECT count(*) FROM times WHERE "at"::DATE {} '1969-12-31'"""
     assert [acme.rows(query.format(op))[0][0] for op in ("=", "<", "<=", ">", ">=", "<>")] == [24, 6, 30, 30, 54, 36]
     assert "partial_filters" in acme.rows("EXPLAIN " + query.format("="))[0][1]
+
+
+def test_a_view_hides_the_partitions_and_versions_of_a_delta_table(lake):
+    def append(tenant, code):
+        row = pa.table({"tenant": [tenant], "code": [code], "id": [0]})
+        write_deltalake(lake.directory / "lake/log", row, mode="append", partition_by=["tenant", "code"])
+
+    append("acme", "1")
+    append("globex", "secret")
+    lake.grant("logged", f"SELECT code FROM '{lake.lake}log/' WHERE has_role(tenant)")
+    acme = lake.user("acme")
+    sql = "SELECT sum(a.code::INT) FROM logged a JOIN logged b USING (code) WHERE a.code::INT > 0"
+    assert [acme.rows(sql) for _ in range(3)] == [[(1,)]] * 3
+    append("acme", "2")
+    until(lambda: acme.rows(sql) == [(3,)], "a reused answer ends with its snapshot")
+    assert "has no versions" in acme.refusal("SELECT * FROM logged VERSION AS OF 0")
+    assert "is a view" in acme.refusal({"url": "logged", "version": "0"})
 
 
 def test_errors_and_statistics_go_to_the_operator_only(lake):

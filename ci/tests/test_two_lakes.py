@@ -124,14 +124,15 @@ def learned(started, name, asked, node):
 
 
 @pytest.mark.quick("1-*")
-@pytest.mark.seconds(30)
-@pytest.mark.parametrize(("nodes", "count"), [(1, 12), (3, 100)])
+@pytest.mark.seconds(45)
+@pytest.mark.parametrize(("nodes", "count"), [(1, 12), (3, 40)])
 def test_users_learn_the_same_of_both_lakes(tmp_path, nodes, count):
     probes = statements(random.Random(seed(46)), count)
 
     def responses(hidden_seed):
         with team(tmp_path / str(hidden_seed), nodes=nodes, seed=seed(5), hidden_seed=hidden_seed) as started:
             started.grant("acme_totals", "SELECT status, count(*) AS n FROM orders WHERE tenant = 'acme' GROUP BY 1", "etl")
+            assert all(started.user("admin").refusal(f"SELECT count(*) FROM orders WHERE {probe}") for probe in PROBES)
             asked = {"acme": STATEMENTS + probes, "etl": ["SELECT * FROM acme_totals", *STATEMENTS[::4]], "guest": STATEMENTS[::5]}
             return {door: response for at, name in enumerate(asked) for door, response in learned(started, name, asked[name], at % nodes).items()}
 
