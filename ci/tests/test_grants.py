@@ -28,7 +28,8 @@ def issuer(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def lake(tmp_path_factory, issuer):
-    with team(tmp_path_factory.mktemp("grants"), "--scratch-capacity", "16MiB", issuer=issuer.url, audience="flightcache") as started:
+    flags = ("--scratch-capacity", "16MiB", "--freshness", "always")
+    with team(tmp_path_factory.mktemp("grants"), *flags, issuer=issuer.url, audience="flightcache") as started:
         yield started
 
 
@@ -111,7 +112,7 @@ def test_a_view_hides_the_partitions_and_versions_of_a_delta_table(lake):
     sql = "SELECT sum(a.code::INT) FROM logged a JOIN logged b USING (code) WHERE a.code::INT > 0"
     assert [acme.rows(sql) for _ in range(3)] == [[(1,)]] * 3
     append("acme", "2")
-    until(lambda: acme.rows(sql) == [(3,)], "a reused answer ends with its snapshot")
+    assert acme.rows(sql) == [(3,)]
     assert "has no versions" in acme.refusal("SELECT * FROM logged VERSION AS OF 0")
     assert "is a view" in acme.refusal({"url": "logged", "version": "0"})
 
