@@ -112,6 +112,16 @@ def test_datasets(browser, page, request):
     assert not text(browser, "#scratch")
 
 
+def test_warm_rules(browser, page, request):
+    server, url = page
+    server.act("warm_rules", {"follow": {"table": url, "name": "<i>panel</i>", "columns": ["id"], "pin": True}})
+    request.addfinalizer(lambda: server.act("warm_rules", {"unfollow": "<i>panel</i>"}))
+    wait(browser, lambda: server.act("warm_rules")[0][0]["state"] == "warm")
+    browser.get(f"{server.admin}/")
+    row = text(browser, "#warm-rules tbody tr")
+    assert re.fullmatch(rf"warm <i>panel</i> id of {re.escape(url)} 30s \S+ m?s( \S+ KiB){{3}}( 0 B){{3}}", row), row
+
+
 class FailingStore(bucket.Handler):
     """Refuses all below `closed/`, and everything while it `is_down`."""
 

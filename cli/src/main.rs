@@ -18,6 +18,7 @@ mod table;
 mod table_info;
 mod terminal;
 mod token;
+mod warm;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -34,8 +35,6 @@ use flightcache::{Client, ConnectOptions, Error, ErrorKind, Populate, Result, Sc
 #[cfg(not(doc))]
 use flightcache_allocator as _;
 use flightcache_server::settings::Flags;
-use futures::StreamExt as _;
-use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::output::{Format, Target};
 use crate::terminal::{print_error, print_exact, print_json, print_line, print_note};
@@ -162,11 +161,8 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Load into the cache.
-    Warm {
-        #[command(flatten)]
-        scan: ScanArgs,
-    },
+    /// Load into the cache, once or by a rule that follows the table.
+    Warm(Box<warm::WarmArgs>),
     /// Forget an object, a prefix or a glob; an Iceberg or Delta table in all its versions.
     Evict {
         #[command(flatten)]
@@ -421,7 +417,7 @@ async fn command(client: &Client, command: Command) -> Result<()> {
             let stats = client.stats().await?;
             if json { print_json(&stats) } else { show::stats(&stats) }
         }
-        Command::Warm { scan } => warm(client, scan.request()).await,
+        Command::Warm(args) => warm::run(client, *args).await,
         Command::Evict { table, json } => {
             let url = table.url.clone();
             let evicted = client.evict(&table.text()).await?;
@@ -460,31 +456,6 @@ async fn command(client: &Client, command: Command) -> Result<()> {
     }
 }
 
-async fn warm(client: &Client, request: ScanRequest) -> Result<()> {
-    let bar = ProgressBar::new(0);
-    if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos}/{len} row groups  {msg}  {elapsed}") {
-        bar.set_style(style);
-    }
-    let mut last = None;
-    let mut progress = Box::pin(client.warm(&request).await?);
-    while let Some(step) = progress.next().await {
-        let step = step?;
-        bar.set_length(step.row_groups_total);
-        bar.set_position(step.row_groups_done);
-        bar.set_message(bytesize::ByteSize(step.store_bytes).to_string());
-        last = Some(step);
-    }
-    bar.finish_and_clear();
-    let done = last.ok_or_else(|| Error::internal("the server said nothing"))?;
-    print_line(&format!(
-        "{} row groups: {} chunks were resident, {} loaded ({} read)",
-        done.row_groups_done,
-        done.chunks_hit,
-        done.chunks_missed,
-        bytesize::ByteSize(done.store_bytes)
-    ))
-}
-
 #[cfg(test)]
 mod tests {
     use clap::error::ErrorKind::{ArgumentConflict, DisplayVersion};
@@ -494,7 +465,8 @@ mod tests {
     fn table_of(arguments: &[&str]) -> Result<String, clap::error::ErrorKind> {
         let arguments = std::iter::once(&"flightcache").chain(arguments);
         match Cli::try_parse_from(arguments).map_err(|error| error.kind())?.command {
-            Command::Get { scan, .. } | Command::Warm { scan } => Ok(scan.request().url),
+            Command::Get { scan, .. } => Ok(scan.request().url),
+            Command::Warm(args) => Ok(args.scan.request().url),
             Command::Info { table, .. } | Command::Evict { table, .. } => Ok(table.text()),
             _ => panic!("the command names no table"),
         }

@@ -54,6 +54,7 @@ pub mod routes;
 pub mod scan;
 mod share;
 mod sql;
+mod warm;
 
 pub use client::Client;
 pub use connect::{ConnectOptions, Credentials};

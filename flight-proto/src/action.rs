@@ -10,6 +10,7 @@ mod statements;
 mod stats;
 mod table;
 mod url;
+mod warm;
 
 pub use self::cache::{Evicted, SetCapacityRequest, WarmProgress};
 pub use self::cluster::{DrainRequest, SlotMapAnswer, SlotMapRequest};
@@ -21,6 +22,7 @@ pub use self::statements::{PassedOn, StatementInfo, StatementsRequest};
 pub use self::stats::Stats;
 pub use self::table::{Bounds, BoundsRequest, SortedBy, TableInfo, TableInfoPart, TableObject, TablePart, TableRequest};
 pub use self::url::UrlRequest;
+pub use self::warm::{MAX_WARM_RULES, WarmFigures, WarmRule, WarmRuleStatus, WarmRulesRequest};
 pub use crate::column_info::ColumnInfo;
 
 /// Server-wide figures → [`Stats`].
@@ -31,6 +33,10 @@ pub const SLOT_MAP: &str = "flightcache.slot_map";
 pub const INFO: &str = "flightcache.info";
 /// [`crate::ScanRequest`] → a stream of [`WarmProgress`].
 pub const WARM: &str = "flightcache.warm";
+/// Nothing, or a [`WarmRulesRequest`] → [`WarmRuleStatus`]es, as one list.
+pub const WARM_RULES: &str = "flightcache.warm_rules";
+/// From one server to another, about the tables that warm rules follow.
+pub const WARMING: &str = "flightcache.warming";
 /// [`UrlRequest`] or [`TableRequest`] → [`TableInfo`], then [`TableInfoPart`] for as long as there are any.
 pub const TABLE: &str = "flightcache.table";
 /// Nothing, or a [`SourcesRequest`] → [`SourcesInfo`]: the sources, and what programs may ask of them.
@@ -64,7 +70,7 @@ pub const WRITTEN: &str = "flightcache.written";
 pub const SCRATCH: &str = "flightcache.scratch";
 
 /// Every action with one line for `ListActions`.
-pub const ALL: [(&str, &str); 19] = [
+pub const ALL: [(&str, &str); 21] = [
     (STATS, "Server-wide figures. In: nothing. Out: JSON."),
     (
         SLOT_MAP,
@@ -88,6 +94,11 @@ pub const ALL: [(&str, &str); 19] = [
     ),
     (BOUNDS, "Least and greatest values of a column, by row group. In: {\"url\", \"column\"} of one object. Out: JSON."),
     (WARM, "Load columns into the cache. In: a scan as JSON. Out: a stream of JSON progress."),
+    (
+        WARM_RULES,
+        "The rules that keep tables warm. In: nothing, {\"follow\": {\"table\", \"columns\", \"filter\", \"every\", \"pin\", \"name\"}} or {\"unfollow\": name}. Out: JSON.",
+    ),
+    (WARMING, "Between servers: the files that a warm rule keeps, and how much of them is cached."),
     (EVICT, "Forget an object, prefix or glob, on all nodes. In: {\"url\"}. Out: JSON."),
     (SET_CAPACITY, "Change the cache's capacity. In: {\"capacity_bytes\"}. Out: the new figures as JSON."),
     (

@@ -1,13 +1,13 @@
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import date, timedelta
 from os import PathLike
-from typing import Literal, Protocol, final, type_check_only
+from typing import Literal, Protocol, final, overload, type_check_only
 
 import pandas
 import polars
 import pyarrow
 
-from .answers import Deleted, Evicted, ListEntry, ObjectInfo, Stats, WarmProgress, Written
+from .answers import Deleted, Evicted, ListEntry, ObjectInfo, Stats, WarmProgress, WarmRule, Written
 from .dataset import Dataset
 
 __all__ = ["Batches", "Cache", "Rows", "Table", "connect"]
@@ -189,6 +189,7 @@ class Cache:
         timestamp: str | date | None = None,
     ) -> list[bytes]: ...
     def _read_share(self, share: bytes) -> Batches: ...
+    @overload
     def warm(
         self,
         url: str,
@@ -199,11 +200,38 @@ class Cache:
         progress: bool | Callable[[WarmProgress], object] | None = None,
         version: int | str | None = None,
         timestamp: str | date | None = None,
+        follow: Literal[False] = False,
     ) -> WarmProgress:
         """Loads what a scan reads into the cache.
 
         ``progress`` is a function that gets each step, or whether there is a bar (by tqdm); by default in terminals and notebooks.
         """
+
+    @overload
+    def warm(
+        self,
+        url: str,
+        *,
+        columns: Iterable[str] | None = None,
+        filter: str | None = None,
+        version: int | str | None = None,
+        timestamp: str | date | None = None,
+        follow: Literal[True],
+        pin: bool = False,
+        every: str | float | timedelta | None = None,
+        name: str | None = None,
+    ) -> WarmRule:
+        """Creates a rule by which the cluster keeps a table warm, and returns without waiting for it.
+
+        The table is listed ``every`` 30 seconds by default. With ``pin``, other work cannot evict its chunks. The rule replaces a created one of
+        the same ``name``, which is by default ``url``.
+        """
+
+    def warm_rules(self) -> list[WarmRule]:
+        """The rules on tables that you may read: what is cached of each, how far behind it is, and its error."""
+
+    def unfollow(self, name: str) -> None:
+        """Removes a created warm rule, and its pins."""
 
     def info(
         self,

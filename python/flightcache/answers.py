@@ -104,6 +104,48 @@ class ListEntry(_ListEntry, total=False):
     """The owner, expiry and health of a scratch dataset."""
 
 
+class _WarmRule(TypedDict):
+    name: str
+    """The rule's name, by default that of its table."""
+    table: str
+    """A table's name or URL."""
+    every: str
+    """The time between two listings of the table."""
+    pin: bool
+    """Whether other work cannot evict its chunks."""
+    is_configured: bool
+    """It comes from a configuration file."""
+    state: Literal["warm", "loading", "partial", "failing"]
+    """``partial`` if some data does not fit."""
+    leader: str | None
+    """The node that lists the table."""
+    wanted_bytes: int
+    """All that the rule selects, in its cached form."""
+    resident_bytes: int
+    """In memory."""
+    pinned_bytes: int
+    """Pinned in memory."""
+    disk_bytes: int
+    """On local disks."""
+    pending_bytes: int
+    """Still to be loaded."""
+    unfit_bytes: int
+    """The oldest data, for which neither memory nor disk has room."""
+    behind_ms: int | None
+    """The age of the newest listing that is loaded as far as it fits."""
+    error: str | None
+    """Why the last turn failed."""
+
+
+class WarmRule(_WarmRule, total=False):
+    """A rule that keeps a table warm, with the figures of all nodes."""
+
+    columns: list[str]
+    """Absent for all."""
+    filter: str
+    """Absent for all rows."""
+
+
 class WarmProgress(TypedDict):
     """How far warming is."""
 

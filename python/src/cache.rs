@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
-use flightcache::action::TablePart;
+use flightcache::action::{TablePart, WarmRule};
 use flightcache::{Client, ConnectOptions, Error, Populate, ScanBuilder, ScanRequest, SpanContext, Transfer};
 use futures::{StreamExt as _, TryStreamExt as _};
 use pyo3::prelude::*;
@@ -12,7 +12,7 @@ use pyo3::types::{PyBytes, PyTuple};
 use crate::engine::Engine;
 use crate::errors::{exception, of_query};
 use crate::parameters::parameters;
-use crate::put::{PutArguments, put};
+use crate::put::{PutArguments, duration_text, put};
 use crate::rows::{Batches, Rows};
 use crate::runtime::{ProcessRuntime, objects};
 use crate::table::Table;
@@ -337,8 +337,11 @@ impl Cache {
         objects(py, &entries)
     }
 
-    /// Loads what a scan reads into the cache.
-    #[pyo3(signature = (url, *, columns = None, filter = None, limit = None, progress = None, version = None, timestamp = None))]
+    /// Loads what a scan reads into the cache, or with `follow` creates a rule that keeps it there.
+    #[pyo3(signature = (
+        url, *, columns = None, filter = None, limit = None, progress = None, version = None, timestamp = None, follow = false, pin = false,
+        every = None, name = None
+    ))]
     #[allow(clippy::too_many_arguments)]
     fn warm<'py>(
         &self,
@@ -350,8 +353,23 @@ impl Cache {
         progress: Option<Bound<'py, PyAny>>,
         version: Option<Bound<'_, PyAny>>,
         timestamp: Option<Bound<'_, PyAny>>,
+        follow: bool,
+        pin: bool,
+        every: Option<Bound<'_, PyAny>>,
+        name: Option<String>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let client = self.client(py)?;
+        if follow && limit.is_none() {
+            let mut rule = WarmRule { columns, filter, pin, ..WarmRule::new(table_text(url, version, timestamp)?) };
+            rule.name = name.unwrap_or_default();
+            if let Some(every) = every {
+                rule.every = WarmRule::parse_every(&duration_text("every", &every)?).map_err(|e| exception(py, &e))?;
+            }
+            return objects(py, &self.home.wait(py, client.follow(rule))?);
+        }
+        if follow || pin || every.is_some() || name.is_some() {
+            return Err(exception(py, &Error::invalid("pin, every and name need follow=True, which takes no limit")));
+        }
         let arguments = ScanArguments { columns, filter, limit, populate: true, ..ScanArguments::default() };
         let request: ScanRequest = builder(&client, table_text(url, version, timestamp)?, arguments).request().clone();
         let report = py.import("flightcache.progress")?.call_method1("Report", (progress, url))?;
@@ -367,6 +385,16 @@ impl Cache {
         })();
         report.call_method0("close")?;
         told
+    }
+
+    /// The rules that keep tables warm.
+    fn warm_rules<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        objects(py, &self.home.wait(py, self.client(py)?.warm_rules())?)
+    }
+
+    /// Removes a created warm rule.
+    fn unfollow(&self, py: Python<'_>, name: &str) -> PyResult<()> {
+        self.home.wait(py, self.client(py)?.unfollow(name)).map(drop)
     }
 
     /// What a URL holds, object by object, and what of it is resident.

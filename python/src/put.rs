@@ -36,21 +36,22 @@ impl PutArguments {
         let refused = |error: Error| exception(py, &error);
         Ok(Self {
             mode: mode.parse().map_err(refused)?,
-            ttl: ttl.map(|ttl| parse_ttl(&ttl_text(&ttl)?).map_err(refused)).transpose()?,
+            ttl: ttl.map(|ttl| parse_ttl(&duration_text("ttl", &ttl)?).map_err(refused)).transpose()?,
             redundancy: redundancy.map(|redundancy| redundancy.to_string().parse()).transpose().map_err(refused)?,
             token,
         })
     }
 }
 
-fn ttl_text(ttl: &Bound<'_, PyAny>) -> PyResult<String> {
-    if ttl.is_instance(&ttl.py().import("datetime")?.getattr("timedelta")?)? {
-        return Ok(ttl.call_method0("total_seconds")?.to_string());
+/// The text of the duration that is given as the argument `name`.
+pub(crate) fn duration_text(name: &str, given: &Bound<'_, PyAny>) -> PyResult<String> {
+    if given.is_instance(&given.py().import("datetime")?.getattr("timedelta")?)? {
+        return Ok(given.call_method0("total_seconds")?.to_string());
     }
-    if ttl.is_instance_of::<PyString>() || ttl.extract::<f64>().is_ok() {
-        return Ok(ttl.to_string());
+    if given.is_instance_of::<PyString>() || given.extract::<f64>().is_ok() {
+        return Ok(given.to_string());
     }
-    Err(PyTypeError::new_err(format!("ttl is a str, a number of seconds or a timedelta, not {}", ttl.get_type().name()?)))
+    Err(PyTypeError::new_err(format!("{name} is a str, a number of seconds or a timedelta, not {}", given.get_type().name()?)))
 }
 
 pub(crate) fn put(

@@ -206,6 +206,17 @@ def test_what_a_bar_raises_ends_the_work(cache, url):
         cache.warm(url, progress=fail)
 
 
+def test_warm_rules(cache, url):
+    rule = cache.warm(url, columns=["id"], filter="id > 0", follow=True, pin=True, every=90, name="ids")
+    assert set(rule) == set(answers.WarmRule.__annotations__)
+    assert [(each["name"], each["every"], each["pin"]) for each in cache.warm_rules()] == [("ids", "1m 30s", True)]
+    cache.unfollow("ids")
+    assert cache.warm_rules() == []
+    for arguments in ({"pin": True}, {"follow": True, "limit": 1}, {"follow": True, "every": "soon"}):
+        with pytest.raises(flightcache.InvalidRequest):
+            cache.warm(url, **arguments)
+
+
 def test_rows_by_number_and_how_they_come(server, s3, table):
     url = s3.put("python/numbers.parquet", parquet(table.select(["id", "text"]), row_group_size=9_000))
     with flightcache.connect(server.uri) as cache:

@@ -75,8 +75,8 @@ impl Readiness {
     }
 
     /// Returns once the server is ready.
-    pub(crate) async fn wait(&self) {
-        self.became_ready.cancelled().await;
+    pub(crate) fn wait(&self) -> impl Future<Output = ()> + use<> {
+        self.became_ready.clone().cancelled_owned()
     }
 
     /// Reports that the server is not ready, for good.

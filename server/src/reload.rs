@@ -1,7 +1,7 @@
 //! Reloads the configuration of a running server, and publishes the result in the metrics and in the cluster's profile.
 //!
-//! `[access]` and its files are polled, so that a revoked token ends without a signal. `[tables]` is not: a poll could read a half-written
-//! file, which would be valid and have no tables. It waits for SIGHUP, or for the atomic swap of a link by which Kubernetes replaces a file.
+//! `[access]` and its files are polled, so that a revoked token ends without a signal. `[tables]` and `[[warm]]` are not: a poll could read a half-written
+//! file, which would be valid and have no tables. They wait for SIGHUP, or for the atomic swap of a link by which Kubernetes replaces a file.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use flightcache_proto::{Error, Result};
 
 use crate::access::{Access, LastFailure, Trigger, Triggers};
-use crate::settings::{Settings, tables_in};
+use crate::settings::{Settings, tables_in, warm_rules_in};
 use crate::sql::Sql;
 
 /// Lists the settings that nodes compare.
@@ -52,7 +52,7 @@ impl Reloader {
         loop {
             let trigger = triggers.next().await;
             if trigger == Trigger::Hangup {
-                tracing::info!("reloading [access] and [tables]; other settings need a restart");
+                tracing::info!("reloading [access], [tables] and [[warm]]; other settings need a restart");
             }
             let mut has_changed = self.access.reload(trigger, &mut access_failure).await;
             let target = self.link_target().await;
@@ -80,15 +80,21 @@ impl Reloader {
         tokio::task::spawn_blocking(resolve).await.ok()?
     }
 
-    /// Returns whether the tables changed.
+    /// Reloads the tables and their warm rules, both or neither. Returns whether the tables changed.
     async fn reload_tables(&mut self) -> Result<bool> {
         let Some(file) = self.settings.file.clone() else { return Ok(false) };
         // A pipe is empty when it is read again.
-        let read = move || if file.metadata().is_ok_and(|file| !file.is_file()) { Ok(None) } else { tables_in(&file).map(Some) };
+        let read = move || -> Result<_> {
+            if file.metadata().is_ok_and(|file| !file.is_file()) {
+                return Ok(None);
+            }
+            Ok(Some((tables_in(&file)?, warm_rules_in(&file)?)))
+        };
         let read = tokio::task::spawn_blocking(read).await.map_err(|e| Error::internal(format!("tables: {e}")))?;
-        let Some(tables) = read? else { return Ok(false) };
+        let Some((tables, rules)) = read? else { return Ok(false) };
         let has_changed = self.sql.set_configured_tables(tables.clone());
         self.settings.tables = tables;
+        self.sql.engine().warmer().configure(&rules);
         Ok(has_changed)
     }
 

@@ -67,6 +67,8 @@ pub struct Server {
     background: AbortOnDropHandle<()>,
     /// The background work of the scratch store.
     scratch: Option<AbortOnDropHandle<()>>,
+    /// Follows the tables of warm rules.
+    warming: AbortOnDropHandle<()>,
     _revocation: AbortOnDropHandle<()>,
     /// Locks the data directory of a server that is alone. A cluster holds its own.
     _identity: Option<Identity>,
@@ -157,6 +159,8 @@ impl Server {
             sql.keep_tables_in(directory).await?;
         }
 
+        engine.warmer().configure(&settings.warm);
+
         let (health, health_service) = tonic_health::server::health_reporter();
         let readiness = Readiness::start(Arc::clone(&sql), health).await;
         let reflection = tonic_reflection::server::Builder::configure()
@@ -236,6 +240,8 @@ impl Server {
             }
         };
         let background = AbortOnDropHandle::new(tokio::spawn(background.map(drop)));
+        let warming =
+            AbortOnDropHandle::new(tokio::spawn(Arc::clone(engine.warmer()).run(settings.warm_limits(), readiness.wait())));
         // Rights are revoked whatever becomes of the rest.
         let reloader = Reloader::new(settings, Arc::clone(&access), Arc::clone(&sql), shared_settings);
         let revocation = AbortOnDropHandle::new(tokio::spawn(reloader.run()));
@@ -253,6 +259,7 @@ impl Server {
             admin,
             background,
             scratch,
+            warming,
             _revocation: revocation,
             _identity: identity,
             spans,
@@ -332,6 +339,8 @@ impl Server {
         drop(self.scratch);
         // Until here, requests may have read from them, or objects been forgotten there.
         self.engine.close_disks().await;
+        // Without its pins, the last writes could have evicted a rule's records.
+        drop(self.warming);
         self.engine.cluster().leave().await;
         if let Some(recorder) = self.engine.recorder() {
             recorder.close().await;

@@ -23,6 +23,7 @@ mod tables;
 mod tests;
 mod validate;
 mod values;
+mod warm;
 mod warnings;
 mod writing;
 
@@ -35,12 +36,14 @@ use bytesize::ByteSize;
 use clap::{ArgAction, Args};
 use flightcache::ConnectOptions;
 use flightcache_base::memory_limit::memory_limit_bytes;
+use flightcache_engine::warm::WarmLimits;
+use flightcache_proto::action::WarmRule;
 use flightcache_proto::{Error, Result};
 use serde::{Deserialize, Serialize};
 
 pub use self::access::AccessSettings;
 pub(crate) use self::access::DIGEST_PREFIX;
-pub(crate) use self::file::{access_in, tables_in};
+pub(crate) use self::file::{access_in, tables_in, warm_rules_in};
 pub use self::flags::Flags;
 use self::masks::MASK;
 pub use self::prices::Prices;
@@ -132,6 +135,18 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_PROTECTED_SHARE", value_name = "0..1", value_parser = values::share)]
     #[serde(with = "keys::share")]
     pub protected_share: f64,
+    /// Share of the capacity that warm rules may pin, at most 0.9.
+    #[arg(long, env = "FLIGHTCACHE_PIN_SHARE", value_name = "0..0.9", value_parser = values::share)]
+    #[serde(with = "keys::share")]
+    pub pin_share: f64,
+    /// Share of the disk capacity that warm rules may pin, at most 0.5.
+    #[arg(long, env = "FLIGHTCACHE_DISK_PIN_SHARE", value_name = "0..0.5", value_parser = values::share)]
+    #[serde(with = "keys::share")]
+    pub disk_pin_share: f64,
+    /// Bytes a second that this node loads for all warm rules together.
+    #[arg(long, env = "FLIGHTCACHE_WARM_RATE", value_name = "BYTES", value_parser = values::rate)]
+    #[serde(with = "keys::rate")]
+    pub warm_rate: ByteSize,
     /// Keep the rows that match a filter, the states of aggregates and small results, in up to an eighth of the capacity, and reuse them
     /// for all users.
     #[arg(long, env = "FLIGHTCACHE_REUSE", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
@@ -292,6 +307,10 @@ pub struct Settings {
     #[arg(skip)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty", with = "tables")]
     pub tables: BTreeMap<String, String>,
+    /// Rules that keep tables warm.
+    #[arg(skip)]
+    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "warm::deserialize")]
+    pub warm: Vec<WarmRule>,
     /// Catalogs, whose tables are named `catalog.namespace.table`.
     #[arg(skip)]
     #[serde(rename = "catalog", skip_serializing_if = "Vec::is_empty")]
@@ -354,6 +373,7 @@ pub enum LogFormat {
 impl Default for Settings {
     fn default() -> Self {
         let engine = EngineConfig::default();
+        let warm = WarmLimits::default();
         Self {
             listen: SocketAddr::from(([127, 0, 0, 1], 50_051)),
             listen_unix: None,
@@ -373,6 +393,9 @@ impl Default for Settings {
             cores: 0,
             partitions: engine.partitions,
             protected_share: engine.protected_share,
+            pin_share: warm.pin_share,
+            disk_pin_share: warm.disk_pin_share,
+            warm_rate: ByteSize(warm.bytes_per_second),
             reuse: engine.reuse,
             freshness: Freshness::default(),
             store_requests: engine.store_requests,
@@ -414,6 +437,7 @@ impl Default for Settings {
             scratch_repair_rate: ByteSize::mib(64),
             sources: Vec::new(),
             tables: BTreeMap::new(),
+            warm: Vec::new(),
             catalogs: Vec::new(),
             prices: Prices::default(),
             open: false,

@@ -39,6 +39,7 @@ use crate::reuse::ResultCache;
 use crate::scan::Scanner;
 use crate::store::peers::{FooterAnswer, PeerAnswer, PeerPool, resident_footer};
 use crate::store::{RowGroupRef, Store};
+use crate::warm::Warmer;
 use crate::write::Writer;
 
 /// How long another node may take to say that it drains.
@@ -105,6 +106,7 @@ pub struct Engine {
     scanner: Arc<Scanner>,
     peers: Arc<PeerPool>,
     writer: Arc<Writer>,
+    warmer: Arc<Warmer>,
     handed_over: OnceCell<()>,
     metrics: Arc<Metrics>,
     slow_requests: Arc<SlowRequests>,
@@ -140,7 +142,20 @@ impl Engine {
         let (handed_over, started_at) = (OnceCell::new(), std::time::Instant::now());
         let slow_requests = Arc::new(SlowRequests::default());
         let writer = Writer::new(&catalog, &store, &peers, &metrics);
-        Ok(Arc::new(Self { catalog, store, results, scanner, peers, writer, handed_over, metrics, slow_requests, started_at }))
+        let warmer = Warmer::new(&catalog, &store);
+        Ok(Arc::new(Self {
+            catalog,
+            store,
+            results,
+            scanner,
+            peers,
+            writer,
+            warmer,
+            handed_over,
+            metrics,
+            slow_requests,
+            started_at,
+        }))
     }
 
     /// What there is.
@@ -166,6 +181,11 @@ impl Engine {
     /// Runs puts and deletes.
     pub fn writer(&self) -> &Arc<Writer> {
         &self.writer
+    }
+
+    /// Follows the tables of warm rules.
+    pub fn warmer(&self) -> &Arc<Warmer> {
+        &self.warmer
     }
 
     /// Other servers.

@@ -7,6 +7,7 @@
 //! ```
 //!
 //! Reading order: [`plan`] (footers, pruning), [`store`] (column chunks), [`scan`], then [`engine`], which puts them together.
+//! [`warm`] keeps the tables of warm rules cached.
 
 pub mod engine;
 pub mod guard;
@@ -14,6 +15,7 @@ pub mod plan;
 pub mod reuse;
 pub mod scan;
 pub mod store;
+pub mod warm;
 pub mod write;
 
 /// The public path of this crate, for [`flightcache_base::log!`].

@@ -38,6 +38,8 @@ pub struct ListedObject {
     /// The version the listing stated.
     pub version: Option<Version>,
     pub size: u64,
+    /// When it was written, in milliseconds since 1970.
+    pub modified_ms: i64,
 }
 
 impl ListedObject {
@@ -100,7 +102,15 @@ pub fn list(pattern: &Pattern) -> impl Stream<Item = Result<(String, ListedObjec
         let listed = meta.location.as_ref().starts_with(beginning).then(|| {
             let url = [source.base.as_str(), meta.location.as_ref()].concat();
             let version = Version::new(meta.e_tag.as_deref(), meta.version.as_deref());
-            (url, ListedObject { path: meta.location, version, size: meta.size })
+            (
+                url,
+                ListedObject {
+                    path: meta.location,
+                    version,
+                    size: meta.size,
+                    modified_ms: meta.last_modified.timestamp_millis(),
+                },
+            )
         });
         std::future::ready(Ok(listed))
     })

@@ -178,6 +178,7 @@ async fn metrics(State(admin): State<Admin>, headers: HeaderMap) -> impl IntoRes
             "ask by an address, or as localhost\n".to_owned(),
         );
     }
+    admin.engine.warmer().publish_gauges(admin.page.access.is_open()).await;
     admin.engine.publish_gauges();
     admin.engine.metrics().sources_failing.set(sources::count_failing(admin.engine.catalog().sources()) as i64);
     match admin.engine.metrics().render() {

@@ -17,7 +17,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use flightcache_proto::action::{StatementInfo, StatementsRequest, Stats};
+use flightcache_proto::action::{StatementInfo, StatementsRequest, Stats, WarmRuleStatus};
 use flightcache_proto::text::HEADING_METADATA;
 use flightcache_proto::{Error, ErrorKind, Result};
 use serde::de::DeserializeOwned;
@@ -168,6 +168,7 @@ struct Figures<'a> {
     nodes: Vec<NodeShare>,
     tables: Vec<String>,
     sources: Vec<SourceState>,
+    warm: Vec<WarmRuleStatus>,
 }
 
 #[derive(Serialize)]
@@ -190,6 +191,7 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
         let (engine, caller) = (Arc::clone(engine), caller.clone());
         tokio::task::spawn_blocking(move || engine.hottest(HOTTEST, &caller)).await.unwrap_or_default()
     };
+    let warm = engine.warmer().rules(&caller).await;
     let (map, tiers) = (engine.slot_map(), engine.tier_counts());
     let owned = map.slots_owned();
     let all = owned.iter().map(|owned| owned.preferred).sum::<u32>().max(1);
@@ -212,6 +214,7 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
         nodes: nodes.collect(),
         tables: page.sql.table_names(&caller),
         sources: sources::states(engine.catalog().sources(), &caller),
+        warm,
     })
 }
 

@@ -1,4 +1,4 @@
-//! Catalogs and configured tables. A table is planned as a scan of one row would be, by an engine without disks or peers.
+//! Catalogs, configured tables and warm rules. A table is planned as a scan of one row would be, by an engine without disks or peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +46,7 @@ pub(super) async fn check(settings: &Settings, sources: &CheckedSources, metrics
     if !settings.catalogs.is_empty() {
         findings.summary.push(format!("catalogs: {} listed", settings.catalogs.len()));
     }
-    if settings.tables.is_empty() {
+    if settings.tables.is_empty() && settings.warm.is_empty() {
         return Ok(findings);
     }
     let engine = engine(settings, sources, &working, metrics)?;
@@ -57,10 +57,19 @@ pub(super) async fn check(settings: &Settings, sources: &CheckedSources, metrics
     // Only a running cluster has datasets.
     let is_skipped = |url: &str| is_reported(url) || settings.has_scratch() && url.starts_with(SCRATCH_ROOT);
     let tables = settings.tables.iter().filter(|(_, text)| !TableDefinition::parse(text).is_ok_and(|t| is_skipped(t.url())));
-    let plans = futures::stream::iter(tables).map(|(name, text)| plan(&engine, name, text));
+    let plans = futures::stream::iter(tables).map(|(name, text)| plan(&engine, format!("table {name}"), ScanRequest::new(text)));
     let problems: Vec<_> = plans.buffered(TABLES_AT_A_TIME).collect().await;
     findings.summary.push(format!("tables: {} opened", problems.len()));
     findings.problems.extend(problems.into_iter().flatten());
+    for rule in &settings.warm {
+        let text = settings.tables.get(&rule.table).unwrap_or(&rule.table);
+        // Any other name may be that of a created table.
+        let is_known = |url: &str| url.contains("://") || engine.catalog().tables().catalogs().parse(url).is_some();
+        if TableDefinition::parse(text).is_ok_and(|table| is_known(table.url()) && !is_skipped(table.url())) {
+            let scan = ScanRequest { columns: rule.columns.clone(), filter: rule.filter.clone(), ..ScanRequest::new(text) };
+            findings.problems.extend(plan(&engine, format!("warm rule {}", rule.name), scan).await);
+        }
+    }
     Ok(findings)
 }
 
@@ -82,11 +91,11 @@ pub(super) fn engine(
     Ok(engine)
 }
 
-/// The problem of a table, if it has one. Planning reads its listing or metadata, and its first footers.
-async fn plan(engine: &Engine, name: &str, text: &str) -> Option<String> {
-    let ticket = Ticket::Scan(ScanRequest { limit: Some(1), ..ScanRequest::new(text) });
+/// The problem of a table or a rule, if it has one. Planning reads its listing or metadata, and its first footers.
+async fn plan(engine: &Engine, subject: String, scan: ScanRequest) -> Option<String> {
+    let ticket = Ticket::Scan(ScanRequest { limit: Some(1), ..scan });
     let caller = Caller::everybody();
     let meter = Arc::default();
     let planned = within(TABLE_TIMEOUT, Box::pin(engine.catalog().plan(&ticket, &caller, &meter))).await;
-    planned.err().map(|error| format!("table {name}: {error}"))
+    planned.err().map(|error| format!("{subject}: {error}"))
 }

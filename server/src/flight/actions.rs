@@ -7,7 +7,7 @@ use arrow_flight::Result as ActionResult;
 use bytes::Bytes;
 use flightcache_proto::action::{
     self, BoundsRequest, DrainRequest, SetCapacityRequest, SlotMapAnswer, SlotMapRequest, SourcesInfo, SourcesRequest,
-    StatementsRequest, TableRequest, UrlRequest,
+    StatementsRequest, TableRequest, UrlRequest, WarmRulesRequest,
 };
 use flightcache_proto::listing::ListRequest;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
@@ -108,6 +108,11 @@ pub(super) async fn run(
             let bytes = bytes.into_iter().map(|body| Ok(ActionResult { body }));
             [to_result(&head)].into_iter().chain(bytes).collect()
         }
+        action::WARM_RULES => {
+            let request: Option<WarmRulesRequest> = if body.is_empty() { None } else { parse(name, body)? };
+            vec![to_result(&Box::pin(engine.warmer().act(request.unwrap_or_default(), caller, meter)).await?)]
+        }
+        action::WARMING => vec![to_result(&engine.warmer().answer_peer(body, caller).await?)],
         action::WARM => {
             let request = ScanRequest::parse(body)?;
             describe(&request, meter);

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
+use flightcache_proto::action::WarmRule;
 use flightcache_proto::{Error, Result};
 use serde::Deserialize as _;
 
@@ -13,7 +14,7 @@ use super::access::AccessSettings;
 use super::document::Node;
 use super::file_error::FileError;
 use super::paths::BaseDirectory;
-use super::{Settings, lists, tables};
+use super::{Settings, lists, tables, warm};
 use crate::table::CatalogSettings;
 
 const MAX_FILE_BYTES: u64 = 64 << 20;
@@ -41,6 +42,7 @@ impl<'a> ConfigFile<'a> {
         let mut settings = Settings::deserialize(&self.root).map_err(|error| failed(self.path, error))?;
         settings.disk = lists::disks(&settings.disk, lists::Origin::File);
         self.base.resolve_settings(&mut settings);
+        warm::resolve_urls(&mut settings.warm, &self.base);
         if let Some(access) = &mut settings.access {
             self.base.resolve_access(access);
         }
@@ -76,6 +78,14 @@ pub(crate) fn tables_in(file: &Path) -> Result<BTreeMap<String, String>> {
     let found = config.section("tables", |node| tables::deserialize(node))?.unwrap_or_default();
     tables::check(&found)?;
     Ok(found)
+}
+
+/// The `[[warm]]` of a configuration file, checked as at the start.
+pub(crate) fn warm_rules_in(file: &Path) -> Result<Vec<WarmRule>> {
+    let config = ConfigFile::read(file)?;
+    let mut rules = config.section("warm", |node| warm::deserialize(node))?.unwrap_or_default();
+    warm::resolve_urls(&mut rules, &config.base);
+    Ok(rules)
 }
 
 /// The `[access]` of a configuration file, if it has that section, with its paths resolved as at the start.

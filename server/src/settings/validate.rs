@@ -63,6 +63,7 @@ impl Settings {
             ));
         }
         CatalogSettings::check_names(&self.catalogs)?;
+        self.check_warm()?;
         self.check_scratch()?;
         self.check_access()?;
         self.check_cluster()

@@ -8,7 +8,7 @@ use super::{Settings, values};
 /// Without a unit, a smaller size is taken for a mistake.
 const MIN_PLAUSIBLE_BYTES: u64 = 1 << 20;
 
-const SIZES: [&str; 12] = [
+const SIZES: [&str; 13] = [
     "capacity",
     "reserve",
     "request_memory",
@@ -21,6 +21,7 @@ const SIZES: [&str; 12] = [
     "peer_bandwidth",
     "scratch_capacity",
     "scratch_repair_rate",
+    "warm_rate",
 ];
 const DURATIONS: [&str; 11] = [
     "freshness",

@@ -23,7 +23,31 @@ enum Metadata<'a> {
     OfCatalog { location: &'a str, url: &'a str, asked_at: Instant },
 }
 
+impl Table {
+    /// The URLs of all files of a directory. Other formats have no listing.
+    pub fn listed_urls(&self) -> Vec<Arc<str>> {
+        if let TableFiles::Directory(directory) = &self.files { directory.listed_urls() } else { Vec::new() }
+    }
+
+    /// When a file of a directory was written, in milliseconds since 1970.
+    pub fn modified_ms(&self, object: &ObjectRef) -> Option<i64> {
+        if let TableFiles::Directory(directory) = &self.files { directory.modified_ms(object) } else { None }
+    }
+}
+
 impl Tables {
+    /// Has the next request look for the newest state of a table, whatever its source's freshness. Unlike an invalidation, this keeps
+    /// what is cached. Returns the table's URL, for which its catalog may be asked.
+    pub async fn expire(&self, table: &str, caller: &Caller) -> Result<String> {
+        if let Some(name) = self.catalogs.parse(self.definition(table, caller)?.url()) {
+            self.catalogs.expire(&name);
+        }
+        let (url, _) = self.locate(table, caller).await?;
+        self.listings.expire(&url);
+        self.metadata.expire(&format!("{}/", url.trim_end_matches('/')));
+        Ok(url)
+    }
+
     /// Opens a table, as fresh as its source asks.
     pub async fn open(&self, table: &str, caller: &Caller, footers: &dyn FooterReader) -> Result<Table> {
         self.catch_up_for(table).await;

@@ -106,6 +106,8 @@ metrics! {
         resident_chunks: "flightcache_cache_resident_chunks", "Resident chunks";
         result_capacity_bytes: "flightcache_result_capacity_bytes", "The share of the capacity that reusable results may take; 0 if reuse is off";
         result_bytes: "flightcache_result_resident_bytes", "Bytes of resident reusable results";
+        pin_capacity_bytes: "flightcache_pin_capacity_bytes", "The share of the capacity that warm rules may pin";
+        pinned_bytes: "flightcache_pinned_bytes", "Bytes of chunks and footers that warm rules have pinned in memory";
         footer_bytes: "flightcache_footer_resident_bytes", "Bytes of resident footers";
         resident_footers: "flightcache_footer_resident", "Resident footers";
         disk_capacity_bytes: "flightcache_disk_capacity_bytes", "Capacity of the disk cache";
@@ -133,6 +135,9 @@ metrics! {
     }
     labelled_gauges {
         scratch_datasets["health"]: "flightcache_scratch_datasets", "Scratch datasets of the whole cluster as this node sees them, by health";
+        warm_bytes["rule", "kind"]: "flightcache_warm_bytes", "This node's part of a warm rule's table: wanted, resident, pinned, on disk, pending, and unfit for lack of room";
+        warm_behind_seconds["rule"]: "flightcache_warm_behind_seconds", "The age of the newest listing of a warm rule's table that this node has loaded";
+        warm_failing["rule"]: "flightcache_warm_failing", "1 while a warm rule's table cannot be listed, or this node cannot load its part";
         cluster_nodes["state"]: "flightcache_cluster_nodes", "Nodes that this node sees, by state";
     }
     histograms {

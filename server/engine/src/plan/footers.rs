@@ -4,6 +4,7 @@
 //! counts only if the store confirmed its version recently enough for what is asked here. Of the one on disk, nobody knows when that was:
 //! unless the source is immutable, or a listing names its version, the store is asked whether it changed.
 
+mod pins;
 mod second_hand;
 mod size_hint;
 mod stale;

@@ -22,6 +22,7 @@ mod partition_filter;
 mod plan_cache;
 mod predicate;
 mod prune;
+mod recency;
 mod scan_plan;
 mod schema;
 mod statistics;

@@ -10,6 +10,7 @@ use flightcache_piece::{Chunk, Encoding, ParquetChunk, PieceList};
 use flightcache_proto::Result;
 use flightcache_tiers::disk::WriteReason;
 use flightcache_tiers::memory::{Pinned, Reservation};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::{ChunkKey, ResidentChunk, RowGroupRef, Store};
@@ -54,21 +55,27 @@ impl Store {
         }
     }
 
-    fn settle(self: &Arc<Self>, key: &ChunkKey, entry: &Pinned<ResidentChunk>, file: &Schema) {
+    /// Returns the task that encodes the chunk, if this call began one.
+    pub(super) fn settle(
+        self: &Arc<Self>,
+        key: &ChunkKey,
+        entry: &Pinned<ResidentChunk>,
+        file: &Schema,
+    ) -> Option<JoinHandle<()>> {
         if entry.is_settled.load(Ordering::Relaxed) || entry.is_settled.swap(true, Ordering::Relaxed) {
-            return;
+            return None;
         }
         entry.is_reused.store(true, Ordering::Relaxed);
         if !matches!(entry.chunk, Chunk::Parquet(_)) {
             self.write_to_disk(key, entry, WriteReason::Reused, None);
-            return;
+            return None;
         }
         // In this order: who forgets it removes it from memory before the count changes.
         let forget_count = Some(self.disk.forget_count()).filter(|_| self.is_in_memory(key, entry));
         let (store, key, entry) = (Arc::clone(self), key.clone(), Arc::downgrade(entry));
         let data_type = file.field(key.root_column()).data_type().clone();
         let due = Instant::now() + MAX_DELAY;
-        tokio::spawn(async move {
+        Some(tokio::spawn(async move {
             // Few at a time ask for cores, so that readers wait for few; the others hold no memory meanwhile.
             let Ok(_turn) = store.encoders.acquire().await else { return };
             store.until_a_core_is_idle(due).await;
@@ -105,7 +112,7 @@ impl Store {
                     flightcache_base::log!(debug, url = &*key.object.url, row_group = key.row_group, cause = %error, "not encoded");
                 }
             }
-        });
+        }))
     }
 
     /// Lets a burst of scans go first. They gain nothing from an encoding that begins after them, and would share their cores with it.

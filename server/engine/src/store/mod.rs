@@ -12,6 +12,7 @@ mod encode;
 mod load;
 mod on_disk;
 pub mod peers;
+mod pins;
 mod preview;
 mod tier_times;
 mod whole_objects;
@@ -34,13 +35,15 @@ use tokio::sync::Semaphore;
 
 pub use self::chunk_set::ChunkSet;
 use self::peers::PeerPool;
+pub(crate) use self::pins::Pin;
+use self::pins::PinCounts;
 use self::tier_times::TierTimes;
 use self::whole_objects::WholeObjects;
 pub(crate) use self::written::Tier;
 use crate::plan::{Catalog, Footer, Reading};
 
 /// What a resident chunk takes beside its data: keys, list links and headers, roughly.
-const CHUNK_OVERHEAD_BYTES: u64 = 512;
+pub(crate) const CHUNK_OVERHEAD_BYTES: u64 = 512;
 
 /// One root column of one row group of one object version, or its first rows.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -64,7 +67,12 @@ impl ChunkKey {
     }
 
     pub(crate) fn root_column(&self) -> usize {
-        self.column as usize % (1 << Self::READING_BIT)
+        Self::root_of(self.column)
+    }
+
+    /// The root column in a value of [`ChunkKey::column`].
+    pub(crate) fn root_of(column: u32) -> usize {
+        column as usize % (1 << Self::READING_BIT)
     }
 }
 
@@ -115,6 +123,7 @@ pub struct Store {
     encoders: Semaphore,
     disk: Arc<DiskCache>,
     tier_times: TierTimes,
+    pins: PinCounts,
     cluster: Arc<Cluster>,
     peers: Arc<PeerPool>,
     metrics: Arc<Metrics>,
@@ -220,6 +229,7 @@ impl Store {
             encoders: Semaphore::new((cores / 2).max(1)),
             disk,
             tier_times: TierTimes::default(),
+            pins: PinCounts::default(),
             cluster: Arc::clone(peers.cluster()),
             peers,
             metrics,

@@ -19,13 +19,13 @@ use super::{ChunkCache, ChunkKey, ResidentChunk, RowGroupRef, Store};
 use crate::plan::FooterCache;
 
 /// How long writing what is in memory may wait for one batch of it.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// With the half minute for which a segment stays open, a reused chunk survives a crash within a minute.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(10);
-const BUSY_PAUSE: Duration = Duration::from_millis(20);
+pub(super) const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
 impl ChunkKey {
-    fn to_record(&self) -> RecordKey {
+    pub(super) fn to_record(&self) -> RecordKey {
         let part = RecordPart::Chunk { row_group: self.row_group, column: self.column };
         RecordKey { object: Arc::clone(&self.object), part }
     }
@@ -69,7 +69,8 @@ impl Store {
                 None => missing.push(permit),
             }
         }
-        if found.is_empty() || self.tier_times.is_disk_slower(bytes) {
+        let is_pinned = |permit: &ChunkPermit| self.disk.is_pinned(&permit.key().to_record());
+        if found.is_empty() || self.tier_times.is_disk_slower(bytes) && !found.iter().any(is_pinned) {
             self.metrics.disk_skipped.with_label_values(&["slower"]).inc_by(found.len() as u64);
             missing.append(&mut found);
             return missing;

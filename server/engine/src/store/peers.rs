@@ -42,7 +42,7 @@ pub use self::footers::FooterAnswer;
 pub(crate) use self::footers::resident_footer;
 pub(crate) use self::owners::OwnerAnswer;
 pub(super) use self::pull::PulledChunk;
-use self::rate::Rate;
+pub(crate) use self::rate::Rate;
 
 /// Row groups asked of one server at a time.
 const PULLS: usize = 16;

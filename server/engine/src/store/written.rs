@@ -16,7 +16,7 @@ const MAX_MEMORY_BYTES: u64 = 256 << 20;
 /// One put takes no more than this of a node's disks, nor more than a quarter of their capacity.
 const MAX_DISK_BYTES: u64 = 2 << 30;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Tier {
     Memory,
     Disk,

@@ -192,6 +192,18 @@ function showDatasets(scratch, nowMs) {
   ]), "None that you may read.");
 }
 
+function showWarmRules(rules) {
+  byId("warm").hidden = !rules.length;
+  const sizes = ["wanted", "resident", "pinned", "disk", "pending", "unfit"];
+  const heads = ["state", "rule", "selects", "every", "behind", "wanted", "in memory", "pinned", "on disk", "to load", "no room", "error"];
+  table(byId("warm-rules"), heads, rules.map((rule) => [
+    make("strong", rule.state, { class: rule.state }), { long: rule.name },
+    { long: `${rule.columns?.join(", ") ?? "*"}${rule.table === rule.name ? "" : ` of ${rule.table}`}${rule.filter ? ` where ${rule.filter}` : ""}` },
+    { number: rule.every }, { number: rule.behind_ms === null ? "–" : duration(rule.behind_ms) },
+    ...sizes.map((size) => ({ number: bytes(rule[`${size}_bytes`]) })), { long: rule.error ?? "" },
+  ]));
+}
+
 function cancelButton(statement) {
   const button = make("button", "Cancel", { id: `cancel-${statement.id}`, "aria-label": `Cancel ${statement.sql.slice(0, 60)}` });
   button.addEventListener("click", () => call("api/cancel", { id: statement.id }).then(refresh, complain));
@@ -226,6 +238,7 @@ function show(figures) {
   showHits(figures.history);
   showSources(figures.sources);
   showDatasets(stats.scratch, figures.history.at(-1).at_ms);
+  showWarmRules(figures.warm);
   showStatements(figures.statements);
   showSlow(figures.slow);
   table(byId("hot-objects"), ["uses", "bytes", "object"],

@@ -24,6 +24,8 @@ struct State<T> {
     begun: u64,
     /// The results of requests up to this number are not used again.
     invalidated: u64,
+    /// The results of requests up to this number are not fresh.
+    expired: u64,
     last: Option<Fetched<T>>,
     /// The last result other than `Unavailable`, while `last` is that.
     before_outage: Option<Fetched<T>>,
@@ -44,7 +46,7 @@ struct Fetched<T> {
 
 impl<T> Default for Latest<T> {
     fn default() -> Self {
-        let state = State { begun: 0, invalidated: 0, last: None, before_outage: None };
+        let state = State { begun: 0, invalidated: 0, expired: 0, last: None, before_outage: None };
         Self { state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
     }
 }
@@ -97,9 +99,15 @@ impl<T: Clone> Latest<T> {
     fn usable(&self, begun_before: u64, is_fresh: &impl Fn(&T, Duration) -> bool) -> Option<Result<(T, Instant)>> {
         let state = self.state();
         let last = state.last.as_ref().filter(|last| last.number > state.invalidated)?;
-        let is_usable =
-            last.number > begun_before || last.result.as_ref().is_ok_and(|value| is_fresh(value, last.asked_at.elapsed()));
+        let is_usable = last.number > begun_before
+            || last.number > state.expired && last.result.as_ref().is_ok_and(|value| is_fresh(value, last.asked_at.elapsed()));
         is_usable.then(|| last.result.clone().map(|value| (value, last.asked_at)))
+    }
+
+    /// Has the next caller ask again. The last value can still be served during an outage.
+    pub(super) fn expire(&self) {
+        let mut state = self.state();
+        state.expired = state.begun;
     }
 
     /// Invalidates the last value and the request in flight, unless there is a value that is not outdated.

@@ -194,6 +194,13 @@ impl Catalogs {
         futures::future::join_all(listings).await
     }
 
+    /// Has the next request ask the catalog for a table again.
+    pub(crate) fn expire(&self, name: &CatalogTableName) {
+        if let Some(latest) = self.named(&name.catalog).and_then(|catalog| catalog.tables().peek(name).cloned()) {
+            latest.expire();
+        }
+    }
+
     /// Invalidates the tables at outdated locations, and the listings that have one. The catalog is asked for them again.
     pub fn invalidate(&self, is_outdated: impl Fn(&str) -> bool) {
         for catalog in self.all() {

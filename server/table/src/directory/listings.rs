@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use arrow::datatypes::Field;
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -46,6 +47,14 @@ pub(crate) struct ListedFiles {
     pub(super) selections: Selections,
     /// See [`SortedKeys::format`].
     pub(super) format: Option<Format>,
+    /// It is not fresh, whatever its age. It can still be served during an outage.
+    is_expired: AtomicBool,
+}
+
+impl ListedFiles {
+    fn is_fresh(&self, now: Instant, ttl: Duration) -> bool {
+        now.duration_since(self.listing.asked_at) < ttl && !self.is_expired.load(Ordering::Relaxed)
+    }
 }
 
 /// The versions that a listing states.
@@ -86,7 +95,7 @@ impl ListingCache {
         let ttl = pattern.freshness().listing_ttl();
         let is_fresh = |files: &ListedFiles| match since {
             Some(since) => files.listing.asked_at >= since,
-            None => files.listing.asked_at >= arrived_at || arrived_at.duration_since(files.listing.asked_at) < ttl,
+            None => files.listing.asked_at >= arrived_at || files.is_fresh(arrived_at, ttl),
         };
         let mut has_waited = false;
         loop {
@@ -128,8 +137,16 @@ impl ListingCache {
     }
 
     /// Whether a listing of this URL is cached that is as fresh as its source asks.
-    pub(crate) fn is_fresh(&self, key: &Arc<str>, pattern_ttl: std::time::Duration) -> bool {
-        self.resident.peek(key).is_some_and(|files| files.listing.asked_at.elapsed() < pattern_ttl)
+    pub(crate) fn is_fresh(&self, key: &Arc<str>, pattern_ttl: Duration) -> bool {
+        self.resident.peek(key).is_some_and(|files| files.is_fresh(Instant::now(), pattern_ttl))
+    }
+
+    /// Has the next request list a URL again, with or without its closing slash.
+    pub(crate) fn expire(&self, url: &str) {
+        let bare = url.trim_end_matches('/');
+        for files in [bare.into(), format!("{bare}/").into()].iter().filter_map(|key| self.resident.peek(key)) {
+            files.is_expired.store(true, Ordering::Relaxed);
+        }
     }
 
     /// The cached listing of a URL, however old.
@@ -217,6 +234,7 @@ async fn read(pattern: &Pattern, mut growing: GrowingListing, meter: &ScanMeter)
         is_not_parquet: listing.listed().iter().map(|_| AtomicBool::new(false)).collect(),
         selections: Selections::new(),
         format,
+        is_expired: AtomicBool::new(false),
         listing,
     })
 }

@@ -67,6 +67,16 @@ impl Directory {
         files.listing.listed().iter().all(|object| object.version.is_some()).then_some((files.id, files.listing.asked_at))
     }
 
+    pub(super) fn listed_urls(&self) -> Vec<Arc<str>> {
+        let Self::Listed(files) = self else { return Vec::new() };
+        (0..files.listing.object_count()).map(|at| files.listing.object(at).0.shared_url()).collect()
+    }
+
+    pub(super) fn modified_ms(&self, object: &ObjectRef) -> Option<i64> {
+        let Self::Listed(files) = self else { return None };
+        files.listing.find(object).map(|listed| listed.modified_ms)
+    }
+
     /// A snapshot without files, if the schema is declared completely.
     pub(super) fn declared(&self, definition: &TableDefinition) -> Result<Option<Snapshot>> {
         let declaration = definition.declaration()?;

@@ -9,6 +9,8 @@
 //! For example, `t` is created at time 5, node B stops, and `t` is dropped at 7. Later node A evicts that tombstone, and its horizon is 7. When B
 //! returns, A ignores B's record of `t`, and B removes it.
 
+mod warm_rules;
+
 use std::collections::{BTreeMap, HashSet};
 
 use flightcache_base::clock::now_ms;
@@ -70,7 +72,7 @@ impl Records {
     }
 
     pub(super) fn text(&self, name: &str) -> Option<&str> {
-        self.by_name.get(name)?.text.as_deref()
+        self.by_name.get(name).filter(|_| !warm_rules::is_rule(name))?.text.as_deref()
     }
 
     /// All names, also those of tombstones.
@@ -78,8 +80,12 @@ impl Records {
         self.by_name.keys()
     }
 
-    /// Names and definitions, without tombstones.
+    /// Names and definitions, without tombstones and warm rules.
     pub(super) fn tables(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.live().filter(|(name, _)| !warm_rules::is_rule(name))
+    }
+
+    fn live(&self) -> impl Iterator<Item = (&String, &String)> {
         self.by_name.iter().filter_map(|(name, record)| Some((name, record.text.as_ref()?)))
     }
 
@@ -108,7 +114,7 @@ impl Records {
                 Some(known) => (known.at, &known.text) < (*at, url),
                 None => !is_before(*at, self.horizon),
             };
-            let is_one_more = url.is_some() && self.text(name).is_none();
+            let is_one_more = url.is_some() && self.by_name.get(name).is_none_or(|known| known.text.is_none());
             if is_later && is_one_more && self.count >= MAX_REPLICATED {
                 flightcache_base::log!(warn, name, "a table that was made on another server finds no room here");
             } else if is_later {
@@ -138,7 +144,7 @@ impl Records {
             }
             is_kept
         });
-        self.count = self.tables().count();
+        self.count = self.live().count();
         self.version += u64::from(self.by_name.len() < before);
         self.raise_horizon(horizon);
         Ok(())

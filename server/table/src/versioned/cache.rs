@@ -45,6 +45,8 @@ struct KnownTable {
     identities: [Option<u64>; 2],
     /// When one of them last changed, or was first seen.
     known_since: Option<Instant>,
+    /// A head from before this time is not fresh.
+    expired_at: Option<Instant>,
 }
 
 impl KnownTable {
@@ -196,6 +198,17 @@ impl MetadataCache {
     /// When this node first saw the table at a location, if that has this identity.
     pub(super) fn known_since(&self, location: &str, format: Format, identity: u64) -> Option<Instant> {
         self.known().peek(location).filter(|table| table.identities[format as usize] == Some(identity))?.known_since
+    }
+
+    /// Has the next request revalidate the head of a location. The head stays, so only what has changed is read.
+    pub(crate) fn expire(&self, location: &str) {
+        if let Some(table) = self.known().peek_mut(location) {
+            table.expired_at = Some(Instant::now());
+        }
+    }
+
+    pub(super) fn expired_at(&self, location: &str) -> Option<Instant> {
+        self.known().peek(location)?.expired_at
     }
 
     /// Notes that a location no longer has a table.

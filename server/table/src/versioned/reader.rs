@@ -251,9 +251,10 @@ impl MetadataReader {
     {
         let ReadContext { cache, meter, arrived_at, .. } = &*self.context;
         let revalidation = self.source.revalidation();
+        let expired_at = cache.expired_at(&self.location);
         let is_fresh = move |reader: &Self, value: &T| {
             let asked_at = asked_at(value);
-            since.map_or_else(|| reader.is_fresh(asked_at), |since| asked_at >= since)
+            since.map_or_else(|| reader.is_fresh(asked_at) && Some(asked_at) >= expired_at, |since| asked_at >= since)
         };
         if !revalidation.is_on() {
             return cache.get(key, meter.number(), |value: &T| is_fresh(self, value), |stale| load(self.clone(), stale)).await;

@@ -1,5 +1,6 @@
 //! One directory of segments: what is in it, reading from it, and forgetting.
 
+use std::collections::HashSet;
 use std::fmt::Display;
 use std::io;
 use std::path::Path;
@@ -158,6 +159,7 @@ impl Directory {
             memory: Arc::clone(memory),
             metrics: Arc::clone(metrics),
             in_use: OnceLock::new(),
+            pins: Mutex::default(),
             lock: Mutex::new(lock),
         });
         let (queue, commands) = mpsc::channel();
@@ -349,6 +351,10 @@ impl Directory {
     pub(super) fn keep_in_use(&self, in_use: InUse) {
         // Said once, by the cache above.
         let _ = self.state.in_use.set(in_use);
+    }
+
+    pub(super) fn pins(&self) -> MutexGuard<'_, HashSet<RecordKey>> {
+        self.state.pins()
     }
 
     /// Finishes the segment that is being written: what was written before is found after a crash.

@@ -1,5 +1,6 @@
 //! A directory as all of its threads see it: its files, where records lie in them, and reading one.
 
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -37,6 +38,8 @@ pub(super) struct DirectoryState {
     pub(super) metrics: Arc<Metrics>,
     /// Asked before records go with their segment.
     pub(super) in_use: OnceLock<InUse>,
+    /// The pinned records of all directories, written or not. No other lock is taken while this one is held.
+    pub(super) pins: Mutex<HashSet<RecordKey>>,
     /// The file whose lock keeps other processes out. Taken before any other lock.
     pub(super) lock: Mutex<File>,
 }
@@ -49,6 +52,22 @@ pub(super) enum ReadFailure {
 }
 
 impl DirectoryState {
+    pub(super) fn pins(&self) -> MutexGuard<'_, HashSet<RecordKey>> {
+        self.pins.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The bytes that pinned records need in a segment, by the segment that has them.
+    pub(super) fn pinned_bytes(&self) -> HashMap<u32, u64> {
+        let keys: Vec<RecordKey> = self.pins().iter().cloned().collect();
+        let mut bytes = HashMap::new();
+        for key in keys {
+            if let Some(location) = self.index().get(&key) {
+                *bytes.entry(location.segment).or_default() += segment::size_of_one(&key, location.bytes.into());
+            }
+        }
+        bytes
+    }
+
     pub(super) fn index(&self) -> MutexGuard<'_, Index> {
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }

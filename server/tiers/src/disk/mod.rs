@@ -14,6 +14,7 @@
 //! - **When it is found.** As soon as it is written. After a crash, if its segment was finished, which takes half a minute at most (`writer.rs`).
 //! - **What goes.** The oldest segment, whole, once the disk is full or the index takes half of the memory. Of a full disk, records that were
 //!   read since they were written, or are in memory, move on (`writer.rs`).
+//! - **Pins.** Pinned records always move on. A segment that has too many of them for that stays, and the next oldest goes instead.
 //! - **After a start** the indexes of all segments are read, the newest first, while requests are served. Segments that were not finished
 //!   are removed.
 //! - **Locks.** Each directory has one for its index, one for tombstones that are not written yet, and one for their file. None of them is held
@@ -216,6 +217,23 @@ impl DiskCache {
         for directory in &self.directories {
             directory.keep_in_use(Box::new(in_use.clone()));
         }
+    }
+
+    /// Keeps a record from being evicted, from when it is written until it is unpinned. The caller bounds the pinned bytes: beyond half of the
+    /// capacity, pinned records may be evicted too.
+    pub fn set_pinned(&self, key: &RecordKey, is_pinned: bool) {
+        for directory in &self.directories {
+            let mut pins = directory.pins();
+            if is_pinned {
+                pins.insert(key.clone());
+            } else {
+                pins.remove(key);
+            }
+        }
+    }
+
+    pub fn is_pinned(&self, key: &RecordKey) -> bool {
+        self.directories.first().is_some_and(|directory| directory.pins().contains(key))
     }
 
     /// Where a new record goes: all of a row group to one directory that works.

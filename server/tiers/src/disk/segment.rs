@@ -156,7 +156,12 @@ impl SegmentWriter {
 
     /// A bound on its size with one record more.
     pub(super) fn size_with(&self, key: &RecordKey, bytes: u64) -> u64 {
-        self.end.next_multiple_of(ALIGNMENT) + self.index_bytes + size_of_one(key, bytes)
+        self.size() + size_of_one(key, bytes)
+    }
+
+    /// Bytes of its records and their index so far.
+    pub(super) fn size(&self) -> u64 {
+        self.end.next_multiple_of(ALIGNMENT) + self.index_bytes
     }
 
     /// Adds a record, in parts that follow each other.

@@ -4,6 +4,7 @@
 //! 2. It is finished when it is full or half a minute old. From then on its records are found after a crash as well.
 //! 3. When a segment begins, there is room for it. If there will be none for the one after it, the oldest segments are to go: their records
 //!    that were read since they were written, or are in memory, are copied into the new segment first. Once that is finished, they are removed.
+//! 4. Pinned records are copied before those. A segment whose pinned records do not fit is passed over.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -191,16 +192,14 @@ impl Writer {
         self.open.as_mut().ok_or_else(|| io::Error::other("no segment is open"))
     }
 
-    /// Removes the oldest segments, whatever they hold, until there is room. Fails if one cannot be removed.
+    /// Removes segments until there is room: those with the fewest pinned bytes, and of those the oldest. Fails if one cannot be removed.
     fn remove_until(&self, is_enough: impl Fn(&Index, u64) -> bool) -> io::Result<()> {
         loop {
-            let oldest = {
-                let index = self.directory.index();
-                if is_enough(&index, self.directory.capacity_bytes) {
-                    return Ok(());
-                }
-                index.segments().next()
-            };
+            if is_enough(&self.directory.index(), self.directory.capacity_bytes) {
+                return Ok(());
+            }
+            let pinned = self.directory.pinned_bytes();
+            let oldest = self.directory.index().segments().min_by_key(|(number, _)| pinned.get(number));
             let Some((number, _)) = oldest else { return Ok(()) };
             let records = segment::read_index(&self.directory.files, number).ok();
             self.remove(number, records.as_deref())?;
@@ -223,29 +222,40 @@ impl Writer {
         removed
     }
 
-    /// Copies what is of use out of the segments that are to make room for the next one. At most half of the new segment is for that.
+    /// Copies what is of use out of the segments that are to make room for the next one. At most half of the new segment is for that,
+    /// or three quarters for pinned records.
     fn copy_outgoing(&self, open: &mut OpenSegment, first_bytes: u64) -> io::Result<()> {
         let segments: Vec<(u32, u64)> = self.directory.index().segments().collect();
         let mut left = segments.iter().map(|(_, bytes)| bytes).sum::<u64>() + open.room + self.directory.segment_bytes;
+        if left <= self.directory.capacity_bytes {
+            return Ok(());
+        }
         let most = (open.room / 2).min(open.room.saturating_sub(first_bytes));
+        let most_pinned = (open.room / 4 * 3).min(open.room.saturating_sub(first_bytes));
+        let pinned = self.directory.pinned_bytes();
         for (number, bytes) in segments {
             if left <= self.directory.capacity_bytes {
                 break;
+            }
+            if pinned.get(&number).is_some_and(|bytes| open.segment.size() + bytes > most_pinned) {
+                continue;
             }
             left -= bytes;
             let Ok(records) = segment::read_index(&self.directory.files, number) else {
                 self.remove(number, None)?;
                 continue;
             };
-            // Footers first: without them, the chunks of their objects are no use.
-            let (footers, chunks): (Vec<_>, Vec<_>) = records.iter().partition(|record| record.key.part == RecordPart::Footer);
-            for record in footers.into_iter().chain(chunks) {
+            // Pins first, then footers: without them, the chunks of their objects are no use.
+            let mut ranked: Vec<_> = records.iter().map(|record| (self.directory.pins().contains(&record.key), record)).collect();
+            ranked.sort_by_key(|(is_pinned, record)| (!is_pinned, record.key.part != RecordPart::Footer));
+            for (is_pinned, record) in ranked {
                 let location = self.directory.index().get(&record.key);
                 let here = location.filter(|location| (location.segment, location.position) == (number, record.position));
-                let in_use =
-                    |location: &Location| location.is_used || self.directory.in_use.get().is_some_and(|ask| ask(&record.key));
+                let in_use = |location: &Location| {
+                    is_pinned || location.is_used || self.directory.in_use.get().is_some_and(|ask| ask(&record.key))
+                };
                 let Some(location) = here.filter(in_use) else { continue };
-                if open.segment.size_with(&record.key, record.bytes) > most {
+                if open.segment.size_with(&record.key, record.bytes) > if is_pinned { most_pinned } else { most } {
                     continue;
                 }
                 let Ok(bytes) = self.directory.read(&record.key, location) else { continue };

@@ -40,6 +40,10 @@ struct State {
     usage: Usage,
     /// Of the resident bytes: those that are no entries', and are not evicted.
     fixed: u64,
+    /// Of the resident bytes: those of pinned entries.
+    pinned: u64,
+    /// The share of the capacity that they may take.
+    pin_share: f64,
     capacity: u64,
     reserve: u64,
 }
@@ -48,11 +52,15 @@ impl State {
     fn limit(&self) -> u64 {
         self.capacity.saturating_add(self.reserve)
     }
+
+    fn pin_capacity(&self) -> u64 {
+        (self.capacity as f64 * self.pin_share) as u64
+    }
 }
 
 impl Budget {
     pub(super) fn new(capacity: u64, reserve: u64) -> Arc<Self> {
-        let state = State { usage: Usage::default(), fixed: 0, capacity, reserve };
+        let state = State { usage: Usage::default(), fixed: 0, pinned: 0, pin_share: 0.0, capacity, reserve };
         Arc::new(Self { state: Mutex::new(state), released: Notify::new() })
     }
 
@@ -74,6 +82,45 @@ impl Budget {
     pub(super) fn entries_capacity(&self) -> u64 {
         let state = self.lock();
         state.capacity.saturating_sub(state.fixed)
+    }
+
+    /// The capacity that pins leave.
+    pub(super) fn unpinned_capacity(&self) -> u64 {
+        let state = self.lock();
+        state.capacity.saturating_sub(state.pinned)
+    }
+
+    /// Whether eviction can make room for an entry of this weight.
+    pub(super) fn may_admit(&self, weight: u64) -> bool {
+        let state = self.lock();
+        weight <= state.capacity.saturating_sub(state.fixed + state.pinned)
+    }
+
+    pub(super) fn pinned(&self) -> u64 {
+        self.lock().pinned
+    }
+
+    pub(super) fn pin_capacity(&self) -> u64 {
+        self.lock().pin_capacity()
+    }
+
+    pub(super) fn set_pin_share(&self, share: f64) {
+        self.lock().pin_share = share;
+    }
+
+    /// Counts resident bytes as pinned, if their share has room.
+    pub(super) fn try_pin(&self, bytes: u64) -> bool {
+        let mut state = self.lock();
+        let fits = state.pinned.saturating_add(bytes) <= state.pin_capacity();
+        if fits {
+            state.pinned += bytes;
+        }
+        fits
+    }
+
+    pub(super) fn unpin(&self, bytes: u64) {
+        self.lock().pinned -= bytes;
+        self.released.notify_waiters();
     }
 
     /// Bytes beyond the capacity.
@@ -171,8 +218,9 @@ impl Budget {
     /// Whether evicting could make room: what cannot be evicted leaves enough.
     pub(super) fn eviction_may_help(&self, bytes: u64) -> bool {
         let state = self.lock();
-        let fixed = state.usage.in_flight + state.usage.streaming + state.fixed;
-        state.usage.resident > state.fixed && fixed.saturating_add(bytes) <= state.limit()
+        let staying = state.fixed + state.pinned;
+        let held = state.usage.in_flight + state.usage.streaming + staying;
+        state.usage.resident > staying && held.saturating_add(bytes) <= state.limit()
     }
 
     /// Whether more is held than capacity and reserve.

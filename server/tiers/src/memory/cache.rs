@@ -9,7 +9,7 @@ use flightcache_proto::ObjectId;
 
 use super::entry::{Entry, Pinned};
 use super::evict::{Evict, Memory};
-use super::partition::{FoundEntry, OldestTicks, Partition, Use};
+use super::partition::{FoundEntry, OldestTicks, Partition, Place, Use};
 use super::policy::{EvictionCandidates, Segment};
 use super::reserve::Reservation;
 use super::stats::{CacheStats, Counters};
@@ -56,7 +56,8 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     }
 
     /// Puts the same in another form in the place of an entry, which keeps its rank; `None` if that is gone. What was reserved for it is
-    /// exchanged for its weight. Room for a larger form is made first. If that fails or evicts the old entry, the new one is returned detached.
+    /// exchanged for its weight. Room for a larger form is made first. If that fails, evicts the old entry or exceeds the share of pins, the
+    /// new one is returned detached.
     pub fn replace(
         &self,
         key: &K,
@@ -71,12 +72,22 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
             let is_full = self.with_partition(key, |partition| {
                 let Some((place, segment)) = partition.place_of(key, old) else { return false };
                 was_resident = true;
+                let budget = &self.memory.budget;
+                let pinned_growth = weight_bytes.checked_sub(old.weight_bytes()).filter(|_| segment.is_none());
+                if pinned_growth.is_some_and(|bytes| !budget.try_pin(bytes)) {
+                    return false;
+                }
                 if !entry.admit_instead_of(old) {
+                    budget.unpin(pinned_growth.unwrap_or(0));
                     return true;
                 }
                 *place = Arc::clone(&entry);
-                self.add_to(segment, weight_bytes);
-                self.take_from(segment, old.weight_bytes());
+                if let Some(segment) = segment {
+                    self.add_to(segment, weight_bytes);
+                    self.take_from(segment, old.weight_bytes());
+                } else {
+                    budget.unpin(old.weight_bytes().saturating_sub(weight_bytes));
+                }
                 false
             });
             if !is_full || !self.memory.evict_one() {
@@ -156,7 +167,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         }
     }
 
-    /// Bytes of its resident entries.
+    /// Bytes of its resident entries that are not pinned.
     pub fn resident_bytes(&self) -> u64 {
         self.bytes_in(Segment::Probation) + self.bytes_in(Segment::Protected)
     }
@@ -217,8 +228,11 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         entry
     }
 
-    pub(super) fn detach(&self, entry: &Entry<V>, segment: Segment) {
-        self.take_from(segment, entry.weight_bytes());
+    pub(super) fn detach(&self, entry: &Entry<V>, place: Place) {
+        match place {
+            Some(segment) => self.take_from(segment, entry.weight_bytes()),
+            None => self.memory.budget.unpin(entry.weight_bytes()),
+        }
         entry.detach();
     }
 
@@ -229,7 +243,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         }
     }
 
-    fn take_from(&self, segment: Segment, bytes: u64) {
+    pub(super) fn take_from(&self, segment: Segment, bytes: u64) {
         self.bytes[segment as usize].fetch_sub(bytes, Ordering::AcqRel);
         if segment == Segment::Protected {
             self.memory.protected_bytes.fetch_sub(bytes, Ordering::AcqRel);
@@ -282,7 +296,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         let admitted_bytes = self.memory.admitted_bytes.load(Ordering::Acquire);
         let victim = self.with_partition_at(at, |partition| {
             let entry = partition.evict(segment, admitted_bytes, ghost_bytes)?;
-            self.detach(&entry, segment);
+            self.detach(&entry, Some(segment));
             Some(entry)
         });
         let Some(entry) = victim else { return false };
@@ -299,6 +313,11 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ev
 
     fn evict(&self, segment: Segment) -> bool {
         self.candidate(segment).is_some_and(|(_, segment)| self.evict_from(segment))
+    }
+
+    fn unpin_any(&self) -> bool {
+        let key = (0..self.partitions.len()).find_map(|at| self.with_partition_at(at, |partition| partition.any_pinned()));
+        key.inspect(|key| self.unpin(key)).is_some()
     }
 }
 

@@ -28,6 +28,9 @@ pub(super) trait Evict: Send + Sync {
 
     /// Evicts it; whether there still was one.
     fn evict(&self, segment: Segment) -> bool;
+
+    /// Unpins one entry; whether there was one.
+    fn unpin_any(&self) -> bool;
 }
 
 /// One budget of bytes, and the caches whose entries it pays for.
@@ -108,6 +111,7 @@ impl Memory {
     /// Changes the capacity; evicts at once what no longer fits.
     pub fn set_capacity(&self, capacity_bytes: u64) {
         self.budget.set_capacity(capacity_bytes);
+        self.unpin_beyond(self.pin_capacity_bytes());
         self.evict_overflow();
     }
 
@@ -117,12 +121,13 @@ impl Memory {
         while self.budget.is_over() && self.budget.eviction_may_help(0) && self.evict_one() {}
     }
 
+    pub(super) fn caches(&self) -> Vec<Arc<dyn Evict>> {
+        self.caches.read().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade).collect()
+    }
+
     /// Evicts the entry that the policy chooses; whether there was one.
     pub(super) fn evict_one(&self) -> bool {
-        let caches: Vec<_> = {
-            let caches = self.caches.read().unwrap_or_else(PoisonError::into_inner);
-            caches.iter().filter_map(Weak::upgrade).collect()
-        };
+        let caches = self.caches();
         let oldest = |segment: Segment| {
             caches.iter().filter_map(|cache| Some((cache.oldest(segment)?, cache))).min_by_key(|(tick, _)| *tick)
         };
@@ -133,7 +138,7 @@ impl Memory {
                 on_probation: on_probation.as_ref().map(|(tick, _)| *tick),
                 protected: protected.as_ref().map(|(tick, _)| *tick),
                 protected_bytes: self.protected_bytes.load(Ordering::Acquire),
-                capacity_bytes: self.budget.capacity(),
+                capacity_bytes: self.budget.unpinned_capacity(),
             };
             let Some(segment) = self.policy.victim(candidates) else { return false };
             let victim = if segment == Segment::Protected { protected } else { on_probation };

@@ -160,7 +160,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         loop {
             let admission = self.with_partition(key, |partition| {
                 let record = partition.in_flight.get(key).filter(|record| is_own(record));
-                let may_fit = entry.weight_bytes() <= self.memory.budget.entries_capacity();
+                let may_fit = self.memory.budget.may_admit(entry.weight_bytes());
                 let wanted = record.is_some_and(InFlightLoad::populates) && may_fit;
                 if wanted && !entry.admit() {
                     return Admission::Full;

@@ -24,6 +24,8 @@
 //!   ticks and locking the partition. With one thread the order is exact.
 //! - **Shares.** A cache may keep itself within a share of the capacity ([`Cache::make_room_in_share`]), and may have a small shelter in
 //!   which its entries outlast a scan though they were used only once ([`Cache::sheltered`]).
+//! - **Pins** (`pins.rs`). A pinned entry is in neither segment, so it is never a victim. Pins take a share of the capacity at most, and the
+//!   policy divides the rest. They yield to a smaller capacity, and to a reservation that could never fit beside them.
 //! - **Waiting for memory.** What fits is granted at once, whoever waits. Who waits holds no entries, so that none waits for
 //!   what another waiter holds. What a reader keeps between two turns is a [`Lease`]: it is revoked when others wait and the reader pauses.
 //! - **Locks.** Each partition has one mutex, the budget has one, and so has each lease. A partition's is never taken while another
@@ -34,7 +36,7 @@
 //!   one leaves it is aborted. A permit that is dropped for whatever reason removes its record, and whoever still waits
 //!   learns that the load was abandoned.
 //!
-//! Reading order: `budget`, `entry`, `policy`, `flight`, `partition`, `cache`, `lookup`, `evict`, `reserve`, `lease`, `stats`.
+//! Reading order: `budget`, `entry`, `policy`, `flight`, `partition`, `cache`, `lookup`, `evict`, `pins`, `reserve`, `lease`, `stats`.
 
 mod budget;
 mod cache;
@@ -44,6 +46,7 @@ mod flight;
 mod lease;
 mod lookup;
 mod partition;
+mod pins;
 mod policy;
 mod reserve;
 mod stats;

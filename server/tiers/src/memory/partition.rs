@@ -37,12 +37,25 @@ pub(super) struct Use {
     pub(super) tick: u64,
 }
 
+/// The segment of an entry; `None` if it is pinned.
+pub(super) type Place = Option<Segment>;
+
 struct CachedEntry<V> {
     entry: Pinned<V>,
     tick: u64,
     /// The request that used it last: more use by the same is no re-use.
     request: u64,
     is_reused: bool,
+}
+
+impl<V> CachedEntry<V> {
+    /// Records a use. Returns whether the last one was another request's.
+    fn record(&mut self, used: Use) -> bool {
+        let is_another = self.request != used.request;
+        (self.tick, self.request) = (used.tick, used.request);
+        self.is_reused |= is_another;
+        is_another
+    }
 }
 
 /// An entry that was found.
@@ -65,7 +78,7 @@ struct Ghost {
 /// What adding an entry came to.
 pub(super) struct Insertion<V> {
     /// An entry it replaced, and where that was.
-    pub(super) replaced: Option<(Pinned<V>, Segment)>,
+    pub(super) replaced: Option<(Pinned<V>, Place)>,
     pub(super) segment: Segment,
     /// Another request had used it, and it was evicted not long ago.
     pub(super) is_returned: bool,
@@ -73,6 +86,7 @@ pub(super) struct Insertion<V> {
 
 pub(super) struct Partition<K, V, E> {
     segments: [LruCache<K, CachedEntry<V>>; 2],
+    pinned: HashMap<K, CachedEntry<V>>,
     /// In the order of their eviction.
     ghosts: LruCache<K, Ghost>,
     pub(super) in_flight: HashMap<K, InFlightLoad<V, E>>,
@@ -81,7 +95,7 @@ pub(super) struct Partition<K, V, E> {
 impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
     pub(super) fn new() -> Self {
         let segments = std::array::from_fn(|_| LruCache::unbounded());
-        Self { segments, ghosts: LruCache::unbounded(), in_flight: HashMap::new() }
+        Self { segments, pinned: HashMap::new(), ghosts: LruCache::unbounded(), in_flight: HashMap::new() }
     }
 
     fn segment(&mut self, segment: Segment) -> &mut LruCache<K, CachedEntry<V>> {
@@ -92,9 +106,7 @@ impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
     pub(super) fn touch(&mut self, key: &K, used: Use, policy: &dyn Policy) -> Option<FoundEntry<V>> {
         for at in Segment::ALL {
             let Some(cached) = self.segment(at).get_mut(key) else { continue };
-            let is_another = cached.request != used.request;
-            (cached.tick, cached.request) = (used.tick, used.request);
-            cached.is_reused |= is_another;
+            let is_another = cached.record(used);
             let (entry, is_reused) = (Arc::clone(&cached.entry), cached.is_reused);
             let to = if is_another { policy.on_reuse(at) } else { at };
             if to != at
@@ -104,11 +116,37 @@ impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
             }
             return Some(FoundEntry { entry, is_reused, is_newly_protected: to != at && to == Segment::Protected });
         }
-        None
+        let cached = self.pinned.get_mut(key)?;
+        cached.record(used);
+        Some(FoundEntry { entry: Arc::clone(&cached.entry), is_reused: cached.is_reused, is_newly_protected: false })
     }
 
     pub(super) fn peek(&self, key: &K) -> Option<Pinned<V>> {
-        self.segments.iter().find_map(|segment| segment.peek(key)).map(|cached| Arc::clone(&cached.entry))
+        let cached = self.segments.iter().find_map(|segment| segment.peek(key)).or_else(|| self.pinned.get(key));
+        cached.map(|cached| Arc::clone(&cached.entry))
+    }
+
+    pub(super) fn is_pinned(&self, key: &K) -> bool {
+        self.pinned.contains_key(key)
+    }
+
+    pub(super) fn any_pinned(&self) -> Option<K> {
+        self.pinned.keys().next().cloned()
+    }
+
+    /// Pins an entry that is in a segment. Returns that segment.
+    pub(super) fn pin(&mut self, key: &K) -> Option<Segment> {
+        let ((key, cached), segment) = Segment::ALL.into_iter().find_map(|at| Some((self.segment(at).pop_entry(key)?, at)))?;
+        self.pinned.insert(key, cached);
+        Some(segment)
+    }
+
+    /// Puts a pinned entry on probation, as used at `tick`. Returns its weight.
+    pub(super) fn unpin(&mut self, key: &K, tick: u64) -> Option<u64> {
+        let (key, cached) = self.pinned.remove_entry(key)?;
+        let weight_bytes = cached.entry.weight_bytes();
+        self.segment(Segment::Probation).put(key, CachedEntry { tick, ..cached });
+        Some(weight_bytes)
     }
 
     /// Adds an entry.
@@ -130,14 +168,18 @@ impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
     }
 
     /// Where this very entry is held. Another that is put there gets its rank.
-    pub(super) fn place_of(&mut self, key: &K, entry: &Pinned<V>) -> Option<(&mut Pinned<V>, Segment)> {
-        let segment = Segment::ALL.into_iter().find(|&segment| self.segment(segment).contains(key))?;
-        let cached = self.segment(segment).peek_mut(key).filter(|cached| Arc::ptr_eq(&cached.entry, entry))?;
-        Some((&mut cached.entry, segment))
+    pub(super) fn place_of(&mut self, key: &K, entry: &Pinned<V>) -> Option<(&mut Pinned<V>, Place)> {
+        let place = Segment::ALL.into_iter().find(|&segment| self.segment(segment).contains(key));
+        let cached = match place {
+            Some(segment) => self.segment(segment).peek_mut(key),
+            None => self.pinned.get_mut(key),
+        };
+        Some((&mut cached.filter(|cached| Arc::ptr_eq(&cached.entry, entry))?.entry, place))
     }
 
-    pub(super) fn remove(&mut self, key: &K) -> Option<(Pinned<V>, Segment)> {
-        Segment::ALL.into_iter().find_map(|segment| Some((self.segment(segment).pop(key)?.entry, segment)))
+    pub(super) fn remove(&mut self, key: &K) -> Option<(Pinned<V>, Place)> {
+        let removed = Segment::ALL.into_iter().find_map(|segment| Some((self.segment(segment).pop(key)?.entry, Some(segment))));
+        removed.or_else(|| Some((self.pinned.remove(key)?.entry, None)))
     }
 
     /// Takes the least recently used entry out of a segment. Remembers it until another `ghost_bytes` were admitted.
@@ -163,18 +205,19 @@ impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = (&K, &Entry<V>)> {
-        self.segments.iter().flatten().map(|(key, cached)| (key, &*cached.entry))
+        self.segments.iter().flatten().chain(&self.pinned).map(|(key, cached)| (key, &*cached.entry))
     }
 
-    /// Keys of all entries with their heat: whether they are protected, and the tick of their last use.
+    /// Keys of all entries with their heat: whether they are protected or pinned, and the tick of their last use.
     pub(super) fn heat(&self) -> impl Iterator<Item = ((Segment, u64), &K)> {
         let entries =
             |segment: Segment| self.segments[segment as usize].iter().map(move |(key, cached)| ((segment, cached.tick), key));
-        Segment::ALL.into_iter().flat_map(entries)
+        let pinned = self.pinned.iter().map(|(key, cached)| ((Segment::Protected, cached.tick), key));
+        Segment::ALL.into_iter().flat_map(entries).chain(pinned)
     }
 
     pub(super) fn len(&self) -> usize {
-        self.segments.iter().map(LruCache::len).sum()
+        self.segments.iter().map(LruCache::len).sum::<usize>() + self.pinned.len()
     }
 
     pub(super) fn publish(&self, oldest: &OldestTicks) {

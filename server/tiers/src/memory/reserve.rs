@@ -109,6 +109,7 @@ impl Memory {
                 let released = self.budget.released.notified();
                 // The capacity may have shrunk meanwhile.
                 fits_ever()?;
+                self.unpin_beyond(self.budget.limit().saturating_sub(bytes));
                 if let Some(reservation) = self.try_reserve(bytes) {
                     return Ok(reservation);
                 }

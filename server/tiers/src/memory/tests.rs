@@ -4,6 +4,7 @@ mod budget;
 mod disk_admission;
 mod ghosts;
 mod model;
+mod pins;
 mod replace;
 mod scan_resistance;
 mod single_flight;

@@ -87,7 +87,7 @@ impl ScanPlan {
     }
 
     /// A share of some objects. It names the table by its canonical URL, and carries the snapshot's schema and id.
-    pub(super) fn share_of(&self, objects: Vec<ObjectShare>) -> Share {
+    pub(crate) fn share_of(&self, objects: Vec<ObjectShare>) -> Share {
         let url = self.snapshot.definition.as_ref().map_or(self.request.url.as_str(), |table| table.url()).to_owned();
         Share {
             scan: ScanRequest { url, ..self.request.clone() },

@@ -50,6 +50,15 @@ impl PeerFooterSource for PeerPool {
 }
 
 impl PeerPool {
+    /// Asks one node for a footer, if it is another one of the cluster.
+    pub(crate) fn footer_of_node(self: &Arc<Self>, node: &str, url: &str, query: PeerFooterQuery) -> PeerFooterFuture {
+        let map = self.cluster.slot_map();
+        let node = map.nodes().iter().find(|other| other.id == node && other.id != self.cluster.node_id()).cloned();
+        let request = FooterRequest { url: url.to_owned(), version: query.version, max_age_ms: None };
+        let peers = Arc::clone(self);
+        async move { timeout(PATIENCE, peers.pull_footer(&node?, &map, &request, None)).await.ok()?.ok() }.boxed()
+    }
+
     async fn ask_for_footer(
         &self,
         url: &str,

@@ -1,4 +1,4 @@
-//! How many bytes a second come from other servers, all of them together.
+//! A bound on bytes a second: on those from all other servers together, and on those that warm rules load.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -12,7 +12,7 @@ const BURST: Duration = Duration::from_secs(1);
 /// A rate that those who take of it wait for, in the order in which they ask: the generic cell rate algorithm (ITU-T I.371), which is a
 /// leaky bucket that knows only when it will be empty.
 #[derive(Debug)]
-pub(super) struct Rate {
+pub(crate) struct Rate {
     /// `None`: as many as come.
     bytes_per_second: Option<u64>,
     /// The lock guards this time only. A pull sleeps outside it.
@@ -28,7 +28,7 @@ pub(super) struct Withdrawal<'a> {
 }
 
 impl Rate {
-    pub(super) fn new(bytes_per_second: Option<u64>) -> Self {
+    pub(crate) fn new(bytes_per_second: Option<u64>) -> Self {
         Self { bytes_per_second: bytes_per_second.map(|bytes| bytes.max(1)), empty_at: Mutex::new(Instant::now()) }
     }
 
@@ -52,6 +52,13 @@ impl Rate {
             sleep(wait).await;
         }
         Ok((withdrawal, wait))
+    }
+
+    /// Takes `bytes` for good, and waits until they may come, however long that is.
+    pub(crate) async fn take(&self, bytes: u64) {
+        if let Ok((mut withdrawal, _)) = self.withdraw(bytes, Duration::MAX).await {
+            withdrawal.received(bytes);
+        }
     }
 
     fn duration_of(&self, bytes: u64) -> Duration {

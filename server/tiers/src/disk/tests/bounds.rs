@@ -120,3 +120,21 @@ async fn directories_share_the_capacity_and_one_that_is_lost_leaves_the_others()
     // What the lost one holds may be found once it is back.
     forget_all(&cache).await.unwrap_err();
 }
+
+#[tokio::test]
+async fn pinned_records_outlast_five_times_the_capacity() {
+    let directory = TempDir::new().unwrap();
+    let cache = open(directory.path(), 8 << 20).await;
+    // Whole segments of them, then some among other records: half of the disk in all.
+    let is_pinned = |column: u32| column < 30 || column < 60 && column.is_multiple_of(3);
+    for column in 0..400 {
+        cache.set_pinned(&key(0, 0, column), is_pinned(column));
+        assert!(write(&cache, &key(0, 0, column), vec![1; 100_000], WriteReason::Reused));
+        if column % 10 == 9 {
+            cache.flush().await;
+            assert!(size_of(directory.path()) <= 8 << 20);
+        }
+    }
+    let kept: Vec<u32> = (0..300).filter(|&column| cache.record_bytes(&key(0, 0, column)).is_some()).collect();
+    assert_eq!(kept, (0..300).filter(|&column| is_pinned(column)).collect::<Vec<_>>());
+}

@@ -1,0 +1,50 @@
+//! Rules that keep tables warm.
+
+use flightcache_proto::action::{self, WarmRule, WarmRuleStatus, WarmRulesRequest};
+use flightcache_proto::{Error, ErrorKind, Result};
+
+use crate::client::Client;
+
+impl Client {
+    /// Has the cluster keep a table warm, and returns without waiting for it. The rule replaces a created one of the same name.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: flightcache::Client) -> flightcache::Result<()> {
+    /// use flightcache::action::WarmRule;
+    ///
+    /// let filter = Some("day >= current_date - 30".to_owned());
+    /// cache.follow(WarmRule { filter, pin: true, ..WarmRule::new("orders") }).await?;
+    /// for status in cache.warm_rules().await? {
+    ///     println!("{} is {}", status.rule.name, status.state);
+    /// }
+    /// cache.unfollow("orders").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn follow(&self, rule: WarmRule) -> Result<WarmRuleStatus> {
+        self.change_rule(WarmRulesRequest { follow: Some(rule.checked()?), unfollow: None }).await
+    }
+
+    /// Removes a rule that [`Client::follow`] has created, and its pins. Returns the rule.
+    pub async fn unfollow(&self, name: &str) -> Result<WarmRule> {
+        Ok(self.change_rule(WarmRulesRequest { follow: None, unfollow: Some(name.to_owned()) }).await?.rule)
+    }
+
+    /// The rules on tables that the caller may read, with the figures of all nodes.
+    pub async fn warm_rules(&self) -> Result<Vec<WarmRuleStatus>> {
+        self.ask_rules(&WarmRulesRequest::default()).await
+    }
+
+    async fn change_rule(&self, request: WarmRulesRequest) -> Result<WarmRuleStatus> {
+        self.ask_rules(&request).await?.pop().ok_or_else(|| Error::internal("the server's response has no warm rule"))
+    }
+
+    async fn ask_rules(&self, request: &WarmRulesRequest) -> Result<Vec<WarmRuleStatus>> {
+        self.act_once(action::WARM_RULES, request).await.map_err(|error| {
+            if error.kind == ErrorKind::InvalidRequest && error.message.starts_with("unknown action") {
+                return Error::new(ErrorKind::Unsupported, "the server is too old for warm rules. Upgrade it");
+            }
+            error
+        })
+    }
+}

@@ -1,0 +1,169 @@
+//! Rules that keep tables warm.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::error::{Error, Result};
+use crate::write::parse_ttl;
+
+/// The most rules in a configuration file, and the most that can be created at run time.
+pub const MAX_WARM_RULES: usize = 256;
+const MAX_NAME_BYTES: usize = 240;
+/// Of a rule's table, columns and filter together.
+const MAX_TEXT_BYTES: usize = 32 << 10;
+const MIN_EVERY: Duration = Duration::from_millis(100);
+const MAX_EVERY: Duration = Duration::from_hours(24);
+
+/// Has a cluster follow a table: it loads new files, and releases those that have left the table or the filter.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WarmRule {
+    /// Names the rule in lists and metrics. If it is empty, the rule is named like its table.
+    #[serde(default)]
+    pub name: String,
+    /// A table's name or URL.
+    pub table: String,
+    /// `None` for all. The filter's columns are loaded too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub columns: Option<Vec<String>>,
+    /// A SQL boolean expression, which each turn evaluates anew. Row groups that cannot match it are left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filter: Option<String>,
+    /// The time between two listings of the table. In JSON it is text such as `30s`, or a number of seconds.
+    #[serde(default = "default_every", serialize_with = "serialize_every", deserialize_with = "deserialize_every")]
+    pub every: Duration,
+    /// Whether other work cannot evict the table's chunks.
+    #[serde(default)]
+    pub pin: bool,
+}
+
+impl WarmRule {
+    /// A rule for all of a table, every 30 seconds, without pins.
+    pub fn new(table: impl Into<String>) -> Self {
+        Self { name: String::new(), table: table.into(), columns: None, filter: None, every: default_every(), pin: false }
+    }
+
+    /// Reads a value for [`WarmRule::every`]: a duration such as `30s`, or a number of seconds.
+    pub fn parse_every(text: &str) -> Result<Duration> {
+        parse_ttl(text).ok().filter(|every| (MIN_EVERY..=MAX_EVERY).contains(every)).ok_or_else(invalid_every)
+    }
+
+    /// The rule with its name, if it is within the limits.
+    pub fn checked(mut self) -> Result<Self> {
+        if self.name.is_empty() {
+            self.name.clone_from(&self.table);
+        }
+        let text_bytes: usize =
+            self.columns.iter().flatten().chain(&self.filter).chain([&self.table]).map(|text| text.len() + 1).sum();
+        let problem = if self.table.trim().is_empty() {
+            "needs a table: a name or a URL".to_owned()
+        } else if self.name.len() > MAX_NAME_BYTES || self.name.contains(char::is_control) {
+            format!("needs a name of at most {MAX_NAME_BYTES} bytes, without control characters")
+        } else if self.columns.as_ref().is_some_and(Vec::is_empty) {
+            "needs at least one column: leave `columns` out for all".to_owned()
+        } else if text_bytes > MAX_TEXT_BYTES {
+            format!("has at most {MAX_TEXT_BYTES} bytes in its table, columns and filter")
+        } else if (MIN_EVERY..=MAX_EVERY).contains(&self.every) {
+            return Ok(self);
+        } else {
+            return Err(invalid_every());
+        };
+        Err(Error::invalid(format!("a warm rule {problem}")))
+    }
+}
+
+fn default_every() -> Duration {
+    Duration::from_secs(30)
+}
+
+fn invalid_every() -> Error {
+    Error::invalid("`every` has to be a duration from 100ms to 24h, such as 30s")
+}
+
+fn serialize_every<S: Serializer>(every: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&humantime::format_duration(*every))
+}
+
+fn deserialize_every<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    let value = serde_json::Value::deserialize(deserializer)?;
+    value
+        .as_str()
+        .map_or_else(|| WarmRule::parse_every(&value.to_string()), WarmRule::parse_every)
+        .map_err(serde::de::Error::custom)
+}
+
+/// Input of [`WARM_RULES`](super::WARM_RULES). Without a field it lists the rules. Otherwise the response has the one rule that it names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WarmRulesRequest {
+    /// A rule to create. It replaces a created rule of the same name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follow: Option<WarmRule>,
+    /// The name of a created rule to remove.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unfollow: Option<String>,
+}
+
+/// A rule, and how far the cluster has followed it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WarmRuleStatus {
+    #[serde(flatten)]
+    pub rule: WarmRule,
+    /// It comes from a configuration file.
+    pub is_configured: bool,
+    /// See [`WarmFigures::state`].
+    pub state: String,
+    /// The node that lists the table; `None` before the rule's first turn.
+    pub leader: Option<String>,
+    /// Of all nodes together.
+    #[serde(flatten)]
+    pub figures: WarmFigures,
+}
+
+/// What is cached of a rule's table. Bytes are those of chunks and footers in their cached form, or as Parquet until they are loaded.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct WarmFigures {
+    /// All that the rule selects.
+    pub wanted_bytes: u64,
+    /// In memory.
+    pub resident_bytes: u64,
+    /// Pinned in memory.
+    pub pinned_bytes: u64,
+    /// On local disks.
+    pub disk_bytes: u64,
+    /// Still to be loaded.
+    pub pending_bytes: u64,
+    /// The oldest data, for which neither memory nor disk has room.
+    pub unfit_bytes: u64,
+    /// The age of the newest listing that is loaded as far as it fits; `None` until one is.
+    pub behind_ms: Option<u64>,
+    /// Why the last turn failed.
+    pub error: Option<String>,
+}
+
+impl WarmFigures {
+    /// `failing`, `loading`, `partial` if some data does not fit, or `warm`.
+    pub fn state(&self) -> &'static str {
+        match self {
+            Self { error: Some(_), .. } => "failing",
+            Self { behind_ms: None, .. } | Self { pending_bytes: 1.., .. } => "loading",
+            Self { unfit_bytes: 1.., .. } => "partial",
+            _ => "warm",
+        }
+    }
+
+    /// Adds the figures of another node.
+    pub fn merge(&mut self, other: Self) {
+        self.wanted_bytes = self.wanted_bytes.saturating_add(other.wanted_bytes);
+        self.resident_bytes = self.resident_bytes.saturating_add(other.resident_bytes);
+        self.pinned_bytes = self.pinned_bytes.saturating_add(other.pinned_bytes);
+        self.disk_bytes = self.disk_bytes.saturating_add(other.disk_bytes);
+        self.pending_bytes = self.pending_bytes.saturating_add(other.pending_bytes);
+        self.unfit_bytes = self.unfit_bytes.saturating_add(other.unfit_bytes);
+        self.behind_ms = self.behind_ms.zip(other.behind_ms).map(|(own, other)| own.max(other));
+        self.error = self.error.take().or(other.error);
+    }
+}

@@ -1,0 +1,59 @@
+//! Which files of a plan have the newest data.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use arrow::array::AsArray as _;
+use arrow::compute::{cast, max};
+use arrow::datatypes::{DataType, Int64Type};
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_proto::Result;
+
+use super::{Catalog, ObjectPlan, OpenTable, ScanPlan, statistics};
+
+impl Catalog {
+    /// The objects of a plan, the newest first. Those without a planned row group come last. The first of these that differs decides:
+    ///
+    /// 1. The greatest value of a date or timestamp column: the first among the filter's, the partition columns and the scan's.
+    /// 2. When a directory's file was written.
+    /// 3. The order of the table's format: commits, or else keys.
+    pub(crate) async fn newest_first<'a>(
+        self: &Arc<Self>,
+        open: &OpenTable,
+        plan: &'a ScanPlan,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Vec<&'a ObjectPlan>> {
+        let time_column = plan.time_column();
+        let mut ranked = Vec::with_capacity(plan.objects.len());
+        for object in &plan.objects {
+            tokio::task::consume_budget().await;
+            let is_read = !object.row_groups.is_empty();
+            let mut latest = None;
+            if let Some(column) = time_column.filter(|_| is_read) {
+                let footer = self.open(&object.footer, meter).await?;
+                let groups: Vec<_> = footer.metadata.row_groups().iter().collect();
+                let bounds = statistics::bounds(&footer, &object.columns[column], &groups);
+                let greatest = bounds.and_then(|bounds| cast(&bounds.greatest, &DataType::Int64).ok());
+                latest = greatest.and_then(|greatest| max(greatest.as_primitive::<Int64Type>()));
+            }
+            ranked.push(((is_read, latest, open.table().modified_ms(&object.footer.object)), object));
+        }
+        // Iceberg's writers put new manifests first.
+        if plan.snapshot.summary.as_ref().is_none_or(|table| table.format != "iceberg") {
+            ranked.reverse();
+        }
+        ranked.sort_by_key(|(rank, _)| Reverse(*rank));
+        Ok(ranked.into_iter().map(|(_, object)| object).collect())
+    }
+}
+
+impl ScanPlan {
+    fn time_column(&self) -> Option<usize> {
+        let of_filter = self.predicate.iter().flat_map(|predicate| predicate.columns()).copied();
+        let partitions = self.snapshot.header.partitions.iter().filter_map(|name| self.table.index_of(name).ok());
+        let is_time = |&column: &usize| {
+            matches!(self.table.field(column).data_type(), DataType::Date32 | DataType::Date64 | DataType::Timestamp(..))
+        };
+        of_filter.chain(partitions).chain(self.output.iter().copied()).find(is_time)
+    }
+}

@@ -1,0 +1,120 @@
+//! What warm rules do with chunks and footers: pin them, look where they are, write them to disk, encode them and evict them.
+//!
+//! A [`RecordKey`] names a chunk or a footer in either tier.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use flightcache_tiers::disk::{RecordKey, RecordPart, WriteReason};
+
+use super::on_disk::{BUSY_PAUSE, FLUSH_TIMEOUT};
+use super::{ChunkKey, PinnedChunk, RowGroupRef, Store, Tier};
+
+/// How many rules pin a key in a tier. The lock is held while a tier is told of the first or the last, and is taken before the tiers' own.
+#[derive(Default)]
+pub(super) struct PinCounts(Mutex<HashMap<(RecordKey, Tier), u32>>);
+
+impl PinCounts {
+    fn lock(&self) -> MutexGuard<'_, HashMap<(RecordKey, Tier), u32>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One rule's pin. The key is unpinned when the last one is dropped. In memory it takes effect by [`Store::keep_in_memory`].
+pub(crate) struct Pin {
+    store: Arc<Store>,
+    place: (RecordKey, Tier),
+}
+
+impl Drop for Pin {
+    fn drop(&mut self) {
+        let Self { store, place } = self;
+        let mut counts = store.pins.lock();
+        if let Some(count) = counts.get_mut(place).filter(|count| **count > 1) {
+            *count -= 1;
+            return;
+        }
+        counts.remove(place);
+        match (place.1, chunk_key(&place.0)) {
+            (Tier::Disk, _) => store.disk.set_pinned(&place.0, false),
+            (Tier::Memory, Some(chunk)) => store.chunks.unpin(&chunk),
+            (Tier::Memory, None) => store.catalog.footers().unpin(&place.0.object),
+        }
+    }
+}
+
+/// `None` for a footer.
+fn chunk_key(key: &RecordKey) -> Option<ChunkKey> {
+    let RecordPart::Chunk { row_group, column } = key.part else { return None };
+    Some(ChunkKey { object: Arc::clone(&key.object), row_group, column, is_preview: false })
+}
+
+impl Store {
+    pub(crate) fn pin(self: &Arc<Self>, key: RecordKey, tier: Tier) -> Pin {
+        let mut counts = self.pins.lock();
+        *counts.entry((key.clone(), tier)).or_default() += 1;
+        if tier == Tier::Disk {
+            self.disk.set_pinned(&key, true);
+        }
+        Pin { store: Arc::clone(self), place: (key, tier) }
+    }
+
+    /// Pins what is resident, or else uses it for a request. Returns whether that could be done.
+    pub(crate) fn keep_in_memory(&self, key: &RecordKey, is_pinned: bool, request: u64) -> bool {
+        match (chunk_key(key), is_pinned) {
+            (Some(chunk), true) => self.chunks.pin(&chunk),
+            (Some(chunk), false) => self.chunks.refresh(&chunk, request),
+            (None, true) => self.catalog.footers().pin(&key.object),
+            (None, false) => self.catalog.footers().touch(&key.object, request),
+        }
+    }
+
+    /// The bytes of what is resident, and whether it is pinned.
+    pub(crate) fn residency(&self, key: &RecordKey) -> Option<(u64, bool)> {
+        chunk_key(key).map_or_else(|| self.catalog.footers().residency(&key.object), |chunk| self.chunks.residency(&chunk))
+    }
+
+    /// Removes a chunk from memory, unless it is pinned.
+    pub(crate) fn evict_unpinned(&self, key: &RecordKey) {
+        if let Some(chunk) = chunk_key(key).filter(|chunk| matches!(self.chunks.residency(chunk), Some((_, false)))) {
+            self.chunks.remove(&chunk);
+        }
+    }
+
+    /// Has chunks written to disk that were found or loaded since its `forget_count`. Returns whether the disk takes them.
+    pub(crate) async fn keep_on_disk(
+        &self,
+        group: &RowGroupRef,
+        columns: &[usize],
+        chunks: &[PinnedChunk],
+        forget_count: u64,
+    ) -> bool {
+        let Some(object) = &group.footer.id else { return false };
+        let deadline = tokio::time::Instant::now() + FLUSH_TIMEOUT;
+        for (&column, chunk) in columns.iter().zip(chunks) {
+            let key = group.key(object, column);
+            while !self.disk.has_or_expects(&key.to_record()) {
+                // Other writes fill the queue again at any time, so a refusal is not final.
+                if self.write_to_disk(&key, &chunk.0, WriteReason::Reused, Some(forget_count)) {
+                    break;
+                }
+                if tokio::time::Instant::now() >= deadline {
+                    return false;
+                }
+                tokio::time::sleep(BUSY_PAUSE).await;
+            }
+        }
+        true
+    }
+
+    /// Encodes the resident chunks that no request has had encoded, as their second use would.
+    pub(crate) async fn encode_resident(self: &Arc<Self>, keys: Vec<RecordKey>) {
+        let begin = |key: RecordKey| {
+            let chunk = chunk_key(&key)?;
+            let entry = self.chunks.peek(&chunk)?;
+            let (footer, _) = self.catalog.footers().resident_of(&key.object.url)?;
+            (footer.id.as_ref() == Some(&key.object)).then(|| self.settle(&chunk, &entry, &footer.schema.arrow))?
+        };
+        futures::future::join_all(keys.into_iter().filter_map(begin).collect::<Vec<_>>()).await;
+    }
+}

@@ -1,0 +1,286 @@
+//! A node's part of one rule. A pass runs after each turn of the leader, and when the slot map changes:
+//!
+//! 1. It places the listing's items (`placement.rs`), and releases the pins of those that have no place any more.
+//! 2. It pins what is cached, and then loads the rest, the newest first.
+//! 3. It encodes chunks as far as its quota has room for their growth.
+//!
+//! A pass keeps nothing but pins, so it also makes good what an eviction or a failure has lost. It ends early if its listing is outdated.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use flightcache_proto::action::WarmFigures;
+use flightcache_proto::{ErrorKind, NodeState, Result, SlotMap};
+use flightcache_tiers::disk::RecordKey;
+use flightcache_tiers::memory::Charge;
+use futures::StreamExt as _;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::listing::Turn;
+use super::load::Loader;
+use super::placement::{self, Item, total_bytes};
+use super::{Throttle, Warmer, caller, meter};
+use crate::store::{Pin, Store, Tier};
+
+/// Items that one rule loads at a time.
+const LOADS_OF_A_RULE: usize = 4;
+/// What a pin takes in the maps that know it, roughly.
+const PIN_BYTES: u64 = 192;
+/// How long a node holds a rule that it does not know, beyond the turns of a leader that has it in its configuration file.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// What is known of a rule on this node, shared by its holder, its leader and its status.
+pub(super) struct Holding {
+    state: Mutex<State>,
+    /// Has the holder run a pass.
+    wake: Notify,
+    created_at: Instant,
+}
+
+struct State {
+    turn: Turn,
+    received_at: Instant,
+    /// Of the last pass.
+    items: Arc<Vec<Item>>,
+    need_bytes: u64,
+    /// The age that the newest listing had at a time, of those that were loaded completely.
+    loaded: Option<(u64, Instant)>,
+    /// Of the last pass that ran to its end.
+    error: Option<String>,
+}
+
+impl Holding {
+    pub(super) fn new(turn: Turn) -> Arc<Self> {
+        let now = Instant::now();
+        let state = State { turn, received_at: now, items: Arc::default(), need_bytes: 0, loaded: None, error: None };
+        Arc::new(Self { state: Mutex::new(state), wake: Notify::new(), created_at: now })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn update(&self, turn: Turn) {
+        let mut state = self.state();
+        state.loaded = state.loaded.filter(|_| state.turn.rule == turn.rule);
+        state.turn = turn;
+        state.received_at = Instant::now();
+        self.wake.notify_one();
+    }
+
+    /// The last turn, with the age that its listing has now.
+    pub(super) fn turn(&self) -> Turn {
+        let state = self.state();
+        Turn { age_ms: age_ms((state.turn.age_ms, state.received_at)), ..state.turn.clone() }
+    }
+
+    /// Whether its leader has been silent for too long.
+    pub(super) fn is_abandoned(&self) -> bool {
+        let state = self.state();
+        state.received_at.elapsed() > GRACE + state.turn.rule.every * if state.turn.is_configured { 3 } else { 0 }
+    }
+
+    pub(super) fn age(&self) -> Duration {
+        self.created_at.elapsed()
+    }
+
+    /// Looks at every chunk, so it runs on a blocking thread.
+    pub(super) fn figures(&self, store: &Store) -> WarmFigures {
+        let state = self.state();
+        let items = Arc::clone(&state.items);
+        let is_pinned = state.turn.rule.pin;
+        let behind_ms = state.loaded.map(age_ms);
+        let error = state.turn.error.clone().or_else(|| state.error.clone());
+        drop(state);
+        let mut figures = placement::figures(&items, store, is_pinned);
+        figures.behind_ms = behind_ms;
+        figures.error = error;
+        figures
+    }
+}
+
+fn age_ms((age_ms, at): (u64, Instant)) -> u64 {
+    age_ms.saturating_add(at.elapsed().as_millis() as u64)
+}
+
+/// The task of a holding.
+pub(super) struct Holder {
+    warmer: Arc<Warmer>,
+    holding: Arc<Holding>,
+    throttle: Arc<Throttle>,
+    pins: HashMap<(RecordKey, Tier), Pin>,
+    /// Accounts for the pins.
+    charge: Option<Charge>,
+    /// The listing that was placed last, and the one whose metadata was loaded last.
+    placed: Option<u64>,
+    opened: Option<u64>,
+}
+
+impl Holder {
+    pub(super) fn new(warmer: &Arc<Warmer>, holding: &Arc<Holding>, throttle: &Arc<Throttle>) -> Self {
+        Self {
+            warmer: Arc::clone(warmer),
+            holding: Arc::clone(holding),
+            throttle: Arc::clone(throttle),
+            pins: HashMap::new(),
+            charge: None,
+            placed: None,
+            opened: None,
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        let mut epoch = None;
+        loop {
+            // A node that is about to stop keeps its pins, so that its disk still has them after the restart.
+            let me = self.warmer.cluster().node_id();
+            let stays = |map: &SlotMap| !map.nodes().iter().any(|node| node.id == me && node.state == NodeState::Draining);
+            let now = self.warmer.cluster().until(stays).await.epoch();
+            // Row groups that have moved here may have deletes.
+            self.opened = self.opened.filter(|_| epoch == Some(now));
+            epoch = Some(now);
+            let turn = self.holding.turn();
+            let began = Instant::now();
+            if let Some(result) = self.pass(&turn, now).await.transpose() {
+                let mut state = self.holding.state();
+                let error = result.err().map(|error| error.message);
+                if let Some(error) = error.as_ref().filter(|_| state.error != error) {
+                    flightcache_base::log!(warn, rule = turn.rule.name, error, "a warm rule's files cannot be loaded");
+                }
+                if error.is_none() && turn.listing.is_some() && state.turn.rule == turn.rule {
+                    state.loaded = Some((turn.age_ms, began));
+                }
+                state.error = error;
+            }
+            tokio::select! {
+                () = self.holding.wake.notified() => {}
+                _ = self.warmer.cluster().until(|map| map.epoch() != now) => {}
+            }
+        }
+    }
+
+    /// `None` if some items are not in place for a reason that the next pass ends.
+    async fn pass(&mut self, turn: &Turn, epoch: u64) -> Result<Option<()>> {
+        let id = turn.listing.as_ref().map(|listing| listing.id);
+        if self.placed != id && turn.leader != self.warmer.cluster().node_id() {
+            // Or readers here would ask for released files until their own listing is due. The leader reports a table that cannot be found.
+            let _unknown = self.warmer.catalog.tables().expire(&turn.rule.table, &caller()).await;
+        }
+        let (items, quota_bytes) = self.place(turn).await;
+        let Some(listing) = &turn.listing else { return Ok(Some(())) };
+        let is_current = || {
+            let is_same = self.holding.state().turn.listing.as_ref().map(|listing| listing.id) == id;
+            is_same && self.warmer.cluster().slot_map().epoch() == epoch
+        };
+        let meter = meter();
+        let loader = Loader {
+            warmer: &self.warmer,
+            throttle: &self.throttle,
+            turn,
+            listing,
+            meter: &meter,
+            is_disk_refusing: false.into(),
+        };
+        let mut missing = Vec::new();
+        for item in items.iter().filter(|item| !item.tiers.is_empty()) {
+            tokio::task::consume_budget().await;
+            if !loader.keep(item) {
+                missing.push(item);
+            }
+        }
+        let mut failure = None;
+        let mut is_complete = true;
+        let mut loads = futures::stream::iter(missing).map(|item| loader.load(item)).buffered(LOADS_OF_A_RULE).boxed();
+        while let Some(loaded) = loads.next().await {
+            match loaded {
+                Ok(is_kept) => is_complete &= is_kept,
+                // The other items would fail too.
+                Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::ResourceExhausted) => return Err(error),
+                Err(error) => failure = failure.or(Some(error)),
+            }
+            if !is_current() {
+                return Ok(None);
+            }
+        }
+        if self.opened != id {
+            failure = failure.or(loader.open_files(&items).await.err());
+        }
+        let in_memory = || items.iter().filter(|item| item.tiers.contains(&Tier::Memory));
+        let mut used_bytes = total_bytes(in_memory());
+        for item in in_memory() {
+            tokio::task::consume_budget().await;
+            if used_bytes >= quota_bytes || !is_current() {
+                break;
+            }
+            self.warmer.store.encode_resident(item.keys().collect()).await;
+            used_bytes = used_bytes.saturating_sub(item.bytes).saturating_add(item.measure(&self.warmer.store));
+        }
+        drop(loads);
+        failure.map_or(Ok(()), Err)?;
+        self.opened = id;
+        Ok(is_complete.then_some(()))
+    }
+
+    /// Decides where the items go, and exchanges the pins. Also returns the rule's quota of memory.
+    async fn place(&mut self, turn: &Turn) -> (Arc<Vec<Item>>, u64) {
+        let store = Arc::clone(&self.warmer.store);
+        let cluster = self.warmer.cluster();
+        let mut items = Vec::new();
+        if let Some(listing) = &turn.listing {
+            items =
+                placement::items(listing, &cluster.slot_map(), cluster.node_id(), &store, self.warmer.catalog.footers()).await;
+        }
+        let need_bytes = total_bytes(&items);
+        let has_other_need = std::mem::replace(&mut self.holding.state().need_bytes, need_bytes) != need_bytes;
+        let mut rivals: Vec<Arc<Holding>> = self.warmer.all_holdings().into_values().collect();
+        rivals.retain(|rival| !Arc::ptr_eq(rival, &self.holding) && rival.state().turn.rule.pin == turn.rule.pin);
+        let needs: Vec<u64> = rivals.iter().map(|rival| rival.state().need_bytes).collect();
+        let quota = |tier: Tier| placement::quota(self.room_bytes(tier, turn.rule.pin), needs.clone());
+        let quota_bytes = quota(Tier::Memory);
+        placement::fill(&mut items, Tier::Memory, quota_bytes);
+        placement::fill(&mut items, Tier::Disk, quota(Tier::Disk));
+
+        let mut pins = HashMap::new();
+        for item in items.iter().filter(|_| turn.rule.pin) {
+            tokio::task::consume_budget().await;
+            for place in item.keys().flat_map(|key| item.tiers.iter().map(move |&tier| (key.clone(), tier))) {
+                let pin = self.pins.remove(&place).unwrap_or_else(|| store.pin(place.0.clone(), place.1));
+                pins.insert(place, pin);
+            }
+        }
+        let has_released = !std::mem::replace(&mut self.pins, pins).is_empty();
+        self.charge = None;
+        self.charge = Some(store.memory().charge_resident(self.pins.len() as u64 * PIN_BYTES));
+        let items = Arc::new(items);
+        let before = std::mem::replace(&mut self.holding.state().items, Arc::clone(&items));
+        if let Some(listing) = turn.listing.as_ref().filter(|listing| self.placed != Some(listing.id)) {
+            for key in placement::dropped_keys(&before, listing) {
+                store.evict_unpinned(&key);
+            }
+        }
+        self.placed = turn.listing.as_ref().map(|listing| listing.id);
+        // Where room is short, other rules make way for this one, or take what it has released.
+        let is_short = needs.iter().copied().fold(need_bytes, u64::saturating_add) > self.room_bytes(Tier::Memory, turn.rule.pin);
+        if turn.rule.pin && is_short && (has_other_need || has_released) {
+            for rival in &rivals {
+                rival.wake.notify_one();
+            }
+        }
+        (items, quota_bytes)
+    }
+
+    /// What all rules with pins may take of a tier, or all without. The latter leave room for other work, which would evict them otherwise.
+    fn room_bytes(&self, tier: Tier, is_pinned: bool) -> u64 {
+        let memory = self.warmer.store.memory();
+        let disk_bytes = self.warmer.store.disk().capacity_bytes();
+        let disk_pin_bytes = (disk_bytes as f64 * self.throttle.disk_pin_share) as u64;
+        match (tier, is_pinned) {
+            (Tier::Memory, true) => memory.pin_capacity_bytes(),
+            (Tier::Memory, false) => memory.capacity_bytes().saturating_sub(memory.pinned_bytes()) / 4 * 3,
+            (Tier::Disk, true) => disk_pin_bytes,
+            (Tier::Disk, false) => disk_bytes.saturating_sub(disk_pin_bytes) / 2,
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! One node lists a rule's table for all.
+//!
+//! The leader is the best-ranked node for the rule's name among those that know the rule. So nodes need not have the same configuration file.
+//! Each turn sends the whole result to every node, and a lost message costs one turn at most. While slot maps differ, two nodes may lead.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flightcache_proto::action::{self, WarmRule};
+use flightcache_proto::{ErrorKind, Part, Slot, SlotMap};
+use tokio::time::{Instant, sleep_until};
+
+use super::listing::Turn;
+use super::{PeerMessage, Warmer, is_refusal};
+use crate::store::peers::STALL;
+
+/// The time until a turn is sent again that a node did not get.
+const RESEND: Duration = Duration::from_secs(2);
+/// A failed listing is repeated after this time at the latest.
+const RETRY: Duration = Duration::from_mins(1);
+
+impl Warmer {
+    /// Takes a rule's turns whenever this node leads it, until the rule is removed.
+    pub(super) async fn lead(self: Arc<Self>, name: String) {
+        let mut configured = self.configured.subscribe();
+        let mut created = self.names().version();
+        // When the table is listed next; `None` while another node leads.
+        let mut due: Option<Instant> = None;
+        while let Some(known) = self.rule(&name) {
+            let (rule, is_configured) = &known;
+            let map = self.cluster().slot_map();
+            let turn = async {
+                let wake_at = if self.is_leader(&name, &map).await {
+                    let due = due.get_or_insert_with(Instant::now);
+                    if self.take_turn(rule, *is_configured, due).await { *due } else { (*due).min(Instant::now() + RESEND) }
+                } else {
+                    due = None;
+                    Instant::now() + rule.every
+                };
+                let runs = |map: &SlotMap| {
+                    map.nodes().iter().map(|node| (node.id.clone(), node.incarnation, node.state)).collect::<Vec<_>>()
+                };
+                let before = runs(&map);
+                tokio::select! {
+                    () = sleep_until(wake_at) => {}
+                    _ = self.cluster().until(|map| runs(map) != before) => {}
+                }
+            };
+            let changed = async {
+                while self.rule(&name).as_ref() == Some(&known) {
+                    tokio::select! {
+                        // The senders live as long as this does.
+                        _ = configured.changed() => {}
+                        _ = created.changed() => {}
+                    }
+                }
+            };
+            let has_changed = tokio::select! {
+                () = Box::pin(turn) => false,
+                () = changed => true,
+            };
+            due = due.map(|due| if has_changed { Instant::now() } else { due });
+        }
+        if due.is_some() {
+            self.release(&name);
+            // A node that misses this releases the rule once it has not heard of it for a while.
+            self.store.peers().act_on_all(action::WARMING, &PeerMessage::Release(name).body(), STALL).await;
+        }
+    }
+
+    /// A better-ranked node that does not respond counts as the leader, until the cluster has lost it.
+    async fn is_leader(&self, name: &str, map: &SlotMap) -> bool {
+        let me = self.cluster().node_id();
+        let better: Vec<_> = map.ranked(Slot::of(name, Part::Footer)).take_while(|node| node.id != me).collect();
+        for node in better {
+            let body = PeerMessage::Knows(name.to_owned()).body();
+            let knows = match self.store.peers().act_on(node, map, action::WARMING, body, STALL).await {
+                Ok(results) => results.first().is_some_and(|result| **result == *b"true"),
+                Err(error) => !is_refusal(&error),
+            };
+            if knows {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Lists the table if that is `due`, and sends the last result to all nodes. Returns whether all have it.
+    async fn take_turn(&self, rule: &WarmRule, is_configured: bool, due: &mut Instant) -> bool {
+        // It may be an earlier leader's.
+        let last = self.holding(&rule.name).map(|holding| holding.turn()).filter(|last| last.rule.table == rule.table);
+        let must_list = last.is_none() || *due <= Instant::now();
+        let (listing, age_ms, error) = last.map_or((None, 0, None), |last| (last.listing, last.age_ms, last.error));
+        let leader = self.cluster().node_id().to_owned();
+        let mut turn = Turn { rule: rule.clone(), is_configured, leader, listing, age_ms, error };
+        if must_list {
+            let began = Instant::now();
+            match self.list(rule, turn.listing.as_ref()).await {
+                Ok(listing) => {
+                    // Slow listings do not follow each other without a pause.
+                    *due = (began + rule.every).max(Instant::now() + rule.every / 2);
+                    turn = Turn { listing: Some(listing), age_ms: 0, error: None, ..turn };
+                }
+                Err(error) => {
+                    if turn.error.as_ref() != Some(&error.message) {
+                        flightcache_base::log!(warn, rule = rule.name, %error, "a warm rule's table cannot be listed");
+                    }
+                    *due = Instant::now() + rule.every.min(RETRY);
+                    // An outage leaves the pins. A table that is gone has no files.
+                    turn.listing.take_if(|_| matches!(error.kind, ErrorKind::NotFound | ErrorKind::InvalidRequest));
+                    turn.error = Some(error.message);
+                }
+            }
+            turn.age_ms += began.elapsed().as_millis() as u64;
+        }
+        let is_held = self.hold(turn.clone()).is_ok();
+        if self.cluster().slot_map().nodes().len() < 2 {
+            return is_held;
+        }
+        let responses = self.store.peers().act_on_all(action::WARMING, &PeerMessage::Hold(Box::new(turn)).body(), STALL).await;
+        is_held && responses.iter().all(|(_, response)| response.as_ref().err().is_none_or(is_refusal))
+    }
+}

@@ -1,0 +1,176 @@
+//! What a rule selects of its table: the files and row groups of a plan, the newest first. Every node gets the same listing.
+
+use std::collections::HashSet;
+use std::hash::{Hash as _, Hasher as _};
+use std::sync::Arc;
+
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_proto::action::WarmRule;
+use flightcache_proto::{Error, ErrorKind, ObjectId, Result, ScanRequest, Ticket};
+use flightcache_table::{NameKind, TableDefinition};
+use futures::FutureExt as _;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use xxhash_rust::xxh3::Xxh3Default;
+
+use super::{Warmer, caller, meter};
+use crate::plan::{ObjectPlan, OpenTable, Purpose, ScanPlan, restart_on_change};
+use crate::store::ChunkKey;
+
+/// A listing travels in one request, of which a server takes 16 MiB. Older files are left out beyond this.
+const MAX_LISTING_BYTES: usize = 12 << 20;
+/// And beyond this many chunks, which every node walks through in each turn.
+const MAX_CHUNKS: usize = 1 << 20;
+
+/// What a leader has found in one turn.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Turn {
+    pub(super) rule: WarmRule,
+    pub(super) is_configured: bool,
+    pub(super) leader: String,
+    /// After an error it is the last one that was made, unless the table is gone.
+    pub(super) listing: Option<Arc<Listing>>,
+    /// How long ago the store was asked for it.
+    pub(super) age_ms: u64,
+    pub(super) error: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Listing {
+    /// A hash of the snapshot, and of what is selected of it.
+    pub(super) id: u64,
+    /// The URL of the table's files.
+    pub(super) location: String,
+    /// Of an Iceberg or Delta table: the ticket of a share without objects, by which a node opens the same snapshot.
+    pub(super) share: Option<Vec<u8>>,
+    pub(super) files: Vec<ListedFile>,
+    /// A directory's files that partition values rule out. Nothing of them is loaded, but SQL reads their footers for the table's schema.
+    pub(super) unopened: Vec<Arc<str>>,
+    /// The Parquet bytes of the files that the listing has no room for.
+    pub(super) left_out_bytes: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct ListedFile {
+    pub(super) url: Arc<str>,
+    pub(super) version: String,
+    /// See [`ObjectId::footer`].
+    footer: u64,
+    pub(super) footer_bytes: u64,
+    /// See `FooterCache::table_of`.
+    pub(super) table: u64,
+    /// As in [`ChunkKey::column`].
+    pub(super) columns: Arc<[u32]>,
+    /// Ascending, each with the Parquet bytes of these columns. A file that statistics rule out has none: readers still need its footer.
+    pub(super) row_groups: Vec<(u32, u64)>,
+}
+
+impl ListedFile {
+    pub(super) fn id(&self) -> Option<ObjectId> {
+        Some(ObjectId { url: Arc::clone(&self.url), version: self.version.parse().ok()?, footer: self.footer })
+    }
+
+    /// As JSON, at most about.
+    fn message_bytes(&self) -> usize {
+        160 + self.url.len() + self.version.len() + 11 * self.columns.len() + 24 * self.row_groups.len()
+    }
+}
+
+impl Warmer {
+    /// Plans the scan of a rule on the newest state of its table. Also returns the table's URL.
+    pub(super) async fn plan(
+        &self,
+        rule: &WarmRule,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<(OpenTable, Arc<ScanPlan>, String)> {
+        let named = self.names().find(TableDefinition::parse(&rule.table)?.url(), caller)?;
+        if let Some(view) = named.filter(|named| NameKind::of(&named.text) == NameKind::View) {
+            return Err(Error::invalid(format!("{:?} is a view: write a warm rule for each table that it reads", view.name)));
+        }
+        let since = Instant::now();
+        let location = self.catalog.tables().expire(&rule.table, caller).await?;
+        let scan = ScanRequest { columns: rule.columns.clone(), filter: rule.filter.clone(), ..ScanRequest::new(&rule.table) };
+        let mut planning = (&self.catalog, &Ticket::Scan(scan), caller, meter);
+        let planned = restart_on_change(
+            &mut planning,
+            |(catalog, ticket, caller, meter)| {
+                async move {
+                    let open = catalog.open_table(&ticket.request().url, caller, meter).await?;
+                    let plan = catalog.plan_table(&open, ticket, Purpose::Describe).await?;
+                    // No listing states the version of a single object.
+                    if plan.snapshot.is_one_object && catalog.is_unconfirmed(&plan, since) {
+                        catalog.confirm(&plan, since, meter).await?;
+                    }
+                    Ok((open, plan))
+                }
+                .boxed()
+            },
+            |_| true,
+        );
+        let (open, plan) = planned.await?;
+        Ok((open, plan, location))
+    }
+
+    /// Lists a rule's table. Returns the listing `before` if nothing has changed.
+    pub(super) async fn list(&self, rule: &WarmRule, before: Option<&Arc<Listing>>) -> Result<Arc<Listing>> {
+        let meter = meter();
+        let (open, plan, location) = self.plan(rule, &caller(), &meter).await?;
+        if meter.snapshot().stale {
+            return Err(Error::new(ErrorKind::Unavailable, format!("{location}: its store or its catalog does not respond")));
+        }
+        let columns = plan.read_columns();
+        let mut hasher = Xxh3Default::new();
+        (&location, plan.snapshot.header.id, plan.versions, &columns).hash(&mut hasher);
+        plan.units().for_each(|unit| (unit.object, unit.row_group).hash(&mut hasher));
+        let id = hasher.finish();
+        if let Some(before) = before.filter(|before| before.id == id) {
+            return Ok(Arc::clone(before));
+        }
+        let share = open.table().is_versioned().then(|| {
+            let mut share = plan.share_of(Vec::new());
+            share.scan = ScanRequest { columns: Some(Vec::new()), ..ScanRequest::new(share.scan.url) };
+            Ticket::Share(share).encode()
+        });
+        let mut message_bytes = share.as_ref().map_or(0, |share| 4 * share.len());
+        let mut chunks = 0;
+        let mut listing = Listing { id, location, share, files: Vec::new(), unopened: Vec::new(), left_out_bytes: 0 };
+        for object in self.catalog.newest_first(&open, &plan, &meter).await? {
+            let file = self.listed(object, &columns)?;
+            message_bytes += file.message_bytes();
+            chunks += file.columns.len() * file.row_groups.len();
+            if message_bytes <= MAX_LISTING_BYTES && chunks <= MAX_CHUNKS {
+                listing.files.push(file);
+            } else {
+                listing.left_out_bytes =
+                    file.row_groups.iter().map(|(_, bytes)| *bytes).fold(listing.left_out_bytes, u64::saturating_add);
+            }
+        }
+        let planned: HashSet<&str> = plan.objects.iter().map(|object| object.footer.object.url()).collect();
+        for url in open.table().listed_urls().into_iter().filter(|url| !planned.contains(&**url)) {
+            message_bytes += url.len() + 3;
+            listing.unopened.extend((message_bytes <= MAX_LISTING_BYTES).then_some(url));
+        }
+        Ok(Arc::new(listing))
+    }
+
+    fn listed(&self, object: &ObjectPlan, columns: &[usize]) -> Result<ListedFile> {
+        let footer = &object.footer;
+        let uncachable =
+            || Error::new(ErrorKind::Unsupported, format!("{}: it has no version, so it is never cached", footer.object.url()));
+        let id = footer.id.as_ref().ok_or_else(uncachable)?;
+        let key_column = |column: usize| Some(ChunkKey::new(id, 0, column, footer.reading(column)?).column);
+        let columns: Arc<[u32]> = object.file_columns(columns).into_iter().filter_map(key_column).collect();
+        let row_groups = object.row_groups.iter().filter(|_| !columns.is_empty());
+        Ok(ListedFile {
+            url: Arc::clone(&id.url),
+            version: id.version.to_string(),
+            footer: id.footer,
+            footer_bytes: self.catalog.footers().residency(id).map_or(0, |(bytes, _)| bytes),
+            table: self.catalog.footers().table_of(id),
+            row_groups: row_groups.map(|group| (group.number, group.compressed_bytes)).collect(),
+            columns,
+        })
+    }
+}

@@ -1,0 +1,144 @@
+//! Loading the items of one pass: few at a time, within the rate, and after readers that wait for memory.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_proto::{Error, ErrorKind, ObjectId, ObjectShare, Populate, Result, Share, Ticket};
+
+use super::listing::{Listing, Turn};
+use super::placement::Item;
+use super::{Throttle, Warmer, caller};
+use crate::plan::{MAX_SHARE_OBJECTS, PackedFooter};
+use crate::store::{ChunkKey, RowGroupRef, Tier};
+
+/// How often a load looks whether readers still wait for memory.
+const MEMORY_PAUSE: Duration = Duration::from_millis(50);
+
+pub(super) struct Loader<'a> {
+    pub(super) warmer: &'a Warmer,
+    pub(super) throttle: &'a Throttle,
+    pub(super) turn: &'a Turn,
+    pub(super) listing: &'a Listing,
+    pub(super) meter: &'a Arc<ScanMeter>,
+    /// The disk has refused a write, so the rest of the pass loads for memory only.
+    pub(super) is_disk_refusing: AtomicBool,
+}
+
+impl Loader<'_> {
+    /// Pins or uses what memory has of an item. Returns whether all of it is in place.
+    pub(super) fn keep(&self, item: &Item) -> bool {
+        let store = &self.warmer.store;
+        if item.row_group.is_none() {
+            self.warmer.catalog.footers().adopt_table(&item.object, item.table);
+        }
+        // Another number than the load's: a second use protects an entry from scans.
+        let request = !self.meter.number();
+        for key in item.keys().filter(|_| item.tiers.contains(&Tier::Memory)) {
+            store.keep_in_memory(&key, self.turn.rule.pin, request);
+        }
+        item.is_in_place(store, self.turn.rule.pin)
+    }
+
+    /// Loads an item into its tiers. Returns whether it is in place then.
+    pub(super) async fn load(&self, item: &Item) -> Result<bool> {
+        let Warmer { catalog, store, .. } = self.warmer;
+        let _permit = self.throttle.loads.acquire().await.map_err(|e| Error::internal(e.to_string()))?;
+        while store.memory().is_awaited() {
+            tokio::time::sleep(MEMORY_PAUSE).await;
+        }
+        let is_for_disk = item.tiers.contains(&Tier::Disk) && !self.is_disk_refusing.load(Ordering::Relaxed);
+        if !is_for_disk && !item.tiers.contains(&Tier::Memory) {
+            return Ok(false);
+        }
+        let packed = self.footer(&item.object).await?;
+        let Some(row_group) = item.row_group else {
+            if is_for_disk {
+                catalog.footers().write_reused(&item.object.url);
+            }
+            return Ok(self.keep(item));
+        };
+        let footer = packed.open().await?;
+        let columns: Vec<usize> = item.columns.iter().copied().map(ChunkKey::root_of).collect();
+        if row_group as usize >= footer.metadata.num_row_groups()
+            || columns.iter().any(|&column| packed.reading(column).is_none())
+        {
+            return Err(Error::invalid(format!("{}: a warm rule's listing names a chunk that it lacks", item.object.url)));
+        }
+        let remote =
+            item.keys().zip(&columns).filter(|(key, _)| store.residency(key).is_none() && !store.disk().has_or_expects(key));
+        let remote_bytes = remote.map(|(_, &column)| footer.compressed_bytes(row_group, column)).fold(0, u64::saturating_add);
+        self.throttle.rate.take(remote_bytes.min(footer.size)).await;
+        let meter = Arc::clone(self.meter);
+        let group = RowGroupRef {
+            footer,
+            row_group,
+            request: meter.number(),
+            populate: Populate::Auto,
+            meter,
+            record: None,
+            is_for_peer: false,
+        };
+        let forget_count = store.disk().forget_count();
+        let resident: Option<Vec<_>> = store.resident(&group, &columns).into_iter().collect();
+        let chunks = match resident {
+            Some(chunks) => chunks,
+            None => store.chunks(&group, &columns).await.map_err(|error| catalog.invalidate_after(error, &packed))?,
+        };
+        if !self.keep(item) && is_for_disk && !store.keep_on_disk(&group, &columns, &chunks, forget_count).await {
+            self.is_disk_refusing.store(true, Ordering::Relaxed);
+            let cause = "the disk does not take it: it is failing, too small for its chunks, or at its write limit";
+            return Err(group.error(ErrorKind::Unsupported, cause));
+        }
+        Ok(self.keep(item))
+    }
+
+    /// A footer from memory, the disk, the leader or the store.
+    async fn footer(&self, id: &Arc<ObjectId>) -> Result<Arc<PackedFooter>> {
+        let Warmer { catalog, store, .. } = self.warmer;
+        let resident = || catalog.footers().resident_of(&id.url).map(|(footer, _)| footer);
+        let is_listed = |footer: &Arc<PackedFooter>| footer.id.as_ref() == Some(id);
+        if let Some(footer) = resident().filter(is_listed) {
+            return Ok(footer);
+        }
+        let footer = match catalog.sources().object(&id.url, &caller()) {
+            Ok(object) => {
+                let of_leader = |query| store.peers().footer_of_node(&self.turn.leader, &id.url, query);
+                Some(catalog.footers().of_version(&object, &id.version.to_string(), of_leader, self.meter).await?)
+            }
+            // A catalog's table may lie outside the sources.
+            Err(_) if self.listing.share.is_some() => {
+                self.plan_share(vec![share_of(id, Vec::new())]).await?;
+                resident()
+            }
+            Err(error) => return Err(error),
+        };
+        footer
+            .filter(is_listed)
+            .ok_or_else(|| Error::new(ErrorKind::Changed, format!("{}: overwritten since it was listed", id.url)))
+    }
+
+    /// Loads the metadata of an Iceberg or Delta table that this node needs for its row groups, and their deletes.
+    pub(super) async fn open_files(&self, items: &[Item]) -> Result<()> {
+        let placed = items.iter().filter(|item| self.listing.share.is_some() && !item.tiers.is_empty());
+        let mut files: Vec<ObjectShare> = placed.filter_map(|item| Some(share_of(&item.object, vec![item.row_group?]))).collect();
+        files.dedup_by(|a, b| a.url == b.url);
+        for objects in files.chunks(MAX_SHARE_OBJECTS) {
+            self.plan_share(objects.to_vec()).await?;
+        }
+        Ok(())
+    }
+
+    async fn plan_share(&self, objects: Vec<ObjectShare>) -> Result<()> {
+        let Ticket::Share(empty) = Ticket::parse(self.listing.share.as_deref().unwrap_or_default())? else {
+            return Err(Error::invalid("a warm rule's listing has no share"));
+        };
+        let share = Share { objects, ..empty };
+        self.warmer.catalog.plan_for_peer(&Ticket::Share(share.clone()), &share, &caller(), self.meter).await.map(drop)
+    }
+}
+
+fn share_of(object: &ObjectId, row_groups: Vec<u32>) -> ObjectShare {
+    ObjectShare { url: object.url.to_string(), version: Some(object.version.to_string()), row_groups: Some(row_groups) }
+}

@@ -1,0 +1,248 @@
+//! Warm rules: the cluster follows a table, and keeps what a rule selects of it cached.
+//!
+//! ```text
+//!  rule --lead.rs, on one node--> listing.rs: files, newest first --to every node--> hold.rs --placement.rs--> store/: load, pin, encode
+//!                                                                                       \--> status.rs: actions and metrics
+//! ```
+//!
+//! - **Tasks.** A node has one task for each rule that it knows, which lists the table if the node leads the rule. It has another for each
+//!   rule that a leader has sent, which holds this node's part. [`Warmer::run`] owns them all, and starts one again that has panicked.
+//! - **Cancel.** A holder's pins are values of its task, so they end with it.
+//! - **Locks.** `holdings` and each holding's `state` guard their fields only, and are never held together or across an await.
+//!
+//! Reading order: `listing`, `lead`, `placement`, `hold`, `load`, `status`. docs/decisions/0038-warm-rules.md has the reasons.
+
+mod hold;
+mod lead;
+mod listing;
+mod load;
+mod placement;
+mod status;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use flightcache_base::caller::{Caller, CallerKind};
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_cluster::Cluster;
+use flightcache_proto::action::{MAX_WARM_RULES, WarmRule};
+use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_table::TableRegistry;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio_util::task::AbortOnDropHandle;
+
+use self::hold::{Holder, Holding};
+use self::listing::Turn;
+use crate::plan::Catalog;
+use crate::store::Store;
+use crate::store::peers::Rate;
+
+/// Row groups and footers that all rules of a node load at a time.
+const LOADS: usize = 8;
+/// How often tasks that have ended, and rules whose leader is silent, are looked for.
+const SUPERVISION: Duration = Duration::from_secs(1);
+/// How long loads wait for the disks' indexes after a start. What is not found there is read from the store.
+const RESTORE_PATIENCE: Duration = Duration::from_secs(30);
+
+/// The bounds on what warm rules take of a node.
+#[derive(Clone, Copy, Debug)]
+pub struct WarmLimits {
+    /// The share of the memory's capacity for pins.
+    pub pin_share: f64,
+    /// The share of the disks' capacity for pins.
+    pub disk_pin_share: f64,
+    /// Of loads from the store and from other nodes.
+    pub bytes_per_second: u64,
+}
+
+impl Default for WarmLimits {
+    fn default() -> Self {
+        Self { pin_share: 0.5, disk_pin_share: 0.5, bytes_per_second: 64 << 20 }
+    }
+}
+
+/// What all holders of a node share.
+struct Throttle {
+    disk_pin_share: f64,
+    rate: Rate,
+    loads: Semaphore,
+}
+
+/// The body of the action `flightcache.warming`.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum PeerMessage {
+    /// Asks whether the node knows a rule of this name.
+    Knows(String),
+    /// The result of a leader's turn.
+    Hold(Box<Turn>),
+    /// The leader no longer has the rule of this name.
+    Release(String),
+    /// Asks for the node's figures, by rule.
+    Figures,
+}
+
+/// The warm rules of a node, and its part of their tables.
+pub struct Warmer {
+    catalog: Arc<Catalog>,
+    store: Arc<Store>,
+    /// The rules of the configuration file, by name. They hide created ones.
+    configured: watch::Sender<BTreeMap<String, WarmRule>>,
+    holdings: Mutex<BTreeMap<String, Arc<Holding>>>,
+    holdings_changed: Notify,
+}
+
+/// The user as which rules read. The rights of a rule's creator are checked when it is created.
+fn caller() -> Caller {
+    Caller::new(CallerKind::Server, "warm".to_owned(), "", Vec::new(), ())
+}
+
+/// Counts what one turn or one pass of a rule takes. Neither is a response.
+fn meter() -> Arc<ScanMeter> {
+    Arc::new(ScanMeter::preliminary())
+}
+
+impl Warmer {
+    pub(crate) fn new(catalog: &Arc<Catalog>, store: &Arc<Store>) -> Arc<Self> {
+        Arc::new(Self {
+            catalog: Arc::clone(catalog),
+            store: Arc::clone(store),
+            configured: watch::Sender::default(),
+            holdings: Mutex::default(),
+            holdings_changed: Notify::new(),
+        })
+    }
+
+    /// Replaces the rules of the configuration file, which are checked and have distinct names.
+    pub fn configure(&self, rules: &[WarmRule]) {
+        self.configured.send_replace(rules.iter().map(|rule| (rule.name.clone(), rule.clone())).collect());
+    }
+
+    /// Follows the rules' tables once `ready` completes, for as long as it is polled. A node that has yet to find its cluster would take all
+    /// slots for its own.
+    pub async fn run(self: Arc<Self>, limits: WarmLimits, ready: impl Future<Output = ()>) {
+        self.store.memory().set_pin_share(limits.pin_share);
+        let throttle = Arc::new(Throttle {
+            disk_pin_share: limits.disk_pin_share,
+            rate: Rate::new(Some(limits.bytes_per_second)),
+            loads: Semaphore::new(LOADS),
+        });
+        ready.await;
+        let _late = tokio::time::timeout(RESTORE_PATIENCE, self.store.disk().restored()).await;
+        let mut configured = self.configured.subscribe();
+        let mut created = self.names().version();
+        let mut leaders: HashMap<String, AbortOnDropHandle<()>> = HashMap::new();
+        let mut holders: HashMap<String, (Arc<Holding>, AbortOnDropHandle<()>)> = HashMap::new();
+        loop {
+            let known = self.rule_names();
+            leaders.retain(|_, task| !task.is_finished());
+            for name in &known {
+                let lead = || AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self).lead(name.clone())));
+                leaders.entry(name.clone()).or_insert_with(lead);
+            }
+            for (name, holding) in self.all_holdings() {
+                if !known.contains(&name) && holding.is_abandoned() {
+                    self.holdings().remove(&name);
+                }
+            }
+            let holdings = self.all_holdings();
+            holders
+                .retain(|name, (held, task)| !task.is_finished() && holdings.get(name).is_some_and(|now| Arc::ptr_eq(now, held)));
+            for (name, holding) in holdings {
+                holders.entry(name).or_insert_with(|| {
+                    let holder = Holder::new(&self, &holding, &throttle);
+                    (holding, AbortOnDropHandle::new(tokio::spawn(holder.run())))
+                });
+            }
+            tokio::select! {
+                // The senders live as long as this does.
+                _ = configured.changed() => {}
+                _ = created.changed() => {}
+                () = self.holdings_changed.notified() => {}
+                () = tokio::time::sleep(SUPERVISION) => {}
+            }
+        }
+    }
+
+    /// Responds to another node's `flightcache.warming`.
+    pub async fn answer_peer(self: &Arc<Self>, body: &[u8], caller: &Caller) -> Result<serde_json::Value> {
+        caller.check_server()?;
+        let message = serde_json::from_slice(body).map_err(|e| Error::invalid(format!("a message about warm rules: {e}")))?;
+        match message {
+            PeerMessage::Knows(name) => return Ok(self.rule(&name).is_some().into()),
+            PeerMessage::Figures => {
+                return serde_json::to_value(self.local_figures().await).map_err(|e| Error::internal(e.to_string()));
+            }
+            PeerMessage::Hold(turn) => self.hold(Turn { rule: turn.rule.checked()?, ..*turn })?,
+            PeerMessage::Release(name) => self.release(&name),
+        }
+        Ok(serde_json::Value::Null)
+    }
+
+    fn hold(&self, turn: Turn) -> Result<()> {
+        let mut holdings = self.holdings();
+        if let Some(holding) = holdings.get(&turn.rule.name).cloned() {
+            drop(holdings);
+            holding.update(turn);
+        } else if holdings.len() < 2 * MAX_WARM_RULES {
+            holdings.insert(turn.rule.name.clone(), Holding::new(turn));
+            self.holdings_changed.notify_one();
+        } else {
+            return Err(Error::new(
+                ErrorKind::ResourceExhausted,
+                format!("a node holds at most {} warm rules", 2 * MAX_WARM_RULES),
+            ));
+        }
+        Ok(())
+    }
+
+    fn release(&self, name: &str) {
+        self.holdings().remove(name);
+        self.holdings_changed.notify_one();
+    }
+
+    /// A rule that this node knows, and whether it is configured.
+    fn rule(&self, name: &str) -> Option<(WarmRule, bool)> {
+        let configured = self.configured.borrow().get(name).map(|rule| (rule.clone(), true));
+        configured.or_else(|| Some((self.names().warm_rule(name)?, false)))
+    }
+
+    fn rule_names(&self) -> BTreeSet<String> {
+        let created = self.names().warm_rule_names();
+        self.configured.borrow().keys().cloned().chain(created).collect()
+    }
+
+    fn holding(&self, name: &str) -> Option<Arc<Holding>> {
+        self.holdings().get(name).cloned()
+    }
+
+    fn all_holdings(&self) -> BTreeMap<String, Arc<Holding>> {
+        self.holdings().clone()
+    }
+
+    fn holdings(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Holding>>> {
+        self.holdings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn names(&self) -> &Arc<TableRegistry> {
+        self.catalog.tables().names()
+    }
+
+    fn cluster(&self) -> &Arc<Cluster> {
+        self.store.peers().cluster()
+    }
+}
+
+impl PeerMessage {
+    fn body(&self) -> Vec<u8> {
+        // It has only strings, numbers and lists.
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+}
+
+/// Whether a node refuses `flightcache.warming`, as one of an earlier release does. It has no rules, and holds none.
+fn is_refusal(error: &Error) -> bool {
+    error.kind == ErrorKind::InvalidRequest
+}

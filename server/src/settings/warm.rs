@@ -1,0 +1,60 @@
+//! `[[warm]]`, and the bounds on what its rules take.
+
+use std::collections::HashSet;
+
+use flightcache_engine::warm::WarmLimits;
+use flightcache_proto::action::{MAX_WARM_RULES, WarmRule};
+use flightcache_proto::{Error, Result};
+use serde::{Deserialize, Deserializer, de};
+
+use super::Settings;
+use super::paths::{BaseDirectory, as_url};
+
+/// Reads and checks the rules. A rule without a name is named like its table, with `#2` if it is the second such rule.
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<WarmRule>, D::Error> {
+    let rules = Vec::<WarmRule>::deserialize(deserializer)?;
+    if rules.len() > MAX_WARM_RULES {
+        return Err(de::Error::custom(format!("{} rules; at most {MAX_WARM_RULES}", rules.len())));
+    }
+    let mut names = HashSet::new();
+    if let Some(twice) = rules.iter().find(|rule| !rule.name.is_empty() && !names.insert(rule.name.clone())) {
+        return Err(de::Error::custom(format!("two rules are named {:?}", twice.name)));
+    }
+    let named = |mut rule: WarmRule| {
+        let mut number = 1;
+        while rule.name.is_empty() && !rule.table.is_empty() {
+            let name = if number == 1 { rule.table.clone() } else { format!("{}#{number}", rule.table) };
+            if names.insert(name.clone()) {
+                rule.name = name;
+            }
+            number += 1;
+        }
+        rule.checked().map_err(|error| de::Error::custom(error.message))
+    };
+    rules.into_iter().map(named).collect()
+}
+
+/// Turns the paths of tables into URLs. A text without a slash is a name.
+pub(super) fn resolve_urls(rules: &mut [WarmRule], base: &BaseDirectory) {
+    for rule in rules.iter_mut().filter(|rule| rule.table.contains('/') && !rule.table.starts_with('{')) {
+        if let Some(url) = as_url(&rule.table).or_else(|| base.table_url(&rule.table)) {
+            rule.table = url;
+        }
+    }
+}
+
+impl Settings {
+    pub(crate) fn warm_limits(&self) -> WarmLimits {
+        WarmLimits { pin_share: self.pin_share, disk_pin_share: self.disk_pin_share, bytes_per_second: self.warm_rate.as_u64() }
+    }
+
+    pub(super) fn check_warm(&self) -> Result<()> {
+        if !(0.0..=0.9).contains(&self.pin_share) || !(0.0..=0.5).contains(&self.disk_pin_share) {
+            return Err(Error::invalid("pin_share must lie between 0 and 0.9, and disk_pin_share between 0 and 0.5"));
+        }
+        if self.warm_rate.as_u64() < 1 << 10 {
+            return Err(Error::invalid("warm_rate must be at least 1 KiB a second: is the unit missing?"));
+        }
+        Ok(())
+    }
+}
