@@ -15,6 +15,7 @@ import pytest
 from access import digest_of, section
 from conftest import BIN, ROOT, Server, free_ports
 from doors import ERRORS, Doors, Refused, cluster, rows_of, until
+from formats.catalogs import rest_catalog
 from formats.delta import Delta
 from formats.iceberg import Iceberg
 from formats.store import is_data_file, put, recording_bucket
@@ -374,6 +375,22 @@ def test_a_quiet_table_costs_no_reads_of_its_metadata(store, config, serve):
     for name in ("Delta", "Iceberg"):
         assert server.scan(f"s3://lake/{name}/")["amount"].to_pylist() == [1, 3]
     assert set(store.reads) <= {"Iceberg/metadata/version-hint.text"}, collections.Counter(store.reads)
+
+
+@pytest.mark.slow
+@pytest.mark.seconds(20)
+def test_a_catalogs_table_is_followed_with_vended_credentials(config, tmp_path):
+    with rest_catalog(tmp_path) as rest:
+        rest.writer.create_namespace("sales")
+        table = rest.writer.create_table("sales.orders", pa.table(rows(0)).schema)
+        config.write_text(rest.section("prod") + "\n" + rule_text("prod.sales.orders", pin=True))
+        with cluster(conftest, 3, "--source", "s3://warehouse/", "--config", config, "--freshness", "1h", env=rest.env_without_keys) as nodes:
+            for files in range(1, 5):
+                table.append(pa.table(rows(files)))
+                assert after_a_turn(nodes[0])["prod.sales.orders"]["pinned_bytes"] > files * ROWS * 16
+                loaded = [metric(node, "chunk_miss_bytes_total") for node in nodes]
+                assert [node.scan("prod.sales.orders").num_rows for node in nodes] == [files * ROWS] * 3
+                assert [metric(node, "chunk_miss_bytes_total") for node in nodes] == loaded
 
 
 def test_created_rules_are_kept_and_are_no_tables(store, config, serve, tmp_path):
