@@ -12,7 +12,7 @@ class Proxy(socketserver.ThreadingTCPServer):
     """Forwards HTTP/1.1. `fate(number, method, path, headers)` says what happens to each request:
 
     `None` it is served; `503`; `"reset"` before the answer; `"reset-body"` and `"short-body"` in the middle of the body;
-    `"stall"` headers, then silence until the client leaves.
+    `"stall"` headers, then silence until the client leaves; an `Event` it is served once that is set.
     """
 
     allow_reuse_address = True
@@ -51,6 +51,8 @@ class Handler(socketserver.StreamRequestHandler):
                 fate = proxy.fate(len(proxy.requests), method, path, headers)
                 proxy.requests.append((method, path, headers.get("range")))
                 proxy.failed += fate is not None
+            if isinstance(fate, threading.Event):
+                fate.wait()
             if fate == 503:
                 self.wfile.write(b"HTTP/1.1 503 Slow Down\r\ncontent-length: 0\r\n\r\n")
                 continue

@@ -18,6 +18,7 @@ mod table;
 mod table_info;
 mod terminal;
 mod token;
+mod usage;
 mod warm;
 
 use std::path::PathBuf;
@@ -153,7 +154,7 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Show the server's figures.
+    /// Show the server's figures, and who uses which tables in the cluster.
     Stats {
         /// Those of every server of the cluster.
         #[arg(long)]
@@ -188,6 +189,9 @@ enum Command {
         /// End one, by its id or the beginning of it.
         #[arg(long, value_name = "ID")]
         cancel: Option<String>,
+        /// End all of one user, such as token:etl.
+        #[arg(long, value_name = "USER", conflicts_with = "cancel")]
+        cancel_user: Option<String>,
         #[arg(long)]
         json: bool,
     },
@@ -411,11 +415,15 @@ async fn command(client: &Client, command: Command) -> Result<()> {
         }
         Command::Stats { cluster: true, json } => {
             let stats = client.cluster_stats().await?;
-            if json { print_json(&show::stats_by_node(&stats)) } else { show::cluster_stats(&stats) }
+            if json {
+                print_json(&show::stats_by_node(&stats))
+            } else {
+                usage::print_after(show::cluster_stats(&stats), client).await
+            }
         }
         Command::Stats { cluster: false, json } => {
             let stats = client.stats().await?;
-            if json { print_json(&stats) } else { show::stats(&stats) }
+            if json { print_json(&stats) } else { usage::print_after(show::stats(&stats), client).await }
         }
         Command::Warm(args) => warm::run(client, *args).await,
         Command::Evict { table, json } => {
@@ -442,12 +450,13 @@ async fn command(client: &Client, command: Command) -> Result<()> {
             let map = client.slot_map().await?;
             if json { print_json(&show::slots_by_node(&map)) } else { show::nodes(&map) }
         }
-        Command::Statements { cancel, json } => {
-            let statements = match &cancel {
-                Some(id) => client.cancel_statement(id).await?,
-                None => client.statements().await?,
+        Command::Statements { cancel, cancel_user, json } => {
+            let statements = match (&cancel, &cancel_user) {
+                (Some(id), _) => client.cancel_statement(id).await?,
+                (_, Some(user)) => client.cancel_user(user).await?,
+                _ => client.statements().await?,
             };
-            if json { print_json(&statements) } else { show::statements(&statements, cancel.is_some()) }
+            if json { print_json(&statements) } else { show::statements(&statements, cancel.or(cancel_user).is_some()) }
         }
         Command::Drain { node, json } => {
             let node = client.drain(&node).await?;

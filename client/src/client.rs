@@ -19,7 +19,7 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::connect::{AuthorizedChannel, ConnectOptions, explain};
+use crate::connect::{AuthorizedChannel, CallContext, ConnectOptions, explain};
 use crate::connection::{Connection, flight};
 use crate::retry::{from_status, retrying};
 use crate::routes::Routes;
@@ -32,8 +32,7 @@ const SERVERS_AT_A_TIME: usize = 16;
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) routes: Arc<Routes>,
-    /// The step of a trace that requests are a part of.
-    pub(crate) span: Option<SpanContext>,
+    pub(crate) context: CallContext,
     pub(crate) session: Arc<SessionCookie>,
 }
 
@@ -62,7 +61,7 @@ impl ConnectOptions {
 
     /// The same without asking the server anything yet: the connection is made, and the slot map learned, when they are needed.
     pub fn lazy(&self, location: &str) -> Result<Client> {
-        Ok(Client { routes: Arc::new(Routes::new(location, self)?), span: None, session: Arc::default() })
+        Ok(Client { routes: Arc::new(Routes::new(location, self)?), context: CallContext::default(), session: Arc::default() })
     }
 }
 
@@ -88,7 +87,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn within(&self, span: SpanContext) -> Self {
-        Self { span: Some(span), ..self.clone() }
+        Self { context: CallContext { span: Some(span), user: None }, ..self.clone() }
     }
 
     /// Schema, row groups, sizes and what is resident, by object. The first object of an Iceberg or Delta table has its snapshot.
@@ -214,6 +213,18 @@ impl Client {
         self.act_once(action::STATEMENTS, &request).await
     }
 
+    /// Cancels all statements of a user, such as `token:etl`, on all nodes. Returns them. For another user's, the caller must be allowed to manage.
+    pub async fn cancel_user(&self, user: &str) -> Result<Vec<StatementInfo>> {
+        self.act_once(action::CANCEL_USER, &action::CancelUserRequest { user: user.to_owned() }).await
+    }
+
+    /// Totals by user and by table, of all nodes: the caller's own, or all if they may manage.
+    pub async fn usage(&self) -> Result<action::Usage> {
+        let mut usage = action::Usage::default();
+        usage.extend(self.act(action::USAGE, &()).await?);
+        Ok(usage)
+    }
+
     /// Has a node of the cluster own no slots any more, by its id or the beginning of it. It stays reachable.
     pub async fn drain(&self, node: &str) -> Result<Node> {
         self.act_once(action::DRAIN, &DrainRequest { node: node.to_owned(), passed_on: false }).await
@@ -253,7 +264,7 @@ impl Client {
 
     /// For a call of little data.
     pub(crate) fn channel(&self, server: &Connection) -> AuthorizedChannel {
-        server.channel().within(self.span)
+        server.channel().within(&self.context)
     }
 
     pub(crate) async fn act_once<T: DeserializeOwned>(&self, name: &str, body: &impl Serialize) -> Result<T> {

@@ -31,7 +31,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 use tonic::transport::Endpoint;
 
-pub(crate) use self::channel::{AuthorizedChannel, DO_EXCHANGE_PATH};
+pub(crate) use self::channel::{AuthorizedChannel, CallContext, DO_EXCHANGE_PATH};
 pub use self::credentials::Credentials;
 use self::credentials::{Token, TokenFile};
 pub(crate) use self::diagnosis::explain;

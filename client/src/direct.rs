@@ -26,7 +26,7 @@ pub(crate) async fn open(client: &Client, request: &ScanRequest, transfer: Trans
     let open = async {
         let Some(at) = client.routes.sole_owner().await? else { return Ok(None) };
         let begin = async {
-            let mut answer = get(&at, client.span, Ticket::Scan(request.clone()).encode().into(), None, transfer).await?;
+            let mut answer = get(&at, &client.context, Ticket::Scan(request.clone()).encode().into(), None, transfer).await?;
             Ok((answer.next().await?, answer))
         };
         match client.routes.unless_lost(&at, begin).await? {

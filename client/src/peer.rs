@@ -9,7 +9,7 @@ use flightcache_proto::{Error, PeerRequestKind, Result, Slot, SlotMap, SpanConte
 use futures::{Stream, TryStreamExt as _};
 
 use crate::client::Client;
-use crate::connect::{AuthorizedChannel, CONNECT_TIMEOUT, ConnectOptions, Location};
+use crate::connect::{AuthorizedChannel, CONNECT_TIMEOUT, CallContext, ConnectOptions, Location};
 use crate::connection::{Connection, flight};
 use crate::receive::{self, Frame, PeerChunkStream, ReceiveMemory, Transfer};
 use crate::retry::from_status;
@@ -27,30 +27,39 @@ pub type PeerChannel = tower::util::BoxCloneSyncService<
 #[derive(Clone, Debug)]
 pub struct Peer {
     connection: Connection,
-    /// The step of a trace that requests are a part of.
-    span: Option<SpanContext>,
+    context: CallContext,
 }
 
 impl Peer {
     /// The server at a location such as `grpc+tls://10.0.0.7:50051`.
     pub fn at(location: &str, options: &ConnectOptions) -> Result<Self> {
-        Ok(Self { connection: Connection::new(&Location::parse(location)?, options, CONNECT_TIMEOUT)?, span: None })
+        Ok(Self {
+            connection: Connection::new(&Location::parse(location)?, options, CONNECT_TIMEOUT)?,
+            context: CallContext::default(),
+        })
     }
 
     /// The same server, for requests that belong to a trace, if there is one.
     #[must_use]
     pub fn within(self, span: Option<SpanContext>) -> Self {
-        Self { span, ..self }
+        Self { context: CallContext { span, ..self.context }, ..self }
+    }
+
+    /// The same server, for requests with this value of [`flightcache_proto::route::USER_HEADER`].
+    #[must_use]
+    pub fn on_behalf_of(mut self, user: Option<&str>) -> Self {
+        self.context.user = user.and_then(|user| user.parse().ok());
+        self
     }
 
     /// The way itself, for calls of other services than Flight's.
     pub fn channel(&self) -> PeerChannel {
-        PeerChannel::new(self.connection.any_channel().within(self.span))
+        PeerChannel::new(self.connection.any_channel().within(&self.context))
     }
 
     /// Asks for the column chunks of a share of one row group, as they rest there.
     pub async fn chunks(&self, ticket: Bytes, kind: PeerRequestKind) -> Result<PeerChunkStream> {
-        receive::pull(&self.connection, self.span, ticket, kind).await
+        receive::pull(&self.connection, &self.context, ticket, kind).await
     }
 
     /// Sends an action, once; its results.
@@ -60,7 +69,7 @@ impl Peer {
     }
 
     fn flight_channel(&self) -> AuthorizedChannel {
-        self.connection.channel().within(self.span)
+        self.connection.channel().within(&self.context)
     }
 
     /// Asks for a footer that is resident there: what is told of it, and its bytes, which are the ones that were told, and not too many.
@@ -100,7 +109,14 @@ impl OwnerReader {
         let mut options = options.clone();
         options.memory = Some(memory);
         let routes = Routes::new(location, &options)?.told_by(MapSource(Arc::new(map)));
-        Ok(Self(Client { routes: Arc::new(routes), span: None, session: Arc::default() }))
+        Ok(Self(Client { routes: Arc::new(routes), context: CallContext::default(), session: Arc::default() }))
+    }
+
+    /// See [`Peer::on_behalf_of`].
+    #[must_use]
+    pub fn on_behalf_of(mut self, user: Option<&str>) -> Self {
+        self.0.context.user = user.and_then(|user| user.parse().ok());
+        self
     }
 
     /// What an owner of the slot answers, as a part of `span`; another where that one fails, and on from where it broke off.
@@ -112,6 +128,6 @@ impl OwnerReader {
     ) -> impl Stream<Item = Result<Frame>> + Send + use<> {
         let is_of_rows = ticket.request().aggregation.is_none();
         let share = ShareRequest { ticket: ticket.encode().into(), slot: Some(slot), is_of_rows };
-        share::read(Client { span, ..self.0.clone() }, share, Transfer::Chunks)
+        share::read(Client { context: CallContext { span, ..self.0.context.clone() }, ..self.0.clone() }, share, Transfer::Chunks)
     }
 }

@@ -9,13 +9,14 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use bytes::Bytes;
 use flightcache_proto::route::NO_EPOCH;
-use flightcache_proto::{Error, ErrorKind, Result, ScanStats, Slot, SpanContext};
+use flightcache_proto::{Error, ErrorKind, Result, ScanStats, Slot};
 use futures::{Stream, StreamExt as _};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::client::Client;
+use crate::connect::CallContext;
 use crate::connection::Connection;
 use crate::receive::{self, AnswerStream, Frame, Payload, Transfer};
 use crate::retry::{MAX_ATTEMPTS, OutageDeadline, back_off};
@@ -250,7 +251,7 @@ async fn open(
     let begin = |connection: &Connection| {
         let (connection, ticket) = (connection.clone(), share.ticket.clone());
         async move {
-            let begun = StartedAnswer::begin(&connection, client.span, ticket, epoch, transfer);
+            let begun = StartedAnswer::begin(&connection, &client.context, ticket, epoch, transfer);
             match client.routes.unless_lost(&connection, begun).await {
                 Ok(begun) => Ok((begun, connection)),
                 Err(error) => Err(FailedAttempt { error, at: Some(connection) }),
@@ -267,12 +268,12 @@ async fn open(
 impl StartedAnswer {
     async fn begin(
         connection: &Connection,
-        span: Option<SpanContext>,
+        context: &CallContext,
         ticket: Bytes,
         epoch: Option<u64>,
         transfer: Transfer,
     ) -> Result<Self> {
-        let mut answer = receive::get(connection, span, ticket, epoch, transfer).await?;
+        let mut answer = receive::get(connection, context, ticket, epoch, transfer).await?;
         let (mut frames, mut has_ended) = (Vec::new(), false);
         loop {
             match answer.next().await? {

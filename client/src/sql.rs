@@ -103,7 +103,7 @@ fn read(client: Client, info: FlightInfo, stats: Arc<Mutex<Vec<ScanStats>>>) -> 
             };
             let server = client.routes.contact();
             let turn = |error: &Error| client.routes.turn_from(&server, error);
-            let asked = receive::get(&server, client.span, ticket, None, Transfer::Arrow);
+            let asked = receive::get(&server, &client.context, ticket, None, Transfer::Arrow);
             let begun = client.routes.unless_lost(&server, asked).await;
             let mut answer = begun.inspect_err(turn)?;
             while let Some(frame) = client.routes.unless_lost(&server, answer.next()).await.inspect_err(turn)? {

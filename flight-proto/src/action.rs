@@ -10,6 +10,7 @@ mod statements;
 mod stats;
 mod table;
 mod url;
+mod usage;
 mod warm;
 
 pub use self::cache::{Evicted, SetCapacityRequest, WarmProgress};
@@ -22,6 +23,7 @@ pub use self::statements::{PassedOn, StatementInfo, StatementsRequest};
 pub use self::stats::Stats;
 pub use self::table::{Bounds, BoundsRequest, SortedBy, TableInfo, TableInfoPart, TableObject, TablePart, TableRequest};
 pub use self::url::UrlRequest;
+pub use self::usage::{CancelUserRequest, StatementUsage, TableUsage, Totals, Usage, UsageRequest, UsageRow};
 pub use self::warm::{MAX_WARM_RULES, WarmFigures, WarmRule, WarmRuleStatus, WarmRulesRequest};
 pub use crate::column_info::ColumnInfo;
 
@@ -53,6 +55,10 @@ pub const SET_CAPACITY: &str = "flightcache.set_capacity";
 pub const DRAIN: &str = "flightcache.drain";
 /// [`StatementsRequest`], or nothing → [`StatementInfo`]s, as one list.
 pub const STATEMENTS: &str = "flightcache.statements";
+/// [`CancelUserRequest`] → the [`StatementInfo`]s of the statements that were cancelled, as one list.
+pub const CANCEL_USER: &str = "flightcache.cancel_user";
+/// Nothing → parts of a [`Usage`].
+pub const USAGE: &str = "flightcache.usage";
 /// [`RenewedRequest`], of one server to the others → `null`.
 pub const RENEWED: &str = "flightcache.renewed";
 /// [`FooterRequest`], of one server to another → a [`FooterAnswerHead`], and then its bytes, in as many results as they need.
@@ -70,7 +76,7 @@ pub const WRITTEN: &str = "flightcache.written";
 pub const SCRATCH: &str = "flightcache.scratch";
 
 /// Every action with one line for `ListActions`.
-pub const ALL: [(&str, &str); 21] = [
+pub const ALL: [(&str, &str); 23] = [
     (STATS, "Server-wide figures. In: nothing. Out: JSON."),
     (
         SLOT_MAP,
@@ -108,6 +114,11 @@ pub const ALL: [(&str, &str); 21] = [
     (
         STATEMENTS,
         "SQL statements under way on all nodes: your own, or all if you may manage. In: nothing, or {\"cancel\": id} to stop one. Out: JSON.",
+    ),
+    (CANCEL_USER, "Cancel all statements of a user, on all nodes. In: {\"user\"}. Out: those statements as JSON."),
+    (
+        USAGE,
+        "Totals by user and by table, of all nodes: your own, or all if you may manage. In: nothing. Out: JSON, in several results.",
     ),
     (
         RENEWED,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use flightcache_proto::SpanContext;
+use flightcache_proto::route::USER_HEADER;
 use flightcache_proto::span::TRACEPARENT_HEADER;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -32,7 +33,15 @@ const UNAUTHENTICATED: &str = "16";
 pub(crate) struct AuthorizedChannel {
     channel: Channel,
     identity: Option<Arc<Identity>>,
-    traceparent: Option<HeaderValue>,
+    context: CallContext,
+}
+
+/// What a call says of the request that it is a part of.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CallContext {
+    pub(crate) span: Option<SpanContext>,
+    /// Whom a server asks for.
+    pub(crate) user: Option<HeaderValue>,
 }
 
 /// Who asks, as one server is told.
@@ -46,12 +55,11 @@ impl AuthorizedChannel {
     /// `server` is its location. Whether credentials may go there is up to the caller.
     pub(super) fn new(channel: Channel, credentials: Option<Arc<dyn Credentials>>, server: String) -> Self {
         let identity = credentials.map(|credentials| Arc::new(Identity { credentials, server }));
-        Self { channel, identity, traceparent: None }
+        Self { channel, identity, context: CallContext::default() }
     }
 
-    /// The same for calls that belong to a trace, if there is one.
-    pub(crate) fn within(self, span: Option<SpanContext>) -> Self {
-        Self { traceparent: span.and_then(|span| HeaderValue::from_str(&span.to_string()).ok()), ..self }
+    pub(crate) fn within(self, context: &CallContext) -> Self {
+        Self { context: context.clone(), ..self }
     }
 }
 
@@ -65,8 +73,11 @@ impl Service<Request<Body>> for AuthorizedChannel {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        if let Some(traceparent) = &self.traceparent {
-            request.headers_mut().insert(TRACEPARENT_HEADER, traceparent.clone());
+        if let Some(traceparent) = self.context.span.and_then(|span| HeaderValue::from_str(&span.to_string()).ok()) {
+            request.headers_mut().insert(TRACEPARENT_HEADER, traceparent);
+        }
+        if let Some(user) = &self.context.user {
+            request.headers_mut().insert(USER_HEADER, user.clone());
         }
         let Some(identity) = self.identity.clone() else { return self.channel.call(request).boxed() };
         // It is this one that is ready, not its clone.

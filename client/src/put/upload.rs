@@ -33,7 +33,7 @@ pub(super) async fn send(client: &Client, url: &str, messages: BoxStream<'static
         let (sender, receiver) = mpsc::channel(0);
         let is_commit_sent = Arc::new(AtomicBool::new(false));
         let body = RequestBody { messages: receiver, is_commit_sent: Arc::downgrade(&is_commit_sent) };
-        let response = call(lane.channel().within(client.span), body);
+        let response = call(lane.channel().within(&client.context), body);
         let error = tokio::select! {
             error = messages.feed(sender) => return Err(error),
             response = client.routes.unless_lost(&server, response) => match response {

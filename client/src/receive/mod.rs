@@ -24,7 +24,7 @@ use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS, MAX_SET_HEADER};
 use flightcache_proto::chunks::ChunkSetPart;
 use flightcache_proto::route::{ANSWERS_HEADER, EPOCH_HEADER, PEER_HEADER, PeerRequestKind};
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
-use flightcache_proto::{Error, ErrorKind, Result, ScanStats, SpanContext};
+use flightcache_proto::{Error, ErrorKind, Result, ScanStats};
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version};
 use http_body_util::{BodyExt as _, Full};
@@ -40,6 +40,7 @@ use self::chunk_sets::ChunkSetQueue;
 pub use self::chunk_sets::SETS_AHEAD;
 pub(crate) use self::decode::Decoder;
 pub use self::decode::Payload;
+use crate::connect::CallContext;
 use crate::connect::DO_EXCHANGE_PATH;
 pub use crate::connection::MAX_MESSAGE_BYTES;
 use crate::connection::{Connection, LaneGuard};
@@ -139,16 +140,16 @@ where
     get_with(service, ticket, None, Transfer::Arrow, None).await
 }
 
-/// Sends a ticket over a connection, as a part of `span`, and the epoch by which it is sent there.
+/// Sends a ticket over a connection, as a part of `context`, and the epoch by which it is sent there.
 pub(crate) async fn get(
     connection: &Connection,
-    span: Option<SpanContext>,
+    context: &CallContext,
     ticket: Bytes,
     epoch: Option<u64>,
     transfer: Transfer,
 ) -> Result<AnswerStream> {
     let lane = connection.take_lane();
-    let mut answer = get_with(lane.channel().within(span), ticket, epoch, transfer, connection.memory.clone()).await?;
+    let mut answer = get_with(lane.channel().within(context), ticket, epoch, transfer, connection.memory.clone()).await?;
     answer.messages.lane = Some(lane);
     if let Some(beside) = answer.messages.beside {
         connection.report_load(beside);
@@ -181,10 +182,10 @@ where
     Ok(AnswerStream { takes_chunks, chunks: ChunkSetQueue::new(memory), ..call(service, request).await? })
 }
 
-/// Sends a ticket as one server to another, as a part of `span`.
+/// Sends a ticket as one server to another, as a part of `context`.
 pub(crate) async fn pull(
     connection: &Connection,
-    span: Option<SpanContext>,
+    context: &CallContext,
     ticket: Bytes,
     kind: PeerRequestKind,
 ) -> Result<PeerChunkStream> {
@@ -192,7 +193,7 @@ pub(crate) async fn pull(
     request.headers_mut().insert(ACCEPT_HEADER, HeaderValue::from_static(CHUNKS));
     request.headers_mut().insert(PEER_HEADER, HeaderValue::from_static(kind.as_str()));
     let lane = connection.take_lane();
-    let mut answer = call(lane.channel().within(span), request).await?;
+    let mut answer = call(lane.channel().within(context), request).await?;
     answer.messages.lane = Some(lane);
     Ok(PeerChunkStream(answer))
 }

@@ -5,6 +5,7 @@ pub mod caller;
 pub mod clock;
 pub mod cores;
 pub mod eager_task;
+pub mod fair_queue;
 pub mod memory_limit;
 pub mod opaque;
 pub mod telemetry;

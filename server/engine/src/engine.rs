@@ -7,6 +7,7 @@ mod invalidate;
 #[cfg(test)]
 mod outage_tests;
 mod removed_parts;
+mod residency;
 mod statistics;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use flightcache::ConnectOptions;
 use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::ledger::Ledger;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_base::telemetry::record::Recorder;
@@ -33,7 +35,8 @@ use futures::{Stream, StreamExt as _};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
-pub use self::statistics::{HotColumn, HotObject, Hottest, TierCounts};
+pub use self::residency::{HotColumn, HotObject, Hottest};
+pub use self::statistics::TierCounts;
 use crate::plan::{Catalog, CatalogConfig, ObjectPlan, PackedFooter, Purpose, task_panicked};
 use crate::reuse::ResultCache;
 use crate::scan::Scanner;
@@ -110,6 +113,7 @@ pub struct Engine {
     handed_over: OnceCell<()>,
     metrics: Arc<Metrics>,
     slow_requests: Arc<SlowRequests>,
+    ledger: Arc<Ledger>,
     started_at: std::time::Instant,
 }
 
@@ -142,7 +146,8 @@ impl Engine {
         let (handed_over, started_at) = (OnceCell::new(), std::time::Instant::now());
         let slow_requests = Arc::new(SlowRequests::default());
         let writer = Writer::new(&catalog, &store, &peers, &metrics);
-        let warmer = Warmer::new(&catalog, &store);
+        let ledger = Ledger::new(Arc::clone(&metrics));
+        let warmer = Warmer::new(&catalog, &store, &ledger);
         Ok(Arc::new(Self {
             catalog,
             store,
@@ -154,6 +159,7 @@ impl Engine {
             handed_over,
             metrics,
             slow_requests,
+            ledger,
             started_at,
         }))
     }
@@ -201,6 +207,11 @@ impl Engine {
     /// The slowest requests of late.
     pub fn slow_requests(&self) -> &Arc<SlowRequests> {
         &self.slow_requests
+    }
+
+    /// What each user has used of this node.
+    pub fn ledger(&self) -> &Arc<Ledger> {
+        &self.ledger
     }
 
     /// Permits for work that keeps a core busy.

@@ -113,7 +113,7 @@ pub fn stopped(what: &str, cause: Stop) -> Error {
             let held = if stuck.0 == 0 { String::new() } else { format!("; stopped ones that are still computing hold {stuck}") };
             let message = format!(
                 "{what} {OVER_LIMIT} the {limit} for all statements and filters, or of the {of_one} that one user's may take beside \
-                 sorts, joins and aggregates (see sql_memory){held}"
+                 sorts, joins and aggregates (see sql_memory, of the server and of your role){held}"
             );
             Error::new(ErrorKind::ResourceExhausted, message)
         }
@@ -135,11 +135,11 @@ pub fn is_too_large(message: &str) -> bool {
 
 /// Evaluates open-ended expressions as a job on the request's own threads. Dropping the future stops the job.
 pub(crate) async fn offload<T: Send + 'static>(
-    meter: &ScanMeter,
+    meter: &Arc<ScanMeter>,
     what: &str,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let job = Job::new(meter.threads(|| threads(Purpose::Scan))?);
+    let job = Job::new(meter.threads(|| threads(Purpose::Scan))?, meter.payer(), String::new());
     job.run(async move { work() }.boxed()).await.map_err(|cause| stopped(what, cause))?
 }
 

@@ -7,29 +7,31 @@ use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Instant;
 
+use flightcache_base::fair_queue::FairQueue;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::{Error, ErrorKind};
 use object_store::{GetOptions, GetResult, ObjectMeta, ObjectStoreExt as _};
-use tokio::sync::Semaphore;
 
 pub use self::ranges::read_bytes;
 pub use self::suffix::Suffix;
 use super::source::ObjectRef;
 use super::transport::{Failure, Progress, describe};
 
+/// A user with fewer reads in flight may send one beyond the limit. A small miss has a few ranges.
+const SPARE_REQUESTS_FOR_EACH: usize = 4;
+
 /// What bounds and counts reads, shared by all of a server.
 #[derive(Clone)]
 pub struct FetchLimits {
-    requests: Arc<Semaphore>,
-    max_requests: usize,
+    requests: Arc<FairQueue>,
     metrics: Arc<Metrics>,
 }
 
 impl FetchLimits {
-    /// At most `max_requests` reads at a time.
+    /// `max_requests` reads at a time, shared fairly between users, and an eighth more for users who have few.
     pub fn new(max_requests: usize, metrics: Arc<Metrics>) -> Self {
-        Self { requests: Arc::new(Semaphore::new(max_requests)), max_requests, metrics }
+        Self { requests: FairQueue::new(max_requests, SPARE_REQUESTS_FOR_EACH.min(max_requests)), metrics }
     }
 }
 
@@ -43,8 +45,7 @@ impl ObjectRef {
         meter: &ScanMeter,
         read: impl FnOnce(GetResult) -> F,
     ) -> object_store::Result<(ObjectMeta, T)> {
-        // The semaphore is never closed, so an error here cannot happen; going on without a permit would be harmless.
-        let permit = Arc::clone(&limits.requests).acquire_owned().await.ok();
+        let permit = limits.requests.acquire(meter.as_ref(), None).await;
         let started = Instant::now();
         let progress = Progress::default();
         let _permit = progress.hold(permit);

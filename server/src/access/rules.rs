@@ -90,7 +90,12 @@ impl Rules {
         };
         let cluster = files.cluster_secret.as_deref().map(ClusterSecrets::parse).transpose()?.unwrap_or_default();
         let prefixes = |urls: &[String]| urls.iter().map(|url| canonical_prefix(url)).collect::<Vec<_>>();
-        let canonical = |role: &Role| Role { read: prefixes(&role.read), write: prefixes(&role.write), ..role.clone() };
+        let canonical = |role: &Role| Role {
+            read: prefixes(&role.read),
+            write: prefixes(&role.write),
+            limits: crate::settings::limits_of(role).unwrap_or_default(),
+            ..role.clone()
+        };
         let roles = files.settings.roles.iter().map(canonical).map(Arc::new).collect();
         Ok(Self { files, roles, tls, cluster, issuer })
     }
@@ -111,7 +116,7 @@ impl Rules {
             texts.iter().collect()
         }
         let normalized = |role: &Arc<Role>| {
-            let Role { name, read, tables, write, manage, tokens, groups, claims, certificates } = &**role;
+            let Role { name, read, tables, write, manage, tokens, groups, claims, certificates, .. } = &**role;
             let tokens: Vec<_> = tokens.iter().collect();
             let claims: Vec<_> = claims.iter().map(|(name, values)| (name, set(values))).collect();
             let fields = json!([name, set(read), manage, tokens, set(groups), claims, set(certificates)]);

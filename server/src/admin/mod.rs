@@ -98,6 +98,7 @@ impl Admin {
     pub fn new(config: AdminConfig, sql: Arc<Sql>, access: Arc<Access>, ready: Arc<AtomicBool>) -> Self {
         let engine = Arc::clone(sql.engine());
         let AdminConfig { timeout, max_connections, host, is_loopback, prices } = config;
+        engine.ledger().set_prices(prices.million_requests / 1e6, prices.gigabyte / 1e9);
         let page = Arc::new(Page { sql, access, history: History::default(), prices, host });
         Self { engine, ready, page, is_loopback, timeout, reader_timeout: timeout, max_connections }
     }

@@ -17,7 +17,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use flightcache_proto::action::{StatementInfo, StatementsRequest, Stats, WarmRuleStatus};
+use flightcache_proto::action::{StatementUsage, StatementsRequest, Stats, TableUsage, Totals, UsageRequest, WarmRuleStatus};
 use flightcache_proto::text::HEADING_METADATA;
 use flightcache_proto::{Error, ErrorKind, Result};
 use serde::de::DeserializeOwned;
@@ -52,7 +52,9 @@ const HEADERS: [(HeaderName, &str); 6] = [
 ];
 /// The size of a request. These bodies count against no budget, so a statement here is shorter than one over Flight may be.
 const MAX_BODY_BYTES: usize = 2 << 20;
-/// Objects that the page names, and as many columns.
+/// Users whose usage the page lists, and as many tables.
+const MAX_LISTED: usize = 100;
+/// Tables that the page names as the hottest, and as many columns.
 const HOTTEST: usize = 25;
 /// Of an answer, what the page shows.
 const MAX_ROWS: usize = 1_000;
@@ -162,7 +164,10 @@ struct Figures<'a> {
     tiers: TierCounts,
     prices: Prices,
     history: Vec<Sample>,
-    statements: Vec<StatementInfo>,
+    statements: Vec<StatementUsage>,
+    users: Vec<(String, Totals)>,
+    table_usage: Vec<TableUsage>,
+    missing_nodes: Vec<String>,
     slow: Vec<SlowRequest>,
     hottest: Hottest,
     nodes: Vec<NodeShare>,
@@ -182,10 +187,13 @@ struct NodeShare {
 
 async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Caller>) -> Response {
     let engine = page.sql.engine();
-    let statements = match page.sql.statements(StatementsRequest::default(), &caller).await {
-        Ok(statements) => statements,
+    let mut usage = match page.sql.usage(UsageRequest::default(), &caller).await {
+        Ok(usage) => usage,
         Err(error) => return refusal(&error),
     };
+    let mut users = usage.by_user();
+    users.truncate(MAX_LISTED);
+    usage.tables.truncate(MAX_LISTED);
     // It looks at all that is resident.
     let hottest = {
         let (engine, caller) = (Arc::clone(engine), caller.clone());
@@ -208,7 +216,10 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
         tiers,
         prices: page.prices,
         history: page.history.until(tiers),
-        statements,
+        statements: usage.statements,
+        users,
+        table_usage: usage.tables,
+        missing_nodes: usage.missing_nodes,
         slow: engine.slow_requests().of(&caller),
         hottest,
         nodes: nodes.collect(),

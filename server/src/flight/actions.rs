@@ -6,8 +6,8 @@ use std::time::Duration;
 use arrow_flight::Result as ActionResult;
 use bytes::Bytes;
 use flightcache_proto::action::{
-    self, BoundsRequest, DrainRequest, SetCapacityRequest, SlotMapAnswer, SlotMapRequest, SourcesInfo, SourcesRequest,
-    StatementsRequest, TableRequest, UrlRequest, WarmRulesRequest,
+    self, BoundsRequest, CancelUserRequest, DrainRequest, SetCapacityRequest, SlotMapAnswer, SlotMapRequest, SourcesInfo,
+    SourcesRequest, StatementsRequest, TableRequest, UrlRequest, UsageRequest, WarmRulesRequest,
 };
 use flightcache_proto::listing::ListRequest;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
@@ -99,6 +99,11 @@ pub(super) async fn run(
                 caller.audit("end a statement", "", 0, 0, "ok");
             }
             vec![to_result(&statements)]
+        }
+        action::CANCEL_USER => vec![to_result(&sql.cancel_user(&parse::<CancelUserRequest>(name, body)?.user, caller).await?)],
+        action::USAGE => {
+            let request: Option<UsageRequest> = if body.is_empty() { None } else { parse(name, body)? };
+            sql.usage(request.unwrap_or_default(), caller).await?.into_parts().iter().map(to_result).collect()
         }
         action::RENEWED => vec![to_result(&engine.invalidate_overwritten(&parse(name, body)?, caller).await?)],
         action::CACHED => vec![to_result(&engine.has_cached(&parse(name, body)?, caller)?)],

@@ -15,7 +15,7 @@ use futures::{FutureExt as _, Stream, StreamExt as _};
 use http::{HeaderMap, HeaderValue};
 use http_body_util::{BodyExt as _, Limited};
 use prost::Message as _;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status};
 
@@ -230,7 +230,7 @@ fn answer<P: Stream<Item = Result<AnswerPart>> + Send + 'static>(
     let report = AnswerReport::new(question, &metrics, engine.slow_requests(), caller, meter, started_at);
     let mut parts = Box::pin(parts);
     let meter = Arc::clone(meter);
-    let cpu = compression.map(|_| Arc::clone(engine.cpu()));
+    let compressor = compression.map(|_| Arc::clone(engine.store()));
     let memory = Arc::clone(engine.store().memory());
     let frames = async_stream::stream! {
         // Moves all of it into the stream, whose drop then reports the end.
@@ -249,6 +249,7 @@ fn answer<P: Stream<Item = Result<AnswerPart>> + Send + 'static>(
                     Err(error) => return Some(Err(error)),
                 };
                 let count = rows.num_rows() as u64;
+                let payer = meter.payer();
                 let (encoder, meter, metrics) = (Arc::clone(&encoder), Arc::clone(&meter), Arc::clone(&metrics));
                 let encode = move || {
                     let started = Instant::now();
@@ -257,10 +258,10 @@ fn answer<P: Stream<Item = Result<AnswerPart>> + Send + 'static>(
                     metrics.encode_seconds.observe(started.elapsed().as_secs_f64());
                     encoded
                 };
-                let (encoded, held) = match &cpu {
+                let (encoded, held) = match &compressor {
                     // Without compression, the frames share the batch's memory, and encoding takes microseconds.
                     None => (encode(), held),
-                    Some(cpu) => (off_the_async_threads(cpu, encode).await, None),
+                    Some(store) => (store.compute(payer, encode).await.unwrap_or_else(|_| Err(panicked())), None),
                 };
                 let named = |error: Error| Error { message: format!("{url}: {}", error.message), ..error };
                 Some(encoded.map_err(named).map(|frames| (count, OutgoingPart::Batch(frames.into_iter(), held))))
@@ -294,18 +295,6 @@ fn answer<P: Stream<Item = Result<AnswerPart>> + Send + 'static>(
         report.ended(None);
     };
     Ok(if compression.is_some() { ahead(frames.boxed()) } else { frames.boxed() })
-}
-
-async fn off_the_async_threads<T: Send + 'static>(
-    cpu: &Arc<Semaphore>,
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    let Ok(permit) = Arc::clone(cpu).acquire_owned().await else { return Err(panicked()) };
-    let work = move || {
-        let _permit = permit;
-        work()
-    };
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err(panicked()))
 }
 
 /// Makes some messages ahead of the reader, in a task of its own. Dropping the stream ends the task.

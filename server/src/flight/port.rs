@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use axum::serve::Listener;
 use flightcache_proto::Result as OurResult;
+use flightcache_proto::route::USER_HEADER;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
 use http::{Request, Response};
@@ -213,6 +214,8 @@ impl FlightPort {
                 // Probes are no requests of anybody.
                 let spans = self.spans.as_ref().filter(|_| !is_health);
                 let meter = Arc::new(ScanMeter::within(spans.map(|spans| spans.begin(request.headers()))));
+                let forwarded = request.headers().get(USER_HEADER).and_then(|user| user.to_str().ok());
+                meter.charge_to(self.engine.ledger(), &caller, forwarded);
                 *span = RequestSpan::new(&meter, request.uri().path());
                 let cookie = SessionCookie::read(&request, &caller, &self.superseded);
                 let (caller, cookie) = match cookie {

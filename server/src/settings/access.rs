@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use flightcache_base::caller::{Role, literal_part};
+use flightcache_base::caller::{Limits, Role, Weight, literal_part};
 use flightcache_base::url::is_trusted_url;
 use flightcache_proto::{Error, Result};
 use flightcache_table::CatalogTableName;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const DIGEST_PREFIX: &str = "sha256:";
+/// With less, not even a sort can spill.
+const MIN_MEMORY_BYTES: usize = 16 << 20;
 
 /// Who may do what, and by which credentials they are known.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +70,9 @@ impl AccessSettings {
                     return mistake(format!("another role has another token {name:?}"));
                 }
             }
+            if let Err(what) = limits_of(role) {
+                return mistake(what);
+            }
             if !role.groups.is_empty() && self.issuer.is_none() {
                 return mistake("groups need an issuer".to_owned());
             }
@@ -81,6 +87,28 @@ impl AccessSettings {
             }
         }
         Ok(())
+    }
+}
+
+/// The values of a role's limits, or what is wrong with them or with its weight.
+pub(crate) fn limits_of(role: &Role) -> Result<Limits, String> {
+    if role.weight.is_some_and(|weight| !Weight::RANGE.contains(&weight.0)) {
+        return Err(format!("weight: expected a number from {} to {}", Weight::RANGE.start(), Weight::RANGE.end()));
+    }
+    let memory = role.sql_memory.as_deref().map(super::values::memory_size).transpose();
+    let timeout = role.sql_timeout.as_deref().map(super::values::duration).transpose();
+    let limits = Limits {
+        statements: role.sql_statements,
+        memory_bytes: memory.map_err(|e| format!("sql_memory: {e}"))?.map(|size| size.as_u64() as usize),
+        timeout: timeout.map_err(|e| format!("sql_timeout: {e}"))?,
+    };
+    match limits {
+        Limits { statements: Some(0), .. } => Err("sql_statements: expected at least 1; leave it out for no limit".to_owned()),
+        Limits { memory_bytes: Some(..MIN_MEMORY_BYTES), .. } => Err("sql_memory: expected at least 16MiB".to_owned()),
+        Limits { timeout: Some(Duration::ZERO), .. } => {
+            Err("sql_timeout: expected more than 0s; leave it out for no limit".to_owned())
+        }
+        limits => Ok(limits),
     }
 }
 
@@ -149,6 +177,11 @@ mod tests {
             ("[[role]]\nclaims = {sub = 'a'}", "issuer"),
             ("issuer = 'https://login.example/'\naudience = 'a'\n[[role]]\nclaims = {sub = []}", "no values"),
             ("[[role]]\ncertificates = ['a']", "ca"),
+            ("[[role]]\nweight = 0", "weight"),
+            ("[[role]]\nweight = nan", "weight"),
+            ("[[role]]\nsql_statements = 0", "sql_statements"),
+            ("[[role]]\nsql_memory = '512'", "sql_memory"),
+            ("[[role]]\nsql_timeout = '30'", "unit is missing"),
             (&two_roles, "another token"),
         ] {
             let error = check(toml).unwrap_err().message;

@@ -26,6 +26,7 @@ use super::granted::GrantedView;
 use super::information_schema::{InformationSchema, ListingScope};
 use super::local::LocalCache;
 use super::state::{SessionStates, Spilling};
+use super::system::{SYSTEM_SCHEMA, SystemView};
 use super::views::NameResolver;
 use super::{CATALOG, SCHEMA};
 
@@ -47,6 +48,7 @@ pub(super) struct StatementSchema {
     cache: LocalCache,
     tables: Arc<TableRegistry>,
     catalogs: ExternalCatalogs,
+    system: SystemView,
     pub(super) states: Arc<SessionStates>,
     /// What the statement reads with the rights of each role that owns a granted view. The lock guards map operations only.
     owners: Arc<Mutex<HashMap<String, LocalCache>>>,
@@ -83,6 +85,7 @@ impl StatementSchema {
         cache: LocalCache,
         tables: Arc<TableRegistry>,
         catalogs: ExternalCatalogs,
+        system: SystemView,
         states: Arc<SessionStates>,
         given: BTreeMap<String, String>,
     ) -> Self {
@@ -91,6 +94,7 @@ impl StatementSchema {
             cache,
             tables,
             catalogs,
+            system,
             states,
             owners,
             is_of_owner: false,
@@ -106,7 +110,8 @@ impl StatementSchema {
         let catalogs = self.catalogs.for_caller(owner.clone());
         let mut owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
         let cache = owners.entry(role.to_owned()).or_insert_with(|| self.cache.for_caller(owner)).clone();
-        let names = Self::new(cache, Arc::clone(&self.tables), catalogs, Arc::clone(&self.states), BTreeMap::new());
+        let names =
+            Self::new(cache, Arc::clone(&self.tables), catalogs, self.system.clone(), Arc::clone(&self.states), BTreeMap::new());
         Some(Self { owners: Arc::clone(&self.owners), is_of_owner: true, ..names })
     }
 
@@ -453,6 +458,12 @@ impl SchemaProvider for LazySchema {
     async fn table(&self, name: &str) -> PlanResult<Option<Arc<dyn TableProvider>>> {
         if self.catalog == CATALOG && self.schema == PG_CATALOG {
             return super::pg_catalog::table(self.resolver.names(), name).await;
+        }
+        if self.catalog == CATALOG
+            && self.schema == SYSTEM_SCHEMA
+            && let Some(table) = self.resolver.names().system.table(name)?
+        {
+            return Ok(Some(table));
         }
         self.resolver.table(&self.catalog, &self.schema, name).await
     }

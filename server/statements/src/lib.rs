@@ -57,10 +57,10 @@ mod statement_list;
 mod statement_registry;
 mod subqueries;
 mod supervisor;
+mod system;
 mod table_changes;
 mod table_lookups;
 mod token_stream;
-mod turns;
 mod views;
 mod write;
 
@@ -109,6 +109,6 @@ pub struct SqlConfig {
     pub timeout: Duration,
     /// In a cluster, statements that read a table of more bytes than this run on all nodes.
     pub one_node_bytes: Option<u64>,
-    /// Nobody is asked who they are.
+    /// Ignored: each caller says whether it was authenticated.
     pub is_open: bool,
 }

@@ -83,15 +83,15 @@ impl RunRequest {
     /// The supervisor's part: it waits for a turn and for jobs, and computes nothing.
     async fn answer(self: &Arc<Self>) -> Result<()> {
         let supervisor = &self.sql.supervisor;
-        let user = supervisor.user(&self.caller);
-        let mut turn = Box::pin(supervisor.turn(Purpose::Statement, &user));
+        let Self { caller, meter, .. } = &**self;
+        let mut turn = Box::pin(supervisor.turn(Purpose::Statement, caller, meter));
         let _turn = match futures::poll!(&mut turn) {
             Poll::Ready(turn) => turn?,
             // A change and a cached answer need no turn. While that is found out, the statement keeps its place in the queue.
             Poll::Pending => {
-                let outcome = match supervisor.turn(Purpose::Planning, &user).now_or_never() {
+                let outcome = match supervisor.turn(Purpose::Planning, caller, meter).now_or_never() {
                     Some(Ok(_planning)) => {
-                        run_on(&supervisor.job(Purpose::Planning, &user)?, Arc::clone(self).without_turn().boxed()).await?
+                        run_on(&supervisor.job(Purpose::Planning, meter)?, Arc::clone(self).without_turn().boxed()).await?
                     }
                     _ => WithoutTurn::HasToRun,
                 };
@@ -105,20 +105,20 @@ impl RunRequest {
                 }
             }
         };
-        match self.run_job(&user, 0).await {
+        match self.run_job(0).await {
             // A hash join copies its build side without declaring that. No other excess is cured by spilling.
             Err(error) if guard::is_over_limit(&error) && !self.channel.has_sent() && self.channel.has_hash_join() => {
                 self.channel.release();
                 self.sql.prepare_to_spill(&error).await;
-                self.run_job(&user, 1).await
+                self.run_job(1).await
             }
             ended => ended,
         }
     }
 
     /// The job is stopped when this returns, or is dropped.
-    async fn run_job(self: &Arc<Self>, user: &str, spilling_runs: usize) -> Result<()> {
-        let job = Arc::new(self.sql.supervisor.job(Purpose::Statement, user)?);
+    async fn run_job(self: &Arc<Self>, spilling_runs: usize) -> Result<()> {
+        let job = Arc::new(self.sql.supervisor.job(Purpose::Statement, &self.meter)?);
         let _shared = self.sql.stages.as_ref().map(|stages| stages.jobs().share(&job));
         let run = StatementRun::new(Arc::clone(&self.channel), Arc::clone(&self.meter), Arc::clone(job.guard()));
         run_on(&job, Arc::clone(self).run(run, spilling_runs).boxed()).await
@@ -201,7 +201,8 @@ impl Sql {
         self.catch_up().await;
         let (schema_sender, mut schema) = oneshot::channel();
         let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
-        let known = self.running.register(&handle, caller, Instant::now());
+        meter.charge_to(self.engine.ledger(), caller, None);
+        let known = self.running.register(&handle, caller, meter, Instant::now());
         let channel = Arc::new(AnswerChannel::new(schema_sender, sender));
         let request = Arc::new(RunRequest {
             sql: Arc::clone(self),
@@ -214,7 +215,8 @@ impl Sql {
         let cancellation = known.token();
         let asked = Arc::clone(&request);
         // It has a task of its own, since the reader may not come back. A reader that leaves aborts it.
-        let supervisor = async move { request.sql.supervisor.supervise(cancellation, request.answer().boxed()).await };
+        let supervisor =
+            async move { request.sql.supervisor.supervise(&request.caller, cancellation, request.answer().boxed()).await };
         let mut supervisor = maybe_done(eager_task::begin(supervisor));
         let begun = tokio::select! {
             biased;

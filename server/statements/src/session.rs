@@ -158,7 +158,8 @@ impl Sql {
 
     /// The columns of a view, or of a table of any catalog.
     pub async fn table_schema_in(&self, catalog: &str, schema: &str, name: &str, caller: &Caller) -> Result<SchemaRef> {
-        let resolver = NameResolver::new(Arc::new(self.names(&Handle::default(), None, caller, &Arc::default())));
+        let meter = Arc::default();
+        let resolver = NameResolver::new(Arc::new(self.names(&Handle::default(), None, caller, &meter)));
         let [catalog, schema, owned] = [catalog, schema, name].map(str::to_owned);
         // A view is planned, like any statement.
         let columns = async move {
@@ -166,7 +167,7 @@ impl Sql {
             let table = table.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no table {owned:?}")))?;
             Ok(Arc::new(sql_schema(&datafusion::catalog::TableProvider::schema(&*table))))
         };
-        self.supervise_planning(&Handle::of(format!("DESCRIBE {name}")), caller, columns.boxed()).await
+        self.supervise_planning(&Handle::of(format!("DESCRIBE {name}")), caller, &meter, columns.boxed()).await
     }
 
     /// The server's Iceberg REST and Glue catalogs, as the caller sees them.
@@ -226,6 +227,7 @@ impl Sql {
         let listed = Handle { id: id.clone(), ..Handle::of(listed_text(&handle.sql)) };
         let asker = caller;
         let (sql, caller, meter) = (Arc::clone(self), caller.clone(), Arc::clone(meter));
+        let charged = Arc::clone(&meter);
         let prepared = async move {
             handle.sql = long_values::fold(handle.sql);
             let query = match sql.read(&handle, &caller, &meter)? {
@@ -269,7 +271,7 @@ impl Sql {
                 is_write: false,
             })
         };
-        self.supervise_planning(&listed, asker, prepared.boxed()).await
+        self.supervise_planning(&listed, asker, &charged, prepared.boxed()).await
     }
 
     pub(super) fn names(&self, handle: &Handle, limit: Option<u64>, caller: &Caller, meter: &Arc<ScanMeter>) -> StatementSchema {
@@ -278,6 +280,7 @@ impl Sql {
             cache.with_limit(limit),
             Arc::clone(&self.tables),
             self.external_catalogs(caller),
+            self.system(caller),
             Arc::clone(&self.states),
             handle.tables.clone(),
         )

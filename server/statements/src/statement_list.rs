@@ -1,16 +1,15 @@
 //! Listing and cancelling the statements that run, on all nodes of a cluster.
 
-use std::time::Duration;
-
 use flightcache_base::caller::Caller;
-use flightcache_proto::action::{self, PassedOn, StatementInfo, StatementsRequest};
+use flightcache_proto::action::{self, PassedOn, StatementInfo, StatementUsage, StatementsRequest};
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::handle::Handle;
 use super::session::Sql;
+use super::system::PATIENCE;
 
-/// How long another node may take to list its statements. The page asks every few seconds.
-const STATEMENTS_TIMEOUT: Duration = Duration::from_secs(2);
+/// In place of an id, between nodes: all statements of the caller that is passed on.
+const ALL_STATEMENTS: &str = "*";
 
 impl Sql {
     /// What runs on all nodes, as far as the caller may see it; or the one that was ended.
@@ -42,12 +41,24 @@ impl Sql {
         }
     }
 
+    /// Cancels the running and waiting statements of a user, on all nodes. Returns them.
+    pub async fn cancel_user(&self, user: &str, caller: &Caller) -> Result<Vec<StatementInfo>> {
+        if user != caller.name() {
+            caller.check_manage()?;
+        }
+        let cancelled = self.statements_everywhere(Some(ALL_STATEMENTS.to_owned()), Some(user.to_owned())).await?;
+        caller.audit(&format!("end the statements of {user}"), "", cancelled.len() as u64, 0, "ok");
+        Ok(cancelled)
+    }
+
     /// Those of one caller, if one is named; ended if their id is.
     fn statements_here(&self, request: &StatementsRequest, whose: Option<&str>) -> Vec<StatementInfo> {
-        let is_told = |id: &str, owner: &Caller| {
-            request.cancel.as_ref().is_none_or(|ended| ended == id) && whose.is_none_or(|name| name == owner.name())
+        let is_wanted = |StatementUsage { statement, user, .. }: &StatementUsage| {
+            request.cancel.as_ref().is_none_or(|ended| *ended == statement.id || ended == ALL_STATEMENTS)
+                && whose.is_none_or(|name| name == statement.caller || name == user)
         };
-        self.running.list(self.engine.cluster().node_id(), request.cancel.is_some(), is_told)
+        let listed = self.running.list(self.engine.cluster().node_id(), request.cancel.is_some(), is_wanted);
+        listed.into_iter().map(|listed| listed.statement).collect()
     }
 
     async fn statements_everywhere(&self, cancel: Option<String>, whose: Option<String>) -> Result<Vec<StatementInfo>> {
@@ -56,7 +67,7 @@ impl Sql {
         if self.engine.slot_map().nodes().len() > 1 {
             let body = serde_json::to_vec(&request).map_err(|e| Error::internal(e.to_string()))?;
             // One that does not answer has nothing to tell.
-            for (_, answer) in self.engine.peers().act_on_all(action::STATEMENTS, &body, STATEMENTS_TIMEOUT).await {
+            for (_, answer) in self.engine.peers().act_on_all(action::STATEMENTS, &body, PATIENCE).await {
                 let told = answer.iter().flatten().filter_map(|body| serde_json::from_slice::<Vec<StatementInfo>>(body).ok());
                 statements.extend(told.flatten());
             }

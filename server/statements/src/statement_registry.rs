@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use flightcache_base::caller::Caller;
-use flightcache_proto::action::StatementInfo;
+use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_proto::action::{StatementInfo, StatementUsage};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
@@ -28,6 +29,7 @@ pub(super) struct StatementRegistry(Mutex<HashMap<Vec<u8>, RunningStatement>>);
 #[derive(Debug)]
 struct RunningStatement {
     caller: Caller,
+    meter: Arc<ScanMeter>,
     sql: String,
     began: Instant,
     token: CancellationToken,
@@ -50,11 +52,18 @@ pub(super) struct RegisteredStatement {
 
 impl StatementRegistry {
     /// Makes an answer known by its id, or by one of its own.
-    pub(super) fn register(self: &Arc<Self>, handle: &Handle, caller: &Caller, began: Instant) -> RegisteredStatement {
+    pub(super) fn register(
+        self: &Arc<Self>,
+        handle: &Handle,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+        began: Instant,
+    ) -> RegisteredStatement {
         let id = if handle.id.is_empty() { Uuid::new_v4().into_bytes().to_vec() } else { handle.id.clone() };
         let mut running = self.lock();
         let statement = running.entry(id.clone()).or_insert_with(|| RunningStatement {
             caller: caller.clone(),
+            meter: Arc::clone(meter),
             sql: listed_text(&handle.sql),
             began,
             token: CancellationToken::new(),
@@ -66,27 +75,27 @@ impl StatementRegistry {
         RegisteredStatement { running: Arc::clone(self), id, token }
     }
 
-    /// Those that `is_told` says, the longest first. They are ended if `ends`.
-    pub(super) fn list(&self, node: &str, ends: bool, is_told: impl Fn(&str, &Caller) -> bool) -> Vec<StatementInfo> {
+    /// The statements that `is_wanted` selects, the longest first. They are cancelled if `ends`.
+    pub(super) fn list(&self, node: &str, ends: bool, is_wanted: impl Fn(&StatementUsage) -> bool) -> Vec<StatementUsage> {
         let running = self.lock();
-        let told = running.iter().filter_map(|(id, statement)| {
-            let id = Uuid::from_slice(id).ok()?.to_string();
-            is_told(&id, &statement.caller).then(|| {
-                if ends {
-                    statement.token.cancel();
-                }
-                StatementInfo {
-                    id,
-                    node: node.to_owned(),
-                    caller: statement.caller.name().to_owned(),
-                    sql: statement.sql.clone(),
-                    running_ms: statement.began.elapsed().as_millis() as u64,
-                }
-            })
+        let wanted = running.iter().filter_map(|(id, running)| {
+            let statement = StatementInfo {
+                id: Uuid::from_slice(id).ok()?.to_string(),
+                node: node.to_owned(),
+                caller: running.caller.name().to_owned(),
+                sql: running.sql.clone(),
+                running_ms: running.began.elapsed().as_millis() as u64,
+            };
+            let cpu_us = ScanMeter::as_ref(&running.meter).used().as_micros() as u64;
+            let listed = Some(StatementUsage { statement, user: running.caller.user(), cpu_us }).filter(&is_wanted)?;
+            if ends {
+                running.token.cancel();
+            }
+            Some(listed)
         });
-        let mut told: Vec<_> = told.collect();
-        told.sort_by_key(|statement| std::cmp::Reverse(statement.running_ms));
-        told
+        let mut wanted: Vec<_> = wanted.collect();
+        wanted.sort_by_key(|listed| std::cmp::Reverse(listed.statement.running_ms));
+        wanted
     }
 
     /// Cancels the answers of an id, if they are the caller's to cancel. Returns whether there were such.
@@ -138,12 +147,13 @@ mod tests {
         let running = Arc::new(StatementRegistry::default());
         let everybody = Caller::everybody();
         let id = |id: &[u8]| if id.is_empty() { Vec::new() } else { id.repeat(16) };
-        let register =
-            |name: &[u8]| running.register(&Handle { id: id(name), ..Handle::of("SELECT 1") }, &everybody, Instant::now());
+        let register = |name: &[u8]| {
+            running.register(&Handle { id: id(name), ..Handle::of("SELECT 1") }, &everybody, &Arc::default(), Instant::now())
+        };
         let cancel = |name: &[u8]| running.cancel(&id(name), &everybody);
         let (one, two, other, nameless) = (register(b"a"), register(b"a"), register(b"b"), register(b""));
-        let all = running.list("node", false, |_, _| true);
-        assert!(all.len() == 3 && all.iter().all(|statement| statement.sql == "SELECT 1"), "{all:?}");
+        let all = running.list("node", false, |_| true);
+        assert!(all.len() == 3 && all.iter().all(|listed| listed.statement.sql == "SELECT 1"), "{all:?}");
         assert!(cancel(b"a") && !cancel(b"c") && !cancel(b""));
         assert!(one.cancelled().now_or_never().is_some() && two.cancelled().now_or_never().is_some());
         assert!(other.cancelled().now_or_never().is_none() && nameless.cancelled().now_or_never().is_none());

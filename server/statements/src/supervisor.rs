@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_base::caller::Caller;
+use flightcache_base::fair_queue::{FairPermit, FairQueue};
 use flightcache_base::memory_limit::memory_limit_bytes;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_engine::engine::Engine;
 use flightcache_engine::guard;
@@ -19,7 +21,6 @@ use super::SqlConfig;
 use super::error::cancelled;
 use super::handle::Handle;
 use super::session::Sql;
-use super::turns::{Turn, Turns};
 
 /// A user with so many stopped statements that still compute gets no further one.
 const MAX_STUCK_STATEMENTS: usize = 64;
@@ -29,9 +30,9 @@ const LISTED_AFTER: Duration = Duration::from_millis(200);
 pub(super) struct Supervisor {
     config: SqlConfig,
     metrics: Arc<Metrics>,
-    running: Arc<Turns>,
+    running: Arc<FairQueue>,
     /// For statements that are only planned.
-    planning: Arc<Turns>,
+    planning: Arc<FairQueue>,
     _allowance: Allowance,
 }
 
@@ -44,49 +45,58 @@ impl Supervisor {
         Self {
             config: config.clone(),
             metrics: Arc::clone(engine.metrics()),
-            running: Turns::new(config.statements),
-            planning: Turns::new(config.statements),
+            running: FairQueue::new(config.statements, 1),
+            planning: FairQueue::new(config.statements, 1),
             _allowance: Allowance::new(guard::limit_bytes(config.memory_bytes, cache_bytes, memory_limit_bytes()) as usize),
         }
     }
 
-    /// The name by which a caller's statements take turns. Where callers are not authenticated, a host stands for its users.
-    pub(super) fn user(&self, caller: &Caller) -> String {
-        let host = caller.address().rsplit_once(':').map_or("", |(host, _)| host);
-        if self.config.is_open { format!("{}@{host}", caller.name()) } else { caller.name().to_owned() }
+    /// Waits until a caller's statement may run, or may be planned.
+    pub(super) async fn turn(&self, purpose: Purpose, caller: &Caller, meter: &ScanMeter) -> Result<FairPermit> {
+        let (queue, what) = if purpose == Purpose::Planning { (&self.planning, "are planned") } else { (&self.running, "run") };
+        let SqlConfig { statements, wait, .. } = self.config;
+        let limit = caller.limits().statements.filter(|_| purpose != Purpose::Planning);
+        tokio::time::timeout(wait, queue.acquire(meter.as_ref(), limit)).await.map_err(|_| {
+            let full = match limit.filter(|&limit| queue.held_by(&meter.as_ref().user) >= limit) {
+                Some(limit) => format!("{limit} of your statements run already, which is your role's sql_statements"),
+                None => format!("{statements} statements {what} already"),
+            };
+            Error::new(ErrorKind::ResourceExhausted, format!("{full}, and none ended within {wait:?}: try again later"))
+        })
     }
 
-    /// Waits until a user's statement may run, or may be planned.
-    pub(super) async fn turn(&self, purpose: Purpose, user: &str) -> Result<Turn> {
-        let (turns, what) = if purpose == Purpose::Planning { (&self.planning, "are planned") } else { (&self.running, "run") };
-        let SqlConfig { statements, wait, .. } = self.config;
-        let message = || format!("{statements} statements {what} already, and none ended within {wait:?}: try again later");
-        tokio::time::timeout(wait, turns.next(user)).await.map_err(|_| Error::new(ErrorKind::ResourceExhausted, message()))
+    fn timeout(&self, caller: &Caller) -> Duration {
+        caller.limits().timeout.map_or(self.config.timeout, |timeout| timeout.min(self.config.timeout))
     }
 
     /// A job for a statement that has its turn. Other nodes know its tasks by its id.
-    pub(super) fn job(&self, purpose: Purpose, user: &str) -> Result<Job> {
-        if flightcache_guard::stuck_jobs_of(user) >= MAX_STUCK_STATEMENTS {
+    pub(super) fn job(&self, purpose: Purpose, meter: &Arc<ScanMeter>) -> Result<Job> {
+        if flightcache_guard::stuck_jobs_of(&ScanMeter::as_ref(meter).user) >= MAX_STUCK_STATEMENTS {
             let message =
                 format!("{MAX_STUCK_STATEMENTS} of your statements were stopped and are still computing: try again later");
             return Err(Error::new(ErrorKind::ResourceExhausted, message));
         }
         let is_shared = purpose == Purpose::Statement && self.config.one_node_bytes.is_some();
         let id = if is_shared { Uuid::new_v4().to_string() } else { String::new() };
-        Ok(Job::named(guard::threads(purpose)?, user.to_owned(), id))
+        Ok(Job::new(guard::threads(purpose)?, meter.payer(), id))
     }
 
     /// Completes when a statement that begins now is cancelled, or its time is over.
-    pub(super) fn stopped(&self, cancellation: CancellationToken) -> BoxFuture<'static, Error> {
-        let timeout = self.config.timeout;
+    pub(super) fn stopped(&self, caller: &Caller, cancellation: CancellationToken) -> BoxFuture<'static, Error> {
+        let timeout = self.timeout(caller);
         tokio::time::timeout(timeout, cancellation.cancelled_owned())
             .map(move |ended| if ended.is_ok() { cancelled() } else { timed_out(timeout) })
             .boxed()
     }
 
     /// Ends work that waits for turns and jobs when its time is over, or when it is cancelled. That drops its job, which stops.
-    pub(super) async fn supervise<T>(&self, cancellation: CancellationToken, work: BoxFuture<'_, Result<T>>) -> Result<T> {
-        let timeout = self.config.timeout;
+    pub(super) async fn supervise<T>(
+        &self,
+        caller: &Caller,
+        cancellation: CancellationToken,
+        work: BoxFuture<'_, Result<T>>,
+    ) -> Result<T> {
+        let timeout = self.timeout(caller);
         let (cause, error) = tokio::select! {
             biased;
             () = cancellation.cancelled() => ("cancelled", cancelled()),
@@ -116,23 +126,24 @@ impl Sql {
         &self,
         listed: &Handle,
         caller: &Caller,
+        meter: &Arc<ScanMeter>,
         planning: BoxFuture<'static, Result<T>>,
     ) -> Result<T> {
+        meter.charge_to(self.engine.ledger(), caller, None);
         let cancellation = CancellationToken::new();
         let began = std::time::Instant::now();
         let work = async {
-            let user = self.supervisor.user(caller);
-            let _turn = self.supervisor.turn(Purpose::Planning, &user).await?;
-            run_on(&self.supervisor.job(Purpose::Planning, &user)?, planning).await
+            let _turn = self.supervisor.turn(Purpose::Planning, caller, meter).await?;
+            run_on(&self.supervisor.job(Purpose::Planning, meter)?, planning).await
         };
         let list = async {
             tokio::time::sleep(LISTED_AFTER).await;
-            self.running.register(listed, caller, began).cancelled().await;
+            self.running.register(listed, caller, meter, began).cancelled().await;
             cancellation.cancel();
             std::future::pending().await
         };
         tokio::select! {
-            ended = self.supervisor.supervise(cancellation.clone(), work.boxed()) => ended,
+            ended = self.supervisor.supervise(caller, cancellation.clone(), work.boxed()) => ended,
             never = list => never,
         }
     }

@@ -742,8 +742,7 @@ async fn scans_of_a_reader_that_stalls_keep_no_cores_from_others() {
     // All of them queue for a core. The first that gets one fills the client's window.
     let engine = cache.server.engine();
     cache.settled().await;
-    let cores = std::thread::available_parallelism().unwrap().get();
-    let busy = engine.cpu().acquire_many(cores as u32).await.unwrap();
+    let busy = engine.cpu().acquire_many(engine.cpu().available_permits() as u32).await.unwrap();
     raw.ask(&serde_json::json!({"scans": (0..16).map(scan).collect::<Vec<_>>()}).to_string()).await;
     until("all are loaded", || engine.stats().resident_chunks >= 16 * 8).await;
     drop(busy);

@@ -1,13 +1,12 @@
 //! The bytes that each job has allocated, their total, and which job is stopped when the total reaches the limit.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::lock;
+use crate::{Share, lock};
 
 /// The limit while no [`Allowance`] exists.
 const DEFAULT_LIMIT_BYTES: usize = 512 << 20;
@@ -17,6 +16,8 @@ const SMALL_JOBS_BYTES: usize = 64 << 20;
 /// One owner's jobs may have so many eighths of the limit undeclared, and at least so many bytes. If they get stuck, others have the rest.
 const OWNER_EIGHTHS: usize = 5;
 const MIN_OWNER_BYTES: usize = 512 << 20;
+/// An owner with a limit of their own may exceed it by half, and at least by this: for plans, copies and what expressions make.
+const MIN_OWNER_HEADROOM_BYTES: usize = 64 << 20;
 /// How long an allocation waits for stopped jobs to free their memory, and how often it looks.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 const WAIT_STEP: Duration = Duration::from_millis(2);
@@ -89,6 +90,8 @@ impl Drop for Allowance {
 pub(crate) struct Account {
     /// A hash of its owner's name. Jobs without a name have one owner.
     owner: u64,
+    /// The limit on the bytes of all the owner's jobs, if they have one.
+    owner_bytes: Option<usize>,
     is_stuck: AtomicBool,
     /// A [`Stop`], or 0.
     stop: AtomicU8,
@@ -103,9 +106,10 @@ pub(crate) struct Account {
 
 impl Account {
     /// The caller is exempt.
-    pub(crate) fn open(owner: Option<&str>) -> Arc<Self> {
-        let owner = BuildHasherDefault::<DefaultHasher>::default().hash_one(owner);
-        let account = Arc::new(Self { owner, ..Self::default() });
+    pub(crate) fn open(share: Option<&Share>) -> Arc<Self> {
+        let with_headroom = |bytes: usize| bytes.saturating_add((bytes / 2).max(MIN_OWNER_HEADROOM_BYTES));
+        let owner_bytes = share.and_then(|share| share.memory_bytes).map(with_headroom);
+        let account = Arc::new(Self { owner: share.map_or(0, |share| share.key), owner_bytes, ..Self::default() });
         lock(&OPEN).insert(Arc::as_ptr(&account).addr(), Arc::clone(&account));
         account
     }
@@ -204,6 +208,10 @@ impl Account {
     }
 
     fn owner_has_room(self: &Arc<Self>, growth: usize) -> bool {
+        let of_owner = |account: &Self| (account.owner == self.owner).then(|| account.bytes());
+        if self.owner_bytes.is_some_and(|limit| !self.make_room(growth, limit, of_owner)) {
+            return false;
+        }
         let limit = owner_limit_bytes();
         // Operators often declare memory before they allocate it.
         let growth = growth.saturating_sub(self.declared_bytes.load(Relaxed).saturating_sub(self.bytes()));

@@ -4,13 +4,12 @@
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::io::Write as _;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::account::{Account, Charge};
 use crate::armed::with_armed;
 use crate::blocks::{self, ALIGN, INTERVAL_BYTES};
-use crate::{Guard, exempt, initializer, pause};
+use crate::{Guard, exempt, initializer, pause, scheduler};
 
 /// How much a stopped job may grow, to reach the end of its poll, before large blocks are refused, then plain ones, and then all.
 const LARGE_BLOCKS_GROWTH: usize = 4 << 20;
@@ -64,13 +63,15 @@ impl<A> Accounted<A> {
         pause::note_allocator_call();
         let admission = with_armed(|guard| match blocks::sample(layout.size()) {
             0 if !guard.account.is_stopped() => Admission::Untracked,
-            bytes => exempt(|| self.charge(&guard.account, layout, bytes, old_size, old_charge)),
+            bytes => exempt(|| self.charge(guard, layout, bytes, old_size, old_charge)),
         });
         admission.unwrap_or(Admission::Untracked)
     }
 
     #[cold]
-    fn charge(&self, account: &Arc<Account>, layout: Layout, bytes: usize, old_size: usize, old_charge: usize) -> Admission {
+    fn charge(&self, guard: &Guard, layout: Layout, bytes: usize, old_size: usize, old_charge: usize) -> Admission {
+        let account = &guard.account;
+        guard.payer().inspect(|payer| scheduler::preempt(payer, account));
         let can_refuse = self.prepare_refusals();
         if let Some(charge) = account.try_charge(bytes, old_charge) {
             return Admission::Tracked(charge);

@@ -12,7 +12,7 @@ use crate::account::{Account, Declared, Stop, allocated_bytes, limit_bytes};
 use crate::kernel::ThreadClock;
 use crate::progress::Progress;
 use crate::threads::Threads;
-use crate::{armed, exempt, lock, watchdog};
+use crate::{Payer, Share, armed, exempt, lock, scheduler, watchdog};
 
 /// How long a stopped job has to reach the end of its polls by itself.
 const GRACE: Duration = Duration::from_millis(200);
@@ -44,10 +44,21 @@ pub struct Guard {
     progress: Mutex<Progress>,
 }
 
-#[derive(Debug)]
 pub(crate) struct Names {
-    pub(crate) owner: String,
+    pub(crate) payer: Payer,
     pub(crate) id: String,
+}
+
+impl Names {
+    fn share(&self) -> &Share {
+        (*self.payer).as_ref()
+    }
+}
+
+impl std::fmt::Debug for Names {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Names").field(self.share()).field(&self.id).finish()
+    }
 }
 
 impl Guard {
@@ -55,7 +66,7 @@ impl Guard {
         exempt(|| {
             let clock = ThreadClock::current();
             let guard = Arc::new(Self {
-                account: Account::open(names.as_ref().map(|names| names.owner.as_str())),
+                account: Account::open(names.as_ref().map(Names::share)),
                 threads: threads.map_or_else(Weak::new, Arc::downgrade),
                 stopped: CancellationToken::new(),
                 time_limit: time.map(|time| (clock, clock.read().saturating_add(time))),
@@ -78,6 +89,11 @@ impl Guard {
         self.names.as_ref().map(|names| names.id.as_str())
     }
 
+    /// What its work is charged to.
+    pub fn payer(&self) -> Option<&Payer> {
+        self.names.as_ref().map(|names| &names.payer)
+    }
+
     /// Bytes that the job has allocated and not freed, as estimated from a sample.
     pub fn bytes(&self) -> usize {
         self.account.bytes()
@@ -96,6 +112,7 @@ impl Guard {
     pub fn stop(&self, cause: Stop) {
         self.account.stop(cause);
         exempt(|| self.stopped.cancel());
+        self.names.as_ref().map(Names::share).inspect(|share| scheduler::interrupt(share));
     }
 
     /// Waits until it is stopped.
@@ -148,7 +165,7 @@ impl Guard {
         }
         if !self.account.is_stuck() {
             self.account.set_stuck();
-            let owner = self.names.as_ref().map(|names| &names.owner);
+            let owner = self.names.as_ref().map(|names| &*names.share().user);
             tracing::warn!(owner, ?cause, "a stopped statement or filter is still computing: it goes on at the lowest priority");
             self.threads.upgrade().inspect(|threads| threads.demote());
         }
@@ -193,7 +210,8 @@ pub fn stuck_jobs_of(owner: &str) -> usize {
         let progress = lock(&guard.progress);
         progress.is_in_poll() && progress.stopped_for(now) >= LINGERS_AFTER
     };
-    let is_owned =
-        |guard: &&Arc<Guard>| guard.account.is_stopped() && guard.names.as_ref().is_some_and(|names| names.owner == owner);
+    let is_owned = |guard: &&Arc<Guard>| {
+        guard.account.is_stopped() && guard.names.as_ref().is_some_and(|names| &*names.share().user == owner)
+    };
     exempt(|| all().iter().filter(is_owned).filter(lingers).count())
 }

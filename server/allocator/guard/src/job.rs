@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::armed::{with_armed, works_for};
 use crate::guard::{Guard, Names};
-use crate::{Stop, Threads};
+use crate::{Payer, Stop, Threads};
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -24,13 +24,10 @@ pub struct Job {
 }
 
 impl Job {
-    pub fn new(threads: Arc<Threads>) -> Self {
-        Self { guard: Guard::open(Some(&threads), None, None), threads }
-    }
-
-    /// A job that counts towards `owner`'s share of the memory, and towards their stuck jobs. Its tasks can read `id` from [`Guard::current`].
-    pub fn named(threads: Arc<Threads>, owner: String, id: String) -> Self {
-        Self { guard: Guard::open(Some(&threads), Some(Names { owner, id }), None), threads }
+    /// A job that counts towards the processor time, the memory and the stuck jobs of `payer`'s user. Its tasks can read `id` from
+    /// [`Guard::current`].
+    pub fn new(threads: Arc<Threads>, payer: Payer, id: String) -> Self {
+        Self { guard: Guard::open(Some(&threads), Some(Names { payer, id }), None), threads }
     }
 
     pub fn guard(&self) -> &Arc<Guard> {
@@ -76,6 +73,7 @@ impl<T> Future for GuardedTask<T> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
         let Some(Task { work, guard, .. }) = &mut self.0 else { return Poll::Pending };
+        guard.payer().inspect(|payer| crate::scheduler::hold(payer, &guard.account));
         guard.call(|| work.as_mut().poll(cx)).unwrap_or_else(|_| {
             self.0 = None;
             Poll::Pending

@@ -1,4 +1,5 @@
-//! Jobs whose memory is counted by the allocator, and which can be stopped within a call. It knows nothing of SQL or of functions.
+//! Jobs whose memory is counted by the allocator, and which can be stopped within a call, and a scheduler that shares the cores between
+//! users. It knows nothing of SQL or of functions.
 //!
 //! ```text
 //!  Job --spawns on--> Threads (its own)         watchdog: grace periods, time limits, the resident set
@@ -20,7 +21,8 @@
 //! Each lock is described where it is declared. All are held briefly, never across an `await`, and only while the thread is exempt or works
 //! for no job. So their holders are neither refused memory nor put to sleep, and a cancelled future holds none.
 //!
-//! Reading order: `job`, `guard`, `progress`, `armed`, `allocator`, `initializer`, `account`, `blocks`, `threads`, `watchdog`, `pause`, `kernel`.
+//! Reading order: `job`, `guard`, `progress`, `armed`, `allocator`, `initializer`, `account`, `blocks`, `threads`, `watchdog`,
+//! `scheduler`, `pause`, `kernel`.
 
 mod account;
 mod allocator;
@@ -32,6 +34,7 @@ mod job;
 mod kernel;
 mod pause;
 mod progress;
+mod scheduler;
 #[cfg(test)]
 mod tests;
 mod threads;
@@ -44,6 +47,7 @@ pub use allocator::{Accounted, SetHook, is_enforced, set_unwinding};
 pub use armed::{exempt, exempt_future};
 pub use guard::{Guard, open_jobs, stuck_jobs_of};
 pub use job::{Job, confine, inherit, inherit_blocking};
+pub use scheduler::{Core, Payer, Share, scheduled, set_cores};
 pub use threads::{Purpose, Threads, before_parking};
 pub use watchdog::{limit_resident_bytes, throttle_stuck_jobs};
 

@@ -42,7 +42,8 @@ fn without_the_hook_a_job_over_its_limit_fails_at_once_and_ends_with_its_poll() 
     assert!(!is_enforced());
     let (resume, resumed) = mpsc::channel();
     let (report, steps) = mpsc::channel();
-    let job = Job::new(Threads::lease(Purpose::Statement, 2).unwrap());
+    let job =
+        Job::new(Threads::lease(Purpose::Statement, 2).unwrap(), Arc::new(crate::Share::new("ann", 1.0, None)), String::new());
     let work = Box::pin(async move {
         let _held = block(200 * MIB);
         resumed.recv().unwrap();

@@ -1,4 +1,4 @@
-//! Tokio runtimes that jobs lease, one each. The kernel shares the cores between them, so a poll that never returns holds up no other job.
+//! Tokio runtimes that jobs lease, one each. So a job's threads may block while they wait for a core, and a poll that never returns holds up no other job.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use crate::{exempt, kernel, lock};
+use crate::{exempt, kernel, lock, scheduler};
 
 /// Plans nest as deep as statements do, and are dropped by recursion. Only the pages that are used take memory.
 const STACK_BYTES: usize = 64 << 20;
@@ -70,8 +70,14 @@ impl Workers {
             .thread_name("sql")
             .thread_stack_size(STACK_BYTES)
             .on_thread_start(move || lock(&started).extend(kernel::thread_id()))
-            .on_thread_stop(move || lock(&stopped).retain(|&id| Some(id) != kernel::thread_id()))
-            .on_thread_park(|| BEFORE_PARKING.get().map_or((), |hook| hook()))
+            .on_thread_stop(move || {
+                scheduler::release();
+                lock(&stopped).retain(|&id| Some(id) != kernel::thread_id());
+            })
+            .on_thread_park(|| {
+                scheduler::release();
+                BEFORE_PARKING.get().inspect(|hook| hook());
+            })
             .enable_all()
             .build()?;
         Ok(Self { runtime, count, ids, is_demoted: AtomicBool::new(false) })

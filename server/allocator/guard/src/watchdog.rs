@@ -4,7 +4,7 @@ use std::sync::{LazyLock, Mutex};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use crate::{account, guard, kernel, lock, pause, threads};
+use crate::{account, guard, kernel, lock, pause, scheduler, threads};
 
 const TICK: Duration = Duration::from_millis(25);
 /// It sleeps after so many ticks without a job. Until then, a new job need not wake it.
@@ -53,7 +53,7 @@ fn watch() {
         for guard in &guards {
             guard.watch(now);
         }
-        idle_ticks = if threads::trim(now) || !guards.is_empty() { 0 } else { idle_ticks + 1 };
+        idle_ticks = if threads::trim(now) | scheduler::tick() || !guards.is_empty() { 0 } else { idle_ticks + 1 };
         if idle_ticks >= IDLE_TICKS {
             thread::park();
             idle_ticks = 0;

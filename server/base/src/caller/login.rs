@@ -29,7 +29,7 @@ impl Caller {
     #[must_use]
     pub fn logged_in(self, all_roles: Arc<[Arc<Role>]>, claims: Option<Box<dyn LoginClaims>>) -> Self {
         let login = Arc::new(Login { all_roles, rights: Arc::clone(&self.0), claims });
-        Self(self.0, self.1, self.2, Some(login))
+        Self(self.0, self.1, self.2, Some(login), self.4)
     }
 
     /// This caller while it reads a view with the rights of that view's owner. It keeps its name, session and login. `None` if no role has
@@ -83,6 +83,12 @@ impl Caller {
     }
 
     fn with_rights(&self, kind: CallerKind, roles: Vec<Arc<Role>>) -> Self {
-        Self(Self::new(kind, self.name().to_owned(), self.address(), roles, ()).0, self.1.clone(), self.2.clone(), self.3.clone())
+        Self(
+            Self::new(kind, self.name().to_owned(), self.address(), roles, ()).0,
+            self.1.clone(),
+            self.2.clone(),
+            self.3.clone(),
+            self.4,
+        )
     }
 }

@@ -1,5 +1,6 @@
 //! Who sent a request, and what they may do. The server's `access/` makes a [`Caller`] from credentials.
 
+mod limits;
 mod login;
 mod prefix;
 mod role;
@@ -9,9 +10,11 @@ mod transaction;
 use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Instant;
 
 use flightcache_proto::{Error, ErrorKind, Result};
 
+pub use self::limits::{Limits, Weight};
 use self::login::Login;
 pub use self::login::LoginClaims;
 use self::prefix::covers;
@@ -25,9 +28,9 @@ pub const AUDIT_TARGET: &str = "audit";
 /// Characters of a statement or of URLs that the audit log shows: far more than anybody writes by hand.
 const MAX_AUDITED_CHARS: usize = 64 << 10;
 
-/// Who asks, and what they may. Whatever leads to rows or names takes one. Cheap to clone.
+/// Who asks, what they may, and when their request began. Whatever leads to rows or names takes one. Cheap to clone.
 #[derive(Clone)]
-pub struct Caller(Arc<CallerRights>, Option<Arc<Transactions>>, Option<Arc<Session>>, Option<Arc<Login>>);
+pub struct Caller(Arc<CallerRights>, Option<Arc<Transactions>>, Option<Arc<Session>>, Option<Arc<Login>>, Instant);
 
 struct CallerRights {
     kind: CallerKind,
@@ -51,19 +54,25 @@ pub enum CallerKind {
 
 impl Caller {
     pub fn new(kind: CallerKind, name: String, address: &str, roles: Vec<Arc<Role>>, proof: impl Any + Send + Sync) -> Self {
-        Self(Arc::new(CallerRights { kind, proof: Box::new(proof), name, address: address.to_owned(), roles }), None, None, None)
+        Self(
+            Arc::new(CallerRights { kind, proof: Box::new(proof), name, address: address.to_owned(), roles }),
+            None,
+            None,
+            None,
+            Instant::now(),
+        )
     }
 
     /// The caller of a request that came over a connection with these transactions.
     #[must_use]
     pub fn on(self, connection: &Arc<Transactions>) -> Self {
-        Self(self.0, Some(Arc::clone(connection)), self.2, self.3)
+        Self(self.0, Some(Arc::clone(connection)), self.2, self.3, Instant::now())
     }
 
     /// The caller of a request that belongs to a session.
     #[must_use]
     pub fn in_session(self, session: Arc<Session>) -> Self {
-        Self(self.0, self.1, Some(session), self.3)
+        Self(self.0, self.1, Some(session), self.3, Instant::now())
     }
 
     pub fn session(&self) -> Option<&Session> {
@@ -214,7 +223,8 @@ impl Caller {
     pub fn audit(&self, what: &str, urls: &str, rows: u64, bytes: u64, outcome: &str) {
         if !self.is_everybody() && !self.is_server() {
             let (who, from) = (self.name(), self.address());
-            tracing::info!(target: AUDIT_TARGET, who, from, what = shortened(what), urls = shortened(urls), rows, bytes, outcome);
+            let duration_us = self.4.elapsed().as_micros() as u64;
+            tracing::info!(target: AUDIT_TARGET, who, from, what = shortened(what), urls = shortened(urls), rows, bytes, duration_us, outcome);
         }
     }
 

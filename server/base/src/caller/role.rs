@@ -6,6 +6,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
+use super::{Limits, Weight};
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Role {
@@ -30,6 +32,21 @@ pub struct Role {
     pub claims: BTreeMap<String, Vec<String>>,
     /// Names in client certificates: a URI or a DNS name; of those that have neither, the common name.
     pub certificates: Vec<String>,
+    /// The weight of each of its users.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub weight: Option<Weight>,
+    /// Statements that each of its users may run at a time on a node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sql_statements: Option<usize>,
+    /// The memory of those statements together, such as `2GiB`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sql_memory: Option<String>,
+    /// The time that one of them may take, such as `30s`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sql_timeout: Option<String>,
+    /// The values of the three settings above. The server fills this in.
+    #[serde(skip)]
+    pub limits: Limits,
 }
 
 /// Reads a role's `claims`. A single value needs no list, and TOML's `a.b = …` means the same as `"a.b" = …`.

@@ -41,6 +41,7 @@ impl AnswerReport {
         meter: &Arc<ScanMeter>,
         started_at: Instant,
     ) -> Self {
+        meter.responds(matches!(question, Question::Statement { .. }));
         match question {
             Question::Scan { .. } => metrics.active_scans.inc(),
             Question::Statement { .. } => metrics.active_statements.inc(),

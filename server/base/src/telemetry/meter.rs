@@ -1,13 +1,53 @@
-//! What one request took: rows, chunks by tier, and time by stage.
+//! What one request took: rows, chunks by tier, and time by stage. The meter also says whose request it is, for the scheduler and the ledger.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use flightcache_guard::Threads;
+use flightcache_guard::{Payer, Share, Threads, exempt};
+use flightcache_proto::action::Totals;
 use flightcache_proto::{Result, ScanStats, SpanContext};
 
+use crate::caller::{Caller, Weight, literal_part};
+use crate::telemetry::ledger::{Bill, Ledger};
 use crate::telemetry::spans::RequestTrace;
+
+/// Further tables of one request count with these.
+const MAX_TABLES: usize = 64;
+/// A table with a longer URL counts as no table.
+const MAX_TABLE_BYTES: usize = 1 << 10;
+
+/// The server's own work that nobody waits for.
+pub fn background() -> Payer {
+    static BACKGROUND: LazyLock<Payer> = LazyLock::new(|| Arc::new(Share::new("(background)", Weight::BACKGROUND.0, None)));
+    Arc::clone(&BACKGROUND)
+}
+
+/// The URL by which usage is counted: without the closing slash, and of a glob its directory.
+pub fn table_key(url: &str) -> &str {
+    literal_part(url).unwrap_or(url).trim_end_matches('/')
+}
+
+/// What a request is charged with, beside its meter's counters.
+#[derive(Debug, Default)]
+struct Charges {
+    tables: Vec<Arc<str>>,
+    /// What other meters have counted, and are charged with.
+    added: Totals,
+    /// Whether it is a statement, if it returned rows to a client.
+    is_statement: Option<bool>,
+}
+
+/// The figures of the ledger that a meter counts where the work is done.
+fn loads(stats: &ScanStats) -> Totals {
+    Totals {
+        store_requests: stats.store_requests,
+        store_bytes: stats.store_bytes,
+        chunks: stats.chunks_hit + stats.chunks_missed,
+        chunks_cached: stats.chunks_hit + stats.chunks_from_disk + stats.chunks_pulled,
+        ..Totals::default()
+    }
+}
 
 /// One more for each meter.
 #[derive(Debug)]
@@ -68,6 +108,9 @@ macro_rules! meter {
             waits: Mutex<Waits>,
             /// Where the request evaluates open-ended expressions, while it does. The lock is held while they are leased.
             threads: Mutex<Weak<Threads>>,
+            bill: OnceLock<Bill>,
+            /// The lock guards this field only.
+            charges: Mutex<Charges>,
         }
 
         impl ScanMeter {
@@ -89,7 +132,9 @@ macro_rules! meter {
             /// The same of what it took since an earlier look.
             pub fn add_since(&self, part: &ScanStats, before: &ScanStats) {
                 let part = ScanStats { rows: before.rows, bytes: before.bytes, versions: before.versions, ..*part };
-                $(self.$field.fetch_add(part.$field - before.$field, Ordering::Relaxed);)*
+                let part = ScanStats { $($field: part.$field - before.$field,)* stale: part.stale };
+                $(self.$field.fetch_add(part.$field, Ordering::Relaxed);)*
+                self.charges().added += loads(&part);
                 if part.stale {
                     self.is_stale.store(true, Ordering::Relaxed);
                 }
@@ -124,17 +169,66 @@ meter!(
 impl ScanMeter {
     /// Of a request that belongs to a trace, if there is one.
     pub fn within(trace: Option<Arc<RequestTrace>>) -> Self {
-        Self { trace, ..Self::default() }
+        let mut meter = Self::default();
+        meter.trace = trace;
+        meter
     }
 
     /// Of a part of the same request, which is counted apart.
     pub fn part(self: &Arc<Self>) -> Self {
-        Self { whole: Some(Arc::clone(self)), ..Self::within(self.trace.clone()) }
+        let mut part = Self::within(self.trace.clone());
+        part.whole = Some(Arc::clone(self));
+        part
     }
 
     /// Of a look-up that its request repeats with its own meter. It is no response of its own.
     pub fn preliminary() -> Self {
-        Self { is_counted_stale: AtomicBool::new(true), ..Self::default() }
+        let meter = Self::default();
+        meter.is_counted_stale.store(true, Ordering::Relaxed);
+        meter
+    }
+
+    /// Says whose request this is, before any work is done for it. Only the first call counts. `forwarded` is the [`Self::user_header`] of
+    /// another node's request.
+    pub fn charge_to(&self, ledger: &Arc<Ledger>, caller: &Caller, forwarded: Option<&str>) {
+        if self.bill().is_none() {
+            exempt(|| self.bill.get_or_init(|| Bill::new(ledger, caller, forwarded)));
+        }
+    }
+
+    fn bill(&self) -> Option<&Bill> {
+        self.whole.as_deref().map_or_else(|| self.bill.get(), Self::bill)
+    }
+
+    /// Tells another node whom to charge.
+    pub fn user_header(&self) -> Option<String> {
+        exempt(|| Some(self.bill()?.header(&self.charges().tables)))
+    }
+
+    /// For the scheduler.
+    pub fn payer(self: &Arc<Self>) -> Payer {
+        Arc::clone(self.whole.as_ref().unwrap_or(self)) as Payer
+    }
+
+    /// Notes that the request reads a table.
+    pub fn reads(&self, url: &str) {
+        self.whole.as_ref().inspect(|whole| whole.reads(url));
+        let url = table_key(url);
+        exempt(|| {
+            let tables = &mut self.charges().tables;
+            if tables.len() < MAX_TABLES && url.len() <= MAX_TABLE_BYTES && !tables.iter().any(|known| **known == *url) {
+                tables.push(url.into());
+            }
+        });
+    }
+
+    /// Notes that the request returns rows to a client: those of a statement, or else of a scan.
+    pub fn responds(&self, is_statement: bool) {
+        self.charges().is_statement = Some(is_statement);
+    }
+
+    fn charges(&self) -> MutexGuard<'_, Charges> {
+        self.charges.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The threads that all jobs of the request's scans share, which bounds how many cores they take.
@@ -232,6 +326,35 @@ impl ScanMeter {
         self.store_requests.fetch_add(1, Ordering::Relaxed);
         self.store_bytes.fetch_add(bytes, Ordering::Relaxed);
         add_time(&self.fetch_us, elapsed);
+    }
+}
+
+impl AsRef<Share> for ScanMeter {
+    fn as_ref(&self) -> &Share {
+        static OF_SERVER: LazyLock<Share> = LazyLock::new(|| Share::new("(server)", 1.0, None));
+        self.bill().map_or_else(|| &*OF_SERVER, |bill| &bill.share)
+    }
+}
+
+/// All work for a request holds its meter, so nothing is counted after this.
+impl Drop for ScanMeter {
+    fn drop(&mut self) {
+        let Some(bill) = self.bill() else { return };
+        let Charges { tables, added, is_statement } = std::mem::take(&mut *self.charges());
+        let stats = self.snapshot();
+        let all = loads(&stats);
+        let totals = Totals {
+            statements: u64::from(is_statement == Some(true)),
+            reads: u64::from(is_statement.is_some()),
+            cpu_us: if self.whole.is_none() { bill.share.used().as_micros() as u64 } else { 0 },
+            sent_bytes: stats.bytes,
+            store_requests: all.store_requests.saturating_sub(added.store_requests),
+            store_bytes: all.store_bytes.saturating_sub(added.store_bytes),
+            chunks: all.chunks.saturating_sub(added.chunks),
+            chunks_cached: all.chunks_cached.saturating_sub(added.chunks_cached),
+            ..Totals::default()
+        };
+        exempt(|| bill.settle(tables, totals));
     }
 }
 

@@ -1,7 +1,8 @@
 //! What observes the server: [`metrics`] of the process, a [`meter`] for each request, [`spans`], the [`log`], access traces ([`record`]),
-//! slow requests, and the report that ends an answer.
+//! usage by user and table ([`ledger`]), slow requests, and the report that ends an answer.
 
 pub mod answer_report;
+pub mod ledger;
 pub mod log;
 pub mod meter;
 pub mod metrics;

@@ -1,9 +1,5 @@
-//! What the engine reports about itself: counts, gauges, and the objects and columns that are used most.
+//! What the engine reports about itself: counts and gauges.
 
-use std::collections::HashMap;
-use std::sync::Arc;
-
-use flightcache_base::caller::Caller;
 use flightcache_cluster::scaling::{self, NodeCounts};
 use flightcache_piece::{Chunk, Piece};
 use flightcache_proto::action::Stats;
@@ -29,63 +25,7 @@ pub struct TierCounts {
     pub saved_bytes: u64,
 }
 
-/// What is used most of what is in memory, the most used first.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Hottest {
-    /// Objects, with all of their columns.
-    pub objects: Vec<HotObject>,
-    /// Single columns.
-    pub columns: Vec<HotColumn>,
-}
-
-/// An object, and how much it is used.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct HotObject {
-    /// The object.
-    pub url: String,
-    /// Uses of its resident chunks.
-    pub uses: u64,
-    /// What they take.
-    pub bytes: u64,
-}
-
-/// A column of an object, and how much it is used.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct HotColumn {
-    /// The object.
-    pub url: String,
-    /// The column.
-    pub column: String,
-    /// Uses of its resident chunks.
-    pub uses: u64,
-    /// What they take.
-    pub bytes: u64,
-}
-
 impl Engine {
-    /// The objects and the columns whose resident chunks are used most, so many of each, as far as the caller may read them.
-    pub fn hottest(&self, most: usize, caller: &Caller) -> Hottest {
-        let readable = self.store.uses().into_iter().filter(|((object, _), _)| caller.may_read(&object.url));
-        let columns: Vec<_> = readable.map(|((object, column), figures)| ((Arc::clone(&object.url), column), figures)).collect();
-        let mut objects: HashMap<Arc<str>, (u64, u64)> = HashMap::new();
-        for ((url, _), (uses, bytes)) in &columns {
-            let sums = objects.entry(Arc::clone(url)).or_default();
-            sums.0 += uses;
-            sums.1 += bytes;
-        }
-        let object = |(url, (uses, bytes)): (Arc<str>, _)| HotObject { url: url.to_string(), uses, bytes };
-        let column = |((url, column), (uses, bytes)): ((Arc<str>, u32), _)| {
-            let footer = self.catalog.footers().resident_of(&url);
-            let name = footer.and_then(|(footer, _)| Some(footer.schema.arrow.fields().get(column as usize)?.name().clone()));
-            let column = name.unwrap_or_else(|| format!("column {column}"));
-            HotColumn { url: url.to_string(), column, uses, bytes }
-        };
-        Hottest {
-            objects: most_used(objects, most).into_iter().map(object).collect(),
-            columns: most_used(columns, most).into_iter().map(column).collect(),
-        }
-    }
-
     /// Server-wide figures.
     pub fn stats(&self) -> Stats {
         let (memory, chunks) = (self.store.memory(), self.store.stats());
@@ -201,6 +141,7 @@ impl Engine {
         }
         self.cluster().publish_gauges(metrics);
         self.publish_scratch_gauges();
+        self.ledger.publish();
         let counters = [
             (&metrics.chunk_hits, chunks.hits),
             (&metrics.chunk_misses, chunks.misses),
@@ -212,12 +153,4 @@ impl Engine {
             counter.inc_by(value.saturating_sub(counter.get()));
         }
     }
-}
-
-/// Those with the most uses, the most used first; of equal ones the first by name. Each comes with its uses and bytes.
-fn most_used<K: Ord>(all: impl IntoIterator<Item = (K, (u64, u64))>, most: usize) -> Vec<(K, (u64, u64))> {
-    let mut all: Vec<_> = all.into_iter().collect();
-    all.sort_by(|(a, (a_uses, _)), (b, (b_uses, _))| b_uses.cmp(a_uses).then_with(|| a.cmp(b)));
-    all.truncate(most);
-    all
 }

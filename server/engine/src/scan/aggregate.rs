@@ -18,6 +18,7 @@ use arrow::array::RecordBatch;
 use datafusion::common::DataFusionError;
 use flightcache_aggregate::{Aggregator, Merger};
 use flightcache_base::telemetry::meter::{ScanMeter, add_time};
+use flightcache_guard::scheduled;
 use flightcache_piece::held_bytes;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::stream::SelectAll;
@@ -146,7 +147,7 @@ impl Driver {
         if let Some(states) = reader.cached_states(unit) {
             return states.into_iter().try_for_each(|states| self.merge(states));
         }
-        let task = tokio::spawn(Arc::clone(&self.run).aggregate(unit, reader.record(unit)));
+        let task = tokio::spawn(scheduled(reader.meter.payer(), Arc::clone(&self.run).aggregate(unit, reader.record(unit))));
         self.running.push_back((unit, AbortOnDropHandle::new(task)));
         Ok(())
     }
@@ -156,7 +157,8 @@ impl Driver {
             Progress::Mergeable(states) => states.into_iter().try_for_each(|states| self.merge(states))?,
             Progress::Emitted { states, memory, rest } => {
                 if let Some(rest) = rest {
-                    self.running.push_front((unit, AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self.run).resume(*rest)))));
+                    let task = tokio::spawn(scheduled(self.run.reader.meter.payer(), Arc::clone(&self.run).resume(*rest)));
+                    self.running.push_front((unit, AbortOnDropHandle::new(task)));
                 }
                 self.send(states);
                 drop(memory);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_guard::scheduled;
 use flightcache_proto::Result;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _};
@@ -53,6 +54,7 @@ impl Scanner {
         delivery: Delivery,
         read_at: ReadAt,
     ) -> impl Stream<Item = Result<AnswerPart>> + Send + use<> {
+        plan.note_table(&meter);
         let parts = Ok(self.parts(&plan, &meter, delivery, read_at));
         let left = plan.request.limit;
         let mut run = Execution {
@@ -67,7 +69,7 @@ impl Scanner {
             left,
         };
         async_stream::try_stream! {
-            while let Some(part) = restart_on_change(&mut run, |run| run.next().boxed(), Execution::may_restart).await? {
+            while let Some(part) = restart_on_change(&mut run, |run| scheduled(run.meter.payer(), run.next()).boxed(), Execution::may_restart).await? {
                 let (rows, is_abandoned) = match &part {
                     AnswerPart::Batch(batch) => (batch.rows.num_rows() as u64, None),
                     AnswerPart::Chunks(set) => (set.rows as u64, Some(Arc::clone(&set.is_abandoned))),

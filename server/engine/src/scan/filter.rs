@@ -21,7 +21,7 @@ use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::DataType;
 use flightcache_base::telemetry::meter::add_time;
 use flightcache_piece::{Chunk, Selection};
-use flightcache_proto::{Error, Result};
+use flightcache_proto::Result;
 use flightcache_table::ColumnSource;
 
 use super::Scanner;
@@ -89,9 +89,9 @@ impl Scanner {
         } else if is_quick {
             evaluate()
         } else {
-            let Ok(_permit) = self.store.cpu().acquire().await else { return Err(Error::internal("the filters are shut down")) };
             let what = format!("row group {}: the filter", group.row_group);
-            tokio::task::spawn_blocking(evaluate)
+            self.store
+                .compute(group.meter.payer(), evaluate)
                 .await
                 .unwrap_or_else(|panic| Err(panicked(group.footer.object.url(), &what, panic)))
         }

@@ -335,21 +335,17 @@ fn read_all(readers: &mut [(usize, ColumnReader)], next: &Selection, group: &Row
 impl ColumnReaders {
     /// Decodes the next rows on blocking threads, as many as there are idle cores.
     ///
-    /// If the scan is cancelled, those threads still finish their rows, and keep their permits until then. A panic there
+    /// If the scan is cancelled, those threads still finish their rows, and keep their cores until then. A panic there
     /// becomes an error that names the object.
     async fn decode(self, store: Arc<Store>, group: RowGroupRef, next: Selection) -> Result<(Vec<ArrayRef>, Self)> {
         let Self { mut readers, held, is_slow } = self;
-        let tasks = store.cpu().available_permits().clamp(1, readers.len().max(1));
+        let tasks = store.idle_cores().clamp(1, readers.len().max(1));
         let a_task = readers.len().div_ceil(tasks).max(1);
         let mut decoding = Vec::with_capacity(tasks);
         while !readers.is_empty() {
             let mut some: Vec<_> = readers.drain(..a_task.min(readers.len())).collect();
-            let Ok(permit) = Arc::clone(store.cpu()).acquire_owned().await else {
-                return Err(Error::internal("the decoders are shut down"));
-            };
             let (group, next, metrics) = (group.clone(), next.clone(), Arc::clone(store.metrics()));
-            decoding.push(tokio::task::spawn_blocking(move || {
-                let _permit = permit;
+            decoding.push(store.compute(group.meter.payer(), move || {
                 let started = Instant::now();
                 let arrays = read_all(&mut some, &next, &group)?;
                 add_time(&group.meter.decode_us, started.elapsed());

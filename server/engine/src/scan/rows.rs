@@ -450,7 +450,7 @@ impl Scanner {
             pick()
         } else {
             let what = format!("row group {}", of_group.row_group);
-            let task = tokio::task::spawn_blocking(pick);
+            let task = self.store.compute(of_group.meter.payer(), pick);
             task.await.unwrap_or_else(|panic| Err(panicked(of_group.footer.object.url(), &what, panic)))
         }
     }

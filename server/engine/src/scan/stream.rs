@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use flightcache_base::eager_task::{self, EagerTask};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::record::RowGroupRecord;
+use flightcache_guard::scheduled;
 use flightcache_proto::Result;
 use futures::{FutureExt as _, Stream, TryFutureExt as _};
 
@@ -70,10 +71,10 @@ impl Driver {
                 let record = record.clone();
                 let reader = self.reader.clone();
                 let delivery = self.delivery;
-                async move {
+                scheduled(meter.payer(), async move {
                     let group = reader.open_recorded(unit, record).await?;
                     reader.scanner.open_row_group(reader.plan, unit.object, group, delivery).await
-                }
+                })
                 .boxed()
             };
             // Only the unit that the reader needs next is opened in the current task.

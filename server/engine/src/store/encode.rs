@@ -132,16 +132,14 @@ impl Store {
         };
         let mut encoding = Encoding::begin(&chunk, data_type)?;
         loop {
-            let Ok(permit) = Arc::clone(&self.cpu).acquire_owned().await else { return Ok(EncodeOutcome::Postponed) };
             if self.memory.is_awaited() {
                 return Ok(EncodeOutcome::Postponed);
             }
             let step = move || {
-                let _permit = permit;
                 let is_over = encoding.step()?;
                 Ok((encoding, is_over))
             };
-            let stepped = tokio::task::spawn_blocking(step).await;
+            let stepped = self.compute(flightcache_base::telemetry::meter::background(), step).await;
             let is_over;
             (encoding, is_over) = stepped.unwrap_or_else(|panic| Err(panicked(&key.object.url, "encoding", panic)))?;
             if encoding.plain_bytes() as u64 > most_bytes {

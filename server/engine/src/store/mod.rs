@@ -22,16 +22,20 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
+use flightcache_base::eager_task;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_base::telemetry::record::{ColumnLookup, RowGroupRecord};
 use flightcache_cluster::Cluster;
+use flightcache_guard::{Core, Payer};
 use flightcache_object::{FetchLimits, read_bytes};
 use flightcache_piece::Chunk;
 use flightcache_proto::{Error, ErrorKind, ObjectId, Part, Populate, Result, Slot};
 use flightcache_tiers::disk::DiskCache;
 use flightcache_tiers::memory::{Cache, CacheKey, Entry, Memory, Pinned, ReserveError};
 use tokio::sync::Semaphore;
+use tokio::task::JoinError;
+use tokio_util::task::AbortOnDropHandle;
 
 pub use self::chunk_set::ChunkSet;
 use self::peers::PeerPool;
@@ -117,7 +121,7 @@ pub struct Store {
     catalog: Arc<Catalog>,
     limits: FetchLimits,
     cores: usize,
-    /// Work that keeps a core busy takes a permit each: as many at a time as there are cores.
+    /// Bounds the blocking threads that compute, however many the scheduler lets start.
     cpu: Arc<Semaphore>,
     /// Chunks that are being encoded take a permit each.
     encoders: Semaphore,
@@ -213,6 +217,7 @@ impl Store {
         metrics: Arc<Metrics>,
     ) -> Arc<Self> {
         let cores = flightcache_base::cores::count();
+        flightcache_guard::set_cores(cores);
         let chunks = Cache::new(memory, partitions);
         disk.keep_in_use(on_disk::is_resident(&chunks, catalog.footers()));
         let whole_objects = WholeObjects::new(memory);
@@ -225,7 +230,7 @@ impl Store {
             catalog: Arc::clone(catalog),
             limits,
             cores,
-            cpu: Arc::new(Semaphore::new(cores)),
+            cpu: Arc::new(Semaphore::new(4 * cores)),
             encoders: Semaphore::new((cores / 2).max(1)),
             disk,
             tier_times: TierTimes::default(),
@@ -251,6 +256,34 @@ impl Store {
     /// Permits for work that keeps a core busy.
     pub fn cpu(&self) -> &Arc<Semaphore> {
         &self.cpu
+    }
+
+    /// Cores that no blocking thread computes on.
+    pub(crate) fn idle_cores(&self) -> usize {
+        self.cpu.available_permits().saturating_sub(3 * self.cores)
+    }
+
+    /// Runs work that keeps a core busy, on a blocking thread and in its payer's turn. It goes on whether the result is polled or not.
+    /// Dropping the result takes work that has not begun out of the queue.
+    pub fn compute<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
+        &self,
+        payer: Payer,
+        work: F,
+    ) -> impl Future<Output = Result<T, JoinError>> + Send + use<T, F> {
+        let cpu = Arc::clone(&self.cpu);
+        let begun = eager_task::begin(async move {
+            let core = Core::request(payer).granted().await;
+            let permit = cpu.acquire_owned().await;
+            let task = tokio::task::spawn_blocking(move || {
+                let _permit = permit;
+                core.run(work)
+            });
+            [AbortOnDropHandle::new(task)]
+        });
+        async {
+            let [task] = begun.await?;
+            task.await
+        }
     }
 
     /// The server's metrics.

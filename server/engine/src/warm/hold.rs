@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::listing::Turn;
 use super::load::Loader;
 use super::placement::{self, Item, total_bytes};
-use super::{Throttle, Warmer, caller, meter};
+use super::{Throttle, Warmer, caller};
 use crate::store::{Pin, Store, Tier};
 
 /// Items that one rule loads at a time.
@@ -174,7 +174,7 @@ impl Holder {
             let is_same = self.holding.state().turn.listing.as_ref().map(|listing| listing.id) == id;
             is_same && self.warmer.cluster().slot_map().epoch() == epoch
         };
-        let meter = meter();
+        let meter = self.warmer.meter();
         let loader = Loader {
             warmer: &self.warmer,
             throttle: &self.throttle,

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::{Warmer, caller, meter};
+use super::{Warmer, caller};
 use crate::plan::{ObjectPlan, OpenTable, Purpose, ScanPlan, restart_on_change};
 use crate::store::ChunkKey;
 
@@ -115,7 +115,7 @@ impl Warmer {
 
     /// Lists a rule's table. Returns the listing `before` if nothing has changed.
     pub(super) async fn list(&self, rule: &WarmRule, before: Option<&Arc<Listing>>) -> Result<Arc<Listing>> {
-        let meter = meter();
+        let meter = self.meter();
         let (open, plan, location) = self.plan(rule, &caller(), &meter).await?;
         if meter.snapshot().stale {
             return Err(Error::new(ErrorKind::Unavailable, format!("{location}: its store or its catalog does not respond")));

@@ -23,7 +23,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use flightcache_base::caller::{Caller, CallerKind};
+use flightcache_base::caller::{Caller, CallerKind, Role, Weight};
+use flightcache_base::telemetry::ledger::Ledger;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_cluster::Cluster;
 use flightcache_proto::action::{MAX_WARM_RULES, WarmRule};
@@ -88,6 +89,7 @@ enum PeerMessage {
 pub struct Warmer {
     catalog: Arc<Catalog>,
     store: Arc<Store>,
+    ledger: Arc<Ledger>,
     /// The rules of the configuration file, by name. They hide created ones.
     configured: watch::Sender<BTreeMap<String, WarmRule>>,
     holdings: Mutex<BTreeMap<String, Arc<Holding>>>,
@@ -96,23 +98,27 @@ pub struct Warmer {
 
 /// The user as which rules read. The rights of a rule's creator are checked when it is created.
 fn caller() -> Caller {
-    Caller::new(CallerKind::Server, "warm".to_owned(), "", Vec::new(), ())
-}
-
-/// Counts what one turn or one pass of a rule takes. Neither is a response.
-fn meter() -> Arc<ScanMeter> {
-    Arc::new(ScanMeter::preliminary())
+    let role = Role { weight: Some(Weight::BACKGROUND), ..Role::default() };
+    Caller::new(CallerKind::Server, "(warm rules)".to_owned(), "", vec![Arc::new(role)], ())
 }
 
 impl Warmer {
-    pub(crate) fn new(catalog: &Arc<Catalog>, store: &Arc<Store>) -> Arc<Self> {
+    pub(crate) fn new(catalog: &Arc<Catalog>, store: &Arc<Store>, ledger: &Arc<Ledger>) -> Arc<Self> {
         Arc::new(Self {
             catalog: Arc::clone(catalog),
             store: Arc::clone(store),
+            ledger: Arc::clone(ledger),
             configured: watch::Sender::default(),
             holdings: Mutex::default(),
             holdings_changed: Notify::new(),
         })
+    }
+
+    /// Counts what one turn or one pass of a rule takes. Neither is a response.
+    fn meter(&self) -> Arc<ScanMeter> {
+        let meter = ScanMeter::preliminary();
+        meter.charge_to(&self.ledger, &caller(), None);
+        Arc::new(meter)
     }
 
     /// Replaces the rules of the configuration file, which are checked and have distinct names.

@@ -68,8 +68,7 @@ fn joined(mut parts: Vec<RangePart>) -> ByteSegments {
 
 impl FetchLimits {
     fn max_request_bytes(&self) -> u64 {
-        let under_way = self.max_requests.saturating_sub(self.requests.available_permits());
-        if under_way < BUSY_REQUESTS { MAX_REQUEST_BYTES } else { MAX_BUSY_REQUEST_BYTES }
+        if self.requests.held() < BUSY_REQUESTS { MAX_REQUEST_BYTES } else { MAX_BUSY_REQUEST_BYTES }
     }
 }
 

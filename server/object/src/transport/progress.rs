@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::OwnedSemaphorePermit;
+use flightcache_base::fair_queue::FairPermit;
 use tokio::time::Instant;
 
 /// The lock guards field accesses only.
@@ -17,7 +17,7 @@ struct State {
     advanced_at: Instant,
     attempts: u64,
     /// The read's share of `--store-requests`.
-    permit: Option<OwnedSemaphorePermit>,
+    permit: Option<FairPermit>,
     /// Retries and time, where they are less than the source's.
     bounds: Option<(usize, Duration)>,
 }
@@ -48,8 +48,8 @@ impl Progress {
         progress
     }
 
-    pub(crate) fn hold(&self, permit: Option<OwnedSemaphorePermit>) -> PermitGuard {
-        self.state().permit = permit;
+    pub(crate) fn hold(&self, permit: FairPermit) -> PermitGuard {
+        self.state().permit = Some(permit);
         PermitGuard(self.clone())
     }
 

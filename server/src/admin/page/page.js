@@ -5,6 +5,7 @@ const INTERVAL_MS = 5000;
 const TIERS = [["memory", "memory"], ["disk", "local disk"], ["servers", "other servers"], ["store", "object store"]];
 const BARS = 60;
 const SAMPLE_MS = 10000;
+const FOLDED_CHARS = 100;
 
 const byId = (id) => document.getElementById(id);
 
@@ -44,6 +45,7 @@ function duration(ms) {
 }
 
 const count = (number) => number.toLocaleString("en");
+const dollars = (cost) => cost > 0 && cost < 0.01 ? "< $0.01" : `$${cost.toFixed(2)}`;
 /** A node by the first part of its UUID. One that is alone has an address instead. */
 const shortNode = (id) => id.split("-")[0];
 const clock = (ms) => new Date(ms).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
@@ -84,7 +86,7 @@ function showTiles({ tiers, stats, prices }) {
     ["hit-rate", all ? `${((cached / all) * 100).toFixed(1)} %` : "–", "of chunks came from a cache"],
     ["saved-bytes", bytes(tiers.saved_bytes), "not read from the store"],
     ["saved-requests", count(tiers.saved_requests), "reads that needed no request"],
-    ["saved-cost", cost > 0 && cost < 0.01 ? "< $0.01" : `$${cost.toFixed(2)}`, "they would have cost"],
+    ["saved-cost", dollars(cost), "they would have cost"],
     ["store-requests", count(stats.store_requests), "requests to the store"],
     ["resident", `${bytes(stats.resident_bytes)} of ${bytes(stats.capacity_bytes)}`, "memory used"],
   ];
@@ -192,6 +194,27 @@ function showDatasets(scratch, nowMs) {
   ]), "None that you may read.");
 }
 
+/** A statement that shows only its beginning until it is opened. It stays open across refreshes by its `id`. */
+function folded(id, text) {
+  const characters = [...text];
+  if (characters.length <= FOLDED_CHARS) return { long: text };
+  const details = make("details", "", { class: "long" });
+  details.open = Boolean(byId(id)?.parentElement.open);
+  details.append(make("summary", `${characters.slice(0, FOLDED_CHARS).join("")} …`, { id }), make("pre", text));
+  return details;
+}
+
+function showUsage({ users, table_usage, missing_nodes }) {
+  const heads = ["processor", "sent", "from store", "cost", "hit rate", "resident"];
+  const cells = (totals) => [
+    duration(totals.cpu_us / 1000), bytes(totals.sent_bytes), bytes(totals.store_bytes), dollars(totals.store_cost),
+    totals.chunks ? `${(Math.min(1, totals.chunks_cached / totals.chunks) * 100).toFixed(1)} %` : "–", bytes(totals.resident_bytes),
+  ].map((number) => ({ number }));
+  table(byId("users"), ["user", "statements", "reads", ...heads], users.map(([user, totals]) => [{ long: user }, totals.statements, totals.reads, ...cells(totals)]), "None yet.");
+  table(byId("table-usage"), ["table", "reads", ...heads], table_usage.map((used) => [{ long: used.name ?? used.url }, used.reads, ...cells(used)]), "None yet.");
+  byId("missing-nodes").textContent = missing_nodes.length ? `Missing, as they did not respond: ${missing_nodes.map(shortNode).join(", ")}.` : "";
+}
+
 function showWarmRules(rules) {
   byId("warm").hidden = !rules.length;
   const sizes = ["wanted", "resident", "pinned", "disk", "pending", "unfit"];
@@ -211,9 +234,9 @@ function cancelButton(statement) {
 }
 
 function showStatements(statements) {
-  table(byId("statements"), ["running", "who", "node", "statement", ""], statements.map((statement) => {
+  table(byId("statements"), ["running", "processor", "who", "node", "statement", ""], statements.map((statement) => {
     const button = byId(`cancel-${statement.id}`) ?? cancelButton(statement);
-    return [{ number: duration(statement.running_ms) }, statement.caller, shortNode(statement.node), { long: statement.sql }, button];
+    return [{ number: duration(statement.running_ms) }, { number: duration(statement.cpu_us / 1000) }, statement.user, shortNode(statement.node), folded(`text-${statement.id}`, statement.sql), button];
   }), "None.");
 }
 
@@ -224,7 +247,7 @@ function showSlow(requests) {
   table(byId("slow"), ["took", "at", "who", "request", "rows", "hit", "missed", "reused", "fetch", "decode", "filter", "encode", "ended"], requests.map((request) => {
     const { stats } = request;
     return [
-      { number: duration(request.elapsed_ms) }, clock(request.ended_at_ms), request.caller, { long: request.text }, stats.rows,
+      { number: duration(request.elapsed_ms) }, clock(request.ended_at_ms), request.caller, folded(`slow-${request.ended_at_ms}-${request.elapsed_ms}`, request.text), stats.rows,
       stats.chunks_hit, stats.chunks_missed, reused(stats), ms(stats.fetch_us), ms(stats.decode_us), ms(stats.filter_us + stats.aggregate_us), ms(stats.encode_us),
       stats.stale ? `${request.status}, stale` : request.status,
     ];
@@ -240,10 +263,11 @@ function show(figures) {
   showDatasets(stats.scratch, figures.history.at(-1).at_ms);
   showWarmRules(figures.warm);
   showStatements(figures.statements);
+  showUsage(figures);
   showSlow(figures.slow);
-  table(byId("hot-objects"), ["uses", "bytes", "object"],
+  table(byId("hot-objects"), ["uses", "bytes", "table"],
     hottest.objects.map((object) => [object.uses, { number: bytes(object.bytes) }, { long: object.url }]), "Nothing is in memory.");
-  table(byId("hot-columns"), ["uses", "bytes", "column", "object"],
+  table(byId("hot-columns"), ["uses", "bytes", "column", "table"],
     hottest.columns.map((column) => [column.uses, { number: bytes(column.bytes) }, column.column, { long: column.url }]), "Nothing is in memory.");
   table(byId("nodes"), ["node", "location", "state", "slots", "share"],
     nodes.map((node) => [node.id, node.uri ?? "here", node.state, node.slots, { number: `${(node.share * 100).toFixed(1)} %` }]));

@@ -2,10 +2,12 @@
 //!
 //! A plan registers dozens of operators that could spill, and nearly all of them hold next to nothing. With equal shares from the start, the
 //! one aggregate that needs memory would spill while the pool is almost empty.
+//!
+//! A user whose role has a limit gets a budget within the pool, which follows the same rules.
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use datafusion::common::{Result, human_readable_size, resources_err};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
@@ -20,64 +22,82 @@ const MIN_FAIR_BYTES: usize = 256 << 20;
 #[derive(Debug)]
 pub(super) struct StatementPool {
     limit_bytes: usize,
-    /// While no more than this is reserved, any reservation may grow.
-    open_bytes: usize,
     /// The lock guards the counters only.
     usage: Mutex<Usage>,
 }
 
 #[derive(Debug, Default)]
 struct Usage {
+    all: Budget,
+    /// Of the users whose roles limit their memory, while they have consumers.
+    users: HashMap<Arc<str>, Budget>,
+    /// By the consumer's id.
+    jobs: HashMap<usize, ConsumerJob>,
+}
+
+#[derive(Debug)]
+struct ConsumerJob {
+    /// The guard stops first those jobs whose memory the pool has not granted.
+    declared: Declared,
+    /// The user and their limit, if they have one.
+    limited: Option<(Arc<str>, usize)>,
+}
+
+/// What some consumers hold.
+#[derive(Debug, Default)]
+struct Budget {
+    consumers: usize,
     spilling_consumers: usize,
     spillable_bytes: usize,
     unspillable_bytes: usize,
-    /// The job of each consumer, by its id. The guard stops first those jobs whose memory the pool has not granted.
-    jobs: HashMap<usize, Declared>,
 }
 
-impl Usage {
+impl Budget {
     fn total_bytes(&self) -> usize {
         self.spillable_bytes + self.unspillable_bytes
     }
 
-    fn grow(&mut self, reservation: &MemoryReservation, bytes: usize) {
-        *self.bytes_of(reservation) += bytes;
-        if let Some(job) = self.jobs.get(&reservation.consumer().id()) {
-            job.grow(bytes);
-        }
+    fn bytes_of(&mut self, consumer: &MemoryConsumer) -> &mut usize {
+        if consumer.can_spill() { &mut self.spillable_bytes } else { &mut self.unspillable_bytes }
     }
 
-    fn shrink(&mut self, reservation: &MemoryReservation, bytes: usize) {
-        *self.bytes_of(reservation) -= bytes;
-        if let Some(job) = self.jobs.get(&reservation.consumer().id()) {
-            job.shrink(bytes);
+    /// Bytes by which a reservation may grow within a limit.
+    fn available_bytes(&self, limit_bytes: usize, reservation: &MemoryReservation) -> usize {
+        let free_bytes = limit_bytes.saturating_sub(self.total_bytes());
+        if !reservation.consumer().can_spill() {
+            return free_bytes;
         }
+        let share_bytes = limit_bytes.saturating_sub(self.unspillable_bytes) / self.spilling_consumers.max(1);
+        let fair_bytes = share_bytes.saturating_sub(reservation.size());
+        // While no more than this is reserved, any reservation may grow.
+        let open_bytes = limit_bytes.saturating_sub((limit_bytes / FAIR_PART).max(MIN_FAIR_BYTES));
+        // Where nobody can exceed its share, a share is never refused: a sort that holds nothing cannot spill to make room.
+        if open_bytes == 0 {
+            return fair_bytes;
+        }
+        fair_bytes.min(free_bytes).max(open_bytes.saturating_sub(self.total_bytes()))
+    }
+}
+
+impl Usage {
+    /// Changes the budgets that a consumer counts in.
+    fn change(&mut self, consumer: &MemoryConsumer, change: impl Fn(&mut Budget)) -> Option<&Declared> {
+        change(&mut self.all);
+        let job = self.jobs.get(&consumer.id())?;
+        if let Some((user, _)) = &job.limited {
+            exempt(|| change(self.users.entry(Arc::clone(user)).or_default()));
+        }
+        Some(&job.declared)
     }
 
-    fn bytes_of(&mut self, reservation: &MemoryReservation) -> &mut usize {
-        if reservation.consumer().can_spill() { &mut self.spillable_bytes } else { &mut self.unspillable_bytes }
+    fn grow(&mut self, consumer: &MemoryConsumer, bytes: usize) {
+        self.change(consumer, |budget| *budget.bytes_of(consumer) += bytes).inspect(|job| job.grow(bytes));
     }
 }
 
 impl StatementPool {
     pub(super) fn new(limit_bytes: usize) -> Self {
-        let open_bytes = limit_bytes.saturating_sub((limit_bytes / FAIR_PART).max(MIN_FAIR_BYTES));
-        Self { limit_bytes, open_bytes, usage: Mutex::default() }
-    }
-
-    /// Bytes by which a reservation may grow.
-    fn available_bytes(&self, usage: &Usage, reservation: &MemoryReservation) -> usize {
-        let free_bytes = self.limit_bytes.saturating_sub(usage.total_bytes());
-        if !reservation.consumer().can_spill() {
-            return free_bytes;
-        }
-        let share_bytes = self.limit_bytes.saturating_sub(usage.unspillable_bytes) / usage.spilling_consumers.max(1);
-        let fair_bytes = share_bytes.saturating_sub(reservation.size());
-        // Where nobody can exceed its share, a share is never refused: a sort that holds nothing cannot spill to make room.
-        if self.open_bytes == 0 {
-            return fair_bytes;
-        }
-        fair_bytes.min(free_bytes).max(self.open_bytes.saturating_sub(usage.total_bytes()))
+        Self { limit_bytes, usage: Mutex::default() }
     }
 
     fn usage(&self) -> MutexGuard<'_, Usage> {
@@ -97,46 +117,64 @@ impl MemoryPool for StatementPool {
     }
 
     fn register(&self, consumer: &MemoryConsumer) {
-        let job = Guard::current().map(|guard| (consumer.id(), guard.declared()));
+        let job = Guard::current().map(|guard| {
+            let share = guard.payer().map(|payer| (**payer).as_ref());
+            let limited = share.and_then(|share| Some((Arc::clone(&share.user), share.memory_bytes?)));
+            (consumer.id(), ConsumerJob { declared: guard.declared(), limited })
+        });
         let mut usage = self.usage();
-        usage.spilling_consumers += usize::from(consumer.can_spill());
         exempt(|| usage.jobs.extend(job));
+        usage.change(consumer, |budget| {
+            budget.consumers += 1;
+            budget.spilling_consumers += usize::from(consumer.can_spill());
+        });
     }
 
     fn unregister(&self, consumer: &MemoryConsumer) {
         let mut usage = self.usage();
-        usage.spilling_consumers -= usize::from(consumer.can_spill());
+        usage.change(consumer, |budget| {
+            budget.consumers -= 1;
+            budget.spilling_consumers -= usize::from(consumer.can_spill());
+        });
         usage.jobs.remove(&consumer.id());
+        usage.users.retain(|_, budget| budget.consumers > 0);
     }
 
     fn grow(&self, reservation: &MemoryReservation, additional: usize) {
-        self.usage().grow(reservation, additional);
+        self.usage().grow(reservation.consumer(), additional);
     }
 
     fn shrink(&self, reservation: &MemoryReservation, bytes: usize) {
-        self.usage().shrink(reservation, bytes);
+        let consumer = reservation.consumer();
+        self.usage().change(consumer, |budget| *budget.bytes_of(consumer) -= bytes).inspect(|job| job.shrink(bytes));
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
         let mut usage = self.usage();
-        let available_bytes = self.available_bytes(&usage, reservation);
+        let of_all = (usage.all.available_bytes(self.limit_bytes, reservation), self.limit_bytes, "");
+        let limited = usage.jobs.get(&reservation.consumer().id()).and_then(|job| job.limited.as_ref());
+        let of_user = limited.and_then(|(user, limit)| {
+            Some((usage.users.get(user)?.available_bytes(*limit, reservation), *limit, "your role's "))
+        });
+        let (available_bytes, limit_bytes, whose) = of_user.map_or(of_all, |of_user| of_user.min(of_all));
         if additional <= available_bytes {
-            usage.grow(reservation, additional);
+            usage.grow(reservation.consumer(), additional);
             return Ok(());
         }
         drop(usage);
         // Other nodes get the text alone, and recognise it by its first words (`is_out_of_memory`).
         resources_err!(
-            "Failed to allocate additional {} for {}, which holds {}: {} are available to it in {self}",
+            "Failed to allocate additional {} for {}, which holds {}: {} are available to it in {whose}sql_memory ({})",
             human_readable_size(additional),
             reservation.consumer().name(),
             human_readable_size(reservation.size()),
-            human_readable_size(available_bytes)
+            human_readable_size(available_bytes),
+            human_readable_size(limit_bytes)
         )
     }
 
     fn reserved(&self) -> usize {
-        self.usage().total_bytes()
+        self.usage().all.total_bytes()
     }
 
     fn memory_limit(&self) -> MemoryLimit {
@@ -146,8 +184,6 @@ impl MemoryPool for StatementPool {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::super::super::error::{from_datafusion, is_out_of_memory};
     use super::*;
 

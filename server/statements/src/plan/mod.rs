@@ -93,7 +93,8 @@ impl Sql {
         // So `now()` can be stored in microseconds.
         let now = Utc::now().trunc_subsecs(6);
         let open = |limit| Arc::new(self.names(handle, limit, caller, meter));
-        let planned = |analysed, names| {
+        let planned = |analysed, names: Arc<StatementSchema>| {
+            names.urls().iter().for_each(|url| meter.reads(url));
             meter.stage("plan statement", started, &[]);
             PlannedStatement { analysed, names, now, meter: Arc::clone(meter) }
         };

@@ -22,6 +22,7 @@ use flightcache_cluster::Cluster;
 use flightcache_datafusion::to_datafusion;
 use flightcache_engine::engine::Engine;
 use flightcache_guard::{Guard, exempt};
+use flightcache_proto::route::USER_HEADER;
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
 use flightcache_proto::{Error, ErrorKind, NodeState, Result, SlotMap};
 use futures::stream::BoxStream;
@@ -63,12 +64,14 @@ impl NodeChannels {
         let profile = self.engine.cluster().profile(node).ok_or_else(gone)?;
         let key = HeaderValue::from_str(profile.key()).map_err(|e| Error::internal(e.to_string()))?;
         let statement = Guard::current().and_then(|guard| HeaderValue::from_str(guard.id()?).ok());
+        let user = self.meter.user_header().and_then(|user| HeaderValue::from_str(&user).ok());
         // Connections are kept up where they are made.
         let _entered = self.io.enter();
         let channel = self.engine.peers().task_channel(node, self.meter.span())?;
         let channel = channel.map_request(move |mut request: http::Request<tonic::body::Body>| {
             request.headers_mut().insert(KEY_HEADER, key.clone());
             request.headers_mut().extend(statement.clone().map(|id| (HeaderName::from_static(STATEMENT_HEADER), id)));
+            request.headers_mut().extend(user.clone().map(|user| (HeaderName::from_static(USER_HEADER), user)));
             request
         });
         let (engine, meter) = (Arc::clone(&self.engine), Arc::clone(&self.meter));

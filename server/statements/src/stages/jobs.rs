@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
 use flightcache_engine::guard;
-use flightcache_guard::{Job, Purpose, Stop};
+use flightcache_guard::{Job, Payer, Purpose, Stop};
 use flightcache_proto::{Error, Result};
 use futures::future::BoxFuture;
 use http::{HeaderMap, Response};
@@ -42,12 +42,12 @@ impl StatementJobs {
         SharedJob(Arc::clone(job))
     }
 
-    fn join(&self, id: &str) -> Result<Arc<Job>> {
+    fn join(&self, id: &str, payer: Payer) -> Result<Arc<Job>> {
         let mut jobs = self.live();
         if let Some(job) = jobs.get(id).and_then(Weak::upgrade) {
             return Ok(job);
         }
-        let job = Arc::new(Job::named(guard::threads(Purpose::Statement)?, "another node".to_owned(), id.to_owned()));
+        let job = Arc::new(Job::new(guard::threads(Purpose::Statement)?, payer, id.to_owned()));
         jobs.insert(id.to_owned(), Arc::downgrade(&job));
         Ok(job)
     }
@@ -62,6 +62,7 @@ impl StatementJobs {
     pub(super) async fn answer(
         &self,
         statement: Option<String>,
+        payer: Payer,
         call: BoxFuture<'static, Response<Body>>,
     ) -> Result<Response<Body>> {
         // A ping belongs to no statement.
@@ -69,7 +70,7 @@ impl StatementJobs {
             let answered = AbortOnDropHandle::new(guard::shared_threads()?.handle().spawn(call)).await;
             return answered.map_err(|_| failed(Stop::Panicked));
         };
-        let job = self.join(&id)?;
+        let job = self.join(&id, payer)?;
         let response = job.run(call).await.map_err(failed)?;
         Ok(response.map(|body| if body.is_end_stream() { body } else { until_stopped(body, job) }))
     }

@@ -323,6 +323,7 @@ impl Stages {
         if statement.is_some() {
             share_garbage();
         }
+        let payer = meter.payer();
         let call = async move {
             let call = TaskCall { meter: Arc::clone(&meter), ended: CancellationToken::new() };
             let running = call.ended.clone().drop_guard();
@@ -337,7 +338,7 @@ impl Stages {
                 }))
             })
         };
-        self.jobs.answer(statement, call.boxed()).await
+        self.jobs.answer(statement, payer, call.boxed()).await
     }
 }
 

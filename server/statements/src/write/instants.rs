@@ -63,7 +63,7 @@ impl InnerQuery {
             });
             Ok(types.collect())
         };
-        self.sql.supervise_planning(&Handle::default(), &self.caller, planning.boxed()).await
+        self.sql.supervise_planning(&Handle::default(), &self.caller, &Arc::default(), planning.boxed()).await
     }
 }
 

@@ -103,7 +103,8 @@ impl Sql {
             Ok((statement, values))
         };
         let listed = Handle { id: handle.id.clone(), ..Handle::of(listed_text(&handle.sql)) };
-        let (WriteStatement { destination, input }, values) = self.supervise_planning(&listed, caller, parsing.boxed()).await?;
+        let (WriteStatement { destination, input }, values) =
+            self.supervise_planning(&listed, caller, meter, parsing.boxed()).await?;
         let mut target = self.target(destination, caller, meter).await?;
         // Other nodes do not know that a ticket was redeemed here.
         if is_ticket && target.request.mode == PutMode::Append {
@@ -170,14 +171,14 @@ impl Sql {
         planned: PlannedWrite,
         parameters: Option<Batches>,
         caller: &Caller,
-        meter: &ScanMeter,
+        meter: &Arc<ScanMeter>,
     ) -> Result<(u64, Vec<String>)> {
         let PlannedWrite { handle, target, rows, query } = planned;
         if target.is_skipped {
             return Ok((0, Vec::new()));
         }
         // Its queries have the same id, so they are listed with this text and cancelled with it.
-        let known = self.running.register(&handle, caller, Instant::now());
+        let known = self.running.register(&handle, caller, meter, Instant::now());
         let bound = || handle.parameters.as_ref().map(|bound| stream::iter([bound.row()]).boxed());
         let parameters = parameters.or_else(bound);
         let urls = Arc::new(OnceLock::new());
@@ -195,7 +196,7 @@ impl Sql {
             }
             (Rows::OfQuery, None) => return Err(Error::internal("the write has no query")),
         };
-        let stopped = self.supervisor.stopped(known.token());
+        let stopped = self.supervisor.stopped(caller, known.token());
         let batches = async_stream::try_stream! {
             let mut stopped = stopped;
             loop {

@@ -151,6 +151,16 @@ impl ObjectPlan {
 }
 
 impl ScanPlan {
+    /// Has the request's usage count for the plan's table.
+    pub(crate) fn note_table(&self, meter: &flightcache_base::telemetry::meter::ScanMeter) {
+        let snapshot = &self.snapshot;
+        let location = snapshot.summary.as_ref().map(|summary| summary.location.as_str());
+        match location.or_else(|| snapshot.definition.as_ref().map(TableDefinition::url)) {
+            Some(url) => meter.reads(url),
+            None => TableDefinition::parse(&self.request.url).iter().for_each(|definition| meter.reads(definition.url())),
+        }
+    }
+
     /// Its units, in the order of their rows.
     pub(crate) fn units(&self) -> impl Iterator<Item = Unit> {
         let of_object = |(object, plan): (usize, &ObjectPlan)| {

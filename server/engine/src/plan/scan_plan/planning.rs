@@ -78,6 +78,7 @@ impl Catalog {
 
     pub(in super::super) fn count_plan(&self, plan: &ScanPlan, started: std::time::Instant, meter: &ScanMeter) {
         self.count_pruned(plan.objects.iter().map(|object| object.pruned).sum(), meter);
+        plan.note_table(meter);
         meter.versions.store(plan.versions, Ordering::Relaxed);
         self.metrics.plan_seconds.observe(started.elapsed().as_secs_f64());
         meter.stage("plan", started, &[]);

@@ -30,8 +30,8 @@ use crate::store::{PinnedChunk, RowGroupRef};
 
 /// Encoded chunks are aggregated on the async threads, which other tasks get after this time.
 const ASYNC_SLICE: Duration = Duration::from_millis(1);
-/// Parquet pages are decoded and aggregated on blocking threads. A cancelled request stops after this time.
-const BLOCKING_SLICE: Duration = Duration::from_millis(20);
+/// Parquet pages are decoded and aggregated on blocking threads. Other work gets the core after this time.
+const BLOCKING_SLICE: Duration = Duration::from_millis(5);
 /// Groups that no later row is likely to join are sent at the end of a row group if there are so many, …
 const COMPLETE_GROUPS: usize = 4 << 10;
 /// … and within one if there are so many.
@@ -263,13 +263,9 @@ impl Run {
                 let slice = move || run.slice(&mut work, BLOCKING_SLICE).map(|has_ended| (work, has_ended));
                 (work, has_ended) = crate::guard::offload(&self.reader.meter, "the aggregate", slice).await?;
             } else if work.chunks.has_parquet {
-                let cpu = Arc::clone(self.reader.scanner.store.cpu());
-                let permit = cpu.acquire_owned().await.map_err(|_| Error::internal("the decoders are shut down"))?;
                 let run = Arc::clone(self);
-                let slice = tokio::task::spawn_blocking(move || {
-                    let _permit = permit;
-                    run.slice(&mut work, BLOCKING_SLICE).map(|has_ended| (work, has_ended))
-                });
+                let slice = move || run.slice(&mut work, BLOCKING_SLICE).map(|has_ended| (work, has_ended));
+                let slice = self.reader.scanner.store.compute(self.reader.meter.payer(), slice);
                 let named = |panic| Err(panicked(group.footer.object.url(), &format!("row group {}", group.row_group), panic));
                 (work, has_ended) = slice.await.unwrap_or_else(named)?;
             } else {

@@ -34,7 +34,12 @@ impl Store {
         let ticket = ticket(group, columns, PeerRequestKind::Warm, map.epoch());
         let ticket = ticket.ok_or_else(|| Error::new(ErrorKind::Unsupported, "its columns cannot be asked for"))?;
         let warm = async {
-            let peer = self.peers.connection(owner, &map)?.peer.within(group.meter.span());
+            let peer = self
+                .peers
+                .connection(owner, &map)?
+                .peer
+                .within(group.meter.span())
+                .on_behalf_of(group.meter.user_header().as_deref());
             let mut answer = peer.chunks(ticket.encode().into(), PeerRequestKind::Warm).await?;
             let mut stats = ScanStats::default();
             while let Some(frame) = answer.next().await? {

@@ -60,7 +60,7 @@ impl PeerPool {
         ahead: Option<OwnedSemaphorePermit>,
         meter: &Arc<ScanMeter>,
     ) -> Result<OwnerAnswer> {
-        let frames = self.owner_reader()?.read(ticket, slot, meter.span()).boxed();
+        let frames = self.owner_reader()?.on_behalf_of(meter.user_header().as_deref()).read(ticket, slot, meter.span()).boxed();
         let counted = CountedStats { meter: Arc::clone(meter), told: ScanStats::default() };
         let mut answer = OwnerAnswer { frames, schema: Arc::clone(schema), first: None, counted, _ahead: ahead };
         let charged = |rows: RecordBatch| {

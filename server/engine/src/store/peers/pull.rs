@@ -100,7 +100,7 @@ impl PeerPool {
         transit: Reservation,
     ) -> Result<PulledChunks> {
         let PeerConnection { peer, pulls, .. } = self.connection(node, map)?;
-        let peer = peer.within(group.meter.span());
+        let peer = peer.within(group.meter.span()).on_behalf_of(group.meter.user_header().as_deref());
         let stalled = |what: &str| Error::new(ErrorKind::Unavailable, format!("node {}: {what}", node.id));
         let permit = timeout(STALL, pulls.acquire()).await.map_err(|_| stalled("too much is asked of it already"))?;
         let _permit = permit.map_err(|e| Error::internal(e.to_string()))?;

@@ -1,0 +1,150 @@
+"""Measures one user's dashboard panel beside another user's heavy statements. Several builds of the server take turns.
+
+Then measures a granted view on the first build. Prints Markdown.
+"""
+
+import argparse
+import concurrent.futures
+import contextlib
+import hashlib
+import itertools
+import pathlib
+import re
+import statistics
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+
+import duckdb
+import psycopg
+
+ROWS = """SELECT n AS id, (hash(n) % 200000)::BIGINT AS visitor, 'kind ' || n % 20 AS kind, (n * 37 % 100000 / 100)::DECIMAL(9, 2) AS price,
+    '/shop/' || hash(n + 1) % 50000 || '/item' AS url, TIMESTAMP '2026-01-01' + INTERVAL (n) SECOND AS seen"""
+PANEL = "SELECT kind, count(*), sum(price) FROM events WHERE price > 10 GROUP BY kind ORDER BY kind"
+# Each gets a number of its own, so none is reused.
+HEAVY = [
+    "SELECT count(*) FROM (SELECT visitor, count(*) AS n FROM events WHERE id <> {} GROUP BY visitor) visitors WHERE n > 20",
+    "SELECT count(*) FROM events a JOIN (SELECT id, price FROM events WHERE id < 200000) b ON a.visitor = b.id WHERE a.price > b.price AND a.id <> {}",
+    "SELECT max(n) FROM (SELECT row_number() OVER (PARTITION BY kind ORDER BY price) AS n FROM events WHERE id % 4 = 0 AND id <> {}) ranked",
+    "SELECT count(*) FROM events WHERE id % 4 = 0 AND md5(url || '{}') < '1'",
+]
+VISIBLE = "SELECT * FROM events WHERE kind <> 'kind 3'"
+OF_VIEW = {
+    "the panel": PANEL.replace("events", "{}"),
+    "one row by id": "SELECT * FROM {} WHERE id = 7777",
+    "the top ten": "SELECT id, url FROM {} ORDER BY price DESC, id LIMIT 10",
+    "a computed filter": "SELECT count(*) FROM {} WHERE visitor % 7 = 1",
+}
+NUMBERS = itertools.count()
+
+
+@contextlib.contextmanager
+def serving(program: str, folder: pathlib.Path, reuse: str) -> Iterator[str]:
+    """Yields the URL of a warm server. `etl` and `bi` may read the table, and `tenant` may not. Each name is its own password."""
+    etl, bi, tenant = (f'{user} = "sha256:{hashlib.sha256(user.encode()).hexdigest()}"' for user in ("etl", "bi", "tenant"))
+    config = folder / "server.toml"
+    config.write_text(f"""tables = {{events = "file://{folder}/events.parquet"}}
+        access.role = [{{name = "staff", read = ["file://{folder}/"], manage = true, tokens = {{{etl}, {bi}}}}}, {{name = "tenant", tokens = {{{tenant}}}}}]""")
+    ports = [word for port in ("listen", "admin", "postgres") for word in (f"--{port}", "127.0.0.1:0")]
+    command = [program, "--source", f"file://{folder}/", "--config", str(config), "--reuse", reuse, *ports]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as server:
+        try:
+            ready = re.search(r"postgres=(\S+)", server.stdout.readline() if server.stdout else "")
+            if not ready:
+                raise SystemExit(f"the server did not start: {' '.join(command)}")
+            for _ in range(3):
+                heavy_ms(ready[1], len(HEAVY), 1)
+                panel_ms(ready[1], "bi", 2)
+            yield ready[1]
+        finally:
+            server.kill()
+
+
+def run_heavy(url: str, goes_on: Callable[[int], bool]) -> None:
+    with psycopg.connect(url, password="etl", autocommit=True) as connection:
+        while goes_on(number := next(NUMBERS)):
+            connection.execute(HEAVY[number % len(HEAVY)].format(number).encode())
+
+
+def heavy_ms(url: str, count: int, connections: int) -> float:
+    """The time for so many heavy statements."""
+    end = next(NUMBERS) + count
+    began = time.perf_counter()
+    with concurrent.futures.ThreadPoolExecutor(connections) as pool:
+        list(pool.map(lambda _: run_heavy(url, lambda number: number <= end), range(connections)))
+    return (time.perf_counter() - began) * 1e3
+
+
+def timed(connection: psycopg.Connection, statement: bytes) -> float:
+    began = time.perf_counter()
+    connection.execute(statement)
+    return (time.perf_counter() - began) * 1e3
+
+
+def panel_ms(url: str, user: str, count: int) -> list[float]:
+    """The times of so many refreshes, a tenth of a second apart."""
+    times = []
+    with psycopg.connect(url, password=user, autocommit=True) as connection:
+        for _ in range(count):
+            time.sleep(0.1)
+            times.append(timed(connection, PANEL.encode()))
+    return times
+
+
+def beside(url: str, heavy: int, user: str, count: int) -> list[float]:
+    """The times of a user's panel, while `etl` keeps so many statements running."""
+    ended = threading.Event()
+    with concurrent.futures.ThreadPoolExecutor(heavy + 1) as pool:
+        running = [pool.submit(run_heavy, url, lambda _: not ended.is_set()) for _ in range(heavy)]
+        time.sleep(1 if heavy else 0)
+        try:
+            return panel_ms(url, user, count)
+        finally:
+            ended.set()
+            for statement in running:
+                statement.result()
+
+
+def compare_view(url: str, count: int) -> None:
+    """Prints the times of statements on a granted view, and on the table with the view's filter."""
+    print("\n| | granted view | table |\n|---|---|---|")
+    with psycopg.connect(url, password="tenant", autocommit=True) as tenant, psycopg.connect(url, password="bi", autocommit=True) as staff:
+        staff.execute(f"CREATE VIEW visible AS {VISIBLE}; GRANT SELECT ON visible TO tenant")
+        for title, statement in OF_VIEW.items():
+            sides = [(tenant, statement.format("visible").encode()), (staff, statement.format(f"({VISIBLE}) visible").encode())]
+            if len({tuple(connection.execute(text).fetchall()) for connection, text in sides}) > 1:
+                raise SystemExit(f"the rows differ: {statement}")
+            rounds = [[timed(connection, text) for connection, text in sides] for _ in range(count)]
+            print(f"| {title} |", *(f"{statistics.median(side):,.2f} ms |" for side in zip(*rounds, strict=True)))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("programs", nargs="+", help="release builds of flightcache-server")
+    parser.add_argument("--heavy", type=int, nargs="+", default=[20, 100], help="numbers of heavy statements at a time")
+    for name, default in {"rows": 4_000_000, "refreshes": 20, "rounds": 3}.items():
+        parser.add_argument(f"--{name}", type=int, default=default)
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as name:
+        duckdb.execute(f"COPY ({ROWS} FROM range({options.rows}) numbers(n)) TO '{name}/events.parquet'")
+        print("| |", *(f"{program} |" for program in options.programs), f"\n|---|{'---|' * len(options.programs)}")
+        for reuse, panel in [("off", "panel"), ("on", "reused panel")]:
+            with contextlib.ExitStack() as stack:
+                urls = [stack.enter_context(serving(program, pathlib.Path(name), reuse)) for program in options.programs]
+                for heavy, user in [(0, "bi"), *((heavy, "bi") for heavy in options.heavy), (options.heavy[0], "etl")]:
+                    title = f"beside {heavy} of {'another' if user == 'bi' else 'the same'} user" if heavy else "alone"
+                    sides = [beside(url, heavy, user, options.refreshes) for url in urls]
+                    print(f"| {panel} {title} |", *(f"{statistics.median(ms):,.1f} ms, at most {max(ms):,.0f} |" for ms in sides), flush=True)
+                for heavy in [1, options.heavy[0]] if reuse == "off" else []:
+                    count = len(HEAVY) * max(2, heavy // 2)
+                    rounds = [[heavy_ms(url, count, heavy) for url in urls] for _ in range(options.rounds)]
+                    medians = (f"{statistics.median(side):,.0f} ms |" for side in zip(*rounds, strict=True))
+                    print(f"| {count} heavy statements, {heavy} at a time |", *medians, flush=True)
+        with serving(options.programs[0], pathlib.Path(name), "off") as url:
+            compare_view(url, options.refreshes * options.rounds)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,52 @@
+//! Who uses what, as `stats` shows it.
+
+use bytesize::ByteSize;
+use flightcache::action::Totals;
+use flightcache::text::printable;
+use flightcache::{Client, ErrorKind, Result};
+
+use crate::table::table;
+use crate::terminal::print_line;
+
+/// Of the users and of the tables, so many are shown.
+const SHOWN: usize = 10;
+
+/// Adds to the figures that were `printed`. A server of an earlier release knows no usage.
+pub(crate) async fn print_after(printed: Result<()>, client: &Client) -> Result<()> {
+    printed?;
+    let usage = match client.usage().await {
+        Err(error) if error.kind == ErrorKind::InvalidRequest => return Ok(()),
+        usage => usage?,
+    };
+    let users = usage.by_user().into_iter().map(|(user, totals)| (user, totals.statements, totals));
+    list(["user", "statements"], "system.usage", users.collect())?;
+    let tables =
+        usage.tables.iter().map(|table| (table.name.as_ref().unwrap_or(&table.url).clone(), table.totals.reads, table.totals));
+    list(["table", "reads"], "system.cache", tables.collect())?;
+    usage
+        .missing_nodes
+        .iter()
+        .try_for_each(|node| print_line(&printable(&format!("node {node} did not respond: its usage is missing"))))
+}
+
+fn list([what, counted]: [&str; 2], source: &str, all: Vec<(String, u64, Totals)>) -> Result<()> {
+    if all.is_empty() {
+        return Ok(());
+    }
+    let more = all.len().saturating_sub(SHOWN);
+    let mut rows = table(&[what, counted, "processor", "sent", "from store", "cost", "hit rate", "resident"], 1);
+    for (name, count, totals) in all.into_iter().take(SHOWN) {
+        rows.add_row([
+            printable(&name),
+            count.to_string(),
+            format!("{:.1} s", totals.cpu_us as f64 / 1e6),
+            ByteSize(totals.sent_bytes).to_string(),
+            ByteSize(totals.store_bytes).to_string(),
+            format!("${:.2}", totals.store_cost),
+            totals.hit_rate().map_or("–".to_owned(), |rate| format!("{:.1} %", rate * 100.0)),
+            ByteSize(totals.resident_bytes).to_string(),
+        ]);
+    }
+    print_line(&rows.to_string())?;
+    if more > 0 { print_line(&format!("and {more} more: SELECT * FROM {source}")) } else { Ok(()) }
+}

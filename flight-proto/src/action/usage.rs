@@ -1,0 +1,162 @@
+//! What each user has used of each table, in the whole cluster.
+
+use std::ops::AddAssign;
+
+use serde::{Deserialize, Serialize};
+
+use super::StatementInfo;
+
+/// Output of [`USAGE`](super::USAGE). Totals count from the start of each node.
+///
+/// ```
+/// use flightcache_proto::action::{Totals, Usage, UsageRow};
+///
+/// let row = |url: &str| UsageRow { user: "token:bi".into(), url: Some(url.into()), totals: Totals { statements: 2, ..Totals::default() } };
+/// let usage = Usage { rows: vec![row("s3://lake/orders"), row("s3://lake/parts")], ..Usage::default() };
+/// assert_eq!(usage.by_user()[0].1.statements, 4);
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Usage {
+    /// One row for each user and table.
+    pub rows: Vec<UsageRow>,
+    /// The sums of those rows for each table, and the tables that are only resident. The most processor time comes first.
+    pub tables: Vec<TableUsage>,
+    /// The statements in flight, the longest first.
+    pub statements: Vec<StatementUsage>,
+    /// Nodes that did not respond. Their part is missing.
+    pub missing_nodes: Vec<String>,
+}
+
+/// What one user has used of one table.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct UsageRow {
+    /// As the audit log names them. Without credentials, `everybody@` and the client's host.
+    pub user: String,
+    /// The table's location. `None` for work without a table, and for tables that are not listed.
+    pub url: Option<String>,
+    /// The figures.
+    #[serde(flatten)]
+    pub totals: Totals,
+}
+
+/// What was used of one table.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TableUsage {
+    /// Its location.
+    pub url: String,
+    /// Its name in SQL, if it has one.
+    pub name: Option<String>,
+    /// The figures.
+    #[serde(flatten)]
+    pub totals: Totals,
+}
+
+/// A statement in flight.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StatementUsage {
+    /// Which it is.
+    #[serde(flatten)]
+    pub statement: StatementInfo,
+    /// As in [`UsageRow::user`].
+    pub user: String,
+    /// Its processor time so far, on the node that answers it.
+    pub cpu_us: u64,
+}
+
+/// Figures that add up, over users and over tables.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Totals {
+    /// SQL statements. One that reads several tables counts for the first of them.
+    pub statements: u64,
+    /// Statements and scans that read the table. One that reads several tables counts for each.
+    pub reads: u64,
+    /// Processor time. A statement's is divided equally between its tables, as are its `sent_bytes`.
+    pub cpu_us: u64,
+    /// Bytes sent to clients.
+    pub sent_bytes: u64,
+    /// Reads of the object store.
+    pub store_requests: u64,
+    /// Their bytes.
+    pub store_bytes: u64,
+    /// Their cost in dollars, by the server's `prices`.
+    pub store_cost: f64,
+    /// Column chunks that were needed.
+    pub chunks: u64,
+    /// Those that came from memory, a disk or another node.
+    pub chunks_cached: u64,
+    /// Bytes in memory now. Users share a table's bytes in proportion to their `chunks`.
+    pub resident_bytes: u64,
+}
+
+impl Totals {
+    /// The share of chunks that did not come from the store. `None` if no chunk was needed.
+    pub fn hit_rate(&self) -> Option<f64> {
+        (self.chunks > 0).then(|| (self.chunks_cached as f64 / self.chunks as f64).min(1.0))
+    }
+}
+
+impl AddAssign for Totals {
+    fn add_assign(&mut self, other: Self) {
+        self.statements += other.statements;
+        self.reads += other.reads;
+        self.cpu_us += other.cpu_us;
+        self.sent_bytes += other.sent_bytes;
+        self.store_requests += other.store_requests;
+        self.store_bytes += other.store_bytes;
+        self.store_cost += other.store_cost;
+        self.chunks += other.chunks;
+        self.chunks_cached += other.chunks_cached;
+        self.resident_bytes += other.resident_bytes;
+    }
+}
+
+impl Usage {
+    /// The totals of each user. The most processor time comes first.
+    pub fn by_user(&self) -> Vec<(String, Totals)> {
+        let mut users = std::collections::BTreeMap::<String, Totals>::new();
+        for row in &self.rows {
+            *users.entry(row.user.clone()).or_default() += row.totals;
+        }
+        let mut users: Vec<_> = users.into_iter().collect();
+        users.sort_by_key(|(_, totals)| std::cmp::Reverse(totals.cpu_us));
+        users
+    }
+
+    /// Splits it into results that each fit a message of gRPC. Collecting them gives it back.
+    pub fn into_parts(self) -> Vec<Self> {
+        const ROWS: usize = 256;
+        let rows = self.rows.chunks(ROWS).map(|rows| Self { rows: rows.to_vec(), ..Self::default() });
+        let tables = self.tables.chunks(ROWS).map(|tables| Self { tables: tables.to_vec(), ..Self::default() });
+        let statements = self.statements.chunks(ROWS).map(|some| Self { statements: some.to_vec(), ..Self::default() });
+        rows.chain(tables).chain(statements).chain([Self { missing_nodes: self.missing_nodes, ..Self::default() }]).collect()
+    }
+}
+
+impl Extend<Self> for Usage {
+    fn extend<I: IntoIterator<Item = Self>>(&mut self, parts: I) {
+        for part in parts {
+            self.rows.extend(part.rows);
+            self.tables.extend(part.tables);
+            self.statements.extend(part.statements);
+            self.missing_nodes.extend(part.missing_nodes);
+        }
+    }
+}
+
+/// Input of [`USAGE`](super::USAGE). It may be left out.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UsageRequest {
+    /// Another server asks for this node's part alone.
+    pub passed_on: bool,
+}
+
+/// Input of [`CANCEL_USER`](super::CANCEL_USER).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CancelUserRequest {
+    /// As in [`StatementInfo::caller`] or [`UsageRow::user`].
+    pub user: String,
+}

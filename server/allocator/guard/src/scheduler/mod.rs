@@ -1,0 +1,231 @@
+//! Shares the cores between users. Work asks for a [`Core`] before it computes, and pays with the processor time that it has used.
+//!
+//! | work | holds a core |
+//! |---|---|
+//! | a job's thread | from a poll until the thread parks or its slice ends. A slice also ends within a poll, when the thread allocates |
+//! | a [`scheduled`] future | for one poll |
+//! | a closure | during [`Core::run`] |
+//!
+//! `queue.rs` decides who is next. Work on a thread that holds a core already runs at once.
+//!
+//! One lock guards the queue. It is taken only by exempt threads, and wakers are called outside it. A dropped [`Core`] leaves the queue, on
+//! cancellation, errors and panics alike. The watchdog looks at the queue too, so a holder that blocks delays others only for a bounded time.
+
+mod queue;
+#[cfg(test)]
+mod tests;
+
+use std::cell::{Cell, RefCell};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Poll, Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use self::queue::{Queue, Ticket};
+use crate::account::Account;
+use crate::kernel::ThreadClock;
+use crate::{exempt, lock, watchdog};
+
+/// How long a job's thread keeps its core before it queues again.
+const SLICE: Duration = Duration::from_millis(5);
+
+static QUEUE: Mutex<Queue> = Mutex::new(Queue::new(usize::MAX / 2));
+
+thread_local! {
+    /// The core of a job's thread.
+    static HELD: RefCell<Option<Core>> = const { RefCell::new(None) };
+    static HAS_CORE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// One request's claim to the machine: whose it is, and what it has used.
+#[derive(Debug)]
+pub struct Share {
+    pub user: Arc<str>,
+    /// Users who want more than there is get processor time in proportion to this.
+    pub weight: f64,
+    /// The limit on the memory of all the user's jobs, if they have one.
+    pub memory_bytes: Option<usize>,
+    /// A hash of `user`.
+    pub(crate) key: u64,
+    used_ns: AtomicU64,
+}
+
+/// What work is charged to. It lives until all of that work has been charged.
+pub type Payer = Arc<dyn AsRef<Share> + Send + Sync>;
+
+impl Share {
+    pub fn new(user: impl Into<Arc<str>>, weight: f64, memory_bytes: Option<usize>) -> Self {
+        let user = user.into();
+        let key = BuildHasherDefault::<DefaultHasher>::default().hash_one(&user);
+        Self { user, weight, memory_bytes, key, used_ns: AtomicU64::new(0) }
+    }
+
+    /// The request's processor time so far.
+    pub fn used(&self) -> Duration {
+        Duration::from_nanos(self.used_ns.load(Ordering::Relaxed))
+    }
+}
+
+impl AsRef<Self> for Share {
+    fn as_ref(&self) -> &Self {
+        self
+    }
+}
+
+/// Sets how many cores the process shares. Until then, no work waits.
+pub fn set_cores(cores: usize) {
+    change(|queue| queue.cores = cores);
+}
+
+/// Changes the queue, and wakes the work that gets a core by that.
+fn change<T>(change: impl FnOnce(&mut Queue) -> T) -> T {
+    exempt(|| {
+        let mut queue = lock(&QUEUE);
+        let result = change(&mut queue);
+        let granted = queue.dispatch(Instant::now);
+        drop(queue);
+        granted.into_iter().for_each(Waker::wake);
+        result
+    })
+}
+
+/// The watchdog's look. Returns whether any work waits.
+pub(crate) fn tick() -> bool {
+    change(|queue| queue.has_waiting())
+}
+
+/// Wakes a user's waiting work, so that the threads of a stopped job leave the queue.
+pub(crate) fn interrupt(share: &Share) {
+    exempt(|| {
+        let wakers = lock(&QUEUE).wakers_of(share);
+        wakers.into_iter().for_each(Waker::wake);
+    });
+}
+
+/// A place in the queue, and then a core.
+pub struct Core {
+    ticket: Arc<Ticket>,
+    payer: Payer,
+    /// The wall clock and the thread's clock when the work began.
+    began: Option<(Instant, Duration)>,
+}
+
+impl Core {
+    /// Joins the queue.
+    pub fn request(payer: Payer) -> Self {
+        let ticket = change(|queue| queue.push((*payer).as_ref()));
+        Self { ticket, payer, began: None }
+    }
+
+    pub fn is_granted(&self) -> bool {
+        self.ticket.is_granted()
+    }
+
+    /// Waits for the core.
+    pub async fn granted(self) -> Self {
+        std::future::poll_fn(|cx| self.poll_granted(cx.waker())).await;
+        self
+    }
+
+    fn poll_granted(&self, waker: &Waker) -> Poll<()> {
+        if self.is_granted() || exempt(|| !lock(&QUEUE).set_waker(&self.ticket, waker)) {
+            return Poll::Ready(());
+        }
+        exempt(watchdog::wake);
+        Poll::Pending
+    }
+
+    /// Computes on the current thread, and frees the core.
+    pub fn run<T>(mut self, work: impl FnOnce() -> T) -> T {
+        self.begin();
+        work()
+    }
+
+    fn begin(&mut self) {
+        self.ticket.begin();
+        self.began = Some((Instant::now(), ThreadClock::current().read()));
+        HAS_CORE.set(true);
+    }
+
+    fn is_due(&self) -> bool {
+        self.ticket.is_outranked() || self.began.is_some_and(|(at, _)| at.elapsed() >= SLICE)
+    }
+}
+
+impl Drop for Core {
+    fn drop(&mut self) {
+        let used = self.began.map_or(Duration::ZERO, |(_, began)| {
+            HAS_CORE.set(false);
+            ThreadClock::current().read().saturating_sub(began)
+        });
+        (*self.payer).as_ref().used_ns.fetch_add(used.as_nanos().try_into().unwrap_or(0), Ordering::Relaxed);
+        change(|queue| queue.remove(&self.ticket, used));
+    }
+}
+
+/// Polls a future only while it has a core.
+pub async fn scheduled<T>(payer: Payer, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    let mut queued: Option<Core> = None;
+    std::future::poll_fn(|cx| {
+        let core = queued.take();
+        if HAS_CORE.get() {
+            drop(core);
+            return work.as_mut().poll(cx);
+        }
+        let core = core.unwrap_or_else(|| Core::request(Arc::clone(&payer)));
+        if core.poll_granted(cx.waker()).is_pending() {
+            queued = Some(core);
+            return Poll::Pending;
+        }
+        core.run(|| work.as_mut().poll(cx))
+    })
+    .await
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+/// Blocks a job's own thread until it holds a core, or the job is stopped.
+pub(crate) fn hold(payer: &Payer, account: &Account) {
+    if account.is_stopped()
+        || HELD.with_borrow(|held| held.as_ref().is_some_and(|core| Arc::ptr_eq(&core.payer, payer) && !core.is_due()))
+    {
+        return;
+    }
+    release();
+    exempt(|| {
+        let mut core = Core::request(Arc::clone(payer));
+        if !core.is_granted() {
+            let waker = Waker::from(Arc::new(Unpark(thread::current())));
+            while core.poll_granted(&waker).is_pending() {
+                if account.is_stopped() {
+                    return;
+                }
+                thread::park();
+            }
+        }
+        core.begin();
+        HELD.set(Some(core));
+    });
+}
+
+/// Lets other work go first if the slice of a job's thread is over. The allocator calls this, so even one long poll takes turns.
+pub(crate) fn preempt(payer: &Payer, account: &Account) {
+    if HAS_CORE.get() && HELD.with_borrow(Option::is_some) {
+        hold(payer, account);
+    }
+}
+
+/// Frees the core of a job's thread.
+pub(crate) fn release() {
+    exempt(|| drop(HELD.take()));
+}

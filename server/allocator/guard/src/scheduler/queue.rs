@@ -1,0 +1,216 @@
+//! Which work gets the next core: weighted fair queueing on two levels, with the time as an argument.
+//!
+//! 1. Each user has a *virtual time*: their processor time, divided by their weight. The waiting user with the least goes first.
+//! 2. A user's requests fall into *lanes* by the time that they have used. Lanes share the user's time in the same way, and those of short
+//!    requests weigh more. Within a lane, work runs in the order of its arrival. So nothing starves.
+//! 3. Work need not wait for holders that it *outranks*: those of a user or a longer lane that is well ahead in virtual time. It starts at
+//!    once, and they give up their cores as soon as they can.
+//! 4. A user who is alone may have two holders for each core. Then no core is idle while one thread wakes the next.
+//!
+//! For example, `etl` keeps both of two cores busy, and `bi` has been idle. `bi` starts [`CREDIT`] behind `etl`, and so outranks it. Its
+//! statement has both cores for the first 100 ms of processor time. From then on the two users get one core each.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::task::Waker;
+use std::time::{Duration, Instant};
+
+use super::Share;
+
+/// Seconds of virtual time that an idle user or lane may be behind.
+const CREDIT: f64 = 0.1;
+/// A holder that is ahead by more than this is outranked. It is more than a slice, so equals take turns.
+const SLACK: f64 = 0.01;
+/// The processor time up to which a request is in each lane, and the lane's weight.
+const LANES: [(Duration, f64); 4] = [
+    (Duration::from_millis(10), 1.0),
+    (Duration::from_millis(100), 0.5),
+    (Duration::from_secs(1), 0.125),
+    (Duration::MAX, 0.0625),
+];
+/// A holder no longer counts after this time: it blocks, or is in a call that never allocates. The kernel shares the cores with it.
+const MAX_HOLD: Duration = Duration::from_secs(1);
+/// The same for work that has not begun. Its future may not be polled any more.
+const MAX_UNUSED: Duration = Duration::from_millis(10);
+/// A user is alone once no other has had a core for so long.
+const ALONE_AFTER: Duration = Duration::from_millis(100);
+/// Idle users are forgotten when there are so many.
+const MAX_USERS: usize = 64;
+
+#[derive(Debug, Default)]
+pub(super) struct Ticket {
+    user: u64,
+    lane: usize,
+    /// The address of its share.
+    request: usize,
+    is_granted: AtomicBool,
+    has_begun: AtomicBool,
+    is_outranked: AtomicBool,
+}
+
+impl Ticket {
+    pub(super) fn is_granted(&self) -> bool {
+        self.is_granted.load(Acquire)
+    }
+
+    pub(super) fn begin(&self) {
+        self.has_begun.store(true, Relaxed);
+    }
+
+    pub(super) fn is_outranked(&self) -> bool {
+        self.is_outranked.load(Relaxed)
+    }
+}
+
+#[derive(Default)]
+struct Lane {
+    time: f64,
+    waiting: VecDeque<(Arc<Ticket>, Option<Waker>)>,
+}
+
+#[derive(Default)]
+struct User {
+    key: u64,
+    weight: f64,
+    time: f64,
+    /// The greatest virtual time at which one of the lanes got a core.
+    clock: f64,
+    lanes: [Lane; LANES.len()],
+    /// Waiting and holding.
+    tickets: usize,
+}
+
+impl User {
+    fn next_lane(&self) -> Option<usize> {
+        let waiting = self.lanes.iter().enumerate().filter(|(_, lane)| !lane.waiting.is_empty());
+        waiting.min_by(|(_, a), (_, b)| a.time.total_cmp(&b.time)).map(|(at, _)| at)
+    }
+}
+
+pub(super) struct Queue {
+    pub(super) cores: usize,
+    /// The greatest virtual time at which a user got a core.
+    clock: f64,
+    users: Vec<User>,
+    holders: Vec<(Arc<Ticket>, Instant)>,
+    waiting: usize,
+    last_user: u64,
+    /// When a core last went to another user than the one before.
+    shared_at: Option<Instant>,
+}
+
+impl Queue {
+    pub(super) const fn new(cores: usize) -> Self {
+        Self { cores, clock: 0.0, users: Vec::new(), holders: Vec::new(), waiting: 0, last_user: 0, shared_at: None }
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        self.waiting > 0
+    }
+
+    pub(super) fn push(&mut self, share: &Share) -> Arc<Ticket> {
+        let spent = share.used();
+        let lane = LANES.iter().position(|(limit, _)| spent <= *limit).unwrap_or_default();
+        let ticket = Arc::new(Ticket { user: share.key, lane, request: std::ptr::from_ref(share).addr(), ..Ticket::default() });
+        let at = self.users.iter().position(|user| user.key == share.key).unwrap_or_else(|| {
+            if self.users.len() >= MAX_USERS {
+                self.users.retain(|user| user.tickets > 0);
+            }
+            self.users.push(User { key: share.key, time: f64::MIN, clock: CREDIT, ..User::default() });
+            self.users.len() - 1
+        });
+        let user = &mut self.users[at];
+        user.weight = share.weight;
+        user.time = user.time.max(self.clock - CREDIT);
+        user.tickets += 1;
+        let lane = &mut user.lanes[lane];
+        lane.time = lane.time.max(user.clock - CREDIT);
+        lane.waiting.push_back((Arc::clone(&ticket), None));
+        self.waiting += 1;
+        ticket
+    }
+
+    /// Returns false if the ticket waits no longer.
+    pub(super) fn set_waker(&mut self, ticket: &Arc<Ticket>, waker: &Waker) -> bool {
+        let user = self.users.iter_mut().find(|user| user.key == ticket.user);
+        let entry = user.and_then(|user| user.lanes[ticket.lane].waiting.iter_mut().rfind(|(own, _)| Arc::ptr_eq(own, ticket)));
+        entry.map(|(_, known)| *known = Some(waker.clone())).is_some()
+    }
+
+    pub(super) fn wakers_of(&self, share: &Share) -> Vec<Waker> {
+        let lanes = self.users.iter().filter(|user| user.key == share.key).flat_map(|user| &user.lanes);
+        let own = lanes.flat_map(|lane| &lane.waiting).filter(|(ticket, _)| ticket.request == std::ptr::from_ref(share).addr());
+        own.filter_map(|(_, waker)| waker.clone()).collect()
+    }
+
+    /// Ends a ticket that has `spent` so much processor time.
+    pub(super) fn remove(&mut self, ticket: &Arc<Ticket>, spent: Duration) {
+        let Some(user) = self.users.iter_mut().find(|user| user.key == ticket.user) else { return };
+        let lane = &mut user.lanes[ticket.lane];
+        user.tickets -= 1;
+        user.time += spent.as_secs_f64() / user.weight;
+        lane.time += spent.as_secs_f64() / LANES[ticket.lane].1;
+        if ticket.is_granted() {
+            self.holders.retain(|(own, _)| !Arc::ptr_eq(own, ticket));
+        } else {
+            lane.waiting.retain(|(own, _)| !Arc::ptr_eq(own, ticket));
+            self.waiting -= 1;
+        }
+    }
+
+    /// Grants cores for as long as the next work may start. Returns the wakers of that work.
+    pub(super) fn dispatch(&mut self, now: impl Fn() -> Instant) -> Vec<Waker> {
+        let mut wakers = Vec::new();
+        while self.has_waiting() {
+            let now = now();
+            let waiting = self.users.iter().enumerate().filter(|(_, user)| user.tickets > 0);
+            let waiting = waiting.filter_map(|(at, user)| Some((at, user.next_lane()?)));
+            let next = waiting.min_by(|(a, _), (b, _)| self.users[*a].time.total_cmp(&self.users[*b].time));
+            let Some((at, lane)) = next.filter(|&(at, lane)| self.make_room(&self.users[at], lane, now)) else { break };
+            let user = &mut self.users[at];
+            let Some((ticket, waker)) = user.lanes[lane].waiting.pop_front() else { break };
+            user.clock = user.clock.max(user.lanes[lane].time);
+            self.clock = self.clock.max(user.time);
+            if std::mem::replace(&mut self.last_user, user.key) != user.key {
+                self.shared_at = Some(now);
+            }
+            ticket.is_granted.store(true, Release);
+            self.holders.push((ticket, now));
+            self.waiting -= 1;
+            wakers.extend(waker);
+        }
+        wakers
+    }
+
+    /// Whether the first work of a user's lane may start. Marks the holders that it outranks.
+    fn make_room(&self, user: &User, lane: usize, now: Instant) -> bool {
+        if self.holders.len() < self.cores {
+            return true;
+        }
+        let mut is_alone = self.shared_at.is_none_or(|at| now.duration_since(at) >= ALONE_AFTER);
+        let mut counted = 0;
+        for (holder, since) in &self.holders {
+            let held = now.duration_since(*since);
+            if held >= if holder.has_begun.load(Relaxed) { MAX_HOLD } else { MAX_UNUSED } {
+                continue;
+            }
+            let is_own = holder.user == user.key;
+            let lead = if is_own {
+                let time = user.lanes[holder.lane].time + held.as_secs_f64() / LANES[holder.lane].1;
+                if holder.lane > lane { time - user.lanes[lane].time } else { 0.0 }
+            } else {
+                let other = self.users.iter().find(|other| other.key == holder.user);
+                other.map_or(0.0, |other| other.time + held.as_secs_f64() / other.weight - user.time)
+            };
+            if lead > SLACK {
+                holder.is_outranked.store(true, Relaxed);
+            } else {
+                counted += 1;
+                is_alone &= is_own && holder.lane >= lane;
+            }
+        }
+        counted < if is_alone { 2 * self.cores } else { self.cores }
+    }
+}

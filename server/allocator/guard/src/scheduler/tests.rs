@@ -1,0 +1,117 @@
+//! The queue on a simulated clock.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use super::queue::{Queue, Ticket};
+use super::{SLICE, Share};
+
+/// Requests that each keep one thread busy for ever, on two cores.
+struct Machine {
+    queue: Queue,
+    now: Instant,
+    threads: Vec<(Arc<Share>, Arc<Ticket>)>,
+}
+
+impl Machine {
+    fn new() -> Self {
+        Self { queue: Queue::new(2), now: Instant::now(), threads: Vec::new() }
+    }
+
+    fn start(&mut self, user: &str, weight: f64, requests: usize) -> Vec<Arc<Share>> {
+        let shares: Vec<_> = (0..requests).map(|_| Arc::new(Share::new(user, weight, None))).collect();
+        self.threads.extend(shares.iter().map(|share| (Arc::clone(share), self.queue.push(share))));
+        self.dispatch();
+        shares
+    }
+
+    fn dispatch(&mut self) {
+        self.queue.dispatch(|| self.now);
+        self.threads.iter().filter(|(_, ticket)| ticket.is_granted()).for_each(|(_, ticket)| ticket.begin());
+    }
+
+    /// The kernel shares the cores equally between the holders, which queue again after each slice.
+    fn run(&mut self, time: Duration) {
+        for _ in 0..time.as_millis() / SLICE.as_millis() {
+            let holders = self.holders();
+            let used = SLICE * 2 / u32::try_from(holders.max(2)).unwrap();
+            self.now += SLICE;
+            for (share, ticket) in self.threads.iter_mut().filter(|(_, ticket)| ticket.is_granted()) {
+                share.used_ns.fetch_add(used.as_nanos().try_into().unwrap(), Ordering::Relaxed);
+                self.queue.remove(ticket, used);
+                *ticket = self.queue.push(share);
+            }
+            self.dispatch();
+        }
+    }
+
+    fn holders(&self) -> usize {
+        self.threads.iter().filter(|(_, ticket)| ticket.is_granted()).count()
+    }
+
+    fn has_last_begun(&self) -> bool {
+        self.threads.last().unwrap().1.is_granted()
+    }
+}
+
+fn seconds(shares: &[Arc<Share>]) -> f64 {
+    shares.iter().map(|share| share.used().as_secs_f64()).sum()
+}
+
+#[test]
+fn users_share_by_weight_and_not_by_their_number_of_requests() {
+    let mut machine = Machine::new();
+    let users = [("many", 1.0, 100), ("few", 1.0, 2), ("heavy", 2.0, 2)].map(|(user, weight, n)| machine.start(user, weight, n));
+    machine.run(Duration::from_secs(20));
+    for (shares, expected) in users.iter().zip([10.0, 10.0, 20.0]) {
+        assert!((seconds(shares) - expected).abs() < 0.3, "{} for {expected}", seconds(shares));
+    }
+}
+
+#[test]
+fn cores_that_a_user_leaves_idle_go_to_others() {
+    let mut machine = Machine::new();
+    let one_thread = machine.start("bi", 100.0, 1);
+    let others = machine.start("etl", 1.0, 20);
+    machine.run(Duration::from_secs(10));
+    assert!(seconds(&one_thread) > 9.5 && seconds(&others) > 9.5, "{} and {}", seconds(&one_thread), seconds(&others));
+}
+
+#[test]
+fn a_new_request_starts_at_once_beside_long_ones_of_any_user() {
+    for user in ["bi", "etl"] {
+        let mut machine = Machine::new();
+        machine.start("etl", 1.0, 20);
+        machine.run(Duration::from_secs(15));
+        let panel = machine.start(user, 1.0, 1);
+        assert!(machine.has_last_begun());
+        machine.run(Duration::from_millis(50));
+        assert!(seconds(&panel) > 0.04, "{user} got {}", seconds(&panel));
+    }
+}
+
+#[test]
+fn a_stream_of_short_requests_starves_no_long_one() {
+    let mut machine = Machine::new();
+    let long = machine.start("etl", 1.0, 1);
+    machine.run(Duration::from_secs(2));
+    for _ in 0..2_000 {
+        machine.start("etl", 1.0, 8);
+        machine.run(SLICE);
+        machine.threads.drain(1..).for_each(|(_, ticket)| machine.queue.remove(&ticket, Duration::ZERO));
+    }
+    assert!(seconds(&long) > 2.5, "{}", seconds(&long));
+}
+
+#[test]
+fn holders_that_never_return_delay_others_for_a_bounded_time() {
+    let mut machine = Machine::new();
+    machine.start("etl", 1.0, 3);
+    assert_eq!(machine.holders(), 2);
+    machine.start("bi", 1.0, 1);
+    assert!(machine.has_last_begun());
+    machine.now += Duration::from_secs(1);
+    machine.dispatch();
+    assert_eq!(machine.holders(), 4);
+}

@@ -1,0 +1,192 @@
+//! A semaphore that is fair between users, for statements and for reads of the store.
+//!
+//! The next permit goes to the waiting user who holds the fewest for their weight. Equals take turns. An eighth more permits, and at least one,
+//! are spare: only users who hold few get those. So one user cannot make all others wait.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use flightcache_guard::{Share, exempt};
+use tokio::sync::oneshot;
+
+const SPARE_SHARE: usize = 8;
+
+/// The lock guards the queue only. A permit is sent outside it, since dropping an unwanted permit takes the lock.
+#[derive(Debug)]
+pub struct FairQueue {
+    permits: usize,
+    /// A user who holds fewer than this may take a spare permit.
+    spare_for_each: usize,
+    queue: Mutex<Queue>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    held: usize,
+    users: HashMap<Arc<str>, User>,
+    sequence: u64,
+}
+
+#[derive(Debug, Default)]
+struct User {
+    held: usize,
+    weight: f64,
+    limit: usize,
+    /// When the user came, or last returned a permit.
+    sequence: u64,
+    waiting: VecDeque<oneshot::Sender<FairPermit>>,
+}
+
+/// Returns to its queue when it is dropped.
+#[derive(Debug)]
+pub struct FairPermit {
+    queue: Arc<FairQueue>,
+    user: Arc<str>,
+}
+
+impl FairQueue {
+    pub fn new(permits: usize, spare_for_each: usize) -> Arc<Self> {
+        Arc::new(Self { permits, spare_for_each, queue: Mutex::default() })
+    }
+
+    /// Permits that are held now.
+    pub fn held(&self) -> usize {
+        self.lock().held
+    }
+
+    /// Permits that a user holds now.
+    pub fn held_by(&self, user: &str) -> usize {
+        self.lock().users.get(user).map_or(0, |user| user.held)
+    }
+
+    /// Waits for a permit, of which the user may hold `limit`. Dropping the future leaves the queue.
+    pub async fn acquire(self: &Arc<Self>, share: &Share, limit: Option<usize>) -> FairPermit {
+        let (sender, permit) = oneshot::channel();
+        self.change(|Queue { users, sequence, .. }| {
+            let user = users.entry(Arc::clone(&share.user)).or_insert_with(|| User { sequence: *sequence, ..User::default() });
+            user.weight = share.weight;
+            user.limit = limit.unwrap_or(usize::MAX);
+            if user.waiting.len() == user.waiting.capacity() {
+                user.waiting.retain(|waiting| !waiting.is_closed());
+            }
+            user.waiting.push_back(sender);
+        });
+        match permit.await {
+            Ok(permit) => permit,
+            // The queue drops only the senders of futures that are gone.
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Changes the queue, and hands out the permits that are free then.
+    fn change(self: &Arc<Self>, change: impl FnOnce(&mut Queue)) {
+        exempt(|| {
+            let mut queue = self.lock();
+            queue.sequence += 1;
+            change(&mut queue);
+            let granted: Vec<_> = std::iter::from_fn(|| self.grant(&mut queue)).collect();
+            drop(queue);
+            for (user, sender) in granted {
+                // If the waiter has left meanwhile, the permit returns at once.
+                drop(sender.send(FairPermit { queue: Arc::clone(self), user }));
+            }
+        });
+    }
+
+    fn grant(&self, Queue { held, users, .. }: &mut Queue) -> Option<(Arc<str>, oneshot::Sender<FairPermit>)> {
+        users.retain(|_, user| {
+            while user.waiting.pop_front_if(|waiting| waiting.is_closed()).is_some() {}
+            user.held > 0 || !user.waiting.is_empty()
+        });
+        let has_room = |user: &User| {
+            let spare = if user.held < self.spare_for_each { self.permits.div_ceil(SPARE_SHARE) } else { 0 };
+            user.held < user.limit && *held < self.permits.saturating_add(spare)
+        };
+        let load = |user: &User| user.held as f64 / user.weight;
+        let ready = users.iter_mut().filter(|(_, user)| !user.waiting.is_empty() && has_room(user));
+        let (name, user) = ready.min_by(|(_, a), (_, b)| load(a).total_cmp(&load(b)).then(a.sequence.cmp(&b.sequence)))?;
+        let sender = user.waiting.pop_front()?;
+        user.held += 1;
+        *held += 1;
+        Some((Arc::clone(name), sender))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for FairPermit {
+    fn drop(&mut self) {
+        self.queue.change(|Queue { held, users, sequence }| {
+            *held -= 1;
+            if let Some(user) = users.get_mut(&self.user) {
+                user.held -= 1;
+                user.sequence = *sequence;
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use futures::future::BoxFuture;
+
+    use super::*;
+
+    /// Joins the queue at once.
+    fn ask(queue: &Arc<FairQueue>, user: &str, weight: f64, limit: Option<usize>) -> BoxFuture<'static, FairPermit> {
+        let (queue, share) = (Arc::clone(queue), Share::new(user, weight, None));
+        let mut asking = async move { queue.acquire(&share, limit).await }.boxed();
+        (&mut asking).now_or_never().map_or(asking, |permit| std::future::ready(permit).boxed())
+    }
+
+    fn take(queue: &Arc<FairQueue>, user: &str) -> Option<FairPermit> {
+        ask(queue, user, 1.0, None).now_or_never()
+    }
+
+    #[test]
+    fn the_user_who_holds_the_fewest_is_next() {
+        let queue = FairQueue::new(2, 1);
+        let [first, second, spare] = ["etl", "etl", "other"].map(|user| take(&queue, user).unwrap());
+        let [mut etl, left, bi] = ["etl", "bi", "bi"].map(|user| ask(&queue, user, 1.0, None));
+        drop((left, first));
+        assert!((&mut etl).now_or_never().is_none(), "it came first, but its user holds one");
+        let of_bi = bi.now_or_never().unwrap();
+        drop((second, spare));
+        drop((etl.now_or_never().unwrap(), of_bi));
+        assert!(queue.held() == 0 && queue.lock().users.is_empty());
+    }
+
+    #[test]
+    fn one_user_cannot_take_the_spare_permits() {
+        for (permits, spare_for_each, of_second, of_third) in [(1, 1, 1, 0), (4, 1, 1, 0), (8, 1, 1, 0), (64, 4, 4, 4)] {
+            let queue = FairQueue::new(permits, spare_for_each);
+            let held = ["etl", "bi", "third"].map(|user| (0..100).filter_map(|_| take(&queue, user)).collect::<Vec<_>>());
+            assert_eq!(held.each_ref().map(Vec::len), [permits, of_second, of_third]);
+        }
+    }
+
+    #[test]
+    fn users_take_turns_at_one_permit() {
+        let queue = FairQueue::new(1, 1);
+        let mut held = take(&queue, "etl").unwrap();
+        let _spare = take(&queue, "other");
+        let mut waiting = ["etl", "etl", "bi", "bi"].map(|user| ask(&queue, user, 1.0, None));
+        for next in [2, 0, 3, 1] {
+            drop(held);
+            held = (&mut waiting[next]).now_or_never().unwrap();
+        }
+    }
+
+    #[test]
+    fn permits_go_by_weight_and_within_limits() {
+        let queue = FairQueue::new(10, 0);
+        let all: Vec<_> = (0..10).filter_map(|_| take(&queue, "first")).collect();
+        let users = [("light", 1.0, None), ("heavy", 3.0, None), ("limited", 9.0, Some(2))];
+        let _waiting = users.map(|(user, weight, limit)| (0..10).map(|_| ask(&queue, user, weight, limit)).collect::<Vec<_>>());
+        drop(all);
+        assert_eq!(users.map(|(user, ..)| queue.held_by(user)), [2, 6, 2]);
+    }
+}

@@ -1,0 +1,210 @@
+//! What each user has used of each table on this node. A request's meter adds to it when the request has ended.
+//!
+//! Each node counts only its own work, under the user that the work is for. So the cluster's totals are the sums over its nodes.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use flightcache_guard::Share;
+use flightcache_proto::action::{Totals, UsageRow};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
+use crate::caller::{Caller, CallerKind, Weight};
+use crate::telemetry::metrics::Metrics;
+
+/// Further tables of a user count as no table.
+const MAX_ROWS: usize = 10_000;
+/// Further users count as [`OTHER_USERS`].
+const MAX_USERS: usize = 1_000;
+/// The same in the labels of metrics.
+const MAX_LABELLED_USERS: usize = 50;
+const MAX_HEADER_BYTES: usize = 4 << 10;
+const OTHER_USERS: &str = "(others)";
+
+/// The lock guards the maps only. Its holder is exempt from any job's guard.
+#[derive(Debug)]
+pub struct Ledger {
+    metrics: Arc<Metrics>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    users: HashMap<Arc<str>, UserRows>,
+    rows: usize,
+    /// Dollars for a read of the store, and for a byte.
+    prices: (f64, f64),
+}
+
+#[derive(Debug, Default)]
+struct UserRows {
+    has_label: bool,
+    tables: HashMap<Option<Arc<str>>, Totals>,
+}
+
+impl Ledger {
+    pub fn new(metrics: Arc<Metrics>) -> Arc<Self> {
+        Arc::new(Self { metrics, state: Mutex::default() })
+    }
+
+    /// Sets the store's prices, in dollars.
+    pub fn set_prices(&self, per_request: f64, per_byte: f64) {
+        self.lock().prices = (per_request, per_byte);
+    }
+
+    fn add(&self, user: &Arc<str>, table: Option<&Arc<str>>, totals: Totals) {
+        let State { users, rows, .. } = &mut *self.lock();
+        let count = users.len();
+        let user = if count < MAX_USERS || users.contains_key(user) { Arc::clone(user) } else { OTHER_USERS.into() };
+        let own = users.entry(user).or_insert_with(|| UserRows { has_label: count < MAX_LABELLED_USERS, ..UserRows::default() });
+        let table = Some(table.cloned()).filter(|table| *rows < MAX_ROWS || own.tables.contains_key(table)).flatten();
+        *own.tables.entry(table).or_insert_with(|| {
+            *rows += 1;
+            Totals::default()
+        }) += totals;
+    }
+
+    pub fn rows(&self) -> Vec<UsageRow> {
+        let state = self.lock();
+        let (per_request, per_byte) = state.prices;
+        let rows = state.users.iter().flat_map(|(user, own)| own.tables.iter().map(move |row| (user, row)));
+        rows.map(|(user, (url, totals))| {
+            let store_cost = totals.store_requests as f64 * per_request + totals.store_bytes as f64 * per_byte;
+            UsageRow { user: user.to_string(), url: url.as_deref().map(str::to_owned), totals: Totals { store_cost, ..*totals } }
+        })
+        .collect()
+    }
+
+    /// Brings the metrics by user up to date.
+    pub fn publish(&self) {
+        let state = self.lock();
+        let mut labelled: HashMap<&str, Totals> = HashMap::new();
+        for (user, own) in &state.users {
+            let sum = labelled.entry(if own.has_label { user } else { OTHER_USERS }).or_default();
+            own.tables.values().for_each(|totals| *sum += *totals);
+        }
+        for (user, totals) in labelled {
+            for (counters, value) in [
+                (&self.metrics.user_statements, totals.statements),
+                (&self.metrics.user_cpu_us, totals.cpu_us),
+                (&self.metrics.user_sent_bytes, totals.sent_bytes),
+                (&self.metrics.user_store_bytes, totals.store_bytes),
+            ] {
+                let counter = counters.with_label_values(&[user]);
+                counter.inc_by(value.saturating_sub(counter.get()));
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Whom a request is charged to.
+#[derive(Debug)]
+pub(super) struct Bill {
+    pub(super) share: Share,
+    caller: Caller,
+    ledger: Arc<Ledger>,
+    /// Another node asks for its user. That node counts the statement or scan, and the bytes that the user gets.
+    is_forwarded: bool,
+    /// The table that the other node reads. Its requests name only objects.
+    table: Option<Arc<str>>,
+}
+
+impl Bill {
+    /// `forwarded` is what [`Bill::header`] returned on another node. It counts only if the caller may be one.
+    pub(super) fn new(ledger: &Arc<Ledger>, caller: &Caller, forwarded: Option<&str>) -> Self {
+        let forwarded =
+            forwarded.filter(|text| caller.kind() != CallerKind::Client && text.len() <= MAX_HEADER_BYTES).and_then(parse_header);
+        let is_forwarded = forwarded.is_some() || caller.is_server();
+        let (share, table) = forwarded.unwrap_or_else(|| (caller.share(), None));
+        Self { share, caller: caller.clone(), ledger: Arc::clone(ledger), is_forwarded, table }
+    }
+
+    /// The value of [`flightcache_proto::route::USER_HEADER`], for a request that reads these tables.
+    pub(super) fn header(&self, tables: &[Arc<str>]) -> String {
+        let Share { user, weight, memory_bytes, .. } = &self.share;
+        let table = self.table.as_ref().or(tables.first().filter(|_| tables.len() == 1));
+        let [user, table] = [&**user, table.map_or("-", |table| table)].map(|text| utf8_percent_encode(text, NON_ALPHANUMERIC));
+        format!("{user} {weight} {} {table}", memory_bytes.unwrap_or(0))
+    }
+
+    /// Adds a request's figures to the ledger, divided between its tables.
+    pub(super) fn settle(&self, mut tables: Vec<Arc<str>>, mut totals: Totals) {
+        if self.is_forwarded {
+            totals = Totals { statements: 0, reads: 0, sent_bytes: 0, ..totals };
+        }
+        if totals == Totals::default() {
+            return;
+        }
+        if let Some(table) = &self.table {
+            tables = vec![Arc::clone(table)];
+        }
+        // Figures that depend on a table behind a view must not show in the row of a table that the caller sees.
+        if tables.iter().any(|url| !self.caller.may_read_table(url)) {
+            tables.retain(|url| !self.caller.may_read_table(url));
+        }
+        tables.sort_unstable();
+        let count = tables.len().max(1) as u64;
+        for at in 0..count {
+            let part = |sum: u64| sum / count + u64::from(at < sum % count);
+            let part = Totals {
+                statements: part(totals.statements),
+                reads: if tables.is_empty() { 0 } else { totals.reads },
+                cpu_us: part(totals.cpu_us),
+                sent_bytes: part(totals.sent_bytes),
+                store_requests: part(totals.store_requests),
+                store_bytes: part(totals.store_bytes),
+                chunks: part(totals.chunks),
+                chunks_cached: part(totals.chunks_cached),
+                ..Totals::default()
+            };
+            self.ledger.add(&self.share.user, tables.get(at as usize), part);
+        }
+    }
+}
+
+/// Later releases may append fields.
+fn parse_header(text: &str) -> Option<(Share, Option<Arc<str>>)> {
+    let mut fields = text.split(' ');
+    let user = percent_decode_str(fields.next()?).decode_utf8().ok()?;
+    let weight = fields.next()?.parse().ok().filter(|weight| Weight::RANGE.contains(weight))?;
+    let memory_bytes: usize = fields.next()?.parse().ok()?;
+    let table = Some(percent_decode_str(fields.next()?).decode_utf8().ok()?).filter(|table| table != "-");
+    Some((Share::new(user, weight, Some(memory_bytes).filter(|&bytes| bytes > 0)), table.map(Arc::from)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_and_labels_are_bounded_and_nothing_is_lost() {
+        let ledger = Ledger::new(Arc::new(Metrics::new().unwrap()));
+        for at in 0..60_000 {
+            let table: Arc<str> = format!("s3://lake/{at}").into();
+            ledger.add(&format!("user {}", at % 3_000).into(), Some(&table), Totals { statements: 1, ..Totals::default() });
+        }
+        let rows = ledger.rows();
+        assert!(rows.len() <= MAX_ROWS + MAX_USERS + 1);
+        assert_eq!(rows.iter().map(|row| row.totals.statements).sum::<u64>(), 60_000);
+        ledger.publish();
+        let metrics = ledger.metrics.render().unwrap();
+        let counts =
+            metrics.lines().filter_map(|line| line.strip_prefix("flightcache_user_statements_total{")?.split(' ').next_back());
+        let counts: Vec<u64> = counts.map(|count| count.parse().unwrap()).collect();
+        assert_eq!((counts.len(), counts.iter().sum()), (MAX_LABELLED_USERS + 1, 60_000));
+    }
+
+    #[test]
+    fn only_nodes_may_name_another_user() {
+        let ledger = Ledger::new(Arc::new(Metrics::new().unwrap()));
+        let bill = Bill { share: Share::new("jwt:Zoë Ito", 0.5, Some(7)), ..Bill::new(&ledger, &Caller::nobody(), None) };
+        let server = Caller::new(CallerKind::Server, "server:a".to_owned(), "", Vec::new(), ());
+        let Share { user, weight, memory_bytes, .. } = Bill::new(&ledger, &server, Some(&bill.header(&[]))).share;
+        assert_eq!((&*user, weight, memory_bytes), ("jwt:Zoë Ito", 0.5, Some(7)));
+        assert_eq!(&*Bill::new(&ledger, &Caller::nobody(), Some(&bill.header(&[]))).share.user, "nobody");
+    }
+}

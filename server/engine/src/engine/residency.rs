@@ -1,0 +1,122 @@
+//! The chunks in memory, by table.
+//!
+//! A chunk knows only its object. The object's table is the innermost named table around it; else the innermost that was read; else its
+//! directory. Directories of partitions never count as tables.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::table_key;
+use flightcache_table::TableDefinition;
+use serde::Serialize;
+
+use super::Engine;
+
+/// What is used most of what is in memory, the most used first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Hottest {
+    /// Tables, with all of their columns.
+    pub objects: Vec<HotObject>,
+    /// Single columns.
+    pub columns: Vec<HotColumn>,
+}
+
+/// A table, and how much it is used.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct HotObject {
+    /// The table.
+    pub url: String,
+    /// Uses of its resident chunks.
+    pub uses: u64,
+    /// What they take.
+    pub bytes: u64,
+}
+
+/// A column of a table, and how much it is used.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct HotColumn {
+    /// The table.
+    pub url: String,
+    /// The column.
+    pub column: String,
+    /// Uses of its resident chunks.
+    pub uses: u64,
+    /// What they take.
+    pub bytes: u64,
+}
+
+struct KnownTables {
+    named: HashSet<String>,
+    read: HashSet<String>,
+}
+
+impl KnownTables {
+    fn table_of<'a>(&self, object: &'a str) -> &'a str {
+        let parent = |url: &'a str| url.rsplit_once('/').map(|(parent, _)| parent).filter(|parent| parent.contains("://"));
+        let directory = parent(object).unwrap_or(object);
+        let above_partitions = directory.find('=').and_then(|at| parent(&directory[..at]));
+        let within = |tables: &HashSet<String>, start: &'a str| {
+            std::iter::successors(Some(start), |url| parent(url)).find(|url| tables.contains(*url))
+        };
+        let known = within(&self.named, object).or_else(|| within(&self.read, above_partitions.unwrap_or(object)));
+        known.or(above_partitions).unwrap_or(directory)
+    }
+}
+
+impl Engine {
+    /// The names of the tables that the caller may read, by their locations.
+    pub fn table_names_by_url(&self, caller: &Caller) -> HashMap<String, String> {
+        let registry = self.catalog.tables().names();
+        let located = |name: String| {
+            let definition = TableDefinition::parse(&registry.get(&name, caller)?.text).ok()?;
+            Some((table_key(definition.url()).to_owned(), name))
+        };
+        registry.names(caller).into_iter().rev().filter_map(located).collect()
+    }
+
+    fn known_tables(&self, caller: &Caller) -> KnownTables {
+        let read = self.ledger.rows().into_iter().filter_map(|row| row.url).filter(|url| caller.may_read_table(url));
+        KnownTables { named: self.table_names_by_url(caller).into_keys().collect(), read: read.collect() }
+    }
+
+    /// The tables with resident chunks, as far as the caller may read those, the most used first. It looks at every chunk.
+    pub fn resident_tables(&self, caller: &Caller) -> Vec<HotObject> {
+        let known = self.known_tables(caller);
+        let uses = self.store.uses();
+        let readable = uses.iter().filter(|((object, _), _)| caller.may_read(&object.url));
+        let tables = most_used(readable.map(|((object, _), figures)| (known.table_of(&object.url), *figures)));
+        tables.map(|(url, (uses, bytes))| HotObject { url: url.to_owned(), uses, bytes }).collect()
+    }
+
+    /// The tables and the columns whose resident chunks are used most, so many of each, as far as the caller may read them.
+    pub fn hottest(&self, most: usize, caller: &Caller) -> Hottest {
+        let known = self.known_tables(caller);
+        let uses = self.store.uses();
+        let name = |url: &Arc<str>, column: u32| {
+            let footer = self.catalog.footers().resident_of(url);
+            let name = footer.and_then(|(footer, _)| Some(footer.schema.arrow.fields().get(column as usize)?.name().clone()));
+            name.unwrap_or_else(|| format!("column {column}"))
+        };
+        let readable = uses.iter().filter(|((object, _), _)| caller.may_read(&object.url));
+        let columns: Vec<_> = readable
+            .map(|((object, column), figures)| ((known.table_of(&object.url), name(&object.url, *column)), *figures))
+            .collect();
+        let tables = most_used(columns.iter().map(|((url, _), figures)| (*url, *figures))).take(most);
+        let objects = tables.map(|(url, (uses, bytes))| HotObject { url: url.to_owned(), uses, bytes }).collect();
+        let column = |((url, column), (uses, bytes)): ((&str, String), _)| HotColumn { url: url.to_owned(), column, uses, bytes };
+        Hottest { objects, columns: most_used(columns).take(most).map(column).collect() }
+    }
+}
+
+/// Sums uses and bytes by key. The most used come first, and equals in the order of their keys.
+fn most_used<K: Ord>(all: impl IntoIterator<Item = (K, (u64, u64))>) -> impl Iterator<Item = (K, (u64, u64))> {
+    let mut sums = std::collections::BTreeMap::<K, (u64, u64)>::new();
+    for (key, (uses, bytes)) in all {
+        let sum = sums.entry(key).or_default();
+        *sum = (sum.0 + uses, sum.1 + bytes);
+    }
+    let mut sums: Vec<_> = sums.into_iter().collect();
+    sums.sort_by_key(|(_, (uses, _))| std::cmp::Reverse(*uses));
+    sums.into_iter()
+}

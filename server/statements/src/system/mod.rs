@@ -1,0 +1,131 @@
+//! Who uses what, in the whole cluster: the source of the schema `system` (`tables.rs`), of the page's lists and of `flightcache stats`.
+//!
+//! 1. The asked node collects each node's ledger, resident tables and statements. Nodes tell each other everything.
+//! 2. It keeps what the caller may see, and adds that up. A caller sees their own rows, or all if they may manage. The rows of tables that they
+//!    may not read are left out; for a manager they lose their table instead, so that each user's totals are whole.
+
+mod tables;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flightcache_base::caller::Caller;
+use flightcache_engine::engine::Engine;
+use flightcache_proto::action::{self, TableUsage, Totals, Usage, UsageRequest, UsageRow};
+use flightcache_proto::{Error, Result};
+use tokio::runtime::Handle as IoHandle;
+use tokio_util::task::AbortOnDropHandle;
+
+pub(super) use self::tables::SYSTEM_SCHEMA;
+use super::session::Sql;
+use super::statement_registry::StatementRegistry;
+
+/// How long another node may take to respond. The page asks every few seconds.
+pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+/// A node reports so many of its resident tables, the most used ones.
+const MAX_RESIDENT_TABLES: usize = 10_000;
+
+/// The cluster's usage as one caller sees it.
+#[derive(Clone)]
+pub(super) struct SystemView {
+    engine: Arc<Engine>,
+    running: Arc<StatementRegistry>,
+    io: IoHandle,
+    caller: Caller,
+}
+
+impl Sql {
+    pub(super) fn system(&self, caller: &Caller) -> SystemView {
+        let running = Arc::clone(&self.running);
+        SystemView { engine: Arc::clone(&self.engine), running, io: self.io.clone(), caller: caller.clone() }
+    }
+
+    /// What the caller may see of the whole cluster; or for another node, all of this one.
+    pub async fn usage(&self, request: UsageRequest, caller: &Caller) -> Result<Usage> {
+        if request.passed_on {
+            caller.check_server()?;
+            return self.system(caller).of_this_node().await;
+        }
+        self.system(caller).usage().await
+    }
+}
+
+impl SystemView {
+    /// Runs outside any job, since it connects to other nodes.
+    async fn usage(&self) -> Result<Usage> {
+        let view = self.clone();
+        let collect = async move { Ok(view.visible(view.of_all_nodes().await?)) };
+        flightcache_guard::exempt(|| AbortOnDropHandle::new(self.io.spawn(collect)))
+            .await
+            .map_err(|e| Error::internal(e.to_string()))?
+    }
+
+    async fn of_this_node(&self) -> Result<Usage> {
+        let engine = Arc::clone(&self.engine);
+        let resident = tokio::task::spawn_blocking(move || engine.resident_tables(&Caller::everybody()));
+        let resident = resident.await.map_err(|e| Error::internal(e.to_string()))?.into_iter().take(MAX_RESIDENT_TABLES);
+        let tables = resident.map(|table| TableUsage {
+            url: table.url,
+            name: None,
+            totals: Totals { resident_bytes: table.bytes, ..Totals::default() },
+        });
+        Ok(Usage {
+            rows: self.engine.ledger().rows(),
+            tables: tables.collect(),
+            statements: self.running.list(self.engine.cluster().node_id(), false, |_| true),
+            missing_nodes: Vec::new(),
+        })
+    }
+
+    async fn of_all_nodes(&self) -> Result<Usage> {
+        let body = serde_json::to_vec(&UsageRequest { passed_on: true }).map_err(|e| Error::internal(e.to_string()))?;
+        let (own, others) = tokio::join!(self.of_this_node(), self.engine.peers().act_on_all(action::USAGE, &body, PATIENCE));
+        let mut usage = own?;
+        for (node, response) in others {
+            let parts = response.ok().and_then(|parts| parts.iter().map(|part| serde_json::from_slice(part).ok()).collect());
+            match parts {
+                Some::<Vec<Usage>>(parts) => usage.extend(parts),
+                None => usage.missing_nodes.push(node.id),
+            }
+        }
+        Ok(usage)
+    }
+
+    fn visible(&self, Usage { rows: all, tables: resident, mut statements, missing_nodes }: Usage) -> Usage {
+        let caller = &self.caller;
+        let user = caller.user();
+        let mut tables: BTreeMap<String, Totals> = BTreeMap::new();
+        for table in resident.into_iter().filter(|table| caller.may_read_table(&table.url)) {
+            *tables.entry(table.url).or_default() += table.totals;
+        }
+        let mut chunks_of_all: BTreeMap<String, u64> = BTreeMap::new();
+        let mut rows: BTreeMap<(String, Option<String>), Totals> = BTreeMap::new();
+        for row in all {
+            let url = row.url.clone().filter(|url| caller.may_read_table(url));
+            if let Some(url) = &url {
+                *chunks_of_all.entry(url.clone()).or_default() += row.totals.chunks;
+            }
+            if caller.may_manage() || (row.user == user && url == row.url) {
+                *rows.entry((row.user, url)).or_default() += row.totals;
+            }
+        }
+        let with_table = |((user, url), mut totals): ((String, Option<String>), Totals)| {
+            if let Some(url) = &url {
+                let table = tables.entry(url.clone()).or_default();
+                *table += totals;
+                let resident_bytes = u128::from(table.resident_bytes) * u128::from(totals.chunks);
+                totals.resident_bytes = (resident_bytes / u128::from(chunks_of_all[url].max(1))) as u64;
+            }
+            UsageRow { user, url, totals }
+        };
+        let rows = rows.into_iter().map(with_table).collect();
+        let mut names = self.engine.table_names_by_url(caller);
+        let mut tables: Vec<_> =
+            tables.into_iter().map(|(url, totals)| TableUsage { name: names.remove(&url), url, totals }).collect();
+        tables.sort_by_key(|table| std::cmp::Reverse(table.totals.cpu_us));
+        statements.retain(|running| caller.may_manage() || running.user == user);
+        statements.sort_by_key(|running| std::cmp::Reverse(running.statement.running_ms));
+        Usage { rows, tables, statements, missing_nodes }
+    }
+}

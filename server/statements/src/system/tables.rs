@@ -1,0 +1,126 @@
+//! `system.usage`, `system.cache` and `system.statements`. Only a scan asks the nodes, so preparing a statement costs nothing.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray};
+use arrow::datatypes::SchemaRef;
+use async_trait::async_trait;
+use datafusion::catalog::{MemTable, Session, TableProvider};
+use datafusion::common::Result;
+use datafusion::logical_expr::{Expr, TableType};
+use datafusion::physical_plan::ExecutionPlan;
+use flightcache_datafusion::to_datafusion;
+use flightcache_proto::action::{Totals, Usage};
+
+use super::SystemView;
+
+pub(crate) const SYSTEM_SCHEMA: &str = "system";
+
+type Columns = Vec<(&'static str, ArrayRef)>;
+
+struct SystemTable {
+    view: SystemView,
+    columns: fn(&Usage) -> Columns,
+    schema: SchemaRef,
+}
+
+impl SystemView {
+    pub(crate) fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
+        let columns = match name {
+            "usage" => usage,
+            "cache" => cache,
+            "statements" => statements,
+            _ => return Ok(None),
+        };
+        Ok(Some(Arc::new(SystemTable { view: self.clone(), columns, schema: batch(columns(&Usage::default()))?.schema() })))
+    }
+}
+
+fn batch(columns: Columns) -> Result<RecordBatch> {
+    Ok(RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, values)| (name, values, true)))?)
+}
+
+fn texts<'a, T>(rows: &'a [T], value: impl Fn(&'a T) -> Option<&'a str>) -> ArrayRef {
+    Arc::new(rows.iter().map(value).collect::<StringArray>())
+}
+
+fn reals<T>(rows: &[T], value: impl Fn(&T) -> Option<f64>) -> ArrayRef {
+    Arc::new(rows.iter().map(value).collect::<Float64Array>())
+}
+
+fn figures(totals: &[Totals]) -> Columns {
+    let count = |value: fn(&Totals) -> u64| -> ArrayRef {
+        Arc::new(Int64Array::from_iter_values(totals.iter().map(|totals| value(totals).cast_signed())))
+    };
+    vec![
+        ("statements", count(|totals| totals.statements)),
+        ("reads", count(|totals| totals.reads)),
+        ("cpu_seconds", reals(totals, |totals| Some(totals.cpu_us as f64 / 1e6))),
+        ("sent_bytes", count(|totals| totals.sent_bytes)),
+        ("store_requests", count(|totals| totals.store_requests)),
+        ("store_bytes", count(|totals| totals.store_bytes)),
+        ("store_cost", reals(totals, |totals| Some(totals.store_cost))),
+        ("chunks", count(|totals| totals.chunks)),
+        ("chunks_cached", count(|totals| totals.chunks_cached)),
+        ("hit_rate", reals(totals, Totals::hit_rate)),
+        ("resident_bytes", count(|totals| totals.resident_bytes)),
+    ]
+}
+
+fn usage(Usage { rows, tables, .. }: &Usage) -> Columns {
+    let names: HashMap<_, _> = tables.iter().map(|table| (&table.url, table.name.as_deref())).collect();
+    let keys = vec![
+        ("user_name", texts(rows, |row| Some(&row.user))),
+        ("table_name", texts(rows, |row| *names.get(row.url.as_ref()?)?)),
+        ("url", texts(rows, |row| row.url.as_deref())),
+    ];
+    [keys, figures(&rows.iter().map(|row| row.totals).collect::<Vec<_>>())].concat()
+}
+
+fn cache(Usage { tables, .. }: &Usage) -> Columns {
+    let keys =
+        vec![("table_name", texts(tables, |table| table.name.as_deref())), ("url", texts(tables, |table| Some(&table.url)))];
+    [keys, figures(&tables.iter().map(|table| table.totals).collect::<Vec<_>>())].concat()
+}
+
+fn statements(Usage { statements, .. }: &Usage) -> Columns {
+    vec![
+        ("id", texts(statements, |running| Some(&running.statement.id))),
+        ("node", texts(statements, |running| Some(&running.statement.node))),
+        ("user_name", texts(statements, |running| Some(&running.user))),
+        ("running_seconds", reals(statements, |running| Some(running.statement.running_ms as f64 / 1e3))),
+        ("cpu_seconds", reals(statements, |running| Some(running.cpu_us as f64 / 1e6))),
+        ("statement", texts(statements, |running| Some(&running.statement.sql))),
+    ]
+}
+
+impl std::fmt::Debug for SystemTable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SystemTable")
+    }
+}
+
+#[async_trait]
+impl TableProvider for SystemTable {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::View
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let usage = self.view.usage().await.map_err(to_datafusion)?;
+        MemTable::try_new(self.schema(), vec![vec![batch((self.columns)(&usage))?]])?
+            .scan(state, projection, filters, limit)
+            .await
+    }
+}
