@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 import urllib.request
 
 import conftest
@@ -139,12 +140,13 @@ def test_a_role_limits_memory_and_what_can_spill_does(team):
 
 
 def test_audit_lines_have_a_duration(team):
-    Member(team, "brief").error(f"{ENDLESS} -- audited")
+    began = time.monotonic()
+    Member(team, "bi").sql("SELECT max(value % 7) FROM generate_series(1, 1000000) -- audited")
 
     def audited():
         return [json.loads(line) for line in (team.directory / "log").read_text().splitlines() if "-- audited" in line and '"target":"audit"' in line]
 
-    assert 300_000 <= until(audited, "it is audited")[-1]["duration_us"] < 180_000_000
+    assert 100 < until(audited, "it is audited")[-1]["duration_us"] < (time.monotonic() - began) * 1e6
 
 
 def test_limits_are_reloaded(tmp_path):

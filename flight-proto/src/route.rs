@@ -17,7 +17,8 @@ pub const ANSWERS_HEADER: &str = "flightcache-answers";
 /// [`crate::chunks`].
 pub const PEER_HEADER: &str = "flightcache-peer";
 
-/// Header of one server's request to another: the user to charge, their weight, their limit on memory in bytes or 0, and the table or `-`.
+/// Header of one server's request to another: the user to charge, their weight, their limit on memory in bytes or 0, and the tables, each
+/// followed by a comma, and then `-`.
 /// Spaces separate them, and the texts are percent-encoded. Servers ignore it in the requests of authenticated clients.
 pub const USER_HEADER: &str = "flightcache-user";
 

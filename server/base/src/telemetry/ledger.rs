@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flightcache_guard::Share;
 use flightcache_proto::action::{Totals, UsageRow};
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use crate::caller::{Caller, CallerKind, Weight};
 use crate::telemetry::metrics::Metrics;
@@ -19,6 +19,7 @@ const MAX_USERS: usize = 1_000;
 /// The same in the labels of metrics.
 const MAX_LABELLED_USERS: usize = 50;
 const MAX_HEADER_BYTES: usize = 4 << 10;
+const CONTROLS_AND_SEPARATORS: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
 const OTHER_USERS: &str = "(others)";
 
 /// The lock guards the maps only. Its holder is exempt from any job's guard.
@@ -109,8 +110,8 @@ pub(super) struct Bill {
     ledger: Arc<Ledger>,
     /// Another node asks for its user. That node counts the statement or scan, and the bytes that the user gets.
     is_forwarded: bool,
-    /// The table that the other node reads. Its requests name only objects.
-    table: Option<Arc<str>>,
+    /// The tables that the other node reads. Its requests name only objects.
+    tables: Vec<Arc<str>>,
 }
 
 impl Bill {
@@ -119,16 +120,28 @@ impl Bill {
         let forwarded =
             forwarded.filter(|text| caller.kind() != CallerKind::Client && text.len() <= MAX_HEADER_BYTES).and_then(parse_header);
         let is_forwarded = forwarded.is_some() || caller.is_server();
-        let (share, table) = forwarded.unwrap_or_else(|| (caller.share(), None));
-        Self { share, caller: caller.clone(), ledger: Arc::clone(ledger), is_forwarded, table }
+        let (share, tables) = forwarded.unwrap_or_else(|| (caller.share(), Vec::new()));
+        Self { share, caller: caller.clone(), ledger: Arc::clone(ledger), is_forwarded, tables }
     }
 
-    /// The value of [`flightcache_proto::route::USER_HEADER`], for a request that reads these tables.
+    /// The value of [`flightcache_proto::route::USER_HEADER`], for a request that reads these tables. It has as many as fit.
     pub(super) fn header(&self, tables: &[Arc<str>]) -> String {
         let Share { user, weight, memory_bytes, .. } = &self.share;
-        let table = self.table.as_ref().or(tables.first().filter(|_| tables.len() == 1));
-        let [user, table] = [&**user, table.map_or("-", |table| table)].map(|text| utf8_percent_encode(text, NON_ALPHANUMERIC));
-        format!("{user} {weight} {} {table}", memory_bytes.unwrap_or(0))
+        let encoded = |text: &str| utf8_percent_encode(text, CONTROLS_AND_SEPARATORS).to_string();
+        let mut header = format!("{} {weight} {} ", encoded(user), memory_bytes.unwrap_or(0));
+        for table in tables.iter().map(|table| encoded(table) + ",") {
+            if header.len() + table.len() < MAX_HEADER_BYTES {
+                header += &table;
+            }
+        }
+        header + "-"
+    }
+
+    /// The table that a URL counts for.
+    pub(super) fn table_of<'a>(&'a self, url: &'a str) -> &'a str {
+        let holds = |table: &&Arc<str>| url.strip_prefix(&***table).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        // The files of an Iceberg table may lie outside its location.
+        self.tables.iter().filter(holds).max_by_key(|table| table.len()).or(self.tables.first()).map_or(url, |table| table)
     }
 
     /// Adds a request's figures to the ledger, divided between its tables.
@@ -138,9 +151,6 @@ impl Bill {
         }
         if totals == Totals::default() {
             return;
-        }
-        if let Some(table) = &self.table {
-            tables = vec![Arc::clone(table)];
         }
         // Figures that depend on a table behind a view must not show in the row of a table that the caller sees.
         if tables.iter().any(|url| !self.caller.may_read_table(url)) {
@@ -167,13 +177,14 @@ impl Bill {
 }
 
 /// Later releases may append fields.
-fn parse_header(text: &str) -> Option<(Share, Option<Arc<str>>)> {
+fn parse_header(text: &str) -> Option<(Share, Vec<Arc<str>>)> {
     let mut fields = text.split(' ');
     let user = percent_decode_str(fields.next()?).decode_utf8().ok()?;
     let weight = fields.next()?.parse().ok().filter(|weight| Weight::RANGE.contains(weight))?;
     let memory_bytes: usize = fields.next()?.parse().ok()?;
-    let table = Some(percent_decode_str(fields.next()?).decode_utf8().ok()?).filter(|table| table != "-");
-    Some((Share::new(user, weight, Some(memory_bytes).filter(|&bytes| bytes > 0)), table.map(Arc::from)))
+    let tables = fields.next()?.split(',').filter(|table| *table != "-");
+    let tables = tables.map(|table| percent_decode_str(table).decode_utf8_lossy().into()).collect();
+    Some((Share::new(user, weight, Some(memory_bytes).filter(|&bytes| bytes > 0)), tables))
 }
 
 #[cfg(test)]
@@ -196,6 +207,15 @@ mod tests {
             metrics.lines().filter_map(|line| line.strip_prefix("flightcache_user_statements_total{")?.split(' ').next_back());
         let counts: Vec<u64> = counts.map(|count| count.parse().unwrap()).collect();
         assert_eq!((counts.len(), counts.iter().sum()), (MAX_LABELLED_USERS + 1, 60_000));
+    }
+
+    #[test]
+    fn forwarded_objects_count_for_their_tables() {
+        let ledger = Ledger::new(Arc::new(Metrics::new().unwrap()));
+        let header = Bill::new(&ledger, &Caller::nobody(), None).header(&["s3://lake/a".into(), "s3://lake/a, b".into()]);
+        let bill = Bill::new(&ledger, &Caller::everybody(), Some(&header));
+        let tables = ["s3://lake/a/1.parquet", "s3://lake/a, b/x=1/1.parquet"].map(|object| bill.table_of(object));
+        assert_eq!(tables, ["s3://lake/a", "s3://lake/a, b"]);
     }
 
     #[test]

@@ -213,7 +213,7 @@ impl ScanMeter {
     /// Notes that the request reads a table.
     pub fn reads(&self, url: &str) {
         self.whole.as_ref().inspect(|whole| whole.reads(url));
-        let url = table_key(url);
+        let url = table_key(self.bill().map_or(url, |bill| bill.table_of(url)));
         exempt(|| {
             let tables = &mut self.charges().tables;
             if tables.len() < MAX_TABLES && url.len() <= MAX_TABLE_BYTES && !tables.iter().any(|known| **known == *url) {

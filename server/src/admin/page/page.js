@@ -5,7 +5,7 @@ const INTERVAL_MS = 5000;
 const TIERS = [["memory", "memory"], ["disk", "local disk"], ["servers", "other servers"], ["store", "object store"]];
 const BARS = 60;
 const SAMPLE_MS = 10000;
-const FOLDED_CHARS = 100;
+const FOLDED_CHARS = 200;
 
 const byId = (id) => document.getElementById(id);
 
