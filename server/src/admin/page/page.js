@@ -200,7 +200,7 @@ function folded(id, text) {
   if (characters.length <= FOLDED_CHARS) return { long: text };
   const details = make("details", "", { class: "long" });
   details.open = Boolean(byId(id)?.parentElement.open);
-  details.append(make("summary", `${characters.slice(0, FOLDED_CHARS).join("")} …`, { id }), make("pre", text));
+  details.append(make("summary", `${characters.slice(0, FOLDED_CHARS / 2).join("")} …`, { id }), make("pre", text));
   return details;
 }
 
