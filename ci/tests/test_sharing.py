@@ -232,9 +232,34 @@ def test_usage_adds_up_over_the_cluster_and_shows_only_what_the_caller_may_see(t
             return sum(node[f"resident_{form}_bytes"] for node in stats for form in ("encoded", "parquet", "arrow"))
 
         until(lambda: root.sql("SELECT sum(resident_bytes) AS n FROM system.cache")[0]["n"] == resident() > 0, "each resident byte has a table")
-        assert metric(servers[2 % nodes], 'flightcache_user_statements_total{user="token:bi"}') >= 3
         stats = subprocess.run([BIN / "flightcache", "--server", servers[0].uri, "stats"], capture_output=True, text=True, check=True)
         assert "token:etl" in stats.stdout and "wages" in stats.stdout
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_only_managers_see_what_requests_on_a_granted_view_have_used(tmp_path, nodes, monkeypatch):
+    monkeypatch.setenv("FLIGHTCACHE_TOKEN", "root")
+    write_lake(tmp_path)
+    (tmp_path / "secret").write_text("a secret of the cluster, long enough to be accepted\n")
+    roles = {"root": {"manage": True}, "bi": {"read": [f"file://{tmp_path}/lake/open/"]}}
+    with cluster(conftest, nodes, *configure(tmp_path, roles, cluster_secret=tmp_path / "secret"), env={}) as servers:
+        root, bi = (Member(servers[0], name) for name in roles)
+        root.sql("CREATE VIEW paid AS SELECT id FROM orders JOIN wages USING (id) WHERE wages.day = 1")
+        root.sql("GRANT SELECT ON paid TO bi")
+        assert "nope" in bi.error("SELECT nope FROM paid")
+        assert bi.sql("SELECT count(*) AS n FROM paid") == [{"n": ROWS // 4}]
+        used = "SELECT table_name FROM system.usage WHERE user_name = 'token:bi' AND chunks + store_requests + reads > 0 ORDER BY 1"
+        until(lambda: [row["table_name"] for row in root.sql(used)] == ["orders", "wages"], "a manager sees both tables")
+        assert bi.sql(used) == bi.sql("SELECT * FROM system.cache WHERE chunks + store_requests + reads > 0") == []
+        assert "token:" not in urllib.request.urlopen(f"{servers[0].admin}/metrics").read().decode()
+
+
+def test_a_node_that_does_not_respond_is_named(tmp_path):
+    with cluster(conftest, 2, "--source", f"file://{tmp_path}/", env={}) as (asked, silent):
+        silent.process.send_signal(signal.SIGSTOP)
+        assert "did not respond" in Member(asked).error("SELECT * FROM system.usage")
+        with pytest.raises(flight.FlightUnavailableError, match="did not respond"):
+            asked.act("cancel_user", {"user": "everybody"})
 
 
 @pytest.mark.slow

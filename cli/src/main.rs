@@ -456,6 +456,11 @@ async fn command(client: &Client, command: Command) -> Result<()> {
                 (_, Some(user)) => client.cancel_user(user).await?,
                 _ => client.statements().await?,
             };
+            if let Some(user) = cancel_user.as_ref().filter(|_| statements.is_empty() && !json) {
+                return print_line(&format!(
+                    "{user:?} has no statement under way. `flightcache statements` shows the names of users"
+                ));
+            }
             if json { print_json(&statements) } else { show::statements(&statements, cancel.or(cancel_user).is_some()) }
         }
         Command::Drain { node, json } => {

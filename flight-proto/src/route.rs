@@ -17,9 +17,9 @@ pub const ANSWERS_HEADER: &str = "flightcache-answers";
 /// [`crate::chunks`].
 pub const PEER_HEADER: &str = "flightcache-peer";
 
-/// Header of one server's request to another: the user to charge, their weight, their limit on memory in bytes or 0, and the tables, each
-/// followed by a comma, and then `-`.
-/// Spaces separate them, and the texts are percent-encoded. Servers ignore it in the requests of authenticated clients.
+/// Header of one server's request to another: the user to charge, their weight, their limit on memory in bytes or 0, whether the
+/// request reads a granted view, and the tables, each followed by a comma, and then `-`. Spaces separate them, and the texts are
+/// percent-encoded. Servers ignore it in the requests of authenticated clients.
 pub const USER_HEADER: &str = "flightcache-user";
 
 /// What a server that is asked for column chunks does about them.

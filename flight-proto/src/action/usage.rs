@@ -20,6 +20,9 @@ use super::StatementInfo;
 pub struct Usage {
     /// One row for each user and table.
     pub rows: Vec<UsageRow>,
+    /// Between nodes, the rows of requests that read granted views. They depend on hidden rows, so only managers get them, within `rows`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub concealed_rows: Vec<UsageRow>,
     /// The sums of those rows for each table, and the tables that are only resident. The most processor time comes first.
     pub tables: Vec<TableUsage>,
     /// The statements in flight, the longest first.
@@ -128,6 +131,8 @@ impl Usage {
     pub fn into_parts(self) -> Vec<Self> {
         const ROWS: usize = 256;
         let rows = self.rows.chunks(ROWS).map(|rows| Self { rows: rows.to_vec(), ..Self::default() });
+        let rows =
+            rows.chain(self.concealed_rows.chunks(ROWS).map(|rows| Self { concealed_rows: rows.to_vec(), ..Self::default() }));
         let tables = self.tables.chunks(ROWS).map(|tables| Self { tables: tables.to_vec(), ..Self::default() });
         let statements = self.statements.chunks(ROWS).map(|some| Self { statements: some.to_vec(), ..Self::default() });
         rows.chain(tables).chain(statements).chain([Self { missing_nodes: self.missing_nodes, ..Self::default() }]).collect()
@@ -138,6 +143,7 @@ impl Extend<Self> for Usage {
     fn extend<I: IntoIterator<Item = Self>>(&mut self, parts: I) {
         for part in parts {
             self.rows.extend(part.rows);
+            self.concealed_rows.extend(part.concealed_rows);
             self.tables.extend(part.tables);
             self.statements.extend(part.statements);
             self.missing_nodes.extend(part.missing_nodes);

@@ -146,7 +146,7 @@ impl Engine {
         let (handed_over, started_at) = (OnceCell::new(), std::time::Instant::now());
         let slow_requests = Arc::new(SlowRequests::default());
         let writer = Writer::new(&catalog, &store, &peers, &metrics);
-        let ledger = Ledger::new(Arc::clone(&metrics));
+        let ledger = Arc::default();
         let warmer = Warmer::new(&catalog, &store, &ledger);
         Ok(Arc::new(Self {
             catalog,

@@ -24,7 +24,7 @@ impl Sql {
         if request.passed_on.is_some() {
             return Ok(self.statements_here(&request, whose.as_deref()));
         }
-        let all = self.statements_everywhere(None, whose.clone()).await?;
+        let (all, _) = self.statements_everywhere(None, whose.clone()).await?;
         let Some(begin) = request.cancel else { return Ok(all) };
         if begin.is_empty() {
             return Err(Error::invalid("name the statement that is to end"));
@@ -32,7 +32,7 @@ impl Sql {
         let mut meant = all.into_iter().filter(|statement| statement.id.starts_with(&begin));
         match (meant.next(), meant.count()) {
             (Some(statement), 0) => {
-                let ended = self.statements_everywhere(Some(statement.id), whose).await?;
+                let (ended, _) = self.statements_everywhere(Some(statement.id), whose).await?;
                 let message = || format!("statement {begin:?} has just ended by itself, or its node does not answer");
                 if ended.is_empty() { Err(Error::new(ErrorKind::NotFound, message())) } else { Ok(ended) }
             }
@@ -46,9 +46,11 @@ impl Sql {
         if user != caller.name() {
             caller.check_manage()?;
         }
-        let cancelled = self.statements_everywhere(Some(ALL_STATEMENTS.to_owned()), Some(user.to_owned())).await?;
+        let (cancelled, silent) = self.statements_everywhere(Some(ALL_STATEMENTS.to_owned()), Some(user.to_owned())).await?;
         caller.audit(&format!("end the statements of {user}"), "", cancelled.len() as u64, 0, "ok");
-        Ok(cancelled)
+        let Some(node) = silent else { return Ok(cancelled) };
+        let message = format!("{} statements were cancelled, but node {node} did not respond and may run more", cancelled.len());
+        Err(Error::new(ErrorKind::Unavailable, message))
     }
 
     /// Those of one caller, if one is named; ended if their id is.
@@ -61,18 +63,24 @@ impl Sql {
         listed.into_iter().map(|listed| listed.statement).collect()
     }
 
-    async fn statements_everywhere(&self, cancel: Option<String>, whose: Option<String>) -> Result<Vec<StatementInfo>> {
+    /// Also returns a node that did not respond.
+    async fn statements_everywhere(
+        &self,
+        cancel: Option<String>,
+        whose: Option<String>,
+    ) -> Result<(Vec<StatementInfo>, Option<String>)> {
         let request = StatementsRequest { cancel, passed_on: Some(PassedOn { caller: whose.clone() }) };
         let mut statements = self.statements_here(&request, whose.as_deref());
+        let mut silent = None;
         if self.engine.slot_map().nodes().len() > 1 {
             let body = serde_json::to_vec(&request).map_err(|e| Error::internal(e.to_string()))?;
-            // One that does not answer has nothing to tell.
-            for (_, answer) in self.engine.peers().act_on_all(action::STATEMENTS, &body, PATIENCE).await {
+            for (node, answer) in self.engine.peers().act_on_all(action::STATEMENTS, &body, PATIENCE).await {
                 let told = answer.iter().flatten().filter_map(|body| serde_json::from_slice::<Vec<StatementInfo>>(body).ok());
                 statements.extend(told.flatten());
+                silent = answer.err().map(|_| node.id).or(silent);
             }
         }
-        Ok(statements)
+        Ok((statements, silent))
     }
 
     /// Stops the answers that are being read of a handle, which have to be the caller's own unless he may manage. Returns whether there

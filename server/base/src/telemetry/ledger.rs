@@ -10,95 +10,62 @@ use flightcache_proto::action::{Totals, UsageRow};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use crate::caller::{Caller, CallerKind, Weight};
-use crate::telemetry::metrics::Metrics;
 
 /// Further tables of a user count as no table.
 const MAX_ROWS: usize = 10_000;
 /// Further users count as [`OTHER_USERS`].
 const MAX_USERS: usize = 1_000;
-/// The same in the labels of metrics.
-const MAX_LABELLED_USERS: usize = 50;
 const MAX_HEADER_BYTES: usize = 4 << 10;
 const CONTROLS_AND_SEPARATORS: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
 const OTHER_USERS: &str = "(others)";
 
 /// The lock guards the maps only. Its holder is exempt from any job's guard.
-#[derive(Debug)]
-pub struct Ledger {
-    metrics: Arc<Metrics>,
-    state: Mutex<State>,
-}
+#[derive(Debug, Default)]
+pub struct Ledger(Mutex<State>);
+
+/// A table, and whether the requests read a granted view.
+type RowKey = (Option<Arc<str>>, bool);
 
 #[derive(Debug, Default)]
 struct State {
-    users: HashMap<Arc<str>, UserRows>,
+    users: HashMap<Arc<str>, HashMap<RowKey, Totals>>,
     rows: usize,
     /// Dollars for a read of the store, and for a byte.
     prices: (f64, f64),
 }
 
-#[derive(Debug, Default)]
-struct UserRows {
-    has_label: bool,
-    tables: HashMap<Option<Arc<str>>, Totals>,
-}
-
 impl Ledger {
-    pub fn new(metrics: Arc<Metrics>) -> Arc<Self> {
-        Arc::new(Self { metrics, state: Mutex::default() })
-    }
-
     /// Sets the store's prices, in dollars.
     pub fn set_prices(&self, per_request: f64, per_byte: f64) {
         self.lock().prices = (per_request, per_byte);
     }
 
-    fn add(&self, user: &Arc<str>, table: Option<&Arc<str>>, totals: Totals) {
+    fn add(&self, user: &Arc<str>, key: RowKey, totals: Totals) {
         let State { users, rows, .. } = &mut *self.lock();
-        let count = users.len();
-        let user = if count < MAX_USERS || users.contains_key(user) { Arc::clone(user) } else { OTHER_USERS.into() };
-        let own = users.entry(user).or_insert_with(|| UserRows { has_label: count < MAX_LABELLED_USERS, ..UserRows::default() });
-        let table = Some(table.cloned()).filter(|table| *rows < MAX_ROWS || own.tables.contains_key(table)).flatten();
-        *own.tables.entry(table).or_insert_with(|| {
+        let user = if users.len() < MAX_USERS || users.contains_key(user) { Arc::clone(user) } else { OTHER_USERS.into() };
+        let own = users.entry(user).or_default();
+        let key = if *rows < MAX_ROWS || own.contains_key(&key) { key } else { (None, key.1) };
+        *own.entry(key).or_insert_with(|| {
             *rows += 1;
             Totals::default()
         }) += totals;
     }
 
-    pub fn rows(&self) -> Vec<UsageRow> {
+    /// Each row has a flag: whether it counts requests that read a granted view.
+    pub fn rows(&self) -> Vec<(UsageRow, bool)> {
         let state = self.lock();
         let (per_request, per_byte) = state.prices;
-        let rows = state.users.iter().flat_map(|(user, own)| own.tables.iter().map(move |row| (user, row)));
-        rows.map(|(user, (url, totals))| {
+        let rows = state.users.iter().flat_map(|(user, own)| own.iter().map(move |row| (user, row)));
+        rows.map(|(user, ((url, is_concealed), totals))| {
             let store_cost = totals.store_requests as f64 * per_request + totals.store_bytes as f64 * per_byte;
-            UsageRow { user: user.to_string(), url: url.as_deref().map(str::to_owned), totals: Totals { store_cost, ..*totals } }
+            let url = url.as_deref().map(str::to_owned);
+            (UsageRow { user: user.to_string(), url, totals: Totals { store_cost, ..*totals } }, *is_concealed)
         })
         .collect()
     }
 
-    /// Brings the metrics by user up to date.
-    pub fn publish(&self) {
-        let state = self.lock();
-        let mut labelled: HashMap<&str, Totals> = HashMap::new();
-        for (user, own) in &state.users {
-            let sum = labelled.entry(if own.has_label { user } else { OTHER_USERS }).or_default();
-            own.tables.values().for_each(|totals| *sum += *totals);
-        }
-        for (user, totals) in labelled {
-            for (counters, value) in [
-                (&self.metrics.user_statements, totals.statements),
-                (&self.metrics.user_cpu_us, totals.cpu_us),
-                (&self.metrics.user_sent_bytes, totals.sent_bytes),
-                (&self.metrics.user_store_bytes, totals.store_bytes),
-            ] {
-                let counter = counters.with_label_values(&[user]);
-                counter.inc_by(value.saturating_sub(counter.get()));
-            }
-        }
-    }
-
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -106,12 +73,13 @@ impl Ledger {
 #[derive(Debug)]
 pub(super) struct Bill {
     pub(super) share: Share,
-    caller: Caller,
     ledger: Arc<Ledger>,
     /// Another node asks for its user. That node counts the statement or scan, and the bytes that the user gets.
     is_forwarded: bool,
     /// The tables that the other node reads. Its requests name only objects.
     tables: Vec<Arc<str>>,
+    /// The other node's request reads a granted view.
+    pub(super) is_concealed: bool,
 }
 
 impl Bill {
@@ -120,15 +88,15 @@ impl Bill {
         let forwarded =
             forwarded.filter(|text| caller.kind() != CallerKind::Client && text.len() <= MAX_HEADER_BYTES).and_then(parse_header);
         let is_forwarded = forwarded.is_some() || caller.is_server();
-        let (share, tables) = forwarded.unwrap_or_else(|| (caller.share(), Vec::new()));
-        Self { share, caller: caller.clone(), ledger: Arc::clone(ledger), is_forwarded, tables }
+        let (share, tables, is_concealed) = forwarded.unwrap_or_else(|| (caller.share(), Vec::new(), false));
+        Self { share, ledger: Arc::clone(ledger), is_forwarded, tables, is_concealed }
     }
 
     /// The value of [`flightcache_proto::route::USER_HEADER`], for a request that reads these tables. It has as many as fit.
-    pub(super) fn header(&self, tables: &[Arc<str>]) -> String {
+    pub(super) fn header(&self, tables: &[Arc<str>], is_concealed: bool) -> String {
         let Share { user, weight, memory_bytes, .. } = &self.share;
         let encoded = |text: &str| utf8_percent_encode(text, CONTROLS_AND_SEPARATORS).to_string();
-        let mut header = format!("{} {weight} {} ", encoded(user), memory_bytes.unwrap_or(0));
+        let mut header = format!("{} {weight} {} {is_concealed} ", encoded(user), memory_bytes.unwrap_or(0));
         for table in tables.iter().map(|table| encoded(table) + ",") {
             if header.len() + table.len() < MAX_HEADER_BYTES {
                 header += &table;
@@ -145,16 +113,12 @@ impl Bill {
     }
 
     /// Adds a request's figures to the ledger, divided between its tables.
-    pub(super) fn settle(&self, mut tables: Vec<Arc<str>>, mut totals: Totals) {
+    pub(super) fn settle(&self, mut tables: Vec<Arc<str>>, is_concealed: bool, mut totals: Totals) {
         if self.is_forwarded {
             totals = Totals { statements: 0, reads: 0, sent_bytes: 0, ..totals };
         }
         if totals == Totals::default() {
             return;
-        }
-        // Figures that depend on a table behind a view must not show in the row of a table that the caller sees.
-        if tables.iter().any(|url| !self.caller.may_read_table(url)) {
-            tables.retain(|url| !self.caller.may_read_table(url));
         }
         tables.sort_unstable();
         let count = tables.len().max(1) as u64;
@@ -171,20 +135,21 @@ impl Bill {
                 chunks_cached: part(totals.chunks_cached),
                 ..Totals::default()
             };
-            self.ledger.add(&self.share.user, tables.get(at as usize), part);
+            self.ledger.add(&self.share.user, (tables.get(at as usize).cloned(), is_concealed), part);
         }
     }
 }
 
 /// Later releases may append fields.
-fn parse_header(text: &str) -> Option<(Share, Vec<Arc<str>>)> {
+fn parse_header(text: &str) -> Option<(Share, Vec<Arc<str>>, bool)> {
     let mut fields = text.split(' ');
     let user = percent_decode_str(fields.next()?).decode_utf8().ok()?;
     let weight = fields.next()?.parse().ok().filter(|weight| Weight::RANGE.contains(weight))?;
     let memory_bytes: usize = fields.next()?.parse().ok()?;
+    let is_concealed = fields.next()?.parse().ok()?;
     let tables = fields.next()?.split(',').filter(|table| *table != "-");
     let tables = tables.map(|table| percent_decode_str(table).decode_utf8_lossy().into()).collect();
-    Some((Share::new(user, weight, Some(memory_bytes).filter(|&bytes| bytes > 0)), tables))
+    Some((Share::new(user, weight, Some(memory_bytes).filter(|&bytes| bytes > 0)), tables, is_concealed))
 }
 
 #[cfg(test)]
@@ -192,39 +157,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_and_labels_are_bounded_and_nothing_is_lost() {
-        let ledger = Ledger::new(Arc::new(Metrics::new().unwrap()));
+    fn rows_are_bounded_and_nothing_is_lost() {
+        let ledger = Arc::new(Ledger::default());
         for at in 0..60_000 {
             let table: Arc<str> = format!("s3://lake/{at}").into();
-            ledger.add(&format!("user {}", at % 3_000).into(), Some(&table), Totals { statements: 1, ..Totals::default() });
+            ledger.add(
+                &format!("user {}", at % 3_000).into(),
+                (Some(table), false),
+                Totals { statements: 1, ..Totals::default() },
+            );
         }
         let rows = ledger.rows();
         assert!(rows.len() <= MAX_ROWS + MAX_USERS + 1);
-        assert_eq!(rows.iter().map(|row| row.totals.statements).sum::<u64>(), 60_000);
-        ledger.publish();
-        let metrics = ledger.metrics.render().unwrap();
-        let counts =
-            metrics.lines().filter_map(|line| line.strip_prefix("flightcache_user_statements_total{")?.split(' ').next_back());
-        let counts: Vec<u64> = counts.map(|count| count.parse().unwrap()).collect();
-        assert_eq!((counts.len(), counts.iter().sum()), (MAX_LABELLED_USERS + 1, 60_000));
+        assert_eq!(rows.iter().map(|(row, _)| row.totals.statements).sum::<u64>(), 60_000);
     }
 
     #[test]
     fn forwarded_objects_count_for_their_tables() {
-        let ledger = Ledger::new(Arc::new(Metrics::new().unwrap()));
-        let header = Bill::new(&ledger, &Caller::nobody(), None).header(&["s3://lake/a".into(), "s3://lake/a, b".into()]);
+        let ledger = Arc::new(Ledger::default());
+        let header = Bill::new(&ledger, &Caller::nobody(), None).header(&["s3://lake/a".into(), "s3://lake/a, b".into()], true);
         let bill = Bill::new(&ledger, &Caller::everybody(), Some(&header));
         let tables = ["s3://lake/a/1.parquet", "s3://lake/a, b/x=1/1.parquet"].map(|object| bill.table_of(object));
-        assert_eq!(tables, ["s3://lake/a", "s3://lake/a, b"]);
+        assert_eq!((tables, bill.is_concealed), (["s3://lake/a", "s3://lake/a, b"], true));
     }
 
     #[test]
     fn only_nodes_may_name_another_user() {
-        let ledger = Ledger::new(Arc::new(Metrics::new().unwrap()));
+        let ledger = Arc::new(Ledger::default());
         let bill = Bill { share: Share::new("jwt:Zoë Ito", 0.5, Some(7)), ..Bill::new(&ledger, &Caller::nobody(), None) };
         let server = Caller::new(CallerKind::Server, "server:a".to_owned(), "", Vec::new(), ());
-        let Share { user, weight, memory_bytes, .. } = Bill::new(&ledger, &server, Some(&bill.header(&[]))).share;
+        let Share { user, weight, memory_bytes, .. } = Bill::new(&ledger, &server, Some(&bill.header(&[], false))).share;
         assert_eq!((&*user, weight, memory_bytes), ("jwt:Zoë Ito", 0.5, Some(7)));
-        assert_eq!(&*Bill::new(&ledger, &Caller::nobody(), Some(&bill.header(&[]))).share.user, "nobody");
+        assert_eq!(&*Bill::new(&ledger, &Caller::nobody(), Some(&bill.header(&[], false))).share.user, "nobody");
     }
 }

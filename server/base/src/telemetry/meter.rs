@@ -202,7 +202,7 @@ impl ScanMeter {
 
     /// Tells another node whom to charge.
     pub fn user_header(&self) -> Option<String> {
-        exempt(|| Some(self.bill()?.header(&self.charges().tables)))
+        exempt(|| Some(self.bill()?.header(&self.charges().tables, self.is_concealed())))
     }
 
     /// For the scheduler.
@@ -250,6 +250,8 @@ impl ScanMeter {
     /// Whether its figures would tell its caller of hidden rows.
     pub fn is_concealed(&self) -> bool {
         self.is_concealed.load(Ordering::Relaxed)
+            || self.whole.as_deref().is_some_and(Self::is_concealed)
+            || self.bill.get().is_some_and(|bill| bill.is_concealed)
     }
 
     /// The figures that the caller may see.
@@ -354,7 +356,7 @@ impl Drop for ScanMeter {
             chunks_cached: all.chunks_cached.saturating_sub(added.chunks_cached),
             ..Totals::default()
         };
-        exempt(|| bill.settle(tables, totals));
+        exempt(|| bill.settle(tables, self.is_concealed(), totals));
     }
 }
 

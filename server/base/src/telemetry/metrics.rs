@@ -87,10 +87,6 @@ metrics! {
         spans_dropped: "flightcache_spans_dropped_total", "Spans that the OpenTelemetry collector did not take, or not as fast as they came";
     }
     labelled {
-        user_statements["user"]: "flightcache_user_statements_total", "SQL statements that have ended, by user. Users after the first 50 are (others)";
-        user_cpu_us["user"]: "flightcache_user_cpu_microseconds_total", "Processor time of statements and scans that have ended, by user";
-        user_sent_bytes["user"]: "flightcache_user_sent_bytes_total", "Bytes sent to clients, by user";
-        user_store_bytes["user"]: "flightcache_user_store_bytes_total", "Bytes read from object stores, by user";
         disk_errors["operation"]: "flightcache_disk_errors_total", "What went wrong with disks: reads and writes that failed, records that were damaged";
         disk_skipped["reason"]: "flightcache_disk_skipped_total", "Chunks on disk that were read elsewhere: the disk is slower than the store, or did not answer";
         peer_pulls["ask", "status"]: "flightcache_peer_pulls_total", "Row groups and footers asked of other servers, by what was asked and how it ended";

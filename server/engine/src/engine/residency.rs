@@ -76,7 +76,7 @@ impl Engine {
     }
 
     fn known_tables(&self, caller: &Caller) -> KnownTables {
-        let read = self.ledger.rows().into_iter().filter_map(|row| row.url).filter(|url| caller.may_read_table(url));
+        let read = self.ledger.rows().into_iter().filter_map(|(row, _)| row.url).filter(|url| caller.may_read_table(url));
         KnownTables { named: self.table_names_by_url(caller).into_keys().collect(), read: read.collect() }
     }
 

@@ -141,7 +141,6 @@ impl Engine {
         }
         self.cluster().publish_gauges(metrics);
         self.publish_scratch_gauges();
-        self.ledger.publish();
         let counters = [
             (&metrics.chunk_hits, chunks.hits),
             (&metrics.chunk_misses, chunks.misses),

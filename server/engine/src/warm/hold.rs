@@ -175,6 +175,7 @@ impl Holder {
             is_same && self.warmer.cluster().slot_map().epoch() == epoch
         };
         let meter = self.warmer.meter();
+        meter.reads(&listing.location);
         let loader = Loader {
             warmer: &self.warmer,
             throttle: &self.throttle,

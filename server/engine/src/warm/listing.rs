@@ -90,7 +90,15 @@ impl Warmer {
             return Err(Error::invalid(format!("{:?} is a view: write a warm rule for each table that it reads", view.name)));
         }
         let since = Instant::now();
-        let location = self.catalog.tables().expire(&rule.table, caller).await?;
+        let location = self.catalog.tables().expire(&rule.table, caller).await.map_err(|error| {
+            let is_name = !rule.table.contains("://") && error.message.contains("is not a URL");
+            if is_name {
+                Error { message: format!("no table {:?}: write its bare name or its URL", rule.table), ..error }
+            } else {
+                error
+            }
+        })?;
+        meter.reads(&location);
         let scan = ScanRequest { columns: rule.columns.clone(), filter: rule.filter.clone(), ..ScanRequest::new(&rule.table) };
         let mut planning = (&self.catalog, &Ticket::Scan(scan), caller, meter);
         let planned = restart_on_change(

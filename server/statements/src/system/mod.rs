@@ -2,7 +2,8 @@
 //!
 //! 1. The asked node collects each node's ledger, resident tables and statements. Nodes tell each other everything.
 //! 2. It keeps what the caller may see, and adds that up. A caller sees their own rows, or all if they may manage. The rows of tables that they
-//!    may not read are left out; for a manager they lose their table instead, so that each user's totals are whole.
+//!    may not read are left out; for a manager they lose their table instead, so that each user's totals are whole. Only managers
+//!    see what requests on granted views have used.
 
 mod tables;
 
@@ -70,8 +71,11 @@ impl SystemView {
             name: None,
             totals: Totals { resident_bytes: table.bytes, ..Totals::default() },
         });
+        let (concealed_rows, rows): (Vec<_>, Vec<_>) =
+            self.engine.ledger().rows().into_iter().partition(|(_, is_concealed)| *is_concealed);
         Ok(Usage {
-            rows: self.engine.ledger().rows(),
+            rows: rows.into_iter().map(|(row, _)| row).collect(),
+            concealed_rows: concealed_rows.into_iter().map(|(row, _)| row).collect(),
             tables: tables.collect(),
             statements: self.running.list(self.engine.cluster().node_id(), false, |_| true),
             missing_nodes: Vec::new(),
@@ -92,7 +96,7 @@ impl SystemView {
         Ok(usage)
     }
 
-    fn visible(&self, Usage { rows: all, tables: resident, mut statements, missing_nodes }: Usage) -> Usage {
+    fn visible(&self, Usage { rows: all, concealed_rows, tables: resident, mut statements, missing_nodes }: Usage) -> Usage {
         let caller = &self.caller;
         let user = caller.user();
         let mut tables: BTreeMap<String, Totals> = BTreeMap::new();
@@ -101,7 +105,7 @@ impl SystemView {
         }
         let mut chunks_of_all: BTreeMap<String, u64> = BTreeMap::new();
         let mut rows: BTreeMap<(String, Option<String>), Totals> = BTreeMap::new();
-        for row in all {
+        for row in all.into_iter().chain(concealed_rows.into_iter().filter(|_| caller.may_manage())) {
             let url = row.url.clone().filter(|url| caller.may_read_table(url));
             if let Some(url) = &url {
                 *chunks_of_all.entry(url.clone()).or_default() += row.totals.chunks;
@@ -126,6 +130,6 @@ impl SystemView {
         tables.sort_by_key(|table| std::cmp::Reverse(table.totals.cpu_us));
         statements.retain(|running| caller.may_manage() || running.user == user);
         statements.sort_by_key(|running| std::cmp::Reverse(running.statement.running_ms));
-        Usage { rows, tables, statements, missing_nodes }
+        Usage { rows, concealed_rows: Vec::new(), tables, statements, missing_nodes }
     }
 }

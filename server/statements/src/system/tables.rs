@@ -12,6 +12,7 @@ use datafusion::logical_expr::{Expr, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use flightcache_datafusion::to_datafusion;
 use flightcache_proto::action::{Totals, Usage};
+use flightcache_proto::{Error, ErrorKind};
 
 use super::SystemView;
 
@@ -119,6 +120,10 @@ impl TableProvider for SystemTable {
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let usage = self.view.usage().await.map_err(to_datafusion)?;
+        if let Some(node) = usage.missing_nodes.first() {
+            let message = format!("node {node} did not respond, so rows would be missing: `flightcache stats` shows the rest");
+            return Err(to_datafusion(Error::new(ErrorKind::Unavailable, message)));
+        }
         MemTable::try_new(self.schema(), vec![vec![batch((self.columns)(&usage))?]])?
             .scan(state, projection, filters, limit)
             .await
