@@ -161,14 +161,15 @@ async fn a_body_times_out_only_when_it_stops_flowing() {
 #[tokio::test(start_paused = true)]
 async fn a_read_that_waits_for_a_store_that_is_down_frees_its_permit() {
     let (transport, _) = transport(Behaviour::Hangs);
-    let permits = Arc::new(tokio::sync::Semaphore::new(1));
+    let permits = flightcache_base::fair_queue::FairQueue::new(1, 0);
+    let meter = flightcache_base::telemetry::meter::ScanMeter::default();
     let progress = Progress::default();
-    let _guard = progress.hold(Arc::clone(&permits).try_acquire_owned().ok());
+    let _guard = progress.hold(permits.acquire(meter.as_ref(), None).await);
     let mut request = request();
     request.extensions_mut().insert(progress);
     tokio::select! {
         _ = transport.send(request) => panic!("the permit was held to the end"),
-        _ = permits.acquire() => {}
+        _ = permits.acquire(meter.as_ref(), None) => {}
     }
 }
 

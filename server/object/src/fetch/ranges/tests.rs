@@ -61,16 +61,17 @@ async fn a_failed_request_fails_those_who_need_it_and_gives_its_place_back() {
             ("nothing", Ok(Vec::new())),
         ];
         assert_eq!(read, BTreeMap::from(expected), "{object:?}");
-        assert_eq!(limits.requests.available_permits(), 1);
+        assert_eq!(limits.requests.held(), 0);
     }
 }
 
-#[test]
-fn reads_are_split_while_few_are_under_way() {
+#[tokio::test]
+async fn reads_are_split_while_few_are_under_way() {
     let limits = limits(64);
     let range = 0..MAX_BUSY_REQUEST_BYTES;
     assert_eq!(coalesce(from_ref(&range), limits.max_request_bytes()).len(), 8);
-    let _busy = limits.requests.try_acquire_many(BUSY_REQUESTS as u32).unwrap();
+    let meter = ScanMeter::default();
+    let _busy = futures::future::join_all((0..BUSY_REQUESTS).map(|_| limits.requests.acquire(meter.as_ref(), None))).await;
     assert_eq!(coalesce(from_ref(&range), limits.max_request_bytes()).len(), 1);
 }
 
