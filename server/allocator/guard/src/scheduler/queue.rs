@@ -167,7 +167,8 @@ impl Queue {
             let now = now();
             let waiting = self.users.iter().enumerate().filter(|(_, user)| user.tickets > 0);
             let waiting = waiting.filter_map(|(at, user)| Some((at, user.next_lane()?)));
-            let next = waiting.min_by(|(a, _), (b, _)| self.users[*a].time.total_cmp(&self.users[*b].time));
+            let next = waiting
+                .min_by(|(a, _), (b, _)| self.time_of(&self.users[*a], now).total_cmp(&self.time_of(&self.users[*b], now)));
             let Some((at, lane)) = next.filter(|&(at, lane)| self.make_room(&self.users[at], lane, now)) else { break };
             let user = &mut self.users[at];
             let Some((ticket, waker)) = user.lanes[lane].waiting.pop_front() else { break };
@@ -182,6 +183,12 @@ impl Queue {
             wakers.extend(waker);
         }
         wakers
+    }
+
+    /// A user's virtual time, with what their holders have not paid yet. Otherwise a user whose work never returns would stay first.
+    fn time_of(&self, user: &User, now: Instant) -> f64 {
+        let own = self.holders.iter().filter(|(holder, _)| holder.user == user.key && holder.has_begun.load(Relaxed));
+        user.time + own.map(|(_, since)| now.duration_since(*since).min(MAX_HOLD)).sum::<Duration>().as_secs_f64() / user.weight
     }
 
     /// Whether the first work of a user's lane may start. Marks the holders that it outranks.

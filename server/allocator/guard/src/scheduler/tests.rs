@@ -109,6 +109,7 @@ fn holders_that_never_return_delay_others_for_a_bounded_time() {
     let mut machine = Machine::new();
     machine.start("etl", 1.0, 3);
     assert_eq!(machine.holders(), 2);
+    machine.now += Duration::from_millis(25);
     machine.start("bi", 1.0, 1);
     assert!(machine.has_last_begun());
     machine.now += Duration::from_secs(1);
