@@ -325,7 +325,8 @@ def test_pins_on_disk_outlast_a_scan_and_a_restart(store, config, serve, tmp_pat
     data_reads(store)
     written = metric(server, "disk_written_bytes_total")
     scan_cold(store, server, 160 * MIB)
-    assert metric(server, "disk_written_bytes_total") > written + 128 * MIB
+    # A disk that falls behind skips chunks. It must have taken more than its capacity.
+    until(lambda: metric(server, "disk_written_bytes_total") > written + 64 * MIB, "the scan has filled the disk")
     assert server.scan(URL).num_rows == 20 * MIB // 16
     server.stop()
     server = serve(*flags)
