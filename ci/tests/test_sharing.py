@@ -137,6 +137,8 @@ def test_a_role_limits_memory_and_what_can_spill_does(team):
     assert "your role" in Member(team, "small").error(large)
     groups = "SELECT sum(n) AS n FROM (SELECT length(max(repeat('x', 1000) || id)) AS n FROM orders GROUP BY id) g"
     assert Member(team, "small").sql(groups) == [{"n": sum(1000 + len(str(row)) for row in range(ROWS))}]
+    spills = {user: re.search(r"spill_count=[1-9]", str(Member(team, user).sql(f"EXPLAIN ANALYZE {groups}"))) for user in ("small", "bi")}
+    assert spills["small"] and not spills["bi"]
 
 
 def test_audit_lines_have_a_duration(team):
