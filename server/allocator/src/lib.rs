@@ -5,8 +5,12 @@
 //!
 //! Every response allocates and frees buffers of a MiB. glibc returns each to the system and faults it in again; jemalloc reuses them.
 
+mod huge_pages;
+
 use flightcache_guard::{Accounted, SetHook};
 use tikv_jemallocator::Jemalloc;
+
+use self::huge_pages::HugePages;
 
 #[cfg(all(has_alloc_error_hook, not(doc)))]
 extern crate flightcache_alloc_error_hook;
@@ -17,15 +21,16 @@ const SET_HOOK: Option<SetHook> = Some(flightcache_alloc_error_hook::set);
 const SET_HOOK: Option<SetHook> = None;
 
 #[global_allocator]
-static ALLOCATOR: Accounted<Jemalloc> = Accounted::new(Jemalloc, SET_HOOK);
+static ALLOCATOR: Accounted<HugePages<Jemalloc>> = Accounted::new(HugePages(Jemalloc), SET_HOOK);
 
 /// Keeps the resident set close to the memory that the cache accounts for. `_RJEM_MALLOC_CONF` overrides single settings at run time.
 ///
 /// - `background_thread`, `dirty_decay_ms`, `muzzy_decay_ms`: a dedicated thread returns free memory to the system within a second.
 /// - `tcache_max`: threads cache only small freed blocks.
 /// - `cache_oblivious`: large blocks get no extra page.
+/// - `oversize_threshold`: see `huge_pages.rs`.
 const SETTINGS: &std::ffi::CStr =
-    c"background_thread:true,dirty_decay_ms:1000,muzzy_decay_ms:0,tcache_max:4096,cache_oblivious:false";
+    c"background_thread:true,dirty_decay_ms:1000,muzzy_decay_ms:0,tcache_max:4096,cache_oblivious:false,oversize_threshold:2097152";
 
 /// Replaces jemalloc's weak `const char *malloc_conf`, which it reads before the first allocation. `tikv-jemalloc-sys` adds the prefix.
 // SAFETY: a reference to a byte has the layout of a C pointer, the string ends with NUL, and jemalloc only reads it.
