@@ -92,6 +92,12 @@ class Statements(Expressions):
             scope = dataclasses.replace(scope, values=(*windows, *(value for value in scope.values if value.type not in types[:2])))
             if self.chance(0.2):
                 rest = node("clause", " QUALIFY {} {} {}", windows[0], self.fill("", ["{compare}"], scope), self.constant(types[0]))
+            elif self.chance(0.2):
+                # The first rows of each partition, which have an operator of their own.
+                scope = source.scope
+                over = node("", "PARTITION BY {} ORDER BY {}", self.key(scope.local()), self.ordering([self.key(scope.local())]))
+                rank, bound = self.fill("", ["{rank|dense_rank}()"], scope), self.fill("", ["{= 1|<= 2}"], scope)
+                rest = node("clause", " QUALIFY {} OVER ({}) {}", rank, over, bound)
         template = "SELECT DISTINCT {} FROM {}{}{}" if form == "distinct" else "SELECT {} FROM {}{}{}"
         return node(query_type(types), template, self.items(types, scope), source.tree, where, rest), scope if form == "plain" else None
 

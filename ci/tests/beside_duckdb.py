@@ -55,11 +55,11 @@ class Pair:
 
 
 @contextlib.contextmanager
-def pair(directory, tables, nodes=1):
-    """Serves each of `tables`, a dict of Arrow tables or of columns, under its name: a few files, with row groups of two rows."""
+def pair(directory, tables, nodes=1, flags=(), row_group_rows=2):
+    """Serves each of `tables`, a dict of Arrow tables or of columns, under its name: a few files, with small row groups."""
     duck = duckdb.connect()
     duck.execute("SET default_null_order = 'nulls_last_on_asc_first_on_desc'; SET TimeZone = 'UTC'")
-    with cluster(conftest, nodes, "--source", f"file://{directory}/", env={}) as servers:
+    with cluster(conftest, nodes, "--source", f"file://{directory}/", *flags, env={}) as servers:
         both = Pair(servers, duck)
         with both.connection:
             for name, columns in tables.items():
@@ -67,7 +67,7 @@ def pair(directory, tables, nodes=1):
                 (directory / name).mkdir()
                 step = max(4, -(-len(rows) // FILES))
                 for start in range(0, max(1, len(rows)), step):
-                    pq.write_table(rows.slice(start, step), directory / name / f"{start:08}.parquet", row_group_size=2)
+                    pq.write_table(rows.slice(start, step), directory / name / f"{start:08}.parquet", row_group_size=row_group_rows)
                 both.table(f"CREATE EXTERNAL TABLE {name} STORED AS PARQUET LOCATION 'file://{directory}/{name}/'")
                 # From memory: DuckDB's own pruning of Parquet overlooks NaN.
                 duck.from_arrow(rows).create(name)

@@ -3,20 +3,27 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
 use arrow_flight::sql::{CommandStatementQuery, ProstMessageExt as _};
-use arrow_flight::{FlightDescriptor, FlightInfo, Ticket};
-use flightcache_proto::accept::{ACCEPT_HEADER, EXACT_TYPES};
+use arrow_flight::{FlightDescriptor, FlightInfo};
+use bytes::Bytes;
+use flightcache_proto::accept::{ACCEPT_HEADER, EXACT_TYPES, PARTITIONS};
 use flightcache_proto::{Error, ErrorKind, Result, ScanStats};
-use futures::{Stream, StreamExt as _, TryFutureExt as _};
+use futures::future::try_join_all;
+use futures::stream::{BoxStream, select_all};
+use futures::{StreamExt as _, TryFutureExt as _};
 use prost::Message as _;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
 use crate::client::Client;
-use crate::connection::flight;
-use crate::planned::schema_of;
-use crate::receive::{self, Payload, Transfer};
+use crate::connection::{Connection, flight};
+use crate::planned::{schema_of, shares};
+use crate::receive::{self, AnswerStream, Payload, Transfer};
 use crate::retry::{from_status, retrying};
 use crate::scan::ScanStream;
+use crate::share::{ShareRequest, StatsByShare};
+
+type Batches = BoxStream<'static, Result<RecordBatch>>;
 
 /// The cookie of a session without settings. It tells the server that `SET` can work.
 const NEW_SESSION: &str = "flightcache_session=0";
@@ -63,20 +70,37 @@ impl Client {
 
     /// Runs a SQL statement on the server, over named tables and quoted URLs: `SELECT … FROM 's3://lake/trips/'`. The stream is
     /// empty for statements that answer nothing.
+    ///
+    /// In a cluster, a statement that only scans, filters and projects much of a table is read from all nodes at once.
     pub async fn sql(&self, statement: impl Into<String>) -> Result<ScanStream> {
         let command = CommandStatementQuery { query: statement.into(), transaction_id: None }.as_any().encode_to_vec();
-        let info = retrying(|| plan(self, &command)).await?;
+        let mut info = retrying(|| plan(self, &command, &[EXACT_TYPES, PARTITIONS])).await?;
+        let stats = StatsByShare::default();
+        if info.endpoint.len() > 1 {
+            let schema = Arc::new(schema_of(&info)?);
+            match read_partitions(self, &info, &schema, &stats).await {
+                Ok(batches) => return Ok(ScanStream { schema, stats, batches, is_planned_stale: false }),
+                Err(error) if matches!(error.kind, ErrorKind::Cancelled | ErrorKind::ResourceExhausted) => return Err(error),
+                // An owner is out of reach, or the table has changed. Such a statement changes nothing, so it can be sent again.
+                Err(_) => {}
+            }
+            stats.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            info = retrying(|| plan(self, &command, &[EXACT_TYPES])).await?;
+        }
         let schema = Arc::new(schema_of(&info)?);
-        let stats: Arc<Mutex<Vec<ScanStats>>> = Arc::default();
-        let batches = read(self.clone(), info, Arc::clone(&stats)).boxed();
+        let ticket = info.endpoint.pop().and_then(|endpoint| endpoint.ticket);
+        let ticket = ticket.ok_or_else(|| Error::internal("the statement's flight has no ticket"))?.ticket;
+        let batches = read(self.clone(), self.routes.contact(), ticket, Arc::clone(&schema), Arc::clone(&stats));
         Ok(ScanStream { schema, stats, batches, is_planned_stale: false })
     }
 }
 
-async fn plan(client: &Client, command: &[u8]) -> Result<FlightInfo> {
+/// Without [`EXACT_TYPES`] among what is `accepted`, the server sends only the types that all drivers know.
+async fn plan(client: &Client, command: &[u8], accepted: &[&'static str]) -> Result<FlightInfo> {
     let mut request = tonic::Request::new(FlightDescriptor::new_cmd(command.to_vec()));
-    // Without it, the server sends only the types that all drivers know.
-    request.metadata_mut().insert(ACCEPT_HEADER, AsciiMetadataValue::from_static(EXACT_TYPES));
+    for form in accepted {
+        request.metadata_mut().append(ACCEPT_HEADER, AsciiMetadataValue::from_static(form));
+    }
     // The ticket then carries the session's settings.
     request.metadata_mut().insert("cookie", client.session.get());
     let server = client.routes.contact();
@@ -92,34 +116,62 @@ async fn plan(client: &Client, command: &[u8]) -> Result<FlightInfo> {
     })
 }
 
-/// Reads all endpoints in order. A statement may change something: it is not sent again.
-fn read(client: Client, info: FlightInfo, stats: Arc<Mutex<Vec<ScanStats>>>) -> impl Stream<Item = Result<RecordBatch>> + Send {
-    async_stream::try_stream! {
-        let schema = schema_of(&info)?;
-        for (index, endpoint) in info.endpoint.into_iter().enumerate() {
-            let Some(Ticket { ticket }) = endpoint.ticket else {
-                Err(Error::internal(format!("endpoint {index} has no ticket")))?;
-                return;
-            };
-            let server = client.routes.contact();
-            let turn = |error: &Error| client.routes.turn_from(&server, error);
-            let asked = receive::get(&server, &client.context, ticket, None, Transfer::Arrow);
-            let begun = client.routes.unless_lost(&server, asked).await;
-            let mut answer = begun.inspect_err(turn)?;
-            while let Some(frame) = client.routes.unless_lost(&server, answer.next()).await.inspect_err(turn)? {
-                if let Some(so_far) = frame.stats {
-                    let mut stats = stats.lock().unwrap_or_else(PoisonError::into_inner);
-                    stats.resize(index + 1, ScanStats::default());
-                    stats[index] = so_far;
+/// The batches of all partitions as they come. Returns once each owner has accepted its ticket.
+async fn read_partitions(client: &Client, info: &FlightInfo, schema: &SchemaRef, stats: &StatsByShare) -> Result<Batches> {
+    let start = |(index, share): (usize, ShareRequest)| async move {
+        let owner = match share.slot {
+            Some(slot) => client.routes.owners(slot).await?.connections.into_iter().next(),
+            None => None,
+        };
+        let owner = owner.filter(|owner| !owner.is_suspect());
+        let owner = owner.ok_or_else(|| Error::new(ErrorKind::Unavailable, "the owner of a partition cannot be reached"))?;
+        let answer = open(client, &owner, share.ticket).await?;
+        Ok::<_, Error>(batches(client.clone(), owner, answer, Arc::clone(schema), Arc::clone(stats), index))
+    };
+    let partitions = try_join_all(shares(client, info, false)?.into_iter().enumerate().map(start)).await?;
+    Ok(select_all(partitions).boxed())
+}
+
+/// Redeems a ticket when its first batch is asked for. A statement may change something: it is not sent again.
+fn read(client: Client, server: Connection, ticket: Bytes, schema: SchemaRef, stats: StatsByShare) -> Batches {
+    let opened = async move {
+        let answer = open(&client, &server, ticket).await?;
+        Ok(batches(client, server, answer, schema, stats, 0))
+    };
+    opened.try_flatten_stream().boxed()
+}
+
+async fn open(client: &Client, server: &Connection, ticket: Bytes) -> Result<AnswerStream> {
+    let asked = receive::get(server, &client.context, ticket, None, Transfer::Arrow);
+    client.routes.unless_lost(server, asked).await.inspect_err(|error| client.routes.turn_from(server, error))
+}
+
+/// The rows of the endpoint with this index.
+fn batches(
+    client: Client,
+    server: Connection,
+    mut answer: AnswerStream,
+    schema: SchemaRef,
+    stats: StatsByShare,
+    index: usize,
+) -> Batches {
+    let batches = async_stream::try_stream! {
+        let turn = |error: &Error| client.routes.turn_from(&server, error);
+        while let Some(frame) = client.routes.unless_lost(&server, answer.next()).await.inspect_err(turn)? {
+            if let Some(so_far) = frame.stats {
+                let mut stats = stats.lock().unwrap_or_else(PoisonError::into_inner);
+                let endpoints = stats.len().max(index + 1);
+                stats.resize(endpoints, ScanStats::default());
+                stats[index] = so_far;
+            }
+            match frame.payload {
+                Payload::Schema(now) if now.fields() != schema.fields() => {
+                    Err(Error::new(ErrorKind::Changed, "the statement's answer has another schema by now"))?;
                 }
-                match frame.payload {
-                    Payload::Schema(now) if now.fields() != schema.fields() => {
-                        Err(Error::new(ErrorKind::Changed, "the statement's answer has another schema by now"))?;
-                    }
-                    Payload::Batch(batch) => yield batch,
-                    Payload::Schema(_) | Payload::Nothing => {}
-                }
+                Payload::Batch(batch) => yield batch,
+                Payload::Schema(_) | Payload::Nothing => {}
             }
         }
-    }
+    };
+    batches.boxed()
 }

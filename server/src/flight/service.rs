@@ -9,7 +9,8 @@ use arrow_flight::{
     Action, ActionType, Criteria, Empty, FlightData, FlightDescriptor, FlightEndpoint, FlightInfo, HandshakeRequest,
     HandshakeResponse, Location, PollInfo, PutResult, Result as ActionResult, SchemaResult, Ticket as FlightTicket,
 };
-use flightcache_proto::{Error, Result, ScanRequest, Ticket, action};
+use bytes::Bytes;
+use flightcache_proto::{Error, Result, ScanRequest, Slot, SlotMap, Ticket, action};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
@@ -65,12 +66,12 @@ impl FlightcacheService {
         descriptor: FlightDescriptor,
         caller: &Caller,
         is_local: bool,
-        types: sql::Types,
+        accepted: sql::Accepted,
         bytes: Option<&RequestBytes>,
         meter: &Arc<ScanMeter>,
     ) -> Result<FlightInfo> {
         if sql::is_flight_sql(&descriptor.cmd) {
-            return sql::info(&self.sql, descriptor, types, caller, meter).await;
+            return sql::info(&self.sql, descriptor, accepted, caller, meter).await;
         }
         let started = Instant::now();
         let request = scan_of(&descriptor, bytes)?;
@@ -94,20 +95,7 @@ impl FlightcacheService {
             ..FlightInfo::default()
         };
         for (ticket, slot) in plan.shares(&map, SHARE_BYTES, MAX_SHARES) {
-            // Who is sent to an owner asks nobody else, so one that lacks a source is not named.
-            let owners = map.owners(slot).filter(|owner| !is_here && self.engine.cluster().has_own_sources(&owner.id));
-            let mut locations: Vec<_> = owners.filter_map(|owner| owner.uri.clone()).map(|uri| Location { uri }).collect();
-            // For clients behind a load balancer, which reach no owner. An empty list says the same, also to older clients.
-            if !locations.is_empty() {
-                locations.push(Location { uri: REUSE_CONNECTION.to_owned() });
-            }
-            let metadata = serde_json::json!({"slot": slot, "epoch": map.epoch()});
-            info.endpoint.push(FlightEndpoint {
-                ticket: Some(FlightTicket { ticket: ticket.encode().into() }),
-                location: locations,
-                expiration_time: None,
-                app_metadata: metadata.to_string().into(),
-            });
+            info.endpoint.push(endpoint(&self.engine, &map, ticket.encode().into(), slot, is_here));
         }
         let stats = meter.snapshot();
         if stats.stale {
@@ -173,6 +161,24 @@ impl FlightcacheService {
     }
 }
 
+/// An endpoint at the owners of a slot. It names none of them if `is_here`.
+pub(super) fn endpoint(engine: &Engine, map: &SlotMap, ticket: Bytes, slot: Slot, is_here: bool) -> FlightEndpoint {
+    // Who is sent to an owner asks nobody else, so one that lacks a source is not named.
+    let owners = map.owners(slot).filter(|owner| !is_here && engine.cluster().has_own_sources(&owner.id));
+    let mut locations: Vec<_> = owners.filter_map(|owner| owner.uri.clone()).map(|uri| Location { uri }).collect();
+    // For clients behind a load balancer, which reach no owner. An empty list says the same, also to older clients.
+    if !locations.is_empty() {
+        locations.push(Location { uri: REUSE_CONNECTION.to_owned() });
+    }
+    let metadata = serde_json::json!({"slot": slot, "epoch": map.epoch()});
+    FlightEndpoint {
+        ticket: Some(FlightTicket { ticket }),
+        location: locations,
+        expiration_time: None,
+        app_metadata: metadata.to_string().into(),
+    }
+}
+
 /// The scan a descriptor describes, counted among the request's `bytes`.
 fn scan_of(descriptor: &FlightDescriptor, bytes: Option<&RequestBytes>) -> Result<ScanRequest> {
     let scan = match DescriptorType::try_from(descriptor.r#type) {
@@ -221,15 +227,15 @@ impl FlightService for FlightcacheService {
     async fn get_flight_info(&self, request: Request<FlightDescriptor>) -> TonicResult<FlightInfo> {
         let is_local = request.extensions().get::<LocalClient>().is_some();
         let (caller, bytes, meter) = (caller(&request), counted(&request), meter(&request));
-        let types = sql::Types::asked_by(request.metadata());
+        let accepted = sql::Accepted::by(request.metadata());
         let info =
-            async { self.flight_info(request.into_inner(), &caller?, is_local, types, bytes.as_deref(), &meter).await }.await;
+            async { self.flight_info(request.into_inner(), &caller?, is_local, accepted, bytes.as_deref(), &meter).await }.await;
         self.count("get_flight_info", info).map(Response::new)
     }
 
     async fn get_schema(&self, request: Request<FlightDescriptor>) -> TonicResult<SchemaResult> {
         let (bytes, meter) = (counted(&request), meter(&request));
-        let types = sql::Types::asked_by(request.metadata());
+        let types = sql::Accepted::by(request.metadata()).types;
         let schema = async { self.schema(request.get_ref(), &caller(&request)?, types, bytes.as_deref(), &meter).await }.await;
         self.count("get_schema", schema).map(Response::new)
     }

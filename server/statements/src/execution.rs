@@ -16,6 +16,7 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_engine::guard;
 use flightcache_engine::reuse::Reuse;
 use flightcache_guard::{Guard, exempt, exempt_future};
+use flightcache_operators::own;
 use flightcache_piece::copied_bytes;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::StreamExt as _;
@@ -23,7 +24,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::answers::AnswerCollector;
-use super::compact_batches::own;
 use super::error::from_datafusion;
 use super::plan::PlannedStatement;
 use super::session::Sql;

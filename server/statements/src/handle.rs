@@ -7,8 +7,10 @@ use flightcache_proto::{Error, Result};
 use prost::Message as _;
 
 use super::parameters::Parameters;
+use super::partitions::Partition;
 
 const ID_BYTES: usize = 16;
+const PARTITION_ID_BYTES: usize = ID_BYTES + 1;
 
 /// A statement with its parameters. As bytes, a protobuf message, opaque to clients.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -24,6 +26,9 @@ pub struct Handle {
     /// Tells the answers of one flight from all others, so that they can be cancelled: 16 random bytes, or none.
     #[prost(bytes = "vec", tag = "4")]
     pub id: Vec<u8>,
+    /// In a ticket that stands for some of the rows. Its id then has one more byte, so a release without partitions refuses it.
+    #[prost(message, optional, boxed, tag = "5")]
+    pub partition: Option<Box<Partition>>,
     /// In a ticket: its flight has announced the types that drivers know, not the exact ones.
     #[prost(bool, tag = "15")]
     pub has_driver_types: bool,
@@ -38,9 +43,9 @@ impl Handle {
     /// Reads what [`prost::Message::encode_to_vec`] made.
     pub fn parse(bytes: &[u8]) -> Result<Self> {
         let handle = Self::decode(bytes).map_err(|e| Error::invalid(format!("the statement's handle cannot be read: {e}")))?;
-        match handle.id.len() {
-            0 | ID_BYTES => Ok(handle),
-            other => Err(Error::invalid(format!("the statement's handle has an id of {other} bytes"))),
+        match (handle.id.len(), &handle.partition) {
+            (0 | ID_BYTES, None) | (PARTITION_ID_BYTES, Some(_)) => Ok(handle),
+            (other, _) => Err(Error::invalid(format!("the statement's handle has an id of {other} bytes"))),
         }
     }
 
@@ -48,6 +53,18 @@ impl Handle {
     pub fn bind(self, parameters: Parameters) -> Result<Self> {
         parameters.values()?;
         Ok(Self { parameters: Some(parameters), ..self })
+    }
+
+    /// The id that all partitions of a flight share.
+    pub(super) fn flight_id(&self) -> &[u8] {
+        &self.id[..self.id.len().min(ID_BYTES)]
+    }
+
+    /// The handle of some of a flight's rows.
+    pub(super) fn of_partition(&self, partition: Partition) -> Self {
+        let mut id = self.id.clone();
+        id.resize(PARTITION_ID_BYTES, 0);
+        Self { id, partition: Some(Box::new(partition)), ..self.clone() }
     }
 
     pub(super) fn values(&self) -> Result<Option<ParamValues>> {

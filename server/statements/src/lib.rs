@@ -10,10 +10,10 @@
 //! Names may also be those of Iceberg REST and Glue catalogs (`external_catalogs.rs`). `information_schema.rs` lists all names, and `pg_catalog/` does so for `PostgreSQL`'s clients. Views are
 //! inlined (`views.rs`), behind a barrier if they are granted without their tables (`granted/`), and `SHOW` becomes a query (`show.rs`).
 //!
-//! In a cluster, statements that read much run on all nodes (`stages/`).
+//! In a cluster, statements that read much run on all nodes (`stages/`). Those that only scan can be read from all nodes (`partitions.rs`).
 //!
 //! What a statement may take is bounded: its text (`statement_limits.rs`), its time and all that it allocates (`supervisor.rs`), what operators keep, in memory and
-//! on disk (`memory/`, `compact_batches.rs`).
+//! on disk (`memory/`).
 //!
 //! Rows are written by `write/`. Names may be made and dropped (`table/names.rs`), which all servers are told of (`replicate_tables.rs`, `learn_tables.rs`). A request brings its statement and its caller's
 //! session: nothing is kept for a client ([`Handle`]) but, while an answer is read, how to cancel it (`statement_registry.rs`).
@@ -22,7 +22,6 @@ mod answers;
 mod bare_limit;
 mod caller_functions;
 mod catalog;
-mod compact_batches;
 mod error;
 mod execution;
 mod external_catalogs;
@@ -38,6 +37,7 @@ mod local;
 mod long_values;
 mod memory;
 mod parameters;
+mod partitions;
 mod pg_catalog;
 mod plan;
 mod plan_version;
@@ -73,6 +73,7 @@ pub use flightcache_table::{MAX_NAME_BYTES, name_in_schema};
 pub use external_catalogs::TableNames;
 pub use handle::Handle;
 pub use parameters::Parameters;
+pub use partitions::Partition;
 pub use plan_version::PLAN_VERSION;
 pub use run::StatementStream;
 pub use session::{PreparedStatement, Sql};

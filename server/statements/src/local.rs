@@ -40,15 +40,21 @@ pub(super) struct LocalCache {
     looked_up: Arc<Mutex<TableLookups>>,
     /// Any so many rows of a table answer the statement.
     limit: Option<u64>,
+    /// The text that names the snapshot to read, if the statement has one table and must not read its newest.
+    pinned: Option<Arc<str>>,
 }
 
 impl LocalCache {
     pub(super) fn new(engine: Arc<Engine>, caller: Caller, io: Handle, meter: Arc<ScanMeter>) -> Self {
-        Self { engine, caller, io, meter, looked_up: Arc::default(), limit: None }
+        Self { engine, caller, io, meter, looked_up: Arc::default(), limit: None, pinned: None }
     }
 
     pub(super) fn with_limit(self, limit: Option<u64>) -> Self {
         Self { limit, ..self }
+    }
+
+    pub(super) fn pinned_to(self, text: Option<String>) -> Self {
+        Self { pinned: text.map(Arc::from), ..self }
     }
 
     pub(super) fn has_limit(&self) -> bool {
@@ -128,7 +134,8 @@ impl LocalCache {
         if let Some(open) = self.looked_up().open(url) {
             return Ok(open);
         }
-        let open = self.at_io(self.engine.catalog().open_table(url, &self.caller, &self.meter)).await?;
+        let text = self.pinned.as_deref().unwrap_or(url);
+        let open = self.at_io(self.engine.catalog().open_table(text, &self.caller, &self.meter)).await?;
         Ok(self.looked_up().add_open(url, open))
     }
 

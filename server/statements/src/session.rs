@@ -46,7 +46,7 @@ pub struct Sql {
     pub(super) supervisor: Supervisor,
     pub(super) running: Arc<StatementRegistry>,
     pub(super) redeemed: RedeemedTickets,
-    config: SqlConfig,
+    pub(super) config: SqlConfig,
 }
 
 /// A statement that was looked at, and not run.
@@ -223,6 +223,7 @@ impl Sql {
             let recorded = self.tables.recorded_names();
             handle.tables.retain(|name, _| !recorded.contains(&name.to_lowercase()));
         }
+        handle.partition = None;
         let id = if to_run { Uuid::new_v4().into_bytes().to_vec() } else { Vec::new() };
         let listed = Handle { id: id.clone(), ..Handle::of(listed_text(&handle.sql)) };
         let asker = caller;
@@ -277,7 +278,7 @@ impl Sql {
     pub(super) fn names(&self, handle: &Handle, limit: Option<u64>, caller: &Caller, meter: &Arc<ScanMeter>) -> StatementSchema {
         let cache = LocalCache::new(Arc::clone(&self.engine), caller.clone(), self.io.clone(), Arc::clone(meter));
         StatementSchema::new(
-            cache.with_limit(limit),
+            cache.with_limit(limit).pinned_to(handle.partition.as_ref().and_then(|partition| partition.pinned.clone())),
             Arc::clone(&self.tables),
             self.external_catalogs(caller),
             self.system(caller),

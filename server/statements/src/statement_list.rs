@@ -1,5 +1,7 @@
 //! Listing and cancelling the statements that run, on all nodes of a cluster.
 
+use std::collections::BTreeSet;
+
 use flightcache_base::caller::Caller;
 use flightcache_proto::action::{self, PassedOn, StatementInfo, StatementUsage, StatementsRequest};
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -29,10 +31,16 @@ impl Sql {
         if begin.is_empty() {
             return Err(Error::invalid("name the statement that is to end"));
         }
-        let mut meant = all.into_iter().filter(|statement| statement.id.starts_with(&begin));
+        // The partitions of a flight are listed by each node that runs one.
+        let mut meant = all
+            .into_iter()
+            .map(|statement| statement.id)
+            .filter(|id| id.starts_with(&begin))
+            .collect::<BTreeSet<_>>()
+            .into_iter();
         match (meant.next(), meant.count()) {
-            (Some(statement), 0) => {
-                let (ended, _) = self.statements_everywhere(Some(statement.id), whose).await?;
+            (Some(id), 0) => {
+                let (ended, _) = self.statements_everywhere(Some(id), whose).await?;
                 let message = || format!("statement {begin:?} has just ended by itself, or its node does not answer");
                 if ended.is_empty() { Err(Error::new(ErrorKind::NotFound, message())) } else { Ok(ended) }
             }
@@ -86,6 +94,6 @@ impl Sql {
     /// Stops the answers that are being read of a handle, which have to be the caller's own unless he may manage. Returns whether there
     /// are any, here.
     pub fn cancel(&self, handle: &Handle, caller: &Caller) -> bool {
-        self.running.cancel(&handle.id, caller)
+        self.running.cancel(handle.flight_id(), caller)
     }
 }

@@ -59,7 +59,7 @@ impl StatementRegistry {
         meter: &Arc<ScanMeter>,
         began: Instant,
     ) -> RegisteredStatement {
-        let id = if handle.id.is_empty() { Uuid::new_v4().into_bytes().to_vec() } else { handle.id.clone() };
+        let id = if handle.id.is_empty() { Uuid::new_v4().into_bytes().to_vec() } else { handle.flight_id().to_vec() };
         let mut running = self.lock();
         let statement = running.entry(id.clone()).or_insert_with(|| RunningStatement {
             caller: caller.clone(),

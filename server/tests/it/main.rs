@@ -13,7 +13,6 @@ mod cluster;
 mod conjuncts;
 mod dashboards;
 mod deadlines;
-mod dense_merge;
 mod directories;
 mod disk;
 mod exchange;

@@ -6,8 +6,8 @@ use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use datafusion::common::Result;
 use datafusion::logical_expr::EmitTo;
-use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group_values};
-use datafusion::physical_plan::aggregates::order::GroupOrdering;
+use datafusion::physical_plan::aggregates::group_values::GroupValues;
+use flightcache_operators::group_values;
 
 use crate::accumulator::Foreign;
 use crate::groups::is_worth_grouping;
@@ -108,7 +108,7 @@ impl Merger {
 
 impl Merged {
     fn new(plan: &Plan) -> Result<Self> {
-        let keys = plan.has_keys().then(|| new_group_values(Arc::clone(&plan.key_schema), &GroupOrdering::None)).transpose()?;
+        let keys = plan.has_keys().then(|| group_values(Arc::clone(&plan.key_schema))).transpose()?;
         let accumulators = plan
             .aggregates
             .iter()

@@ -30,20 +30,23 @@ pub(crate) fn cached_scan(plan: &dyn ExecutionPlan) -> Option<(&FileScanConfig, 
 /// What a plan reads, if it is a scan of a cache.
 pub fn size(plan: &dyn ExecutionPlan) -> Option<ScanSize> {
     let (config, source) = cached_scan(plan)?;
-    let bytes = |file: &PartitionedFile| {
-        let object = file.extension::<Arc<TableObject>>()?;
-        Some(
-            row_groups_of(file, object)
-                .iter()
-                .filter_map(|&group| object.row_groups.get(group as usize))
-                .map(|(_, bytes)| bytes)
-                .sum::<u64>(),
-        )
-    };
-    let all: u64 = config.file_groups.iter().flat_map(FileGroup::iter).filter_map(bytes).sum();
+    let groups =
+        objects(plan)?.flat_map(|(object, groups)| groups.into_iter().filter_map(|group| object.row_groups.get(group as usize)));
+    let all: u64 = groups.map(|(_, bytes)| bytes).sum();
     let columns = source.rows_schema().table_schema().fields().len().max(1) as u64;
     let read = source.aggregate.as_ref().map_or(source.projection.file_indices.len(), |pushed| pushed.columns.len()) as u64;
     Some(ScanSize { bytes: all / columns * read, is_limited: config.limit.is_some() })
+}
+
+/// The objects that a plan reads, each with its row groups, if it is a scan of a cache. An object may come several times.
+pub fn objects(plan: &dyn ExecutionPlan) -> Option<impl Iterator<Item = (&TableObject, Vec<u32>)>> {
+    let files = cached_scan(plan)?.0.file_groups.iter().flat_map(FileGroup::iter);
+    Some(files.filter_map(|file| file.extension::<Arc<TableObject>>().map(|object| (&**object, row_groups_of(file, object)))))
+}
+
+/// The text that names the snapshot which a plan reads, if it is a scan of an Iceberg or Delta table.
+pub fn pinned(plan: &dyn ExecutionPlan) -> Option<&str> {
+    cached_scan(plan)?.1.table.pinned.as_deref()
 }
 
 /// The same scan in parts: of each row group, given its object's URL and its number, `part` says which one reads it. Each part has as many

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray as _, Int64Array, StringBuilder, StringViewArray};
+use arrow::array::{Array, ArrayRef, AsArray as _, Int64Array, StringArray, StringBuilder, StringViewArray};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Field, Int64Type};
 use datafusion::common::config::ConfigOptions;
@@ -101,15 +101,25 @@ pub(crate) fn position(array: &impl Array, row: usize) -> Option<usize> {
     array.is_valid(at).then_some(at)
 }
 
-pub(crate) struct Texts(StringViewArray);
+pub(crate) enum Texts {
+    Offsets(StringArray),
+    Views(StringViewArray),
+}
 
 impl Texts {
     pub(crate) fn new(array: &dyn Array) -> Result<Self> {
-        Ok(Self(cast(array, &DataType::Utf8View)?.as_string_view().clone()))
+        Ok(match array.as_string_opt() {
+            Some(texts) => Self::Offsets(texts.clone()),
+            None => Self::Views(cast(array, &DataType::Utf8View)?.as_string_view().clone()),
+        })
     }
 
+    #[inline]
     pub(crate) fn get(&self, row: usize) -> Option<&str> {
-        position(&self.0, row).map(|at| self.0.value(at))
+        match self {
+            Self::Offsets(texts) => position(texts, row).map(|at| texts.value(at)),
+            Self::Views(texts) => position(texts, row).map(|at| texts.value(at)),
+        }
     }
 }
 
@@ -133,11 +143,11 @@ impl<K: PartialEq + Copy, T> LastCompiled<K, T> {
         Self(None)
     }
 
-    pub(crate) fn get(&mut self, source: K, compile: impl FnOnce(K) -> Result<T>) -> Result<&T> {
-        let entry = match self.0.take() {
-            Some(entry) if entry.0 == source => entry,
-            _ => (source, compile(source)?),
-        };
-        Ok(&self.0.insert(entry).1)
+    pub(crate) fn get(&mut self, source: K, compile: impl FnOnce(K) -> Result<T>) -> Result<&mut T> {
+        self.0.take_if(|(last, _)| *last != source);
+        Ok(match &mut self.0 {
+            Some((_, compiled)) => compiled,
+            none => &mut none.insert((source, compile(source)?)).1,
+        })
     }
 }

@@ -130,11 +130,15 @@ impl Search {
         })
     }
 
+    /// A row's pattern and options.
+    fn source(&self, row: usize) -> Option<(&str, &str)> {
+        self.patterns.get(row).zip(self.options.as_ref().map_or(Some(""), |options| options.get(row)))
+    }
+
     /// A row's text, expression and group. `None` if an argument is NULL.
     fn get<'a, 'c>(&'a self, row: usize, compiled: &'c mut Compiled<'a>) -> Result<Option<(&'a str, &'c Regex, usize)>> {
-        let options = self.options.as_ref().map_or(Some(""), |options| options.get(row));
         let group = self.groups.as_ref().map_or(Some(0), |groups| groups.get(row));
-        let (Some(text), Some(source), Some(group)) = (self.texts.get(row), self.patterns.get(row).zip(options), group) else {
+        let (Some(text), Some(source), Some(group)) = (self.texts.get(row), self.source(row), group) else {
             return Ok(None);
         };
         let regex = compiled.get(source, |(pattern, options)| {
@@ -155,9 +159,17 @@ fn is_match(arguments: &Arguments) -> Result<ArrayRef> {
 fn extract(arguments: &Arguments) -> Result<ArrayRef> {
     let search = Search::new(arguments)?;
     let mut compiled = Compiled::new();
+    let mut locations = LastCompiled::new();
     arguments.write(|row, extracted| {
         let Some((text, regex, group)) = search.get(row, &mut compiled)? else { return Ok(false) };
-        extracted.extend(regex.captures(text).and_then(|groups| groups.get(group)).map(|found| found.as_str()));
+        let found = if group == 0 {
+            regex.find(text).map(|found| found.as_str())
+        } else {
+            // They belong to one expression, and are allocated once for it.
+            let groups = locations.get(search.source(row), |_| Ok(regex.capture_locations()))?;
+            regex.captures_read(groups, text).and_then(|_| groups.get(group)).map(|(start, end)| &text[start..end])
+        };
+        extracted.extend(found);
         Ok(true)
     })
 }

@@ -7,12 +7,10 @@ use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use flightcache_piece::{check_row_limit, copied_bytes, copy, map_children};
-use flightcache_proto::accept::{ACCEPT_HEADER, EXACT_TYPES};
 use flightcache_proto::scan::MAX_ROW_BYTES;
 use flightcache_proto::{Error, Result};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use tonic::metadata::MetadataMap;
 
 use super::column_metadata::{Detail, TableName, describe};
 
@@ -24,11 +22,6 @@ pub(in super::super) enum Types {
 }
 
 impl Types {
-    pub(in super::super) fn asked_by(headers: &MetadataMap) -> Self {
-        let mut values = headers.get_all(ACCEPT_HEADER).iter().filter_map(|value| value.to_str().ok());
-        if values.any(|value| value.split(',').any(|form| form.trim() == EXACT_TYPES)) { Self::Exact } else { Self::OfDrivers }
-    }
-
     pub(super) fn schema(self, exact: &SchemaRef) -> SchemaRef {
         match self {
             Self::OfDrivers => Arc::new(driver_schema(exact, None)),

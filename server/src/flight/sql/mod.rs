@@ -19,8 +19,10 @@ use arrow_flight::sql::{Any, Command, ProstMessageExt as _, TicketStatementQuery
 use arrow_flight::{FlightDescriptor, FlightEndpoint, FlightInfo, SchemaResult, Ticket as FlightTicket};
 use bytes::Bytes;
 use flightcache_base::caller::{Session, SessionState};
+use flightcache_proto::accept::{ACCEPT_HEADER, EXACT_TYPES, PARTITIONS};
 use flightcache_proto::{Error, ErrorKind, Result};
 use prost::Message as _;
+use tonic::metadata::MetadataMap;
 
 pub(super) use actions::{ACTIONS, run};
 pub(super) use answer::{messages, open};
@@ -28,6 +30,7 @@ pub(super) use driver_types::Types;
 pub(super) use put::{put, put_without_writing};
 
 use super::encode::encapsulated_schema;
+use super::service::endpoint;
 use crate::access::Caller;
 use crate::sql::{Handle, PreparedStatement, Sql, canonical_time_zone};
 use crate::telemetry::meter::ScanMeter;
@@ -38,6 +41,21 @@ const TYPE_URL: &[u8] = b"type.googleapis.com/arrow.flight.protocol.sql.";
 const TYPE_URL_KEY: u8 = 0x0a;
 /// A flight repeats no longer command: its ticket holds the statement too, and clients limit the size of messages.
 const MAX_REPEATED_BYTES: usize = 1 << 20;
+
+/// What a request's header says that its client takes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Accepted {
+    pub(super) types: Types,
+    partitions: bool,
+}
+
+impl Accepted {
+    pub(super) fn by(headers: &MetadataMap) -> Self {
+        let values = || headers.get_all(ACCEPT_HEADER).iter().filter_map(|value| value.to_str().ok());
+        let has = |wanted: &str| values().flat_map(|value| value.split(',')).any(|form| form.trim() == wanted);
+        Self { types: if has(EXACT_TYPES) { Types::Exact } else { Types::OfDrivers }, partitions: has(PARTITIONS) }
+    }
+}
 
 /// The fields that follow the [`Handle`] in a ticket. Its statement runs in the session that it was planned in, whichever client redeems it.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -75,13 +93,33 @@ fn unsupported(command: &Command) -> Error {
 pub(super) async fn info(
     sql: &Arc<Sql>,
     descriptor: FlightDescriptor,
-    types: Types,
+    accepted: Accepted,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<FlightInfo> {
-    let (schema, ticket, is_write) = plan(sql, &descriptor.cmd, types, caller, meter).await?;
-    // Without a location: to be had where it was asked, or of any other server.
-    let endpoint = FlightEndpoint { ticket: Some(FlightTicket { ticket }), ..FlightEndpoint::default() };
+    let types = accepted.types;
+    let (schema, handle, is_write) = plan(sql, &descriptor.cmd, types, caller, meter).await?;
+    // A `SET` that came without a session may find one when it is run: this response offers a cookie.
+    let session = (caller.session().is_some() || is_write || !schema.fields().is_empty()).then(|| {
+        let time_zone = caller.time_zone().ok().flatten().as_deref().unwrap_or_default().to_owned();
+        TicketSession { time_zone: Some(time_zone) }.encode_to_vec()
+    });
+    let ticket = |handle: &Handle| -> Bytes {
+        let statement_handle = [handle.encode_to_vec(), session.clone().unwrap_or_default()].concat().into();
+        TicketStatementQuery { statement_handle }.as_any().encode_to_vec().into()
+    };
+    let mut endpoints = Vec::new();
+    if let Some(handle) = handle.as_ref().filter(|_| accepted.partitions && !is_write && !schema.fields().is_empty()) {
+        let partitions = sql.partitions(handle, caller, meter).await;
+        let map = sql.engine().slot_map();
+        endpoints.extend(partitions.iter().map(|(handle, slot)| endpoint(sql.engine(), &map, ticket(handle), *slot, false)));
+    }
+    let is_whole = endpoints.is_empty();
+    if is_whole {
+        // Without a location: to be had where it was asked, or of any other server.
+        let ticket = handle.as_ref().map_or_else(|| descriptor.cmd.clone(), ticket);
+        endpoints.push(FlightEndpoint { ticket: Some(FlightTicket { ticket }), ..FlightEndpoint::default() });
+    }
     // With a schema, ADBC returns before its `DoGet` has run, and its next statement cancels that. Without one, it waits.
     let is_awaited = schema.fields().is_empty()
         && ((is_write && types == Types::OfDrivers)
@@ -92,10 +130,10 @@ pub(super) async fn info(
     Ok(FlightInfo {
         schema: if is_awaited { Bytes::new() } else { encapsulated_schema(&schema)? },
         flight_descriptor: Some(descriptor),
-        endpoint: vec![endpoint],
+        endpoint: endpoints,
         total_records: -1,
         total_bytes: -1,
-        ordered: true,
+        ordered: is_whole,
         ..FlightInfo::default()
     })
 }
@@ -112,17 +150,17 @@ pub(super) async fn schema(
     Ok(SchemaResult { schema: encapsulated_schema(&schema)? })
 }
 
-/// The schema of a command's answer, the ticket for it, and whether redeeming that writes rows.
+/// The schema of a command's answer, its handle if it is a statement, and whether running that writes rows.
 async fn plan(
     sql: &Arc<Sql>,
     bytes: &Bytes,
     types: Types,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
-) -> Result<(Arc<Schema>, Bytes, bool)> {
+) -> Result<(Arc<Schema>, Option<Handle>, bool)> {
     let command = command(bytes)?;
     if let Some(schema) = metadata::schema(&command) {
-        return Ok((schema, bytes.clone(), false));
+        return Ok((schema, None, false));
     }
     let handle = match &command {
         Command::CommandStatementQuery(statement) => Handle::of(&statement.query),
@@ -130,15 +168,7 @@ async fn plan(
         other => return Err(unsupported(other)),
     };
     let PreparedStatement { handle, schema, is_write, .. } = sql.prepare(handle, true, caller, meter).await?;
-    let handle = Handle { has_driver_types: types == Types::OfDrivers, ..handle };
-    let mut statement_handle = handle.encode_to_vec();
-    // A `SET` that came without a session may find one when it is run: this response offers a cookie.
-    if caller.session().is_some() || is_write || !schema.fields().is_empty() {
-        let time_zone = caller.time_zone().ok().flatten().as_deref().unwrap_or_default().to_owned();
-        statement_handle.extend(TicketSession { time_zone: Some(time_zone) }.encode_to_vec());
-    }
-    let ticket = TicketStatementQuery { statement_handle: statement_handle.into() };
-    Ok((types.schema(&schema), ticket.as_any().encode_to_vec().into(), is_write))
+    Ok((types.schema(&schema), Some(Handle { has_driver_types: types == Types::OfDrivers, ..handle }), is_write))
 }
 
 #[cfg(test)]

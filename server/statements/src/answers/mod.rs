@@ -50,7 +50,9 @@ impl PlannedStatement {
             Arc::make_mut(&mut options).execution.time_zone = Some(zone.to_string());
         }
         let mut bytes = Vec::new();
-        if self.analysed.identify(&self.names, self.now, &options, &mut key::KeyWriter(&mut bytes)).is_none() {
+        if self.partition.is_some()
+            || self.analysed.identify(&self.names, self.now, &options, &mut key::KeyWriter(&mut bytes)).is_none()
+        {
             return Ok((None, None));
         }
         self.names.cache().caller().plan_context().map_err(to_datafusion)?.hash(&mut key::KeyWriter(&mut bytes));

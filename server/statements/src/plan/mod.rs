@@ -33,6 +33,7 @@ use super::catalog::{StatementCatalogs, StatementSchema};
 use super::error::from_datafusion;
 use super::handle::Handle;
 use super::information_schema::ListingScope;
+use super::partitions::Partition;
 use super::session::Sql;
 use super::show;
 use super::state::Spilling;
@@ -58,6 +59,8 @@ pub(super) struct PlannedStatement {
     pub(super) names: Arc<StatementSchema>,
     /// What `now()` means in it.
     pub(super) now: DateTime<Utc>,
+    /// The rows that are asked for, if not all.
+    pub(super) partition: Option<Box<Partition>>,
     meter: Arc<ScanMeter>,
 }
 
@@ -91,12 +94,12 @@ impl Sql {
         let context = caller.plan_context()?;
         let grammar = Grammar::of(caller);
         // So `now()` can be stored in microseconds.
-        let now = Utc::now().trunc_subsecs(6);
+        let now = handle.partition.as_deref().map_or_else(|| Ok(Utc::now().trunc_subsecs(6)), Partition::now)?;
         let open = |limit| Arc::new(self.names(handle, limit, caller, meter));
         let planned = |analysed, names: Arc<StatementSchema>| {
             names.urls().iter().for_each(|url| meter.reads(url));
             meter.stage("plan statement", started, &[]);
-            PlannedStatement { analysed, names, now, meter: Arc::clone(meter) }
+            PlannedStatement { analysed, names, now, partition: handle.partition.clone(), meter: Arc::clone(meter) }
         };
         let names = open(None);
         let parsed = match query {

@@ -10,20 +10,22 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::explain::ExplainExec;
 use flightcache_datafusion::{object_runs, spread, to_datafusion};
+use flightcache_operators::sort_once;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::super::joins::end_joins_with;
 use super::super::session::Sql;
-use super::super::stages::ReadyPlan;
+use super::super::stages::{ReadyPlan, with_our_algorithms};
 use super::super::state::Spilling;
 use super::super::{granted, rules, size, subqueries};
 use super::PlannedStatement;
 
 /// A statement's operators. Planning them has described the objects of all its scans, and read no rows.
 pub(crate) struct PhysicalPlan {
-    plan: Arc<dyn ExecutionPlan>,
+    pub(crate) plan: Arc<dyn ExecutionPlan>,
     state: SessionState,
+    spilling: Spilling,
     /// Of `EXPLAIN`: the optimised plan that it explains.
     explained: Option<Arc<LogicalPlan>>,
 }
@@ -70,7 +72,7 @@ impl PlannedStatement {
             LogicalPlan::Explain(explain) if explain.logical_optimization_succeeded && !has_granted_views => Some(explain.plan),
             _ => None,
         };
-        Ok(PhysicalPlan { plan, state, explained })
+        Ok(PhysicalPlan { plan, state, spilling, explained })
     }
 
     /// What is executed, and where: not on the nodes that are lost.
@@ -82,22 +84,32 @@ impl PlannedStatement {
         ended: &CancellationToken,
         began_at: Instant,
     ) -> Result<ReadyPlan> {
-        let PhysicalPlan { plan, state, explained } = physical;
-        let plan = end_joins_with(ended, plan)?;
+        let PhysicalPlan { plan, state, spilling, explained } = physical;
+        let plan = match &self.partition {
+            Some(partition) => partition.narrow(self, plan).map_err(to_datafusion)?,
+            None => end_joins_with(ended, plan)?,
+        };
         // A statement whose rows all come at its end can still start over when it meets an overwrite.
         if plan.properties().emission_type != EmissionType::Final {
             for (scan, may_skip) in spread::requests(&*plan) {
                 self.names.cache_of(&scan.url).confirm(scan, may_skip, began_at).await.map_err(to_datafusion)?;
             }
         }
-        let ready = match (&sql.stages, explained, plan.downcast_ref::<ExplainExec>()) {
-            (None, ..) => ReadyPlan::here(plan, &state),
-            (Some(stages), Some(explained), Some(told)) => {
-                let explained = state.query_planner().create_physical_plan(&explained, &state).await?;
-                ReadyPlan::here(stages.explain(told, explained, &state).await?, &state)
-            }
-            (Some(stages), ..) => stages.ready(plan, &state, lost, &self.meter).await?,
-        };
-        if ready.nodes.is_empty() { Ok(ReadyPlan { plan: object_runs::pack(ready.plan)?, ..ready }) } else { Ok(ready) }
+        let ready =
+            match (sql.stages.as_ref().filter(|_| self.partition.is_none()), explained, plan.downcast_ref::<ExplainExec>()) {
+                (None, ..) => ReadyPlan::here(plan, &state),
+                (Some(stages), Some(explained), Some(told)) => {
+                    let explained = state.query_planner().create_physical_plan(&explained, &state).await?;
+                    ReadyPlan::here(stages.explain(told, explained, &state).await?, &state)
+                }
+                (Some(stages), ..) => stages.ready(plan, &state, lost, &self.meter).await?,
+            };
+        let is_here = ready.nodes.is_empty();
+        let mut plan = if is_here { object_runs::pack(ready.plan)? } else { ready.plan };
+        // A statement that has run out of memory leaves all of it to the algorithms that spill.
+        if spilling == Spilling::AsEstimated {
+            plan = with_our_algorithms(if is_here { sort_once(plan)? } else { plan })?;
+        }
+        Ok(ReadyPlan { plan, ..ready })
     }
 }

@@ -9,7 +9,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use flightcache_datafusion::join_filters::JoinFilters;
 
 /// Whether a session's plans are never sent to other nodes. Only a cluster's sessions keep `DataFusion`'s own join filters, which can be sent.
-pub(super) fn stays_on_this_node(config: &ConfigOptions) -> bool {
+fn stays_on_this_node(config: &ConfigOptions) -> bool {
     !config.optimizer.enable_join_dynamic_filter_pushdown
 }
 

@@ -6,7 +6,6 @@
 //! ```
 
 mod build_sides;
-mod dense_merge;
 mod estimate;
 mod join_filters;
 mod join_order;
@@ -29,12 +28,11 @@ use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use flightcache_datafusion::barrier::RemoveBarriers;
 use flightcache_datafusion::checked::GuardArithmetic;
 use flightcache_datafusion::rules::{AggregatePushdown, EagerAggregation, UnorderPercentiles};
+use flightcache_operators::{InsertCompactBatches, KeepTopRows};
 
 use self::build_sides::JoinPlanner;
-use self::dense_merge::MergeDenseKeys;
 use self::join_filters::LocalJoinFilters;
 use self::join_order::ReorderJoins;
-use super::compact_batches::InsertCompactBatches;
 use super::full_sorts::FullSorts;
 use super::granted::PushHarmlessFilters;
 use super::joins::{CoalesceNestedLoopInput, HideLimitsFromStages, YieldInJoins};
@@ -59,9 +57,7 @@ pub(super) fn physical_rules(spills: bool) -> Vec<Arc<dyn PhysicalOptimizerRule 
         rules.push(Arc::new(FullSorts));
     }
     rules.push(Arc::new(LocalJoinFilters));
-    if !spills {
-        rules.push(Arc::new(MergeDenseKeys));
-    }
+    rules.push(Arc::new(KeepTopRows));
     rules.push(Arc::new(InsertCompactBatches));
     rules.push(Arc::new(CoalesceNestedLoopInput));
     rules.push(Arc::new(YieldInJoins));

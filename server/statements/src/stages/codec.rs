@@ -2,20 +2,40 @@
 
 use std::sync::Arc;
 
+use arrow::compute::SortOptions;
 use datafusion::common::{Result, not_impl_err};
 use datafusion::execution::TaskContext;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalPlanDecodeContext, PhysicalProtoConverterExtension};
 use flightcache_datafusion::{Cache, codec, to_datafusion};
+use flightcache_operators::{CompactBatchesExec, TopRows, TopRowsExec};
 use flightcache_proto::Error;
+use prost::Message;
 
-use super::super::compact_batches::CompactBatchesExec;
 use super::drain::DrainExec;
 
 /// First bytes of what is said.
 const SCAN: u8 = 0;
 const COMPACT_BATCHES: u8 = 1;
 const DRAIN: u8 = 2;
+const TOP_ROWS: u8 = 3;
+
+/// A [`TopRows`].
+#[derive(Message)]
+struct TopRowsMessage {
+    #[prost(uint32, repeated, tag = "1")]
+    partition: Vec<u32>,
+    #[prost(uint32, tag = "2")]
+    key: u32,
+    #[prost(bool, tag = "3")]
+    descending: bool,
+    #[prost(bool, tag = "4")]
+    nulls_first: bool,
+    #[prost(uint32, tag = "5")]
+    places: u32,
+    #[prost(bool, tag = "6")]
+    is_dense: bool,
+}
 
 /// Says scans of the cache, which are read at the other node through its own.
 #[derive(Debug)]
@@ -34,6 +54,14 @@ impl PhysicalExtensionCodec for PlanCodec {
         }
         if node.is::<DrainExec>() {
             buf.push(DRAIN);
+            return Ok(());
+        }
+        if let Some(top) = node.downcast_ref::<TopRowsExec>() {
+            let &TopRows { ref partition, key, options: SortOptions { descending, nulls_first }, places, is_dense } = top.rows();
+            let partition = partition.iter().map(|&column| column as u32).collect();
+            let message = TopRowsMessage { partition, key: key as u32, descending, nulls_first, places: places as u32, is_dense };
+            buf.push(TOP_ROWS);
+            buf.extend(message.encode_to_vec());
             return Ok(());
         }
         let Some(scan) = codec::write(&*node, self, converter)? else {
@@ -57,6 +85,13 @@ impl PhysicalExtensionCodec for PlanCodec {
             }
             ([COMPACT_BATCHES, reserves], [input]) => Ok(Arc::new(CompactBatchesExec::new(Arc::clone(input), *reserves != 0))),
             ([DRAIN], [input]) => Ok(Arc::new(DrainExec::new(Arc::clone(input)))),
+            ([TOP_ROWS, message @ ..], [input]) if let Ok(message) = TopRowsMessage::decode(message) => {
+                let TopRowsMessage { partition, key, descending, nulls_first, places, is_dense } = message;
+                let partition = partition.into_iter().map(|column| column as usize).collect();
+                let options = SortOptions { descending, nulls_first };
+                let rows = TopRows { partition, key: key as usize, options, places: places as usize, is_dense };
+                Ok(Arc::new(TopRowsExec::try_new(Arc::clone(input), rows)?))
+            }
             _ => Err(to_datafusion(Error::invalid("a part of a plan that cannot be read"))),
         }
     }

@@ -41,8 +41,8 @@ use datafusion::physical_plan::analyze::AnalyzeExec;
 use datafusion::physical_plan::explain::ExplainExec;
 use datafusion::physical_plan::{ExecutionPlan, displayable};
 use datafusion_distributed::{
-    DistributedExec, DistributedExt as _, GetWorkerInfoRequest, MaybeEncoded, SessionStateBuilderExt as _, Worker,
-    display_plan_ascii,
+    DistributedExec, DistributedExt as _, GetWorkerInfoRequest, MaybeEncoded, NetworkBoundaryExt as _,
+    SessionStateBuilderExt as _, Worker, display_plan_ascii,
 };
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::log::excerpt;
@@ -120,6 +120,11 @@ impl ReadyPlan {
     pub(super) fn here(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Self {
         Self { plan, context: state.task_ctx(), nodes: Vec::new(), is_analyzed: false }
     }
+}
+
+/// Substitutes our algorithms in the part of a plan that runs here. The stages below it get them at their nodes.
+pub(super) fn with_our_algorithms(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
+    flightcache_operators::substitute(plan, &|plan| plan.is_network_boundary())
 }
 
 impl Stages {

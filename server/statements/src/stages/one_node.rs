@@ -10,9 +10,9 @@ use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::joins::{CrossJoinExec, NestedLoopJoinExec};
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::scalar_subquery::ScalarSubqueryExec;
-use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ExecutionPlan, Partitioning};
 use datafusion_distributed::NetworkBoundaryExt as _;
+use flightcache_operators::has_private_options;
 
 /// Whether a plan would answer wrongly on several nodes, or never. `is_large` says of parts whether they read much.
 pub(super) fn needs_one_node(plan: &dyn ExecutionPlan, is_large: &dyn Fn(&dyn ExecutionPlan) -> bool) -> bool {
@@ -29,17 +29,8 @@ pub(super) fn needs_one_node(plan: &dyn ExecutionPlan, is_large: &dyn Fn(&dyn Ex
     stays_sorted
         || has_result
         || is_held
-        || loses_options(plan)
+        || has_private_options(plan)
         || plan.children().into_iter().any(|child| needs_one_node(&**child, is_large))
-}
-
-/// Whether an operator has a window function with `FILTER` or `IGNORE NULLS`, or one that the planner has reversed. A plan that is sent to
-/// another node lacks these options. Only the debug text shows them.
-fn loses_options(plan: &dyn ExecutionPlan) -> bool {
-    let calls = (plan.downcast_ref::<WindowAggExec>().map(WindowAggExec::window_expr))
-        .or_else(|| plan.downcast_ref::<BoundedWindowAggExec>().map(BoundedWindowAggExec::window_expr));
-    let text = format!("{calls:?}");
-    ["filter: Some(", "ignore_nulls: true", "is_reversed: true"].iter().any(|option| text.contains(option))
 }
 
 /// Whether rows would arrive at another node with other types or values than they were sent with. `plan` is cut into stages already.

@@ -25,6 +25,7 @@ use super::super::local::LocalCache;
 use super::channels::NodeChannels;
 use super::codec::PlanCodec;
 use super::free::TaskPlans;
+use super::with_our_algorithms;
 
 /// A task groups so many rows of a partition before it may find that of no use, and send rows as they are. That is ten times `DataFusion`'s own
 /// number, whose rows cross no network.
@@ -104,11 +105,14 @@ impl WorkerSessionBuilder for TaskSessions {
         // Tasks of this node's own statements come without a call, with their meter and their token in the plan.
         let call = CALL.try_with(TaskCall::clone).ok();
         self.connect(config, &call.as_ref().map(|call| Arc::clone(&call.meter)).unwrap_or_default());
-        if let Some(TaskCall { ended, .. }) = call {
-            config.set_distributed_worker_plan_rewrite_handler(move |event: WorkerPlanRewriteEvent<'_>| {
-                end_joins_with(&ended, event.plan).map(WorkerPlanRewriteEventResponse::new)
-            });
-        }
+        let ended = call.map(|call| call.ended);
+        config.set_distributed_worker_plan_rewrite_handler(move |event: WorkerPlanRewriteEvent<'_>| {
+            let plan = match &ended {
+                Some(ended) => end_joins_with(ended, event.plan)?,
+                None => event.plan,
+            };
+            with_our_algorithms(plan).map(WorkerPlanRewriteEventResponse::new)
+        });
         Ok(builder
             .with_scalar_functions(self.functions.to_vec())
             .with_aggregate_functions(self.aggregates.to_vec())

@@ -2,7 +2,7 @@
 //!
 //! 1. One integer key that has ascended so far: a new group begins wherever the value changes.
 //! 2. Keys that all have codes (`codes.rs`): `slots.rs` caches the group of each combination. Only the first row of a combination has its keys
-//!    built, and looked up in `DataFusion`'s hash table.
+//!    built, and looked up in a hash table.
 //! 3. Each row is looked up in that hash table.
 //!
 //! Once many rows have shown that their keys hardly repeat, each row gets a group of its own, and the final aggregate does the grouping.
@@ -17,8 +17,8 @@ use arrow::compute::concat;
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::Result;
 use datafusion::logical_expr::EmitTo;
-use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group_values};
-use datafusion::physical_plan::aggregates::order::GroupOrdering;
+use datafusion::physical_plan::aggregates::group_values::GroupValues;
+use flightcache_operators::group_values;
 use flightcache_piece::{Integers, compact, held_bytes};
 
 pub(crate) use self::codes::Domain;
@@ -150,7 +150,7 @@ impl Groups {
         let codes = self.domains.iter_mut().zip(&self.nodes).map(|(domain, &key)| domain.encode(step, key));
         let Some(codes) = codes.collect::<Result<Option<Vec<_>>>>()? else { return Ok(None) };
         let is_constant = codes.iter().all(|codes| codes.cardinality == 1);
-        // For a single key, `DataFusion`'s table is a hash table of integers already.
+        // For a single key, the table of groups is a hash table of integers already.
         let may_pack = codes.len() > 1 && (self.packed_rows < PACKED_PROBE_ROWS || self.packed_misses < self.packed_rows / 2);
         let Some(slots) = self.slots.slots(&codes, if is_constant { 1 } else { step.rows }, may_pack) else { return Ok(None) };
         let graph = step.graph;
@@ -218,7 +218,7 @@ impl Keys {
     fn look_up(&mut self, schema: &SchemaRef, keys: Vec<ArrayRef>) -> Result<Vec<u32>> {
         let mut ids = Vec::new();
         if let Self::Ascending(known) = self {
-            let mut table = new_group_values(Arc::clone(schema), &GroupOrdering::None)?;
+            let mut table = group_values(Arc::clone(schema))?;
             if !known.is_empty() {
                 // Distinct values of one key are numbered in their order, so they keep their ids.
                 table.intern(&[array_of(known.iter().copied(), None, schema.field(0).data_type())?], &mut ids)?;

@@ -43,7 +43,7 @@ use crate::snapshot::TableSnapshot;
 /// What a plan reads from a table: under `DataFusion`'s own `DataSourceExec`.
 #[derive(Clone, Debug)]
 pub struct CachedSource {
-    cache: Arc<dyn Cache>,
+    pub(crate) cache: Arc<dyn Cache>,
     pub(crate) table: Arc<TableSnapshot>,
     /// The files of a native plan, where it reads those.
     pub(crate) routed: Option<Arc<RoutedFiles>>,

@@ -22,6 +22,9 @@ const DAY_SECONDS: f64 = 86_400.0;
 const MAX_NANOSECOND_SECONDS: f64 = 9.2e9;
 /// Files of about so few rows are not split among partitions.
 const UNSPLIT_ROWS: usize = 100_000;
+/// Where a file has more ids, the next row groups are likely to bring others.
+const MANY_VALUES: f64 = 20_000.0;
+const SPARSE_SPAN_PER_ROW: f64 = 1_000.0;
 /// The state of a sketch costs as much as so many of sums.
 const SKETCH_WEIGHT: f64 = 16.0;
 
@@ -86,6 +89,17 @@ impl<'a> Estimator<'a> {
         let counts: Vec<f64> = self.of_request().of_keys(grouping).map(|distinct| distinct.least).collect();
         let largest = counts.iter().copied().fold(1.0, f64::max);
         self.reduction((largest * counts.iter().product::<f64>()).sqrt())
+    }
+
+    /// Whether a key is an integer with many values that are far apart, such as a random id. A row group has no shortcut for those.
+    pub(super) fn has_sparse_key(&self, grouping: &Grouping) -> bool {
+        let columns = self.of_request();
+        let rows = self.table.num_rows.get_value().map_or(0.0, |&rows| rows as f64);
+        grouping.keys.iter().any(|(key, _)| {
+            key.data_type(self.schema).is_ok_and(|key| key.is_integer())
+                && columns.distinct(key).most.min(rows) > MANY_VALUES
+                && columns.span(key).is_some_and(|span| span > SPARSE_SPAN_PER_ROW * rows)
+        })
     }
 
     /// Groups of the whole table, at most.

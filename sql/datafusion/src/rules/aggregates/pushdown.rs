@@ -154,6 +154,8 @@ impl Pushdown<'_> {
         if scan.has_hidden_rows
             || self.enough_groups.is_some_and(may_end_early)
             || estimator.as_ref().is_some_and(hardly_reduces)
+            // States that cross no network have to save work.
+            || (scan.source.cache.is_in_process() && estimator.as_ref().is_some_and(|known| known.has_sparse_key(&over_table)))
             || (self.is_ordered && !is_known_to_reduce(&over_table, MIN_SORTED_REDUCTION))
         {
             return None;

@@ -67,10 +67,6 @@ impl RankedGroups {
         self.keys.len()
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        size_of_val(&self.words[..]) + size_of_val(&self.numbers[..]) + self.keys.capacity() * size_of::<i64>()
-    }
-
     /// The key of each group.
     pub(super) fn into_keys(self) -> Int64Array {
         let null = self.numbers.last().filter(|&&number| number != UNSEEN);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::compute::BatchCoalescer;
+use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
@@ -24,24 +25,25 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::windows::WindowAggExec;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
-use futures::{Stream as _, StreamExt as _};
-
 use flightcache_piece::{compact, held_bytes};
+use futures::{StreamExt as _, TryStreamExt as _};
+
+use crate::Batches;
 
 /// Batches as rows of their own.
 #[derive(Debug)]
-pub(super) struct CompactBatchesExec {
+pub struct CompactBatchesExec {
     input: Arc<dyn ExecutionPlan>,
     /// Whether all that passes is kept, by an operator that does not account for it.
     reserves: bool,
 }
 
 impl CompactBatchesExec {
-    pub(super) fn new(input: Arc<dyn ExecutionPlan>, reserves: bool) -> Self {
+    pub fn new(input: Arc<dyn ExecutionPlan>, reserves: bool) -> Self {
         Self { input, reserves }
     }
 
-    pub(super) fn reserves(&self) -> bool {
+    pub fn reserves(&self) -> bool {
         self.reserves
     }
 }
@@ -99,43 +101,53 @@ impl ExecutionPlan for CompactBatchesExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let schema = self.input.schema();
-        let mut input = self.input.execute(partition, Arc::clone(&context))?;
-        let reservation = self
-            .reserves
-            .then(|| MemoryConsumer::new(format!("CompactBatchesExec[{partition}]")).register(context.memory_pool()));
-        let reservation = Arc::new(reservation);
-        let held = Arc::clone(&reservation);
-        let rows = context.session_config().batch_size();
-        let mut coalescer = BatchCoalescer::new(Arc::clone(&schema), rows);
-        let batches = async_stream::try_stream! {
-            let reserve = |batch: &RecordBatch| {
-                (*reservation).as_ref().map_or(Ok(()), |kept| kept.try_grow(held_bytes(batch.columns())))
-            };
-            while let Some(batch) = input.next().await {
-                coalescer.push_batch(batch?)?;
-                while let Some(batch) = coalescer.next_completed_batch() {
-                    reserve(&batch)?;
-                    yield batch;
-                }
-            }
-            coalescer.finish_buffered_batch()?;
-            while let Some(batch) = coalescer.next_completed_batch() {
-                reserve(&batch)?;
-                yield batch;
-            }
-        };
+        let input = self.input.execute(partition, Arc::clone(&context))?.boxed();
+        let batches = compacted(input, Arc::clone(&schema), context.session_config().batch_size());
+        let consumer = self.reserves.then(|| MemoryConsumer::new(format!("CompactBatchesExec[{partition}]")));
+        let reservation = consumer.map(|consumer| consumer.register(context.memory_pool()));
         // What was let through is held as long as the operator that took it may hold it: until it drops its input.
-        let mut batches = Box::pin(batches);
-        let batches = futures::stream::poll_fn(move |cx| {
-            let _held = &held;
-            batches.as_mut().poll_next(cx)
-        });
-        Ok(Box::pin(RecordBatchStreamAdapter::new(schema, batches)))
+        let reserve = move |batch: Result<RecordBatch>| {
+            let batch = batch?;
+            reservation.as_ref().map_or(Ok(()), |kept| kept.try_grow(held_bytes(batch.columns())))?;
+            Ok(batch)
+        };
+        Ok(Box::pin(RecordBatchStreamAdapter::new(schema, batches.map(reserve))))
     }
 }
 
+/// The same rows in batches of at most so many, most of which are at least half full. Large batches are not copied.
+pub(crate) fn coalesced(mut input: Batches, schema: SchemaRef, rows: usize) -> Batches {
+    let mut coalescer = BatchCoalescer::new(schema, rows).with_biggest_coalesce_batch_size(Some(rows / 2));
+    let batches = async_stream::try_stream! {
+        while let Some(batch) = input.try_next().await? {
+            for start in (0..batch.num_rows()).step_by(rows) {
+                let slice = batch.slice(start, rows.min(batch.num_rows() - start));
+                // Otherwise a few rows that wait would have all later batches copied.
+                if slice.num_rows() > rows / 2 {
+                    coalescer.finish_buffered_batch()?;
+                }
+                coalescer.push_batch(slice)?;
+                while let Some(batch) = coalescer.next_completed_batch() {
+                    yield batch;
+                }
+            }
+        }
+        drop(input);
+        coalescer.finish_buffered_batch()?;
+        while let Some(batch) = coalescer.next_completed_batch() {
+            yield batch;
+        }
+    };
+    batches.boxed()
+}
+
+/// Such batches, each with little more memory than its rows need.
+pub(crate) fn compacted(input: Batches, schema: SchemaRef, rows: usize) -> Batches {
+    coalesced(input, schema, rows).map(|batch| Ok(own(&batch?)?)).boxed()
+}
+
 /// A batch that holds little more than its own rows, however long the buffers are that it shows a part of.
-pub(super) fn own(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+pub fn own(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     let columns = batch.columns().iter().cloned().map(compact).collect();
     let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
     RecordBatch::try_new_with_options(batch.schema(), columns, &options)
@@ -143,7 +155,7 @@ pub(super) fn own(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
 
 /// Puts [`CompactBatchesExec`]s where they are needed.
 #[derive(Debug)]
-pub(super) struct InsertCompactBatches;
+pub struct InsertCompactBatches;
 
 impl PhysicalOptimizerRule for InsertCompactBatches {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {

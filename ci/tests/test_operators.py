@@ -1,0 +1,199 @@
+"""Our sorts, windows, aggregates and joins have DuckDB's rows: on tables of many batches, on three nodes, and when they hand over.
+
+The generated statements of test_oracle.py go through the same operators, with tables of a few rows.
+"""
+
+import contextlib
+import decimal
+import random
+
+import numpy as np
+import pyarrow as pa
+import pytest
+from beside_duckdb import pair
+
+ROWS = 40_000
+# Keys of each kind that the operators pack or order in a way of their own.
+KEYS = ["few", "narrow", "sparse", "flag", "day", "seen", "short", "long", "money", "huge", "bytes"]
+ORDER_KEYS = [*KEYS, "x", "list"]
+FRAMES = [
+    "",
+    "ROWS UNBOUNDED PRECEDING",
+    "ROWS BETWEEN 3 PRECEDING AND 1 FOLLOWING",
+    "ROWS BETWEEN 9000 PRECEDING AND 2 PRECEDING",
+    "ROWS BETWEEN 2 FOLLOWING AND 5 FOLLOWING",
+    "RANGE BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING",
+    "ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING",
+]
+FRAMED = ["count(day)", "sum(narrow)", "sum(money)", "sum(half)", "avg(half)", "min(long)", "max(x)"]
+FRAMED += ["first_value(short)", "last_value(seen)", "nth_value(few, 3)"]
+UNFRAMED = ["row_number()", "ntile(7)", "lag(long)", "lead(narrow, 3, -1)", "lag(seen, -2)"]
+OF_PEERS = ["rank()", "dense_rank()", "percent_rank()", "cume_dist()", "sum(few)", "count(*)"]
+
+
+def table(seed, rows):
+    chance = np.random.default_rng(seed)
+
+    def column(values, type=None):
+        """Some of these values in each row, and NULL in one of twenty."""
+        return pa.array(values, type).take(pa.array(chance.integers(0, len(values), rows), mask=chance.random(rows) < 0.05))
+
+    # Both tables draw from the same values.
+    values = np.random.default_rng(0)
+    stems = ["", "a", "abcdefg", "abcdefgh", "abcdefg\0", "twelve bytes", "https://www.example.com/straße/"]
+    return pa.table({
+        "id": chance.permutation(rows),
+        "few": column([-128, 0, 5, 127], pa.int8()),
+        "narrow": column(range(-3_000, 9_000), pa.int32()),
+        "sparse": column([-(2**63), 2**63 - 1, *values.integers(-(2**63), 2**63, 25_000).tolist()], pa.int64()),
+        "flag": column([False, True]),
+        "day": column(range(-400, 400), pa.date32()),
+        "seen": column(values.integers(0, 2**50, 15_000), pa.timestamp("us")),
+        "short": column([f"{stem}{end}" for stem in stems[:5] for end in ["", "a", "é"]]),
+        "long": column([f"{stem}{number}" for stem in stems for number in range(3_000)]),
+        "money": column([decimal.Decimal(cents) / 100 for cents in range(-5_000, 5_000)], pa.decimal128(9, 2)),
+        "huge": column([decimal.Decimal(number * 10**24 + number % 7) for number in range(-900, 900)], pa.decimal128(30, 0)),
+        "bytes": column([bytes([first]) * length for first in (0, 255) for length in range(600)], pa.binary()),
+        "x": column([float("nan"), float("inf"), float("-inf"), *values.normal(size=500)]),
+        # Their sums are exact.
+        "half": column([number / 2 for number in range(-50, 50)]),
+        "list": column([[], [None], *([a, b] for a in range(9) for b in (1, None))]),
+    })
+
+
+def serve(directory, nodes, *flags):
+    return pair(directory, {"t": table(1, ROWS), "u": table(2, ROWS // 4), "e": table(3, 1).slice(0, 0)}, nodes, flags, row_group_rows=5_000)
+
+
+@pytest.fixture(scope="module")
+def served(tmp_path_factory):
+    """Servers by their number, each started when it is first needed."""
+    started = {}
+    with contextlib.ExitStack() as stack:
+        yield lambda nodes: started.get(nodes) or started.setdefault(nodes, stack.enter_context(serve(tmp_path_factory.mktemp("operators"), nodes)))
+
+
+def analyzed(both, sql):
+    return both.ours(f"EXPLAIN ANALYZE {sql}")[-1][-1]
+
+
+def order(chance, keys):
+    return ", ".join(f"{key} {chance.choice(['ASC', 'DESC'])} NULLS {chance.choice(['FIRST', 'LAST'])}" for key in keys)
+
+
+def sort(chance):
+    limit = chance.choice(["", "LIMIT 4100", "LIMIT 50 OFFSET 20000"])
+    return f"SELECT id, long FROM t ORDER BY {order(chance, chance.sample(ORDER_KEYS, chance.choice([1, 2, 3, 9])))}, id {limit}"
+
+
+def window(chance):
+    partition = chance.choice(["", *(f"PARTITION BY {', '.join(chance.sample(KEYS, count))}" for count in (1, 1, 2))])
+    over = f"{partition} ORDER BY {order(chance, [chance.choice(ORDER_KEYS)])}"
+    framed = (f"{call} OVER ({over}, id {chance.choice(FRAMES)})" for call in chance.sample(FRAMED, 2))
+    return f"SELECT id, {', '.join(framed)}, {chance.choice(UNFRAMED)} OVER ({over}, id), {chance.choice(OF_PEERS)} OVER ({over}) FROM t"
+
+
+def top_rows(chance):
+    function = chance.choice(["row_number", "rank", "dense_rank"])
+    keys = order(chance, chance.sample(ORDER_KEYS, chance.choice([1, 2]))) + (", id" if function == "row_number" else "")
+    partition = chance.choice(["", *(f"PARTITION BY {key}" for key in KEYS)])
+    return f"SELECT id, {function}() OVER ({partition} ORDER BY {keys}) AS place FROM t QUALIFY place {chance.choice(['= 1', '<= 3', '< 40', '= 2'])}"
+
+
+def aggregate(chance):
+    keys = ", ".join(chance.sample(KEYS, chance.choice([1, 2, 4])))
+    grouping = chance.choice([keys, keys, f"ROLLUP ({keys})"])
+    # A union keeps the scan from aggregating.
+    source = chance.choice(["t", "(SELECT * FROM t UNION ALL SELECT u.* FROM u JOIN t USING (id)) AS both_tables"])
+    return f"SELECT {keys}, count(*), sum(narrow) FILTER (WHERE flag), max(long), count(DISTINCT day), count(DISTINCT short) FROM {source} GROUP BY {grouping}"
+
+
+def join(chance):
+    keys = chance.choice([["id"], ["narrow"], ["sparse"], ["long"], ["day", "short"], ["money", "flag"], ["huge", "few"]])
+    # NULLs that equal each other make long chains.
+    equals = chance.choice(["=", "=", "IS NOT DISTINCT FROM"])
+    left, right = chance.choice([("t", "u"), ("u", "t"), ("u", "t"), ("t", "u"), ("u", "e"), ("e", "u")])
+    condition = " AND ".join([f"(a.{key} {equals} b.{key})" for key in keys] + chance.choice([[], ["a.seen + INTERVAL '1 day' < b.seen"]]))
+    kind = chance.choice(["INNER", "LEFT", "RIGHT", "FULL", "EXISTS", "NOT EXISTS"])
+    if "EXISTS" in kind:
+        return f"SELECT id, long FROM {left} AS a WHERE {kind} (SELECT 1 FROM {right} AS b WHERE {condition})"
+    sums = "count(*), count(a.id), sum(b.id), sum(a.id * b.id), max(b.long)"
+    return f"SELECT a.id % 100, {sums} FROM {left} AS a {kind} JOIN {right} AS b ON {condition} GROUP BY 1"
+
+
+KINDS = [sort, window, top_rows, aggregate, join]
+
+
+def check(both, kind, seeds):
+    for seed in seeds:
+        both.check(kind(random.Random(seed)), ordered=kind is sort)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(("nodes", "seeds"), [(1, range(5)), (3, range(5, 7))], ids=["one", "three"])
+def test_random_statements(served, kind, nodes, seeds):
+    check(served(nodes), kind, seeds)
+
+
+@pytest.mark.slow
+@pytest.mark.seconds(60)
+@pytest.mark.parametrize("kind", KINDS)
+def test_more_random_statements(served, kind):
+    check(served(1), kind, range(7, 40))
+
+
+@pytest.mark.parametrize(("sql", "shown"), [
+    ("SELECT id FROM t ORDER BY long, id", "algorithm=radix"),
+    ("SELECT id FROM t ORDER BY long, id LIMIT 1 OFFSET 9000", "algorithm=radix"),
+    ("SELECT lag(id) OVER (PARTITION BY day ORDER BY id) FROM u", "algorithm=whole_batches"),
+    ("SELECT id FROM u QUALIFY rank() OVER (PARTITION BY day ORDER BY seen) <= 2", "TopRowsExec"),
+    ("SELECT sparse, count(*) FROM t GROUP BY 1", "aggr=[count(Int64(1))], algorithm=batched_hash"),
+    ("SELECT t.id FROM t JOIN u USING (sparse)", "algorithm=batched_hash"),
+])
+def test_the_operators_are_used(served, sql, shown):
+    assert shown in analyzed(served(1), sql)
+
+
+def test_they_are_used_in_stages(served):
+    shown = analyzed(served(3), "SELECT id FROM t QUALIFY row_number() OVER (PARTITION BY few ORDER BY id) = 1")
+    assert all(word in shown for word in ["Stage", "TopRowsExec", "radix=", "whole_batches="]), shown
+
+
+def test_a_value_that_a_window_repeats_is_not_held_for_all_rows(tmp_path):
+    wide = "SELECT id, CASE WHEN id = 0 THEN repeat('x', 6000) ELSE '' END AS w FROM n"
+    with pair(tmp_path, {"n": {"id": np.arange(120_000)[::-1]}}, 1, ("--sql-memory", "64MiB"), row_group_rows=40_000) as both:
+        assert both.ours(f"SELECT sum(octet_length(f)) FROM (SELECT first_value(w) OVER (ORDER BY id) AS f FROM ({wide}))") == [(120_000 * 6_000,)]
+
+
+@pytest.mark.parametrize("expression", [
+    "CAST(seen - INTERVAL '7000 days 1 second' AS DATE)",
+    "CASE WHEN short = 'a' THEN narrow WHEN flag THEN 7 END",
+    "CASE WHEN short = 'abcdefgé' OR short = '' THEN money ELSE -money END",
+    "CASE WHEN CASE WHEN flag THEN x ELSE half END > 0 THEN t.id ELSE few END",
+    "CASE WHEN few = 0 THEN 0 WHEN long = 'twelve bytes' THEN 1 ELSE 1000 % few END",
+])
+def test_expressions_with_shortcuts(served, expression):
+    # The join keeps the scan from evaluating them.
+    served(1).check(f"SELECT t.id, {expression} FROM (SELECT id FROM u) AS ids LEFT JOIN t USING (id)")
+
+
+@pytest.mark.parametrize("sql", [
+    # Later rows count for these, so none may be dropped.
+    "SELECT id, rank() OVER w AS place, lead(id) OVER w FROM u WINDOW w AS (PARTITION BY day ORDER BY id) QUALIFY place = 1",
+    "SELECT id, rank() OVER (PARTITION BY day ORDER BY id) AS place, count(*) OVER (PARTITION BY day) FROM u QUALIFY place = 1",
+    "SELECT id, rank() OVER (PARTITION BY day ORDER BY id) AS place FROM u QUALIFY place = 1 OR id < 100",
+    "SELECT id FROM u QUALIFY ntile(4) OVER (PARTITION BY day ORDER BY id) = 1",
+])
+def test_rows_that_other_calls_need_stay(served, sql):
+    served(1).check(sql)
+
+
+@pytest.mark.parametrize(("sql", "operator"), [
+    ("SELECT id FROM t ORDER BY repeat(long, 55), id", "radix"),
+    ("SELECT id, length(lag(repeat(long, 40)) OVER (ORDER BY wide, id)) FROM (SELECT *, repeat(long, 40) AS wide FROM t) AS s", "whole_batches"),
+    ("SELECT md5(wide), n FROM (SELECT repeat(long || id, 40) AS wide, sum(few) AS n FROM t GROUP BY 1) AS s", "batched_hash"),
+])
+def test_an_operator_without_memory_hands_over(tmp_path, sql, operator):
+    with serve(tmp_path, 1, "--sql-memory", "48MiB") as both:
+        both.check(sql, ordered=operator == "radix")
+        assert any(f"algorithm={operator}" in line and "handed_over=" in line for line in analyzed(both, sql).splitlines())

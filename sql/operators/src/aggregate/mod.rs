@@ -1,0 +1,280 @@
+//! Partial and final aggregates with keys: our table of groups, and `DataFusion`'s accumulators.
+//!
+//! A partial aggregate keeps its table small: it emits its states when it has many groups or no more memory. If those were of less than two
+//! rows each, it stops grouping, and each further row becomes a state. With grouping sets it groups by all keys, and emits each state once
+//! for each set.
+//!
+//! A final aggregate without memory hands its states over, since they are rows like those of its input. One with a dense integer key needs
+//! no hash table (`dense.rs`).
+
+mod dense;
+mod ranks;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, RecordBatch};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::common::Result;
+use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
+use datafusion::physical_expr::GroupsAccumulatorAdapter;
+use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_plan::aggregates::{
+    AggregateExec, AggregateMode, PhysicalGroupBy, aggregate_expressions, evaluate_group_by,
+};
+use datafusion::physical_plan::{ExecutionPlan as _, InputOrderMode};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+use self::ranks::RankedGroups;
+use crate::keys::KeyTable;
+use crate::shortcuts::with_shortcuts;
+use crate::substitute::Algorithm;
+use crate::task::{Task, batch_of, batches_of, evaluate, slices};
+use crate::{Batches, Expr, MAX_ROWS, Plan};
+
+#[derive(Debug)]
+pub(crate) struct Aggregate {
+    is_partial: bool,
+    keys: Vec<Expr>,
+    key_types: Vec<DataType>,
+    functions: Vec<Function>,
+    /// The keys and the states.
+    states: SchemaRef,
+    /// Over `states`.
+    sets: Option<PhysicalGroupBy>,
+}
+
+#[derive(Debug)]
+struct Function {
+    planned: Arc<AggregateFunctionExpr>,
+    /// Its arguments, or the columns of its states.
+    inputs: Vec<Expr>,
+    filter: Option<Expr>,
+}
+
+struct Groups {
+    table: KeyTable,
+    accumulators: Vec<Box<dyn GroupsAccumulator>>,
+    /// That were added.
+    rows: usize,
+}
+
+impl Aggregate {
+    pub(crate) fn of(plan: &Plan) -> Option<Self> {
+        let plan = plan.downcast_ref::<AggregateExec>()?;
+        let is_partial = match plan.mode() {
+            AggregateMode::Partial => true,
+            AggregateMode::Final | AggregateMode::FinalPartitioned => false,
+            _ => return None,
+        };
+        let input = plan.input().schema();
+        let grouping = plan.group_expr();
+        let faster = |expr: &Expr| with_shortcuts(expr, &input);
+        let keys: Vec<Expr> = grouping.expr().iter().map(|(key, _)| faster(key)).collect();
+        let key_types = keys.iter().map(|key| key.data_type(&input).ok()).collect::<Option<Vec<_>>>()?;
+        let qualifies = KeyTable::supports(&key_types)
+            && (is_partial || grouping.is_single())
+            && *plan.input_order_mode() == InputOrderMode::Linear
+            && plan.properties().output_ordering().is_none()
+            && plan.limit_options().is_none()
+            && plan.aggr_expr().iter().all(|function| function.order_bys().is_empty());
+        let inputs = aggregate_expressions(plan.aggr_expr(), plan.mode(), keys.len()).ok().filter(|_| qualifies)?;
+        let function = |(at, inputs): (usize, Vec<Expr>)| Function {
+            planned: Arc::clone(&plan.aggr_expr()[at]),
+            inputs: inputs.iter().map(faster).collect(),
+            filter: plan.filter_expr()[at].as_ref().filter(|_| is_partial).map(faster),
+        };
+        let functions = inputs.into_iter().enumerate().map(function).collect();
+        let mut states = if is_partial { plan.schema() } else { Arc::clone(&input) };
+        let sets = (!grouping.is_single()).then(|| {
+            let key_fields = key_types.iter().map(|key| Arc::new(Field::new("", key.clone(), true)));
+            states = Arc::new(Schema::new(
+                key_fields.chain(states.fields()[grouping.num_group_exprs()..].to_vec()).collect::<Vec<_>>(),
+            ));
+            let columns = (0..keys.len()).map(|at| (Arc::new(Column::new("", at)) as Expr, String::new())).collect();
+            PhysicalGroupBy::new(columns, grouping.null_expr().to_vec(), grouping.groups().to_vec(), true)
+        });
+        Some(Self { is_partial, keys, key_types, functions, states, sets })
+    }
+
+    fn groups(&self) -> Result<Groups> {
+        let accumulator = |Function { planned, .. }: &Function| -> Result<Box<dyn GroupsAccumulator>> {
+            if planned.groups_accumulator_supported() {
+                return planned.create_groups_accumulator();
+            }
+            let planned = Arc::clone(planned);
+            Ok(Box::new(GroupsAccumulatorAdapter::new(move || planned.create_accumulator())))
+        };
+        Ok(Groups {
+            table: KeyTable::new(&self.key_types),
+            accumulators: self.functions.iter().map(accumulator).collect::<Result<_>>()?,
+            rows: 0,
+        })
+    }
+
+    fn add(&self, groups: &mut Groups, batch: &RecordBatch) -> Result<()> {
+        let numbers: Vec<usize> =
+            groups.table.add(&evaluate(&self.keys, batch)?)?.into_iter().map(|number| number as usize).collect();
+        groups.rows += numbers.len();
+        for (accumulator, function) in groups.accumulators.iter_mut().zip(&self.functions) {
+            let inputs = evaluate(&function.inputs, batch)?;
+            if self.is_partial {
+                let filter = evaluate(&function.filter, batch)?;
+                accumulator.update_batch(&inputs, &numbers, filter.first().map(AsArray::as_boolean), groups.table.len())?;
+            } else {
+                accumulator.merge_batch(&inputs, &numbers, groups.table.len())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A state for each row.
+    fn ungrouped(&self, groups: &Groups, batch: &RecordBatch) -> Result<RecordBatch> {
+        let mut columns = evaluate(&self.keys, batch)?;
+        for (accumulator, function) in groups.accumulators.iter().zip(&self.functions) {
+            let filter = evaluate(&function.filter, batch)?;
+            columns.extend(
+                accumulator.convert_to_state(&evaluate(&function.inputs, batch)?, filter.first().map(AsArray::as_boolean))?,
+            );
+        }
+        batch_of(&self.states, columns, batch.num_rows())
+    }
+
+    fn emit(&self, groups: Groups, as_results: bool, task: &Task) -> Result<Batches> {
+        let Groups { table, accumulators, .. } = groups;
+        self.batches(table.len(), move |rows| table.columns(rows), accumulators, as_results, task)
+    }
+
+    /// So many groups: their keys, and then their results or their states.
+    fn batches(
+        &self,
+        groups: usize,
+        keys: impl Fn(Range<usize>) -> Result<Vec<ArrayRef>> + Send + 'static,
+        accumulators: Vec<Box<dyn GroupsAccumulator>>,
+        as_results: bool,
+        task: &Task,
+    ) -> Result<Batches> {
+        let _timer = task.compute_time.timer();
+        let mut values = Vec::new();
+        for mut accumulator in accumulators.into_iter().filter(|_| groups > 0) {
+            if as_results {
+                values.push(accumulator.evaluate(EmitTo::All)?);
+            } else {
+                values.extend(accumulator.state(EmitTo::All)?);
+            }
+        }
+        let columns = move |rows: Range<usize>| Ok([keys(rows.clone())?, slices(&values, &rows)].concat());
+        Ok(batches_of(
+            if as_results { task.original.schema() } else { Arc::clone(&self.states) },
+            groups,
+            task.batch_rows(),
+            columns,
+        ))
+    }
+
+    /// The output of a partial aggregate for these states.
+    fn for_each_set(&self, states: RecordBatch, schema: &SchemaRef) -> Result<Vec<RecordBatch>> {
+        let Some(sets) = &self.sets else { return Ok(vec![states]) };
+        let with_states =
+            |keys: Vec<ArrayRef>| batch_of(schema, [&keys, &states.columns()[self.keys.len()..]].concat(), states.num_rows());
+        evaluate_group_by(sets, &states)?.into_iter().map(with_states).collect()
+    }
+
+    fn partial(self: Arc<Self>, task: Task, input: Batches) -> Batches {
+        let mut input = input.try_filter(|batch| std::future::ready(batch.num_rows() > 0)).fuse();
+        let batches = async_stream::try_stream! {
+            let schema = task.original.schema();
+            // It is greater for a task whose states cross the network.
+            let max_groups = task.context.session_config().options().execution.skip_partial_aggregation_probe_rows_threshold;
+            let budget = task.budget();
+            let mut has_rows = false;
+            let mut is_worthwhile = true;
+            while is_worthwhile && !input.is_done() {
+                let mut groups = self.groups()?;
+                while let Some(batch) = input.try_next().await? {
+                    has_rows = true;
+                    task.timed(|| self.add(&mut groups, &batch))?;
+                    if groups.table.len() > max_groups || !budget.resize(groups.bytes()) {
+                        break;
+                    }
+                }
+                is_worthwhile = groups.rows >= 2 * groups.table.len();
+                let mut states = self.emit(groups, false, &task)?;
+                while let Some(states) = states.try_next().await? {
+                    for batch in self.for_each_set(states, &schema)? {
+                        yield batch;
+                    }
+                }
+            }
+            drop(budget);
+            let groups = self.groups()?;
+            while let Some(batch) = input.try_next().await? {
+                for batch in task.timed(|| self.for_each_set(self.ungrouped(&groups, &batch)?, &schema))? {
+                    yield batch;
+                }
+            }
+            // The set without keys has a row even so.
+            if !has_rows && self.sets.is_some() {
+                let mut totals = task.hand_over(stream::empty().boxed())?;
+                while let Some(batch) = totals.try_next().await? {
+                    yield batch;
+                }
+            }
+        };
+        batches.boxed()
+    }
+
+    async fn merged(self: Arc<Self>, task: Task, mut input: Batches) -> Result<Batches> {
+        let budget = task.budget();
+        if matches!(&self.key_types[..], [key] if dense::is_integer(key)) {
+            let ranked;
+            (input, ranked) = dense::ranked(input, &budget).await?;
+            if let Some(ranked) = ranked {
+                return Ok(self.merged_by_rank(ranked, input, &task).await?.inspect(move |_| _ = &budget).boxed());
+            }
+        }
+        let mut groups = self.groups()?;
+        while let Some(batch) = input.try_next().await? {
+            task.timed(|| self.add(&mut groups, &batch))?;
+            if groups.table.len() > MAX_ROWS || !budget.resize(groups.bytes()) {
+                drop(budget);
+                return task.hand_over(self.emit(groups, false, &task)?.chain(input).boxed());
+            }
+        }
+        Ok(self.emit(groups, true, &task)?.inspect(move |_| _ = &budget).boxed())
+    }
+
+    async fn merged_by_rank(&self, mut groups: RankedGroups, mut states: Batches, task: &Task) -> Result<Batches> {
+        let mut accumulators = self.groups()?.accumulators;
+        let mut numbers = Vec::new();
+        while let Some(batch) = states.try_next().await? {
+            let timer = task.compute_time.timer();
+            groups.number(&dense::keys_of(&batch)?, &mut numbers);
+            for (accumulator, function) in accumulators.iter_mut().zip(&self.functions) {
+                accumulator.merge_batch(&evaluate(&function.inputs, &batch)?, &numbers, groups.count())?;
+            }
+            drop(timer);
+            tokio::task::coop::consume_budget().await;
+        }
+        let keys: ArrayRef = Arc::new(groups.into_keys());
+        self.batches(keys.len(), move |rows| Ok(vec![keys.slice(rows.start, rows.len())]), accumulators, true, task)
+    }
+}
+
+impl Groups {
+    fn bytes(&self) -> usize {
+        self.table.bytes() + self.accumulators.iter().map(|accumulator| accumulator.size()).sum::<usize>()
+    }
+}
+
+impl Algorithm for Aggregate {
+    fn name(&self) -> &'static str {
+        "batched_hash"
+    }
+
+    fn run(self: Arc<Self>, task: Task) -> Result<Batches> {
+        let input = task.input()?;
+        Ok(if self.is_partial { self.partial(task, input) } else { stream::once(self.merged(task, input)).try_flatten().boxed() })
+    }
+}

@@ -1,0 +1,73 @@
+//! Rows of arrays by their numbers. Unlike Arrow's kernels, these prefetch the rows that come next.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray as _, PrimitiveArray, StringArray, UInt32Array, downcast_primitive};
+use arrow::buffer::{BooleanBuffer, NullBuffer};
+use arrow::compute;
+use arrow::datatypes::DataType;
+use datafusion::common::Result;
+use prefetch_index::prefetch_index;
+
+use crate::{NONE, texts};
+
+/// How far ahead rows are prefetched.
+pub(crate) const PREFETCH_ROWS: usize = 32;
+
+/// Row numbers, with NULL for [`NONE`].
+pub(crate) fn indices(mut rows: Vec<u32>) -> UInt32Array {
+    if !rows.contains(&NONE) {
+        return rows.into();
+    }
+    let nulls = NullBuffer::new(BooleanBuffer::collect_bool(rows.len(), |at| rows[at] != NONE));
+    for row in &mut rows {
+        *row *= u32::from(*row != NONE);
+    }
+    UInt32Array::new(rows.into(), Some(nulls))
+}
+
+pub(crate) fn take(values: &ArrayRef, rows: &UInt32Array) -> Result<ArrayRef> {
+    let numbers: &[u32] = rows.values();
+    let taken = (rows.null_count() == 0).then(|| gather(&[&**values], rows.len(), |at| (0, numbers[at] as usize)));
+    Ok(taken.flatten().map_or_else(|| compute::take(values, rows, None), Ok)?)
+}
+
+/// Each row is given by the number of its array, and its number in that.
+pub(crate) fn interleave(arrays: &[&dyn Array], rows: &[(usize, usize)]) -> Result<ArrayRef> {
+    Ok(gather(arrays, rows.len(), |at| rows[at]).map_or_else(|| compute::interleave(arrays, rows), Ok)?)
+}
+
+/// So many rows, each from its `place`. `None` leaves them to Arrow.
+fn gather(arrays: &[&dyn Array], rows: usize, place: impl Fn(usize) -> (usize, usize) + Copy) -> Option<ArrayRef> {
+    let nulls = || {
+        let masks: Vec<Option<&NullBuffer>> =
+            arrays.iter().map(|array| array.nulls().filter(|nulls| nulls.null_count() > 0)).collect();
+        let is_valid = |(array, row): (usize, usize)| masks[array].is_none_or(|nulls| nulls.is_valid(row));
+        masks.iter().any(Option::is_some).then(|| BooleanBuffer::collect_bool(rows, |at| is_valid(place(at))).into())
+    };
+    macro_rules! of_type {
+        ($type:ty) => {{
+            let values: Vec<&[_]> = arrays.iter().map(|&array| &array.as_primitive::<$type>().values()[..]).collect();
+            let gathered = PrimitiveArray::<$type>::new(fixed(&values, rows, place).into(), nulls());
+            Some(Arc::new(gathered.with_data_type(arrays[0].data_type().clone())))
+        }};
+    }
+    downcast_primitive! {
+        arrays[0].data_type() => (of_type),
+        DataType::Utf8 => {
+            let strings: Vec<&StringArray> = arrays.iter().map(|&array| array.as_string()).collect();
+            texts::gather((0..rows).map(place).map(|(array, row)| (strings[array], row)), nulls())
+        }
+        _ => None,
+    }
+}
+
+fn fixed<T: Copy>(arrays: &[&[T]], rows: usize, place: impl Fn(usize) -> (usize, usize)) -> Vec<T> {
+    let value = |at: usize| {
+        let (array, row) = place((at + PREFETCH_ROWS).min(rows - 1));
+        prefetch_index(arrays[array], row);
+        let (array, row) = place(at);
+        arrays[array][row]
+    };
+    (0..rows).map(value).collect()
+}

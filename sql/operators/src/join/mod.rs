@@ -1,0 +1,161 @@
+//! Hash joins: inner, outer, semi and anti. The left input is the build side (`table.rs`), and each batch of the right one probes it (`probe.rs`).
+//!
+//! Partitions that share a table share the future that builds it. Each that waits for it polls it, so one that is dropped holds up no other, and
+//! all get its error. The table is freed with the plan.
+
+mod probe;
+mod table;
+
+use std::fmt;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+
+use arrow::datatypes::{DataType, SchemaRef};
+use datafusion::common::{DataFusionError, JoinType, NullEquality, Result};
+use datafusion::execution::memory_pool::MemoryConsumer;
+use datafusion::physical_plan::ExecutionPlanProperties as _;
+use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter, build_join_schema};
+use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
+use futures::future::{BoxFuture, Shared};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+
+use self::probe::{Pairs, Probe, gather};
+use self::table::JoinTable;
+use crate::compact_batches::coalesced;
+use crate::keys::KeyTable;
+use crate::shortcuts::with_shortcuts;
+use crate::substitute::Algorithm;
+use crate::task::Task;
+use crate::{Batches, Expr, Plan};
+
+type Building = Shared<BoxFuture<'static, Result<Arc<JoinTable>, Arc<DataFusionError>>>>;
+
+#[derive(Clone, Debug)]
+struct Join {
+    kind: JoinType,
+    build_keys: Vec<Expr>,
+    probe_keys: Vec<Expr>,
+    key_types: Vec<DataType>,
+    nulls_match: bool,
+    filter: Option<JoinFilter>,
+    schema: SchemaRef,
+    columns: Vec<ColumnIndex>,
+}
+
+impl Join {
+    /// Whether the output depends on which build rows have a match.
+    fn tracks_build_rows(&self) -> bool {
+        matches!(self.kind, JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::Full)
+    }
+}
+
+pub(crate) struct HashJoin {
+    join: Arc<Join>,
+    /// `None` if each partition has its own table.
+    shared: Option<OnceLock<Building>>,
+}
+
+impl fmt::Debug for HashJoin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.join.fmt(f)
+    }
+}
+
+impl HashJoin {
+    pub(crate) fn of(plan: &Plan) -> Option<Self> {
+        let join = plan.downcast_ref::<HashJoinExec>()?;
+        let (build_keys, probe_keys): (Vec<Expr>, Vec<Expr>) = join
+            .on()
+            .iter()
+            .map(|(left, right)| (with_shortcuts(left, &join.left().schema()), with_shortcuts(right, &join.right().schema())))
+            .unzip();
+        let types =
+            |keys: &[Expr], side: &Plan| keys.iter().map(|key| key.data_type(&side.schema()).ok()).collect::<Option<Vec<_>>>();
+        let key_types = types(&build_keys, join.left())?;
+        let shared = match join.partition_mode() {
+            PartitionMode::CollectLeft if join.left().output_partitioning().partition_count() == 1 => Some(OnceLock::new()),
+            PartitionMode::Partitioned => None,
+            _ => return None,
+        };
+        let qualifies = KeyTable::supports(&key_types)
+            && types(&probe_keys, join.right())? == key_types
+            && !matches!(join.join_type(), JoinType::LeftMark | JoinType::RightMark)
+            && !join.null_aware
+            && plan.fetch().is_none()
+            // In a cluster, `DataFusion`'s join filters the scans below it.
+            && plan.dynamic_expressions_produced().is_empty();
+        let (_, mut columns) = build_join_schema(&join.left().schema(), &join.right().schema(), join.join_type());
+        if let Some(projection) = &join.projection {
+            columns = projection.iter().map(|&column| columns[column].clone()).collect();
+        }
+        let join = Join {
+            kind: *join.join_type(),
+            build_keys,
+            probe_keys,
+            key_types,
+            nulls_match: join.null_equality() == NullEquality::NullEqualsNull,
+            filter: join.filter().map(|filter| {
+                JoinFilter::new(
+                    with_shortcuts(filter.expression(), filter.schema()),
+                    filter.column_indices().to_vec(),
+                    Arc::clone(filter.schema()),
+                )
+            }),
+            schema: plan.schema(),
+            columns,
+        };
+        qualifies.then(|| Self { join: Arc::new(join), shared })
+    }
+
+    /// Starts to read one partition of the build side, for so many partitions of the probe side.
+    fn build(&self, task: &Task, partition: usize, partitions: usize) -> Building {
+        let left = task.original.children()[0];
+        let schema = left.schema();
+        let input = left.execute(partition, Arc::clone(&task.context));
+        let reservation = MemoryConsumer::new(format!("HashJoinInput[{partition}]")).register(task.context.memory_pool());
+        let join = Arc::clone(&self.join);
+        let compute_time = task.compute_time.clone();
+        let build =
+            async move { JoinTable::build(&join, (schema, input?.boxed()), partitions, reservation, &compute_time).await };
+        build.map(|table| table.map(Arc::new).map_err(Arc::new)).boxed().shared()
+    }
+}
+
+impl Algorithm for HashJoin {
+    fn name(&self) -> &'static str {
+        "batched_hash"
+    }
+
+    fn run(self: Arc<Self>, task: Task) -> Result<Batches> {
+        let right = task.original.children()[1];
+        let building = match &self.shared {
+            Some(shared) => shared.get_or_init(|| self.build(&task, 0, right.output_partitioning().partition_count())).clone(),
+            None => self.build(&task, task.partition, 1),
+        };
+        let mut input = right.execute(task.partition, Arc::clone(&task.context))?;
+        let join = Arc::clone(&self.join);
+        let batch_rows = task.batch_rows();
+        let batches = async_stream::try_stream! {
+            let table = building.await.map_err(DataFusionError::Shared)?;
+            let needs_probe = table.rows.num_rows() > 0 || matches!(join.kind, JoinType::Right | JoinType::RightAnti | JoinType::Full);
+            while let Some(batch) = if needs_probe { input.try_next().await? } else { None } {
+                let mut probe = task.timed(|| Probe::new(&join, &table, batch))?;
+                while !probe.has_ended() {
+                    yield task.timed(|| probe.step(batch_rows))?;
+                    tokio::task::coop::consume_budget().await;
+                }
+            }
+            drop(input);
+            if join.tracks_build_rows() && table.is_last_to_end() {
+                let wants_match = join.kind == JoinType::LeftSemi;
+                for (first, matched) in (0..).step_by(batch_rows).zip(table.matched.chunks(batch_rows)) {
+                    let rows = (first..).zip(matched).filter(|(_, matched)| matched.load(Ordering::Relaxed) == wants_match);
+                    let pairs = Pairs { build: rows.map(|(row, _)| row).collect(), probe: Vec::new() };
+                    yield gather(&join.schema, &join.columns, &table, None, pairs)?;
+                    tokio::task::coop::consume_budget().await;
+                }
+            }
+        };
+        Ok(coalesced(batches.boxed(), Arc::clone(&self.join.schema), batch_rows))
+    }
+}

@@ -1,0 +1,166 @@
+//! The rows that one batch of the probe side adds to a join's output, in the order of that batch.
+
+use std::sync::atomic::Ordering;
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch, UInt32Array, new_null_array};
+use arrow::compute::prep_null_mask_filter;
+use arrow::datatypes::{FieldRef, SchemaRef};
+use datafusion::common::{JoinSide, JoinType, Result};
+use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter};
+
+use super::Join;
+use super::table::JoinTable;
+use crate::NONE;
+use crate::gather::{indices, take};
+use crate::task::{batch_of, evaluate};
+
+/// Rows of both sides, by their numbers. [`NONE`] stands for a row of NULLs.
+#[derive(Default)]
+pub(super) struct Pairs {
+    pub(super) build: Vec<u32>,
+    pub(super) probe: Vec<u32>,
+}
+
+pub(super) struct Probe<'a> {
+    join: &'a Join,
+    table: &'a JoinTable,
+    batch: RecordBatch,
+    /// For each row, the next row of its chain.
+    candidates: Vec<u32>,
+    /// The chains of all rows before this one have ended.
+    row: usize,
+    /// Whether `row` has had a match.
+    has_match: bool,
+}
+
+impl<'a> Probe<'a> {
+    pub(super) fn new(join: &'a Join, table: &'a JoinTable, batch: RecordBatch) -> Result<Self> {
+        let candidates = table.first_matches(&evaluate(&join.probe_keys, &batch)?)?;
+        Ok(Self { join, table, batch, candidates, row: 0, has_match: false })
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.row == self.batch.num_rows()
+    }
+
+    /// The output for about so many more pairs of equal keys.
+    pub(super) fn step(&mut self, max_pairs: usize) -> Result<RecordBatch> {
+        let first_row = self.row;
+        let mut pairs = self.pairs(max_pairs);
+        if let Some(filter) = self.join.filter.as_ref().filter(|_| !pairs.build.is_empty()) {
+            pairs = self.filtered(&pairs, filter)?;
+        }
+        if self.join.tracks_build_rows() {
+            for matched in pairs.build.iter().map(|&row| &self.table.matched[row as usize]) {
+                // A store alone would take the cache line from the other cores each time.
+                if !matched.load(Ordering::Relaxed) {
+                    matched.store(true, Ordering::Relaxed);
+                }
+            }
+        }
+        let output = match self.join.kind {
+            JoinType::Inner | JoinType::Left => pairs,
+            JoinType::LeftSemi | JoinType::LeftAnti => Pairs::default(),
+            _ => self.by_probe_rows(first_row, &pairs),
+        };
+        gather(&self.join.schema, &self.join.columns, self.table, Some(&self.batch), output)
+    }
+
+    /// The next pairs of equal keys.
+    fn pairs(&mut self, max_pairs: usize) -> Pairs {
+        let JoinTable { next_rows, matched, .. } = self.table;
+        let has_filter = self.join.filter.is_some();
+        if next_rows.is_empty() || (!has_filter && matches!(self.join.kind, JoinType::RightSemi | JoinType::RightAnti)) {
+            // No row has more than one pair. Each is written, and the next overwrites it if it has none.
+            let mut build = std::mem::take(&mut self.candidates);
+            let mut probe = vec![0; build.len()];
+            let mut count = 0;
+            for row in 0..build.len() {
+                let candidate = build[row];
+                (build[count], probe[count]) = (candidate, row as u32);
+                count += usize::from(candidate != NONE);
+            }
+            self.row = build.len();
+            build.truncate(count);
+            probe.truncate(count);
+            return Pairs { build, probe };
+        }
+        // Such a join asks only whether a build row has a match, so each chain is walked once.
+        let skips_matched = !has_filter && matches!(self.join.kind, JoinType::LeftSemi | JoinType::LeftAnti);
+        let mut pairs = Pairs { build: Vec::with_capacity(max_pairs), probe: Vec::with_capacity(max_pairs) };
+        while let Some(candidate) = self.candidates.get_mut(self.row) {
+            if skips_matched && *candidate != NONE && matched[*candidate as usize].load(Ordering::Relaxed) {
+                *candidate = NONE;
+            }
+            while *candidate != NONE {
+                if pairs.build.len() == max_pairs {
+                    return pairs;
+                }
+                pairs.build.push(*candidate);
+                pairs.probe.push(self.row as u32);
+                *candidate = next_rows[*candidate as usize];
+            }
+            self.row += 1;
+        }
+        pairs
+    }
+
+    fn filtered(&self, pairs: &Pairs, filter: &JoinFilter) -> Result<Pairs> {
+        let copy = Pairs { build: pairs.build.clone(), probe: pairs.probe.clone() };
+        let operands = gather(filter.schema(), filter.column_indices(), self.table, Some(&self.batch), copy)?;
+        let passed = evaluate([filter.expression()], &operands)?.remove(0);
+        let passed =
+            if passed.null_count() > 0 { prep_null_mask_filter(passed.as_boolean()) } else { passed.as_boolean().clone() };
+        let keep = |rows: &[u32]| passed.values().set_indices().map(|at| rows[at]).collect();
+        Ok(Pairs { build: keep(&pairs.build), probe: keep(&pairs.probe) })
+    }
+
+    /// The output of a join that asks of each probe row whether it has a match. `matches` are those from `first_row` on.
+    fn by_probe_rows(&mut self, first_row: usize, matches: &Pairs) -> Pairs {
+        let join_type = self.join.kind;
+        let keeps_pairs = matches!(join_type, JoinType::Right | JoinType::Full);
+        let rows = self.row - first_row;
+        let mut output = Pairs { build: Vec::with_capacity(rows), probe: Vec::with_capacity(rows) };
+        let mut at = 0;
+        for row in first_row..=self.row {
+            while matches.probe.get(at) == Some(&(row as u32)) {
+                if keeps_pairs {
+                    output.build.push(matches.build[at]);
+                    output.probe.push(row as u32);
+                }
+                self.has_match = true;
+                at += 1;
+            }
+            if row < self.row && std::mem::take(&mut self.has_match) == (join_type == JoinType::RightSemi) {
+                output.build.push(NONE);
+                output.probe.push(row as u32);
+            }
+        }
+        output
+    }
+}
+
+/// The columns of pairs of rows. Without a batch, those of the probe side are NULL.
+pub(super) fn gather(
+    schema: &SchemaRef,
+    columns: &[ColumnIndex],
+    table: &JoinTable,
+    batch: Option<&RecordBatch>,
+    pairs: Pairs,
+) -> Result<RecordBatch> {
+    let rows = pairs.build.len();
+    let has_each_once =
+        batch.is_some_and(|batch| batch.num_rows() == rows && pairs.probe.iter().zip(0..).all(|(&row, at)| row == at));
+    let has_build_rows = table.rows.num_rows() > 0;
+    let build = indices(pairs.build);
+    let probe = UInt32Array::from(pairs.probe);
+    let column = |(column, field): (&ColumnIndex, &FieldRef)| -> Result<ArrayRef> {
+        Ok(match (column.side, batch) {
+            (JoinSide::Left, _) if has_build_rows => take(table.rows.column(column.index), &build)?,
+            (JoinSide::Right, Some(batch)) if has_each_once => batch.column(column.index).clone(),
+            (JoinSide::Right, Some(batch)) => take(batch.column(column.index), &probe)?,
+            _ => new_null_array(field.data_type(), rows),
+        })
+    };
+    batch_of(schema, columns.iter().zip(schema.fields()).map(column).collect::<Result<Vec<_>>>()?, rows)
+}

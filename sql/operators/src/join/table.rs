@@ -1,0 +1,159 @@
+//! The build side of a join: its rows, and for each key the chain of those that have it.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use arrow::array::{Array as _, ArrayRef, RecordBatch};
+use arrow::buffer::NullBuffer;
+use arrow::compute::concat_batches;
+use arrow::datatypes::{DataType, SchemaRef};
+use datafusion::common::{Result, resources_err};
+use datafusion::execution::memory_pool::MemoryReservation;
+use datafusion::physical_plan::metrics::Time;
+use futures::TryStreamExt as _;
+
+use super::Join;
+use crate::compact_batches::own;
+use crate::keys::KeyTable;
+use crate::sort::words::words;
+use crate::task::{KeptRows, evaluate};
+use crate::{Batches, MAX_ROWS, NONE};
+
+/// Integer keys index the table directly if their range has at most so many values for each row, …
+const MAX_WIDTH_PER_ROW: u64 = 16;
+/// … or so many in all.
+const SMALL_WIDTH: u64 = 256 << 10;
+/// Rows that are hashed between two yields.
+const STEP_ROWS: usize = 8 << 10;
+
+pub(super) struct JoinTable {
+    pub(super) rows: RecordBatch,
+    index: Index,
+    /// The first row of each key, by its number in the index. Empty if that is the number itself.
+    first_rows: Vec<u32>,
+    /// For each row, the next one with its key. Empty if keys are unique.
+    pub(super) next_rows: Vec<u32>,
+    /// For each row, whether it has a match. Empty if the join does not ask.
+    pub(super) matched: Vec<AtomicBool>,
+    /// Those that have not reached the end of their probe side.
+    partitions_left: AtomicUsize,
+    _reservation: MemoryReservation,
+}
+
+enum Index {
+    /// A key's number is the distance of its word from this one.
+    Direct(u64),
+    Hashed(KeyTable),
+}
+
+impl JoinTable {
+    /// Reads all rows. So many partitions are going to probe them.
+    pub(super) async fn build(
+        join: &Join,
+        (schema, mut input): (SchemaRef, Batches),
+        partitions: usize,
+        reservation: MemoryReservation,
+        compute_time: &Time,
+    ) -> Result<Self> {
+        let mut kept = KeptRows::default();
+        while let Some(batch) = input.try_next().await? {
+            kept.push(own(&batch)?);
+            reservation.try_resize(kept.bytes)?;
+            if kept.rows > MAX_ROWS {
+                return resources_err!("Failed to allocate additional rows for a join: its build side has more than {MAX_ROWS}");
+            }
+        }
+        let _timer = compute_time.timer();
+        let rows = concat_batches(&schema, &kept.batches)?;
+        drop(kept);
+        let keys = evaluate(&join.build_keys, &rows)?;
+        let count = rows.num_rows();
+        let steps = || (0..count).step_by(STEP_ROWS).map(|start| start..count.min(start + STEP_ROWS));
+        let nulls = if join.nulls_match { None } else { any_null(&keys) };
+        let mut numbers = Vec::with_capacity(count);
+        let (index, distinct) = if let Some((least, width)) = narrow_range(join, &keys[0])? {
+            reservation.try_grow(width as usize * size_of::<u32>())?;
+            for step in steps() {
+                let words = words(&keys[0].slice(step.start, step.len()))?;
+                numbers.extend(words.into_iter().map(|word| word.wrapping_sub(least) as u32));
+            }
+            (Index::Direct(least), width as usize)
+        } else {
+            let mut table = KeyTable::new(&join.key_types);
+            // Keys are unique more often than not.
+            table.reserve(count);
+            let reserved = reservation.size();
+            for step in steps() {
+                reservation.try_resize(reserved + table.bytes())?;
+                numbers.extend(table.add(&keys.iter().map(|key| key.slice(step.start, step.len())).collect::<Vec<_>>())?);
+                tokio::task::coop::consume_budget().await;
+            }
+            let distinct = table.len();
+            (Index::Hashed(table), distinct)
+        };
+        reservation.try_grow(count * (2 * size_of::<u32>() + size_of::<AtomicBool>()))?;
+        let is_identity = matches!(index, Index::Hashed(_)) && distinct == count && nulls.is_none();
+        let mut first_rows = vec![NONE; if is_identity { 0 } else { distinct }];
+        let mut next_rows = Vec::new();
+        if !is_identity {
+            // From the last row, so that chains ascend. `numbers` becomes the next rows.
+            for (row, number) in numbers.iter_mut().enumerate().rev() {
+                let is_valid = nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
+                *number = if is_valid { std::mem::replace(&mut first_rows[*number as usize], row as u32) } else { NONE };
+            }
+            if numbers.iter().any(|&next| next != NONE) {
+                next_rows = numbers;
+            }
+        }
+        let matched = (0..if join.tracks_build_rows() { count } else { 0 }).map(|_| AtomicBool::new(false)).collect();
+        Ok(Self { rows, index, first_rows, next_rows, matched, partitions_left: partitions.into(), _reservation: reservation })
+    }
+
+    /// For each row of the probe side's keys, the first row that has its key, or [`NONE`].
+    pub(super) fn first_matches(&self, keys: &[ArrayRef]) -> Result<Vec<u32>> {
+        let first_row = |number: usize| self.first_rows.get(number).copied().unwrap_or(NONE);
+        match &self.index {
+            Index::Direct(least) => {
+                let mut rows: Vec<u32> =
+                    words(&keys[0])?.iter().map(|word| first_row(word.wrapping_sub(*least) as usize)).collect();
+                for (row, is_valid) in rows.iter_mut().zip(keys[0].nulls().into_iter().flatten()) {
+                    *row = if is_valid { *row } else { NONE };
+                }
+                Ok(rows)
+            }
+            Index::Hashed(table) if self.first_rows.is_empty() => table.find(keys),
+            // A key with NULL has no chain, unless NULLs match.
+            Index::Hashed(table) => Ok(table.find(keys)?.into_iter().map(|number| first_row(number as usize)).collect()),
+        }
+    }
+
+    /// Counts a partition out. Returns true for the last one, which then sees the matches of all.
+    pub(super) fn is_last_to_end(&self) -> bool {
+        self.partitions_left.fetch_sub(1, Ordering::AcqRel) == 1
+    }
+}
+
+fn any_null(keys: &[ArrayRef]) -> Option<NullBuffer> {
+    keys.iter().fold(None, |nulls, key| NullBuffer::union(nulls.as_ref(), key.nulls())).filter(|nulls| nulls.null_count() > 0)
+}
+
+/// The least word and the width of a join's only key, if that is an integer of a narrow range.
+fn narrow_range(join: &Join, key: &ArrayRef) -> Result<Option<(u64, u64)>> {
+    let is_integer = matches!(&join.key_types[..], [only] if only.is_integer() || *only == DataType::Date32);
+    if !is_integer || (join.nulls_match && key.null_count() > 0) {
+        return Ok(None);
+    }
+    let max_width = SMALL_WIDTH.max(MAX_WIDTH_PER_ROW * key.len() as u64).min(MAX_ROWS as u64);
+    let (mut least, mut greatest) = (u64::MAX, 0);
+    for start in (0..key.len()).step_by(STEP_ROWS) {
+        let step = key.slice(start, STEP_ROWS.min(key.len() - start));
+        for (row, word) in words(&step)?.into_iter().enumerate() {
+            if step.nulls().is_none_or(|nulls| nulls.is_valid(row)) {
+                (least, greatest) = (least.min(word), greatest.max(word));
+            }
+        }
+        if greatest.saturating_sub(least) >= max_width {
+            return Ok(None);
+        }
+    }
+    Ok(Some((least, greatest.checked_sub(least).map_or(0, |span| span + 1))))
+}

@@ -1,0 +1,269 @@
+//! A hash table that numbers distinct keys, in the order in which they first appear. NULL equals NULL.
+//!
+//! A look-up reads a slot, then the key that the slot names, then the bytes of its strings. In a large table each of these misses the
+//! processor's caches, and has to wait for the one before. So while one row is looked up, each of the three is prefetched for a later row.
+
+mod group_values;
+mod layout;
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::ops::Range;
+
+use arrow::array::ArrayRef;
+use arrow::datatypes::DataType;
+use datafusion::common::Result;
+use prefetch_index::prefetch_index;
+
+pub use self::group_values::group_values;
+use self::layout::{Layout, PackedKeys, long_length};
+use crate::NONE;
+
+/// Rows between the steps of prefetching.
+const DISTANCE: usize = 8;
+/// Rows that the table makes room for at a time.
+const STEP_ROWS: usize = 256;
+/// A table of fewer keys stays in the processor's caches.
+const CACHED_KEYS: usize = 16 << 10;
+/// The blocks of long strings double in size up to this.
+const MAX_BLOCK_BYTES: usize = 2 << 20;
+const MIN_BLOCK_BYTES: usize = 8 << 10;
+/// 2^64 divided by the golden ratio, which spreads consecutive numbers evenly.
+const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
+
+pub(crate) struct KeyTable {
+    layout: Layout,
+    /// Keeps keys from being chosen to collide.
+    seed: u64,
+    /// A key's hash in the high half and its number plus one in the low half, or 0. Linear probing begins at the highest bits of the hash.
+    /// At most half of the slots are taken.
+    slots: Vec<u64>,
+    /// By number: a key's words, and then the location of each of its long strings.
+    keys: Vec<u64>,
+    len: usize,
+    blocks: Vec<Vec<u8>>,
+    block_bytes: usize,
+}
+
+/// Calls a method with the number of a key's words, which is a constant for the compiler if it is small.
+macro_rules! with_words {
+    ($table:ident.$method:ident($($argument:expr),*)) => {
+        match $table.layout.words {
+            1 => $table.$method(1, $($argument),*),
+            2 => $table.$method(2, $($argument),*),
+            3 => $table.$method(3, $($argument),*),
+            4 => $table.$method(4, $($argument),*),
+            5 => $table.$method(5, $($argument),*),
+            words => $table.$method(words, $($argument),*),
+        }
+    };
+}
+
+#[expect(clippy::inline_always, reason = "`with_words` relies on it")]
+impl KeyTable {
+    pub(crate) fn supports(types: &[DataType]) -> bool {
+        !types.is_empty() && types.iter().all(layout::is_supported)
+    }
+
+    /// The types must be [supported](Self::supports).
+    pub(crate) fn new(types: &[DataType]) -> Self {
+        let seed = RandomState::new().hash_one(0);
+        Self { layout: Layout::new(types), seed, slots: vec![0; 2], keys: Vec::new(), len: 0, blocks: Vec::new(), block_bytes: 0 }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        (self.slots.capacity() + self.keys.capacity()) * size_of::<u64>() + self.block_bytes
+    }
+
+    /// Makes room for so many more keys.
+    pub(crate) fn reserve(&mut self, keys: usize) {
+        self.keys.reserve(keys * self.stride());
+        self.reserve_slots(keys);
+    }
+
+    /// The number of each row's key. New keys are added.
+    pub(crate) fn add(&mut self, columns: &[ArrayRef]) -> Result<Vec<u32>> {
+        let packed = self.layout.pack(columns, self.seed)?;
+        Ok(with_words!(self.add_packed(&packed)))
+    }
+
+    /// The number of each row's key, or [`NONE`].
+    pub(crate) fn find(&self, columns: &[ArrayRef]) -> Result<Vec<u32>> {
+        let packed = self.layout.pack(columns, self.seed)?;
+        Ok(with_words!(self.find_packed(&packed)))
+    }
+
+    /// The keys of these numbers. Strings come with 64-bit offsets, and Booleans as bytes.
+    pub(crate) fn columns(&self, numbers: Range<usize>) -> Result<Vec<ArrayRef>> {
+        self.layout
+            .unpack(&self.keys[numbers.start * self.stride()..numbers.end * self.stride()], |key, text| self.long_text(key, text))
+    }
+
+    #[inline(always)]
+    fn add_packed(&mut self, words: usize, packed: &PackedKeys) -> Vec<u32> {
+        // Each row's hash, until its number replaces it.
+        let mut numbers = self.hashes(words, packed);
+        for start in (0..numbers.len()).step_by(STEP_ROWS) {
+            let rows = start..numbers.len().min(start + STEP_ROWS);
+            self.reserve_slots(rows.len());
+            let is_large = self.len >= CACHED_KEYS;
+            for row in rows {
+                if is_large {
+                    self.prefetch(&numbers[row..], packed);
+                }
+                let hash = numbers[row];
+                numbers[row] = match self.search(words, packed, row, hash) {
+                    Ok(number) => number,
+                    Err(slot) => self.insert(words, packed, row, hash, slot),
+                };
+            }
+        }
+        numbers
+    }
+
+    #[inline(always)]
+    fn find_packed(&self, words: usize, packed: &PackedKeys) -> Vec<u32> {
+        let mut numbers = self.hashes(words, packed);
+        for row in 0..numbers.len() {
+            if self.len >= CACHED_KEYS {
+                self.prefetch(&numbers[row..], packed);
+            }
+            numbers[row] = self.search(words, packed, row, numbers[row]).unwrap_or(NONE);
+        }
+        numbers
+    }
+
+    #[inline(always)]
+    fn hashes(&self, words: usize, packed: &PackedKeys) -> Vec<u32> {
+        let mix = |hash: u64, word: &u64| {
+            let product = u128::from(hash ^ word) * u128::from(MULTIPLIER);
+            product as u64 ^ (product >> 64) as u64
+        };
+        let hash = |key: &[u64]| (key.iter().fold(self.seed, mix).wrapping_mul(MULTIPLIER) >> 32) as u32;
+        packed.words.chunks_exact(words).map(hash).collect()
+    }
+
+    /// The number of a row's key, or the free slot for it.
+    #[inline(always)]
+    fn search(&self, words: usize, packed: &PackedKeys, row: usize, hash: u32) -> Result<u32, usize> {
+        let key = &packed.words[row * words..][..words];
+        let mut at = self.home(hash);
+        loop {
+            let slot = self.slots[at];
+            if (slot >> 32) as u32 == hash && slot != 0 {
+                let number = slot as u32 - 1;
+                let known = &self.keys[number as usize * self.stride()..];
+                let difference = known[..words].iter().zip(key).fold(0, |difference, (a, b)| difference | (a ^ b));
+                if difference == 0 && (packed.texts.is_empty() || self.has_same_texts(known, packed, row)) {
+                    return Ok(number);
+                }
+            } else if slot == 0 {
+                return Err(at);
+            }
+            at = (at + 1) & (self.slots.len() - 1);
+        }
+    }
+
+    #[inline]
+    fn has_same_texts(&self, known: &[u64], packed: &PackedKeys, row: usize) -> bool {
+        for (text, values) in packed.texts.iter().enumerate() {
+            if matches!(self.long_text(known, text), Some(bytes) if bytes != values.value(row)) {
+                return false;
+            }
+        }
+        true
+    }
+
+    #[inline(always)]
+    fn long_text(&self, key: &[u64], text: usize) -> Option<&[u8]> {
+        let length = long_length(key[self.layout.texts[text]])?;
+        let location = key[self.layout.words + text];
+        Some(&self.blocks[location as u32 as usize][(location >> 32) as usize..][..length])
+    }
+
+    #[inline(always)]
+    fn insert(&mut self, words: usize, packed: &PackedKeys, row: usize, hash: u32, slot: usize) -> u32 {
+        let key = &packed.words[row * words..][..words];
+        self.keys.extend(key.iter().copied());
+        for text in 0..self.layout.texts.len() {
+            let location = long_length(key[self.layout.texts[text]]).map_or(0, |_| self.store(packed.texts[text].value(row)));
+            self.keys.push(location);
+        }
+        self.len += 1;
+        self.slots[slot] = u64::from(hash) << 32 | self.len as u64;
+        self.len as u32 - 1
+    }
+
+    /// Copies a string, and returns its location: its offset above the number of its block.
+    fn store(&mut self, bytes: &[u8]) -> u64 {
+        if self.blocks.last().is_none_or(|block| block.capacity() - block.len() < bytes.len()) {
+            let capacity = self.block_bytes.clamp(MIN_BLOCK_BYTES, MAX_BLOCK_BYTES).max(bytes.len());
+            self.blocks.push(Vec::with_capacity(capacity));
+            self.block_bytes += capacity;
+        }
+        let number = self.blocks.len() - 1;
+        let block = &mut self.blocks[number];
+        let offset = block.len();
+        block.extend_from_slice(bytes);
+        (offset as u64) << 32 | number as u64
+    }
+
+    /// Prefetches for later rows. `hashes` begin with that of the current row.
+    #[inline(always)]
+    fn prefetch(&self, hashes: &[u32], packed: &PackedKeys) {
+        let Some(hashes) = hashes.first_chunk::<{ 4 * DISTANCE + 1 }>() else { return };
+        prefetch_index(&self.slots, self.home(hashes[4 * DISTANCE]));
+        prefetch_index(&self.keys, self.likely_key(hashes[2 * DISTANCE]));
+        if !packed.texts.is_empty() {
+            let key = &self.keys[self.likely_key(hashes[DISTANCE])..];
+            for text in 0..packed.texts.len() {
+                let Some(bytes) = self.long_text(key, text) else { continue };
+                prefetch_index(bytes, 0);
+                prefetch_index(bytes, bytes.len() - 1);
+            }
+        }
+    }
+
+    /// Where the key of a hash begins, if it is in its own slot or the next. Otherwise 0, which spares a branch.
+    #[inline(always)]
+    fn likely_key(&self, hash: u32) -> usize {
+        let home = self.home(hash);
+        let number = |slot: u64| if (slot >> 32) as u32 == hash { slot as u32 } else { 0 };
+        number(self.slots[home]).max(number(self.slots[(home + 1) & (self.slots.len() - 1)])).saturating_sub(1) as usize
+            * self.stride()
+    }
+
+    #[inline]
+    fn reserve_slots(&mut self, keys: usize) {
+        if 2 * (self.len + keys) > self.slots.len() {
+            // Few keys get more room, which spares them collisions.
+            let room = if self.len + keys < CACHED_KEYS { 8 } else { 2 };
+            self.rehash((room * (self.len + keys)).next_power_of_two());
+        }
+    }
+
+    /// Slots are nearly in the order of their hashes, so this reads and writes memory in order.
+    fn rehash(&mut self, slots: usize) {
+        let old = std::mem::replace(&mut self.slots, vec![0; slots]);
+        for slot in old.into_iter().filter(|&slot| slot != 0) {
+            let mut at = self.home((slot >> 32) as u32);
+            while self.slots[at] != 0 {
+                at = (at + 1) & (slots - 1);
+            }
+            self.slots[at] = slot;
+        }
+    }
+
+    #[inline]
+    fn home(&self, hash: u32) -> usize {
+        ((u64::from(hash) * self.slots.len() as u64) >> 32) as usize
+    }
+
+    #[inline]
+    fn stride(&self) -> usize {
+        self.layout.words + self.layout.texts.len()
+    }
+}

@@ -1,0 +1,72 @@
+//! Filters and projections whose expressions have [shortcuts](crate::shortcuts).
+
+use std::sync::Arc;
+
+use arrow::array::{AsArray as _, RecordBatch};
+use arrow::compute::filter_record_batch;
+use arrow::datatypes::SchemaRef;
+use datafusion::common::Result;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::projection::ProjectionExec;
+use futures::StreamExt as _;
+
+use crate::compact_batches::coalesced;
+use crate::shortcuts::with_shortcuts;
+use crate::substitute::Algorithm;
+use crate::task::{Task, batch_of, evaluate};
+use crate::{Batches, Expr, Plan};
+
+#[derive(Debug)]
+pub(crate) enum RowByRow {
+    /// With the columns that it returns, if not all.
+    Filter(Expr, Option<Vec<usize>>),
+    Projection(Vec<Expr>),
+}
+
+impl RowByRow {
+    pub(crate) fn of(plan: &Plan) -> Option<Self> {
+        let [input] = plan.children()[..] else { return None };
+        let schema = input.schema();
+        let mut has_shortcut = false;
+        let mut faster = |expr: &Expr| {
+            let faster = with_shortcuts(expr, &schema);
+            has_shortcut |= !Arc::ptr_eq(&faster, expr);
+            faster
+        };
+        let operator = match plan.downcast_ref::<FilterExec>().filter(|_| plan.fetch().is_none()) {
+            Some(filter) => {
+                Self::Filter(faster(filter.predicate()), filter.projection().as_ref().map(|columns| columns.to_vec()))
+            }
+            None => Self::Projection(
+                plan.downcast_ref::<ProjectionExec>()?.expr().iter().map(|column| faster(&column.expr)).collect(),
+            ),
+        };
+        has_shortcut.then_some(operator)
+    }
+
+    fn apply(&self, batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
+        match self {
+            Self::Filter(condition, columns) => {
+                let passed = evaluate([condition], batch)?.remove(0);
+                let batch = columns.as_ref().map_or_else(|| Ok(batch.clone()), |columns| batch.project(columns))?;
+                Ok(filter_record_batch(&batch, passed.as_boolean())?)
+            }
+            Self::Projection(exprs) => batch_of(schema, evaluate(exprs, batch)?, batch.num_rows()),
+        }
+    }
+}
+
+impl Algorithm for RowByRow {
+    fn name(&self) -> &'static str {
+        "shortcuts"
+    }
+
+    fn run(self: Arc<Self>, task: Task) -> Result<Batches> {
+        let input = task.input()?;
+        let is_filter = matches!(*self, Self::Filter(..));
+        let schema = task.original.schema();
+        let batch_rows = task.batch_rows();
+        let batches = input.map(move |batch| task.timed(|| self.apply(&batch?, &task.original.schema()))).boxed();
+        Ok(if is_filter { coalesced(batches, schema, batch_rows) } else { batches })
+    }
+}

@@ -1,0 +1,232 @@
+//! Faster kernels for four everyday expressions, with the same results.
+//!
+//! | expression | `DataFusion` | here |
+//! |---|---|---|
+//! | a timestamp as a date | makes a calendar date of each value | divides |
+//! | a timestamp plus an interval without months | the same | adds a duration |
+//! | `CASE` of columns and constants | filters the rows for each branch, and merges the results | picks from whole columns |
+//! | a string that equals a short constant | calls `memcmp` for each row | compares two integers |
+
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use arrow::array::{
+    Array as _, ArrayData, ArrayRef, AsArray as _, BooleanArray, MAX_INLINE_VIEW_LEN, RecordBatch, make_array, new_null_array,
+};
+use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
+use arrow::compute::cast;
+use arrow::datatypes::{ArrowNativeType, DataType, Date32Type, FieldRef, Int64Type, Schema, TimeUnit};
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{Result, ScalarValue, internal_err};
+use datafusion::logical_expr::{ColumnarValue, Operator};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Column, IsNotNullExpr, IsNullExpr, Literal, lit};
+
+use crate::Expr;
+use crate::task::evaluate;
+use crate::texts::{Texts, head};
+
+const DAY_MICROSECONDS: i64 = 86_400_000_000;
+const DAY_NANOSECONDS: i64 = 1_000 * DAY_MICROSECONDS;
+/// Arrow's calendar has so many days before and after 1970, and more.
+const MAX_DAYS: i64 = 90_000_000;
+/// Each branch of a `CASE` costs a pass over all rows.
+const MAX_BRANCHES: usize = 8;
+
+/// An expression with all shortcuts that apply. It is the same one if none does.
+pub(crate) fn with_shortcuts(expr: &Expr, schema: &Schema) -> Expr {
+    let rewrite = |expr: Expr| {
+        let shortcut = as_duration(&expr, schema).or_else(|| Some(Arc::new(Shortcut::of(&expr, schema)?)));
+        Ok(shortcut.map_or_else(|| Transformed::no(expr), Transformed::yes))
+    };
+    Arc::clone(expr).transform_up(rewrite).map_or_else(|_| Arc::clone(expr), |rewritten| rewritten.data)
+}
+
+fn constant(expr: &Expr) -> Option<&ScalarValue> {
+    expr.downcast_ref().map(Literal::value)
+}
+
+/// The unit of a timestamp, its nanoseconds, and whether all days have 24 hours in its zone.
+fn timestamp(expr: &Expr, schema: &Schema) -> Option<(TimeUnit, i64, bool)> {
+    let DataType::Timestamp(unit, zone) = expr.data_type(schema).ok()? else { return None };
+    let nanoseconds = match unit {
+        TimeUnit::Second => 1_000_000_000,
+        TimeUnit::Millisecond => 1_000_000,
+        TimeUnit::Microsecond => 1_000,
+        TimeUnit::Nanosecond => 1,
+    };
+    Some((unit, nanoseconds, zone.is_none_or(|zone| matches!(&*zone, "UTC" | "+00:00"))))
+}
+
+fn as_duration(expr: &Expr, schema: &Schema) -> Option<Expr> {
+    let shift = expr.downcast_ref::<BinaryExpr>().filter(|shift| matches!(shift.op(), Operator::Plus | Operator::Minus))?;
+    let ScalarValue::IntervalMonthDayNano(Some(interval)) = constant(shift.right())? else { return None };
+    let (unit, nanoseconds, is_utc) = timestamp(shift.left(), schema)?;
+    let total = i64::from(interval.days).checked_mul(DAY_NANOSECONDS)?.checked_add(interval.nanoseconds)?;
+    let is_exact = interval.months == 0 && (is_utc || interval.days == 0) && total % nanoseconds == 0;
+    let duration = ScalarValue::Int64(Some(total / nanoseconds)).cast_to(&DataType::Duration(unit)).ok().filter(|_| is_exact)?;
+    Some(Arc::new(BinaryExpr::new(Arc::clone(shift.left()), *shift.op(), lit(duration))))
+}
+
+#[derive(Debug, Eq)]
+struct Shortcut {
+    /// The expression that it stands for. Its children are the kernel's operands.
+    original: Expr,
+    kernel: Kernel,
+}
+
+// The kernel follows from the expression.
+impl PartialEq for Shortcut {
+    fn eq(&self, other: &Self) -> bool {
+        self.original.eq(&other.original)
+    }
+}
+
+impl Hash for Shortcut {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.original.hash(state);
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kernel {
+    /// With so many units in a day.
+    Day(i64),
+    /// Its operands are each condition with its value, and then the value of `ELSE` if there is one.
+    Case,
+    /// With the head of the constant.
+    EqualsText(u128),
+}
+
+impl Shortcut {
+    fn of(expr: &Expr, schema: &Schema) -> Option<Self> {
+        let kernel = if let Some(cast) = expr.downcast_ref::<CastExpr>() {
+            let (_, nanoseconds, is_utc) = timestamp(cast.expr(), schema)?;
+            (is_utc && *cast.cast_type() == DataType::Date32).then_some(Kernel::Day(DAY_NANOSECONDS / nanoseconds))
+        } else if let Some(case) = expr.downcast_ref::<CaseExpr>() {
+            let branches = case.when_then_expr();
+            let data_type = branches.first()?.1.data_type(schema).ok()?;
+            let has_type = |expr: &Expr, wanted: &DataType| expr.data_type(schema).is_ok_and(|found| found == *wanted);
+            // The first condition sees all rows in any case.
+            let qualifies = case.expr().is_none()
+                && branches.len() <= MAX_BRANCHES
+                && data_type.is_numeric()
+                && matches!(data_type.primitive_width(), Some(4 | 8 | 16))
+                && expr.children()[1..].iter().all(|operand| is_harmless(operand, schema))
+                && branches.iter().all(|(when, then)| has_type(when, &DataType::Boolean) && has_type(then, &data_type))
+                && case.else_expr().is_none_or(|otherwise| has_type(otherwise, &data_type));
+            qualifies.then_some(Kernel::Case)
+        } else {
+            let equality = expr.downcast_ref::<BinaryExpr>().filter(|equality| *equality.op() == Operator::Eq)?;
+            let ScalarValue::Utf8(Some(text)) = constant(equality.right())? else { return None };
+            let qualifies =
+                text.len() <= MAX_INLINE_VIEW_LEN as usize && equality.left().data_type(schema).ok()? == DataType::Utf8;
+            qualifies.then(|| Kernel::EqualsText(head(text.as_bytes(), text.len())))
+        };
+        Some(Self { original: Arc::clone(expr), kernel: kernel? })
+    }
+}
+
+/// Whether an expression is cheap and cannot fail, so that it may be computed for rows that do not ask for it.
+fn is_harmless(expr: &Expr, schema: &Schema) -> bool {
+    if let Some(shortcut) = expr.downcast_ref::<Shortcut>() {
+        return is_harmless(&shortcut.original, schema);
+    }
+    let compares = |operator: &Operator| {
+        use Operator::{And, Eq, Gt, GtEq, Lt, LtEq, NotEq, Or};
+        matches!(operator, And | Or | Eq | NotEq | Lt | LtEq | Gt | GtEq)
+    };
+    let widens = |cast: &CastExpr| {
+        cast.expr()
+            .data_type(schema)
+            .is_ok_and(|from| from.is_signed_integer() && matches!(cast.cast_type(), DataType::Int64 | DataType::Float64))
+    };
+    let is_total = expr.is::<Column>()
+        || expr.is::<Literal>()
+        || expr.is::<IsNullExpr>()
+        || expr.is::<IsNotNullExpr>()
+        || expr.downcast_ref::<BinaryExpr>().is_some_and(|binary| compares(binary.op()))
+        || expr.downcast_ref().is_some_and(widens);
+    is_total && expr.children().into_iter().all(|child| is_harmless(child, schema))
+}
+
+/// `then` in the rows where a condition is true, and `otherwise` in the others.
+fn choose(condition: &BooleanArray, then: &ArrayRef, otherwise: &ArrayRef) -> Result<ArrayRef> {
+    fn values<T: ArrowNativeType>(is_true: &BooleanBuffer, then: &ArrayData, otherwise: &ArrayData) -> Buffer {
+        let then = then.buffer::<T>(0);
+        let mut values = otherwise.buffer::<T>(0)[..is_true.len()].to_vec();
+        is_true.set_indices().for_each(|row| values[row] = then[row]);
+        values.into()
+    }
+    let is_true = condition.nulls().map_or_else(|| condition.values().clone(), |nulls| condition.values() & nulls.inner());
+    let valid =
+        |array: &ArrayRef| array.nulls().map_or_else(|| BooleanBuffer::new_set(array.len()), |nulls| nulls.inner().clone());
+    let nulls = NullBuffer::new(&(&is_true & &valid(then)) | &(&!&is_true & &valid(otherwise)));
+    let values = match then.data_type().primitive_width() {
+        Some(4) => values::<u32>,
+        Some(8) => values::<u64>,
+        _ => values::<i128>,
+    }(&is_true, &then.to_data(), &otherwise.to_data());
+    Ok(make_array(ArrayData::builder(then.data_type().clone()).len(then.len()).add_buffer(values).nulls(Some(nulls)).build()?))
+}
+
+impl PhysicalExpr for Shortcut {
+    fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
+        let count = if self.kernel == Kernel::Case { usize::MAX } else { 1 };
+        let operands = evaluate(self.original.children().into_iter().take(count), batch)?;
+        Ok(ColumnarValue::Array(match self.kernel {
+            Kernel::Day(units) => {
+                let times = cast(&operands[0], &DataType::Int64)?;
+                let times = times.as_primitive::<Int64Type>();
+                let limit = units.saturating_mul(MAX_DAYS).unsigned_abs();
+                if times.values().iter().any(|time| time.unsigned_abs() > limit) {
+                    return self.original.evaluate(batch);
+                }
+                // Dividing by a constant is a multiplication.
+                Arc::new(match units {
+                    DAY_MICROSECONDS => times.unary::<_, Date32Type>(|time| time.div_euclid(DAY_MICROSECONDS) as i32),
+                    DAY_NANOSECONDS => times.unary(|time| time.div_euclid(DAY_NANOSECONDS) as i32),
+                    _ => times.unary(|time| time.div_euclid(units) as i32),
+                })
+            }
+            Kernel::Case => {
+                let branches = operands.chunks_exact(2);
+                let otherwise = branches.remainder().first().cloned();
+                let otherwise = otherwise.unwrap_or_else(|| new_null_array(operands[1].data_type(), batch.num_rows()));
+                branches.rev().try_fold(otherwise, |otherwise, branch| choose(branch[0].as_boolean(), &branch[1], &otherwise))?
+            }
+            Kernel::EqualsText(wanted) => {
+                let mut equal = vec![0_u64; batch.num_rows().div_ceil(64)];
+                Texts::of(&operands[0])?.for_each_head(|row, head| equal[row / 64] |= u64::from(head == wanted) << (row % 64));
+                Arc::new(BooleanArray::new(BooleanBuffer::new(equal.into(), 0, batch.num_rows()), operands[0].nulls().cloned()))
+            }
+        }))
+    }
+
+    fn return_field(&self, schema: &Schema) -> Result<FieldRef> {
+        self.original.return_field(schema)
+    }
+
+    /// An enclosing `CASE` finds its columns here, and renumbers them.
+    fn children(&self) -> Vec<&Expr> {
+        vec![&self.original]
+    }
+
+    fn with_new_children(self: Arc<Self>, children: Vec<Expr>) -> Result<Expr> {
+        match <[_; 1]>::try_from(children) {
+            Ok([original]) => Ok(Arc::new(Self { original, kernel: self.kernel })),
+            Err(children) => internal_err!("{} expressions for one", children.len()),
+        }
+    }
+
+    fn fmt_sql(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.original.fmt_sql(f)
+    }
+}
+
+impl fmt::Display for Shortcut {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.original.fmt(f)
+    }
+}

@@ -1,0 +1,175 @@
+//! Sorts of all rows, or with a limit that is too large for a heap.
+//!
+//! The sort keeps its input as it comes, turns its keys into integers (`records.rs`), sorts these, and fetches the rows last
+//! (`runs.rs`). With a limit, it drops all but the first rows whenever it holds several times as many, and tells the scan the last key that it kept.
+
+mod radix;
+mod ranks;
+mod records;
+mod runs;
+pub(crate) mod words;
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::LexOrdering;
+use datafusion::physical_expr::expressions::{BinaryExpr, DynamicFilterPhysicalExpr, is_null, lit};
+use datafusion::physical_plan::ExecutionPlanProperties as _;
+use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
+use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+use flightcache_piece::copied_bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+use self::records::Records;
+use crate::compact_batches::{CompactBatchesExec, own};
+use crate::substitute::Algorithm;
+use crate::task::{Budget, KeptRows, Task, evaluate};
+use crate::{Batches, Expr, Plan};
+
+/// `DataFusion`'s heap is faster for a lesser limit.
+const MIN_LIMIT: usize = 4 << 10;
+/// A sort holds so many times its limit.
+const LIMIT_FACTOR: usize = 4;
+/// What a row takes while it is sorted, apart from a table of distinct strings: its record, and a share of the copies of a bucket.
+const RECORD_BYTES: usize = 40;
+
+#[derive(Debug)]
+pub(crate) struct Sort {
+    keys: LexOrdering,
+    limit: Option<usize>,
+    /// Of the scan below. All partitions share it.
+    filter: Option<Arc<DynamicFilterPhysicalExpr>>,
+}
+
+impl Sort {
+    pub(crate) fn of(plan: &Plan) -> Option<Self> {
+        let sort = plan.downcast_ref::<SortExec>()?;
+        // `DataFusion` streams rows that are in order, and stops early if they are partly so.
+        let (ordered_keys, is_sorted) =
+            sort.input().equivalence_properties().extract_common_sort_prefix(sort.expr().clone()).ok()?;
+        let qualifies = !is_sorted && sort.fetch().is_none_or(|limit| limit >= MIN_LIMIT && ordered_keys.is_empty());
+        let filter = plan.dynamic_expressions_produced().pop();
+        let filter = filter.and_then(|filter| Arc::downcast(filter).ok());
+        qualifies.then(|| Self { keys: sort.expr().clone(), limit: sort.fetch(), filter })
+    }
+
+    async fn output(self: Arc<Self>, task: Task, mut input: Batches) -> Result<Batches> {
+        let budget = task.budget();
+        let mut kept = KeptRows::default();
+        while let Some(batch) = input.try_next().await? {
+            kept.push(batch);
+            if !kept.fit(&budget) {
+                return task.hand_over(kept.followed_by(input));
+            }
+            if self.limit.is_some_and(|limit| kept.rows / LIMIT_FACTOR >= limit) {
+                let Some(records) = self.records(&kept, &budget, &task).await? else {
+                    return task.hand_over(kept.followed_by(input));
+                };
+                let mut first_rows = self.sorted(std::mem::take(&mut kept), records, &task);
+                while let Some(batch) = first_rows.try_next().await? {
+                    kept.push(own(&batch)?);
+                }
+                self.tell_scan(&kept.batches[kept.batches.len() - 1])?;
+            }
+        }
+        drop(input);
+        if kept.rows == 0 {
+            return Ok(stream::empty().boxed());
+        }
+        match self.records(&kept, &budget, &task).await? {
+            Some(records) => Ok(self.sorted(kept, records, &task).inspect(move |_| _ = &budget).boxed()),
+            None => task.hand_over(kept.followed_by(stream::empty().boxed())),
+        }
+    }
+
+    /// `None` if there is not enough memory.
+    async fn records(&self, kept: &KeptRows, budget: &Budget, task: &Task) -> Result<Option<Records>> {
+        let _timer = task.compute_time.timer();
+        let mut keys = Vec::new();
+        let mut bytes = kept.rows * RECORD_BYTES;
+        for key in &self.keys {
+            let arrays = kept.batches.iter().map(|batch| Ok(evaluate([&key.expr], batch)?.remove(0)));
+            let arrays = arrays.collect::<Result<Vec<ArrayRef>>>()?;
+            if !arrays[0].data_type().is_primitive() {
+                bytes += arrays.iter().map(|array| copied_bytes(array)).sum::<usize>();
+            }
+            keys.push((arrays, key.options));
+        }
+        if !budget.grow_to_finish(bytes) {
+            return Ok(None);
+        }
+        Records::of(keys).await.map(Some)
+    }
+
+    fn sorted(&self, kept: KeptRows, records: Records, task: &Task) -> Batches {
+        let sorted = match records.words() {
+            1 => runs::sorted::<1>,
+            2 => runs::sorted::<2>,
+            3 => runs::sorted::<3>,
+            _ => runs::sorted::<4>,
+        };
+        sorted(kept.batches, records, self.limit.unwrap_or(usize::MAX), task.batch_rows(), task.compute_time.clone())
+    }
+
+    /// Lets the scan skip the rows whose first key comes after that of the batch's last row.
+    fn tell_scan(&self, last_batch: &RecordBatch) -> Result<()> {
+        let Some(filter) = &self.filter else { return Ok(()) };
+        let key = self.keys.first();
+        let last = evaluate([&key.expr], &last_batch.slice(last_batch.num_rows() - 1, 1))?.remove(0);
+        if last.logical_null_count() > 0 || !words::has_words(last.data_type()) {
+            return Ok(());
+        }
+        let binary = |left, operator, right| Arc::new(BinaryExpr::new(left, operator, right)) as Expr;
+        let operator = if key.options.descending { Operator::GtEq } else { Operator::LtEq };
+        let within = binary(Arc::clone(&key.expr), operator, lit(ScalarValue::try_from_array(&last, 0)?));
+        filter.update(if key.options.nulls_first {
+            binary(is_null(Arc::clone(&key.expr))?, Operator::Or, within)
+        } else {
+            within
+        })
+    }
+}
+
+impl Algorithm for Sort {
+    fn name(&self) -> &'static str {
+        "radix"
+    }
+
+    fn run(self: Arc<Self>, task: Task) -> Result<Batches> {
+        let input = task.compacted_input()?;
+        Ok(stream::once(self.output(task, input)).try_flatten().boxed())
+    }
+}
+
+/// Has one sort take the rows of all partitions, where each had its own and a merge followed. A merge runs on one thread too, and takes longer
+/// for each row than the radix sort. This is for a plan that runs on one node.
+pub fn sort_once(plan: Plan) -> Result<Plan> {
+    fn as_one(plan: &Plan) -> Result<Option<Plan>> {
+        if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
+            return as_one(projection.input())?
+                .map(|sort| replace_children_if_necessary(Arc::clone(plan), vec![sort]))
+                .transpose();
+        }
+        let is_whole = |sort: &&SortExec| sort.fetch().is_none() && sort.input().is::<CompactBatchesExec>();
+        Ok(plan.downcast_ref::<SortExec>().filter(is_whole).map(|sort| {
+            let rows = Arc::new(CoalescePartitionsExec::new(Arc::clone(sort.input())));
+            Arc::new(SortExec::new(sort.expr().clone(), rows)) as Plan
+        }))
+    }
+    plan.transform_up(|plan| {
+        let merge = plan.downcast_ref::<SortPreservingMergeExec>().filter(|_| plan.fetch().is_none());
+        let Some(merge) = merge.filter(|merge| merge.input().output_partitioning().partition_count() > 1) else {
+            return Ok(Transformed::no(plan));
+        };
+        // The merge may rely on a key that is constant within each partition, and that the sorts therefore lack.
+        let is_in_order = |sort: &Plan| sort.equivalence_properties().ordering_satisfy(merge.expr().clone()).unwrap_or(false);
+        Ok(as_one(merge.input())?.filter(is_in_order).map_or_else(|| Transformed::no(Arc::clone(&plan)), Transformed::yes))
+    })
+    .data()
+}

@@ -1,0 +1,77 @@
+//! A radix sort of records of a few words, from the most significant bits down.
+//!
+//! Each pass skips the bits that all records of a range share, and distributes them by the next ones. After one or two passes a range fits
+//! the processor's caches, and a small one is sorted by comparisons.
+
+use std::ops::Range;
+
+/// Fewer records are sorted by comparisons.
+const MIN_RADIX_RECORDS: usize = 48;
+/// A pass writes to so many places at once. More would miss the processor's caches.
+const MAX_DIGIT_BITS: u32 = 11;
+/// Records that are moved before other tasks get the thread.
+const SLICE_RECORDS: usize = 256 << 10;
+
+/// Sorts the records, of which only the first `wanted` have to be in their places.
+pub(super) async fn sort<const N: usize>(records: &mut [[u64; N]], wanted: usize) {
+    let mut scratch = Vec::new();
+    let mut ends = Vec::new();
+    let mut pending: Vec<Range<usize>> = Vec::new();
+    pending.push(0..records.len());
+    let mut moved = 0;
+    while let Some(range) = pending.pop() {
+        moved += range.len();
+        if distribute(&mut records[range.clone()], &mut scratch, &mut ends) {
+            let mut start = range.start;
+            for end in ends.iter().map(|&end| range.start + end as usize) {
+                match end - start {
+                    _ if start >= wanted => break,
+                    0 | 1 => {}
+                    2..MIN_RADIX_RECORDS => records[start..end].sort_unstable(),
+                    _ => pending.push(start..end),
+                }
+                start = end;
+            }
+        }
+        if moved >= SLICE_RECORDS {
+            moved = 0;
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// Orders records by the first digit in which they differ, and sets the end of each digit's bucket. Returns false if they are sorted instead.
+fn distribute<const N: usize>(records: &mut [[u64; N]], scratch: &mut Vec<[u64; N]>, ends: &mut Vec<u32>) -> bool {
+    if records.len() < MIN_RADIX_RECORDS {
+        records.sort_unstable();
+        return false;
+    }
+    if records.is_sorted() {
+        return false;
+    }
+    let first = records[0];
+    let differing =
+        records.iter().fold([0; N], |bits, record| std::array::from_fn(|word| bits[word] | (record[word] ^ first[word])));
+    // Records that are not sorted differ somewhere.
+    let word = differing.iter().position(|&bits| bits != 0).unwrap_or(0);
+    let top = differing[word].ilog2() + 1;
+    let bits = records.len().ilog2().min(MAX_DIGIT_BITS).min(top);
+    let digit = |record: &[u64; N]| (record[word] >> (top - bits)) as usize & ((1 << bits) - 1);
+    ends.clear();
+    ends.resize(1 << bits, 0);
+    for record in &*records {
+        ends[digit(record)] += 1;
+    }
+    let mut start = 0;
+    for count in &mut *ends {
+        start += std::mem::replace(count, start);
+    }
+    scratch.clear();
+    scratch.extend_from_slice(records);
+    for record in &*scratch {
+        let next = &mut ends[digit(record)];
+        records[*next as usize] = *record;
+        *next += 1;
+    }
+    true
+}

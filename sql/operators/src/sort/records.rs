@@ -1,0 +1,158 @@
+//! Rows as records that sort as integers do.
+//!
+//! Each row becomes a record of up to four words: its keys, in as few bits as their ranges need, and then its position. With ages from 20 to
+//! 70 and 200 countries, `ORDER BY country, age DESC` takes 8 bits for the country's rank and 6 for `70 - age`.
+
+use std::collections::VecDeque;
+
+use arrow::array::{Array, ArrayRef};
+use arrow::compute::SortOptions;
+use datafusion::common::Result;
+
+use super::ranks;
+use super::words::{has_distinct_words, words};
+use crate::texts::is_text;
+
+const MAX_RECORD_BITS: u32 = 4 * 64;
+/// Of the ranks that stand for the keys which a record has no room for.
+const RANK_BITS: u32 = 32;
+
+/// Makes the records of some batches.
+pub(super) struct Records {
+    fields: Vec<Field>,
+    /// A position is the number of a batch, above that of a row in it.
+    row_bits: u32,
+    position_bits: u32,
+}
+
+/// Some bits of each record.
+struct Field {
+    /// Of the batches that have no records yet.
+    arrays: VecDeque<ArrayRef>,
+    bits: u32,
+    code: Code,
+}
+
+enum Code {
+    /// Tells NULL from values.
+    Null { is_first: bool },
+    /// The distance of a value's word from that of the first value.
+    Value { first: u64 },
+}
+
+impl Records {
+    /// Each key has an array for each batch, and there is at least one row.
+    pub(super) async fn of(keys: Vec<(Vec<ArrayRef>, SortOptions)>) -> Result<Self> {
+        let lengths: Vec<usize> = keys[0].0.iter().map(Array::len).collect();
+        let row_bits = bits_of(lengths.iter().max().map_or(0, |&rows| rows as u64));
+        let position_bits = row_bits + bits_of(lengths.len() as u64 - 1);
+        let mut fields = Vec::new();
+        let bits = |fields: &[Field]| position_bits + fields.iter().map(|field| field.bits).sum::<u32>();
+        for (at, (arrays, options)) in keys.iter().enumerate() {
+            let known = fields.len();
+            if arrays.iter().all(has_distinct_words) {
+                add_fields(&mut fields, arrays.clone(), *options)?;
+            } else if is_text(arrays[0].data_type()) {
+                add_fields(&mut fields, ranks::of_texts(arrays).await?, *options)?;
+            } else {
+                add_fields(&mut fields, ranks::of_rows(&keys[at..=at]).await?, SortOptions::default())?;
+            }
+            if bits(&fields) + if at + 1 < keys.len() { RANK_BITS } else { 0 } > MAX_RECORD_BITS {
+                fields.truncate(known);
+                add_fields(&mut fields, ranks::of_rows(&keys[at..]).await?, SortOptions::default())?;
+                break;
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(Self { fields, row_bits, position_bits })
+    }
+
+    /// Of each record.
+    pub(super) fn words(&self) -> u32 {
+        (self.position_bits + self.fields.iter().map(|field| field.bits).sum::<u32>()).div_ceil(64)
+    }
+
+    /// The records of the next batch, without their positions.
+    pub(super) fn next_keys<const N: usize>(&mut self, rows: usize) -> Result<Vec<[u64; N]>> {
+        let mut records = vec![[0; N]; rows];
+        let mut used_bits = 0;
+        for field in &mut self.fields {
+            put(&mut records, &field.next_codes()?, used_bits, field.bits);
+            used_bits += field.bits;
+        }
+        Ok(records)
+    }
+
+    pub(super) fn add_positions<const N: usize>(&self, records: &mut [[u64; N]], batch: usize) {
+        for (position, record) in ((batch as u64) << self.row_bits..).zip(records) {
+            record[N - 1] |= position;
+        }
+    }
+
+    /// The batch and the row of a record.
+    #[inline]
+    pub(super) fn position<const N: usize>(&self, record: &[u64; N]) -> (usize, usize) {
+        let position = record[N - 1] as usize & ((1 << self.position_bits) - 1);
+        (position >> self.row_bits, position & ((1 << self.row_bits) - 1))
+    }
+}
+
+fn bits_of(greatest: u64) -> u32 {
+    u64::BITS - greatest.leading_zeros()
+}
+
+/// Adds the fields of a key: none if it is constant.
+fn add_fields(fields: &mut Vec<Field>, arrays: Vec<ArrayRef>, options: SortOptions) -> Result<()> {
+    let widen = |(least, greatest): (u64, u64), word: u64| (least.min(word), greatest.max(word));
+    let mut bounds = (u64::MAX, 0);
+    for array in &arrays {
+        let words = words(array)?;
+        bounds = match array.nulls() {
+            Some(nulls) => nulls.valid_indices().map(|row| words[row]).fold(bounds, widen),
+            None => words.into_iter().fold(bounds, widen),
+        };
+    }
+    if arrays.iter().any(|array| array.null_count() > 0) {
+        fields.push(Field { arrays: arrays.clone().into(), bits: 1, code: Code::Null { is_first: options.nulls_first } });
+    }
+    let (least, greatest) = bounds;
+    if least < greatest {
+        let first = if options.descending { greatest } else { least };
+        fields.push(Field { arrays: arrays.into(), bits: bits_of(greatest - least), code: Code::Value { first } });
+    }
+    Ok(())
+}
+
+impl Field {
+    fn next_codes(&mut self) -> Result<Vec<u64>> {
+        let Some(array) = &self.arrays.pop_front() else { return Ok(Vec::new()) };
+        match self.code {
+            Code::Null { is_first } => Ok((0..array.len()).map(|row| u64::from(array.is_valid(row) == is_first)).collect()),
+            Code::Value { first } => {
+                let mut codes = words(array)?;
+                for code in &mut codes {
+                    *code = code.abs_diff(first);
+                }
+                for (code, is_valid) in codes.iter_mut().zip(array.nulls().into_iter().flatten()) {
+                    *code *= u64::from(is_valid);
+                }
+                Ok(codes)
+            }
+        }
+    }
+}
+
+/// Writes codes of so many bits after the first `used_bits` of each record. They may straddle two words.
+fn put<const N: usize>(records: &mut [[u64; N]], codes: &[u64], used_bits: u32, bits: u32) {
+    let word = used_bits as usize / 64;
+    let end = used_bits % 64 + bits;
+    let rows = records.iter_mut().zip(codes);
+    if end <= 64 {
+        rows.for_each(|(record, code)| record[word] |= code << (64 - end));
+    } else {
+        rows.for_each(|(record, code)| {
+            record[word] |= code >> (end - 64);
+            record[word + 1] |= code << (128 - end);
+        });
+    }
+}

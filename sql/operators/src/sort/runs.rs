@@ -1,0 +1,111 @@
+//! Sorts records and fetches their rows, with few reads that miss the processor's caches.
+//!
+//! 1. Each batch becomes a *run*: its records and its rows, both ordered by the records' first bits, which are their *bucket*.
+//! 2. The records of a few buckets are collected from all runs, and sorted.
+//! 3. Their rows are fetched. In each run these lie next to each other.
+
+use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array};
+use datafusion::common::Result;
+use datafusion::physical_plan::metrics::Time;
+use futures::StreamExt as _;
+
+use super::radix;
+use super::records::Records;
+use crate::Batches;
+use crate::gather::{interleave, take};
+use crate::task::batch_of;
+
+const BUCKET_BITS: u32 = 11;
+/// Fewer rows stay in the processor's caches, in any order.
+const MIN_BUCKETED_ROWS: usize = 64 << 10;
+
+/// The first `wanted` rows of some batches, in the order of their records, which have `N` words.
+pub(super) fn sorted<const N: usize>(
+    batches: Vec<RecordBatch>,
+    mut records: Records,
+    wanted: usize,
+    batch_rows: usize,
+    compute_time: Time,
+) -> Batches {
+    let output = async_stream::try_stream! {
+        let schema = batches[0].schema();
+        let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
+        let bits = if rows < MIN_BUCKETED_ROWS { 0 } else { BUCKET_BITS };
+        let bucket = move |record: &[u64; N]| (record[0] >> 1 >> (63 - bits)) as usize;
+        let mut sizes = vec![0; 1 << bits];
+        let mut runs = Vec::new();
+        let mut columns: Vec<Vec<ArrayRef>> = vec![Vec::new(); schema.fields().len()];
+        for (number, batch) in batches.into_iter().enumerate() {
+            let timer = compute_time.timer();
+            let (mut run, order) = by_bucket(&records.next_keys::<N>(batch.num_rows())?, bucket, &mut sizes);
+            records.add_positions(&mut run, number);
+            for (arrays, column) in columns.iter_mut().zip(batch.columns()) {
+                arrays.push(order.as_ref().map_or_else(|| Ok(column.clone()), |order| take(column, order))?);
+            }
+            runs.push(run);
+            drop((batch, timer));
+            tokio::task::coop::consume_budget().await;
+        }
+        let columns: Vec<Vec<&dyn Array>> = columns.iter().map(|arrays| arrays.iter().map(AsRef::as_ref).collect()).collect();
+        let mut rests: Vec<&[[u64; N]]> = runs.iter().map(Vec::as_slice).collect();
+        let mut left = wanted.min(rows);
+        let mut end = 0;
+        let mut collected = Vec::new();
+        while left > 0 {
+            let timer = compute_time.timer();
+            // Each step visits all runs, so it takes enough rows to be worth that.
+            let mut count = 0;
+            while end < sizes.len() && count < batch_rows.max(32 * rests.len()) {
+                count += sizes[end];
+                end += 1;
+            }
+            collected.clear();
+            collected.reserve(count);
+            for rest in &mut rests {
+                let taken = rest.iter().take_while(|record| bucket(record) < end).count();
+                collected.extend_from_slice(&rest[..taken]);
+                *rest = &rest[taken..];
+            }
+            radix::sort(&mut collected, left).await;
+            collected.truncate(left);
+            left -= collected.len();
+            drop(timer);
+            for step in collected.chunks(collected.len().div_ceil(collected.len().div_ceil(batch_rows))) {
+                let timer = compute_time.timer();
+                let positions: Vec<(usize, usize)> = step.iter().map(|record| records.position(record)).collect();
+                let columns = columns.iter().map(|arrays| interleave(arrays, &positions)).collect::<Result<Vec<_>>>()?;
+                drop(timer);
+                yield batch_of(&schema, columns, step.len())?;
+                tokio::task::coop::consume_budget().await;
+            }
+        }
+    };
+    output.boxed()
+}
+
+/// Records in the order of their buckets, and where each came from if some have moved. They are added to the buckets' `sizes`.
+fn by_bucket<const N: usize>(
+    records: &[[u64; N]],
+    bucket: impl Fn(&[u64; N]) -> usize,
+    sizes: &mut [usize],
+) -> (Vec<[u64; N]>, Option<UInt32Array>) {
+    let mut next = vec![0_u32; sizes.len()];
+    for record in records {
+        next[bucket(record)] += 1;
+    }
+    let mut start = 0;
+    for (count, size) in next.iter_mut().zip(sizes) {
+        *size += *count as usize;
+        start += std::mem::replace(count, start);
+    }
+    if records.is_sorted_by_key(&bucket) {
+        return (records.to_vec(), None);
+    }
+    let mut order = vec![0; records.len()];
+    for (row, record) in records.iter().enumerate() {
+        let next = &mut next[bucket(record)];
+        order[*next as usize] = row as u32;
+        *next += 1;
+    }
+    (order.iter().map(|&row| records[row as usize]).collect(), Some(order.into()))
+}

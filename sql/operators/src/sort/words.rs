@@ -1,0 +1,63 @@
+//! Values as unsigned integers of the same order.
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _};
+use arrow::datatypes::{ArrowNativeType, DataType};
+use datafusion::common::Result;
+
+use crate::texts::{Texts, is_text};
+
+const SIGN: u64 = 1 << 63;
+
+/// Whether [`words`] orders values of a type. Two different strings or `Decimal128`s may have the same word.
+pub(crate) fn has_words(data_type: &DataType) -> bool {
+    match data_type {
+        DataType::Interval(_) | DataType::Decimal256(..) | DataType::Float16 => false,
+        _ => data_type.is_primitive() || *data_type == DataType::Boolean || is_text(data_type),
+    }
+}
+
+/// Whether different values of an array have different words.
+pub(super) fn has_distinct_words(array: &ArrayRef) -> bool {
+    match array.data_type() {
+        DataType::Decimal128(..) => array.to_data().buffer::<i128>(0).iter().all(|&value| i64::try_from(value).is_ok()),
+        other => has_words(other) && !is_text(other),
+    }
+}
+
+/// A word for each row, which is no less than that of any lesser value. That of NULL is arbitrary. The type must [have words](has_words).
+pub(crate) fn words(array: &ArrayRef) -> Result<Vec<u64>> {
+    fn map<T: ArrowNativeType>(array: &ArrayRef, word: impl Fn(T) -> u64) -> Vec<u64> {
+        array.to_data().buffer::<T>(0)[..array.len()].iter().map(|&value| word(value)).collect()
+    }
+    let signed = |value: i64| value as u64 ^ SIGN;
+    // The total order of IEEE 754, which is Arrow's.
+    let float = |bits: u64| bits ^ ((bits as i64 >> 63) as u64 | SIGN);
+    let data_type = array.data_type();
+    Ok(match (data_type, data_type.primitive_width()) {
+        (DataType::Boolean, _) => array.as_boolean().values().iter().map(u64::from).collect(),
+        (DataType::Float32, _) => map(array, |bits: u32| float(u64::from(bits) << 32) >> 32),
+        (DataType::Float64, _) => map(array, float),
+        (DataType::UInt8, _) => map::<u8>(array, u64::from),
+        (DataType::UInt16, _) => map::<u16>(array, u64::from),
+        (DataType::UInt32, _) => map::<u32>(array, u64::from),
+        (DataType::UInt64, _) => map::<u64>(array, u64::from),
+        (_, Some(1)) => map(array, |value: i8| signed(value.into())),
+        (_, Some(2)) => map(array, |value: i16| signed(value.into())),
+        (_, Some(4)) => map(array, |value: i32| signed(value.into())),
+        (_, Some(8)) => map(array, signed),
+        (_, Some(_)) => map(array, |value: i128| signed(value.clamp(i64::MIN.into(), i64::MAX.into()) as i64)),
+        (_, None) => {
+            let texts = Texts::of(array)?;
+            (0..array.len()).map(|row| first_word(texts.value(row))).collect()
+        }
+    })
+}
+
+/// The first 7 bytes of a string, and then its length up to 8. So strings with the same word are equal, unless its last byte is 8.
+#[inline]
+pub(super) fn first_word(bytes: &[u8]) -> u64 {
+    match bytes.first_chunk() {
+        Some(&first) => u64::from_be_bytes(first) & !0xFF | 8,
+        None => bytes.iter().enumerate().fold(bytes.len() as u64, |word, (at, &byte)| word | u64::from(byte) << (56 - 8 * at)),
+    }
+}

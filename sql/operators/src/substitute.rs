@@ -1,0 +1,106 @@
+//! Puts our algorithms into a plan.
+
+use std::fmt;
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
+use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use futures::TryStreamExt as _;
+
+use crate::aggregate::Aggregate;
+use crate::join::HashJoin;
+use crate::row_by_row::RowByRow;
+use crate::sort::Sort;
+use crate::task::Task;
+use crate::window::Window;
+use crate::{Batches, Expr, Plan};
+
+/// Another way to compute the rows of one of `DataFusion`'s operators.
+pub(crate) trait Algorithm: fmt::Debug + Send + Sync {
+    /// As `EXPLAIN ANALYZE` shows it.
+    fn name(&self) -> &'static str;
+
+    fn run(self: Arc<Self>, task: Task) -> Result<Batches>;
+}
+
+/// Gives each operator our algorithm, if we have one for it. Nothing is changed in or below an operator that `runs_elsewhere`.
+///
+/// Apply it last: no rule and no codec knows the operators that it makes.
+pub fn substitute(plan: Plan, runs_elsewhere: &dyn Fn(&dyn ExecutionPlan) -> bool) -> Result<Plan> {
+    // The operators of a recursive query run many times, on few rows.
+    if runs_elsewhere(&*plan) || plan.is::<RecursiveQueryExec>() {
+        return Ok(plan);
+    }
+    let plan = plan.map_children(|child| substitute(child, runs_elsewhere).map(Transformed::yes))?.data;
+    Ok(with_algorithm(plan))
+}
+
+fn with_algorithm(original: Plan) -> Plan {
+    fn erased(algorithm: impl Algorithm + 'static) -> Arc<dyn Algorithm> {
+        Arc::new(algorithm)
+    }
+    let algorithm = (Sort::of(&original).map(erased))
+        .or_else(|| Window::of(&original).map(erased))
+        .or_else(|| Aggregate::of(&original).map(erased))
+        .or_else(|| HashJoin::of(&original).map(erased))
+        .or_else(|| RowByRow::of(&original).map(erased));
+    match algorithm {
+        Some(algorithm) => Arc::new(SubstituteExec { original, algorithm, metrics: ExecutionPlanMetricsSet::new() }),
+        None => original,
+    }
+}
+
+#[derive(Debug)]
+struct SubstituteExec {
+    original: Plan,
+    algorithm: Arc<dyn Algorithm>,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl DisplayAs for SubstituteExec {
+    fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.original.fmt_as(format, f)?;
+        write!(f, ", algorithm={}", self.algorithm.name())
+    }
+}
+
+impl ExecutionPlan for SubstituteExec {
+    fn name(&self) -> &str {
+        self.original.name()
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.original.properties()
+    }
+
+    fn children(&self) -> Vec<&Plan> {
+        self.original.children()
+    }
+
+    fn apply_expressions(&self, f: &mut dyn FnMut(&Expr) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
+        self.original.apply_expressions(f)
+    }
+
+    fn with_new_children(self: Arc<Self>, children: Vec<Plan>) -> Result<Plan> {
+        replace_children_if_necessary(Arc::clone(&self.original), children).map(with_algorithm)
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let rows = MetricBuilder::new(&self.metrics).output_rows(partition);
+        // Of the stages on other nodes, `EXPLAIN ANALYZE` sees only the metrics.
+        MetricBuilder::new(&self.metrics).counter(self.algorithm.name(), partition).add(1);
+        let task = Task::new(Arc::clone(&self.original), partition, context, &self.metrics);
+        let batches = Arc::clone(&self.algorithm).run(task)?.inspect_ok(move |batch| rows.add(batch.num_rows()));
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        Some(self.metrics.clone_inner())
+    }
+}

@@ -1,0 +1,221 @@
+//! One partition of an operator: its input, its memory, and the hand-over to `DataFusion`'s algorithm.
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow::compute::cast;
+use arrow::datatypes::SchemaRef;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Result, internal_datafusion_err};
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricValue, MetricsSet, Time};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties as _, PlanProperties};
+use flightcache_piece::copied_bytes;
+use futures::{StreamExt as _, stream};
+
+use crate::compact_batches::{CompactBatchesExec, compacted};
+use crate::{Batches, Expr, MAX_ROWS, Plan};
+
+/// All partitions of an operator keep at most this part of the memory pool, so that the algorithm that takes over has room.
+const POOL_SHARE: usize = 2;
+
+pub(crate) struct Task {
+    pub(crate) original: Plan,
+    pub(crate) partition: usize,
+    pub(crate) context: Arc<TaskContext>,
+    pub(crate) compute_time: Time,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl Task {
+    pub(crate) fn new(original: Plan, partition: usize, context: Arc<TaskContext>, metrics: &ExecutionPlanMetricsSet) -> Self {
+        let compute_time = MetricBuilder::new(metrics).elapsed_compute(partition);
+        Self { original, partition, context, compute_time, metrics: metrics.clone() }
+    }
+
+    pub(crate) fn batch_rows(&self) -> usize {
+        self.context.session_config().batch_size()
+    }
+
+    /// Counts work as the operator's.
+    pub(crate) fn timed<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _timer = self.compute_time.timer();
+        work()
+    }
+
+    /// The operator's only input, without the accounting that `DataFusion`'s algorithm needs.
+    fn source(&self) -> &Plan {
+        let input = self.original.children()[0];
+        if input.is::<CompactBatchesExec>() { input.children()[0] } else { input }
+    }
+
+    pub(crate) fn input(&self) -> Result<Batches> {
+        Ok(self.source().execute(self.partition, Arc::clone(&self.context))?.boxed())
+    }
+
+    /// The input in batches that may be kept.
+    pub(crate) fn compacted_input(&self) -> Result<Batches> {
+        Ok(compacted(self.input()?, self.source().schema(), self.batch_rows()))
+    }
+
+    pub(crate) fn budget(&self) -> Budget {
+        let pool = self.context.memory_pool();
+        let max_bytes = match pool.memory_limit() {
+            MemoryLimit::Finite(bytes) => bytes / POOL_SHARE / self.original.output_partitioning().partition_count().max(1),
+            MemoryLimit::Infinite | MemoryLimit::Unknown => usize::MAX,
+        };
+        let name = format!("{}[{}]", self.original.name(), self.partition);
+        Budget { reservation: MemoryConsumer::new(name).with_can_spill(true).register(pool), max_bytes }
+    }
+
+    /// The output of `DataFusion`'s algorithm for these rows.
+    pub(crate) fn hand_over(&self, rows: Batches) -> Result<Batches> {
+        MetricBuilder::new(&self.metrics).counter("handed_over", self.partition).add(1);
+        let mut input: Plan =
+            Arc::new(RemainingRows { properties: Arc::clone(self.source().properties()), rows: Some(rows).into() });
+        let child = self.original.children()[0];
+        if child.is::<CompactBatchesExec>() {
+            input = replace_children_if_necessary(Arc::clone(child), vec![input])?;
+        }
+        let plan = replace_children_if_necessary(Arc::clone(&self.original), vec![input])?;
+        let output = plan.execute(self.partition, Arc::clone(&self.context))?;
+        for metric in plan.metrics().iter().flat_map(MetricsSet::iter) {
+            if matches!(metric.value(), MetricValue::SpillCount(_) | MetricValue::SpilledBytes(_) | MetricValue::SpilledRows(_)) {
+                self.metrics.register(Arc::clone(metric));
+            }
+        }
+        Ok(output.boxed())
+    }
+}
+
+/// Memory of the pool that an algorithm can do without, by handing over.
+pub(crate) struct Budget {
+    reservation: MemoryReservation,
+    max_bytes: usize,
+}
+
+impl Budget {
+    /// Reserves so many bytes in all. Returns false if they are not to be had.
+    pub(crate) fn resize(&self, bytes: usize) -> bool {
+        bytes <= self.max_bytes && self.reservation.try_resize(bytes).is_ok()
+    }
+
+    /// Reserves more bytes for a last step, which needs no hand-over once it has begun. So they may exceed the operator's share.
+    pub(crate) fn grow_to_finish(&self, bytes: usize) -> bool {
+        self.reservation.try_grow(bytes).is_ok()
+    }
+}
+
+/// Batches that an algorithm holds.
+#[derive(Default)]
+pub(crate) struct KeptRows {
+    pub(crate) batches: Vec<RecordBatch>,
+    pub(crate) rows: usize,
+    pub(crate) bytes: usize,
+}
+
+impl KeptRows {
+    pub(crate) fn push(&mut self, batch: RecordBatch) {
+        self.rows += batch.num_rows();
+        self.bytes += batch.columns().iter().map(|column| copied_bytes(column)).sum::<usize>();
+        self.batches.push(batch);
+    }
+
+    /// Reserves their memory. Returns false if it is not to be had.
+    pub(crate) fn fit(&self, budget: &Budget) -> bool {
+        self.rows <= MAX_ROWS && budget.resize(self.bytes)
+    }
+
+    /// These rows, and then others. Each batch is freed once it is read.
+    pub(crate) fn followed_by(self, rest: Batches) -> Batches {
+        stream::iter(self.batches).map(Ok).chain(rest).boxed()
+    }
+}
+
+pub(crate) fn evaluate<'a>(exprs: impl IntoIterator<Item = &'a Expr>, batch: &RecordBatch) -> Result<Vec<ArrayRef>> {
+    exprs.into_iter().map(|expr| expr.evaluate(batch)?.into_array_of_size(batch.num_rows())).collect()
+}
+
+/// A batch of these columns, cast to the schema's types where they differ.
+pub(crate) fn batch_of(schema: &SchemaRef, columns: impl IntoIterator<Item = ArrayRef>, rows: usize) -> Result<RecordBatch> {
+    let typed = columns.into_iter().zip(schema.fields()).map(|(column, field)| {
+        if column.data_type() == field.data_type() { Ok(column) } else { cast(&column, field.data_type()) }
+    });
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    Ok(RecordBatch::try_new_with_options(Arc::clone(schema), typed.collect::<Result<_, _>>()?, &options)?)
+}
+
+pub(crate) fn slices(columns: &[ArrayRef], rows: &Range<usize>) -> Vec<ArrayRef> {
+    columns.iter().map(|column| column.slice(rows.start, rows.len())).collect()
+}
+
+/// So many rows in batches of `step`, each of which is made when it is asked for.
+pub(crate) fn batches_of(
+    schema: SchemaRef,
+    rows: usize,
+    step: usize,
+    columns: impl Fn(Range<usize>) -> Result<Vec<ArrayRef>> + Send + 'static,
+) -> Batches {
+    let batch = move |start: usize| {
+        let end = rows.min(start + step);
+        batch_of(&schema, columns(start..end)?, end - start)
+    };
+    // Each batch counts against the task's time slice, so that the statement can be stopped.
+    let next = |batch| async {
+        tokio::task::coop::consume_budget().await;
+        batch
+    };
+    stream::iter((0..rows).step_by(step).map(batch)).then(next).boxed()
+}
+
+/// Stands for an operator's input, and returns what is left of one partition of it.
+struct RemainingRows {
+    properties: Arc<PlanProperties>,
+    /// Locked only to take them.
+    rows: Mutex<Option<Batches>>,
+}
+
+impl fmt::Debug for RemainingRows {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl DisplayAs for RemainingRows {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl ExecutionPlan for RemainingRows {
+    fn name(&self) -> &'static str {
+        "RemainingRows"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn children(&self) -> Vec<&Plan> {
+        Vec::new()
+    }
+
+    fn apply_expressions(&self, _: &mut dyn FnMut(&Expr) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    fn with_new_children(self: Arc<Self>, _: Vec<Plan>) -> Result<Plan> {
+        Ok(self)
+    }
+
+    fn execute(&self, _: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let rows = rows.ok_or_else(|| internal_datafusion_err!("the remaining rows of an operator were read twice"))?;
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows)))
+    }
+}

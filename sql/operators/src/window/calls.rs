@@ -1,0 +1,183 @@
+//! The window functions, for all rows of whole partitions.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{Array as _, ArrayRef, Float64Array, RecordBatch, UInt64Array};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::concat;
+use arrow::datatypes::Schema;
+use datafusion::common::{Result, ScalarValue};
+use datafusion::physical_expr::expressions::Literal;
+use datafusion::physical_expr::window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr, StandardWindowExpr, WindowExpr};
+use datafusion::physical_plan::windows::WindowUDFExpr;
+
+use super::aggregates::FrameAggregate;
+use super::frames::{Frame, Runs, changes, offset};
+use crate::gather::{indices, take};
+use crate::task::evaluate;
+use crate::{Expr, NONE};
+
+#[derive(Debug)]
+pub(super) struct Call {
+    function: Function,
+    order: Vec<Expr>,
+}
+
+#[derive(Debug)]
+enum Function {
+    RowNumber,
+    Rank,
+    DenseRank,
+    PercentRank,
+    CumulativeDistribution,
+    Tile(u64),
+    /// `lead`, and `lag` with a negative offset.
+    Shift {
+        value: Expr,
+        offset: i64,
+        default: ScalarValue,
+    },
+    /// The value at a place in the frame: from 1 at its start, or from -1 at its end.
+    Nth {
+        value: Expr,
+        place: i64,
+        frame: Frame,
+    },
+    Aggregate {
+        value: Expr,
+        aggregate: FrameAggregate,
+        frame: Frame,
+    },
+}
+
+/// The function of a call that is no aggregate.
+pub(crate) fn window_function(call: &dyn WindowExpr) -> Option<&WindowUDFExpr> {
+    call.as_any().downcast_ref::<StandardWindowExpr>()?.get_standard_func_expr().as_any().downcast_ref()
+}
+
+impl Call {
+    /// `None` leaves the call to `DataFusion`, which also reports what is wrong with its arguments.
+    pub(super) fn of(call: &dyn WindowExpr, input: &Schema) -> Option<Self> {
+        let order = call.order_by().iter().map(|key| Arc::clone(&key.expr)).collect();
+        let frame = || Frame::of(call.get_window_frame());
+        let Some(function) = window_function(call) else {
+            let any = call.as_any();
+            let function = (any.downcast_ref().map(PlainAggregateWindowExpr::get_aggregate_expr))
+                .or_else(|| any.downcast_ref().map(SlidingAggregateWindowExpr::get_aggregate_expr))?;
+            let [value] = <[Expr; 1]>::try_from(function.expressions()).ok()?;
+            let aggregate = FrameAggregate::of(function, &value.data_type(input).ok()?)?;
+            return Some(Self { function: Function::Aggregate { value, aggregate, frame: frame()? }, order });
+        };
+        let constant = |argument: &Expr| argument.downcast_ref::<Literal>().map(|literal| literal.value().clone());
+        let positive = |argument: &Expr| offset(&constant(argument)?).filter(|&number| number > 0);
+        let nth = |value: &Expr, place| Some(Function::Nth { value: Arc::clone(value), place, frame: frame()? });
+        let function = match (function.fun().name(), function.args()) {
+            ("row_number", []) => Function::RowNumber,
+            ("rank", []) => Function::Rank,
+            ("dense_rank", []) => Function::DenseRank,
+            ("percent_rank", []) => Function::PercentRank,
+            ("cume_dist", []) => Function::CumulativeDistribution,
+            ("ntile", [tiles]) => Function::Tile(positive(tiles)? as u64),
+            (name @ ("lag" | "lead"), [value, rest @ ..]) => {
+                let data_type = value.data_type(input).ok().filter(|data_type| !data_type.is_null())?;
+                let rows = rest.first().map_or(Some(1), |rows| offset(&constant(rows)?))?;
+                let default = rest.get(1).map_or(Some(ScalarValue::Null), constant)?.cast_to(&data_type).ok()?;
+                Function::Shift { value: Arc::clone(value), offset: if name == "lag" { -rows } else { rows }, default }
+            }
+            ("first_value", [value]) => nth(value, 1)?,
+            ("last_value", [value]) => nth(value, -1)?,
+            ("nth_value", [value, place]) => nth(value, positive(place)?)?,
+            _ => return None,
+        };
+        Some(Self { function, order })
+    }
+
+    pub(super) fn order(&self) -> &[Expr] {
+        &self.order
+    }
+
+    /// `partition_changes` are the [`changes`] that `partitions` were made of.
+    pub(super) fn evaluate(&self, batch: &RecordBatch, partitions: &Runs, partition_changes: &BooleanBuffer) -> Result<Results> {
+        let peers = || Ok(Runs::new(&(partition_changes | &changes(&evaluate(&self.order, batch)?, batch.num_rows())?)));
+        let values = |value: &Expr| evaluate([value], batch).map(|mut values| values.remove(0));
+        let integers = |values: Vec<u64>| Ok(Results::Computed(Arc::new(UInt64Array::from(values))));
+        let floats = |values: Vec<f64>| Ok(Results::Computed(Arc::new(Float64Array::from(values))));
+        match &self.function {
+            Function::RowNumber => integers(partitions.map_rows(|row, partition| u64::from(row - partition.start) + 1)),
+            Function::Rank => {
+                integers(by_peers(partitions, &peers()?, |peers, partition, _| u64::from(peers.start - partition.start) + 1))
+            }
+            Function::DenseRank => integers(by_peers(partitions, &peers()?, |_, _, number| number)),
+            Function::PercentRank => floats(by_peers(partitions, &peers()?, |peers, partition, _| {
+                f64::from(peers.start - partition.start) / (partition.len() - 1).max(1) as f64
+            })),
+            Function::CumulativeDistribution => floats(by_peers(partitions, &peers()?, |peers, partition, _| {
+                f64::from(peers.end - partition.start) / partition.len() as f64
+            })),
+            Function::Tile(tiles) => {
+                let mut numbers = Vec::with_capacity(batch.num_rows());
+                for rows in partitions.iter().map(|partition| partition.len() as u64) {
+                    // The first tiles take the rows that are left over.
+                    for tile in 1..=rows.min(*tiles) {
+                        numbers.extend(std::iter::repeat_n(tile, (rows / tiles + u64::from(tile <= rows % tiles)) as usize));
+                    }
+                }
+                integers(numbers)
+            }
+            Function::Shift { value, offset, default } => {
+                let mut values = values(value)?;
+                let mut outside = NONE;
+                if !default.is_null() {
+                    outside = values.len() as u32;
+                    values = concat(&[&values, &default.to_array()?])?;
+                }
+                let shifted = |row: u32, partition: &Range<u32>| {
+                    u32::try_from(i64::from(row) + offset).ok().filter(|row| partition.contains(row)).unwrap_or(outside)
+                };
+                Ok(Results::Picked(values, partitions.map_rows(shifted)))
+            }
+            Function::Nth { value, place, frame } => {
+                let row = |frame: Range<usize>| {
+                    let row = if *place > 0 { frame.start as i64 + place - 1 } else { frame.end as i64 + place };
+                    if frame.contains(&(row as usize)) { row as u32 } else { NONE }
+                };
+                Ok(Results::Picked(values(value)?, frame.rows(partitions, &peers)?.iter().map(row).collect()))
+            }
+            Function::Aggregate { value, aggregate, frame } => {
+                aggregate.evaluate(&values(value)?, &frame.rows(partitions, &peers)?)
+            }
+        }
+    }
+}
+
+/// A value for each row, from its peers, its partition, and the number of its peers within that, from 1.
+fn by_peers<T: Copy>(partitions: &Runs, peers: &Runs, value: impl Fn(&Range<u32>, &Range<u32>, u64) -> T) -> Vec<T> {
+    let mut values = Vec::new();
+    let mut peers = peers.iter();
+    for partition in partitions.iter() {
+        for (number, peers) in (1..).zip(&mut peers) {
+            values.extend(std::iter::repeat_n(value(&peers, &partition, number), peers.len()));
+            if peers.end == partition.end {
+                break;
+            }
+        }
+    }
+    values
+}
+
+/// A function's result for each row.
+pub(super) enum Results {
+    Computed(ArrayRef),
+    /// Values, and for each row the number of one, or [`NONE`]. They are copied for one batch at a time: all rows may repeat a long one.
+    Picked(ArrayRef, Vec<u32>),
+}
+
+impl Results {
+    pub(super) fn of_rows(&self, rows: Range<usize>) -> Result<ArrayRef> {
+        match self {
+            Self::Computed(values) => Ok(values.slice(rows.start, rows.len())),
+            Self::Picked(values, numbers) => take(values, &indices(numbers[rows].to_vec())),
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Window functions over sorted rows, with no state for each partition.
+//!
+//! The operator keeps rows up to the last partition that begins in a batch. All partitions before that one are complete, and each function is
+//! computed for all their rows at once (`calls.rs`).
+
+mod aggregates;
+mod calls;
+mod frames;
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::compute::concat_batches;
+use datafusion::common::Result;
+use datafusion::physical_expr::window::WindowExpr;
+use datafusion::physical_plan::execution_plan::EmissionType;
+use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _, InputOrderMode};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+use self::calls::Call;
+pub(crate) use self::calls::window_function;
+use self::frames::{Runs, changes};
+use crate::sort::words::has_words;
+use crate::substitute::Algorithm;
+use crate::task::{Budget, KeptRows, Task, batches_of, evaluate, slices};
+use crate::{Batches, Expr, Plan};
+
+/// What a row takes while a function is computed: its frame, its total, its count, and the copies that an accumulator makes.
+const WORKING_BYTES: usize = 64;
+/// And for each result.
+const RESULT_BYTES: usize = 16;
+
+/// The calls of a window operator whose input is sorted by their partitions.
+pub(crate) fn sorted_calls(plan: &dyn ExecutionPlan) -> Option<&[Arc<dyn WindowExpr>]> {
+    let bounded = plan.downcast_ref::<BoundedWindowAggExec>().filter(|window| window.input_order_mode == InputOrderMode::Sorted);
+    bounded.map(BoundedWindowAggExec::window_expr).or_else(|| plan.downcast_ref().map(WindowAggExec::window_expr))
+}
+
+/// Whether an operator has a window function with `FILTER` or `IGNORE NULLS`, or one that the planner has reversed. `DataFusion` keeps these
+/// options to itself, and leaves them out of a plan that it encodes. Only the debug text shows them.
+pub fn has_private_options(plan: &dyn ExecutionPlan) -> bool {
+    let calls = (plan.downcast_ref().map(WindowAggExec::window_expr))
+        .or_else(|| plan.downcast_ref().map(BoundedWindowAggExec::window_expr));
+    let text = format!("{calls:?}");
+    ["filter: Some(", "ignore_nulls: true", "is_reversed: true"].iter().any(|option| text.contains(option))
+}
+
+#[derive(Debug)]
+pub(crate) struct Window {
+    partition: Vec<Expr>,
+    calls: Vec<Call>,
+}
+
+impl Window {
+    pub(crate) fn of(plan: &Plan) -> Option<Self> {
+        let exprs = sorted_calls(&**plan)?;
+        let input = plan.children()[0];
+        let partition = exprs.first()?.partition_by().to_vec();
+        let calls = exprs.iter().map(|call| Call::of(&**call, &input.schema())).collect::<Option<Vec<_>>>()?;
+        let mut keys = partition.iter().chain(calls.iter().flat_map(Call::order));
+        // Rows that need no sort stream through `DataFusion`'s operator, and a limit may end it early.
+        let qualifies = input.pipeline_behavior() != EmissionType::Incremental
+            && keys.all(|key| key.data_type(&input.schema()).is_ok_and(|key| has_words(&key)))
+            && !has_private_options(&**plan);
+        qualifies.then_some(Self { partition, calls })
+    }
+
+    /// The first row of the last partition, unless that is the batch's first.
+    fn last_start(&self, batch: &RecordBatch) -> Result<Option<usize>> {
+        Ok(changes(&evaluate(&self.partition, batch)?, batch.num_rows())?.set_indices().last().map(|before| before + 1))
+    }
+
+    /// Reserves the memory that it takes to compute the functions of these rows.
+    fn reserve(&self, kept: &KeptRows, budget: &Budget) -> bool {
+        // One array of strings or lists has 32-bit offsets.
+        kept.fit(budget)
+            && i32::try_from(kept.bytes).is_ok()
+            && budget.grow_to_finish(kept.bytes + kept.rows * (WORKING_BYTES + RESULT_BYTES * self.calls.len()))
+    }
+
+    /// The input's columns and the results, for whole partitions.
+    fn evaluate(&self, batches: Vec<RecordBatch>, task: &Task) -> Result<Batches> {
+        let _timer = task.compute_time.timer();
+        let batch = concat_batches(batches[0].schema_ref(), &batches)?;
+        drop(batches);
+        let changes = changes(&evaluate(&self.partition, &batch)?, batch.num_rows())?;
+        let partitions = Runs::new(&changes);
+        let results = self.calls.iter().map(|call| call.evaluate(&batch, &partitions, &changes)).collect::<Result<Vec<_>>>()?;
+        Ok(batches_of(task.original.schema(), batch.num_rows(), task.batch_rows(), move |rows| {
+            let results = results.iter().map(|results| results.of_rows(rows.clone()));
+            slices(batch.columns(), &rows).into_iter().map(Ok).chain(results).collect()
+        }))
+    }
+}
+
+impl Algorithm for Window {
+    fn name(&self) -> &'static str {
+        "whole_batches"
+    }
+
+    fn run(self: Arc<Self>, task: Task) -> Result<Batches> {
+        let input = task.input()?.try_filter(|batch| std::future::ready(batch.num_rows() > 0));
+        let mut input = input.fuse();
+        let parts = async_stream::try_stream! {
+            let budget = task.budget();
+            let mut kept = KeptRows::default();
+            // The start of a partition that follows the kept ones.
+            let mut rest = None;
+            let fits = loop {
+                if let Some(rows) = rest.take() { kept.push(rows); }
+                let Some(batch) = input.try_next().await? else { break self.reserve(&kept, &budget) };
+                let end = self.last_start(&batch)?.unwrap_or(batch.num_rows());
+                kept.push(batch.slice(0, end));
+                rest = (end < batch.num_rows()).then(|| batch.slice(end, batch.num_rows() - end));
+                if !if rest.is_some() { self.reserve(&kept, &budget) } else { kept.fit(&budget) } {
+                    break false;
+                }
+                if rest.is_some() {
+                    yield self.evaluate(std::mem::take(&mut kept).batches, &task)?;
+                }
+            };
+            if !fits {
+                drop(budget);
+                yield task.hand_over(kept.followed_by(stream::iter(rest).map(Ok).chain(input).boxed()))?;
+            } else if kept.rows > 0 {
+                drop(input);
+                yield self.evaluate(kept.batches, &task)?;
+            }
+        };
+        let parts: stream::BoxStream<'static, Result<Batches>> = parts.boxed();
+        Ok(parts.try_flatten().boxed())
+    }
+}
