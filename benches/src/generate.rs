@@ -1,11 +1,14 @@
-//! The files of the original traces, made anew: random numbers of the same shape.
+//! The files of the original traces, made anew: random numbers of the same shape. Or the tables of a suite of queries.
+
+mod tables;
 
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Float64Array, RecordBatch};
 use bytesize::ByteSize;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use flightcache_traces::original;
+use futures::StreamExt as _;
 use indicatif::{ProgressBar, ProgressStyle};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
@@ -16,6 +19,7 @@ use parquet::file::properties::WriterProperties;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
+use self::tables::Table;
 use crate::place;
 
 /// Indexes of the small files, and of the large ones.
@@ -24,6 +28,9 @@ const LARGE: std::ops::RangeInclusive<u64> = 10..=19;
 
 /// Rows that are made at a time.
 const BATCH_ROWS: u64 = 50_000;
+/// Rows of a row group of a suite's table, and of a file.
+const ROW_GROUP_ROWS: u64 = 125_000;
+const FILE_ROWS: u64 = 1_000_000;
 
 /// Arguments of `generate`.
 #[derive(Args, Debug)]
@@ -32,6 +39,21 @@ pub struct Options {
     target: String,
     #[command(flatten)]
     files: Files,
+    /// Make the tables of this suite of `sql` instead.
+    #[arg(long, value_enum)]
+    suite: Option<Suite>,
+    /// Rows of the suite's largest tables.
+    #[arg(long, requires = "suite", default_value_t = 6_000_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
+    rows: u64,
+}
+
+/// The suites whose tables can be made.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Suite {
+    /// Page views, about 70 bytes each, and three smaller tables.
+    Events,
+    /// Tables to group and to join, about 60 bytes for each row.
+    H2o,
 }
 
 /// What the files hold.
@@ -63,11 +85,15 @@ pub struct WrittenFile {
 pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     let store = place::open(&options.target)?;
     let mut total = 0;
-    write(&store, options.files, |file| {
+    let mut written = |file: &WrittenFile| {
         total += file.size;
         println!("{:>10}  {:>7} rows  {:>11} bytes", file.name, file.rows, file.size);
-    })
-    .await?;
+    };
+    match options.suite {
+        None => write(&store, options.files, written).await?,
+        Some(Suite::Events) => write_tables(&store, tables::events(options.rows), options.files.seed, &mut written).await?,
+        Some(Suite::H2o) => write_tables(&store, tables::h2o(options.rows), options.files.seed, &mut written).await?,
+    }
     println!("{} in {}", ByteSize(total).display().si(), options.target);
     Ok(())
 }
@@ -92,6 +118,36 @@ pub async fn write(
         progress.suspend(|| written(&WrittenFile { name, rows, size }));
     }
     progress.finish_and_clear();
+    Ok(())
+}
+
+/// Writes each table as a directory of files, two at a time.
+async fn write_tables(
+    store: &Arc<dyn ObjectStore>,
+    tables: Vec<Table>,
+    seed: u64,
+    written: &mut dyn FnMut(&WrittenFile),
+) -> Result<(), Box<dyn std::error::Error>> {
+    let parts = |table: Arc<Table>| (0..table.rows).step_by(FILE_ROWS as usize).map(move |first| (Arc::clone(&table), first));
+    let make = |(table, first): (Arc<Table>, u64)| {
+        tokio::task::spawn_blocking(move || {
+            let end = table.rows.min(first + FILE_ROWS);
+            let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
+            let mut writer = ArrowWriter::try_new(Vec::new(), table.batch(0..0, seed)?.schema(), Some(properties))?;
+            for start in (first..end).step_by(ROW_GROUP_ROWS as usize) {
+                writer.write(&table.batch(start..end.min(start + ROW_GROUP_ROWS), seed)?)?;
+                writer.flush()?;
+            }
+            Ok::<_, ParquetError>((format!("{}/{:04}.parquet", table.name, first / FILE_ROWS), end - first, writer.into_inner()?))
+        })
+    };
+    let mut files = futures::stream::iter(tables.into_iter().map(Arc::new).flat_map(parts)).map(make).buffered(2);
+    while let Some(file) = files.next().await {
+        let (name, rows, bytes) = file??;
+        let size = bytes.len() as u64;
+        store.put(&Path::from(name.as_str()), bytes.into()).await?;
+        written(&WrittenFile { name, rows, size });
+    }
     Ok(())
 }
 

@@ -21,7 +21,7 @@ struct Cli {
 enum Command {
     /// See in about a minute what a cache gains, and have a server to ask: no arguments needed.
     Quickstart(quickstart::Options),
-    /// Make the files of the original traces.
+    /// Make the files of the original traces, or the tables of a suite of queries.
     Generate(generate::Options),
     /// Replay access traces against Flightcache, a cache of whole files, and no cache.
     Replay(replay::Options),
@@ -44,7 +44,7 @@ enum Command {
     Export(export::Options),
     /// Read whole, projected and filtered, cold and warm through a server in this process, and directly with `DataFusion`.
     Scans(scans::Options),
-    /// Ask the queries of TPC-H, of web analytics or of a file through each door, and compare answers and times with plain
+    /// Ask the queries of a suite or of a file through each door, and compare answers and times with plain
     /// `DataFusion`, `DuckDB` and `ClickHouse`.
     Sql(sql::Options),
     /// Refresh a dashboard over a growing table, with results reused and without, and compare answers and times with `DuckDB`.

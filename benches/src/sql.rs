@@ -1,9 +1,10 @@
-//! `sql`: the queries of TPC-H, of web analytics or of a file through each door of the cache, against plain `DataFusion`, `DuckDB`
+//! `sql`: the queries of a suite or of a file through each door of the cache, against plain `DataFusion`, `DuckDB`
 //! and `ClickHouse` over the same Parquet: the same answers, and what they take.
 //!
 //! With `--format`, the doors read Iceberg or Delta tables over those files.
 
 mod answer;
+mod connections;
 mod kill;
 mod layout;
 mod rounds;
@@ -29,6 +30,7 @@ use crate::report::{Sql, SqlSide};
 use crate::server_program::ProgramOptions;
 use crate::table_writer::TableFormat;
 
+use connections::Throughput;
 use kill::ask_and_kill;
 use rounds::Rounds;
 use side::{QueryPath, Side};
@@ -111,6 +113,10 @@ pub struct Options {
     /// Rounds of all queries, after a first one on empty caches, which is shown as cold, and a warm-up.
     #[arg(long, default_value_t = 3)]
     pub rounds: u16,
+    /// After the rounds, measure statements a second with so many connections that ask at once, and with one. Servers and `DuckDB`
+    /// take part.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(2..=1_000))]
+    pub connections: Option<u16>,
     /// How far away the store is.
     #[command(flatten)]
     pub distance: Distance,
@@ -185,6 +191,11 @@ pub async fn run(mut options: Options) -> Result<(), Box<dyn std::error::Error>>
         println!("{}", show::ratios(&measured, ours, &others));
         report.headlines = others.iter().map(|other| show::headline(ours, other)).collect();
     }
+    if let Some(connections) = options.connections {
+        let throughput = Throughput::measure(&mut sides, &queries, &turns, connections.into()).await?;
+        println!("{}", throughput.table());
+        report.headlines.extend(throughput.sentences());
+    }
     let failures = show::failures(&measured);
     failures.iter().chain(&report.headlines).for_each(|line| println!("{line}"));
     report.notes.extend(failures);
@@ -228,6 +239,10 @@ fn check(options: &Options) -> Result<(), String> {
     }
     if options.kill && options.reference != QueryPath::Plain {
         return Err("--kill needs plain as --reference".to_owned());
+    }
+    let asks_a_server = !options.programs.server_program.is_empty() || options.doors.contains(&QueryPath::FlightSql);
+    if options.connections.is_some() && !asks_a_server {
+        return Err("--connections needs a server: a --server-program, or flight-sql among --doors".to_owned());
     }
     if !options.programs.server_program.is_empty() && (options.servers > 1 || options.disk.is_some()) {
         return Err("a --server-program runs alone and without a disk: leave out --servers and --disk".to_owned());

@@ -128,6 +128,16 @@ def test_server_programs_against_duckdb(small_tpch, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.seconds(20)
+@pytest.mark.parametrize(("suite", "queries"), [("events", 43), ("h2o", 15)])
+def test_generated_suites_against_duckdb(suite, queries, tmp_path):
+    subprocess.run([BIN / "flightcache-bench", "generate", tmp_path, "--suite", suite, "--rows", "10000"], check=True, capture_output=True)
+    told = ask(suite, tmp_path, "--reference", "duckdb-tables", "--doors", "flight-sql", "--rounds", "1", "--connections", "2")
+    assert f"every side answered the {queries} queries as DuckDB did\n" in told
+    assert len(re.findall(r"answers [0-9.]+ statements a second with 2 connections, and [0-9.]+ with one", told)) == 2
+
+
+@pytest.mark.slow
 @pytest.mark.seconds(3)
 def test_a_query_that_a_peer_cannot_run_is_shown_as_such(small_tpch, tmp_path):
     file = tmp_path / "queries.sql"

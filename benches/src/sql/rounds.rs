@@ -45,7 +45,7 @@ pub(super) struct Turn {
 pub(super) struct QueryTurns {
     pub(super) turns: Vec<Turn>,
     /// Why the side was not asked this query again.
-    failure: Option<String>,
+    pub(super) failure: Option<String>,
 }
 
 pub(super) struct Rounds<'a> {

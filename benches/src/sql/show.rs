@@ -56,14 +56,17 @@ pub(super) fn ratios(sql: &Sql, ours: &SqlSide, others: &[&SqlSide]) -> Table {
 /// The same for all queries together, as a sentence.
 pub(super) fn headline(ours: &SqlSide, other: &SqlSide) -> String {
     let (own, theirs) = ours.totals_beside(other);
+    let logarithms: Vec<f64> = ours.queries_beside(other).map(|(own, theirs)| (own.warm_ms / theirs.warm_ms).ln()).collect();
     format!(
-        "Warm, {} takes {:.2} of the time of {}: {:.2} s against {:.2} s, over the {} queries that both ran.",
+        "Warm, {} takes {:.2} of the time of {}: {:.2} s against {:.2} s, over the {} queries that both ran. \
+         The geometric mean of their ratios is {:.2}.",
         ours.name,
         own.warm_ms / theirs.warm_ms,
         other.name,
         own.warm_ms / 1e3,
         theirs.warm_ms / 1e3,
-        ours.queries_beside(other).count(),
+        logarithms.len(),
+        (logarithms.iter().sum::<f64>() / logarithms.len() as f64).exp(),
     )
 }
 

@@ -22,12 +22,12 @@ use tempfile::TempDir;
 use url::Url;
 
 use super::answer::QueryAnswer;
-use super::{Options, SQL_MEMORY};
+use super::{Options, SQL_MEMORY, connections};
 use crate::cpu::cpu_time;
 use crate::peer::{Peer, PeerKind, timed_out};
 use crate::place::{self, LocalServer, Reuse, SOURCE};
 use crate::process::{self, Process};
-use crate::query_result::QueryResult;
+use crate::query_result::{QueryResult, SessionResults};
 use crate::server_program::{RunningProgram, ServerProgram};
 use crate::slow_store::SlowStore;
 
@@ -135,7 +135,9 @@ pub(super) async fn start(options: &Options) -> Result<Vec<Side>> {
 
 /// A session that only plans queries over the tables in `store`.
 pub(super) async fn planner(options: &Options, store: Arc<dyn ObjectStore>) -> Result<SessionContext> {
-    let context = SessionContext::new_with_config(config());
+    let mut state = SessionStateBuilder::new().with_config(config()).with_default_features().build();
+    flightcache_functions::register(&mut state)?;
+    let context = SessionContext::new_with_state(state);
     register(options, &context, &Arc::new(SlowStore::new(store, Duration::ZERO, None))).await?;
     Ok(context)
 }
@@ -393,6 +395,29 @@ impl Side {
             }
             (Engine::Peer(peer), _) => peer.query(sql),
         }
+    }
+
+    /// Whether it can [run sessions](Self::run_sessions). `ClickHouse` in a process has only one.
+    pub(super) fn takes_sessions(&self) -> bool {
+        self.is_program() || self.runs_in_server() || self.peer().is_some_and(|kind| kind != PeerKind::ClickHouse)
+    }
+
+    /// Runs lists of statements side by side, and returns how long all took.
+    pub(super) async fn run_sessions(&mut self, sessions: &[Vec<String>]) -> Result<Duration> {
+        let locations = match &mut self.engine {
+            Engine::Peer(peer) => {
+                let SessionResults { results, elapsed } = peer.run_sessions(sessions)?;
+                return results.into_iter().find_map(std::result::Result::err).map_or(Ok(elapsed), |error| Err(error.into()));
+            }
+            Engine::Program { program, .. } => vec![program.location.clone()],
+            _ => self
+                .cache
+                .iter()
+                .flat_map(|cache| &cache.servers)
+                .map(|(server, _)| format!("grpc://{}", server.flight_addr()))
+                .collect(),
+        };
+        connections::ask(&locations, sessions).await
     }
 
     /// Runs a query outside the rounds. The servers of a cluster keep their turns.

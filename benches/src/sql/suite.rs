@@ -14,6 +14,10 @@ pub enum Suite {
     Tpch,
     /// The table `hits`: the queries of --query-file, or else Flightcache's own queries of web analytics.
     Clickbench,
+    /// Windows, sorts, many groups, joins and short statements over page views, as `generate --suite events` makes them.
+    Events,
+    /// The group-by and join tasks of H2O.ai's benchmark, over the tables of `generate --suite h2o`.
+    H2o,
 }
 
 /// The queries of one run.
@@ -37,6 +41,8 @@ impl Suite {
         match self {
             Self::Tpch => &["customer", "lineitem", "nation", "orders", "part", "partsupp", "region", "supplier"],
             Self::Clickbench => &["hits"],
+            Self::Events => &["days", "pages", "views", "visitors"],
+            Self::H2o => &["facts", "large", "measures", "medium", "small"],
         }
     }
 
@@ -48,6 +54,8 @@ impl Suite {
                 (format!("Query file {}", path.display()), statements)
             }
             (None, Self::Tpch) => ("TPC-H".to_owned(), script::statements(include_str!("tpch.sql"))?),
+            (None, Self::Events) => ("Events".to_owned(), script::statements(include_str!("events.sql"))?),
+            (None, Self::H2o) => ("Group-by and join tasks".to_owned(), script::statements(include_str!("h2o.sql"))?),
             (None, Self::Clickbench) => (
                 "Web analytics (Flightcache's own queries, not ClickBench's)".to_owned(),
                 script::statements(include_str!("web_analytics.sql"))?,

@@ -137,6 +137,7 @@ async fn every_side_answers_and_leaves_its_figures() {
     let json = directory.path().join("report.json");
     let data = directory.path().to_str().unwrap().to_owned();
     let options = Options {
+        connections: None,
         local: Some(data.clone()),
         data,
         suite: Suite::Clickbench,

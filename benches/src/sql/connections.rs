@@ -1,0 +1,84 @@
+//! Statements a second, with one connection and with many that ask at once.
+
+use std::time::{Duration, Instant};
+
+use comfy_table::Table;
+use flightcache::Client;
+use futures::future::try_join_all;
+
+use super::rounds::QueryTurns;
+use super::side::Side;
+use super::suite::Query;
+use crate::output::table;
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// Statements that each side answered in a second: with one connection, and with all.
+pub(super) struct Throughput {
+    connections: usize,
+    sides: Vec<(String, [f64; 2])>,
+}
+
+impl Throughput {
+    /// Each connection asks all queries that no side has failed, and begins with another one. One connection asks as many in all.
+    pub(super) async fn measure(
+        sides: &mut [Side],
+        queries: &[Query],
+        turns: &[Vec<QueryTurns>],
+        connections: usize,
+    ) -> Result<Self> {
+        let takes_part = |at: &usize| sides[*at].takes_sessions();
+        let measured: Vec<usize> = (0..sides.len()).filter(takes_part).collect();
+        let is_answered = |query: usize| measured.iter().all(|&side| turns[side][query].failure.is_none());
+        let texts: Vec<&String> = (0..queries.len()).filter(|&at| is_answered(at)).map(|at| &queries[at].sql).collect();
+        let session = |number: usize| {
+            texts.iter().cycle().skip(number * texts.len() / connections).take(texts.len()).map(|&text| text.clone()).collect()
+        };
+        let many: Vec<Vec<String>> = (0..connections).map(session).collect();
+        let one = [many.concat()];
+        let mut rates = vec![[0.0; 2]; measured.len()];
+        for (column, sessions) in [&one[..], &many].into_iter().enumerate() {
+            for (rates, &side) in rates.iter_mut().zip(&measured) {
+                let side = &mut sides[side];
+                let elapsed = side.run_sessions(sessions).await;
+                let elapsed = elapsed.map_err(|error| format!("{}, {} connections: {error}", side.name, sessions.len()))?;
+                rates[column] = one[0].len() as f64 / elapsed.as_secs_f64();
+            }
+        }
+        Ok(Self { connections, sides: measured.into_iter().map(|side| sides[side].name.clone()).zip(rates).collect() })
+    }
+
+    pub(super) fn table(&self) -> Table {
+        let mut table = table(
+            ["statements a second".to_owned(), "1 connection".to_owned(), format!("{} connections", self.connections)]
+                .into_iter(),
+        );
+        for (name, [one, many]) in &self.sides {
+            table.add_row([name.clone(), format!("{one:.2}"), format!("{many:.2}")]);
+        }
+        table
+    }
+
+    pub(super) fn sentences(&self) -> impl Iterator<Item = String> {
+        self.sides.iter().map(|(name, [one, many])| {
+            format!("{name} answers {many:.2} statements a second with {} connections, and {one:.2} with one.", self.connections)
+        })
+    }
+}
+
+/// Runs lists of statements side by side, each over a connection of its own. The connections go to these servers in turn.
+pub(super) async fn ask(locations: &[String], sessions: &[Vec<String>]) -> Result<Duration> {
+    let clients = try_join_all(locations.iter().cycle().take(sessions.len()).map(|location| Client::connect(location))).await?;
+    let started = Instant::now();
+    let session = |(client, statements): (Client, &Vec<String>)| {
+        let statements = statements.clone();
+        tokio::spawn(async move {
+            for sql in statements {
+                client.sql(sql).await?.collect().await?;
+            }
+            Ok::<_, flightcache::Error>(())
+        })
+    };
+    try_join_all(clients.into_iter().zip(sessions).map(session)).await?.into_iter().collect::<flightcache::Result<()>>()?;
+    Ok(started.elapsed())
+}
