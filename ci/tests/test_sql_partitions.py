@@ -144,7 +144,7 @@ def test_running_partitions_are_listed_and_cancelled_as_one(nodes, name):
     assert len(nodes[0].act("statements", {"cancel": id})[0]) == 3
     for reader in readers:
         with pytest.raises(flight.FlightCancelledError):
-            reader.read_all()
+            list(reader)
 
 
 @pytest.mark.parametrize("kind", [Delta, Iceberg])
