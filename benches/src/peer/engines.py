@@ -5,6 +5,7 @@ holds the engine's version, or says why the engine could not be loaded.
 """
 
 import json
+import os
 import sys
 import threading
 import time
@@ -120,7 +121,9 @@ class ClickHouse:
         return self.connection
 
     def register(self, name: str, urls: list[str]) -> None:
-        glob = urls[0] if len(urls) == 1 else "{" + ",".join(urls) + "}"
+        # A pattern that begins with a brace would be taken for a relative path.
+        directory = os.path.commonpath(urls)
+        glob = urls[0] if len(urls) == 1 else directory + "/{" + ",".join(os.path.relpath(url, directory) for url in urls) + "}"
         self.connection.query(f"CREATE OR REPLACE VIEW {name} AS SELECT * FROM file({literal(glob)}, Parquet)")
 
     def query(self, session: Any, sql: str) -> Response:
