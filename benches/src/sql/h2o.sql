@@ -31,8 +31,8 @@ select count(*) as n, sum(a) as a from (select many_text, max(stars) - min(point
 select count(*) as n, sum(weight) as a
 from (select weight, row_number() over (partition by many_number order by weight desc) as place from measures) as t where place <= 2;
 
--- 9. The square of a correlation by a text and a number.
-select count(*) as n, sum(a) as a
+-- 9. The square of a correlation by a text and a number. That of a constant is NULL or NaN, depending on the engine, and is left out.
+select count(*) as n, sum(a) filter (where a < 2) as a
 from (select other_text, few_number, power(corr(stars, points), 2) as a from measures group by other_text, few_number) as t;
 
 -- 10. A sum and a count by all six keys: nearly each row is a group.
