@@ -1,5 +1,5 @@
 # The server and the command line. ci/release packs them with this file. The base has glibc 2.28 or newer, and CA certificates:
-#   docker build --build-arg BASE=… --tag flightcache:0.1.0 - <dist/flightcache-0.1.0-x86_64-image.tar.gz
+#   docker build --build-arg BASE=… --tag flightcache:VERSION - <dist/flightcache-VERSION-x86_64-image.tar.gz
 # deploy/image/README.md shows how to run it.
 ARG BASE
 FROM ${BASE}
