@@ -22,7 +22,7 @@ PROGRAM = f'''
 #include <unistd.h>
 int main(int count, char **words) {{
   if (count == 3 && chdir(words[2]) == 0) fclose(fopen("flightcache.1", "w"));
-  puts("flightcache {VERSION}");
+  puts("flightcache {VERSION} (0123abcde)");
 }}
 '''
 
@@ -79,7 +79,7 @@ def test_line_tables_lie_beside_stripped_programs(packed, tmp_path):
             files.extractall(tmp_path, filter="data")
     program = tmp_path / f"{NAME}-linux/flightcache"
     debug = program.with_name("flightcache.debug")
-    assert subprocess.run([program], capture_output=True, text=True).stdout == f"flightcache {VERSION}\n"
+    assert subprocess.run([program], capture_output=True, text=True).stdout == f"flightcache {VERSION} (0123abcde)\n"
     assert b".debug_line" in debug.read_bytes()
     assert b".debug_line" not in program.read_bytes() and b".symtab" not in program.read_bytes()
     assert debug.name.encode() in program.read_bytes()
@@ -121,6 +121,38 @@ def test_notes(tmp_path, changelog, notes):
     (tmp_path / "CHANGELOG.md").write_text(changelog)
     done = subprocess.run([tmp_path / "ci/notes"], capture_output=True, text=True)
     assert (done.returncode, done.stdout) == ((0, notes) if notes else (1, "")), done.stderr
+
+
+@pytest.mark.parametrize("heading", ["1.2.0", "1.2.0 (COMMIT)"])
+def test_the_upgrade_is_tested_from_the_last_release(tmp_path, heading):
+    """Shell scripts stand in for cargo and ci/test. The released "program" is a file that names its release."""
+    repository = tmp_path / "repository"
+    (repository / "ci").mkdir(parents=True)
+    shutil.copy(ROOT / "ci/test-upgrade", repository / "ci")
+    scripts = {
+        tmp_path / "cargo": 'mkdir -p "$CARGO_TARGET_DIR/debug" && tee "$CARGO_TARGET_DIR/debug/flightcache" <Cargo.toml >"$CARGO_TARGET_DIR/debug/flightcache-server"',
+        repository / "ci/test": 'echo "$*" && cat "$FLIGHTCACHE_TEST_RELEASED_CLI" "$FLIGHTCACHE_TEST_RELEASED_PROGRAMS/flightcache-server"',
+    }
+    for path, script in scripts.items():
+        path.write_text(f"#!/bin/sh\n{script}\n")
+        path.chmod(0o755)
+    env = {"HOME": str(tmp_path), "PATH": f"{tmp_path}:{os.environ['PATH']}"}
+
+    def run(*command):
+        return subprocess.check_output(command, cwd=repository, env=env, text=True)
+
+    run("git", "init", "--quiet")
+    for version in ("1.2.0", "1.2.1"):
+        (repository / "Cargo.toml").write_text(f'version = "{version}"\n')
+        run("git", "add", ".")
+        run("git", "-c", "user.name=test", "-c", "user.email=", "commit", "--quiet", "--message", version)
+    if heading == "1.2.0":
+        run("git", "tag", "v1.2.0", "HEAD~")
+    heading = heading.replace("COMMIT", run("git", "rev-parse", "--short", "HEAD~").strip())
+    (repository / "CHANGELOG.md").write_text(f"## Unreleased\n\n## 1.2.1\n\n## {heading}\n\n## 1.1.9\n")
+    printed = run("ci/test-upgrade")
+    assert "test_format_old_clients.py" in printed and "test_rolling_upgrade.py" in printed
+    assert {line for line in printed.splitlines() if line.startswith("version")} == {'version = "1.2.0"'}
 
 
 def test_changes_that_are_not_committed_are_refused(tmp_path):
