@@ -15,8 +15,12 @@ import tempfile
 import urllib.error
 import urllib.request
 
+import adbc_driver_flightsql.dbapi as adbc
 from programs import PROGRAMS
 from pyarrow import flight
+
+# No statement lists these tables, so a new one must be added here.
+SYSTEM_TABLES = ("usage", "cache", "statements")
 
 # Runs in a process of its own, which imports the package from the build.
 DESCRIBE_PACKAGE = """
@@ -69,7 +73,8 @@ def commands(built, *words):
         for variable in re.findall(r"\[env:\s+(\w+)=", rest):
             yield f"flag {command} {flag} env {variable}"
         for values in re.findall(r"\[possible\s+values:\s+([^]]+)]", rest):
-            yield from (f"flag {command} {flag} value {value.strip()}" for value in values.split(","))
+            # The list may end in prose, such as "or another label".
+            yield from (f"flag {command} {flag} value {value}" for value in map(str.strip, values.split(",")) if len(value.split()) == 1)
     listed = text.partition("\nCommands:\n")[2].partition("\n\n")[0]
     for name in re.findall(r"^  ([\w-]+)", listed, re.MULTILINE):
         if name != "help":
@@ -113,9 +118,20 @@ def rust_code(checkout):
     return "".join((checkout / name).read_text() for name in listed.split("\0") if (checkout / name).is_file())
 
 
+def sql_names(location):
+    """SQL's functions, and the columns of the tables in `system` with their positions and types."""
+    with adbc.connect(location, autocommit=True) as connection, connection.cursor() as cursor:
+        cursor.execute("SHOW FUNCTIONS")
+        yield from (f"function {name}" for name, *_ in cursor.fetchall())
+        for table in SYSTEM_TABLES:
+            cursor.execute(f"SELECT * FROM system.{table}")
+            yield from (f"column system.{table} {field.name} at {at} is {field.type}" for at, field in enumerate(cursor.fetch_arrow_table().schema))
+
+
 def service(built, code, folder):
-    """Actions, fields of the statistics, admin routes and metrics. A route in the code counts only if the server has it."""
+    """SQL's names, actions, fields of the statistics, admin routes and metrics. A route in the code counts only if the server has it."""
     with serving(built, folder) as (location, admin), flight.connect(location) as client:
+        yield from sql_names(location)
         yield from (f"action {action.type}" for action in client.list_actions())
         [stats] = client.do_action(flight.Action("flightcache.stats", b"{}"))
         yield from (f"action flightcache.stats has {field}" for field in json.loads(stats.body.to_pybytes()))

@@ -1,7 +1,5 @@
 """What was released keeps working: its surface, its files and its tickets. `ci/released/README.md` describes the samples."""
 
-import contextlib
-import datetime
 import json
 import shutil
 import statistics
@@ -12,19 +10,23 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 import pytest
-from conftest import BIN, ROOT, Server, free_ports
+from conftest import BIN, ROOT
 from doors import Doors, until
 from putting import metric, put
 from pyarrow import flight
+from released_samples import RELEASED, restored_cluster, serving, stats, tombstones
 from sample_store import sample_store
 from surface import run, surface
 
-RELEASED = ROOT / "ci/released"
 SAMPLE = RELEASED / "5792b31"
 WIRE = SAMPLE / "wire"
 SECOND = RELEASED / "8f86b38"
 DATASETS = ("copies2", "copies3", "coded", "appended", "replaced")
-DATASETS_EXPIRE = datetime.date(2036, 12, 24)
+# By configuration file: the file with what its release printed for it.
+PRINTED_CONFIGURATIONS = {
+    **{name: name for name in ("5792b31/server.toml", "5792b31/changed.toml", "8f86b38/server.toml", "8f86b38/catalogs.toml", "8203975/printed.toml")},
+    "8203975/server.toml": "8203975/printed.toml",
+}
 
 
 @pytest.fixture
@@ -34,22 +36,9 @@ def store():
         yield store
 
 
-@contextlib.contextmanager
-def serving(store, *flags, env=None, log=None):
-    server = Server("--source", "s3://lake/", *flags, env=store.env | (env or {}), log=log)
-    try:
-        yield server
-    finally:
-        server.stop()
-
-
-def stats(server):
-    return server.act("stats")[0]
-
-
 def test_nothing_of_the_released_surface_disappears():
     released = set((RELEASED / "surface.txt").read_text().splitlines())
-    assert {line.split()[0] for line in released} == {"action", "command", "encoding", "flag", "metric", "python", "route", "setting"}
+    assert {line.split()[0] for line in released} == {"action", "column", "command", "encoding", "flag", "function", "metric", "python", "route", "setting"}
     assert sorted(released - surface(BIN, ROOT)) == []
 
 
@@ -82,25 +71,6 @@ def test_the_disk_of_the_second_release_serves_without_the_store(store, tmp_path
         assert stats(server)["chunks_from_disk"] == 2 * expected.num_columns
 
 
-@contextlib.contextmanager
-def restored_cluster(store, data):
-    """Three nodes on the data directories in `data`, once all are active. They repair nothing, so every read is of the released shards."""
-    first = free_ports(3)
-    gossip = [f"127.0.0.1:{first + at}" for at in range(3)]
-    flags = ("--cluster", "kept", "--seed", *gossip, "--source", "s3://lake/")
-    flags += ("--scratch-capacity", "64MiB", "--scratch-max-ttl", "3650d", "--scratch-repair-delay", "1h")
-    nodes = []
-    try:
-        for at, address in enumerate(gossip):
-            nodes.append(Server(*flags, "--gossip", address, "--data-directory", data / str(at), env=store.env))
-        until(lambda: all(metric(node, 'cluster_nodes{state="active"}') == 3 for node in nodes), "the cluster forms")
-        yield nodes
-    finally:
-        for node in nodes:
-            node.process.kill()
-            node.process.wait()
-
-
 def assert_released_rows(node):
     """Each dataset, the view and the table have their rows and types."""
     doors = Doors(node, BIN / "flightcache")
@@ -113,17 +83,14 @@ def assert_released_rows(node):
         node.scan("scratch://gone")
 
 
-def tombstones(directory):
-    return [path for path in directory.glob("scratch/manifests/*.manifest") if b'"name":"gone"' in path.read_bytes()]
-
-
 def test_the_data_directories_of_a_cluster_open_whole(store, tmp_path):
-    assert datetime.date.today() < DATASETS_EXPIRE, "the sample's datasets have expired: see ci/released/README.md"
     data = shutil.copytree(SECOND / "data", tmp_path / "data")
     # Node 2 misses the delete of `gone`. It gets the tombstone only if the other nodes have read theirs.
     [missed] = tombstones(data / "2")
     missed.unlink()
-    with restored_cluster(store, data) as nodes:
+    # The nodes repair nothing, so every read is of the released shards.
+    flags = ("--cluster", "kept", "--source", "s3://lake/", "--scratch-capacity", "64MiB", "--scratch-max-ttl", "3650d", "--scratch-repair-delay", "1h")
+    with restored_cluster(store, data, *flags) as nodes:
         [slot_map] = nodes[0].act("slot_map")
         assert {node["id"] for node in slot_map["nodes"]} == {json.loads(path.read_text())["uuid"] for path in SECOND.glob("data/*/node.json")}
         until(lambda: tombstones(data / "2"), "the tombstone reaches node 2")
@@ -171,17 +138,21 @@ def test_the_trace_is_read():
     assert [json.loads(line) for line in exported.stdout.splitlines()] == recorded
 
 
-@pytest.mark.parametrize("name", ["5792b31/server.toml", "5792b31/changed.toml", "8f86b38/server.toml", "8f86b38/catalogs.toml"])
-def test_a_configuration_keeps_its_meaning(name):
+@pytest.mark.parametrize("name", PRINTED_CONFIGURATIONS)
+def test_a_configuration_keeps_its_meaning(name, monkeypatch):
     def within(released, now):
         """`now` without the keys that were added since."""
         if isinstance(released, dict):
             return {key: within(value, now[key]) for key, value in released.items()}
         return [within(*pair) for pair in zip(released, now, strict=True)] if isinstance(released, list) else now
 
-    printed = run(BIN / "flightcache-server", "--config", RELEASED / name, "--print-config")
+    # The server prints a relative path with the configuration's folder in front.
+    monkeypatch.chdir((RELEASED / name).parent)
+    printed = run(BIN / "flightcache-server", "--config", (RELEASED / name).name, "--print-config")
     assert (printed.returncode, printed.stderr) == (0, "")
-    released = tomllib.loads((RELEASED / name).read_text())
+    released = tomllib.loads((RELEASED / PRINTED_CONFIGURATIONS[name]).read_text())
+    # The defaults of the keys that a file leaves out may change, or depend on the host.
+    released = {key: released[key] for key in tomllib.loads((RELEASED / name).read_text())}
     assert within(released, tomllib.loads(printed.stdout)) == released
 
 
