@@ -56,7 +56,7 @@ pub struct Options {
     /// Requests a second instead, at equal intervals, whether or not earlier ones were answered.
     #[arg(long, value_parser = load::rate)]
     pub rate: Option<f64>,
-    /// How long; without it until Ctrl-C or SIGTERM. What is under way then is still answered.
+    /// How long; without it until Ctrl-C or SIGTERM. Requests in flight then still finish. Without `--rate`, at least one is sent.
     #[arg(long, value_parser = load::duration)]
     pub duration: Option<Duration>,
 }
@@ -127,12 +127,15 @@ async fn ask(
         return Ok(());
     }
     let workers = (0..options.at_a_time.get()).map(|_| async {
-        while !is_over.load(Ordering::Relaxed) && started.elapsed() < duration {
+        loop {
             let answer = requester.ask(Instant::now()).await;
             let has_failed = answer.error.is_some();
             let _ = outcomes.send(answer);
             if has_failed {
                 tokio::time::sleep(PAUSE).await;
+            }
+            if is_over.load(Ordering::Relaxed) || started.elapsed() >= duration {
+                break;
             }
         }
     });

@@ -11,7 +11,7 @@ use flightcache_bench::{
 };
 
 #[derive(Parser)]
-#[command(name = "flightcache-bench", version, about = "Benchmarks of Flightcache")]
+#[command(name = "flightcache-bench", version = flightcache_macros::version!(), about = "Benchmarks of Flightcache")]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -144,12 +144,12 @@ def upload(s3, directory, files):
 
 
 @contextlib.contextmanager
-def cluster(harness, size, *flags, env):
+def cluster(harness, size, *flags, env, one_node="1B"):
     """Servers of one cluster, once all of them own slots. `harness` is the module with `Server`, which has another name in python/tests."""
     first = harness.free_ports(size)
     addresses = [f"127.0.0.1:{first + at}" for at in range(size)]
-    # However little a statement reads, all nodes have a part in it.
-    shared = ("--cluster", f"lakes-{first}", "--seed", *addresses, "--sql-one-node", "1B", "--detection-bound", "1m")
+    # By default, however little a statement reads, all nodes have a part in it.
+    shared = ("--cluster", f"lakes-{first}", "--seed", *addresses, "--sql-one-node", one_node, "--detection-bound", "1m")
     nodes = []
 
     def is_whole(node):

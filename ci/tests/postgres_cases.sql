@@ -91,6 +91,25 @@ SELECT (SELECT id FROM events)
 SELECT 'nothing'::regclass
 SELECT current_setting('nothing')
 SELECT 1::nothing
+SELECT 'nothing'::regnamespace
+SELECT 'x'::interval
+SELECT at::int FROM events
+SELECT id FROM events WHERE count(*) > 1
+SELECT kind ~ '(' FROM events
+SELECT ok + 1 FROM events
+SELECT count(*) FROM events WHERE 100 / (n - 2) > 1
+SELECT sum(100 / (n - 2)) FROM events
+SELECT count(*) FROM events WHERE kind::int > 1
+-- Quoted words change no error's code
+SELECT 'ambiguous'::int
+SELECT 'overflow'::int
+SELECT 'ParserError: division by zero'::int
+SELECT 'flightcache error, denied: no'::int
+SELECT (kind || ' is out of range')::int FROM events
+SELECT count(*) FROM events WHERE (kind || ' table ''t'' not found')::date > day
+SELECT "more than one row" FROM events
+SELECT * FROM "no field named x"
+SELECT "already exists"(1)
 -- The catalog
 SELECT current_database(), current_schema(), current_schema, current_user, session_user, current_setting('a.b', true), to_regclass('nothing') IS NULL
 SELECT table_schema::text, table_name::text, table_type::text FROM information_schema.tables WHERE table_schema = 'public' ORDER BY 2

@@ -50,6 +50,12 @@ def test_one_view_serves_each_tenant_its_rows(lake):
     assert "not found" in acme.refusal("SELECT * FROM orders") and "not found" in lake.user("guest").refusal("SELECT * FROM mine")
 
 
+def test_a_column_current_user_does_not_switch_off_a_granted_filter(lake):
+    pq.write_table(pa.table({"login": ["token:acme", "token:globex"], "current_user": ["token:acme", "token:globex"]}), lake.directory / "lake/a.parquet")
+    lake.grant("own_login", f"SELECT login, \"current_user\" AS stored FROM '{lake.lake}a.parquet' WHERE login = current_user")
+    assert lake.user("acme").rows("FROM own_login") == [("token:acme", "token:acme")]
+
+
 def test_claims_choose_rows_and_only_they_key_answers(lake, issuer):
     lake.grant("claimed", "SELECT id FROM orders WHERE tenant = claim('org.tenant') OR has_claim('tenants', tenant)", "people, guest")
 

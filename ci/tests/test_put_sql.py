@@ -296,6 +296,29 @@ def test_writing_to_a_store(db: adbc.Connection, lake: pathlib.Path) -> None:
     refused(db, f"INSERT INTO '{out}/all.parquet' FROM trips", "one object")
 
 
+@pytest.mark.parametrize(("url", "options"), [("{out}/nightly/", ""), ("{out}/by_day/", "PARTITION_BY (day), "), ("scratch://nightly", "")])
+def test_copy_appends_to_a_table_of_an_older_release(db: adbc.Connection, lake: pathlib.Path, url: str, options: str) -> None:
+    target = f"TO '{url.format(out=f'file://{lake}/out')}' ({options}MODE append)"
+    table = target.split()[1]
+    # These are the types that release 0.1.1 gave the results below.
+    run(db, f"COPY (SELECT 1 AS day, 0::DECIMAL(16, 6) AS share, 0::DECIMAL(14, 6) AS mean, TIMESTAMP '2020-01-01' AS at, 1 AS n) {target}")
+    types = db.cursor().adbc_execute_schema(f"FROM {table}")
+    nightly = "SELECT 2 AS day, max(a / b) AS share, avg(a) AS mean, now() AS at FROM (VALUES (2.00), (0.00), (0.00)) v(x), LATERAL (SELECT x::DECIMAL(10, 2) a, 3::DECIMAL(10, 2) b)"
+    run(db, f"COPY ({nightly}) {target}")
+    assert db.cursor().adbc_execute_schema(f"FROM {table}") == types
+    recent = "at BETWEEN now() - INTERVAL '10 minutes' AND now()"
+    assert rows(db, f"SELECT share::TEXT, mean::TEXT, {recent}, n FROM {table} WHERE day = 2") == [("0.666667", "0.666667", True, None)]
+    # What INSERT refuses is refused, and what any append takes is taken.
+    refused(db, f"COPY (SELECT 3 AS day, 2.5 AS n) {target}", "fraction")
+    refused(db, f"COPY (SELECT 3 AS day, 1e12 AS share) {target}", "share")
+    run(db, f"COPY (SELECT 3 AS day, power(2.0, 60) AS n) {target}")
+    assert rows(db, f"SELECT n FROM {table} WHERE day = 3") == [(2**60,)]
+
+
+def test_a_failed_query_is_not_taken_for_an_existing_table(db: adbc.Connection) -> None:
+    refused(db, "CREATE TABLE IF NOT EXISTS t AS SELECT (id || ' already exists')::INT AS n FROM trips", "Cannot cast")
+
+
 def test_no_clause_is_dropped(server: Server, db: adbc.Connection) -> None:
     run(db, "CREATE TABLE t (a INT)")
     for sql in [

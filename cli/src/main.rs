@@ -44,7 +44,7 @@ use crate::terminal::{print_error, print_exact, print_json, print_line, print_no
 const INTERRUPTED: i32 = 130;
 
 #[derive(Parser)]
-#[command(name = "flightcache", version, about = "Read and write through a Flightcache, look after it, or start one")]
+#[command(name = "flightcache", version = flightcache_macros::version!(), about = "Read and write through a Flightcache, look after it, or start one")]
 struct Cli {
     #[command(flatten)]
     connect: ConnectArgs,

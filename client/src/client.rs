@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 
 use crate::connect::{AuthorizedChannel, CallContext, ConnectOptions, explain};
 use crate::connection::{Connection, flight};
-use crate::retry::{from_status, retrying};
+use crate::retry::{from_status, is_unknown_action, retrying};
 use crate::routes::Routes;
 use crate::sql::SessionCookie;
 
@@ -145,7 +145,7 @@ impl Client {
             Ok((first, bodies))
         };
         let (first, more) = retrying(first_page).await.map_err(|error| {
-            if error.kind == ErrorKind::InvalidRequest && error.message.starts_with("unknown action") {
+            if is_unknown_action(&error) {
                 let message = format!("the server is too old to list: it lacks the action {}. Upgrade it", action::LIST);
                 return Error::new(ErrorKind::Unsupported, message);
             }

@@ -51,6 +51,8 @@ pub mod put;
 pub mod receive;
 mod retry;
 pub mod routes;
+#[doc(hidden)]
+pub mod row_limit;
 pub mod scan;
 mod share;
 mod sql;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use arrow_flight::Action;
 use bytes::{Bytes, BytesMut};
 use flightcache_proto::action::{self, FooterAnswerHead, FooterRequest};
+use flightcache_proto::cause::CausedError;
 use flightcache_proto::{Error, PeerRequestKind, Result, Slot, SlotMap, SpanContext, Ticket};
 use futures::{Stream, TryStreamExt as _};
 
@@ -126,6 +127,17 @@ impl OwnerReader {
         slot: Slot,
         span: Option<SpanContext>,
     ) -> impl Stream<Item = Result<Frame>> + Send + use<> {
+        self.read_caused(ticket, slot, span).err_into()
+    }
+
+    /// Like [`OwnerReader::read`], with the cause of an error.
+    #[doc(hidden)]
+    pub fn read_caused(
+        &self,
+        ticket: &Ticket,
+        slot: Slot,
+        span: Option<SpanContext>,
+    ) -> impl Stream<Item = Result<Frame, CausedError>> + Send + use<> {
         let is_of_rows = ticket.request().aggregation.is_none();
         let share = ShareRequest { ticket: ticket.encode().into(), slot: Some(slot), is_of_rows };
         share::read(Client { context: CallContext { span, ..self.0.context.clone() }, ..self.0.clone() }, share, Transfer::Chunks)

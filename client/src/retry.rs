@@ -63,6 +63,11 @@ pub(crate) fn from_status(status: &Status) -> Error {
     Error::new(kind, status.message())
 }
 
+/// Whether a server is too old for an action. Released servers say that only by the first words of their message.
+pub(crate) fn is_unknown_action(error: &Error) -> bool {
+    error.kind == ErrorKind::InvalidRequest && error.message.starts_with("unknown action \"")
+}
+
 /// The kind of error that a server of ours states.
 fn stated_kind(status: &Status) -> Option<ErrorKind> {
     let stated = status.metadata().get(ERROR_KIND_METADATA)?.to_str().ok()?;

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use bytes::Bytes;
+use flightcache_proto::cause::CausedError;
 use flightcache_proto::route::NO_EPOCH;
 use flightcache_proto::{Error, ErrorKind, Result, ScanStats, Slot};
-use futures::{Stream, StreamExt as _};
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -64,7 +65,7 @@ struct DeliveredRows {
 
 /// What went wrong, and at whom.
 struct FailedAttempt {
-    error: Error,
+    error: CausedError,
     at: Option<Connection>,
 }
 
@@ -109,7 +110,7 @@ async fn send_all(
 ) {
     let mut frames = std::pin::pin!(read(client, share, transfer));
     while let Some(frame) = frames.next().await {
-        let frame = frame.map(|frame| {
+        let frame = frame.map_err(Error::from).map(|frame| {
             if let Some(so_far) = frame.stats
                 && let Some(of_share) = figures.lock().unwrap_or_else(PoisonError::into_inner).get_mut(index)
             {
@@ -126,12 +127,16 @@ async fn send_all(
 
 impl From<Error> for FailedAttempt {
     fn from(error: Error) -> Self {
-        Self { error, at: None }
+        Self { error: error.into(), at: None }
     }
 }
 
 /// The frames of a share.
-pub(crate) fn read(client: Client, share: ShareRequest, transfer: Transfer) -> impl Stream<Item = Result<Frame>> + Send {
+pub(crate) fn read(
+    client: Client,
+    share: ShareRequest,
+    transfer: Transfer,
+) -> impl Stream<Item = Result<Frame, CausedError>> + Send {
     async_stream::try_stream! {
         let mut delivered = DeliveredRows::default();
         let (mut attempt, mut moves) = (1, 0);
@@ -163,9 +168,9 @@ pub(crate) fn read(client: Client, share: ShareRequest, transfer: Transfer) -> i
                 Ok((mut begun, at)) => loop {
                     let frame = match deadline.bound(client.routes.unless_lost(&at, begun.next())).await {
                         Ok(Some(frame)) => frame,
-                        Ok(None) if passed_over < known => break FailedAttempt { error: shorter(), at: None },
+                        Ok(None) if passed_over < known => break shorter().into(),
                         Ok(None) => return,
-                        Err(error) => break FailedAttempt { error, at: Some(at) },
+                        Err(error) => break FailedAttempt { error: begun.answer.caused(error), at: Some(at) },
                     };
                     let Frame { mut payload, stats } = frame;
                     if !matches!(payload, Payload::Schema(_)) {
@@ -176,7 +181,7 @@ pub(crate) fn read(client: Client, share: ShareRequest, transfer: Transfer) -> i
                         // An answer may follow an object of which it sent nothing to a newer version.
                         delivered.versions = versions;
                     } else if matches!(payload, Payload::Batch(_)) && versions != delivered.versions {
-                        break FailedAttempt { error: overwritten(), at: None };
+                        break overwritten().into();
                     }
                     if let Payload::Batch(batch) = payload {
                         let rows = batch.num_rows() as u64;
@@ -252,14 +257,14 @@ async fn open(
         let (connection, ticket) = (connection.clone(), share.ticket.clone());
         async move {
             let begun = StartedAnswer::begin(&connection, &client.context, ticket, epoch, transfer);
-            match client.routes.unless_lost(&connection, begun).await {
+            match client.routes.unless_lost(&connection, begun.map(Ok)).await.unwrap_or_else(|lost| Err(lost.into())) {
                 Ok(begun) => Ok((begun, connection)),
                 Err(error) => Err(FailedAttempt { error, at: Some(connection) }),
             }
         }
     };
     match candidates[..] {
-        [] => Err(FailedAttempt { error: Error::internal("a slot without an owner"), at: None }),
+        [] => Err(Error::internal("a slot without an owner").into()),
         [only] => begin(only).await,
         [first, second, ..] => Box::pin(client.routes.hedges.race(begin(first), || begin(second))).await,
     }
@@ -272,11 +277,11 @@ impl StartedAnswer {
         ticket: Bytes,
         epoch: Option<u64>,
         transfer: Transfer,
-    ) -> Result<Self> {
+    ) -> Result<Self, CausedError> {
         let mut answer = receive::get(connection, context, ticket, epoch, transfer).await?;
         let (mut frames, mut has_ended) = (Vec::new(), false);
         loop {
-            match answer.next().await? {
+            match answer.next().await.map_err(|error| answer.caused(error))? {
                 Some(frame) => frames.push(frame),
                 None => has_ended = true,
             }

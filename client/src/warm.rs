@@ -4,6 +4,7 @@ use flightcache_proto::action::{self, WarmRule, WarmRuleStatus, WarmRulesRequest
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use crate::client::Client;
+use crate::retry::is_unknown_action;
 
 impl Client {
     /// Has the cluster keep a table warm, and returns without waiting for it. The rule replaces a created one of the same name.
@@ -41,7 +42,7 @@ impl Client {
 
     async fn ask_rules(&self, request: &WarmRulesRequest) -> Result<Vec<WarmRuleStatus>> {
         self.act_once(action::WARM_RULES, request).await.map_err(|error| {
-            if error.kind == ErrorKind::InvalidRequest && error.message.starts_with("unknown action") {
+            if is_unknown_action(&error) {
                 return Error::new(ErrorKind::Unsupported, "the server is too old for warm rules. Upgrade it");
             }
             error

@@ -17,6 +17,8 @@ pub mod action;
 pub mod aggregation;
 mod base64_bytes;
 mod byte_segments;
+#[doc(hidden)]
+pub mod cause;
 pub mod chunks;
 mod column_info;
 pub mod error;

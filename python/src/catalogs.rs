@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::catalog::{
     CatalogProvider as _, CatalogProviderList, MemoryCatalogProvider, MemoryCatalogProviderList, SchemaProvider, TableProvider,
 };
@@ -14,6 +13,7 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 use flightcache::Client;
 use flightcache_datafusion::time_travel;
+use flightcache_macros::async_impl;
 
 /// The catalogs' tables that one statement can see, by catalog and schema.
 #[derive(Default)]
@@ -84,7 +84,7 @@ struct CatalogSchema {
     tables: BTreeMap<String, CatalogTable>,
 }
 
-#[async_trait]
+#[async_impl]
 impl SchemaProvider for CatalogSchema {
     fn table_names(&self) -> Vec<String> {
         self.tables.keys().cloned().collect()

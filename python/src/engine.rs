@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use datafusion::catalog::information_schema::INFORMATION_SCHEMA;
 use datafusion::catalog::{CatalogProvider as _, MemoryCatalogProvider, MemorySchemaProvider, SchemaProvider, TableProvider};
 use datafusion::common::{ParamValues, Result, TableReference, plan_err};
@@ -21,6 +20,7 @@ use flightcache::Client;
 use flightcache::datafusion::to_datafusion;
 use flightcache_datafusion::{identifiers, number_placeholders, time_travel, with_exact_literals};
 use flightcache_functions::{set_time_zone, with_time_zones};
+use flightcache_macros::async_impl;
 
 use crate::catalogs::CatalogTables;
 use crate::writes::{Place, WriteRouter};
@@ -207,7 +207,7 @@ fn is_url(name: &str) -> bool {
     name.contains("://")
 }
 
-#[async_trait]
+#[async_impl]
 impl SchemaProvider for SessionTables {
     fn table_names(&self) -> Vec<String> {
         let mut names = self.registered.table_names();

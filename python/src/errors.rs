@@ -1,8 +1,9 @@
 //! Errors as Python's exceptions: a class for each kind, in `flightcache.errors`.
 
 use arrow::error::ArrowError;
-use datafusion::common::{DataFusionError, SchemaError};
+use datafusion::common::DataFusionError;
 use flightcache::{Error, ErrorKind};
+use flightcache_datafusion::error::from_datafusion;
 use pyo3::prelude::*;
 
 /// Why there are no more rows.
@@ -53,26 +54,9 @@ pub(crate) fn exception(py: Python<'_>, error: &Error) -> PyErr {
     }
 }
 
-/// An error of a query: of the cache, if that is where it comes from, or else by what `DataFusion` makes of it.
+/// The error of a query. Unlike a server, this engine reads files and stores itself.
 pub(crate) fn of_query(error: &DataFusionError) -> Error {
-    let root = error.find_root();
-    let kind = match root {
-        DataFusionError::External(source) => match source.downcast_ref::<Error>() {
-            Some(error) => return error.clone(),
-            None => ErrorKind::Internal,
-        },
-        DataFusionError::SchemaError(schema, _) if matches!(**schema, SchemaError::FieldNotFound { .. }) => ErrorKind::NotFound,
-        // Of values that divide by zero, cannot be cast, are too large: the query asks for what cannot be.
-        DataFusionError::SQL(..)
-        | DataFusionError::Plan(_)
-        | DataFusionError::Configuration(_)
-        | DataFusionError::SchemaError(..)
-        | DataFusionError::Execution(_)
-        | DataFusionError::ArrowError(..) => ErrorKind::InvalidRequest,
-        DataFusionError::NotImplemented(_) => ErrorKind::Unsupported,
-        DataFusionError::ResourcesExhausted(_) => ErrorKind::ResourceExhausted,
-        DataFusionError::IoError(_) | DataFusionError::ObjectStore(_) => ErrorKind::Unavailable,
-        _ => ErrorKind::Internal,
-    };
-    Error::new(kind, flightcache_functions::plain_message(root.strip_backtrace()))
+    let found = from_datafusion(error).error;
+    let is_io = matches!(error.find_root(), DataFusionError::IoError(_) | DataFusionError::ObjectStore(_));
+    if is_io && found.kind == ErrorKind::Internal { Error { kind: ErrorKind::Unavailable, ..found } } else { found }
 }

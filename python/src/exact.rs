@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
-use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{DFSchema, Result, Statistics};
 use datafusion::datasource::physical_plan::{FileScanConfig, FileScanConfigBuilder};
@@ -21,6 +20,7 @@ use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::filter_pushdown::PushedDown;
 use datafusion::physical_plan::statistics::{StatisticsArgs, StatisticsContext};
 use flightcache_datafusion::{CachedTable, predicate};
+use flightcache_macros::async_impl;
 use tokio::runtime::Handle;
 use tokio_util::context::TokioContext;
 
@@ -94,7 +94,7 @@ fn taking(
     Ok(scan.and_then(|scan| scan.downcast_ref::<FileScanConfig>().cloned()))
 }
 
-#[async_trait]
+#[async_impl]
 impl TableProvider for ExactTable {
     fn schema(&self) -> SchemaRef {
         self.table.schema()

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
-use flightcache_proto::Result;
+use flightcache_proto::cause::Result;
 use futures::TryStreamExt as _;
 use futures::stream::BoxStream;
 
@@ -36,7 +36,7 @@ impl Response {
     pub(crate) async fn start(sql: &Arc<Sql>, handle: Handle, text: &str, caller: &Caller) -> Result<Self> {
         let started = Instant::now();
         let meter = Arc::default();
-        let stream = sql.run(handle, caller, &meter).await?;
+        let stream = sql.run_caused(handle, caller, &meter).await?;
         let report = report(sql, text, stream.urls, caller, &meter, started);
         Ok(Self {
             schema: stream.schema,

@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use bytesize::ByteSize;
 use flightcache::Client;
+use flightcache_macros::async_impl;
 use flightcache_proto::{Part, SLOT_COUNT, Slot};
 use flightcache_server::Settings;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -111,7 +111,7 @@ impl FlightcacheSide {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl Side for FlightcacheSide {
     fn name(&self) -> &'static str {
         "flightcache"

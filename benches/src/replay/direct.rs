@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use async_trait::async_trait;
 use datafusion::prelude::{ParquetReadOptions, SessionContext};
+use flightcache_macros::async_impl;
 use futures::TryStreamExt as _;
 use object_store::ObjectStore;
 use url::Url;
@@ -25,7 +25,7 @@ impl DirectSide {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl Side for DirectSide {
     fn name(&self) -> &'static str {
         "direct"

@@ -15,10 +15,11 @@ use arrow::ipc::writer::{DictionaryTracker, IpcDataGenerator, IpcWriteContext, I
 use arrow_flight::{FlightData, FlightDescriptor};
 use flightcache_proto::write::{COMMIT_METADATA, PutRequest};
 use flightcache_proto::{Error, Result};
-use flightcache_size::{check_row_limit, copied_bytes, copy};
+use flightcache_size::{copied_bytes, copy};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 
+use crate::row_limit::check_row_limit;
 /// The rows of a message take no more, unless it has a single row.
 pub(super) const MAX_SLICE_BYTES: usize = 2 << 20;
 /// What larger batches are cut to.

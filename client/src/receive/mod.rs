@@ -21,6 +21,7 @@ use arrow::buffer::Buffer;
 use arrow::datatypes::SchemaRef;
 use bytes::{BufMut as _, Bytes};
 use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS, MAX_SET_HEADER};
+use flightcache_proto::cause::{CAUSE_METADATA, Cause, CausedError};
 use flightcache_proto::chunks::ChunkSetPart;
 use flightcache_proto::route::{ANSWERS_HEADER, EPOCH_HEADER, PEER_HEADER, PeerRequestKind};
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
@@ -78,6 +79,8 @@ pub struct AnswerStream {
 /// The messages of an answer.
 #[derive(Debug)]
 struct MessageStream {
+    /// The cause that the server stated for the error with which the response ended.
+    cause: Option<Cause>,
     /// `None` after its end, or an error.
     body: Option<Body>,
     assembler: Assembler,
@@ -226,6 +229,7 @@ where
         assembler: Assembler::new(MAX_MESSAGE_BYTES),
         is_status_known: status.is_some(),
         lane: None,
+        cause: None,
         beside: head.headers.get(ANSWERS_HEADER).and_then(|answers| answers.to_str().ok()?.parse().ok()),
     };
     Ok(AnswerStream {
@@ -297,6 +301,11 @@ impl AnswerStream {
             (self.chunks, self.ahead) = (ChunkSetQueue::default(), None);
         }
         next
+    }
+
+    /// Adds the cause that the server stated to the error with which this response ended.
+    pub(crate) fn caused(&self, error: Error) -> CausedError {
+        error.because(self.messages.cause)
     }
 
     /// The same as it came.
@@ -420,7 +429,10 @@ impl MessageStream {
     /// Ends the answer, telling the last figures.
     fn end(&mut self, trailers: Option<&HeaderMap>) -> Result<Option<Frame>> {
         match trailers.and_then(status) {
-            Some(status) if status.code() != Code::Ok => return Err(from_status(&status)),
+            Some(status) if status.code() != Code::Ok => {
+                self.cause = status.metadata().get(CAUSE_METADATA).and_then(|cause| Cause::parse(cause.to_str().ok()?));
+                return Err(from_status(&status));
+            }
             // What resets a stream without a reason, as some proxies do, ends it like this: with no trailers at all.
             None if !self.is_status_known => {
                 return Err(Error::new(ErrorKind::Unavailable, "the server's answer ended without its status"));

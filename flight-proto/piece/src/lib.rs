@@ -41,7 +41,7 @@ pub use bits::expand_mask;
 pub use chunk::{Chunk, ColumnReader, Encoding, PIECE_ROWS, PieceList};
 pub use encoded::{Comparison, EncodedArray};
 pub use flightcache_proto::ByteSegments;
-pub use flightcache_size::{check_row_limit, compact, copied_bytes, copied_bytes_with, copy, held_bytes};
+pub use flightcache_size::{compact, copied_bytes, copied_bytes_with, copy, held_bytes};
 pub use form::{Form, Integers};
 pub use instructions::{instruction_set, use_baseline_instructions, vectorized};
 pub use key_set::{KeySet, KeySetBuilder};

@@ -471,14 +471,13 @@ fn parquet_error(error: &ParquetError) -> Error {
 }
 
 fn arrow_error(error: &ArrowError) -> Error {
-    let text = error.to_string();
-    let kind = if text.contains("not yet implemented") || text.contains("NYI") || text.contains("not supported") {
-        ErrorKind::Unsupported
-    } else if text.contains("index overflow decoding byte array") {
-        // More than 2 GiB of strings in the fewest rows that are decoded at a time.
-        ErrorKind::ResourceExhausted
-    } else {
-        ErrorKind::Corrupt
+    // The decoder's errors arrive as text.
+    let kind = match error {
+        ArrowError::NotYetImplemented(_) => ErrorKind::Unsupported,
+        ArrowError::ParquetError(text) if text.starts_with("NYI: ") => ErrorKind::Unsupported,
+        // There are more than 2 GiB of strings in the fewest rows that are decoded at a time.
+        ArrowError::ParquetError(text) if text.ends_with("index overflow decoding byte array") => ErrorKind::ResourceExhausted,
+        _ => ErrorKind::Corrupt,
     };
-    Error::new(kind, text)
+    Error::new(kind, error.to_string())
 }

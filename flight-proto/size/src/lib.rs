@@ -1,11 +1,10 @@
-//! The bytes that Arrow arrays take, right-sized copies of them, and the limit on the size of a row.
+//! The bytes that Arrow arrays take, and right-sized copies of them.
 //!
 //! This is separate from `flightcache-piece`, so that a client can write rows without depending on Vortex and Parquet.
+//! It depends on none of our crates, so the optimised operators are not compiled again when the protocol changes.
 //!
-//! Reading order: [`held_bytes`] and [`copied_bytes`], [`compact`], [`check_row_limit`].
+//! Reading order: [`held_bytes`] and [`copied_bytes`], [`compact`].
 
-mod row_limit;
 mod size;
 
-pub use row_limit::check_row_limit;
 pub use size::{compact, copied_bytes, copied_bytes_with, copy, held_bytes};

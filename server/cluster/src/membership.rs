@@ -27,7 +27,7 @@ const MAP: &str = "map";
 const RATE: &str = "rate";
 /// Slots it wants more owners for, as `slot:owners,…`.
 const HOT: &str = "hot";
-/// A [`Profile`] as JSON.
+/// A `Profile` as JSON.
 const PROFILE: &str = "profile";
 
 const MAX_URI_BYTES: usize = 1 << 10;

@@ -10,6 +10,7 @@ use bytesize::ByteSize;
 use datafusion::common::runtime::{JoinSetTracer, set_join_set_tracer};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_guard::{Guard, Job, Purpose, Stop, Threads, owner_limit_bytes, stuck_bytes};
+use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -24,20 +25,6 @@ const LAST_BYTES: u64 = 128 << 20;
 /// The processor time that a scan's expressions may take to be bound, and how many bytes of them get a second more.
 const BINDING_TIME: Duration = Duration::from_secs(5);
 const BYTES_PER_SECOND: usize = 32 << 10;
-/// Other nodes get an error's text alone, and recognise it by these words.
-const OVER_LIMIT: &str = "needs more memory than is left of";
-
-const TOO_LARGE: [&str; 8] = [
-    "size overflow",
-    "ffset overflow",
-    "maximum array size",
-    "maximum value for offset type",
-    "too large to materialize",
-    "too large, maximum allowed length",
-    "exceeds i32::MAX",
-    // Of `sql_spill`.
-    "exceeded the allowable limit",
-];
 
 /// Asking the system reads files.
 static CORES: LazyLock<usize> = LazyLock::new(flightcache_base::cores::count);
@@ -105,40 +92,32 @@ fn no_threads(error: &std::io::Error) -> Error {
 }
 
 /// The error of `what`, such as "the statement", whose job was stopped.
-pub fn stopped(what: &str, cause: Stop) -> Error {
+pub fn stopped(what: &str, cause: Stop) -> CausedError {
     match cause {
         Stop::Memory => {
             let [limit, of_one, stuck] =
                 [flightcache_guard::limit_bytes(), owner_limit_bytes(), stuck_bytes()].map(|bytes| ByteSize(bytes as u64));
             let held = if stuck.0 == 0 { String::new() } else { format!("; stopped ones that are still computing hold {stuck}") };
             let message = format!(
-                "{what} {OVER_LIMIT} the {limit} for all statements and filters, or of the {of_one} that one user's may take beside \
+                "{what} needs more memory than is left of the {limit} for all statements and filters, or of the {of_one} that one user's may take beside \
                  sorts, joins and aggregates (see sql_memory, of the server and of your role){held}"
             );
-            Error::new(ErrorKind::ResourceExhausted, message)
+            Error::new(ErrorKind::ResourceExhausted, message).because(Cause::JobMemory)
         }
-        Stop::Timeout => Error::new(ErrorKind::ResourceExhausted, format!("{what} takes too long to compute")),
-        Stop::Dropped => Error::new(ErrorKind::Cancelled, format!("{what} was cancelled")),
-        Stop::Panicked => Error::internal(format!("{what} panicked; the server's log says why")),
+        Stop::Timeout => {
+            Error::new(ErrorKind::ResourceExhausted, format!("{what} takes too long to compute")).because(Cause::Timeout)
+        }
+        Stop::Dropped => Error::new(ErrorKind::Cancelled, format!("{what} was cancelled")).into(),
+        Stop::Panicked => Error::internal(format!("{what} panicked; the server's log says why")).into(),
     }
-}
-
-/// Whether a job was stopped for its memory, on any node.
-pub fn is_over_limit(error: &Error) -> bool {
-    error.kind == ErrorKind::ResourceExhausted && error.message.contains(OVER_LIMIT)
-}
-
-/// Whether an error of `DataFusion` or Arrow says that a result would be too large to exist. They report that as they do a wrong argument.
-pub fn is_too_large(message: &str) -> bool {
-    TOO_LARGE.iter().any(|words| message.contains(words))
 }
 
 /// Evaluates open-ended expressions as a job on the request's own threads. Dropping the future stops the job.
 pub(crate) async fn offload<T: Send + 'static>(
     meter: &Arc<ScanMeter>,
     what: &str,
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
+    work: impl FnOnce() -> Result<T, CausedError> + Send + 'static,
+) -> Result<T, CausedError> {
     let job = Job::new(meter.threads(|| threads(Purpose::Scan))?, meter.payer(), String::new());
     job.run(async move { work() }.boxed()).await.map_err(|cause| stopped(what, cause))?
 }

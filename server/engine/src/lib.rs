@@ -12,6 +12,7 @@
 pub mod engine;
 pub mod guard;
 pub mod plan;
+pub mod restart;
 pub mod reuse;
 pub mod scan;
 pub mod store;

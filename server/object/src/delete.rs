@@ -39,12 +39,15 @@ impl SourceRegistry {
         let paths: Vec<object_store::Result<Path>> = paths.into_iter().map(Ok).collect();
         let mut results = source.store.delete_stream(futures::stream::iter(paths).boxed());
         while let Some(result) = results.next().await {
-            match result.map_err(|error| store_error(top, "delete", &error)) {
-                // The library has only text for the refusal of one key in a batch.
-                Err(error) if error.message.contains("code: AccessDenied") || error.message.contains("code: 403") => {
+            // The library has only text for the refusal of one key in a batch, and ends it with the store's code.
+            let is_denied = |error: &object_store::Error| {
+                ["(code: AccessDenied)", "(code: 403)"].iter().any(|end| error.to_string().ends_with(end))
+            };
+            match result.map_err(|error| (is_denied(&error), store_error(top, "delete", &error))) {
+                Err((true, error)) => {
                     return Err(Error { kind: ErrorKind::Denied, ..error });
                 }
-                Err(error) if error.kind != ErrorKind::NotFound => return Err(error),
+                Err((_, error)) if error.kind != ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
         }

@@ -90,7 +90,7 @@ pub(super) fn store_error(url: &str, what: &str, error: &object_store::Error) ->
     }
     if let Some(failure) = Failure::find(error) {
         // A listing without keys succeeds, so its 404 is about something else.
-        if let Some(response) = failure.message.strip_prefix("no such object; ").filter(|_| what == "listing") {
+        if let Some(response) = failure.of_missing_object.as_ref().filter(|_| what == "listing") {
             return Error::new(failure.kind, format!("{url} {what}: {response}; check the bucket's name and the endpoint"));
         }
         return Error::new(failure.kind, format!("{url} {what}: {failure}"));

@@ -120,7 +120,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(5);
 
     async fn body_of(messages: impl Stream<Item = Message> + Send + Unpin + 'static) -> AnyBody {
-        let response = response_of(messages.map(Ok), Arc::default());
+        let response = response_of(messages.map(flightcache_proto::Result::<_>::Ok), Arc::default());
         within(Some(Instant::now() + TIMEOUT), async { response }).await.into_body()
     }
 

@@ -7,11 +7,12 @@ use std::time::Instant;
 use arrow_flight::Ticket as FlightTicket;
 use bytes::{Buf as _, Bytes};
 use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS, MAX_SET_HEADER};
+use flightcache_proto::cause::CausedError;
 use flightcache_proto::chunks::MAX_SET_BYTES;
 use flightcache_proto::route::{ANSWERS_HEADER, EPOCH_HEADER, NO_EPOCH, PEER_HEADER};
 use flightcache_proto::{Error, ErrorKind, PeerRequestKind, Result, ScanRequest, Ticket};
 use futures::stream::BoxStream;
-use futures::{FutureExt as _, Stream, StreamExt as _};
+use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use http::{HeaderMap, HeaderValue};
 use http_body_util::{BodyExt as _, Limited};
 use prost::Message as _;
@@ -56,13 +57,14 @@ pub(super) async fn respond(
     let opened = async {
         let ticket = ticket(request.into_body()).await?;
         if sql::is_flight_sql(&ticket) {
-            return sql::open(sql, &ticket, caller, &meter).await;
+            return Ok(sql::open(sql, &ticket, caller, &meter).await?.err_into().boxed());
         }
         let ticket = Ticket::parse(&ticket)?;
         bytes.grow(parsed_bytes(ticket.request()))?;
         describe(ticket.request(), &meter);
         if let Some(url) = sql.owned_view(&ticket.request().url, caller) {
-            return view_scans::open(sql, &ScanRequest { url, ..ticket.request().clone() }, caller, &meter).boxed().await;
+            let request = ScanRequest { url, ..ticket.request().clone() };
+            return Ok(view_scans::open(sql, &request, caller, &meter).boxed().await?.err_into().boxed());
         }
         if let Some(epoch) = epoch.filter(|epoch| *epoch != NO_EPOCH) {
             engine.peers().check_route(&ticket, epoch)?;
@@ -83,7 +85,7 @@ pub(super) async fn respond(
         Ok(messages) => messages,
         Err(error) => {
             count_failure(engine.metrics(), "do_get", &error);
-            futures::stream::iter([Err(error)]).boxed()
+            futures::stream::iter([Err(error.into())]).boxed()
         }
     };
     let mut response = response_of(readers.watch(messages), meter);
@@ -160,7 +162,7 @@ async fn open_for_peer(
     peer_request: PeerRequestKind,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
-) -> Result<BoxStream<'static, Result<Message>>> {
+) -> Result<BoxStream<'static, Result<Message, CausedError>>> {
     let started_at = Instant::now();
     let sent = engine.answer_peer(ticket, peer_request, caller, meter).await?;
     let (plan, store) = (Arc::clone(&sent.plan), Arc::clone(engine.store()));
@@ -191,11 +193,11 @@ async fn open(
     read_at: ReadAt,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
-) -> Result<BoxStream<'static, Result<Message>>> {
+) -> Result<BoxStream<'static, Result<Message, CausedError>>> {
     let started_at = Instant::now();
     let plan = engine.plan_to_read(Purpose::Read, ticket, caller, meter).await?;
     // Column chunks are not compressed even if the request asks for it, as they are small already.
-    let parts = engine.scanner().answer(Arc::clone(&plan), Arc::clone(meter), max_set_bytes, read_at);
+    let parts = engine.scanner().answer_caused(Arc::clone(&plan), Arc::clone(meter), max_set_bytes, read_at);
     answer(engine, &plan, caller, meter, started_at, parts)
 }
 
@@ -214,14 +216,14 @@ impl OutgoingPart {
     }
 }
 
-fn answer<P: Stream<Item = Result<AnswerPart>> + Send + 'static>(
+fn answer<P: Stream<Item = Result<AnswerPart, CausedError>> + Send + 'static>(
     engine: &Arc<Engine>,
     plan: &ScanPlan,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
     started_at: Instant,
     parts: P,
-) -> Result<BoxStream<'static, Result<Message>>> {
+) -> Result<BoxStream<'static, Result<Message, CausedError>>> {
     // Before there is an ending: each failure is counted by the ending or by the caller.
     let (compression, url) = (plan.request.compression, plan.request.url.clone());
     let encoder = Encoder::with_format(&plan.answer_format(|| StreamFormat::new(plan.answer_schema(), compression))?);
@@ -244,7 +246,7 @@ fn answer<P: Stream<Item = Result<AnswerPart>> + Send + 'static>(
                     Ok(AnswerPart::Batch(batch)) => batch,
                     Ok(AnswerPart::Chunks(set)) => {
                         let rows = set.rows as u64;
-                        return Some(ChunkSetFrames::new(set, &memory).map(|frames| (rows, OutgoingPart::Set(frames))));
+                        return Some(ChunkSetFrames::new(set, &memory).map_err(CausedError::from).map(|frames| (rows, OutgoingPart::Set(frames))));
                     }
                     Err(error) => return Some(Err(error)),
                 };
@@ -263,12 +265,12 @@ fn answer<P: Stream<Item = Result<AnswerPart>> + Send + 'static>(
                     None => (encode(), held),
                     Some(store) => (store.compute(payer, encode).await.unwrap_or_else(|_| Err(panicked())), None),
                 };
-                let named = |error: Error| Error { message: format!("{url}: {}", error.message), ..error };
+                let named = |error: Error| CausedError::from(error).about(&url);
                 Some(encoded.map_err(named).map(|frames| (count, OutgoingPart::Batch(frames.into_iter(), held))))
             };
             // A panic must reach the client as an error, not as a stream that was reset.
             let next = std::panic::AssertUnwindSafe(next).catch_unwind().await;
-            let (rows, mut sending) = match next.unwrap_or_else(|_| Some(Err(panicked()))) {
+            let (rows, mut sending) = match next.unwrap_or_else(|_| Some(Err(panicked().into()))) {
                 None => break,
                 Some(Ok(encoded)) => encoded,
                 Some(Err(error)) => {
@@ -298,7 +300,7 @@ fn answer<P: Stream<Item = Result<AnswerPart>> + Send + 'static>(
 }
 
 /// Makes some messages ahead of the reader, in a task of its own. Dropping the stream ends the task.
-fn ahead(mut messages: BoxStream<'static, Result<Message>>) -> BoxStream<'static, Result<Message>> {
+fn ahead(mut messages: BoxStream<'static, Result<Message, CausedError>>) -> BoxStream<'static, Result<Message, CausedError>> {
     let (sender, mut made) = mpsc::channel(MESSAGES_AHEAD);
     let making = AbortOnDropHandle::new(tokio::spawn(async move {
         while let Some(message) = messages.next().await {
@@ -313,7 +315,7 @@ fn ahead(mut messages: BoxStream<'static, Result<Message>>) -> BoxStream<'static
             yield message;
         }
         if making.await.is_err() {
-            yield Err(panicked());
+            yield Err(panicked().into());
         }
     };
     messages.boxed()

@@ -28,7 +28,7 @@ impl PutCall {
                 metrics.requests.with_label_values(&["do_put", "ok"]).inc();
                 let result = PutResult { app_metadata: app_metadata.into() }.encode_to_vec();
                 let message = [&[0_u8][..], &(result.len() as u32).to_be_bytes()[..], &result[..]].concat();
-                response_of(futures::stream::iter([Ok(Message::from(Bytes::from(message)))]), meter)
+                response_of(futures::stream::iter([Ok::<_, Error>(Message::from(Bytes::from(message)))]), meter)
             }
             Err(error) => {
                 count_failure(&metrics, "do_put", &error);

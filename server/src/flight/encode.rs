@@ -10,8 +10,9 @@ use arrow::ipc::CompressionType;
 use arrow::ipc::writer::{IpcWriteOptions, StreamEncoder};
 use arrow_flight::{IpcMessage, SchemaAsIpc};
 use bytes::Bytes;
+use flightcache::row_limit::check_row_limit;
 use flightcache_datafusion::schema;
-use flightcache_piece::{check_row_limit, copied_bytes, copy};
+use flightcache_piece::{copied_bytes, copy};
 use flightcache_proto::{Compression, Error, ErrorKind, Result};
 
 use super::batch::{BatchWriter, Measure, is_plain, message_bytes};

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use flightcache_proto::Result;
+use flightcache_proto::cause::CausedError;
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
 use futures::{Stream, StreamExt as _};
 use http::header::CONTENT_TYPE;
@@ -15,14 +15,14 @@ use http_body_util::combinators::UnsyncBoxBody;
 use tonic::Status;
 
 use super::message::Message;
-use super::status::status;
+use super::status::caused_status;
 use crate::telemetry::meter::ScanMeter;
 
 pub(super) type AnyBody = UnsyncBoxBody<Message, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Sends these messages. The trailers have the status of their end, and what `meter` has counted.
-pub(super) fn response_of(
-    mut messages: impl Stream<Item = Result<Message>> + Send + Unpin + 'static,
+pub(super) fn response_of<E: Into<CausedError> + Send>(
+    mut messages: impl Stream<Item = Result<Message, E>> + Send + Unpin + 'static,
     meter: Arc<ScanMeter>,
 ) -> Response<AnyBody> {
     let frames = async_stream::stream! {
@@ -31,7 +31,7 @@ pub(super) fn response_of(
                 Some(Ok(message)) => {
                     yield Ok(Frame::data(message));
                 }
-                Some(Err(error)) => break status(&error),
+                Some(Err(error)) => break caused_status(&error.into()),
                 None => break Status::ok(""),
             }
         };

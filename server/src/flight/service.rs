@@ -10,6 +10,7 @@ use arrow_flight::{
     HandshakeResponse, Location, PollInfo, PutResult, Result as ActionResult, SchemaResult, Ticket as FlightTicket,
 };
 use bytes::Bytes;
+use flightcache_macros::async_impl;
 use flightcache_proto::{Error, Result, ScanRequest, Slot, SlotMap, Ticket, action};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -214,7 +215,7 @@ fn unsupported<T>(method: &str) -> TonicResult<T> {
     Err(Status::unimplemented(format!("{method} is not supported")))
 }
 
-#[tonic::async_trait]
+#[async_impl]
 impl FlightService for FlightcacheService {
     type HandshakeStream = TonicStream<HandshakeResponse>;
     type ListFlightsStream = TonicStream<FlightInfo>;
@@ -240,18 +241,18 @@ impl FlightService for FlightcacheService {
         self.count("get_schema", schema).map(Response::new)
     }
 
-    async fn list_flights(&self, request: Request<Criteria>) -> TonicResult<Self::ListFlightsStream> {
+    async fn list_flights(&self, request: Request<Criteria>) -> TonicResult<TonicStream<FlightInfo>> {
         let flights = caller(&request).and_then(|caller| self.resident(&request.get_ref().expression, &caller));
         let flights = self.count("list_flights", flights)?;
         Ok(Response::new(futures::stream::iter(flights).map(Ok).boxed()))
     }
 
     /// Never called: the port answers it, without copying.
-    async fn do_get(&self, _: Request<FlightTicket>) -> TonicResult<Self::DoGetStream> {
+    async fn do_get(&self, _: Request<FlightTicket>) -> TonicResult<TonicStream<FlightData>> {
         unsupported("DoGet behind another port than Flightcache's")
     }
 
-    async fn do_action(&self, request: Request<Action>) -> TonicResult<Self::DoActionStream> {
+    async fn do_action(&self, request: Request<Action>) -> TonicResult<TonicStream<ActionResult>> {
         let (caller, meter) = (self.count("do_action", caller(&request))?, meter(&request));
         let Action { r#type, body } = request.into_inner();
         meter.describe("flightcache.action", &r#type);
@@ -267,7 +268,7 @@ impl FlightService for FlightcacheService {
         Ok(Response::new(results.map_err(|error| status(&error)).boxed()))
     }
 
-    async fn list_actions(&self, _: Request<Empty>) -> TonicResult<Self::ListActionsStream> {
+    async fn list_actions(&self, _: Request<Empty>) -> TonicResult<TonicStream<ActionType>> {
         let types = action::ALL.into_iter().chain(sql::ACTIONS);
         let types =
             types.map(|(name, description)| Ok(ActionType { r#type: name.to_owned(), description: description.to_owned() }));
@@ -279,7 +280,7 @@ impl FlightService for FlightcacheService {
     }
 
     /// Returns the bearer that clients send from then on: the secret itself, or a short bearer for a long one.
-    async fn handshake(&self, request: Request<Streaming<HandshakeRequest>>) -> TonicResult<Self::HandshakeStream> {
+    async fn handshake(&self, request: Request<Streaming<HandshakeRequest>>) -> TonicResult<TonicStream<HandshakeResponse>> {
         let secret = self.count("handshake", bearer_of(request.metadata().as_ref()))?;
         let bearer = secret.map(|secret| match (request.extensions().get::<Arc<Access>>(), caller(&request)) {
             (Some(access), Ok(caller)) => access.handshake_bearer(&caller, secret),
@@ -294,7 +295,7 @@ impl FlightService for FlightcacheService {
     }
 
     /// Called only behind another port than Flightcache's, which answers `DoPut` itself.
-    async fn do_put(&self, request: Request<Streaming<FlightData>>) -> TonicResult<Self::DoPutStream> {
+    async fn do_put(&self, request: Request<Streaming<FlightData>>) -> TonicResult<TonicStream<PutResult>> {
         let meter = meter(&request);
         let result = match caller(&request) {
             Ok(caller) => sql::put_without_writing(&self.sql, request.into_inner(), &caller, &meter).await,
@@ -305,7 +306,7 @@ impl FlightService for FlightcacheService {
     }
 
     /// Never called, like `do_get`.
-    async fn do_exchange(&self, _: Request<Streaming<FlightData>>) -> TonicResult<Self::DoExchangeStream> {
+    async fn do_exchange(&self, _: Request<Streaming<FlightData>>) -> TonicResult<TonicStream<FlightData>> {
         unsupported("DoExchange behind another port than Flightcache's")
     }
 }

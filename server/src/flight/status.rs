@@ -1,6 +1,7 @@
 //! What becomes of errors: a status of gRPC, a line in the log, a number in the metrics.
 
 use flightcache_proto::Error;
+use flightcache_proto::cause::{CAUSE_METADATA, CausedError};
 use flightcache_proto::error::ERROR_KIND_METADATA;
 use tonic::{Code, Status};
 
@@ -24,5 +25,14 @@ pub(super) fn status(error: &Error) -> Status {
     }
     let mut status = Status::new(Code::from_i32(error.kind.grpc_code()), message);
     status.metadata_mut().insert(ERROR_KIND_METADATA, tonic::metadata::MetadataValue::from_static(error.kind.as_str()));
+    status
+}
+
+/// The status of an error with its cause, which another node passes on to its own client.
+pub(super) fn caused_status(error: &CausedError) -> Status {
+    let mut status = status(error);
+    if let Some(cause) = error.cause {
+        status.metadata_mut().insert(CAUSE_METADATA, tonic::metadata::MetadataValue::from_static(cause.as_str()));
+    }
     status
 }

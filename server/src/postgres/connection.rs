@@ -250,7 +250,7 @@ impl Connection {
         };
         let port = &self.registration.port;
         let caller = self.session.reader(&port.access)?;
-        Ok(Some(port.sql.prepare(Handle::of(sql), false, &caller, &Arc::default()).await?))
+        Ok(Some(port.sql.prepare_caused(Handle::of(sql), false, &caller, &Arc::default()).await?))
     }
 
     /// The type of each parameter. Those that are not stated get that of their place, or else text.

@@ -1,5 +1,6 @@
 //! Errors with their SQLSTATE (`PostgreSQL`'s manual, appendix A).
 
+use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::text::printable_lines;
 use flightcache_proto::{Error, ErrorKind};
 
@@ -13,40 +14,6 @@ pub(super) const CANCELLED: &str = "57014";
 
 /// Characters of a message. An unknown column's lists all others.
 const MAX_MESSAGE_CHARS: usize = 4_000;
-
-/// The engine's errors have few kinds, and their causes as text. The first line with one of its phrases gives the code.
-const CAUSES: [(&str, &[&str]); 17] = [
-    (SYNTAX_ERROR, &["parsererror", "sql error", "sql: ", "statements; one at a time"]),
-    ("42703", &["no field named", "has no column"]),
-    ("42P01", &["table '", "no table", "no such table", "no view", "relation \""]),
-    ("42P07", &["exists already", "already exists"]),
-    ("42704", &["unrecognized configuration", "\" does not exist"]),
-    ("42702", &["ambiguous"]),
-    ("42803", &["must appear in the group by", "aggregate function calls cannot", "aggregate functions are not allowed"]),
-    ("42P02", &["parameters are not bound"]),
-    ("22012", &["divide by zero", "division by zero"]),
-    (
-        "22007",
-        &["syntax for type date", "syntax for type time", "syntax for type interval", "error parsing timestamp", "of date32"],
-    ),
-    ("22003", &["overflow", "out of range", "can't cast value", "too large to store"]),
-    ("22P02", &["invalid input syntax", "malformed array", "cannot cast string", "cannot cast value"]),
-    ("22P03", &["incorrect binary data"]),
-    ("21000", &["more than one row", "more than 1 row"]),
-    ("2201B", &["regular expression", "regex parse"]),
-    ("42846", &["cannot cast", "unsupported cast"]),
-    (
-        "42883",
-        &[
-            "invalid function",
-            "no function matches",
-            "does not take (",
-            "cannot coerce",
-            "cannot infer common",
-            "failed to coerce",
-        ],
-    ),
-];
 
 #[derive(Debug)]
 pub(super) struct Failure {
@@ -79,26 +46,55 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let text = error.message.to_lowercase();
-        let cause = CAUSES.iter().find(|(_, phrases)| phrases.iter().any(|phrase| text.contains(phrase))).map(|(code, _)| *code);
-        let code = match error.kind {
-            ErrorKind::InvalidRequest if text.starts_with("error during planning") => cause.unwrap_or("42000"),
-            ErrorKind::InvalidRequest => cause.unwrap_or("22000"),
-            ErrorKind::NotFound => cause.unwrap_or("42P01"),
-            ErrorKind::Unauthenticated => "28P01",
-            ErrorKind::Denied => "42501",
-            ErrorKind::Changed => "40001",
-            ErrorKind::Corrupt => "XX001",
-            ErrorKind::Unsupported if text.contains("unsupported sql type") => "42704",
-            ErrorKind::Unsupported => NOT_SUPPORTED,
-            ErrorKind::ResourceExhausted if text.contains("took longer than") => CANCELLED,
-            ErrorKind::ResourceExhausted if text.contains("memory") || text.contains("allocate") => "53200",
-            ErrorKind::ResourceExhausted => "53000",
-            ErrorKind::Unavailable | ErrorKind::Moved => "58000",
-            ErrorKind::Cancelled => CANCELLED,
-            ErrorKind::Internal => "XX000",
-        };
-        Self::new(code, error.message)
+        CausedError::from(error).into()
+    }
+}
+
+impl From<CausedError> for Failure {
+    fn from(CausedError { error, cause }: CausedError) -> Self {
+        Self::new(cause.map_or_else(|| code_of_kind(error.kind), code_of_cause), error.message)
+    }
+}
+
+fn code_of_cause(cause: Cause) -> &'static str {
+    match cause {
+        Cause::Syntax => SYNTAX_ERROR,
+        Cause::InvalidStatement => "42000",
+        Cause::UnknownColumn => "42703",
+        Cause::UnknownTable => "42P01",
+        Cause::UnknownSchema => "3F000",
+        Cause::UnknownFunction => "42883",
+        Cause::UnknownObject => "42704",
+        Cause::AlreadyExists => "42P07",
+        Cause::AmbiguousName => "42702",
+        Cause::Grouping => "42803",
+        Cause::UnboundParameter => "42P02",
+        Cause::CannotCast => "42846",
+        Cause::DivisionByZero => "22012",
+        Cause::OutOfRange => "22003",
+        Cause::InvalidTime => "22007",
+        Cause::InvalidText => "22P02",
+        Cause::InvalidBinary => "22P03",
+        Cause::InvalidRegex => "2201B",
+        Cause::TooManyRows => "21000",
+        Cause::Timeout => CANCELLED,
+        Cause::JobMemory | Cause::OperatorMemory => "53200",
+    }
+}
+
+fn code_of_kind(kind: ErrorKind) -> &'static str {
+    match kind {
+        ErrorKind::InvalidRequest => "22000",
+        ErrorKind::NotFound => "42P01",
+        ErrorKind::Unauthenticated => "28P01",
+        ErrorKind::Denied => "42501",
+        ErrorKind::Changed => "40001",
+        ErrorKind::Corrupt => "XX001",
+        ErrorKind::Unsupported => NOT_SUPPORTED,
+        ErrorKind::ResourceExhausted => "53000",
+        ErrorKind::Unavailable | ErrorKind::Moved => "58000",
+        ErrorKind::Cancelled => CANCELLED,
+        ErrorKind::Internal => "XX000",
     }
 }
 

@@ -6,14 +6,15 @@ use std::hash::{Hash as _, Hasher};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::datatypes::SchemaRef;
-use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use datafusion::catalog::information_schema::INFORMATION_SCHEMA;
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, TableProvider};
 use datafusion::common::{ResolvedTableReference, Result as PlanResult, TableReference};
 use datafusion::execution::SessionState;
 use flightcache_base::caller::Caller;
+use flightcache_datafusion::identifiers::KeywordsAreCalls;
 use flightcache_datafusion::{CachedTable, time_travel, to_datafusion};
+use flightcache_macros::async_impl;
 use flightcache_postgres::SCHEMA_SEPARATOR;
 use flightcache_postgres::catalog::{Listing, PG_CATALOG};
 use flightcache_proto::Result;
@@ -207,7 +208,12 @@ impl StatementSchema {
 
     /// A session in the caller's time zone. See [`SessionStates::of_statement`].
     pub(super) fn state(&self, spilling: Spilling, now: DateTime<Utc>, nodes: usize) -> flightcache_proto::Result<SessionState> {
-        self.states.of_statement(spilling, now, nodes, self.cache.caller().time_zone()?)
+        let mut state = self.states.of_statement(spilling, now, nodes, self.cache.caller().time_zone()?)?;
+        // Whoever may add a column `current_user` to a table must not switch off the filter of a granted view.
+        if self.is_of_owner {
+            state.config_mut().set_extension(Arc::new(KeywordsAreCalls));
+        }
+        Ok(state)
     }
 
     /// The view of a name in the registry. A statement sees one definition of a plain view.
@@ -449,7 +455,7 @@ struct LazySchema {
     schema: String,
 }
 
-#[async_trait]
+#[async_impl]
 impl SchemaProvider for LazySchema {
     fn table_names(&self) -> Vec<String> {
         Vec::new()

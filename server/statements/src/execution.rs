@@ -18,7 +18,8 @@ use flightcache_engine::reuse::Reuse;
 use flightcache_guard::{Guard, exempt, exempt_future};
 use flightcache_operators::own;
 use flightcache_piece::copied_bytes;
-use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_proto::cause::{CausedError, Result};
+use flightcache_proto::{Error, ErrorKind};
 use futures::StreamExt as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -61,7 +62,7 @@ impl AnswerChannel {
         exempt(|| {
             let mut head = self.head();
             if head.schema.get_or_insert_with(|| Arc::clone(schema)).fields() != schema.fields() {
-                return Err(Error::new(ErrorKind::Changed, "the answer's schema changed while the statement ran"));
+                return Err(Error::new(ErrorKind::Changed, "the answer's schema changed while the statement ran").into());
             }
             if let Some(sender) = head.schema_sender.take() {
                 // Nobody listens any more: the job is about to be stopped.
@@ -177,7 +178,7 @@ impl StatementRun {
                 }
                 batch = batches.next() => batch,
                 node = &mut lost_node => {
-                    return Err(Error::new(ErrorKind::Unavailable, format!("node {node} is no longer on the slot map")));
+                    return Err(Error::new(ErrorKind::Unavailable, format!("node {node} is no longer on the slot map")).into());
                 }
             };
             self.check_running()?;
@@ -233,9 +234,10 @@ fn reader_left() -> Error {
 
 /// The batch in the announced types.
 fn conform(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
-    let failed = |e: arrow::error::ArrowError| {
-        let message = format!("the answer does not fit its schema: {e}");
-        Error::new(if guard::is_too_large(&message) { ErrorKind::ResourceExhausted } else { ErrorKind::Internal }, message)
+    let failed = |error: arrow::error::ArrowError| {
+        let Error { kind, message, .. } = from_datafusion(&error.into()).error;
+        let kind = if kind == ErrorKind::ResourceExhausted { kind } else { ErrorKind::Internal };
+        CausedError::from(Error::new(kind, message)).about("the answer does not fit its schema")
     };
     let columns = batch.columns().iter().zip(schema.fields()).map(|(column, field)| {
         if column.data_type() == field.data_type() {

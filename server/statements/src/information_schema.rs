@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch, StringArray};
 use arrow::datatypes::SchemaRef;
-use async_trait::async_trait;
 use datafusion::catalog::information_schema::{INFORMATION_SCHEMA_TABLES, InformationSchemaProvider};
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, MemTable, SchemaProvider, Session, TableProvider};
 use datafusion::common::{DFSchema, Result, internal_datafusion_err};
@@ -20,6 +19,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, TableProviderFilterPushDown, T
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
+use flightcache_macros::async_impl;
 use flightcache_table::ViewDefinition;
 use futures::StreamExt as _;
 
@@ -113,7 +113,7 @@ impl InformationSchema {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl SchemaProvider for InformationSchema {
     fn table_names(&self) -> Vec<String> {
         INFORMATION_SCHEMA_TABLES.iter().map(ToString::to_string).collect()
@@ -146,7 +146,7 @@ struct InformationTable {
     empty: Arc<dyn TableProvider>,
 }
 
-#[async_trait]
+#[async_impl]
 impl TableProvider for InformationTable {
     fn schema(&self) -> SchemaRef {
         self.empty.schema()
@@ -261,7 +261,7 @@ impl CatalogProvider for ListedCatalog {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl SchemaProvider for ListedSchema {
     fn table_names(&self) -> Vec<String> {
         self.0.keys().cloned().collect()

@@ -7,20 +7,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use arrow::array::RecordBatch;
+use datafusion::common::DataFusionError;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_datafusion::error::{from_datafusion, labelled};
 use flightcache_datafusion::{Cache, SharedScanStats, TableSnapshot};
 use flightcache_engine::engine::Engine;
 use flightcache_engine::plan::{Described, OpenTable, Purpose, ScanPlan, TableDescription};
 use flightcache_engine::scan::{Batch, ReadAt};
 use flightcache_proto::action::{Bounds, TableInfo, TablePart};
+use flightcache_proto::cause::CausedError;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, ScanStats, Share, Ticket};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use tokio::runtime::Handle;
 
-use super::error::with_kind_in_text;
 use super::table_lookups::TableLookups;
 
 /// Rows that operators are given at a time.
@@ -229,6 +231,10 @@ impl Cache for LocalCache {
     }
 
     fn read(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch>> {
+        self.read_in_plan(share, figures).map_err(|error| from_datafusion(&error).error).boxed()
+    }
+
+    fn read_in_plan(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
         let cache = self.clone();
         let part = Arc::new(self.meter.part());
         let mut counted = ReadMeter { meter: part, whole: Arc::clone(&self.meter), told: ScanStats::default() };
@@ -236,7 +242,7 @@ impl Cache for LocalCache {
             let meter = Arc::clone(&counted.meter);
             let plan = cache.plan(share, &meter).await?;
             figures.set(counted.tell());
-            let mut batches = pin!(cache.engine.scanner().execute(plan, meter, ReadAt::Owners));
+            let mut batches = pin!(cache.engine.scanner().execute_caused(plan, meter, ReadAt::Owners));
             while let Some(batch) = batches.next().await {
                 // What a batch shows stays accounted until the next is asked for; operators that keep it account for it themselves.
                 let Batch { rows, held: _held } = batch?;
@@ -248,7 +254,7 @@ impl Cache for LocalCache {
             }
             figures.set(counted.tell());
         };
-        let batches = batches.map(|batch: Result<RecordBatch>| batch.map_err(with_kind_in_text));
+        let batches = batches.map(|batch: Result<RecordBatch, CausedError>| batch.map_err(labelled));
         RuntimeStream { runtime: self.io.clone(), stream: batches.boxed() }.boxed()
     }
 }

@@ -24,7 +24,8 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::Token;
-use flightcache_datafusion::{identifiers, to_datafusion};
+use flightcache_datafusion::error::labelled;
+use flightcache_datafusion::identifiers;
 use futures::FutureExt as _;
 
 use super::statement::Statement;
@@ -183,7 +184,7 @@ impl TableFunctionImpl for FoldedValues {
 /// Parses, plans and analyses some rows as any statement, and computes their values.
 fn evaluate(state: &SessionState, rows: &str) -> Result<RecordBatch> {
     let sql = format!("VALUES {rows}");
-    let Statement::Query(parsed) = Statement::parse(&sql).map_err(to_datafusion)? else {
+    let Statement::Query(parsed) = Statement::parse(&sql).map_err(labelled)? else {
         return internal_err!("VALUES is not a query");
     };
     // Planning waits only for tables.

@@ -118,7 +118,7 @@ impl Sql {
         let planning = async move {
             let (sql, handle, caller, meter) = request;
             let StatementRequest::Query(query) = sql.read(&handle, &caller, &meter)? else { return Ok(Vec::new()) };
-            sql.plan(&handle, &query, &caller, &meter).await?.partitions(&sql, &handle, min_bytes).await
+            Ok(sql.plan(&handle, &query, &caller, &meter).await?.partitions(&sql, &handle, min_bytes).await?)
         };
         // What is wrong with the query is for its run to report.
         self.supervise_planning(handle, caller, meter, planning.boxed()).await.unwrap_or_default()

@@ -14,16 +14,17 @@ use flightcache_base::eager_task::{self, EagerTask};
 use flightcache_base::telemetry::log::excerpt;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_engine::guard;
-use flightcache_engine::plan::restart_on_change;
+use flightcache_engine::restart;
 use flightcache_engine::reuse::{Kept, Reuse};
 use flightcache_guard::{Purpose, Stop, exempt};
-use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_proto::cause::{Cause, CausedError, Result};
+use flightcache_proto::{Error, ErrorKind};
 use futures::future::{MaybeDone, maybe_done};
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
 
-use super::error::{cancelled, is_between_nodes, is_out_of_memory};
+use super::error::{cancelled, is_between_nodes};
 use super::execution::{AnswerChannel, StatementRun};
 use super::granted;
 use super::handle::Handle;
@@ -46,7 +47,7 @@ const MAX_RESTARTS: usize = 3;
 const MAX_SPILLING_RUNS: usize = 3;
 
 /// A running statement. Dropping it stops the work.
-pub struct StatementStream {
+pub struct RunningStatement {
     /// Of all batches. Without dictionaries, as all that is sent.
     pub schema: SchemaRef,
     /// The rows.
@@ -56,7 +57,7 @@ pub struct StatementStream {
 }
 
 pub(super) enum Started {
-    Answer(StatementStream),
+    Answer(RunningStatement),
     /// Nothing has been done for it yet.
     Write(Handle),
 }
@@ -107,7 +108,7 @@ impl RunRequest {
         };
         match self.run_job(0).await {
             // A hash join copies its build side without declaring that. No other excess is cured by spilling.
-            Err(error) if guard::is_over_limit(&error) && !self.channel.has_sent() && self.channel.has_hash_join() => {
+            Err(error) if error.cause == Some(Cause::JobMemory) && !self.channel.has_sent() && self.channel.has_hash_join() => {
                 self.channel.release();
                 self.sql.prepare_to_spill(&error).await;
                 self.run_job(1).await
@@ -152,7 +153,7 @@ impl RunRequest {
     async fn run(self: Arc<Self>, mut run: StatementRun, spilling_runs: usize) -> Result<()> {
         let Some((handle, query)) = self.query().boxed().await? else { return Ok(()) };
         let mut attempt = (&self.sql, &handle, &query, &self.caller, &mut run);
-        let once = restart_on_change(
+        let once = restart::on_change(
             &mut attempt,
             |(sql, handle, query, caller, run)| sql.run_query(handle, query, caller, run, spilling_runs).boxed(),
             |(.., run)| !run.channel.has_sent(),
@@ -183,9 +184,14 @@ fn outcome(supervisor: &mut MaybeDone<EagerTask<Result<()>>>) -> Result<()> {
 }
 
 impl Sql {
-    /// Runs a statement. What it takes is counted by `meter`, but for rows and bytes, which are its sender's to count. A write
-    /// is complete when this returns.
-    pub async fn run(self: &Arc<Self>, handle: Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<StatementStream> {
+    /// Like [`Sql::run`], with the cause of an error.
+    #[doc(hidden)]
+    pub async fn run_caused(
+        self: &Arc<Self>,
+        handle: Handle,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<RunningStatement> {
         match self.run_unless_write(handle, caller, meter).await? {
             Started::Answer(answer) => Ok(answer),
             Started::Write(handle) => self.run_write(handle, caller, meter).boxed().await,
@@ -226,7 +232,7 @@ impl Sql {
         let Some((schema, urls)) = begun else {
             outcome(&mut supervisor)?;
             let write = asked.is_write.load(Ordering::SeqCst).then(|| Started::Write(asked.handle.clone()));
-            return write.ok_or_else(|| Error::internal("the statement has no schema"));
+            return write.ok_or_else(|| Error::internal("the statement has no schema").into());
         };
         let batches = async_stream::try_stream! {
             let _channel = channel;
@@ -242,7 +248,7 @@ impl Sql {
             }
             outcome(&mut supervisor)?;
         };
-        Ok(Started::Answer(StatementStream { schema, batches: batches.boxed(), urls }))
+        Ok(Started::Answer(RunningStatement { schema, batches: batches.boxed(), urls }))
     }
 
     async fn prepare_to_spill(&self, error: &Error) {
@@ -288,13 +294,18 @@ impl Sql {
             let planned = self.plan(handle, query, caller, &run.meter).await?;
             let names = Arc::clone(&planned.names);
             planned.analysed.check_runnable(&names)?;
-            let shown = |error: Error| if names.granted().is_empty() { error } else { granted::errors::of_statement(error) };
+            let shown =
+                |error: CausedError| if names.granted().is_empty() { error } else { granted::errors::of_statement(error) };
             let ended = run.answer(planned, self, spilling, &lost).await;
             if ended.as_ref().is_err_and(|error| error.kind == ErrorKind::Changed) {
                 names.invalidate();
             }
             match ended {
-                Err(error) if spilling_runs < MAX_SPILLING_RUNS && !run.channel.has_sent() && is_out_of_memory(&error) => {
+                Err(error)
+                    if spilling_runs < MAX_SPILLING_RUNS
+                        && !run.channel.has_sent()
+                        && error.cause == Some(Cause::OperatorMemory) =>
+                {
                     spilling_runs += 1;
                     if spilling_runs == MAX_SPILLING_RUNS {
                         lost.extend(self.engine.slot_map().nodes().iter().map(|node| node.id.clone()));
@@ -317,7 +328,7 @@ impl Sql {
                     };
                     if run.channel.has_sent() || restarts == MAX_RESTARTS {
                         let node = gone.first().map_or(String::new(), |node| format!("node {node} was lost: "));
-                        return Err(shown(Error::new(ErrorKind::Unavailable, format!("{node}{}", error.message))));
+                        return Err(shown(Error::new(ErrorKind::Unavailable, format!("{node}{}", error.message)).into()));
                     }
                     restarts += 1;
                     flightcache_base::log!(

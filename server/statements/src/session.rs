@@ -10,8 +10,10 @@ use datafusion::execution::runtime_env::RuntimeEnv;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_engine::engine::Engine;
-use flightcache_engine::plan::{restart_on_change, sql_schema};
-use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_engine::plan::sql_schema;
+use flightcache_engine::restart;
+use flightcache_proto::cause::Result;
+use flightcache_proto::{Error, ErrorKind};
 use flightcache_table::{TableRegistry, ViewDefinition};
 use futures::FutureExt as _;
 use http::{Request, Response};
@@ -70,7 +72,7 @@ impl std::fmt::Debug for Sql {
 
 impl Sql {
     /// SQL over an engine. Reading goes on at `io`. Makes no request.
-    pub fn new(config: SqlConfig, engine: Arc<Engine>, io: IoHandle) -> Result<Arc<Self>> {
+    pub fn new(config: SqlConfig, engine: Arc<Engine>, io: IoHandle) -> flightcache_proto::Result<Arc<Self>> {
         let runtime_env = memory::runtime_env(&config)?;
         let states = Arc::new(SessionStates::new(&config, &runtime_env)?);
         let stages = config.one_node_bytes.map(|min_bytes| {
@@ -98,7 +100,7 @@ impl Sql {
     }
 
     /// Restores the created tables from the data directory, and stores all later changes there.
-    pub async fn keep_tables_in(&self, directory: &Path) -> Result<()> {
+    pub async fn keep_tables_in(&self, directory: &Path) -> flightcache_proto::Result<()> {
         self.tables.keep_in(directory).await
     }
 
@@ -152,12 +154,18 @@ impl Sql {
         self.table_names(caller).into_iter().filter_map(url).collect()
     }
 
-    pub async fn table_schema(&self, name: &str, caller: &Caller) -> Result<SchemaRef> {
+    pub async fn table_schema(&self, name: &str, caller: &Caller) -> flightcache_proto::Result<SchemaRef> {
         self.table_schema_in(CATALOG, SCHEMA, name, caller).await
     }
 
     /// The columns of a view, or of a table of any catalog.
-    pub async fn table_schema_in(&self, catalog: &str, schema: &str, name: &str, caller: &Caller) -> Result<SchemaRef> {
+    pub async fn table_schema_in(
+        &self,
+        catalog: &str,
+        schema: &str,
+        name: &str,
+        caller: &Caller,
+    ) -> flightcache_proto::Result<SchemaRef> {
         let meter = Arc::default();
         let resolver = NameResolver::new(Arc::new(self.names(&Handle::default(), None, caller, &meter)));
         let [catalog, schema, owned] = [catalog, schema, name].map(str::to_owned);
@@ -167,7 +175,7 @@ impl Sql {
             let table = table.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no table {owned:?}")))?;
             Ok(Arc::new(sql_schema(&datafusion::catalog::TableProvider::schema(&*table))))
         };
-        self.supervise_planning(&Handle::of(format!("DESCRIBE {name}")), caller, &meter, columns.boxed()).await
+        Ok(self.supervise_planning(&Handle::of(format!("DESCRIBE {name}")), caller, &meter, columns.boxed()).await?)
     }
 
     /// The server's Iceberg REST and Glue catalogs, as the caller sees them.
@@ -183,7 +191,11 @@ impl Sql {
     }
 
     /// Answers what another node asks for a statement of its own.
-    pub async fn answer_node<B>(&self, request: Request<B>, caller: &Caller) -> Result<Response<tonic::body::Body>>
+    pub async fn answer_node<B>(
+        &self,
+        request: Request<B>,
+        caller: &Caller,
+    ) -> flightcache_proto::Result<Response<tonic::body::Body>>
     where
         B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
         B::Error: Into<tower::BoxError>,
@@ -194,9 +206,9 @@ impl Sql {
         stages.answer(request).await
     }
 
-    /// Plans a statement. Parameters need not be bound, unless it is `to_run`: then its handle is that of a flight, with an id. What planning
-    /// takes is counted by `meter`.
-    pub async fn prepare(
+    /// Like [`Sql::prepare`], with the cause of an error.
+    #[doc(hidden)]
+    pub async fn prepare_caused(
         self: &Arc<Self>,
         handle: Handle,
         to_run: bool,
@@ -255,7 +267,7 @@ impl Sql {
                 }
             };
             let mut planning = (&sql, &handle, &query, &caller, &meter);
-            let planned = restart_on_change(
+            let planned = restart::on_change(
                 &mut planning,
                 |(sql, handle, query, caller, meter)| sql.plan(handle, query, caller, meter).boxed(),
                 |_| true,

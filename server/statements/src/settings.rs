@@ -136,7 +136,7 @@ pub fn canonical_time_zone(zone: &str) -> Result<Arc<str>> {
     if is_utc(&zone.trim().to_ascii_lowercase()) {
         return Ok("UTC".into());
     }
-    flightcache_functions::zone_name(zone.trim()).map_err(|error| from_datafusion(&error))
+    flightcache_functions::zone_name(zone.trim()).map_err(|error| from_datafusion(&error).error)
 }
 
 pub(super) fn find(name: &str) -> Result<&'static Setting> {

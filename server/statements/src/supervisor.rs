@@ -11,7 +11,8 @@ use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_engine::engine::Engine;
 use flightcache_engine::guard;
 use flightcache_guard::{Allowance, Job, Purpose};
-use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_proto::cause::{Cause, CausedError, Result};
+use flightcache_proto::{Error, ErrorKind};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -61,7 +62,7 @@ impl Supervisor {
                 Some(limit) => format!("{limit} of your statements run already, which is your role's sql_statements"),
                 None => format!("{statements} statements {what} already"),
             };
-            Error::new(ErrorKind::ResourceExhausted, format!("{full}, and none ended within {wait:?}: try again later"))
+            Error::new(ErrorKind::ResourceExhausted, format!("{full}, and none ended within {wait:?}: try again later")).into()
         })
     }
 
@@ -74,7 +75,7 @@ impl Supervisor {
         if flightcache_guard::stuck_jobs_of(&ScanMeter::as_ref(meter).user) >= MAX_STUCK_STATEMENTS {
             let message =
                 format!("{MAX_STUCK_STATEMENTS} of your statements were stopped and are still computing: try again later");
-            return Err(Error::new(ErrorKind::ResourceExhausted, message));
+            return Err(Error::new(ErrorKind::ResourceExhausted, message).into());
         }
         let is_shared = purpose == Purpose::Statement && self.config.one_node_bytes.is_some();
         let id = if is_shared { Uuid::new_v4().to_string() } else { String::new() };
@@ -82,10 +83,10 @@ impl Supervisor {
     }
 
     /// Completes when a statement that begins now is cancelled, or its time is over.
-    pub(super) fn stopped(&self, caller: &Caller, cancellation: CancellationToken) -> BoxFuture<'static, Error> {
+    pub(super) fn stopped(&self, caller: &Caller, cancellation: CancellationToken) -> BoxFuture<'static, CausedError> {
         let timeout = self.timeout(caller);
         tokio::time::timeout(timeout, cancellation.cancelled_owned())
-            .map(move |ended| if ended.is_ok() { cancelled() } else { timed_out(timeout) })
+            .map(move |ended| if ended.is_ok() { cancelled().into() } else { timed_out(timeout) })
             .boxed()
     }
 
@@ -99,9 +100,9 @@ impl Supervisor {
         let timeout = self.timeout(caller);
         let (cause, error) = tokio::select! {
             biased;
-            () = cancellation.cancelled() => ("cancelled", cancelled()),
+            () = cancellation.cancelled() => ("cancelled", cancelled().into()),
             ended = work => match ended {
-                Err(error) if guard::is_over_limit(&error) => ("memory", error),
+                Err(error) if error.cause == Some(Cause::JobMemory) => ("memory", error),
                 ended => return ended,
             },
             () = tokio::time::sleep(timeout) => ("timeout", timed_out(timeout)),
@@ -111,8 +112,9 @@ impl Supervisor {
     }
 }
 
-fn timed_out(timeout: Duration) -> Error {
+fn timed_out(timeout: Duration) -> CausedError {
     Error::new(ErrorKind::ResourceExhausted, format!("the statement took longer than {timeout:?}, which is as long as one may"))
+        .because(Cause::Timeout)
 }
 
 /// Runs a statement's task.

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::log::excerpt;
+use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::write::SCRATCH_ROOT;
-use flightcache_proto::{Error, Result};
+use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{NameKind, is_in_own_schema};
 
 use super::catalog::has_owner;
@@ -94,12 +95,12 @@ impl Sql {
         self.dataset_to_drop(name, caller)
     }
 
-    pub(super) async fn change(&self, statement: Statement, caller: &Caller) -> Result<()> {
+    pub(super) async fn change(&self, statement: Statement, caller: &Caller) -> Result<(), CausedError> {
         self.check(&statement, caller)?;
         let transaction = caller.transaction();
         match statement {
             Statement::Query(_) | Statement::Show(_) | Statement::Write => {
-                return Err(Error::internal("the statement changes no name"));
+                return Err(Error::internal("the statement changes no name").into());
             }
             Statement::Session(SessionStatement::AlreadyHolds) => {}
             Statement::Session(SessionStatement::SetReadOnly(is_read_only)) => transaction.set_read_only(is_read_only),
@@ -108,7 +109,8 @@ impl Sql {
                 if *canonical_time_zone(&zone)? != *caller.time_zone()?.as_deref().unwrap_or("UTC") {
                     return Err(Error::invalid(
                         "SET LOCAL cannot change TimeZone, as there are no transactions: leave out LOCAL",
-                    ));
+                    )
+                    .into());
                 }
             }
             Statement::Session(SessionStatement::ResetAll) => {
@@ -129,7 +131,7 @@ impl Sql {
     }
 
     /// Opens a new table, or plans a new view: what it reads has to be there. `None` if there is nothing to do.
-    async fn resolved(&self, mut change: NameChange, caller: &Caller) -> Result<Option<NameChange>> {
+    async fn resolved(&self, mut change: NameChange, caller: &Caller) -> Result<Option<NameChange>, CausedError> {
         if let NameChange::Create { name, definition, if_not_exists, .. } = &mut change {
             // The name would hide a dataset that this node does not serve yet.
             if let Some(scratch) = self.engine.scratch() {
@@ -146,7 +148,7 @@ impl Sql {
     }
 
     /// Changes the registry, which all statements share, and waits for the other nodes.
-    async fn apply(&self, change: NameChange, summary: String, caller: &Caller) -> Result<()> {
+    async fn apply(&self, change: NameChange, summary: String, caller: &Caller) -> Result<(), CausedError> {
         let version = self.tables.version();
         let before = *version.borrow();
         let dataset = self.dropped_dataset(&change, caller);
@@ -159,7 +161,10 @@ impl Sql {
                 };
                 // The view may have got an owner while it was planned.
                 self.check_name(&name, caller)?;
-                self.tables.create(&name, &text, if_not_exists, or_replace).await?;
+                self.tables.create(&name, &text, if_not_exists, or_replace).await.map_err(|error| {
+                    let is_taken = error.kind == ErrorKind::InvalidRequest && !self.tables.spellings(&name, caller).is_empty();
+                    error.because(is_taken.then_some(Cause::AlreadyExists))
+                })?;
                 if let Some(other) = self.tables.spellings(&name, caller).into_iter().find(|other| *other != name) {
                     flightcache_base::log!(warn, name, other, "the names of two tables differ only in letter case");
                 }
@@ -175,7 +180,7 @@ impl Sql {
                     let view =
                         if self.tables.get(&view, caller).is_some() { format!("view {view:?}") } else { "a view".to_owned() };
                     let message = format!("{view} reads {name:?}: drop that first, or leave out CASCADE and RESTRICT");
-                    return Err(Error::invalid(message));
+                    return Err(Error::invalid(message).into());
                 }
                 if let Some(url) = dataset {
                     if self.drop_dataset(&name, url, if_exists, caller).await? {

@@ -10,7 +10,6 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arrow::datatypes::{Schema, SchemaRef};
-use async_trait::async_trait;
 use chrono::Utc;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{DataFusionError, ResolvedTableReference, Result as PlanResult, internal_err};
@@ -20,9 +19,12 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
 use flightcache_base::telemetry::log::excerpt;
+use flightcache_datafusion::error::labelled;
 use flightcache_datafusion::{answer_schema, time_travel, to_datafusion};
 use flightcache_engine::plan::sql_schema;
-use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_macros::async_impl;
+use flightcache_proto::cause::Result;
+use flightcache_proto::{Error, ErrorKind};
 use flightcache_table::ViewDefinition;
 
 use super::CATALOG;
@@ -37,8 +39,6 @@ use super::statement::{Grammar, Statement};
 
 /// Views over views are planned by recursion, to this depth.
 const MAX_DEPTH: usize = 32;
-/// Begins the message of an error that names its view.
-const IN_VIEW: &str = "view \"";
 
 /// Resolves the names of one query: a statement's, or a view's. Both locks guard map operations only.
 #[derive(Clone, Debug)]
@@ -96,14 +96,14 @@ impl NameResolver {
             && let Some(name) = self.names.registered_name(schema, unversioned)
         {
             // A view that is being created is not among the names yet.
-            self.check_cycle(&name).map_err(to_datafusion)?;
+            self.check_cycle(&name).map_err(labelled)?;
             view = self.names.view(&name)?;
             if view.is_some() && as_of.is_some() {
                 return Err(to_datafusion(Error::invalid(format!("{name:?} is a view, which has no versions"))));
             }
         }
         let (table, depth) = if let Some(view) = view {
-            self.view(&view, &reference).await.map_err(to_datafusion)?
+            self.view(&view, &reference).await.map_err(labelled)?
         } else {
             let Some(table) = self.names.table(catalog, schema, name).await? else { return Ok(None) };
             (table, 0)
@@ -123,7 +123,7 @@ impl NameResolver {
                 catalog,
                 schema,
                 name,
-                cause = excerpt(&error.strip_backtrace()),
+                cause = excerpt(&from_datafusion(&error).message),
                 "a table cannot be read"
             );
             None
@@ -150,7 +150,7 @@ impl NameResolver {
         let (FoundView::Plain(named) | FoundView::Granted(named)) = found;
         self.check_cycle(&named.name)?;
         if self.path.len() >= MAX_DEPTH {
-            return Err(too_deep());
+            return Err(too_deep().into());
         }
         // A granted view is recorded by the name that the statement has for it.
         let key = if matches!(found, FoundView::Granted(_)) { format!("{reference:?}") } else { named.name.clone() };
@@ -160,22 +160,20 @@ impl NameResolver {
         }
         let inner = self.within(&named.name);
         let view: Result<PlannedView> = match (found, ViewDefinition::parse(&named.text)) {
-            (_, Err(error)) => Err(error),
+            (_, Err(error)) => Err(error.into()),
             (FoundView::Plain(_), Ok(definition)) => inner.plan(&definition, false).await.map(|view| {
                 let depth = view.depth;
                 (Arc::new(view) as _, depth)
             }),
             (FoundView::Granted(_), Ok(_)) => {
-                let view = GrantedView::open(named, &self.names, inner.path.clone()).await;
+                let view = GrantedView::open(named, &self.names, inner.path.clone()).await.map_err(Into::into);
                 view.map(|view| (self.names.add_granted(reference.clone(), Arc::new(view)) as _, 1))
             }
         };
-        let view = view.map_err(|error| {
-            if error.message.starts_with(IN_VIEW) {
-                return error;
-            }
-            Error::new(error.kind, format!("{IN_VIEW}{}\" cannot be read: {}", named.name.escape_debug(), error.message))
-        });
+        // An error names only the innermost view that failed. That of a granted view has its name already.
+        let is_named = matches!(found, FoundView::Granted(_)) || lock(&self.planned).values().any(Result::is_err);
+        let view =
+            view.map_err(|error| if is_named { error } else { error.about(&format!("view {:?} cannot be read", named.name)) });
         lock(&self.planned).insert(key, view.clone());
         view
     }
@@ -190,7 +188,7 @@ impl NameResolver {
     fn check_cycle(&self, name: &str) -> Result<()> {
         let Some(at) = self.path.iter().position(|view| view == name) else { return Ok(()) };
         let cycle = self.path[at..].join(" -> ");
-        Err(Error::invalid(format!("{IN_VIEW}{}\" refers to itself: {cycle} -> {name}", name.escape_debug())))
+        Err(Error::invalid(format!("view {name:?} refers to itself: {cycle} -> {name}")).into())
     }
 
     /// A view's query, and the session that plans it with these names.
@@ -198,7 +196,7 @@ impl NameResolver {
         let grammar = if definition.is_postgres() { Grammar::Postgres } else { Grammar::Own };
         let parsed = Statement::parse_query(&definition.query, grammar)?;
         if !matches!(&parsed, Parsed::Statement(sql) if matches!(**sql, Sql::Query(_))) {
-            return Err(Error::invalid("a view is defined by a query, such as SELECT"));
+            return Err(Error::invalid("a view is defined by a query, such as SELECT").into());
         }
         let mut state = self.names.state(Spilling::AsEstimated, Utc::now(), 1)?;
         if grammar == Grammar::Postgres {
@@ -215,7 +213,7 @@ impl NameResolver {
         let plan = logical_plan(&state, parsed, &definition.query).await?;
         let depth = self.resolved.depth() + 1;
         if depth > MAX_DEPTH {
-            return Err(too_deep());
+            return Err(too_deep().into());
         }
         let names = column_names(&answer_schema(&plan), &definition.columns, is_new)?;
         let plan = with_names(plan, &names).map_err(failed)?;
@@ -228,7 +226,7 @@ impl NameResolver {
 }
 
 /// The given names, and then those of the query's other columns.
-pub(super) fn column_names(query: &Schema, given: &[String], is_new: bool) -> Result<Vec<String>> {
+pub(super) fn column_names(query: &Schema, given: &[String], is_new: bool) -> Result<Vec<String>, Error> {
     let count = query.fields().len();
     // If `*` stands for other columns by now, the names might land on the wrong ones.
     if given.len() > count || (!is_new && !given.is_empty() && given.len() < count) {
@@ -270,7 +268,7 @@ struct View {
     depth: usize,
 }
 
-#[async_trait]
+#[async_impl]
 impl TableProvider for View {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)

@@ -1,4 +1,4 @@
-//! Names for tables and views: configured in the settings, or created at run time. Each stands for a [`TableDefinition`] or a
+//! Names for tables and views: configured in the settings, or created at run time. Each stands for a `TableDefinition` or a
 //! [`ViewDefinition`], as text.
 //!
 //! Created names are a last-writer-wins map (`records.rs`), which replicates to all nodes of a cluster and is stored in the data directory

@@ -4,11 +4,14 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::RecordBatch;
+use datafusion::common::DataFusionError;
 use flightcache_proto::action::{Bounds, SourcesInfo, TableInfo, TablePart};
 use flightcache_proto::{Error, ErrorKind, Result, ScanStats, Share};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
 
+use crate::error::to_datafusion;
 use crate::snapshot::TableSnapshot;
 
 /// A cache, wherever it is.
@@ -50,6 +53,12 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
 
     /// The rows of a share, in order. Its row groups are of one object, unless its plan has `object_runs`. Dropping the stream stops the work.
     fn read(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch>>;
+
+    /// [`Cache::read`] as plans call it. The server's own cache labels its errors, which may have to reach another node.
+    #[doc(hidden)]
+    fn read_in_plan(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch, DataFusionError>> {
+        self.read(share, figures).map_err(to_datafusion).boxed()
+    }
 }
 
 /// What serving a share took so far.

@@ -17,6 +17,8 @@ use datafusion::logical_expr::{
 
 use crate::literals::{is_utc, nanos_of_unit};
 
+use crate::error::{Because as _, Cause};
+
 const DAY_NS: i128 = 86_400_000_000_000;
 /// After 400 years, dates and their days of the week repeat.
 const CYCLE_NS: i128 = 146_097 * DAY_NS;
@@ -84,14 +86,16 @@ impl ScalarUDFImpl for AllYears {
         }
         match period_ns(&call.args[0], &times.data_type()) {
             Some(period_ns) => self.by_periods(call, period_ns),
-            None => direct.and_then(|_| exec_err!("{} of this interval takes only the years 1678 to 2261", self.name())),
+            None => direct.and_then(|_| {
+                exec_err!("{} of this interval takes only the years 1678 to 2261", self.name()).because(Cause::OutOfRange)
+            }),
         }
     }
 }
 
 impl AllYears {
     fn by_periods(&self, mut call: ScalarFunctionArgs, period_ns: i128) -> Result<ColumnarValue> {
-        let out_of_range = || exec_datafusion_err!("a time is out of range for {}", self.name());
+        let out_of_range = || exec_datafusion_err!("a time is out of range for {}", self.name()).because(Cause::OutOfRange);
         let data_type = call.args[TIME].data_type();
         let is_constant = matches!(call.args[TIME], ColumnarValue::Scalar(_));
         let ticks = |times: &ColumnarValue| -> Result<Int64Array> {

@@ -23,7 +23,8 @@ pub mod checked;
 #[cfg(feature = "codec")]
 pub mod codec;
 mod conflicts;
-mod error;
+#[doc(hidden)]
+pub mod error;
 pub mod identifiers;
 pub mod join_filters;
 mod join_keys;

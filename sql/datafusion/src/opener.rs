@@ -162,7 +162,7 @@ impl Opener {
         let mut metrics = RequestMetrics { scan: metrics.clone(), stats: stats.clone(), counted: ScanStats::default() };
         let (schema, url) = (Arc::clone(schema), url.to_owned());
         let mut rows_left_out = Some(rows).filter(|_| limit.is_none() && aggregation.is_none());
-        let batches = cache.read(share, stats).map(Some).chain(futures::stream::once(async { None }));
+        let batches = cache.read_in_plan(share, stats).map(Some).chain(futures::stream::once(async { None }));
         let batches = batches.filter_map(move |batch| {
             metrics.update();
             let Some(batch) = batch else {
@@ -170,7 +170,7 @@ impl Opener {
                 metrics.scan.rows_pruned.add(rows_left_out.take().unwrap_or_default() as usize);
                 return std::future::ready(None);
             };
-            let batch = batch.map_err(to_datafusion).and_then(|batch| shaped(&batch, &schema, &url));
+            let batch = batch.and_then(|batch| shaped(&batch, &schema, &url));
             rows_left_out = match &batch {
                 Ok(batch) => rows_left_out.map(|left| left.saturating_sub(batch.num_rows() as u64)),
                 Err(_) => None,

@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::compute::SortOptions;
 use arrow::datatypes::{Schema, SchemaRef};
-use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::stats::Precision;
 use datafusion::common::{DFSchema, Result, Statistics};
@@ -21,6 +20,7 @@ use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{LexOrdering, PhysicalExpr, PhysicalSortExpr, create_lex_ordering};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
+use flightcache_macros::async_impl;
 use flightcache_proto::action::{SortedBy, TableObject};
 use flightcache_proto::{Error, ErrorKind};
 
@@ -196,7 +196,7 @@ impl fmt::Debug for CachedTable {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl TableProvider for CachedTable {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)

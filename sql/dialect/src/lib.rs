@@ -23,7 +23,7 @@ pub mod walk;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use datafusion::common::{DataFusionError, Result, SchemaError, not_impl_err};
+use datafusion::common::{Result, not_impl_err};
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
 
@@ -35,10 +35,13 @@ use self::syntax::Rewritten;
 pub use self::syntax::{ROW_COLUMN, is_own_table_function};
 pub use self::tokens::{MATERIALIZED_ALIAS, standard_tokens};
 
+/// Begins the context that labels an error with its cause. `flightcache_datafusion::error` reads it.
+pub const CAUSE_LABEL: &str = "cause: ";
+
 /// How the columns of a `SELECT` are named in its plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ColumnNames {
-    /// As `DataFusion` names them. Planning may fail [with a repeated name](is_about_repeated_name).
+    /// As `DataFusion` names them. Planning may fail because of a repeated name.
     AsWritten,
     /// A column that repeats a name gets a suffix, which [`repeated_name`] removes. This takes longer, so use it after that failure.
     Unique,
@@ -62,20 +65,6 @@ pub fn rewrite(
     state.config_mut().options_mut().sql_parser.enable_subquery_sort_elimination = false;
     state.register_relation_planner(Arc::new(DeferredPlanner::new(operations, with_file_names)))?;
     Ok(Some(state))
-}
-
-/// Whether planning may have failed because two columns have one name, or because `ORDER BY` did not find one by its name.
-pub fn is_about_repeated_name(error: &DataFusionError) -> bool {
-    error.iter().any(|error| match error.find_root() {
-        // The planner has no other way to say so.
-        DataFusionError::Plan(message) => {
-            ["require unique expression names", "duplicate column name", "Column in ORDER BY must be"]
-                .iter()
-                .any(|words| message.contains(words))
-        }
-        DataFusionError::SchemaError(error, _) => !matches!(**error, SchemaError::FieldNotFound { .. }),
-        _ => false,
-    })
 }
 
 fn refuse<T>(clause: impl Display) -> Result<T> {

@@ -39,7 +39,7 @@ async fn plan(session: &SessionContext, sql: &str) -> Result<LogicalPlan> {
         keep_inner_order(own.as_deref().unwrap_or(&state).statement_to_plan(statement).await?)
     };
     match attempt(ColumnNames::AsWritten).await {
-        Err(error) if is_about_repeated_name(&error) => attempt(ColumnNames::Unique).await,
+        Err(_) => attempt(ColumnNames::Unique).await,
         planned => planned,
     }
 }

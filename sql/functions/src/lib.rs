@@ -15,9 +15,7 @@ mod corrections;
 mod format;
 mod forms;
 mod function;
-mod hint;
 mod json;
-mod messages;
 mod printf;
 mod regexp;
 #[cfg(test)]
@@ -38,7 +36,6 @@ use datafusion::logical_expr::scalar_doc_sections::{
 };
 use datafusion::logical_expr::{DocSection, ScalarUDF};
 use flightcache_datafusion::calendar;
-pub use messages::plain_message;
 pub use time::zone::{DECLARED_INSTANTS, cast_in_zone, set_time_zone, with_time_zones, zone_name};
 pub use type_names::type_name;
 

@@ -5,6 +5,7 @@ use datafusion::common::{Result, exec_datafusion_err, exec_err};
 use datafusion::functions::expr_fn::regexp_like;
 use datafusion::logical_expr::lit;
 use datafusion::logical_expr::simplify::ExprSimplifyResult;
+use flightcache_datafusion::error::{Because as _, Cause};
 use regex::Regex;
 
 use crate::arguments::{Arguments, Integers, LastCompiled, Texts};
@@ -143,7 +144,7 @@ impl Search {
         };
         let regex = compiled.get(source, |(pattern, options)| {
             Regex::new(&translated(self.name, pattern, options)?)
-                .map_err(|e| exec_datafusion_err!("{}: {:.500}", self.name, e.to_string()))
+                .map_err(|e| exec_datafusion_err!("{}: {:.500}", self.name, e.to_string()).because(Cause::InvalidRegex))
         })?;
         let group = usize::try_from(group).map_err(|_| exec_datafusion_err!("{} has no group {group}", self.name))?;
         Ok(Some((text, regex, group)))

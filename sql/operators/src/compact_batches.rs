@@ -25,7 +25,7 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::windows::WindowAggExec;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
-use flightcache_piece::{compact, held_bytes};
+use flightcache_size::{compact, held_bytes};
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::Batches;

@@ -1,6 +1,6 @@
 //! Sorts, windows, aggregates and joins for rows that fit memory ([why](../../../docs/decisions/0041-operators.md)).
 //!
-//! `DataFusion` plans a statement, and cuts it into stages. Just before a plan runs, [`substitute`] gives some of its operators another
+//! `DataFusion` plans a statement, and cuts it into stages. Just before a plan runs, [`substitute()`] gives some of its operators another
 //! algorithm. Each keeps its place, its schema and its properties. If memory runs out, it hands its rows over to `DataFusion`'s, which spills.
 //!
 //! | operator | algorithm | hands over |

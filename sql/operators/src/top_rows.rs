@@ -38,7 +38,7 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
-use flightcache_piece::copied_bytes;
+use flightcache_size::copied_bytes;
 use futures::{Stream, TryStreamExt as _};
 
 use crate::compact_batches::own;

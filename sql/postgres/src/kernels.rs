@@ -12,6 +12,7 @@ use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::{
     ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
+use flightcache_datafusion::error::{Because as _, Cause};
 
 use crate::names::{quote_literal, quote_name, split_names};
 use crate::patterns;
@@ -52,7 +53,10 @@ const TEXT_FUNCTIONS: [(&str, OfTexts); 12] = [
     ("_pg_to_regtype", |arguments| Ok(arguments[0].and_then(type_oid))),
     ("_pg_regtype", |arguments| {
         arguments[0]
-            .map(|name| type_oid(name).ok_or_else(|| exec_datafusion_err!("type \"{name:.100}\" does not exist")))
+            .map(|name| {
+                type_oid(name)
+                    .ok_or_else(|| exec_datafusion_err!("type \"{name:.100}\" does not exist").because(Cause::UnknownObject))
+            })
             .transpose()
     }),
 ];
@@ -225,10 +229,10 @@ fn scale(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<ArrayRef> {
     let divisors = cast(&arguments[2], &DataType::Float64)?;
     let numbers = factors.as_primitive::<Float64Type>().iter().zip(divisors.as_primitive::<Float64Type>());
     let scaled = numbers.enumerate().map(|(row, numbers)| match (intervals.value(row), numbers) {
-        (Value::Interval(_), (_, Some(0.0))) => exec_err!("division by zero"),
+        (Value::Interval(_), (_, Some(0.0))) => exec_err!("division by zero").because(Cause::DivisionByZero),
         (Value::Interval(interval), (Some(factor), Some(divisor))) => {
             let scaled = interval.map(|count| count * factor / divisor).and_then(values::Interval::to_arrow);
-            scaled.map(Some).ok_or_else(|| exec_datafusion_err!("interval out of range"))
+            scaled.map(Some).ok_or_else(|| exec_datafusion_err!("interval out of range").because(Cause::OutOfRange))
         }
         _ => Ok(None),
     });

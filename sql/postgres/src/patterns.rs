@@ -1,6 +1,7 @@
 //! `PostgreSQL`'s patterns, in the syntax of the engine's (`PostgreSQL`'s manual, section 9.7).
 
 use datafusion::common::{Result, exec_datafusion_err};
+use flightcache_datafusion::error::{Because as _, Cause};
 use regex::{Regex, RegexBuilder};
 
 /// A pattern of `LIKE`, with a backslash in place of another escape character.
@@ -96,7 +97,9 @@ pub(crate) fn groups(arguments: &[Option<&str>], last: &mut Option<(Regex, bool)
     let compile = || RegexBuilder::new(pattern).case_insensitive(ignores_case).build();
     let regex = match last.take().filter(|(regex, flag)| regex.as_str() == pattern && *flag == ignores_case) {
         Some((regex, _)) => regex,
-        None => compile().map_err(|error| exec_datafusion_err!("invalid regular expression: {error}"))?,
+        None => {
+            compile().map_err(|error| exec_datafusion_err!("invalid regular expression: {error}").because(Cause::InvalidRegex))?
+        }
     };
     let groups = regex
         .captures(text)

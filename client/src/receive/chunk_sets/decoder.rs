@@ -9,12 +9,13 @@ use flightcache_piece::{Chunk, ColumnReader, PieceList, Selection, read_chunks};
 use flightcache_proto::chunks::{ChunkSetPart, MAX_MEAN_ROW_BYTES};
 use flightcache_proto::scan::MAX_ROW_BYTES;
 use flightcache_proto::{Error, ErrorKind, Result};
-use flightcache_size::{check_row_limit, held_bytes};
+use flightcache_size::held_bytes;
 use futures::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
 
 use super::{BATCHES_AHEAD, HeldBatch, SetAccount, malformed, what};
+use crate::row_limit::check_row_limit;
 
 /// Batches aim at this many bytes.
 const TARGET_BATCH_BYTES: u64 = 1 << 20;

@@ -31,7 +31,7 @@ impl Engine {
         Ok(Evicted { chunks, bytes, footers })
     }
 
-    /// As [`Store::invalidate_if`], and removes the results that were computed from those objects. Whole answers know their objects by URL only.
+    /// As `Store::invalidate_if`, and removes the results that were computed from those objects. Whole answers know their objects by URL only.
     pub(super) async fn invalidate_if(
         &self,
         urls: Option<&[&str]>,

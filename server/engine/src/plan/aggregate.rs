@@ -11,9 +11,9 @@ use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite as _;
 use datafusion::physical_plan::empty::EmptyExec;
 use flightcache_aggregate::Plan;
+use flightcache_proto::Result;
 use flightcache_proto::aggregation::Aggregation;
 use flightcache_proto::predicate::{Expression, Kind};
-use flightcache_proto::{Error, Result};
 
 use super::open_ended::is_open_ended;
 use super::{StepBound, on_deep_stack};
@@ -48,7 +48,7 @@ impl Aggregate {
         let plan = || {
             let exec =
                 flightcache_datafusion::aggregate::read(&aggregation, Arc::new(EmptyExec::new(Arc::clone(columns))), &bound)?;
-            Plan::new(&exec).map_err(|error| Error::invalid(format!("aggregation: {}", error.strip_backtrace())))
+            Plan::new(&exec).map_err(|error| super::of_expression(&error).about("aggregation").error)
         };
         let plan = guard::confine("the aggregation", bytes.len(), || on_deep_stack(plan))?;
         Ok(Self {

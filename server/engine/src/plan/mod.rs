@@ -54,7 +54,7 @@ pub use self::footers::{FooterCache, PeerFooter, PeerFooterFuture, PeerFooterQue
 pub use self::packed::{FooterSummary, PackedFooter};
 use self::plan_cache::PlanCache;
 use self::predicate::Planner;
-pub(crate) use self::predicate::{Conjunct, Shape, on_deep_stack};
+pub(crate) use self::predicate::{Conjunct, Shape, of_expression, on_deep_stack};
 use self::scan_plan::DescriptionCache;
 pub use self::scan_plan::ScanPlan;
 pub(crate) use self::scan_plan::{ColumnDecoder, MAX_SHARE_OBJECTS, ObjectPlan, RowGroupPlan, Unit, schema_hash, versions};

@@ -18,9 +18,11 @@ use arrow::array::RecordBatch;
 use datafusion::common::DataFusionError;
 use flightcache_aggregate::{Aggregator, Merger};
 use flightcache_base::telemetry::meter::{ScanMeter, add_time};
+use flightcache_datafusion::error::sources;
 use flightcache_guard::scheduled;
 use flightcache_piece::held_bytes;
-use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_proto::Error;
+use flightcache_proto::cause::{CausedError, Result};
 use futures::stream::SelectAll;
 use futures::{Stream, StreamExt as _};
 use tokio_util::task::AbortOnDropHandle;
@@ -30,7 +32,7 @@ use self::unit::{Progress, Run};
 use super::owners::{OwnerRead, by_owner};
 use super::unit_reader::UnitReader;
 use super::{Batch, ReadAt, Scanner};
-use crate::plan::{Aggregate, MAX_SHARE_OBJECTS, ScanPlan, Unit, task_panicked};
+use crate::plan::{Aggregate, MAX_SHARE_OBJECTS, ScanPlan, Unit, of_expression, task_panicked};
 
 /// Rows of a batch of the response.
 const BATCH_ROWS: usize = 8 << 10;
@@ -129,7 +131,7 @@ impl Driver {
             } else if let Some(batch) = self.ready.pop_front() {
                 return Ok(Some(batch));
             } else if let Some((unit, task)) = self.running.pop_front() {
-                let progress = task.await.unwrap_or_else(|panic| Err(task_panicked(self.run.url(), "aggregating", panic)));
+                let progress = task.await.unwrap_or_else(|panic| Err(task_panicked(self.run.url(), "aggregating", panic).into()));
                 self.take(unit, progress.map_err(|error| self.run.reader.failed(unit, error))?)?;
             } else if let Some(mut idle) = self.run.take_idle() {
                 if idle.has_rows {
@@ -211,17 +213,7 @@ impl Driver {
 }
 
 /// The error of the rows, or of the aggregation over them.
-fn failed(url: &str, error: &DataFusionError) -> Error {
-    match error.find_root() {
-        DataFusionError::External(source) if source.is::<Error>() => {
-            source.downcast_ref::<Error>().cloned().unwrap_or_else(|| Error::internal(error.strip_backtrace()))
-        }
-        DataFusionError::ResourcesExhausted(message) => {
-            Error::new(ErrorKind::ResourceExhausted, format!("{url}: aggregating: {message}"))
-        }
-        root if crate::guard::is_too_large(&root.to_string()) => {
-            Error::new(ErrorKind::ResourceExhausted, format!("{url}: aggregating: {}", error.strip_backtrace()))
-        }
-        _ => Error::invalid(format!("{url}: aggregating: {}", error.strip_backtrace())),
-    }
+fn failed(url: &str, error: &DataFusionError) -> CausedError {
+    let of_rows = sources(error).find_map(|source| source.downcast_ref::<Error>());
+    of_rows.map_or_else(|| of_expression(error).about(&format!("{url}: aggregating")), |error| error.clone().into())
 }

@@ -8,12 +8,13 @@ use std::sync::atomic::Ordering;
 
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_guard::scheduled;
-use flightcache_proto::Result;
+use flightcache_proto::cause::Result;
 use futures::stream::BoxStream;
-use futures::{FutureExt as _, Stream, StreamExt as _};
+use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 
 use super::{AnswerPart, Delivery, ReadAt, Scanner};
-use crate::plan::{ObjectPlan, ScanPlan, restart_on_change, versions};
+use crate::plan::{ObjectPlan, ScanPlan, versions};
+use crate::restart;
 
 /// The parts of an answer, each with the index of its object. That is 0 where rows do not come object by object.
 pub(super) type Parts = BoxStream<'static, (usize, Result<AnswerPart>)>;
@@ -38,6 +39,18 @@ impl Scanner {
     /// As [`Scanner::execute`], for a client that may take column chunks as well, in sets of up to so many bytes.
     /// Its batches may be slices of cached arrays.
     pub fn answer(
+        self: &Arc<Self>,
+        plan: Arc<ScanPlan>,
+        meter: Arc<ScanMeter>,
+        max_set_bytes: u64,
+        read_at: ReadAt,
+    ) -> impl Stream<Item = flightcache_proto::Result<AnswerPart>> + Send + use<> {
+        self.answer_caused(plan, meter, max_set_bytes, read_at).err_into()
+    }
+
+    /// Like [`Scanner::answer`], with the cause of an error.
+    #[doc(hidden)]
+    pub fn answer_caused(
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,
         meter: Arc<ScanMeter>,
@@ -69,7 +82,7 @@ impl Scanner {
             left,
         };
         async_stream::try_stream! {
-            while let Some(part) = restart_on_change(&mut run, |run| scheduled(run.meter.payer(), run.next()).boxed(), Execution::may_restart).await? {
+            while let Some(part) = restart::on_change(&mut run, |run| scheduled(run.meter.payer(), run.next()).boxed(), Execution::may_restart).await? {
                 let (rows, is_abandoned) = match &part {
                     AnswerPart::Batch(batch) => (batch.rows.num_rows() as u64, None),
                     AnswerPart::Chunks(set) => (set.rows as u64, Some(Arc::clone(&set.is_abandoned))),
@@ -98,7 +111,7 @@ impl Scanner {
         let unordered = |batch: Result<_>| (0, batch.map(AnswerPart::Batch));
         match plan.aggregate.clone() {
             Some(aggregate) => self.states(&plan, &aggregate, &meter, read_at).map(unordered).boxed(),
-            None if plan.request.rows.is_some() => self.rows(plan, meter, read_at).map(unordered).boxed(),
+            None if plan.request.rows.is_some() => self.rows(plan, meter, read_at).err_into().map(unordered).boxed(),
             None => self.units(plan, meter, delivery, read_at).boxed(),
         }
     }

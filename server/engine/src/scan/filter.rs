@@ -21,7 +21,7 @@ use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::DataType;
 use flightcache_base::telemetry::meter::add_time;
 use flightcache_piece::{Chunk, Selection};
-use flightcache_proto::Result;
+use flightcache_proto::cause::Result;
 use flightcache_table::ColumnSource;
 
 use super::Scanner;
@@ -93,7 +93,7 @@ impl Scanner {
             self.store
                 .compute(group.meter.payer(), evaluate)
                 .await
-                .unwrap_or_else(|panic| Err(panicked(group.footer.object.url(), &what, panic)))
+                .unwrap_or_else(|panic| Err(panicked(group.footer.object.url(), &what, panic).into()))
         }
     }
 }

@@ -32,8 +32,9 @@ use arrow::datatypes::SchemaRef;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_base::telemetry::record::{Recorder, RequestRecord};
+use flightcache_proto::cause::CausedError;
 use flightcache_proto::{Error, Result};
-use futures::{Stream, StreamExt as _};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
 pub(crate) use self::reuse_keys::PlannedUnit;
 pub use self::rows::{PickedRows, RowReader};
@@ -128,15 +129,26 @@ impl Scanner {
         meter: Arc<ScanMeter>,
         read_at: ReadAt,
     ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
+        self.execute_caused(plan, meter, read_at).err_into()
+    }
+
+    /// Like [`Scanner::execute`], with the cause of an error.
+    #[doc(hidden)]
+    pub fn execute_caused(
+        self: &Arc<Self>,
+        plan: Arc<ScanPlan>,
+        meter: Arc<ScanMeter>,
+        read_at: ReadAt,
+    ) -> impl Stream<Item = Result<Batch, CausedError>> + Send + use<> {
         self.deliver(plan, meter, Delivery::default(), read_at).map(|part| part?.into_batch())
     }
 }
 
 impl AnswerPart {
-    fn into_batch(self) -> Result<Batch> {
+    fn into_batch(self) -> Result<Batch, CausedError> {
         match self {
             Self::Batch(batch) => Ok(batch),
-            Self::Chunks(_) => Err(Error::internal("chunks were not asked for")),
+            Self::Chunks(_) => Err(Error::internal("chunks were not asked for").into()),
         }
     }
 }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_piece::held_bytes;
-use flightcache_proto::{Error, ErrorKind, Part, Result, Slot};
+use flightcache_proto::cause::{CausedError, Result};
+use flightcache_proto::{ErrorKind, Part, Slot};
 use flightcache_tiers::memory::Lease;
 use futures::StreamExt as _;
 use tokio::sync::OwnedSemaphorePermit;
@@ -96,7 +97,7 @@ impl OwnerRead {
     }
 
     /// Goes on here if no owner answered, or none knows the source.
-    fn fall_back(&mut self, error: Error) -> Result<Source> {
+    fn fall_back(&mut self, error: CausedError) -> Result<Source> {
         let may_resume = self.delivered_rows == 0 || self.part.aggregate.is_none();
         if !may_resume || !matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Denied) {
             if error.kind == ErrorKind::Changed {

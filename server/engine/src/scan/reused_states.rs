@@ -15,7 +15,8 @@ use std::sync::atomic::Ordering;
 use arrow::array::RecordBatch;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_piece::{Selection, copied_bytes};
-use flightcache_proto::{Populate, Result};
+use flightcache_proto::Populate;
+use flightcache_proto::cause::Result;
 
 use super::reuse_keys::PlannedUnit;
 use super::{Scanner, record_batch};

@@ -14,6 +14,7 @@ use std::time::Instant;
 use arrow::array::ArrayRef;
 use flightcache_base::telemetry::meter::add_time;
 use flightcache_piece::{Chunk, ColumnReader, PIECE_ROWS, Selection, held_bytes};
+use flightcache_proto::cause::CausedError;
 use flightcache_proto::chunks::MAX_MEAN_ROW_BYTES;
 use flightcache_proto::{Error, Result};
 use flightcache_table::{ColumnSource, MappingRules};
@@ -135,7 +136,7 @@ impl Scanner {
         object: usize,
         group: RowGroupRef,
         delivery: Delivery,
-    ) -> Result<OpenRowGroup> {
+    ) -> Result<OpenRowGroup, CausedError> {
         let Delivery { max_set_bytes, takes_slices } = delivery;
         let rows = group.rows();
         let sources = &plan.objects[object].columns;

@@ -14,7 +14,8 @@ use std::sync::atomic::Ordering;
 use arrow::buffer::BooleanBuffer;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_piece::Selection;
-use flightcache_proto::{Error, ErrorKind, Populate, Result};
+use flightcache_proto::cause::Result;
+use flightcache_proto::{Error, ErrorKind, Populate};
 
 use super::Scanner;
 use super::reuse_keys::PlannedUnit;

@@ -11,7 +11,7 @@ use flightcache_base::eager_task::{self, EagerTask};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::record::RowGroupRecord;
 use flightcache_guard::scheduled;
-use flightcache_proto::Result;
+use flightcache_proto::cause::Result;
 use futures::{FutureExt as _, Stream, TryFutureExt as _};
 
 use super::owners::OwnerRead;
@@ -102,7 +102,7 @@ impl Scanner {
                 driver.fill();
                 let Some(UnitTask { unit, opening, record }) = driver.running.pop_front() else { break };
                 let object = &plan.objects[unit.object];
-                let mut opened = opening.await.unwrap_or_else(|panic| Err(task_panicked(&plan.request.url, "reading a row group", panic)));
+                let mut opened = opening.await.unwrap_or_else(|panic| Err(task_panicked(&plan.request.url, "reading a row group", panic).into()));
                 driver.ahead = (driver.ahead * 2).min(driver.max_ahead);
                 let count = |rows: usize| record.iter().for_each(|record| record.rows(rows as u64));
                 while left > 0 {
@@ -120,8 +120,8 @@ impl Scanner {
                         continue;
                     }
                     let batch = match &mut opened {
-                        Ok(OpenRowGroup::Chunks(sets)) => sets.rest.next_batch().await,
-                        Ok(OpenRowGroup::Rows(rows)) => rows.next_batch().await,
+                        Ok(OpenRowGroup::Chunks(sets)) => sets.rest.next_batch().await.map_err(Into::into),
+                        Ok(OpenRowGroup::Rows(rows)) => rows.next_batch().await.map_err(Into::into),
                         Ok(OpenRowGroup::Elsewhere(read)) => read.next().await,
                         Ok(OpenRowGroup::NoMatch) => Ok(None),
                         Err(error) => Err(error.clone()),

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::record::{RequestRecord, RowGroupRecord};
-use flightcache_proto::{Error, Result};
+use flightcache_proto::Result;
+use flightcache_proto::cause::CausedError;
 
 use super::Scanner;
 use super::reuse_keys::PlannedUnit;
@@ -60,7 +61,7 @@ impl UnitReader {
     }
 
     /// Invalidates what a unit's error shows to be outdated, and returns the error.
-    pub(super) fn failed(&self, unit: Unit, error: Error) -> Error {
+    pub(super) fn failed(&self, unit: Unit, error: CausedError) -> CausedError {
         self.scanner.catalog.invalidate_after(error, &self.plan.objects[unit.object].footer)
     }
 

@@ -86,13 +86,14 @@ impl Warmer {
         meter: &Arc<ScanMeter>,
     ) -> Result<(OpenTable, Arc<ScanPlan>, String)> {
         let named = self.names().find(TableDefinition::parse(&rule.table)?.url(), caller)?;
+        let is_unknown_name =
+            named.is_none() && !rule.table.contains("://") && self.catalog.tables().catalogs().parse(&rule.table).is_none();
         if let Some(view) = named.filter(|named| NameKind::of(&named.text) == NameKind::View) {
             return Err(Error::invalid(format!("{:?} is a view: write a warm rule for each table that it reads", view.name)));
         }
         let since = Instant::now();
         let location = self.catalog.tables().expire(&rule.table, caller).await.map_err(|error| {
-            let is_name = !rule.table.contains("://") && error.message.contains("is not a URL");
-            if is_name {
+            if is_unknown_name && error.kind == ErrorKind::InvalidRequest {
                 Error { message: format!("no table {:?}: write its bare name or its URL", rule.table), ..error }
             } else {
                 error

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, SchemaRef};
 use flightcache_base::caller::Caller;
 use flightcache_datafusion::schema::conflict;
 use flightcache_piece::{children, leaf_types};
@@ -14,9 +14,9 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{column_position, places_by_name};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Writer;
 use super::exact::may_fit;
 use super::layout::{Column, Layout, representative, with_children};
+use super::{Destination, Writer, as_directory};
 
 /// Times that a table's schema is read again because its files changed meanwhile.
 const MAX_RESTARTS: usize = 3;
@@ -28,6 +28,23 @@ pub(super) struct ExistingTable {
 }
 
 impl Writer {
+    /// Returns the columns that an append to a URL has to fit, without those that directories state.
+    pub async fn columns_to_append_to(&self, url: &str, caller: &Caller) -> Result<Fields> {
+        let table = match self.destination(url, caller)? {
+            Destination::Scratch(_) => self.existing_table(&as_directory(url), &as_directory(url)).await?,
+            Destination::Store(url) => {
+                let directory = as_directory(&url);
+                let root = self.catalog.sources().source_of_directory(&directory)?.root().to_owned();
+                match self.current_table(&directory).await? {
+                    None => self.other_partitions(&directory, &root, caller).await?,
+                    table => table,
+                }
+            }
+        };
+        let Some(ExistingTable { schema, partitions }) = table else { return Ok(Fields::empty()) };
+        Ok(schema.fields().iter().filter(|field| !partitions.contains(field.name())).cloned().collect())
+    }
+
     /// The table at a URL within `directory`; `None` if it has no files. The writer needs no right to read it.
     pub(super) async fn existing_table(&self, url: &str, directory: &str) -> Result<Option<ExistingTable>> {
         let reader = Caller::within(directory);

@@ -10,7 +10,7 @@ use arrow::error::ArrowError;
 use arrow::util::display::array_value_to_string;
 
 /// Whether [`cast_exactly`] takes these types.
-pub(super) fn may_fit(from: &DataType, to: &DataType) -> bool {
+pub fn may_fit(from: &DataType, to: &DataType) -> bool {
     use DataType::{Duration, Time32, Time64, Timestamp};
     match (from, to) {
         (Timestamp(_, from), Timestamp(_, to)) => from.is_some() == to.is_some(),
@@ -22,7 +22,7 @@ pub(super) fn may_fit(from: &DataType, to: &DataType) -> bool {
 }
 
 /// Fails unless each value comes back from the other type.
-pub(super) fn cast_exactly(array: &dyn Array, to: &DataType) -> Result<ArrayRef, ArrowError> {
+pub fn cast_exactly(array: &dyn Array, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let from = array.data_type();
     let converted = or_null(array, to)?;
     let back = or_null(&converted, from)?;

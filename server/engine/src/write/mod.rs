@@ -47,6 +47,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::budget::Budget;
+pub use self::exact::{cast_exactly, may_fit};
 use self::fill::Offers;
 pub(crate) use self::fill::{Change, Notice};
 use self::layout::Layout;
@@ -146,6 +147,20 @@ impl Writer {
         match self.destination(url, caller)? {
             Destination::Scratch(_) => DatasetName::from_url(url).map(drop),
             Destination::Store(_) => Ok(()),
+        }
+    }
+
+    /// Whether a put with the mode `create` would find a URL taken.
+    pub async fn is_taken(&self, url: &str, caller: &Caller) -> Result<bool> {
+        match self.destination(url, caller)? {
+            Destination::Scratch(scratch) => {
+                let name = DatasetName::from_url(url)?;
+                scratch.catch_up().await;
+                Ok(scratch.schema_tag(&name).is_some() || to_scratch::check_spelling(scratch, &name).is_err())
+            }
+            Destination::Store(url) => {
+                Ok(self.has_data(&as_directory(&url)).await? || !url.ends_with('/') && self.object(&url)?.head().await?.is_some())
+            }
         }
     }
 

@@ -18,7 +18,7 @@ impl Sink for Put {
 }
 
 /// SQL finds a table in any letter case, so a second spelling would change what existing queries read.
-fn check_spelling(scratch: &Scratch, name: &DatasetName) -> Result<()> {
+pub(super) fn check_spelling(scratch: &Scratch, name: &DatasetName) -> Result<()> {
     let own = name.as_str();
     if own.contains('/') || scratch.schema_tag(name).is_some() {
         return Ok(());

@@ -137,7 +137,7 @@ impl Client {
             let refused = keys_before.or_else(|| self.keys.latest()).filter(|_| may_renew && failure.has_expired_credentials);
             match refused {
                 Some(refused) if self.replace_refused(&refused).await => may_renew = false,
-                _ if self.bucket.is_express && failure.message.contains("AccessDenied") => {
+                _ if self.bucket.is_express && failure.code == "AccessDenied" => {
                     let message = format!("{}; a directory bucket needs s3express:CreateSession", failure.message);
                     return Err(Failure::new(failure.kind, message).into());
                 }

@@ -36,6 +36,10 @@ pub struct Failure {
     pub(crate) region: Option<String>,
     /// Renewed credentials may succeed.
     pub(crate) has_expired_credentials: bool,
+    /// The response's error code, such as `AccessDenied`.
+    pub(crate) code: String,
+    /// What the store said, if the message takes that for a missing object.
+    pub(crate) of_missing_object: Option<String>,
 }
 
 impl From<Error> for Failure {
@@ -73,6 +77,8 @@ impl Failure {
             status: None,
             region: None,
             has_expired_credentials: false,
+            code: String::new(),
+            of_missing_object: None,
         }
     }
 
@@ -147,6 +153,7 @@ impl Failure {
         let refusal = Refusal::read(&head, &error_body(body).await, secrets);
         let (kind, advice) = classify(cloud, &refusal);
         let says = refusal.sentence(&cloud.to_string());
+        let of_missing_object = (kind == ErrorKind::NotFound && advice.is_empty()).then(|| says.clone());
         let message = match (kind, advice) {
             (ErrorKind::Changed, "") => "the object was overwritten while it was read".to_owned(),
             (ErrorKind::NotFound, "") => format!("no such object; {says}"),
@@ -158,6 +165,8 @@ impl Failure {
             status: Some(head.status),
             has_expired_credentials: matches!(refusal.code.as_str(), "ExpiredToken" | "TokenRefreshRequired" | "InvalidToken"),
             region: refusal.region.filter(|_| matches!(head.status.as_u16(), 300..=403)),
+            code: refusal.code,
+            of_missing_object,
             ..Self::new(kind, message)
         }
     }

@@ -15,6 +15,7 @@ use axum::response::{IntoResponse as _, Response as HttpResponse};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::binary::type_union_resolution;
 use flightcache_base::caller::{Session, SessionState};
+use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::{Error, ErrorKind, Result};
 use serde::Deserialize;
 use serde_json::Value as Json;
@@ -106,7 +107,7 @@ pub(super) async fn respond(
     deadline.reset();
     let mut encoder = match started {
         Ok(running) => Encoder::new(format, running),
-        Err(error) if error.kind == ErrorKind::ResourceExhausted && error.message.contains("took longer than") => {
+        Err(error) if error.cause == Some(Cause::Timeout) => {
             return (StatusCode::GATEWAY_TIMEOUT, refusal(&error)).into_response();
         }
         Err(error) => return refusal(&error),
@@ -135,7 +136,7 @@ pub(super) async fn respond(
 }
 
 /// Runs a request's statement up to its first batch.
-async fn start(sql: &Arc<Sql>, mut caller: Caller, headers: &HeaderMap, body: &[u8]) -> Result<Running> {
+async fn start(sql: &Arc<Sql>, mut caller: Caller, headers: &HeaderMap, body: &[u8]) -> Result<Running, CausedError> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let request = if content_type(headers) == JSON_TYPE || body.trim_ascii_start().starts_with(b"{") {
         check_digits(body)?;
@@ -224,9 +225,11 @@ struct TimeLimit {
 }
 
 impl TimeLimit {
-    async fn of<T>(self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    async fn of<T>(self, work: impl Future<Output = Result<T, CausedError>>) -> Result<T, CausedError> {
         let message = || format!("the statement took longer than {:?}, which is its timeout", self.timeout);
-        tokio::time::timeout_at(self.ends_at, work).await.map_err(|_| Error::new(ErrorKind::ResourceExhausted, message()))?
+        tokio::time::timeout_at(self.ends_at, work)
+            .await
+            .map_err(|_| Error::new(ErrorKind::ResourceExhausted, message()).because(Cause::Timeout))?
     }
 }
 

@@ -123,7 +123,8 @@ pub(super) fn respond(
         polled.unwrap_or_else(|_| Poll::Ready(Some(Err(Error::internal("the exchange panicked; the server's log says why")))))
     });
     let metrics = Arc::clone(engine.metrics());
-    let messages = readers.watch(messages.boxed()).inspect_err(move |error| count_failure(&metrics, "do_exchange", error));
+    let messages =
+        readers.watch(messages.err_into().boxed()).inspect_err(move |error| count_failure(&metrics, "do_exchange", error));
     response_of(messages, meter)
 }
 

@@ -11,7 +11,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, TimeUnit};
-use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, DFSchemaRef, Result, ScalarValue, internal_err};
@@ -27,6 +26,7 @@ use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
 use flightcache_datafusion::barrier::{BarrierExec, cast_never_fails};
 use flightcache_datafusion::markers::Marker;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_macros::async_impl;
 
 /// Functions that have a result for all strings.
 const TOTAL_FUNCTIONS: [&str; 6] = ["character_length", "contains", "ends_with", "lower", "starts_with", "upper"];
@@ -220,7 +220,7 @@ impl OptimizerRule for PushHarmlessFilters {
 
 pub(crate) struct BarrierPlanner;
 
-#[async_trait]
+#[async_impl]
 impl ExtensionPlanner for BarrierPlanner {
     async fn plan_extension(
         &self,

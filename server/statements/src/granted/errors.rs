@@ -1,32 +1,36 @@
 //! The errors of statements that read a granted view. The originals may quote hidden values, files and tables, so only the log gets them.
 
 use flightcache_base::telemetry::log::excerpt;
+use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::{Error, ErrorKind};
 
-/// What the caller is told of an expression that failed, and the phrases that lead to it. `PostgreSQL`'s codes follow from the former.
-const CAUSES: [(&str, &[&str]); 5] = [
-    ("division by zero", &["divide by zero", "division by zero"]),
-    ("overflow: a value is out of range", &["overflow", "out of range", "can't cast value", "too large to store"]),
-    ("cannot cast value", &["cannot cast", "cast error", "invalid input syntax", "error parsing"]),
-    ("a subquery returned more than one row", &["more than one row", "more than 1 row"]),
-    ("a regular expression is malformed", &["regular expression", "regex"]),
-];
-
 /// The error of a statement that failed while it ran.
-pub(crate) fn of_statement(error: Error) -> Error {
-    let text = error.message.to_lowercase();
-    let cause = match error.kind {
-        ErrorKind::Cancelled => return error,
-        ErrorKind::InvalidRequest => {
-            let known = CAUSES.iter().find(|(_, phrases)| phrases.iter().any(|phrase| text.contains(phrase)));
-            known.map_or("an expression failed", |(cause, _)| cause)
-        }
-        ErrorKind::ResourceExhausted => "the statement exceeded a limit, such as that of memory",
-        ErrorKind::Changed => "a table changed while it was read",
-        ErrorKind::Unsupported => "the statement needs something that is not supported",
-        _ => "a table cannot be read",
+pub(crate) fn of_statement(error: CausedError) -> CausedError {
+    let (shown, cause) = match (error.kind, error.cause) {
+        (ErrorKind::Cancelled, _) => return error,
+        (ErrorKind::InvalidRequest, cause) => match cause.and_then(of_expression) {
+            Some(shown) => (shown, cause),
+            None => ("an expression failed", None),
+        },
+        (ErrorKind::ResourceExhausted, cause) => ("the statement exceeded a limit, such as that of memory", cause),
+        (ErrorKind::Changed, _) => ("a table changed while it was read", None),
+        (ErrorKind::Unsupported, _) => ("the statement needs something that is not supported", None),
+        _ => ("a table cannot be read", None),
     };
-    logged(&error, &format!("{cause}. The statement reads a granted view, so only the server's log has the details"))
+    logged(&error, &format!("{shown}. The statement reads a granted view, so only the server's log has the details"))
+        .because(cause)
+}
+
+/// What the caller is told of an expression that failed.
+fn of_expression(cause: Cause) -> Option<&'static str> {
+    Some(match cause {
+        Cause::DivisionByZero => "division by zero",
+        Cause::OutOfRange => "overflow: a value is out of range",
+        Cause::InvalidText | Cause::InvalidTime | Cause::CannotCast => "cannot cast value",
+        Cause::TooManyRows => "a subquery returned more than one row",
+        Cause::InvalidRegex => "a regular expression is malformed",
+        _ => return None,
+    })
 }
 
 /// The error of a view that cannot be planned.

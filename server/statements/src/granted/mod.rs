@@ -17,7 +17,6 @@ use std::hash::{Hash as _, Hasher};
 use std::sync::Arc;
 
 use arrow::datatypes::{Schema, SchemaRef};
-use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::config::ConfigOptions;
@@ -29,6 +28,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, Projection, SubqueryAlias, Tab
 use datafusion::physical_plan::ExecutionPlan;
 use flightcache_corrections::prefix_repeated;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_macros::async_impl;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{NamedDefinition, ViewDefinition};
 use futures::future::BoxFuture;
@@ -77,12 +77,13 @@ impl GrantedView {
             );
         };
         outer.cache().meter().conceal();
-        let hidden = |error: Error| errors::of_view(name, &error);
-        let analysed = analyse_view(&definition, NameResolver::below(Arc::clone(&names), path)).await.map_err(hidden)?;
+        let hidden = |error: &Error| errors::of_view(name, error);
+        let analysed =
+            analyse_view(&definition, NameResolver::below(Arc::clone(&names), path)).await.map_err(|error| hidden(&error))?;
         // The login may be unable to tell its claims. That is for the caller to fix.
         analysed.check_runnable(&names)?;
         let query = analysed.columns();
-        let columns = column_names(&query, &definition.columns, false).map_err(hidden)?;
+        let columns = column_names(&query, &definition.columns, false).map_err(|error| hidden(&error))?;
         // Whether a column can be NULL may depend on files that have only hidden rows.
         let fields =
             query.fields().iter().zip(columns).map(|(field, name)| field.as_ref().clone().with_name(name).with_nullable(true));
@@ -148,7 +149,7 @@ impl std::fmt::Debug for GrantedView {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl TableProvider for GrantedView {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)

@@ -30,7 +30,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use super::super::catalog::has_owner;
 use super::super::error::from_datafusion;
 use super::super::handle::Handle;
-use super::super::run::StatementStream;
+use super::super::released::StatementStream;
 use super::super::session::Sql;
 
 /// The function that stands for a scan's predicate. It takes that in hexadecimal digits.

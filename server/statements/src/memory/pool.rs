@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use datafusion::common::{Result, human_readable_size, resources_err};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
+use flightcache_datafusion::error::{Because as _, Cause};
 use flightcache_guard::{Declared, Guard, exempt};
 
 /// The last part of the pool is given out in fair shares only, so that operators which start late can still work.
@@ -162,7 +163,6 @@ impl MemoryPool for StatementPool {
             return Ok(());
         }
         drop(usage);
-        // Other nodes get the text alone, and recognise it by its first words (`is_out_of_memory`).
         resources_err!(
             "Failed to allocate additional {} for {}, which holds {}: {} are available to it in {whose}sql_memory ({})",
             human_readable_size(additional),
@@ -171,6 +171,7 @@ impl MemoryPool for StatementPool {
             human_readable_size(available_bytes),
             human_readable_size(limit_bytes)
         )
+        .because(Cause::OperatorMemory)
     }
 
     fn reserved(&self) -> usize {
@@ -184,7 +185,7 @@ impl MemoryPool for StatementPool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::error::{from_datafusion, is_out_of_memory};
+    use super::super::super::error::from_datafusion;
     use super::*;
 
     const MIB: usize = 1 << 20;
@@ -201,7 +202,7 @@ mod tests {
         let (pool, spilling) = pool(4_096 * MIB, 32);
         spilling[0].try_grow(3_072 * MIB).unwrap();
         let refused = spilling[0].try_grow(1).unwrap_err();
-        assert!(is_out_of_memory(&from_datafusion(&refused)), "{refused}");
+        assert_eq!(from_datafusion(&refused).cause, Some(Cause::OperatorMemory));
         // The others still get their shares, until the pool is full.
         for other in &spilling[1..9] {
             assert!(other.try_grow(129 * MIB).is_err());

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
-use async_trait::async_trait;
 use datafusion::catalog::{MemTable, Session, TableProvider};
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{Column, JoinType, Result, ScalarValue, internal_datafusion_err};
@@ -15,6 +14,7 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, TableProviderFilterPushDown, TableType, ident, lit};
 use datafusion::physical_plan::{ExecutionPlan, collect};
 use flightcache_engine::plan::sql_schema;
+use flightcache_macros::async_impl;
 use flightcache_postgres::catalog::{Listing, Table};
 use futures::{FutureExt as _, StreamExt as _};
 
@@ -58,7 +58,7 @@ impl ColumnsTable {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl TableProvider for ColumnsTable {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.table.schema)

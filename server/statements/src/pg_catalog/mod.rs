@@ -13,6 +13,7 @@ use datafusion::common::{Result as PlanResult, exec_err};
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::{Expr, LogicalPlan, ScalarUDF, Volatility};
 use flightcache_base::caller::PostgresSession;
+use flightcache_datafusion::error::{Because as _, Cause};
 use flightcache_postgres::catalog::{self, LOOKUP, Listing};
 use flightcache_postgres::{Scope, text_function};
 use flightcache_proto::Result;
@@ -62,7 +63,7 @@ impl StatementSchema {
             functions.push(self.listing().await.lookup());
         }
         let registered = functions.into_iter().try_for_each(|function| state.register_udf(Arc::new(function)).map(drop));
-        registered.and_then(|()| flightcache_postgres::use_dialect(state, scope)).map_err(|error| from_datafusion(&error))
+        registered.and_then(|()| flightcache_postgres::use_dialect(state, scope)).map_err(|error| from_datafusion(&error).error)
     }
 
     /// Whether a plan has a function that holds what only this caller may see.
@@ -117,7 +118,9 @@ fn setting_functions(session: &Arc<PostgresSession>) -> [ScalarUDF; 2] {
     let current_setting = text_function(CURRENT_SETTING, Volatility::Immutable, move |arguments| {
         let Some(name) = arguments[0] else { return Ok(None) };
         match read.settings.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)) {
-            None if arguments.get(1) != Some(&Some("true")) => exec_err!("unrecognized configuration parameter \"{name:.100}\""),
+            None if arguments.get(1) != Some(&Some("true")) => {
+                exec_err!("unrecognized configuration parameter \"{name:.100}\"").because(Cause::UnknownObject)
+            }
             found => Ok(found.map(|(_, value)| value.clone())),
         }
     });

@@ -20,7 +20,8 @@ use flightcache_datafusion::{CachedTable, answer_schema, identifiers};
 use flightcache_dialect::Headings;
 use flightcache_dialect::parameters::{self, Bound};
 use flightcache_engine::plan::sql_schema;
-use flightcache_proto::{Error, Result};
+use flightcache_proto::Error;
+use flightcache_proto::cause::{Cause, Result};
 
 use super::super::answers::StatementKey;
 use super::super::caller_functions::CallerCalls;
@@ -144,7 +145,7 @@ impl AnalysedStatement {
     pub(crate) fn check_runnable(&self, names: &StatementSchema) -> Result<()> {
         self.check_bound()?;
         self.caller_calls.values(names.cache().caller()).map_err(|error| from_datafusion(&error))?;
-        if names.granted().is_empty() { Ok(()) } else { granted::check(&self.plan) }
+        if names.granted().is_empty() { Ok(()) } else { Ok(granted::check(&self.plan)?) }
     }
 
     /// See [`file_metadata::table_of`].
@@ -157,7 +158,7 @@ impl AnalysedStatement {
             return Ok(());
         }
         let names: Vec<&str> = self.parameters.fields().iter().map(|field| field.name().as_str()).collect();
-        Err(Error::invalid(format!("parameters are not bound: {}", names.join(", "))))
+        Err(Error::invalid(format!("parameters are not bound: {}", names.join(", "))).because(Cause::UnboundParameter))
     }
 
     /// Its estimated bytes, if other requests can use it.
@@ -183,7 +184,7 @@ pub(crate) async fn logical_plan(state: &SessionState, parsed: Parsed, sql: &str
     let plan = identifiers::plan_statement(state, parsed, sql).await.map_err(failed)?;
     size::check(&plan).map_err(failed)?;
     let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
-    read_only.verify_plan(&plan).map_err(|error| refused_plan(&error.strip_backtrace()))?;
+    read_only.verify_plan(&plan).map_err(|error| refused_plan(&plan, &error))?;
     Ok(plan)
 }
 

@@ -21,7 +21,8 @@ use chrono::{DateTime, SubsecRound as _, Utc};
 use datafusion::sql::parser::Statement as Parsed;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_proto::{ErrorKind, Result};
+use flightcache_proto::ErrorKind;
+use flightcache_proto::cause::Result;
 use flightcache_table::{ViewDefinition, metadata_of_part};
 
 pub(super) use self::analysed::{AnalysedStatement, logical_plan};

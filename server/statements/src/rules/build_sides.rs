@@ -7,7 +7,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{DFSchemaRef, JoinType, Result, internal_err};
@@ -19,6 +18,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
 use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
 use flightcache_corrections::RepeatedPlanner;
+use flightcache_macros::async_impl;
 
 use super::estimate::Estimate;
 use super::join_order::build_cost;
@@ -44,7 +44,7 @@ pub(super) struct JoinPlanner {
     pub(super) is_cluster: bool,
 }
 
-#[async_trait]
+#[async_impl]
 impl QueryPlanner for JoinPlanner {
     async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
         let mut extensions: Vec<Arc<dyn ExtensionPlanner + Send + Sync>> =
@@ -197,7 +197,7 @@ impl UserDefinedLogicalNodeCore for JoinChoice {
 
 struct ApplyChoices(JoinBudget);
 
-#[async_trait]
+#[async_impl]
 impl ExtensionPlanner for ApplyChoices {
     async fn plan_extension(
         &self,

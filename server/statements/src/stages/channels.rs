@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use async_trait::async_trait;
 use datafusion::common::DataFusionError;
 use datafusion::execution::TaskContext;
 use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
@@ -22,11 +21,12 @@ use flightcache_cluster::Cluster;
 use flightcache_datafusion::to_datafusion;
 use flightcache_engine::engine::Engine;
 use flightcache_guard::{Guard, exempt};
+use flightcache_macros::async_impl;
 use flightcache_proto::route::USER_HEADER;
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
 use flightcache_proto::{Error, ErrorKind, NodeState, Result, SlotMap};
 use futures::stream::BoxStream;
-use futures::{StreamExt as _, TryFutureExt as _};
+use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::BodyExt as _;
 use tokio::runtime::Handle;
@@ -35,6 +35,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tower::util::ServiceExt as _;
 use url::Url;
 
+use super::super::error::from_task;
 use super::jobs::STATEMENT_HEADER;
 
 /// A node's key, in the headers of calls to it.
@@ -90,7 +91,7 @@ impl NodeChannels {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl ChannelResolver for NodeChannels {
     async fn get_worker_client_for_url(&self, url: &Url) -> Result<Box<dyn WorkerChannel>, DataFusionError> {
         let channel = exempt(|| self.channel(url.host_str().unwrap_or_default())).map_err(to_datafusion)?;
@@ -104,7 +105,7 @@ struct NodeWorker {
     cluster: Arc<Cluster>,
 }
 
-#[async_trait]
+#[async_impl]
 impl WorkerChannel for NodeWorker {
     async fn coordinator_channel(
         &mut self,
@@ -114,7 +115,8 @@ impl WorkerChannel for NodeWorker {
         metrics: ExecutionPlanMetricsSet,
         context: &Arc<TaskContext>,
     ) -> Result<BoxStream<'static, Result<WorkerToCoordinatorMsg, DataFusionError>>, DataFusionError> {
-        self.worker.coordinator_channel(headers, request, messages, metrics, context).await
+        let messages = self.worker.coordinator_channel(headers, request, messages, metrics, context).await.map_err(from_task)?;
+        Ok(messages.map_err(from_task).boxed())
     }
 
     async fn execute_task(
@@ -124,7 +126,8 @@ impl WorkerChannel for NodeWorker {
         metrics: ExecutionPlanMetricsSet,
         context: &Arc<TaskContext>,
     ) -> Result<Vec<Rows>, DataFusionError> {
-        let mut partitions = self.worker.execute_task(headers, request, metrics, context).await?;
+        let partitions = self.worker.execute_task(headers, request, metrics, context).await.map_err(from_task)?;
+        let mut partitions: Vec<Rows> = partitions.into_iter().map(|rows| rows.map_err(from_task).boxed()).collect();
         // Who asks for one asks for all.
         if let Some(rows) = partitions.pop() {
             let cluster = Arc::clone(&self.cluster);
@@ -167,7 +170,7 @@ fn asked_by(latest: impl Future<Output = ()> + Send + 'static, rows: Rows) -> Ro
 #[cfg(test)]
 mod tests {
     use arrow::datatypes::Schema;
-    use futures::{FutureExt as _, TryStreamExt as _};
+    use futures::FutureExt as _;
 
     use super::*;
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use bytes::Bytes;
 use flightcache_engine::guard;
 use flightcache_guard::{Job, Payer, Purpose, Stop};
-use flightcache_proto::{Error, Result};
+use flightcache_proto::Result;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Response};
 use http_body::{Body as _, Frame};
@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::super::error::with_kind_in_text;
+use super::super::error::stopped_status;
 
 /// The id of a statement's job, in the headers of calls for its tasks.
 pub(super) const STATEMENT_HEADER: &str = "flightcache-statement";
@@ -68,16 +68,16 @@ impl StatementJobs {
         // A ping belongs to no statement.
         let Some(id) = statement else {
             let answered = AbortOnDropHandle::new(guard::shared_threads()?.handle().spawn(call)).await;
-            return answered.map_err(|_| failed(Stop::Panicked));
+            return Ok(answered.unwrap_or_else(|_| stopped(Stop::Panicked).into_http()));
         };
         let job = self.join(&id, payer)?;
-        let response = job.run(call).await.map_err(failed)?;
+        let response = job.run(call).await.unwrap_or_else(|cause| stopped(cause).into_http());
         Ok(response.map(|body| if body.is_end_stream() { body } else { until_stopped(body, job) }))
     }
 }
 
-fn failed(cause: Stop) -> Error {
-    with_kind_in_text(guard::stopped("the statement", cause))
+fn stopped(cause: Stop) -> Status {
+    stopped_status(&guard::stopped("the statement", cause))
 }
 
 /// Ends a response with an error once its job is stopped. The stream of a task that has vanished would seem complete.
@@ -91,7 +91,7 @@ fn until_stopped(mut body: Body, job: Arc<Job>) -> Body {
             };
             if let Some(cause) = job.guard().cause() {
                 let mut trailers = HeaderMap::new();
-                yield Status::aborted(failed(cause).message).add_header(&mut trailers).map(|()| Frame::<Bytes>::trailers(trailers));
+                yield stopped(cause).add_header(&mut trailers).map(|()| Frame::<Bytes>::trailers(trailers));
                 break;
             }
             let Some(frame) = frame else { break };

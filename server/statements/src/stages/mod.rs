@@ -27,7 +27,6 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytesize::ByteSize;
 use datafusion::catalog::Session;
 use datafusion::common::DataFusionError;
@@ -50,6 +49,7 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::join_filters::JoinFilters;
 use flightcache_datafusion::spread;
 use flightcache_engine::engine::Engine;
+use flightcache_macros::async_impl;
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
 use flightcache_proto::{Result, ScanStats};
 use futures::FutureExt as _;
@@ -288,7 +288,7 @@ impl Stages {
         for look in 0..LOCATION_LOOKS {
             cause = match timeout(PING_TIMEOUT, self.is_there(&url)).await {
                 Ok(Ok(())) => return,
-                Ok(Err(error)) => from_datafusion(&error).message,
+                Ok(Err(error)) => from_datafusion(&error).error.message,
                 Err(_) => "nobody answers".to_owned(),
             };
             if look == 0 {
@@ -359,7 +359,7 @@ fn tell(stats: &ScanStats, trailers: &mut HeaderMap) {
 #[derive(Debug)]
 struct Planned(Arc<dyn ExecutionPlan>);
 
-#[async_trait]
+#[async_impl]
 impl QueryPlanner for Planned {
     async fn create_physical_plan(&self, _: &LogicalPlan, _: &dyn Session) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
         Ok(Arc::clone(&self.0))

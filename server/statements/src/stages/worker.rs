@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::common::DataFusionError;
 use datafusion::common::config::ExecutionOptions;
 use datafusion::execution::SessionState;
@@ -16,6 +15,7 @@ use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_engine::engine::Engine;
 use flightcache_engine::plan::StepBound;
+use flightcache_macros::async_impl;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use url::Url;
@@ -92,7 +92,7 @@ impl TaskSessions {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl WorkerSessionBuilder for TaskSessions {
     async fn build_session_state(&self, context: WorkerQueryContext) -> Result<SessionState, DataFusionError> {
         let WorkerQueryContext { mut builder, .. } = context;

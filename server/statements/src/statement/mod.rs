@@ -10,12 +10,16 @@ mod tests;
 mod words;
 mod write;
 
+use datafusion::common::DataFusionError;
+use datafusion::logical_expr::{DdlStatement, LogicalPlan};
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect};
 use datafusion::sql::sqlparser::tokenizer::{TokenWithSpan, Tokenizer};
 use flightcache_base::caller::Caller;
 use flightcache_datafusion::time_travel;
+use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::{Error, ErrorKind, Result};
 
 pub(super) use self::grants::GrantChange;
@@ -53,28 +57,28 @@ impl Grammar {
 
 impl Statement {
     /// Reads exactly one statement. Placeholders may be written `$1` or `?`.
-    pub(super) fn parse(sql: &str) -> Result<Self> {
+    pub(super) fn parse(sql: &str) -> Result<Self, CausedError> {
         Self::parse_in(sql, Grammar::Own)
     }
 
-    pub(super) fn parse_in(sql: &str, grammar: Grammar) -> Result<Self> {
+    pub(super) fn parse_in(sql: &str, grammar: Grammar) -> Result<Self, CausedError> {
         let mut tokens = tokenize(sql)?;
         let mut words = Words::of_one_statement(&tokens)?;
         if let Some(statement) = session::parse(words) {
-            return statement.map(Self::Session);
+            return Ok(Self::Session(statement?));
         }
         if let Some(show) = show::parse(words) {
-            return show.map(Self::Show);
+            return Ok(Self::Show(show?));
         }
         if let Some(change) = names::parse(words, sql).or_else(|| grants::parse(words)) {
-            return change.map(Self::Name);
+            return Ok(Self::Name(change?));
         }
         if write::is_write(words) {
             return Ok(Self::Write);
         }
         // Each nests the statement, and one within another says nothing.
         if words.take("EXPLAIN EXPLAIN") {
-            return Err(refused("EXPLAIN of EXPLAIN"));
+            return Err(refused("EXPLAIN of EXPLAIN").into());
         }
         flightcache_datafusion::number_placeholders(&mut tokens);
         let dialect: &dyn Dialect = if grammar == Grammar::Postgres { &PostgreSqlDialect {} } else { &GenericDialect {} };
@@ -86,23 +90,25 @@ impl Statement {
             return Ok(Self::Query(Box::new(parsed)));
         }
         match parsed {
-            Parsed::CreateExternalTable(create) => names::create_table(create).map(Self::Name),
-            other => Err(refused(&first_words(&other.to_string()))),
+            Parsed::CreateExternalTable(create) => Ok(Self::Name(names::create_table(create)?)),
+            other => Err(refused(&first_words(&other.to_string())).into()),
         }
     }
 
     /// Reads a statement that `DataFusion` has to plan.
-    pub(super) fn parse_query(sql: &str, grammar: Grammar) -> Result<Parsed> {
+    pub(super) fn parse_query(sql: &str, grammar: Grammar) -> Result<Parsed, CausedError> {
         match Self::parse_in(sql, grammar)? {
             Self::Query(parsed) => Ok(*parsed),
-            _ => Err(Error::invalid(format!("{} is no query", first_words(sql)))),
+            _ => Err(Error::invalid(format!("{} is no query", first_words(sql))).into()),
         }
     }
 }
 
-fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>> {
+fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, CausedError> {
     statement_limits::check_text(sql)?;
-    Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().map_err(|e| Error::invalid(format!("SQL: {e}")))
+    Tokenizer::new(&GenericDialect {}, sql)
+        .tokenize_with_location()
+        .map_err(|e| Error::invalid(format!("syntax error: {e}")).because(Cause::Syntax))
 }
 
 /// Whether a statement asks and changes nothing. What hides within a query is found in its plan.
@@ -136,9 +142,9 @@ fn first_words(sql: &str) -> String {
 }
 
 /// The error of a query whose plan would change something.
-pub(super) fn refused_plan(message: &str) -> Error {
-    if message.contains("CreateMemoryTable") {
+pub(super) fn refused_plan(plan: &LogicalPlan, error: &DataFusionError) -> Error {
+    if plan.exists_dyn(|node| Ok(matches!(node, LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(_))))).unwrap_or(false) {
         return refused("SELECT INTO (write CREATE TABLE name AS SELECT instead)");
     }
-    refused(message.split(':').next_back().map_or(message, str::trim))
+    refused(error.message().rsplit(':').next().unwrap_or_default().trim())
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::SchemaRef;
-use async_trait::async_trait;
 use datafusion::catalog::{MemTable, Session, TableProvider};
 use datafusion::common::Result;
 use datafusion::logical_expr::{Expr, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use flightcache_datafusion::to_datafusion;
+use flightcache_macros::async_impl;
 use flightcache_proto::action::{Totals, Usage};
 use flightcache_proto::{Error, ErrorKind};
 
@@ -102,7 +102,7 @@ impl std::fmt::Debug for SystemTable {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl TableProvider for SystemTable {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)

@@ -10,40 +10,58 @@ use arrow::compute::{CastOptions, can_cast_types, cast_with_options};
 use arrow::datatypes::{DataType, Field, Float64Type};
 use arrow::error::ArrowError;
 use flightcache_datafusion::schema::UUID;
+use flightcache_functions::cast_in_zone;
 use flightcache_piece::children;
-use flightcache_proto::{Error, Result};
+use flightcache_proto::Error;
+use flightcache_proto::cause::{CausedError, Result};
 use uuid::Uuid;
+
+use super::super::error::from_datafusion;
 
 /// Decimal digits that always survive the way through a double.
 const DOUBLE_DIGITS: usize = 15;
 /// From here on, several integers are the same double.
 const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
-pub(super) fn assign(values: &ArrayRef, column: &Field) -> Result<ArrayRef> {
-    let from = values.data_type();
+/// `zone` is the session's time zone.
+pub(super) fn assign(values: &ArrayRef, column: &Field, zone: Option<&Arc<str>>) -> Result<ArrayRef> {
     let to = column.data_type();
+    let in_zone = zone.map_or(Ok(None), |zone| cast_in_zone(values, to, zone)).map_err(|error| from_datafusion(&error))?;
+    let values = in_zone.as_ref().unwrap_or(values);
+    let from = values.data_type();
     let refused = |cause: &str| Error::invalid(format!("column {:?} of type {to} {cause}", column.name()));
     if !column.is_nullable() && values.logical_null_count() > 0 {
-        return Err(refused("is NOT NULL, and a value is NULL"));
+        return Err(refused("is NOT NULL, and a value is NULL").into());
     }
     let converted = if from == to {
         Ok(Arc::clone(values))
     } else if values.logical_null_count() == values.len() {
         Ok(new_null_array(to, values.len()))
     } else if to.is_null() {
-        return Err(refused("takes only NULL: give it a type when the table is created"));
-    } else if from.is_string() && column.extension_type_name() == Some(UUID) {
+        return Err(refused("takes only NULL: give it a type when the table is created").into());
+    } else if !is_convertible(from, column) {
+        return Err(refused(&format!("takes no value of type {from}: write a CAST")).into());
+    } else if column.extension_type_name() == Some(UUID) && from.is_string() {
         uuids(values)
     } else if let Some((_, scale)) = decimal(to).filter(|_| from.is_floating()) {
         decimals(values, to, scale)
     } else if from.is_numeric() && to.is_numeric() {
         numbers(values, to)
-    } else if is_assignable(from, to) && can_cast_types(from, to) {
-        cast(values, to)
     } else {
-        return Err(refused(&format!("takes no value of type {from}: write a CAST")));
+        cast(values, to)
     };
-    converted.map_err(|error| refused(&format!("does not take a value: {error}")))
+    converted.map_err(|error| {
+        let CausedError { error, cause } = from_datafusion(&error.into());
+        refused(&format!("does not take a value: {error}")).because(cause)
+    })
+}
+
+/// Whether a column takes values of another type, as far as they fit.
+pub(super) fn is_convertible(from: &DataType, column: &Field) -> bool {
+    let to = column.data_type();
+    from.is_string() && column.extension_type_name() == Some(UUID)
+        || from.is_numeric() && to.is_numeric()
+        || !to.is_null() && is_assignable(from, to) && can_cast_types(from, to)
 }
 
 fn is_assignable(from: &DataType, to: &DataType) -> bool {
@@ -89,7 +107,7 @@ fn numbers(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
         return Err(inexact());
     }
     if to.is_floating() && count(&converted, f64::is_infinite)? > count(values, f64::is_infinite)? {
-        return Err(ArrowError::CastError("it is out of range".to_owned()));
+        return Err(ArrowError::ArithmeticOverflow("it is out of range".to_owned()));
     }
     Ok(converted)
 }
@@ -135,7 +153,7 @@ fn uuids(values: &ArrayRef) -> Result<ArrayRef, ArrowError> {
 fn cast(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let converted = cast_with_options(values, to, &CastOptions { safe: false, ..CastOptions::default() })?;
     if converted.logical_null_count() > values.logical_null_count() {
-        return Err(ArrowError::CastError("it is out of range".to_owned()));
+        return Err(ArrowError::ArithmeticOverflow("it is out of range".to_owned()));
     }
     Ok(converted)
 }

@@ -9,8 +9,8 @@ use datafusion::logical_expr::{LogicalPlanBuilder, cast, placeholder};
 use flightcache_datafusion::schema::fixed_bytes;
 use flightcache_dialect::parameters::bind;
 use flightcache_engine::plan::announced_schema;
-use flightcache_functions::cast_in_zone;
-use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_proto::cause::{Cause, Result};
+use flightcache_proto::{Error, ErrorKind};
 use flightcache_table::column_position;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
@@ -39,8 +39,10 @@ impl Insert {
         let mut seen = HashSet::new();
         let position = |name: &String| match column_position(schema.fields(), name) {
             Some(at) if seen.insert(at) => Ok(at),
-            Some(_) => Err(Error::invalid(format!("INSERT names the column {name:?} twice"))),
-            None => Err(Error::new(ErrorKind::NotFound, format!("the table has no column {name:?}"))),
+            Some(_) => Err(Error::invalid(format!("INSERT names the column {name:?} twice")).into()),
+            None => {
+                Err(Error::new(ErrorKind::NotFound, format!("the table has no column {name:?}")).because(Cause::UnknownColumn))
+            }
         };
         let mut positions = columns.iter().map(position).collect::<Result<Vec<_>>>()?;
         if columns.is_empty() {
@@ -154,7 +156,9 @@ impl Insert {
                     Some(at) => bound.columns().get(at),
                     None => bound.column_by_name(name),
                 });
-                column.cloned().ok_or_else(|| Error::invalid(format!("parameters are not bound: {name}")))
+                column
+                    .cloned()
+                    .ok_or_else(|| Error::invalid(format!("parameters are not bound: {name}")).because(Cause::UnboundParameter))
             }
         };
         self.convert(&row.iter().zip(&self.positions).map(value).collect::<Result<Vec<_>>>()?, rows)
@@ -167,21 +171,20 @@ impl Insert {
         for (value, &at) in values.iter().zip(&self.positions) {
             columns[at] = value;
         }
-        let columns = columns.into_iter().zip(self.schema.fields()).map(|(values, field)| {
-            let in_zone = self.zone.as_ref().map_or(Ok(None), |zone| cast_in_zone(values, field.data_type(), zone));
-            assign(in_zone.map_err(|error| from_datafusion(&error))?.as_ref().unwrap_or(values), field)
-        });
-        RecordBatch::try_new(Arc::clone(&self.schema), columns.collect::<Result<_>>()?).map_err(|e| Error::invalid(e.to_string()))
+        let columns =
+            columns.into_iter().zip(self.schema.fields()).map(|(values, field)| assign(values, field, self.zone.as_ref()));
+        RecordBatch::try_new(Arc::clone(&self.schema), columns.collect::<Result<_>>()?)
+            .map_err(|e| Error::invalid(e.to_string()).into())
     }
 
     fn check_width(&self, values: usize) -> Result<()> {
         if values == self.positions.len() {
             return Ok(());
         }
-        Err(Error::invalid(format!("INSERT has {values} values for {} columns", self.positions.len())))
+        Err(Error::invalid(format!("INSERT has {values} values for {} columns", self.positions.len())).because(Cause::Syntax))
     }
 
-    fn check_parameters(&self, bound: Option<&RecordBatch>) -> Result<()> {
+    fn check_parameters(&self, bound: Option<&RecordBatch>) -> Result<(), Error> {
         let Some(bound) = bound else { return Ok(()) };
         if announced_schema(bound.schema_ref()) != **bound.schema_ref() {
             return Err(Error::new(
@@ -212,7 +215,7 @@ impl Insert {
 async fn one_row(mut batches: Batches, columns: usize) -> Result<Vec<ArrayRef>> {
     match (batches.try_next().await?, batches.try_next().await?) {
         (Some(row), None) if row.num_rows() == 1 && row.num_columns() == columns => Ok(row.columns().to_vec()),
-        _ => Err(Error::invalid("each expression in VALUES has to give one value")),
+        _ => Err(Error::invalid("each expression in VALUES has to give one value").into()),
     }
 }
 

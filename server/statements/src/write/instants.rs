@@ -15,7 +15,8 @@ use flightcache_base::caller::{Session, SessionState};
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 use flightcache_functions::DECLARED_INSTANTS;
 use flightcache_piece::{children, leaf_types, map_children};
-use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_proto::cause::Result;
+use flightcache_proto::{Error, ErrorKind};
 use futures::FutureExt as _;
 
 use super::super::error::from_datafusion;
@@ -92,7 +93,7 @@ fn stored_type(returned: &DataType, zoned: &DataType, may_have_nanoseconds: bool
 }
 
 /// Casts a column to the type in which it is stored. It fails rather than lose a digit.
-pub(super) fn store(column: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
+pub(super) fn store(column: &ArrayRef, to: &DataType) -> Result<ArrayRef, Error> {
     if column.data_type() == to {
         return Ok(Arc::clone(column));
     }

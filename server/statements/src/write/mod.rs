@@ -9,6 +9,7 @@
 //! query starts over only before its first row. A query that fails, is cancelled or times out ends its batches with an error, which aborts the
 //! put. So does dropping the request.
 
+mod append;
 mod assign;
 mod insert;
 mod instants;
@@ -25,8 +26,9 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_dialect::HEADING;
+use flightcache_proto::cause::{Cause, CausedError, Result};
 use flightcache_proto::write::{PutMode, PutRequest};
-use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_proto::{Error, ErrorKind};
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use uuid::Uuid;
@@ -34,12 +36,12 @@ use uuid::Uuid;
 use self::insert::Insert;
 pub(super) use self::redeemed::RedeemedTickets;
 pub use self::target::Destination;
-use self::target::Target;
+pub(super) use self::target::Target;
 use self::values::ValueRows;
 use super::handle::Handle;
 use super::long_values;
 use super::parameters::Parameters;
-use super::run::{Started, StatementStream};
+use super::run::{RunningStatement, Started};
 use super::session::{PreparedStatement, Sql};
 use super::statement::{Input, WriteStatement};
 use super::statement_registry::listed_text;
@@ -70,11 +72,11 @@ struct InnerQuery {
 }
 
 impl InnerQuery {
-    async fn run(&self, parameters: Option<Parameters>) -> Result<StatementStream> {
+    async fn run(&self, parameters: Option<Parameters>) -> Result<RunningStatement> {
         let handle = Handle { parameters, ..self.handle.clone() };
         match self.sql.run_unless_write(handle, &self.caller, &self.meter).await? {
             Started::Answer(answer) => Ok(answer),
-            Started::Write(_) => Err(Error::internal("a write within a write")),
+            Started::Write(_) => Err(Error::internal("a write within a write").into()),
         }
     }
 }
@@ -86,7 +88,7 @@ impl PlannedWrite {
 }
 
 impl Sql {
-    pub async fn plan_write(
+    pub(super) async fn plan_write_caused(
         self: &Arc<Self>,
         mut handle: Handle,
         caller: &Caller,
@@ -105,7 +107,7 @@ impl Sql {
         let listed = Handle { id: handle.id.clone(), ..Handle::of(listed_text(&handle.sql)) };
         let (WriteStatement { destination, input }, values) =
             self.supervise_planning(&listed, caller, meter, parsing.boxed()).await?;
-        let mut target = self.target(destination, caller, meter).await?;
+        let mut target = self.target_caused(destination, caller, meter).await?;
         // Other nodes do not know that a ticket was redeemed here.
         if is_ticket && target.request.mode == PutMode::Append {
             target.request.token = Some(id.to_string());
@@ -136,7 +138,7 @@ impl Sql {
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<PreparedStatement> {
-        let PlannedWrite { rows, query, .. } = self.plan_write(prepared.handle.clone(), caller, meter).await?;
+        let PlannedWrite { rows, query, .. } = self.plan_write_caused(prepared.handle.clone(), caller, meter).await?;
         let mut parameters = match query {
             Some(query) => self.prepare_unless_write(query.handle, to_run, caller, meter).await?.parameters,
             None => Arc::new(Schema::empty()),
@@ -153,20 +155,19 @@ impl Sql {
         handle: Handle,
         caller: &Caller,
         meter: &Arc<ScanMeter>,
-    ) -> Result<StatementStream> {
+    ) -> Result<RunningStatement> {
         let redemption = self.redeemed.of(&handle, caller);
         let mut urls = Vec::new();
         let write = async {
-            let planned = self.plan_write(handle, caller, meter).await?;
-            self.write(planned, None, caller, meter).await.map(|(_, read)| urls = read)
+            let planned = self.plan_write_caused(handle, caller, meter).await?;
+            self.write_caused(planned, None, caller, meter).await.map(|(_, read)| urls = read)
         };
         let write = write.boxed();
         redemption.get_or_try_init(|| write).await?;
-        Ok(StatementStream { schema: Arc::new(Schema::empty()), batches: stream::empty().boxed(), urls })
+        Ok(RunningStatement { schema: Arc::new(Schema::empty()), batches: stream::empty().boxed(), urls })
     }
 
-    /// Makes one put, for all rows of `parameters`, or else for those in the handle. Returns the rows written, and the URLs read.
-    pub async fn write(
+    pub(super) async fn write_caused(
         &self,
         planned: PlannedWrite,
         parameters: Option<Batches>,
@@ -179,7 +180,7 @@ impl Sql {
         }
         // Its queries have the same id, so they are listed with this text and cancelled with it.
         let known = self.running.register(&handle, caller, meter, Instant::now());
-        let bound = || handle.parameters.as_ref().map(|bound| stream::iter([bound.row()]).boxed());
+        let bound = || handle.parameters.as_ref().map(|bound| stream::iter([bound.row().map_err(Into::into)]).boxed());
         let parameters = parameters.or_else(bound);
         let urls = Arc::new(OnceLock::new());
         let (schema, mut batches) = match (rows, query) {
@@ -192,9 +193,10 @@ impl Sql {
                 let answer = query.run(parameters.clone()).await?;
                 let types = query.stored_types(&answer.schema, parameters).await?;
                 urls.get_or_init(|| answer.urls);
-                as_table(&answer.schema, types, answer.batches)
+                let (schema, batches) = as_table(&answer.schema, types, answer.batches);
+                self.as_appended(&target, schema, batches, caller).await?
             }
-            (Rows::OfQuery, None) => return Err(Error::internal("the write has no query")),
+            (Rows::OfQuery, None) => return Err(Error::internal("the write has no query").into()),
         };
         let stopped = self.supervisor.stopped(caller, known.token());
         let batches = async_stream::try_stream! {
@@ -209,28 +211,38 @@ impl Sql {
                 yield batch;
             }
         };
-        let rows = self.put(target, schema, batches.boxed(), caller).await?;
+        let rows = self.put_caused(target, schema, batches.boxed(), caller).await?;
         meter.rows.fetch_add(rows, Ordering::Relaxed);
         Ok((rows, urls.get().cloned().unwrap_or_default()))
     }
 
-    /// Writes batches as a change of the caller's connection, which no rollback undoes. Returns their rows.
-    pub async fn put(&self, target: Target, schema: SchemaRef, batches: Batches, caller: &Caller) -> Result<u64> {
+    pub(super) async fn put_caused(&self, target: Target, schema: SchemaRef, batches: Batches, caller: &Caller) -> Result<u64> {
         caller.transaction().check_change(&target.summary)?;
-        match self.engine.put_partitioned(target.request, target.partition_by, schema, batches, caller).await {
+        // The writer passes on only the error of the rows, and not its cause.
+        let of_rows = Arc::new(OnceLock::new());
+        let noted = Arc::clone(&of_rows);
+        let batches = batches.map_err(move |error: CausedError| {
+            noted.get_or_init(|| error.cause);
+            error.error
+        });
+        let created = (target.request.mode == PutMode::Create).then(|| target.request.url.clone());
+        let error = match self.engine.put_partitioned(target.request, target.partition_by, schema, batches.boxed(), caller).await
+        {
             Ok(written) => {
                 caller.transaction().record_change(target.summary);
-                Ok(written.rows)
+                return Ok(written.rows);
             }
-            // Another writer was first.
-            Err(error)
-                if target.if_not_exists
-                    && error.kind == ErrorKind::InvalidRequest
-                    && error.message.contains("already exists") =>
-            {
-                Ok(0)
+            Err(error) => error,
+        };
+        if let Some(cause) = of_rows.get() {
+            return Err(error.because(*cause));
+        }
+        match created.filter(|_| error.kind == ErrorKind::InvalidRequest) {
+            Some(url) if self.engine.writer().is_taken(&url, caller).await == Ok(true) => {
+                // Another writer may have been first.
+                if target.if_not_exists { Ok(0) } else { Err(error.because(Cause::AlreadyExists)) }
             }
-            Err(error) => Err(error),
+            _ => Err(error.into()),
         }
     }
 }
@@ -242,7 +254,11 @@ async fn only_row(parameters: Option<Batches>) -> Result<Option<Parameters>> {
         match batch.num_rows() {
             0 => {}
             1 if row.is_none() => row = Some(Parameters::of_row(&batch)?),
-            _ => return Err(Error::new(ErrorKind::Unsupported, "several rows of parameters; only INSERT takes more than one")),
+            _ => {
+                return Err(
+                    Error::new(ErrorKind::Unsupported, "several rows of parameters; only INSERT takes more than one").into()
+                );
+            }
         }
     }
     Ok(row)
@@ -261,7 +277,8 @@ fn as_table(answer: &Schema, types: Vec<DataType>, batches: Batches) -> (SchemaR
         let batch = batch?;
         let columns =
             batch.columns().iter().zip(of_batches.fields()).map(|(column, field)| instants::store(column, field.data_type()));
-        RecordBatch::try_new(Arc::clone(&of_batches), columns.collect::<Result<_>>()?).map_err(|e| Error::invalid(e.to_string()))
+        RecordBatch::try_new(Arc::clone(&of_batches), columns.collect::<Result<_, Error>>()?)
+            .map_err(|e| Error::invalid(e.to_string()).into())
     });
     (schema, batches.boxed())
 }

@@ -11,6 +11,7 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::identifiers::table_spelling;
 use flightcache_datafusion::schema::conflict;
 use flightcache_engine::plan::{announced_schema, restart_on_change};
+use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::write::{DeleteRequest, PutMode, PutRequest, SCRATCH_ROOT, parse_ttl};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_scratch::DatasetName;
@@ -77,7 +78,12 @@ impl Sql {
         if self.engine.writer().is_enabled() { Ok(()) } else { Err(Error::new(ErrorKind::Unsupported, message)) }
     }
 
-    pub async fn target(&self, destination: Destination, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Target> {
+    pub(crate) async fn target_caused(
+        &self,
+        destination: Destination,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Target, CausedError> {
         if let Some(scratch) = self.engine.scratch().filter(|_| !destination.request.url.contains("://")) {
             let caught_up = scratch.caught_up().await;
             if !self.tables.is_defined(&destination.request.url) {
@@ -107,7 +113,7 @@ impl Sql {
     }
 
     /// The definition's text of the table that a name stands for, or will. `None` if there is nothing to create.
-    fn table_to_write(&self, destination: &Destination, caller: &Caller) -> Result<Option<String>> {
+    fn table_to_write(&self, destination: &Destination, caller: &Caller) -> Result<Option<String>, CausedError> {
         let PutRequest { url: name, mode, .. } = &destination.request;
         let everybody = caller.unrestricted();
         let spellings = self.tables.spellings(name, &everybody);
@@ -121,7 +127,7 @@ impl Sql {
         let existing = spelling.and_then(|spelling| self.tables.get(spelling, &everybody));
         if let (Some(named), PutMode::Append) = (&existing, mode) {
             if NameKind::of(&named.text) == NameKind::View {
-                return Err(Error::invalid(format!("{:?} is a view: write to one of its tables", named.name)));
+                return Err(Error::invalid(format!("{:?} is a view: write to one of its tables", named.name)).into());
             }
             return Ok(Some(named.text.clone()));
         }
@@ -132,21 +138,22 @@ impl Sql {
                 Some((schema, _)) => no_schema(schema).message,
                 None => format!("{name:?} cannot be a table's name"),
             };
-            return Err(Error::invalid(format!("{cause}. To write such a dataset, give its URL, '{url}'")));
+            return Err(Error::invalid(format!("{cause}. To write such a dataset, give its URL, '{url}'")).into());
         }
+        let exists = |message: String| Err(Error::invalid(message).because(Cause::AlreadyExists));
         match existing {
             Some(_) if destination.if_not_exists => Ok(None),
             Some(named) if self.tables.is_defined(name) => {
                 let kind = NameKind::of(&named.text);
-                Err(Error::invalid(format!("{kind} {:?} already exists, and a written table cannot replace it", named.name)))
+                exists(format!("{kind} {:?} already exists, and a written table cannot replace it", named.name))
             }
-            Some(named) if *mode == PutMode::Create => Err(Error::invalid(format!("table {:?} already exists", named.name))),
-            Some(named) if named.name != *name => Err(Error::invalid(format!(
+            Some(named) if *mode == PutMode::Create => exists(format!("table {:?} already exists", named.name)),
+            Some(named) if named.name != *name => exists(format!(
                 "table {:?} already exists: to replace it, spell its name so, in SQL in double quotes",
                 named.name
-            ))),
-            None if !spellings.is_empty() => Err(Error::invalid(format!("a table or view named {name:?} already exists"))),
-            None if destination.must_exist => Err(Error::new(ErrorKind::NotFound, format!("no table {name:?}"))),
+            )),
+            None if !spellings.is_empty() => exists(format!("a table or view named {name:?} already exists")),
+            None if destination.must_exist => Err(Error::new(ErrorKind::NotFound, format!("no table {name:?}")).into()),
             _ => Ok(Some(url)),
         }
     }

@@ -6,7 +6,6 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchemaRef, Result, internal_err};
@@ -16,6 +15,7 @@ use datafusion::logical_expr::{Expr, Extension, Limit, LogicalPlan, UserDefinedL
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
 use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_macros::async_impl;
 
 use self::exec::{RepeatedExec, SharedRows};
 
@@ -48,7 +48,7 @@ pub(crate) fn is_repeated(plan: &LogicalPlan) -> bool {
 #[derive(Default)]
 pub struct RepeatedPlanner(Mutex<HashMap<String, Arc<SharedRows>>>);
 
-#[async_trait]
+#[async_impl]
 impl ExtensionPlanner for RepeatedPlanner {
     async fn plan_extension(
         &self,
@@ -70,7 +70,7 @@ impl ExtensionPlanner for RepeatedPlanner {
 #[derive(Debug)]
 pub struct CorrectedPlanner;
 
-#[async_trait]
+#[async_impl]
 impl QueryPlanner for CorrectedPlanner {
     async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
         let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(RepeatedPlanner::default())]);

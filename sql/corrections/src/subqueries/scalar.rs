@@ -11,6 +11,7 @@ use datafusion::logical_expr::{
     Aggregate, ColumnarValue, Distinct, Expr, ExprSchemable as _, FetchType, JoinType, Limit, LogicalPlan, Operator, ScalarUDF,
     SkipType, Volatility, create_udf, lit, when,
 };
+use flightcache_datafusion::error::{Because as _, Cause};
 
 use super::lift::Lifted;
 use super::lift_groups::or_empty;
@@ -23,7 +24,8 @@ pub(super) fn single_row() -> Arc<ScalarUDF> {
         let check = |arguments: &[ColumnarValue]| {
             let rows = &ColumnarValue::values_to_arrays(arguments)?[0];
             if rows.as_primitive::<Int64Type>().iter().flatten().any(|rows| rows > 1) {
-                return exec_err!("a scalar subquery returned more than one row. Add an aggregate, or ORDER BY and LIMIT 1");
+                return exec_err!("a scalar subquery returned more than one row. Add an aggregate, or ORDER BY and LIMIT 1")
+                    .because(Cause::TooManyRows);
             }
             Ok(ColumnarValue::Array(Arc::new(BooleanArray::from(vec![true; rows.len()]))))
         };

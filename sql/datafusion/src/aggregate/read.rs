@@ -72,7 +72,7 @@ fn refused(what: impl std::fmt::Display) -> Error {
 // Errors are mapped by value.
 #[allow(clippy::needless_pass_by_value)]
 fn invalid(error: DataFusionError) -> Error {
-    refused(error.strip_backtrace())
+    refused(crate::error::from_datafusion(&error).error.message)
 }
 
 fn columns(schema: SchemaRef) -> Result<DFSchema> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Decimal128Array, Int64Array, RecordBatch, StringArray};
+use arrow::datatypes::Schema;
 use arrow::util::pretty::pretty_format_batches;
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::datasource::memory::MemorySourceConfig;
@@ -11,6 +12,7 @@ use datafusion::physical_expr::expressions::col;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::{ExecutionPlan, collect};
 use datafusion::prelude::{SessionConfig, SessionContext};
+use flightcache_proto::ErrorKind;
 use flightcache_proto::action::SourcesInfo;
 use flightcache_proto::aggregation::{Aggregation, VERSION};
 
@@ -101,20 +103,32 @@ async fn states_are_those_of_the_plan() {
 }
 
 #[tokio::test]
-async fn garbage_is_refused_or_says_something_else() {
+async fn a_flipped_bit_is_refused_or_gives_the_states_that_the_aggregation_declares() {
+    let types = |schema: &Schema| schema.fields().iter().map(|field| field.data_type().clone()).collect::<Vec<_>>();
+    let mut outcomes = [0, 0];
     for select in SELECTS {
         let exec = partial(select).await;
         let good = PushedAggregate::new(&inputs(&exec), &exec, &table(VERSION)).unwrap().aggregation;
-        for at in 0..good.len() {
-            for bit in [1, 0x80] {
-                let mut bad = good.clone();
-                bad[at] ^= bit;
-                if let Ok(aggregation) = Aggregation::parse(&bad) {
-                    let _ = read(&aggregation, scan(), &|expr, _| Ok(expr));
+        for (at, bit) in (0..good.len()).flat_map(|at| [(at, 1), (at, 0x80)]) {
+            let mut bad = good.clone();
+            bad[at] ^= bit;
+            let arrived = Aggregation::parse(&bad).and_then(|parsed| Ok((read(&parsed, scan(), &|expr, _| Ok(expr))?, parsed)));
+            outcomes[usize::from(arrived.is_ok())] += 1;
+            match arrived {
+                Err(error) => {
+                    assert!(matches!(error.kind, ErrorKind::InvalidRequest | ErrorKind::Unsupported), "{select}: {error}");
+                }
+                Ok((exec, parsed)) => {
+                    let declared = types(&crate::schema::read(&parsed.state).unwrap());
+                    // Another expression may fail on the rows, but it must not panic.
+                    for states in collect(Arc::new(exec), Arc::default()).await.unwrap_or_default() {
+                        assert_eq!(types(&states.schema()), declared, "{select}, byte {at}");
+                    }
                 }
             }
         }
     }
+    assert!(outcomes.iter().all(|count| *count > 100), "refused and read: {outcomes:?}");
 }
 
 #[tokio::test]

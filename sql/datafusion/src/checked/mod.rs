@@ -46,6 +46,7 @@ pub(crate) use self::quotients::ADDED_PLACES;
 pub use self::quotients::QUOTIENT_PLACES;
 pub use self::rewrite::rewrite;
 use self::rewrite::{CheckArithmetic, CheckConstants};
+use crate::error::{Because as _, Cause};
 
 /// Makes overflow an error in a session's statements. Quotients and averages of decimals are rounded, and averages get more places.
 ///
@@ -71,4 +72,5 @@ pub fn overflow(operation: &str, value: &str, data_type: &DataType) -> DataFusio
         _ => "cast an operand to DOUBLE, or to a DECIMAL of a smaller scale",
     };
     DataFusionError::Execution(format!("overflow in {operation}: {value} is out of range for {data_type}; {advice}"))
+        .because(Cause::OutOfRange)
 }

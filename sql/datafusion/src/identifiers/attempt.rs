@@ -6,8 +6,9 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement;
 use flightcache_dialect::walk::PlanWalks as _;
-use flightcache_dialect::{ColumnNames, is_about_repeated_name, keep_inner_order};
+use flightcache_dialect::{ColumnNames, keep_inner_order};
 
+use crate::error::is_about_repeated_name;
 use crate::table::with_file_names;
 use crate::wide_selects;
 

@@ -4,6 +4,7 @@
 //! outer query.
 
 mod attempt;
+mod keywords;
 mod scopes;
 
 use std::collections::BTreeSet;
@@ -23,6 +24,8 @@ use flightcache_dialect::walk::visit_expressions_mut;
 use flightcache_piece::children;
 
 pub use self::attempt::{DialectRewrite, SyntaxRewrites};
+#[doc(hidden)]
+pub use self::keywords::KeywordsAreCalls;
 use crate::literals::{keep_digits_of_statement, may_have_long_number};
 use crate::{conflicts, number_placeholders, schema, time_travel, to_datafusion};
 
@@ -86,8 +89,8 @@ pub async fn plan_statement(state: &SessionState, mut statement: Statement, sql:
     }
     let parse_again = || parse_exactly(state, tokenize(state, sql)?);
     let (mut plan, mut tokens) = match attempt::plan(state, statement, parse_again).await {
-        Ok(plan) => (plan, None),
-        Err(error) => Box::pin(plan_respelled(state, sql, error)).await.map(|(plan, tokens)| (plan, Some(tokens)))?,
+        Ok(plan) if !keywords::may_name_column(state, sql) => (plan, None),
+        first => Box::pin(plan_respelled(state, sql, first)).await.map(|(plan, tokens)| (plan, Some(tokens)))?,
     };
     for name in scopes::doubtful_outer_names(&plan)? {
         let tokens = match &mut tokens {
@@ -102,11 +105,15 @@ pub async fn plan_statement(state: &SessionState, mut statement: Statement, sql:
     Ok(plan)
 }
 
-/// Plans a statement that failed with `first` as it was written. Returns the tokens of the spelling that works, too.
-async fn plan_respelled(state: &SessionState, sql: &str, first: DataFusionError) -> Result<(LogicalPlan, Vec<TokenWithSpan>)> {
+/// Plans a statement that gave `first` as it was written. Returns the tokens of the spelling that works, too.
+async fn plan_respelled(
+    state: &SessionState,
+    sql: &str,
+    first: Result<LogicalPlan>,
+) -> Result<(LogicalPlan, Vec<TokenWithSpan>)> {
     let mut tokens = tokenize(state, sql)?;
     let Ok(tables) = parse(state, tokens.clone()).and_then(|statement| attempt::tables(state, statement)) else {
-        return Err(first);
+        return Ok((first?, tokens));
     };
     let mut fields = Vec::new();
     for table in tables {
@@ -125,15 +132,22 @@ async fn plan_respelled(state: &SessionState, sql: &str, first: DataFusionError)
         tokens.iter().any(|token| matches!(&token.token, Token::Word(word) if word.value.to_lowercase() == folded))
     };
     let conflicting = fields.iter().filter(|field| field.data_type().is_null());
-    if let Some(conflict) = conflicting.filter(is_named).find_map(|field| schema::conflict(field)) {
+    if let Some(conflict) = conflicting.filter(is_named).find_map(|field| schema::conflict(field)).filter(|_| first.is_err()) {
         return Err(to_datafusion(conflict));
     }
-    if !is_about_a_name(&first) {
-        return Err(first);
-    }
-    let mut is_first = true;
+    let has_keywords = keywords::may_name_column(&state, sql);
+    // It is the statement's error until a word is respelled.
+    let mut first = match first {
+        Err(error) if !has_keywords && !is_about_a_name(&error) => return Err(error),
+        first => first.err(),
+    };
     loop {
-        let error = match plan_tokens(&state, tokens.clone()).await {
+        let planned = plan_tokens(&state, tokens.clone()).await;
+        if has_keywords && keywords::quote_column(&state, &mut tokens, &planned, &all_columns).await {
+            first = None;
+            continue;
+        }
+        let error = match planned {
             Ok(plan) => return Ok((plan, tokens)),
             Err(error) => error,
         };
@@ -152,9 +166,9 @@ async fn plan_respelled(state: &SessionState, sql: &str, first: DataFusionError)
             is_changed = respell_beside_alias(&state, &mut tokens, &error, &all_columns).await;
         }
         if !is_changed && ![&all_columns, &nested].iter().any(|names| respell_unique(&mut tokens, &error, names)) {
-            return Err(if is_first { first } else { error });
+            return Err(first.unwrap_or(error));
         }
-        is_first = false;
+        first = None;
     }
 }
 

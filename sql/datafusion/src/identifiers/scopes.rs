@@ -12,6 +12,7 @@ use datafusion::sql::sqlparser::tokenizer::TokenWithSpan;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use super::{is_name, missing_columns, plan_tokens, qualifier, quoted};
+use crate::error::{Because as _, Cause};
 
 const NO_COLUMN: &str = "\0";
 
@@ -65,7 +66,8 @@ fn nearest<'a>(visible: &'a [Column], name: &str) -> Result<Option<&'a str>> {
     let nearer = visible.iter().take_while(|column| exact.is_none_or(|exact| exact.relation != column.relation));
     let spellings: BTreeSet<&str> = nearer.map(Column::name).filter(|spelled| spelled.to_lowercase() == name).collect();
     if spellings.len() > 1 {
-        return plan_err!("the name {name} is ambiguous: write one of {spellings:?} in double quotes");
+        return plan_err!("the name {name} is ambiguous: write one of {spellings:?} in double quotes")
+            .because(Cause::AmbiguousName);
     }
     Ok(spellings.first().copied())
 }

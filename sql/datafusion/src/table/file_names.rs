@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{ColumnStatistics, DFSchema, Result, Statistics, internal_datafusion_err, not_impl_err};
 use datafusion::datasource::physical_plan::FileScanConfig;
@@ -19,6 +18,7 @@ use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::projection::{ProjectionExpr, ProjectionExprs};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
+use flightcache_macros::async_impl;
 use flightcache_proto::action::TableObject;
 
 use super::CachedTable;
@@ -39,7 +39,7 @@ pub(crate) fn with_file_names(table: &Arc<dyn TableProvider>, column: &str) -> O
     Some(Arc::new(FileNamesTable { table: table.sorted_by(table.sorted_by.clone()), schema }))
 }
 
-#[async_trait]
+#[async_impl]
 impl TableProvider for FileNamesTable {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)

@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::common::{DFSchema, Result, internal_err, plan_err};
+use datafusion::error::DataFusionError;
 use datafusion::logical_expr::{Expr as PlanExpr, LogicalPlan, Projection};
 use datafusion::sql::sqlparser::ast::{
     Expr, GroupByExpr, OrderBy, OrderByKind, OrderByOptions, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr,
@@ -15,6 +16,7 @@ use datafusion::sql::sqlparser::ast::{
 use super::from::Joined;
 use super::wildcards::{VisibleColumn, VisibleColumns};
 use super::{Planning, columns_of};
+use crate::CAUSE_LABEL;
 use crate::nodes::{as_number, by_positions, derived, for_own_expressions, is_subquery, normalized, number, quoted, take_expr};
 use crate::walk::visit_expressions;
 
@@ -240,9 +242,9 @@ fn resolve_order(
     match positions.first() {
         Some(first) if exprs.len() <= 1 => *key = number(first + 1),
         _ => {
-            return plan_err!(
-                "ORDER BY {key} is ambiguous: several columns have that name. Write a position, or the table's name"
-            );
+            let message =
+                format!("ORDER BY {key} is ambiguous: several columns have that name. Write a position, or the table's name");
+            return Err(DataFusionError::Plan(message).context(format!("{CAUSE_LABEL}AmbiguousName")));
         }
     }
     Ok(())

@@ -5,6 +5,7 @@ use arrow::datatypes::{DataType, Float64Type, TimeUnit};
 use datafusion::common::{Result, ScalarValue, exec_err, not_impl_err};
 use datafusion::functions::datetime::to_char as chrono_to_char;
 use datafusion::logical_expr::simplify::ExprSimplifyResult;
+use flightcache_datafusion::error::{Because as _, Cause};
 
 use super::number::NumberTemplate;
 use super::{MAX_PATTERN_BYTES, Pattern, Style};
@@ -167,7 +168,8 @@ fn read_times(arguments: &Arguments, style: fn(&str) -> Style) -> Result<ArrayRe
     let read = |text: &str, patterns: &[Pattern], source: &str| match patterns.iter().find_map(|pattern| pattern.read(text)) {
         Some(time) => Ok(Some(time.and_utc().timestamp_micros())),
         None if arguments.name == "try_strptime" => Ok(None),
-        None => exec_err!("'{text:.MAX_EXCERPT_CHARS$}' is no time of the pattern '{source:.MAX_EXCERPT_CHARS$}'"),
+        None => exec_err!("'{text:.MAX_EXCERPT_CHARS$}' is no time of the pattern '{source:.MAX_EXCERPT_CHARS$}'")
+            .because(Cause::InvalidTime),
     };
     if arguments.array(1).data_type().is_nested() {
         if arguments.array(1).len() != 1 {

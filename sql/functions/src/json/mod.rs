@@ -13,6 +13,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err};
 use datafusion::logical_expr::ScalarUDF;
 use datafusion_functions_json::udfs::{self, json_get_json_udf, json_length_udf, json_object_keys_udf};
+use flightcache_datafusion::error::{Because as _, Cause};
 
 use crate::arguments::{Arguments, Integers, Texts, cast};
 use crate::forms::Form::{self, Of};
@@ -138,7 +139,9 @@ fn as_text(value: &str, text: &mut String) -> Result<bool> {
 
 fn unquoted(string: &str) -> Result<Cow<'_, str>> {
     if string.contains('\\') {
-        return serde_json::from_str(string).map(Cow::Owned).map_err(|e| exec_datafusion_err!("a string in JSON: {e}"));
+        return serde_json::from_str(string)
+            .map(Cow::Owned)
+            .map_err(|e| exec_datafusion_err!("a string in JSON: {e}").because(Cause::InvalidText));
     }
     Ok(Cow::Borrowed(string.get(1..string.len() - 1).unwrap_or_default()))
 }

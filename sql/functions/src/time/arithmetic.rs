@@ -8,6 +8,7 @@ use datafusion::functions::expr_fn::date_part;
 use datafusion::logical_expr::simplify::ExprSimplifyResult;
 use datafusion::logical_expr::{Expr, cast, lit};
 use flightcache_datafusion::calendar::{date_bin, date_trunc};
+use flightcache_datafusion::error::{Because as _, Cause};
 
 use super::moments::{Moments, tick_ns};
 use super::parts::{scaled, ticks};
@@ -151,7 +152,7 @@ fn bucket(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
 }
 
 fn out_of_range(arguments: &Arguments) -> datafusion::common::DataFusionError {
-    exec_datafusion_err!("the result of {} is out of range", arguments.name)
+    exec_datafusion_err!("the result of {} is out of range", arguments.name).because(Cause::OutOfRange)
 }
 
 fn complete_units(arguments: &Arguments) -> Result<ArrayRef> {

@@ -23,7 +23,7 @@ use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
-use flightcache_piece::copied_bytes;
+use flightcache_size::copied_bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use self::records::Records;

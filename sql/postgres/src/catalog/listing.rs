@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::{ScalarUDF, Volatility};
+use flightcache_datafusion::error::{Because as _, Cause};
 
 use super::{INFORMATION_SCHEMA, PG_CATALOG, TABLES};
 use crate::kernels::text_function;
@@ -103,7 +104,7 @@ impl Listing {
             return match self.schemas.iter().find(|(name, oid)| number == Some(**oid) || parts == [name.as_str()]) {
                 Some((name, oid)) => Ok(Some(if question == "schema" { oid.to_string() } else { quote_name(name) })),
                 None if number.is_some() => Ok(Some(key.to_owned())),
-                None => exec_err!("schema \"{key:.100}\" does not exist"),
+                None => exec_err!("schema \"{key:.100}\" does not exist").because(Cause::UnknownSchema),
             };
         }
         let named = |schema: &String, name: &String| {
@@ -126,7 +127,7 @@ impl Listing {
             _ if number.is_some() => Some(key.to_owned()),
             ("relation name", None) if own.is_some() => parts.last().cloned(),
             _ if own.is_some() || question == "relation or null" => own.map(|at| (FIRST_CATALOG_OID + at).to_string()),
-            _ => return exec_err!("relation \"{key:.100}\" does not exist"),
+            _ => return exec_err!("relation \"{key:.100}\" does not exist").because(Cause::UnknownTable),
         })
     }
 }

@@ -5,6 +5,7 @@ use datafusion::common::{Result, ScalarValue, plan_err};
 use datafusion::functions::expr_fn::{greatest, left, round};
 use datafusion::logical_expr::expr::Cast;
 use datafusion::logical_expr::{Expr, cast, lit};
+use flightcache_datafusion::error::{Because as _, Cause};
 
 use super::{Place, as_interval, text};
 use crate::kernels::{CONVERT, ROUND, TO_JSON};
@@ -40,12 +41,14 @@ impl Place<'_> {
             (expr, Scalar::Int2 | Scalar::Int4 | Scalar::Int8 | Scalar::Oid) if !to.is_array => native(match from {
                 _ if from.is_floating() => ROUND.call(vec![expr]),
                 _ if from.is_decimal() => round(vec![expr]),
-                _ if from.is_temporal() => return plan_err!("cannot cast a time to {to}: use extract(epoch FROM …)"),
+                _ if from.is_temporal() => {
+                    return plan_err!("cannot cast a time to {to}: use extract(epoch FROM …)").because(Cause::CannotCast);
+                }
                 _ => expr,
             }),
             (expr, Scalar::Numeric) if from.is_integer() => cast(expr, DataType::Decimal128(20, 0)),
             (_, Scalar::Date | Scalar::Time | Scalar::Timestamp | Scalar::Timestamptz) if from.is_numeric() => {
-                return plan_err!("cannot cast a number to {to}: use to_timestamp");
+                return plan_err!("cannot cast a number to {to}: use to_timestamp").because(Cause::CannotCast);
             }
             // The engine would take the date in UTC of a text with an offset.
             (expr, Scalar::Date) if from.is_string() && !to.is_array => native(cast(expr, TIMESTAMP)),

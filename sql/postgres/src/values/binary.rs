@@ -1,6 +1,7 @@
 //! The binary format. Numbers are big-endian, and times count from the year 2000.
 
-use flightcache_proto::{Error, Result};
+use flightcache_proto::Error;
+use flightcache_proto::cause::{Cause, Result};
 
 use super::text::write_array;
 use super::{DAY_S, Interval, Value};
@@ -22,6 +23,7 @@ impl Value<'_> {
             _ if is_binary => self.write_binary(sent_as, out).ok_or_else(|| {
                 let text = self.text(sent_as).unwrap_or_default();
                 Error::invalid(format!("{:.100} is out of range for type {sent_as}", String::from_utf8_lossy(&text)))
+                    .because(Cause::OutOfRange)
             })?,
             _ => self.write_text(sent_as, out),
         }
@@ -112,7 +114,7 @@ fn append_numeric(start: usize, out: &mut Vec<u8>) -> Option<()> {
 /// The text of a parameter that was sent in the binary format.
 pub fn text_of_binary(sent_as: Type, bytes: &[u8]) -> Result<Vec<u8>> {
     let text = if sent_as.is_array { read_array(sent_as.scalar, bytes) } else { read_scalar(sent_as.scalar, bytes) };
-    text.ok_or_else(|| Error::invalid(format!("incorrect binary data format for type {sent_as}")))
+    text.ok_or_else(|| Error::invalid(format!("incorrect binary data format for type {sent_as}")).because(Cause::InvalidBinary))
 }
 
 fn read_scalar(scalar: Scalar, bytes: &[u8]) -> Option<Vec<u8>> {

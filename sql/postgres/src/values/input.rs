@@ -6,6 +6,7 @@ use arrow::array::{ListArray, new_empty_array};
 use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType, i256};
 use datafusion::common::{Result, ScalarValue, plan_datafusion_err, plan_err};
+use flightcache_datafusion::error::{Because as _, Cause};
 
 use super::Interval;
 use super::calendar::Moment;
@@ -18,10 +19,11 @@ pub(crate) fn parse(text: &str, of_type: Type, zone: &Arc<str>) -> Result<Scalar
     parsed.ok_or_else(|| {
         let digits = text.trim().trim_start_matches(['+', '-']);
         if of_type.is_number() && !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) {
-            return plan_datafusion_err!("value \"{text:.100}\" is out of range for type {of_type}");
+            return plan_datafusion_err!("value \"{text:.100}\" is out of range for type {of_type}").because(Cause::OutOfRange);
         }
+        let cause = if matches!(of_type.entry().category, 'D' | 'T') { Cause::InvalidTime } else { Cause::InvalidText };
         let hint = if of_type.entry().category == 'D' { ". Write it like 2024-02-29 13:05:07+01" } else { "" };
-        plan_datafusion_err!("invalid input syntax for type {of_type}: \"{text:.100}\"{hint}")
+        plan_datafusion_err!("invalid input syntax for type {of_type}: \"{text:.100}\"{hint}").because(cause)
     })
 }
 
@@ -117,7 +119,8 @@ fn parse_bytes(text: &str) -> Option<Vec<u8>> {
 
 fn parse_array(text: &str, of_type: Type, zone: &Arc<str>) -> Result<ScalarValue> {
     let Some(items) = split_array(text) else {
-        return plan_err!("malformed array literal: \"{text:.100}\". Write one dimension, such as {{1,2}}");
+        return plan_err!("malformed array literal: \"{text:.100}\". Write one dimension, such as {{1,2}}")
+            .because(Cause::InvalidText);
     };
     let item_type = Type::from(of_type.scalar);
     let items = items.iter().map(|item| item.as_ref().map_or(Ok(ScalarValue::Null), |item| parse(item, item_type, zone)));

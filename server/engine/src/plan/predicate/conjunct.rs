@@ -15,12 +15,12 @@ use datafusion_proto::logical_plan::to_proto::serialize_expr;
 use flightcache_base::opaque::Opaque;
 use flightcache_datafusion::checked;
 use flightcache_datafusion::markers::Marker;
+use flightcache_proto::cause::CausedError;
 use flightcache_proto::{Error, ErrorKind, Result};
 use prost::Message as _;
 
 use super::shape::Shape;
-use super::{Binder, depends_on_time, on_stack};
-use crate::guard;
+use super::{Binder, depends_on_time, of_expression, on_stack};
 use crate::plan::open_ended::is_open_ended;
 
 /// Characters of a filter that an error shows.
@@ -49,7 +49,7 @@ pub(crate) struct Conjunct {
 impl Conjunct {
     /// `expr` is simplified.
     pub(super) fn new(binder: Binder<'_>, expr: Expr, is_hint: bool) -> Result<Self> {
-        let invalid = |e: DataFusionError| Error::invalid(e.strip_backtrace());
+        let invalid = |e: DataFusionError| of_expression(&e).error;
         let (columns, schema) = referenced_columns(&expr, binder.table)?;
         let physical = binder.planner.physical(expr.clone(), &schema).map_err(invalid)?;
         let schema = Arc::clone(schema.inner());
@@ -132,7 +132,7 @@ impl Conjunct {
     }
 
     /// The rows for which it is true. `arrays` are the columns of [`Conjunct::columns`], in the table's types.
-    pub(crate) fn evaluate(&self, arrays: Vec<ArrayRef>, rows: usize) -> Result<BooleanBuffer> {
+    pub(crate) fn evaluate(&self, arrays: Vec<ArrayRef>, rows: usize) -> Result<BooleanBuffer, CausedError> {
         on_stack(self.is_deep, || {
             let options = RecordBatchOptions::new().with_row_count(Some(rows));
             let batch = RecordBatch::try_new_with_options(Arc::clone(&self.schema), arrays, &options);
@@ -140,11 +140,7 @@ impl Conjunct {
             let value = value.map_err(|error| {
                 // The message travels in a header, which must be short.
                 let filter: String = self.expr.to_string().chars().take(MAX_EXCERPT_CHARS).collect();
-                let cause = error.strip_backtrace();
-                let is_too_large =
-                    matches!(error.find_root(), DataFusionError::ResourcesExhausted(_)) || guard::is_too_large(&cause);
-                let kind = if is_too_large { ErrorKind::ResourceExhausted } else { ErrorKind::InvalidRequest };
-                Error::new(kind, format!("filter {filter}: {cause}"))
+                of_expression(&error).about(&format!("filter {filter}"))
             })?;
             let Some(value) = value.as_boolean_opt() else { return Ok(BooleanBuffer::new_unset(rows)) };
             // NULL is not true.
@@ -197,6 +193,6 @@ pub(super) fn referenced_columns(expr: &Expr, table: &Schema) -> Result<(Vec<usi
     columns.sort_unstable();
     // Partition and merged columns may be NULL where the file says otherwise.
     let fields: Vec<_> = columns.iter().map(|&column| table.field(column).clone().with_nullable(true)).collect();
-    let schema = DFSchema::try_from(Schema::new(fields)).map_err(|e| Error::invalid(e.strip_backtrace()))?;
+    let schema = DFSchema::try_from(Schema::new(fields)).map_err(|e| of_expression(&e).error)?;
     Ok((columns, schema))
 }

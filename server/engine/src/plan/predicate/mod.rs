@@ -30,9 +30,11 @@ use datafusion::logical_expr::{BinaryExpr, Expr, Operator, Volatility};
 use datafusion::physical_expr::utils::reassign_expr_columns;
 use datafusion::physical_expr::{PhysicalExpr, conjunction};
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr as SqlExpr};
+use flightcache_datafusion::error::{from_datafusion, sources};
 use flightcache_datafusion::monotone::prunable;
 use flightcache_datafusion::predicate::key_set_of;
 use flightcache_piece::expand_mask;
+use flightcache_proto::cause::CausedError;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
 
 pub(crate) use self::conjunct::Conjunct;
@@ -107,7 +109,7 @@ impl Binder<'_> {
         let asked_at = DateTime::from_timestamp_micros(self.asked_at_us).unwrap_or_default();
         let max_bytes = 2 * weight_bytes(&expr) + MAX_GROWTH_BYTES;
         let simplified = self.planner.simplified(expr, &Arc::new(schema), asked_at, self.is_text);
-        let simplified = simplified.map_err(|e| Error::invalid(e.strip_backtrace()))?;
+        let simplified = simplified.map_err(|e| of_expression(&e).error)?;
         match weight_bytes(&simplified) {
             bytes if bytes > max_bytes => {
                 let message = format!("it takes {bytes} bytes once its constants are computed; at most {max_bytes} are kept");
@@ -132,10 +134,8 @@ impl Predicate {
         let is_deep = operators > SHALLOW_OPERATORS;
         let parse = || {
             let schema = DFSchema::try_from(Arc::clone(table));
-            let expr = schema.and_then(|schema| planner.logical(planner.sql_expr(sql)?, &schema)).map_err(|e| {
-                let kind = if root_is_missing_column(&e) { ErrorKind::NotFound } else { ErrorKind::InvalidRequest };
-                Error::new(kind, e.strip_backtrace())
-            })?;
+            let expr =
+                schema.and_then(|schema| planner.logical(planner.sql_expr(sql)?, &schema)).map_err(|e| of_expression(&e))?;
             Binder { planner, table, asked_at_us, is_deep, is_text: true }.predicate(Some(expr), Vec::new())
         };
         guarded_if(may_be_open_ended(sql, operators), sql.len(), || on_stack(is_deep, parse))
@@ -239,7 +239,7 @@ impl Predicate {
             let own = self.columns.iter().zip(arrays).filter(|(column, _)| conjunct.columns().contains(column));
             let own = own.map(|(_, array)| filter(array, &left)).collect::<Result<_, _>>();
             let own = own.map_err(|e| Error::internal(format!("filtering rows: {e}")))?;
-            let matching = guarded_if(conjunct.is_open_ended(), 0, || conjunct.evaluate(own, left.true_count()))?;
+            let matching = guarded_if(conjunct.is_open_ended(), 0, || Ok(conjunct.evaluate(own, left.true_count())?))?;
             mask = expand_mask(&mask, &matching);
         }
         Ok(BooleanArray::new(mask, None))
@@ -302,6 +302,12 @@ fn depends_on_time(expr: &Expr) -> bool {
     expr.exists(|expr| Ok(is_unstable(expr))).unwrap_or(true)
 }
 
-fn root_is_missing_column(error: &DataFusionError) -> bool {
-    matches!(error.find_root(), DataFusionError::SchemaError(schema, _) if matches!(**schema, datafusion::common::SchemaError::FieldNotFound { .. }))
+/// The error of a request's filter or aggregate. The request is at fault for whatever the libraries cannot compute, unless that is too large.
+pub(crate) fn of_expression(error: &DataFusionError) -> CausedError {
+    let mut caused = from_datafusion(error);
+    let is_ours = sources(error).any(<dyn std::error::Error>::is::<Error>);
+    if !is_ours && matches!(caused.kind, ErrorKind::Internal | ErrorKind::Unsupported) {
+        caused.error.kind = ErrorKind::InvalidRequest;
+    }
+    caused
 }

@@ -166,8 +166,7 @@ fn is_operator(token: &Token) -> bool {
 /// The exact part of a `flightcache.v1.Predicate`, if it has one, and its hints.
 pub(super) fn read_parts(bytes: &[u8]) -> Result<(Option<Expr>, Vec<Expr>)> {
     let (exact, hints) = flightcache_datafusion::predicate::read_parts(&flightcache_proto::predicate::Predicate::parse(bytes)?)?;
-    let plain =
-        |expr: Expr| Ok(expr.transform(|expr| Ok(plain_literal(expr))).map_err(|e| Error::invalid(e.strip_backtrace()))?.data);
+    let plain = |expr: Expr| Ok(expr.transform(|expr| Ok(plain_literal(expr))).map_err(|e| super::of_expression(&e))?.data);
     Ok((exact.map(plain).transpose()?, hints.into_iter().map(plain).collect::<Result<_>>()?))
 }
 

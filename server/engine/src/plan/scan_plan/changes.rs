@@ -4,11 +4,11 @@
 //! 2. [`restart_on_change`] starts the work over, unless rows have left that this would repeat or contradict.
 //! 3. [`Catalog::confirm`] makes that rare: it asks the store before the first row leaves, if a later row would have to come from there.
 
+use std::borrow::Borrow;
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use flightcache_base::caller::Caller;
-use flightcache_base::telemetry::log::excerpt;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_object::{Freshness, ObjectRef};
 use flightcache_proto::{Error, ErrorKind, ObjectShare, Result, ScanRequest, Ticket};
@@ -21,24 +21,13 @@ use super::super::Catalog;
 use super::super::packed::FooterSummary;
 use super::{ObjectPlan, ScanPlan};
 
-/// Times that one piece of work starts over before it fails.
-const MAX_RESTARTS: usize = 5;
-
-/// Runs `attempt`, and again while it fails with `Changed` and `may_restart`. Planning, scans and statements all start over here.
+/// Runs `attempt`, and again while it fails with `Changed` and `may_restart`.
 pub async fn restart_on_change<S: Send, T>(
     state: &mut S,
     attempt: impl for<'a> Fn(&'a mut S) -> BoxFuture<'a, Result<T>>,
     may_restart: impl Fn(&S) -> bool,
 ) -> Result<T> {
-    for _ in 0..MAX_RESTARTS {
-        match attempt(state).await {
-            Err(error) if error.kind == ErrorKind::Changed && may_restart(state) => {
-                tracing::info!(target: "flightcache_server::catalog::plan::changes", cause = excerpt(&error.message), "an object changed while it was read: starting over");
-            }
-            done => return done,
-        }
-    }
-    attempt(state).await
+    crate::restart::on_change(state, attempt, may_restart).await
 }
 
 impl Catalog {
@@ -47,9 +36,10 @@ impl Catalog {
     /// - The object was overwritten or deleted: its footer and the listings that name it go, here and on other servers.
     /// - The data does not fit a footer that another server sent: the footer goes. Then the object is read again by a footer from the store,
     ///   which shows whether the object itself is corrupt.
-    pub(crate) fn invalidate_after(&self, error: Error, footer: &FooterSummary) -> Error {
-        match error.kind {
-            ErrorKind::NotFound => self.deleted(&footer.object),
+    pub(crate) fn invalidate_after<E: Borrow<Error> + From<Error>>(&self, error: E, footer: &FooterSummary) -> E {
+        let Error { kind, message, .. } = error.borrow();
+        match kind {
+            ErrorKind::NotFound => self.deleted(&footer.object).into(),
             ErrorKind::Changed => {
                 self.invalidate_object(&footer.object);
                 error
@@ -58,7 +48,7 @@ impl Catalog {
             ErrorKind::Unsupported if footer.schema.is_encrypted => error,
             ErrorKind::Corrupt | ErrorKind::Unsupported if footer.is_of_peer => {
                 self.footers.invalidate_known(footer.id.as_deref(), true);
-                Error::new(ErrorKind::Changed, format!("{} (by a footer that another server sent)", error.message))
+                Error::new(ErrorKind::Changed, format!("{message} (by a footer that another server sent)")).into()
             }
             _ => error,
         }

@@ -15,7 +15,8 @@ use flightcache_aggregate::{Aggregator, ChunkColumn, Column, Conversion, Cursor}
 use flightcache_base::telemetry::meter::add_time;
 use flightcache_base::telemetry::record::RowGroupRecord;
 use flightcache_piece::{Chunk, Selection, held_bytes};
-use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_proto::cause::Result;
+use flightcache_proto::{Error, ErrorKind};
 use flightcache_table::ColumnSource;
 use flightcache_tiers::memory::Lease;
 use tokio::sync::Semaphore;
@@ -196,7 +197,7 @@ impl Run {
             // A constant, or the error of a column that cannot be read.
             source => group.values(source, 1, |_| Err(Error::internal("it is not in the file"))).map(Column::Constant),
         };
-        let columns = plan.output.iter().map(column).collect::<Result<Vec<_>>>()?;
+        let columns = plan.output.iter().map(column).collect::<Result<Vec<_>, Error>>()?;
         let cursor = Cursor::open(&self.aggregate.plan, columns, selection).map_err(|error| failed(self.url(), &error))?;
         let parquet_chunks = pinned.iter().filter(|chunk| matches!(***chunk, Chunk::Parquet(_))).count();
         scanner.store.metrics().decoded_chunks.inc_by(parquet_chunks as u64);
@@ -266,7 +267,8 @@ impl Run {
                 let run = Arc::clone(self);
                 let slice = move || run.slice(&mut work, BLOCKING_SLICE).map(|has_ended| (work, has_ended));
                 let slice = self.reader.scanner.store.compute(self.reader.meter.payer(), slice);
-                let named = |panic| Err(panicked(group.footer.object.url(), &format!("row group {}", group.row_group), panic));
+                let named =
+                    |panic| Err(panicked(group.footer.object.url(), &format!("row group {}", group.row_group), panic).into());
                 (work, has_ended) = slice.await.unwrap_or_else(named)?;
             } else {
                 has_ended = self.slice(&mut work, ASYNC_SLICE)?;

@@ -8,7 +8,8 @@ use arrow::compute::{cast, take};
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use flightcache_piece::{ColumnReader, Selection, expand_mask};
-use flightcache_proto::{Error, Result};
+use flightcache_proto::Error;
+use flightcache_proto::cause::Result;
 use flightcache_table::ColumnSource;
 
 use super::FilterColumn;
@@ -56,7 +57,7 @@ pub(super) fn matching(
         let read = |(source, reader): &mut (ColumnSource, Option<ColumnReader>)| {
             group.values(source, next.len(), |_| reader.as_mut().ok_or_else(|| Error::internal("it was not opened"))?.read(&next))
         };
-        let arrays: Vec<ArrayRef> = readers.iter_mut().map(read).collect::<Result<_>>()?;
+        let arrays: Vec<ArrayRef> = readers.iter_mut().map(read).collect::<Result<_, Error>>()?;
         let mut found = BooleanBuffer::new_set(next.len());
         for conjunct in conjuncts {
             found &= &match &arrays[..] {

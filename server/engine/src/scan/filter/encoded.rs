@@ -7,7 +7,7 @@ use arrow::array::{Array as _, ArrayRef};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::DataType;
 use flightcache_piece::{Chunk, Comparison, PieceList};
-use flightcache_proto::Result;
+use flightcache_proto::cause::Result;
 use flightcache_table::ColumnSource;
 
 use super::FilterColumn;
@@ -33,7 +33,7 @@ pub(super) fn matching(
             let Shape::Columns(comparison) = conjunct.shape() else { return None };
             let first = EncodedColumn::of(first).filter(|column| matches!(column.source, ColumnSource::File(_)))?;
             let second = EncodedColumn::of(second).filter(|column| matches!(column.source, ColumnSource::File(_)))?;
-            Some(first.pieces.rows_comparing_column(*comparison, second.pieces, first.data_type, within))
+            Some(first.pieces.rows_comparing_column(*comparison, second.pieces, first.data_type, within).map_err(Into::into))
         }
         _ => None,
     }
@@ -75,7 +75,7 @@ impl<'a> EncodedColumn<'a> {
     fn rows_matching(&self, conjunct: &Conjunct, within: Option<&BooleanBuffer>) -> Result<BooleanBuffer> {
         let table_type = conjunct.schema().field(0).data_type();
         let is_text = self.data_type.is_string() && table_type.is_string();
-        match conjunct.shape() {
+        let found = match conjunct.shape() {
             Shape::Compare(comparison, value)
                 if (is_text || !matches!(comparison, Comparison::Like | Comparison::NotLike))
                     && let Some(value) = self.in_file(value) =>
@@ -90,14 +90,31 @@ impl<'a> EncodedColumn<'a> {
                 self.pieces.rows_in_set(keys, self.data_type, within)
             }
             // Text can be decoded as any of its types.
-            _ if is_text => self
-                .pieces
-                .rows_where(table_type, within, &mut |values| conjunct.evaluate(vec![Arc::clone(values)], values.len())),
-            _ => self.pieces.rows_where(self.data_type, within, &mut |values| {
-                let converted = self.source.values(values.len(), |_| Ok(Arc::clone(values)))?;
-                conjunct.evaluate(vec![converted], values.len())
-            }),
-        }
+            _ if is_text => return self.rows_where(conjunct, table_type, within, &|values| Ok(Arc::clone(values))),
+            _ => {
+                let convert = |values: &ArrayRef| self.source.values(values.len(), |_| Ok(Arc::clone(values)));
+                return self.rows_where(conjunct, self.data_type, within, &convert);
+            }
+        };
+        Ok(found?)
+    }
+
+    /// Evaluates a conjunct on values that are decoded as a type, and then converted to the table's.
+    fn rows_where(
+        &self,
+        conjunct: &Conjunct,
+        decoded_as: &DataType,
+        within: Option<&BooleanBuffer>,
+        convert: &dyn Fn(&ArrayRef) -> flightcache_proto::Result<ArrayRef>,
+    ) -> Result<BooleanBuffer> {
+        // The pieces pass on only the error itself. They may go on after one, so the last evaluation tells the cause.
+        let mut cause = None;
+        let found = self.pieces.rows_where(decoded_as, within, &mut |values| {
+            let found = conjunct.evaluate(vec![convert(values)?], values.len());
+            cause = found.as_ref().err().and_then(|error| error.cause);
+            Ok(found?)
+        });
+        found.map_err(|error| error.because(cause))
     }
 
     /// Values of the table's type in the file's, if all comparisons with them give the same result there.

@@ -10,7 +10,8 @@ use flightcache::peer::OwnerReader;
 use flightcache::receive::{Frame, HeldBytes, Payload, ReceiveMemory, SETS_AHEAD};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_piece::held_bytes;
-use flightcache_proto::{Error, ErrorKind, Result, ScanStats, Slot, Ticket};
+use flightcache_proto::cause::Result;
+use flightcache_proto::{Error, ErrorKind, ScanStats, Slot, Ticket};
 use flightcache_tiers::memory::{Charge, Memory};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -60,7 +61,8 @@ impl PeerPool {
         ahead: Option<OwnedSemaphorePermit>,
         meter: &Arc<ScanMeter>,
     ) -> Result<OwnerAnswer> {
-        let frames = self.owner_reader()?.on_behalf_of(meter.user_header().as_deref()).read(ticket, slot, meter.span()).boxed();
+        let frames =
+            self.owner_reader()?.on_behalf_of(meter.user_header().as_deref()).read_caused(ticket, slot, meter.span()).boxed();
         let counted = CountedStats { meter: Arc::clone(meter), told: ScanStats::default() };
         let mut answer = OwnerAnswer { frames, schema: Arc::clone(schema), first: None, counted, _ahead: ahead };
         let charged = |rows: RecordBatch| {
@@ -121,8 +123,9 @@ impl OwnerAnswer {
             {
                 let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
                 let batch = RecordBatch::try_new_with_options(Arc::clone(&self.schema), batch.columns().to_vec(), &options);
-                let other =
-                    |e| Error::new(ErrorKind::Changed, format!("an owner answers with another schema than was planned: {e}"));
+                let other = |e| {
+                    Error::new(ErrorKind::Changed, format!("an owner answers with another schema than was planned: {e}")).into()
+                };
                 return batch.map(Some).map_err(other);
             }
         }

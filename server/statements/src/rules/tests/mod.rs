@@ -7,7 +7,6 @@ mod shapes;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, Result, ScalarValue, Statistics};
@@ -16,6 +15,7 @@ use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::{SessionConfig, SessionContext};
+use flightcache_macros::async_impl;
 
 /// A table whose statistics have nothing to do with its rows.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ struct StatedTable {
     statistics: Statistics,
 }
 
-#[async_trait]
+#[async_impl]
 impl TableProvider for StatedTable {
     fn schema(&self) -> SchemaRef {
         self.rows.schema()

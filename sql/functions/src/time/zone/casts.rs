@@ -15,6 +15,7 @@ use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{
     ColumnarValue, Documentation, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, lit,
 };
+use flightcache_datafusion::error::{Because as _, Cause};
 
 use super::super::moments::{Moment, Moments, tick_ns};
 use super::super::unit::SECOND_NS;
@@ -76,7 +77,9 @@ pub(super) fn convert(values: &ArrayRef, to: &DataType, zone_name: &str, is_try:
     };
     let tick_ns = tick_ns(&counted)?;
     let count = |time: Option<NaiveDateTime>, shown: &dyn std::fmt::Display| match time.and_then(|time| ticks(time, tick_ns)) {
-        None if !is_try => Err(exec_datafusion_err!("'{shown:.100}' cannot be cast to {}", type_name(to))),
+        None if !is_try => {
+            Err(exec_datafusion_err!("'{shown:.100}' cannot be cast to {}", type_name(to)).because(Cause::InvalidTime))
+        }
         ticks => Ok(ticks),
     };
     let counts: Result<Int64Array> = if from.is_string() {

@@ -6,6 +6,7 @@ use arrow::datatypes::{DataType, IntervalMonthDayNano, IntervalMonthDayNanoType,
 use chrono::{LocalResult, Months, NaiveDateTime, Offset as _, TimeDelta, TimeZone as _};
 use datafusion::common::{Result, exec_datafusion_err, plan_err};
 use datafusion::logical_expr::simplify::ExprSimplifyResult;
+use flightcache_datafusion::error::{Because as _, Cause};
 
 use super::super::moments::{Moments, tick_ns};
 use super::super::unit::SECOND_NS;
@@ -118,7 +119,8 @@ fn add(arguments: &Arguments) -> Result<ArrayRef> {
         let (Some(time), Some(at)) = (times.get(row)?, position(intervals, row)) else { return Ok(None) };
         let sum = later(zone, time.local, TimeDelta::seconds(time.offset_seconds.into()), intervals.value(at));
         let sum = sum.and_then(|sum| ticks(sum, tick_ns));
-        sum.map(Some).ok_or_else(|| exec_datafusion_err!("a timestamp plus an interval is out of range"))
+        sum.map(Some)
+            .ok_or_else(|| exec_datafusion_err!("a timestamp plus an interval is out of range").because(Cause::OutOfRange))
     })
 }
 

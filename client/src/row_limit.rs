@@ -3,8 +3,7 @@
 use arrow::array::RecordBatch;
 use flightcache_proto::scan::MAX_ROW_BYTES;
 use flightcache_proto::{Error, ErrorKind, Result};
-
-use crate::size::copied_bytes;
+use flightcache_size::copied_bytes;
 
 /// Refuses a batch that has a row of more than [`MAX_ROW_BYTES`]. The error names the row's widest column.
 pub fn check_row_limit(batch: &RecordBatch) -> Result<()> {

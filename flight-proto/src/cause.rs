@@ -1,0 +1,125 @@
+//! Why a request failed, more exactly than its [`ErrorKind`](crate::ErrorKind) says. Servers decide by the cause, and never by a message.
+//!
+//! [`Error`] was released with all its fields public, so it cannot get another. Code through which a cause has to pass returns this
+//! module's [`Result`]. `?` converts both ways, and a function that returns [`Error`] drops the cause.
+
+use std::borrow::Borrow;
+use std::ops::Deref;
+
+use crate::Error;
+
+/// The gRPC metadata key under which one node tells another the [`Cause::as_str`] of an error.
+pub const CAUSE_METADATA: &str = "flightcache-error-cause";
+
+/// A result whose error keeps its cause.
+pub type Result<T, E = CausedError> = std::result::Result<T, E>;
+
+macro_rules! causes {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// What a client or a retry tells apart within one kind of error.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Cause {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl Cause {
+            /// Returns the name under which it travels between nodes.
+            pub const fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$name => stringify!($name),)*
+                }
+            }
+
+            /// Returns `None` for a cause that only a later release knows.
+            pub fn parse(name: &str) -> Option<Self> {
+                [$(Self::$name),*].into_iter().find(|cause| cause.as_str() == name)
+            }
+        }
+    };
+}
+
+causes! {
+    Syntax,
+    /// The planner refused the statement, for none of the more exact reasons.
+    InvalidStatement,
+    UnknownColumn,
+    UnknownTable,
+    UnknownSchema,
+    /// No function or operator has this name and takes these types.
+    UnknownFunction,
+    /// No type or setting has this name.
+    UnknownObject,
+    AlreadyExists,
+    AmbiguousName,
+    /// A column is neither grouped nor aggregated, or an aggregate is misplaced.
+    Grouping,
+    UnboundParameter,
+    /// No value of this type can be cast to the other.
+    CannotCast,
+    DivisionByZero,
+    OutOfRange,
+    /// A text is no date, time or interval.
+    InvalidTime,
+    /// A text is no value of another type.
+    InvalidText,
+    InvalidBinary,
+    InvalidRegex,
+    /// A scalar subquery returned several rows.
+    TooManyRows,
+    Timeout,
+    /// The guard stopped a job for its memory.
+    JobMemory,
+    /// An operator was refused memory, and a plan that spills may succeed.
+    OperatorMemory,
+}
+
+/// An error with its cause, if that is known.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{error}")]
+pub struct CausedError {
+    pub error: Error,
+    pub cause: Option<Cause>,
+}
+
+impl Error {
+    /// Adds a cause.
+    #[doc(hidden)]
+    pub fn because(self, cause: impl Into<Option<Cause>>) -> CausedError {
+        CausedError { error: self, cause: cause.into() }
+    }
+}
+
+impl CausedError {
+    /// Puts what failed before the message.
+    #[must_use]
+    pub fn about(mut self, what: &str) -> Self {
+        self.error.message = format!("{what}: {}", self.error.message);
+        self
+    }
+}
+
+impl Deref for CausedError {
+    type Target = Error;
+
+    fn deref(&self) -> &Error {
+        &self.error
+    }
+}
+
+impl Borrow<Error> for CausedError {
+    fn borrow(&self) -> &Error {
+        &self.error
+    }
+}
+
+impl From<Error> for CausedError {
+    fn from(error: Error) -> Self {
+        error.because(None)
+    }
+}
+
+impl From<CausedError> for Error {
+    fn from(caused: CausedError) -> Self {
+        caused.error
+    }
+}

@@ -1,0 +1,28 @@
+//! Starting work over when an object has changed under it. Planning, scans and statements all do that here.
+
+use std::borrow::Borrow;
+
+use flightcache_base::telemetry::log::excerpt;
+use flightcache_proto::{Error, ErrorKind};
+use futures::future::BoxFuture;
+
+/// Times that one piece of work starts over before it fails.
+const MAX_RESTARTS: usize = 5;
+
+/// Runs `attempt`, and again while it fails with `Changed` and `may_restart`.
+pub async fn on_change<S: Send, T, E: Borrow<Error>>(
+    state: &mut S,
+    attempt: impl for<'a> Fn(&'a mut S) -> BoxFuture<'a, Result<T, E>>,
+    may_restart: impl Fn(&S) -> bool,
+) -> Result<T, E> {
+    for _ in 0..MAX_RESTARTS {
+        match attempt(state).await {
+            Err(error) if error.borrow().kind == ErrorKind::Changed && may_restart(state) => {
+                let cause = excerpt(&error.borrow().message);
+                tracing::info!(target: "flightcache_server::catalog::plan::changes", cause, "an object changed while it was read: starting over");
+            }
+            done => return done,
+        }
+    }
+    attempt(state).await
+}

@@ -1,0 +1,60 @@
+//! The rows that `COPY` appends to a table are converted to its types, like those of an `INSERT`.
+//!
+//! So a statement can add to the table that it once created, even if its results have other types by now.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::datatypes::{FieldRef, Schema, SchemaRef};
+use flightcache_base::caller::Caller;
+use flightcache_engine::write::{cast_exactly, may_fit};
+use flightcache_proto::Error;
+use flightcache_proto::cause::Result;
+use flightcache_proto::write::PutMode;
+use flightcache_table::column_position;
+use futures::StreamExt as _;
+
+use super::super::session::Sql;
+use super::assign::{assign, is_convertible};
+use super::{Batches, Target};
+
+impl Sql {
+    /// Converts the columns that an `INSERT` would convert. The writer matches or refuses the others.
+    pub(super) async fn as_appended(
+        &self,
+        target: &Target,
+        schema: SchemaRef,
+        batches: Batches,
+        caller: &Caller,
+    ) -> Result<(SchemaRef, Batches)> {
+        if target.request.mode != PutMode::Append {
+            return Ok((schema, batches));
+        }
+        let table = match self.engine.writer().columns_to_append_to(&target.request.url, caller).await {
+            Ok(table) => table,
+            Err(error) if error.kind.is_retryable() => return Err(error.into()),
+            // The writer finds the same, and says what it means for an append.
+            Err(_) => return Ok((schema, batches)),
+        };
+        let converted = |own: &FieldRef| {
+            let wanted =
+                column_position(&table, own.name()).map(|at| &table[at]).filter(|wanted| is_convertible(own.data_type(), wanted));
+            wanted.map_or_else(|| Arc::clone(own), |wanted| Arc::new(wanted.as_ref().clone().with_name(own.name())))
+        };
+        let fields: Vec<FieldRef> = schema.fields().iter().map(converted).collect();
+        let schema = Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone()));
+        let of_batches = Arc::clone(&schema);
+        let zone = caller.time_zone()?;
+        let batches = batches.map(move |batch| {
+            let convert = |(values, field): (&ArrayRef, &FieldRef)| {
+                // `INSERT` refuses some floats that fit exactly, and any other append takes them.
+                let exactly =
+                    || may_fit(values.data_type(), field.data_type()).then(|| cast_exactly(values, field.data_type()).ok())?;
+                assign(values, field, zone.as_ref()).or_else(|error| exactly().ok_or(error))
+            };
+            let columns = batch?.columns().iter().zip(of_batches.fields()).map(convert).collect::<Result<_>>()?;
+            RecordBatch::try_new(Arc::clone(&of_batches), columns).map_err(|e| Error::invalid(e.to_string()).into())
+        });
+        Ok((schema, batches.boxed()))
+    }
+}
