@@ -3,6 +3,7 @@
 use std::process::Command;
 
 #[test]
+#[ignore = "`ci/test slow` runs it"]
 fn all_sides_read_the_same_and_are_reported() {
     let place = std::env::temp_dir().join(format!("flightcache-wire-{}", std::process::id()));
     std::fs::create_dir(&place).unwrap();

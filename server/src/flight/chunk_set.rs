@@ -170,7 +170,7 @@ mod tests {
                 prop_assert_eq!(&part, &ChunkSetPart { offset, ..announced(&buffers) });
                 whole.extend_from_slice(&body);
             }
-            prop_assert!(whole == buffers.iter().flat_map(|buffer| buffer.iter().copied()).collect::<Vec<u8>>());
+            prop_assert!(whole == buffers.iter().map(Buffer::as_slice).collect::<Vec<_>>().concat());
         }
     }
 

@@ -382,20 +382,31 @@ fn statements() -> impl Strategy<Value = String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn aggregates_are_what_datafusion_makes_of_the_files() {
+    compare_aggregates(20).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "`ci/test slow` runs it"]
+async fn many_aggregates_are_what_datafusion_makes_of_the_files() {
+    compare_aggregates(100).await;
+}
+
+/// Compares so many statements for each of three layouts.
+async fn compare_aggregates(count: usize) {
     let mut runner = crate::support::runner();
     let statements = statements();
     let mut pushed = 0;
     for partitions in 1..=3 {
         let objects: Vec<_> = (0..partitions as i64).map(|at| rows(at * ROWS)).collect();
         let sessions = Sessions::open(&objects, partitions).await;
-        for _ in 0..100 {
+        for _ in 0..count {
             let sql = statements.new_tree(&mut runner).unwrap().current();
             let (plan, _) = sessions.ask(&sql).await;
             pushed += usize::from(is_pushed(&plan));
         }
         sessions.cache.stop().await;
     }
-    assert!(pushed > 120, "most can be pushed: {pushed}");
+    assert!(pushed > count * 6 / 5, "most can be pushed: {pushed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

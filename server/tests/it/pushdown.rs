@@ -166,6 +166,16 @@ async fn oracle(table: &RecordBatch, filter: &str, is_corrected: bool) -> Result
 
 #[tokio::test(flavor = "multi_thread")]
 async fn filters_select_what_datafusion_selects() {
+    compare_filters(60).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "`ci/test slow` runs it"]
+async fn many_filters_select_what_datafusion_selects() {
+    compare_filters(300).await;
+}
+
+async fn compare_filters(cases: usize) {
     let cache = Cache::start().await;
     let table = table();
     cache.store.put("t.parquet", parquet(&table)).await;
@@ -174,7 +184,7 @@ async fn filters_select_what_datafusion_selects() {
     let ours = SessionContext::new();
     ours.register_table("t", cache.client.table(URL).await.unwrap()).unwrap();
     let (mut selected, mut pushed) = (0, 0);
-    for case in 0..300_u64 {
+    for case in 0..cases as u64 {
         let filter = filters.new_tree(&mut runner).unwrap().current();
         let expected = oracle(&table, &filter, true).await;
         let scan = || cache.client.scan(URL).filter(&filter).columns(["id"]);
@@ -209,8 +219,8 @@ async fn filters_select_what_datafusion_selects() {
             (Ok(_), Err(error)) => panic!("case {case}: {filter}: {error}"),
         }
     }
-    assert!(selected > 100, "the filters select something: {selected}");
-    assert!(pushed > 150, "most can be said as predicates: {pushed}");
+    assert!(selected > cases / 3, "the filters select something: {selected}");
+    assert!(pushed > cases / 2, "most can be said as predicates: {pushed}");
     cache.stop().await;
 }
 

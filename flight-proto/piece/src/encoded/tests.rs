@@ -202,6 +202,9 @@ fn only_known_encodings_are_written() {
 #[test]
 fn forged_bytes_of_any_encoding_end_no_process() {
     let (rows, mut refused) = (5_003, 0);
+    // Printing the backtraces of thousands of panics would take most of the time.
+    let hook = std::panic::take_hook();
+    std::panic::set_hook(Box::new(|_| {}));
     for array in arrays(rows) {
         let Some(encoded) = EncodedArray::encode(&array) else { continue };
         let (good, data_type) = (encoded.bytes(), array.data_type());
@@ -221,6 +224,7 @@ fn forged_bytes_of_any_encoding_end_no_process() {
             }
         }
     }
+    std::panic::set_hook(hook);
     assert!(refused > 1_000, "{refused}");
 }
 

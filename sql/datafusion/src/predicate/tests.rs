@@ -149,7 +149,7 @@ fn what_cannot_be_said_stays() {
         .fold(planned("b", &schema), |expr, _| Arc::new(datafusion::physical_expr::expressions::NotExpr::new(expr)) as _);
     assert!(!can_say(&deep, &schema));
     // Chains are not deep.
-    let chain = (0..2_000).map(|i| format!("l = {i}")).collect::<Vec<_>>().join(" OR ");
+    let chain = (0..10 * MAX_DEPTH).map(|i| format!("l = {i}")).collect::<Vec<_>>().join(" OR ");
     let on_a_large_stack = move || check(&chain);
     std::thread::Builder::new().stack_size(64 << 20).spawn(on_a_large_stack).unwrap().join().unwrap();
 }

@@ -146,7 +146,7 @@ async fn random_joins_return_the_same_rows() {
 }
 
 #[tokio::test]
-#[ignore = "takes a minute: `ci/test slow` runs it"]
+#[ignore = "`ci/test slow` runs it"]
 async fn many_random_joins_return_the_same_rows() {
     compare(30..1_500).await;
 }
