@@ -97,6 +97,12 @@ SELECT at::int FROM events
 SELECT id FROM events WHERE count(*) > 1
 SELECT kind ~ '(' FROM events
 SELECT ok + 1 FROM events
+SELECT to_char(at) FROM events
+SELECT (price * 1000)::smallint FROM events
+SELECT abs((n - n - 32768)::smallint) FROM events
+SELECT kind::time FROM events
+SELECT at AT TIME ZONE 'Mars/X' FROM events
+SELECT ('1000000000000000000000000000'::numeric(38, 0) / 10)::numeric(38, 0)
 SELECT count(*) FROM events WHERE 100 / (n - 2) > 1
 SELECT sum(100 / (n - 2)) FROM events
 SELECT count(*) FROM events WHERE kind::int > 1

@@ -62,6 +62,7 @@ def test_a_cause_arrives_from_views_and_writes(node):
         connection.execute("CREATE TABLE made (n int); CREATE VIEW v AS SELECT n FROM made")
         for sql, state in [
             ("CREATE TABLE made (n int)", "42P07"),
+            ("CREATE TABLE nowhere.made (n int)", "3F000"),
             ("CREATE VIEW v AS SELECT 1", "42P07"),
             ("CREATE VIEW w AS SELECT nothing FROM t", "42703"),
             ("CREATE TABLE other AS SELECT 1 / zero AS n FROM t", "22012"),

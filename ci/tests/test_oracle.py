@@ -18,13 +18,16 @@ def started():
         yield started
 
 
-def test_generated_statements_have_the_right_rows(started):
-    judged = judge_seeds(started, SEEDS)
+@pytest.mark.quick("0")
+@pytest.mark.seconds(30)
+@pytest.mark.parametrize("first", SEEDS[::100])
+def test_generated_statements_have_the_right_rows(started, first):
+    judged = judge_seeds(started, SEEDS[first : first + 100])
     failures = [f"seed {seed} {describe(Case.of(seed), verdict)}" for seed, verdict in judged if verdict.is_failure]
     assert not failures, "\n\n".join(failures)
-    assert sum(verdict.outcome == "returned rows" for _, verdict in judged) > len(SEEDS) / 2, summary(judged)
+    assert sum(verdict.outcome == "returned rows" for _, verdict in judged) > len(judged) / 2, summary(judged)
     notes = collections.Counter(note for _, verdict in judged for note in verdict.notes)
-    assert min(notes[note] for note in ["ran in stages", *(f"passed the check '{check}'" for check in SECOND_CHECKS if check)]) >= 5, summary(judged)
+    assert min(notes[note] for note in ["ran in stages", *(f"passed the check '{check}'" for check in SECOND_CHECKS if check)]) >= 1, summary(judged)
 
 
 def test_a_wrong_answer_is_found_and_shrunk(started):

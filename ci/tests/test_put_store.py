@@ -490,7 +490,8 @@ def test_copy_writes_partitions(nodes, out):
     execute(nodes[0], f"COPY ({row}) TO '{out / 't/'}' STORED AS PARQUET PARTITIONED BY (year, key) OPTIONS (MODE append)")
     assert nodes[1].scan(out / "t/", filter="year = 2033").to_pylist() == [{"id": 7, "year": 2033, "Key": "a"}]
     for row, target, keys, cause in [
-        ("'oops' AS id, 'a' AS key", "t/year=2034/", "key", "schema differs"),
+        ("'oops' AS id, 'a' AS key", "t/year=2034/", "key", "oops"),
+        ("[8] AS id, 'a' AS key", "t/year=2034/", "key", "schema differs"),
         ("8 AS id, 'a' AS key, 2035 AS year", "t/year=2034/", "key", "2034"),
         ("8 AS id, 'a' AS key, 'x' AS year", "t/", "year, key", "x does not fit"),
     ]:

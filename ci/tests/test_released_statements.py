@@ -52,6 +52,8 @@ def test_a_column_wins_over_the_caller_only_in_its_scope(doors, keyword, spell):
         (f"SELECT {keyword}, count(*) FROM {table} GROUP BY {keyword} HAVING {keyword} > 'a' ORDER BY {keyword} DESC", [("bob", 2), ("ann", 1)]),
         (f"SELECT n FROM {table} WHERE {keyword} = {keyword} ORDER BY {keyword} DESC, N", [(2,), (3,), (1,)]),
         (f"SELECT {keyword} + 1 FROM (VALUES (1)) v({keyword}) WHERE {keyword} * 2 = 2", [(2,)]),
+        (f"SELECT sum({keyword}) FROM (VALUES (1), (2)) v({keyword}) HAVING sum({keyword}) > 0", [(3,)]),
+        (f"SELECT (SELECT max({keyword}) FROM {table}), {keyword}, {keyword} || '!'", [("bob", caller, f"{caller}!")]),
         (f"SELECT n FROM {table} WHERE upper({keyword}) = 'ANN'", [(1,)]),
         (f"SELECT {keyword} FROM (SELECT n FROM {table}) WHERE n = 1", [(caller,)]),
         (f"SELECT {keyword}, (SELECT max({keyword}) FROM {table})", [(caller, "bob")]),
@@ -68,3 +70,12 @@ def test_a_quotient_has_room_for_the_whole_digits_that_it_had(doors, digits, pla
     literal = f"CAST('{10**power}' AS DECIMAL({digits}, {places}))"
     for dividend in ("d", literal, "(SELECT max(d) FROM t)", "sum(d) OVER ()", "-(-d + 0)", "coalesce(d, d)", "CASE WHEN d > 0 THEN d END"):
         assert rows_of(doors.execute(f"WITH t AS (FROM {table}) SELECT {dividend} / 10 FROM t")) == [(10 ** (power - 1),)], dividend
+    for rows in ("(SELECT sum(d) AS x FROM t)", "(SELECT 0 AS x WHERE false UNION ALL SELECT d FROM t)", "(SELECT DISTINCT d FROM t) s(x)"):
+        assert rows_of(doors.execute(f"WITH t AS (FROM {table}) SELECT x / 10 FROM {rows}")) == [(10 ** (power - 1),)], rows
+
+
+def test_a_quotient_of_ordinary_prices_keeps_its_places(doors):
+    columns = {"id": pa.array([1], pa.decimal128(38, 0)), "price": pa.array([2], pa.decimal128(18, 2)), "quantity": [3]}
+    totals = f"SELECT id, sum(price * quantity) AS total FROM {table_of(doors, 'prices', columns)} GROUP BY id"
+    found = rows_of(doors.execute(f"WITH s AS ({totals}) SELECT total / 7000, id / 3 FROM s"))
+    assert found == [(decimal.Decimal("0.000857142857"), decimal.Decimal("0.3333"))]

@@ -66,6 +66,10 @@ causes! {
     InvalidRegex,
     /// A scalar subquery returned several rows.
     TooManyRows,
+    /// A function or a clause does not take this value.
+    InvalidArgument,
+    /// The statement exceeds a limit that no other plan would keep.
+    StatementLimit,
     Timeout,
     /// The guard stopped a job for its memory.
     JobMemory,

@@ -77,6 +77,8 @@ fn code_of_cause(cause: Cause) -> &'static str {
         Cause::InvalidBinary => "22P03",
         Cause::InvalidRegex => "2201B",
         Cause::TooManyRows => "21000",
+        Cause::InvalidArgument => "22023",
+        Cause::StatementLimit => "53000",
         Cause::Timeout => CANCELLED,
         Cause::JobMemory | Cause::OperatorMemory => "53200",
     }

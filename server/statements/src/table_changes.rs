@@ -17,20 +17,21 @@ use super::settings::{TIME_ZONE, canonical_time_zone, set_option};
 use super::statement::{Definition, NameChange, SessionStatement, Statement};
 use super::views::NameResolver;
 
-pub(super) fn no_schema(schema: &str) -> Error {
+pub(super) fn no_schema(schema: &str) -> CausedError {
     Error::invalid(format!("schema {schema:?} does not exist: a role with write = [\"{SCRATCH_ROOT}{schema}/\"] makes it"))
+        .because(Cause::UnknownSchema)
 }
 
 impl Sql {
     /// Whether a change could be made; without I/O. Names are the same for all, so that whoever makes and drops them learns which there are.
-    pub(super) fn check(&self, statement: &Statement, caller: &Caller) -> Result<()> {
+    pub(super) fn check(&self, statement: &Statement, caller: &Caller) -> Result<(), CausedError> {
         let change = match statement {
             Statement::Name(change) => change,
-            Statement::Write => return self.check_writing(),
+            Statement::Write => return Ok(self.check_writing()?),
             _ => return Ok(()),
         };
         if let Some(url) = self.dropped_dataset(change, caller) {
-            return self.engine.writer().check(&url, caller);
+            return Ok(self.engine.writer().check(&url, caller)?);
         }
         match change {
             NameChange::Create { schema: Some(schema), .. } if !caller.has_schema(schema) => {
@@ -44,7 +45,7 @@ impl Sql {
         }
         match change {
             NameChange::Create { definition: Definition::Table(url), .. } => {
-                self.engine.catalog().tables().resolve(url, caller).map(drop)
+                Ok(self.engine.catalog().tables().resolve(url, caller).map(drop)?)
             }
             _ => Ok(()),
         }

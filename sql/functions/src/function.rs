@@ -15,6 +15,7 @@ use datafusion::logical_expr::{
     ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
+use flightcache_datafusion::error::{Because as _, Cause};
 
 use crate::arguments::{Arguments, cast};
 use crate::forms::Form;
@@ -151,6 +152,7 @@ impl Registered {
             let given: Vec<String> = types.iter().map(type_name).collect();
             let usage = &self.documentation.syntax_example;
             plan_datafusion_err!("{} does not take ({}). It is called as {usage}", self.name(), given.join(", "))
+                .because(Cause::UnknownFunction)
         })
     }
 }

@@ -15,6 +15,7 @@ use datafusion::common::{DFSchema, Result, ScalarValue, resources_err};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature};
+use flightcache_datafusion::error::{Because as _, Cause};
 
 /// Pairs of bytes that one row may compare, and that a slice of several rows compares.
 const MAX_ROW_STEPS: i64 = 1 << 29;
@@ -79,7 +80,8 @@ impl ScalarUDFImpl for Sliced {
             }
         }
         if let Some(steps) = steps.iter().find(|&&steps| steps > MAX_ROW_STEPS) {
-            return resources_err!("{} would take {steps} steps for one row; at most {MAX_ROW_STEPS} are taken", self.name());
+            return resources_err!("{} would take {steps} steps for one row; at most {MAX_ROW_STEPS} are taken", self.name())
+                .because(Cause::StatementLimit);
         }
         if steps.iter().sum::<i64>() <= SLICE_STEPS {
             return self.0.inner().invoke_with_args(call);

@@ -11,7 +11,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use datafusion::common::{Result, human_readable_size, resources_err};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
-use flightcache_datafusion::error::{Because as _, Cause};
 use flightcache_guard::{Declared, Guard, exempt};
 
 /// The last part of the pool is given out in fair shares only, so that operators which start late can still work.
@@ -163,6 +162,7 @@ impl MemoryPool for StatementPool {
             return Ok(());
         }
         drop(usage);
+        // Operators spill only if they get this variant, without a context around it.
         resources_err!(
             "Failed to allocate additional {} for {}, which holds {}: {} are available to it in {whose}sql_memory ({})",
             human_readable_size(additional),
@@ -171,7 +171,6 @@ impl MemoryPool for StatementPool {
             human_readable_size(available_bytes),
             human_readable_size(limit_bytes)
         )
-        .because(Cause::OperatorMemory)
     }
 
     fn reserved(&self) -> usize {
@@ -185,6 +184,8 @@ impl MemoryPool for StatementPool {
 
 #[cfg(test)]
 mod tests {
+    use flightcache_proto::cause::Cause;
+
     use super::super::super::error::from_datafusion;
     use super::*;
 

@@ -16,6 +16,7 @@ use datafusion::execution::context::SQLOptions;
 use datafusion::logical_expr::builder::LogicalTableSource;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, TableSource};
 use datafusion::sql::parser::Statement as Parsed;
+use flightcache_datafusion::error::Because as _;
 use flightcache_datafusion::{CachedTable, answer_schema, identifiers};
 use flightcache_dialect::Headings;
 use flightcache_dialect::parameters::{self, Bound};
@@ -182,7 +183,7 @@ impl AnalysedStatement {
 pub(crate) async fn logical_plan(state: &SessionState, parsed: Parsed, sql: &str) -> Result<LogicalPlan> {
     let failed = |error: DataFusionError| from_datafusion(&error);
     let plan = identifiers::plan_statement(state, parsed, sql).await.map_err(failed)?;
-    size::check(&plan).map_err(failed)?;
+    size::check(&plan).because(Cause::StatementLimit).map_err(failed)?;
     let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     read_only.verify_plan(&plan).map_err(|error| refused_plan(&plan, &error))?;
     Ok(plan)

@@ -134,11 +134,12 @@ impl Sql {
         let url = DatasetName::new(name)?.url();
         self.engine.writer().check(&url, caller)?;
         if !is_table_name(name, caller) {
-            let cause = match name.split_once('/').filter(|(schema, _)| !caller.has_schema(schema)) {
-                Some((schema, _)) => no_schema(schema).message,
-                None => format!("{name:?} cannot be a table's name"),
+            let mut refused = match name.split_once('/').filter(|(schema, _)| !caller.has_schema(schema)) {
+                Some((schema, _)) => no_schema(schema),
+                None => Error::invalid(format!("{name:?} cannot be a table's name")).into(),
             };
-            return Err(Error::invalid(format!("{cause}. To write such a dataset, give its URL, '{url}'")).into());
+            refused.error.message = format!("{refused}. To write such a dataset, give its URL, '{url}'");
+            return Err(refused);
         }
         let exists = |message: String| Err(Error::invalid(message).because(Cause::AlreadyExists));
         match existing {

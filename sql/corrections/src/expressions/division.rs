@@ -1,9 +1,9 @@
 //! Gives a quotient of decimals 12 places, where Arrow gives it four more than its dividend. `flightcache_datafusion::checked` rounds it.
-//! A dividend of more than 26 whole digits keeps those, and its quotient has Arrow's places.
+//! `flightcache_datafusion::identifiers` takes those places back from dividends that need the room for whole digits.
 //!
 //! A product has the places of all its factors. So that one of several quotients keeps room for whole digits, its factors are rounded first.
 
-use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType};
+use arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::simplify::SimplifyContext;
@@ -25,7 +25,6 @@ impl ExprPlanner for WidenDividends {
             && let Some(divisor) = coerced_type(&expr.right, schema).filter(|divisor| !divisor.is_floating())
             && let Some(dividend) = coerced_type(&expr.left, schema)
             && (dividend.is_decimal() || dividend.is_integer() && divisor.is_decimal())
-            && !needs_whole_digits(&expr.left, schema)
         {
             Marker::Dividend.put(&mut expr.left);
         }
@@ -44,25 +43,6 @@ impl ExprPlanner for WidenDividends {
         }
         Ok(PlannerResult::Original(expr))
     }
-}
-
-/// Whether a dividend, and one of the values that it is computed from, have more whole digits than fit beside 12 places.
-///
-/// Its own type alone says too little: sums and products of a few prices have 38 digits too.
-fn needs_whole_digits(dividend: &Expr, schema: &DFSchema) -> bool {
-    let is_wide = |expr: &Expr| match coerced_type(expr, schema) {
-        Some(DataType::Decimal128(digits, places)) => {
-            i16::from(digits) + i16::from(QUOTIENT_PLACES) - i16::from(places) > DECIMAL128_MAX_PRECISION.into()
-        }
-        _ => false,
-    };
-    let is_computed = |expr: &Expr| {
-        matches!(
-            expr,
-            Expr::BinaryExpr(_) | Expr::AggregateFunction(_) | Expr::WindowFunction(_) | Expr::Case(_) | Expr::Negative(_)
-        ) || matches!(expr, Expr::ScalarFunction(call) if call.args.iter().any(|argument| argument.as_literal().is_none()))
-    };
-    is_wide(dividend) && contains(dividend, |part| !is_computed(part) && is_wide(part))
 }
 
 fn has_quotient(factor: &Expr) -> bool {

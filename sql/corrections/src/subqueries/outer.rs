@@ -6,6 +6,7 @@ use std::sync::Arc;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Column, DFSchema, Result, resources_err};
 use datafusion::logical_expr::{Expr, JoinType, LogicalPlan, SubqueryAlias};
+use flightcache_datafusion::error::{Because as _, Cause};
 use flightcache_dialect::walk::PlanWalks as _;
 
 use super::lift::Lifted;
@@ -54,7 +55,7 @@ impl<'a> Outer<'a> {
         outer.joined.apply_with_subqueries_dyn(|_| {
             nodes += 1;
             if nodes > MAX_NODES {
-                resources_err!("the subqueries make a plan of more than {MAX_NODES} nodes")
+                resources_err!("the subqueries make a plan of more than {MAX_NODES} nodes").because(Cause::StatementLimit)
             } else {
                 Ok(TreeNodeRecursion::Continue)
             }

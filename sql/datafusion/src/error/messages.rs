@@ -13,7 +13,7 @@ const NO_MATCH: &str = "No function matches the given name and argument types";
 pub(super) fn plain(root: &DataFusionError, cause: Option<Cause>) -> String {
     let text = text(root);
     match (root, cause) {
-        (_, Some(Cause::Syntax)) => format!("syntax error: {}", without_dumps(&text)),
+        (_, Some(Cause::Syntax)) => format!("syntax error: {text}"),
         (_, Some(Cause::DivisionByZero)) => "division by zero".to_owned(),
         (_, Some(Cause::InvalidRegex)) => {
             let reason = text.lines().rev().find_map(|line| line.strip_prefix("error: "));
@@ -24,9 +24,9 @@ pub(super) fn plain(root: &DataFusionError, cause: Option<Cause>) -> String {
             let text = of_unplanned(&text).unwrap_or_else(|| without_dumps(&text));
             if text.contains("upported") { text } else { format!("not supported: {text}") }
         }
-        (DataFusionError::Plan(_), _) => without_dumps(&text),
+        (DataFusionError::Plan(_), _) | (_, Some(Cause::OutOfRange)) => without_dumps(&text),
         (DataFusionError::Internal(_), None) => format!("internal error: {}", without_dumps(&text)),
-        _ => text.into_owned(),
+        _ => without_variants(&text).to_owned(),
     }
 }
 
@@ -53,10 +53,18 @@ fn of_wrong_types(message: &str) -> String {
         _ if function.is_some() || reason.contains("Internal error: ") && !call.is_empty() => call.to_owned(),
         _ => {
             let reason = reason.split_once("' user-defined coercion failed with: ").map_or(reason, |(_, own)| own);
-            let variants = ["Error during planning: ", "Execution error: ", "This feature is not implemented: "];
-            format!("{}{call}", variants.iter().fold(reason, |reason, variant| reason.trim_start_matches(variant)))
+            // What follows these words is about the planner's attempts, and not about the call.
+            let reason = without_variants(reason.split(", errors: ").next().unwrap_or_default());
+            let gap = if call.is_empty() || reason.ends_with(' ') { "" } else { ". " };
+            format!("{}{gap}{call}", reason.replace(": Invalid argument error: ", ": "))
         }
     }
+}
+
+/// Removes the names of variants from the start of a message. The libraries nest some errors as text.
+fn without_variants(message: &str) -> &str {
+    let variants = ["Error during planning: ", "Execution error: ", "This feature is not implemented: "];
+    variants.iter().find_map(|variant| message.strip_prefix(variant)).map_or(message, without_variants)
 }
 
 /// Replaces each Rust struct that a message prints by the first name of its dump: `Tuple([Ident { value: "a" }])` becomes `Tuple`.
@@ -73,11 +81,12 @@ fn without_dumps(message: &str) -> String {
     shown + rest
 }
 
-/// Whether a brace stands between the name of a type and that of a field.
+/// Whether a brace stands between the name of a type and that of a field, and not within a user's quoted text.
 fn is_struct(before: &str, after: &str) -> bool {
     let name = before.rsplit(|letter: char| !letter.is_ascii_alphanumeric()).next().unwrap_or_default();
     let after_field = after.trim_start_matches(|letter: char| letter.is_ascii_lowercase() || letter == '_');
-    name.starts_with(char::is_uppercase) && after_field.len() < after.len() && after_field.starts_with(": ")
+    let is_quoted = ['\'', '"'].iter().any(|quote| before.matches(*quote).count() % 2 == 1);
+    !is_quoted && name.starts_with(char::is_uppercase) && after_field.len() < after.len() && after_field.starts_with(": ")
 }
 
 /// Returns the position after the bracket that closes the first one. Brackets in strings do not count.

@@ -36,20 +36,24 @@ pub(super) const WORDINGS: &[(&str, &str, Meaning)] = &[
     ("HAVING clause references: ", "", invalid(Cause::Grouping)),
     ("Aggregate function", "", invalid(Cause::Grouping)),
     ("Unsupported CAST from ", "", (Unsupported, Some(Cause::CannotCast))),
-    ("Cannot cast struct", "", invalid(Cause::CannotCast)),
     ("Casting from ", " not supported", invalid(Cause::CannotCast)),
     ("Cannot cast string '", "' to value of Date32 type", invalid(Cause::InvalidTime)),
     ("Cannot cast string '", "' to value of Time64(ns) type", invalid(Cause::InvalidTime)),
+    ("Cannot cast string '", "' to value of Time64(µs) type", invalid(Cause::InvalidTime)),
     ("Error parsing timestamp from '", "", invalid(Cause::InvalidTime)),
     ("Invalid input syntax for type interval: ", "", invalid(Cause::InvalidTime)),
     ("Cannot cast string '", " type", invalid(Cause::InvalidText)),
     ("Cannot cast value '", " type", invalid(Cause::InvalidText)),
     ("Can't cast value ", "", invalid(Cause::OutOfRange)),
-    ("Cannot cast to Decimal", "", invalid(Cause::OutOfRange)),
+    ("Cannot cast to ", "", invalid(Cause::OutOfRange)),
+    ("value of ", "", invalid(Cause::OutOfRange)),
+    ("Timestamp out of range", "", invalid(Cause::OutOfRange)),
     ("Overflow ", "", invalid(Cause::OutOfRange)),
     ("Signed integer overflow", "", invalid(Cause::OutOfRange)),
     ("Month value '", "' is out of range", invalid(Cause::OutOfRange)),
     ("Day value '", "' is out of range", invalid(Cause::OutOfRange)),
+    ("LIMIT must be ", "", invalid(Cause::InvalidArgument)),
+    ("OFFSET must be ", "", invalid(Cause::InvalidArgument)),
     ("Scalar subquery returned more than one row", "", invalid(Cause::TooManyRows)),
     ("regex parse error:", "", invalid(Cause::InvalidRegex)),
     ("Compiled regex exceeds size limit", "", invalid(Cause::InvalidRegex)),
@@ -86,12 +90,12 @@ pub(super) fn classify(root: &DataFusionError) -> Meaning {
         DataFusionError::Plan(_) if lists_signatures(&text) => invalid(Cause::UnknownFunction),
         DataFusionError::Plan(_) => worded(invalid(Cause::InvalidStatement)),
         DataFusionError::NotImplemented(_) => worded((Unsupported, None)),
-        DataFusionError::ResourcesExhausted(_) => (ResourceExhausted, None),
+        DataFusionError::ResourcesExhausted(_) => (ResourceExhausted, Some(Cause::OperatorMemory)),
         DataFusionError::ArrowError(error, _) => match **error {
             ArrowError::DivideByZero => invalid(Cause::DivisionByZero),
             ArrowError::ArithmeticOverflow(_) => invalid(Cause::OutOfRange),
             ArrowError::OffsetOverflowError(_) => TOO_LARGE,
-            ArrowError::InvalidArgumentError(_) if exceeds_precision(&text) => invalid(Cause::OutOfRange),
+            ArrowError::InvalidArgumentError(_) | ArrowError::ComputeError(_) if is_overflow(&text) => invalid(Cause::OutOfRange),
             ArrowError::ParseError(_) => worded(invalid(Cause::InvalidText)),
             _ => worded((InvalidRequest, None)),
         },
@@ -128,10 +132,11 @@ fn lists_signatures(text: &str) -> bool {
     signatures.is_some_and(|signatures| signatures.lines().all(|line| line.starts_with('\t') && line.ends_with(')')))
 }
 
-/// Arrow starts this message with the number.
-fn exceeds_precision(text: &str) -> bool {
-    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '-' || c == '.');
-    [" is too large to store in a Decimal", " is too small to store in a Decimal"].iter().any(|start| rest.starts_with(start))
+/// These messages start with a number, or with the type of an array.
+fn is_overflow(text: &str) -> bool {
+    let rest = text.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '-' || c == '.');
+    let starts = [" is too large to store in a Decimal", " is too small to store in a Decimal", " overflow on abs("];
+    starts.iter().any(|start| rest.starts_with(start))
 }
 
 /// Whether planning may have failed because two columns have one name, or because `ORDER BY` did not find one by its name.

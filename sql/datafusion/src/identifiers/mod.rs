@@ -6,13 +6,15 @@
 mod attempt;
 mod keywords;
 mod scopes;
+mod wide_dividends;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef, Fields};
 use datafusion::common::{Column, DataFusionError, Result, SchemaError, TableReference, plan_datafusion_err};
-use datafusion::execution::SessionState;
+use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{Expr, Ident};
@@ -26,6 +28,8 @@ use flightcache_piece::children;
 pub use self::attempt::{DialectRewrite, SyntaxRewrites};
 #[doc(hidden)]
 pub use self::keywords::KeywordsAreCalls;
+use self::keywords::Trials;
+use self::wide_dividends::WideDividends;
 use crate::literals::{keep_digits_of_statement, may_have_long_number};
 use crate::{conflicts, number_placeholders, schema, time_travel, to_datafusion};
 
@@ -89,7 +93,7 @@ pub async fn plan_statement(state: &SessionState, mut statement: Statement, sql:
     }
     let parse_again = || parse_exactly(state, tokenize(state, sql)?);
     let (mut plan, mut tokens) = match attempt::plan(state, statement, parse_again).await {
-        Ok(plan) if !keywords::may_name_column(state, sql) => (plan, None),
+        Ok(plan) if !keywords::may_name_column(state, sql, Some(&plan)) => (plan, None),
         first => Box::pin(plan_respelled(state, sql, first)).await.map(|(plan, tokens)| (plan, Some(tokens)))?,
     };
     for name in scopes::doubtful_outer_names(&plan)? {
@@ -100,6 +104,11 @@ pub async fn plan_statement(state: &SessionState, mut statement: Statement, sql:
         if Box::pin(scopes::respell_by_scope(state, tokens, &name)).await? {
             plan = Box::pin(plan_tokens(state, tokens.clone())).await?;
         }
+    }
+    if let Some(wide) = WideDividends::of(&plan)? {
+        let mut state = Box::new(state.clone());
+        state.register_expr_planner(Arc::new(wide))?;
+        plan = Box::pin(plan_tokens(&state, tokens.map_or_else(|| tokenize(&state, sql), Ok)?)).await?;
     }
     conflicts::check(&plan)?;
     Ok(plan)
@@ -135,22 +144,21 @@ async fn plan_respelled(
     if let Some(conflict) = conflicting.filter(is_named).find_map(|field| schema::conflict(field)).filter(|_| first.is_err()) {
         return Err(to_datafusion(conflict));
     }
-    let has_keywords = keywords::may_name_column(&state, sql);
+    let has_keywords = keywords::may_name_column(&state, sql, None);
     // It is the statement's error until a word is respelled.
     let mut first = match first {
         Err(error) if !has_keywords && !is_about_a_name(&error) => return Err(error),
-        first => first.err(),
+        first => first.err().filter(|_| !has_keywords),
     };
+    let mut trials = if has_keywords { Trials::begin(&mut tokens, &all_columns) } else { Trials::default() };
     loop {
-        let planned = plan_tokens(&state, tokens.clone()).await;
-        if has_keywords && keywords::quote_column(&state, &mut tokens, &planned, &all_columns).await {
-            first = None;
-            continue;
-        }
-        let error = match planned {
+        let error = match plan_tokens(&state, tokens.clone()).await {
             Ok(plan) => return Ok((plan, tokens)),
             Err(error) => error,
         };
+        if trials.advance(&state, &mut tokens, &error).await {
+            continue;
+        }
         let mut is_changed = false;
         for (column, valid) in missing_columns(&error).collect::<Vec<_>>() {
             // If the error says no place, such a word may as well be an alias, a keyword or another table's column.

@@ -14,7 +14,7 @@ use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 use super::{is_name, missing_columns, plan_tokens, qualifier, quoted};
 use crate::error::{Because as _, Cause};
 
-const NO_COLUMN: &str = "\0";
+pub(super) const NO_COLUMN: &str = "\0";
 
 /// The names that subqueries take from an outer query, while a column is spelled in another case. That one may be nearer.
 pub(super) fn doubtful_outer_names(plan: &LogicalPlan) -> Result<BTreeSet<String>> {

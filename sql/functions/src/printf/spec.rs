@@ -79,13 +79,14 @@ impl Spec {
             Align::AfterSign => (0, missing),
         };
         let filled = |count| repeat_n(fill, count);
-        text.extend(filled(before).chain(sign.chars()).chain(filled(within)).chain(body.chars()));
+        text.extend(filled(before).chain(sign.chars()).chain(filled(within)));
+        text.push_str(&body);
         text.extend(filled(missing - before - within));
         Ok(())
     }
 
     fn text(&self, text: &str) -> Written {
-        (None, text.chars().take(self.precision.unwrap_or(usize::MAX)).collect())
+        (None, self.precision.map_or_else(|| text.to_owned(), |count| text.chars().take(count).collect()))
     }
 
     fn integer(&self, value: i128) -> Option<Written> {

@@ -59,7 +59,7 @@ impl JoinTable {
             kept.push(own(&batch)?);
             reservation.try_resize(kept.bytes)?;
             if kept.rows > MAX_ROWS {
-                return resources_err!("Failed to allocate additional rows for a join: its build side has more than {MAX_ROWS}");
+                return resources_err!("the build side of a join has more than {MAX_ROWS} rows");
             }
         }
         let _timer = compute_time.timer();

@@ -22,6 +22,7 @@ use datafusion::logical_expr::ExprSchemable as _;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr};
+use flightcache_datafusion::error::{Because as _, Cause};
 use flightcache_datafusion::identifiers::SyntaxRewrites;
 use flightcache_dialect::walk::visit_expressions_mut;
 
@@ -49,6 +50,7 @@ pub fn zone_name(text: &str) -> Result<Arc<str>> {
         plan_datafusion_err!(
             "there is no time zone {shown:?}: write a name such as 'Europe/Paris', or an offset such as '+05:30'"
         )
+        .because(Cause::InvalidArgument)
     })
 }
 

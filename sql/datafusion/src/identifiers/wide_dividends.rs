@@ -1,0 +1,104 @@
+//! A quotient of decimals has 12 places, which leave it 26 whole digits. The quotient of a *wide* value, one with more whole digits, keeps
+//! those instead, and has only Arrow's four more places.
+//!
+//! A dividend's type says too little, since sums and products of a few prices have 38 digits too. So a statement is planned with 12 places
+//! first. That plan shows which columns come from a wide column of a table, a wide cast or a wide constant. If a dividend uses one, the
+//! statement is planned again.
+
+use std::collections::HashSet;
+
+use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType};
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+
+use crate::checked::QUOTIENT_PLACES;
+use crate::markers::Marker;
+
+/// Takes [`Marker::Dividend`] off wide dividends. It has the names of the columns that come from wide values.
+#[derive(Debug, Default)]
+pub(super) struct WideDividends(HashSet<String>);
+
+impl WideDividends {
+    /// Returns `None` if no dividend of the plan comes from a wide value.
+    pub(super) fn of(plan: &LogicalPlan) -> Result<Option<Self>> {
+        let mut dividends = Vec::new();
+        plan.apply_with_subqueries_dyn(|node| {
+            node.apply_expressions_dyn(|expr| {
+                expr.apply_dyn(|part| {
+                    if let Some((Marker::Dividend, dividend)) = Marker::of(part) {
+                        dividends.push(dividend.clone());
+                    }
+                    Ok(TreeNodeRecursion::Continue)
+                })
+            })
+        })?;
+        let mut wide = Self::default();
+        if !dividends.is_empty() {
+            wide.add_columns(plan)?;
+        }
+        Ok(dividends.iter().any(|dividend| wide.is_source_of(dividend)).then_some(wide))
+    }
+
+    /// Adds the names of a plan's columns that come from wide values, from the bottom up.
+    fn add_columns(&mut self, plan: &LogicalPlan) -> Result<()> {
+        let mut nodes = Vec::new();
+        plan.apply_with_subqueries_dyn(|node| {
+            nodes.push(node.clone());
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        for node in nodes.iter().rev() {
+            let fields = node.schema().fields();
+            let inputs = node.inputs();
+            for (at, field) in fields.iter().enumerate().filter(|(_, field)| field.data_type().is_decimal()) {
+                let computes = |expr: &Expr| expr.qualified_name().1 == *field.name() && self.is_source_of(expr);
+                let has_source = match node {
+                    LogicalPlan::Projection(projection) => self.is_source_of(&projection.expr[at]),
+                    LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) => node.expressions().iter().any(computes),
+                    _ if inputs.is_empty() => is_wide(field.data_type()),
+                    // The inputs of a union may have other names.
+                    _ => inputs
+                        .iter()
+                        .map(|input| input.schema().fields())
+                        .any(|own| own.len() == fields.len() && self.0.contains(own[at].name())),
+                };
+                if has_source {
+                    self.0.insert(field.name().clone());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_source_of(&self, expr: &Expr) -> bool {
+        let is_source = |part: &Expr| match part {
+            Expr::Column(column) | Expr::OuterReferenceColumn(_, column) => self.0.contains(&column.name),
+            Expr::ScalarSubquery(inner) => inner.subquery.schema().fields().iter().any(|field| self.0.contains(field.name())),
+            Expr::Cast(_) | Expr::TryCast(_) | Expr::Literal(..) => {
+                part.get_type(&DFSchema::empty()).is_ok_and(|own| is_wide(&own))
+            }
+            _ => false,
+        };
+        expr.exists_dyn(|part| Ok(is_source(part))).unwrap_or(false)
+    }
+}
+
+/// It runs after the planner that puts the marker.
+impl ExprPlanner for WideDividends {
+    fn plan_binary_op(&self, mut expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+        if let Some((Marker::Dividend, dividend)) = Marker::of(&expr.left)
+            && dividend.get_type(schema).is_ok_and(|own| is_wide(&own))
+            && self.is_source_of(dividend)
+        {
+            Marker::Dividend.remove(&mut expr.left);
+        }
+        Ok(PlannerResult::Original(expr))
+    }
+}
+
+fn is_wide(data_type: &DataType) -> bool {
+    let max_whole_digits = i16::from(DECIMAL128_MAX_PRECISION) - i16::from(QUOTIENT_PLACES);
+    matches!(*data_type, DataType::Decimal128(digits, places) if i16::from(digits) - i16::from(places) > max_whole_digits)
+}
