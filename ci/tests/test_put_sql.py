@@ -303,7 +303,8 @@ def test_copy_appends_to_a_table_of_an_older_release(db: adbc.Connection, lake: 
     # These are the types that release 0.1.1 gave the results below.
     run(db, f"COPY (SELECT 1 AS day, 0::DECIMAL(16, 6) AS share, 0::DECIMAL(14, 6) AS mean, TIMESTAMP '2020-01-01' AS at, 1 AS n) {target}")
     types = db.cursor().adbc_execute_schema(f"FROM {table}")
-    nightly = "SELECT 2 AS day, max(a / b) AS share, avg(a) AS mean, now() AS at FROM (VALUES (2.00), (0.00), (0.00)) v(x), LATERAL (SELECT x::DECIMAL(10, 2) a, 3::DECIMAL(10, 2) b)"
+    values = "(SELECT x::DECIMAL(10, 2) AS a, 3::DECIMAL(10, 2) AS b FROM (VALUES (2), (0), (0)) v(x))"
+    nightly = f"SELECT 2 AS day, max(a / b) AS share, avg(a) AS mean, now() AS at FROM {values}"
     run(db, f"COPY ({nightly}) {target}")
     assert db.cursor().adbc_execute_schema(f"FROM {table}") == types
     recent = "at BETWEEN now() - INTERVAL '10 minutes' AND now()"
