@@ -3,7 +3,7 @@
 use arrow::error::ArrowError;
 use datafusion::common::DataFusionError;
 use flightcache::{Error, ErrorKind};
-use flightcache_datafusion::error::from_datafusion;
+use flightcache_datafusion::error::{from_datafusion, sources};
 use pyo3::prelude::*;
 
 /// Why there are no more rows.
@@ -54,9 +54,14 @@ pub(crate) fn exception(py: Python<'_>, error: &Error) -> PyErr {
     }
 }
 
-/// The error of a query. Unlike a server, this engine reads files and stores itself.
+/// The error of a query. Programs catch it by the class that it was released with, which is not always the server's kind.
 pub(crate) fn of_query(error: &DataFusionError) -> Error {
     let found = from_datafusion(error).error;
-    let is_io = matches!(error.find_root(), DataFusionError::IoError(_) | DataFusionError::ObjectStore(_));
-    if is_io && found.kind == ErrorKind::Internal { Error { kind: ErrorKind::Unavailable, ..found } } else { found }
+    let kind = match error.find_root() {
+        _ if sources(error).any(<dyn std::error::Error>::is::<Error>) => found.kind,
+        DataFusionError::Plan(_) | DataFusionError::Execution(_) | DataFusionError::ArrowError(..) => ErrorKind::InvalidRequest,
+        DataFusionError::IoError(_) | DataFusionError::ObjectStore(_) => ErrorKind::Unavailable,
+        _ => found.kind,
+    };
+    Error { kind, ..found }
 }

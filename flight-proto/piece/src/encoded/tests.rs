@@ -201,17 +201,24 @@ fn only_known_encodings_are_written() {
 /// Whoever forges a piece can make its checksum, too. The values are then anything, but the process goes on: callers catch panics.
 #[test]
 fn forged_bytes_of_any_encoding_end_no_process() {
+    forge(&[0xff]);
+}
+
+#[test]
+#[ignore = "`ci/test slow` runs it"]
+fn forged_bits_of_any_encoding_end_no_process() {
+    forge(&[0x01, 0x10]);
+}
+
+fn forge(flips: &[u8]) {
     let (rows, mut refused) = (5_003, 0);
-    // Printing the backtraces of thousands of panics would take most of the time.
-    let hook = std::panic::take_hook();
-    std::panic::set_hook(Box::new(|_| {}));
     for array in arrays(rows) {
         let Some(encoded) = EncodedArray::encode(&array) else { continue };
         let (good, data_type) = (encoded.bytes(), array.data_type());
         // All of what describes the buffers, which comes last, and some of the rest.
         let described_at = good.len().saturating_sub(600);
         for at in (0..described_at).step_by(described_at / 100 + 1).chain(described_at..good.len()) {
-            for flipped in [0x01, 0x10, 0xff] {
+            for flipped in flips {
                 let mut forged = good.to_vec();
                 forged[at] ^= flipped;
                 let used = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
@@ -224,8 +231,7 @@ fn forged_bytes_of_any_encoding_end_no_process() {
             }
         }
     }
-    std::panic::set_hook(hook);
-    assert!(refused > 1_000, "{refused}");
+    assert!(refused > 300 * flips.len(), "{refused}");
 }
 
 proptest! {
