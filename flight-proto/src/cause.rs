@@ -1,7 +1,8 @@
-//! Why a request failed, more exactly than its [`ErrorKind`](crate::ErrorKind) says. Servers decide by the cause, and never by a message.
+//! A cause says why a request failed, more exactly than its [`ErrorKind`](crate::ErrorKind).
+//! Servers decide by the cause, and never by a message.
 //!
-//! [`Error`] was released with all its fields public, so it cannot get another. Code through which a cause has to pass returns this
-//! module's [`Result`]. `?` converts both ways, and a function that returns [`Error`] drops the cause.
+//! [`Error`] was released with all its fields public, so it cannot get another. A function that must keep the cause
+//! returns this module's [`Result`]. `?` converts both ways, and a function that returns [`Error`] drops the cause.
 
 use std::borrow::Borrow;
 use std::ops::Deref;
@@ -16,7 +17,7 @@ pub type Result<T, E = CausedError> = std::result::Result<T, E>;
 
 macro_rules! causes {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// What a client or a retry tells apart within one kind of error.
+        /// The cause of an error. It selects the SQLSTATE, and decides whether a statement is planned again.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Cause {
             $($(#[$doc])* $name,)*

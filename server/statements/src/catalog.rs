@@ -209,7 +209,7 @@ impl StatementSchema {
     /// A session in the caller's time zone. See [`SessionStates::of_statement`].
     pub(super) fn state(&self, spilling: Spilling, now: DateTime<Utc>, nodes: usize) -> flightcache_proto::Result<SessionState> {
         let mut state = self.states.of_statement(spilling, now, nodes, self.cache.caller().time_zone()?)?;
-        // Whoever may add a column `current_user` to a table must not switch off the filter of a granted view.
+        // A writer could otherwise disable a granted view's filter by adding a column `current_user` to its table.
         if self.is_of_owner {
             state.config_mut().set_extension(Arc::new(KeywordsAreCalls));
         }

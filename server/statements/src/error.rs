@@ -20,7 +20,7 @@ pub(super) fn is_between_nodes(error: &Error) -> bool {
     matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Internal)
 }
 
-/// Returns our error within one of `DataFusion`'s, or else what that means. A call to another node that broke off is `Unavailable`.
+/// Converts an error of `DataFusion` to ours. A failed call to another node becomes `Unavailable`.
 pub(super) fn from_datafusion(error: &DataFusionError) -> CausedError {
     match status_in(error) {
         Some(status) => Error::new(ErrorKind::Unavailable, format!("another node: {}", status.message())).into(),

@@ -1,4 +1,5 @@
-//! The methods of [`Sql`] that were released with [`Error`](flightcache_proto::Error). Each calls its twin, and drops the error's cause.
+//! These methods of [`Sql`] were released with the error type [`Error`](flightcache_proto::Error).
+//! Each calls the method whose name ends in `_caused`, and drops the error's cause.
 
 use std::sync::Arc;
 

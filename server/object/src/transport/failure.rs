@@ -38,7 +38,7 @@ pub struct Failure {
     pub(crate) has_expired_credentials: bool,
     /// The response's error code, such as `AccessDenied`.
     pub(crate) code: String,
-    /// What the store said, if the message takes that for a missing object.
+    /// The store's own words, if the message reports a missing object. A listing shows them with other advice.
     pub(crate) of_missing_object: Option<String>,
 }
 

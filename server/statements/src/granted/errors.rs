@@ -21,7 +21,7 @@ pub(crate) fn of_statement(error: CausedError) -> CausedError {
         .because(cause)
 }
 
-/// What the caller is told of an expression that failed.
+/// Returns the message for a failed expression. It quotes no value.
 fn of_expression(cause: Cause) -> Option<&'static str> {
     Some(match cause {
         Cause::DivisionByZero => "division by zero",

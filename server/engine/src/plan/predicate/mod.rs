@@ -302,7 +302,8 @@ fn depends_on_time(expr: &Expr) -> bool {
     expr.exists(|expr| Ok(is_unstable(expr))).unwrap_or(true)
 }
 
-/// The error of a request's filter or aggregate. The request is at fault for whatever the libraries cannot compute, unless that is too large.
+/// Converts the error of a request's filter or aggregate.
+/// An error that the libraries call internal or unsupported becomes `InvalidRequest`, as the request's expression caused it.
 pub(crate) fn of_expression(error: &DataFusionError) -> CausedError {
     let mut caused = from_datafusion(error);
     let is_ours = sources(error).any(<dyn std::error::Error>::is::<Error>);
