@@ -11,7 +11,10 @@ pub use crate::pb::{
 };
 
 /// The newest version there is.
-pub const VERSION: u32 = 3;
+pub const VERSION: u32 = 4;
+
+/// The version of servers that take the path of a field, such as `bbox.xmin`, wherever they take the name of a column.
+pub const FIELDS_VERSION: u32 = 4;
 
 /// The version that adds hints and [`LATER_FUNCTIONS`].
 pub const HINTS_VERSION: u32 = 2;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use arrow::array::ArrayData;
+use arrow::array::{Array as _, ArrayData, ArrayRef, AsArray as _, make_array};
+use arrow::compute::{is_null, nullif};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use arrow::error::ArrowError;
 
@@ -46,6 +47,31 @@ pub fn leaf_types(data_type: &DataType) -> Vec<&DataType> {
         return vec![data_type];
     }
     children(data_type).iter().flat_map(|child| leaf_types(child.data_type())).collect()
+}
+
+/// The type of a field within a type. Each step is a position in a struct, and lists on the way stay around the field.
+///
+/// In `List<Struct<x: Int32, y: Utf8>>`, the steps `[1]` lead to `List<Utf8>`.
+pub fn field_type(data_type: &DataType, steps: &[usize]) -> DataType {
+    match (data_type, steps) {
+        (_, []) => data_type.clone(),
+        (DataType::Struct(fields), [at, rest @ ..]) => field_type(fields[*at].data_type(), rest),
+        _ => map_children(data_type, |item| Arc::new(Field::new(item.name(), field_type(item.data_type(), steps), true))),
+    }
+}
+
+/// The values of a field, whose type [`field_type`] gives. The field of a NULL struct is NULL.
+pub fn field_values(array: &ArrayRef, steps: &[usize]) -> Result<ArrayRef, ArrowError> {
+    let Some((&at, rest)) = steps.split_first() else { return Ok(Arc::clone(array)) };
+    if let Some(structs) = array.as_struct_opt() {
+        let values = field_values(structs.column(at), rest)?;
+        return if structs.null_count() == 0 { Ok(values) } else { nullif(&values, &is_null(structs)?) };
+    }
+    let lists = array.to_data();
+    let items =
+        lists.child_data().first().ok_or_else(|| ArrowError::CastError(format!("{} has no fields", array.data_type())))?;
+    let items = field_values(&make_array(items.clone()), steps)?;
+    lists.into_builder().data_type(field_type(array.data_type(), steps)).child_data(vec![items.to_data()]).build().map(make_array)
 }
 
 /// Combines two arrays of the same shape. `combine` is given the leaves whose types differ; all else is the first array's.

@@ -25,6 +25,8 @@ pub mod codec;
 mod conflicts;
 #[doc(hidden)]
 pub mod error;
+#[doc(hidden)]
+pub mod fields;
 pub mod identifiers;
 pub mod join_filters;
 mod join_keys;

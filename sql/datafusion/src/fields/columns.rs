@@ -1,0 +1,136 @@
+//! Expressions that take a field of a column, as columns of their own.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, FieldRef, Fields, Schema, SchemaRef};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
+use datafusion::common::{Column, Result, ScalarValue};
+use datafusion::logical_expr::{Expr, ScalarUDF};
+use datafusion::physical_expr::expressions::{Column as PhysicalColumn, Literal};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use flightcache_variant::{EXTRACT_FUNCTION, Extraction, is_variant};
+
+use super::{FIELD_OF_ITEMS, FieldPath, fields_within};
+use crate::amended::built_in;
+
+/// A table's columns, followed by the fields that were asked for.
+#[derive(Clone, Debug)]
+pub struct FieldColumns {
+    table: SchemaRef,
+    fields: Vec<(FieldPath, FieldRef)>,
+    /// The positions of the fields among all columns, by name.
+    positions: HashMap<String, usize>,
+}
+
+impl FieldColumns {
+    pub fn new(table: &SchemaRef) -> Self {
+        Self { table: Arc::clone(table), fields: Vec::new(), positions: HashMap::new() }
+    }
+
+    /// The paths of the fields, in the order of their columns.
+    pub fn paths(&self) -> impl Iterator<Item = &FieldPath> {
+        self.fields.iter().map(|(path, _)| path)
+    }
+
+    /// The schema of the columns and the fields.
+    pub fn schema(&self) -> SchemaRef {
+        if self.fields.is_empty() {
+            return Arc::clone(&self.table);
+        }
+        let fields: Fields = self.table.fields().iter().chain(self.fields.iter().map(|(_, field)| field)).cloned().collect();
+        Arc::new(Schema::new_with_metadata(fields, self.table.metadata().clone()))
+    }
+
+    /// The position of the field that a name stands for, which is added if it is new. `None` if the name is no path.
+    pub fn add(&mut self, name: &str) -> Option<usize> {
+        if let Some(&at) = self.positions.get(name) {
+            return Some(at);
+        }
+        let path = FieldPath::parse(self.table.fields(), name)?;
+        let field = Arc::new(path.field(self.table.fields(), name));
+        let at = self.table.fields().len() + self.fields.len();
+        self.fields.push((path, field));
+        self.positions.insert(name.to_owned(), at);
+        Some(at)
+    }
+
+    fn add_path(&mut self, path: Option<FieldPath>) -> Option<(String, usize)> {
+        let name = path?.name(self.table.fields())?;
+        let at = self.add(&name)?;
+        Some((name, at))
+    }
+
+    /// An expression over the table with its accesses to fields as columns.
+    pub fn physical(&mut self, expr: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
+        expr.transform_down(|expr| {
+            Ok(match self.add_path(access_of(&expr, self.table.fields())) {
+                Some((name, at)) => Transformed::yes(Arc::new(PhysicalColumn::new(&name, at)) as _),
+                None => Transformed::no(expr),
+            })
+        })
+        .data()
+    }
+
+    /// The same for a logical expression. A column that is named by a path is added too.
+    pub fn logical(&mut self, expr: Expr) -> Result<Expr> {
+        expr.transform_down(|expr| {
+            let path = match &expr {
+                Expr::Column(column) if self.table.fields().find(&column.name).is_none() => self.add(&column.name).and(None),
+                Expr::ScalarFunction(_) => logical_path(&expr, self.table.fields()),
+                _ => None,
+            };
+            let column = |(name, _)| Transformed::yes(Expr::Column(Column::new_unqualified(name)));
+            Ok(self.add_path(path).map_or(Transformed::no(expr), column))
+        })
+        .data()
+    }
+}
+
+/// The field that an expression over these columns takes, if it does nothing else.
+pub fn access_of(expr: &Arc<dyn PhysicalExpr>, columns: &Fields) -> Option<FieldPath> {
+    let call = expr.downcast_ref::<ScalarFunctionExpr>()?;
+    let (whole, keys) = call.args().split_first().filter(|_| is_access(call.fun()))?;
+    let path = match whole.downcast_ref::<PhysicalColumn>() {
+        Some(column) => whole_column(columns.get(column.index()).map(|_| column.index())?),
+        None => access_of(whole, columns)?,
+    };
+    keys.iter().try_fold(path, |path, key| step(path, call.name(), key.downcast_ref::<Literal>()?.value(), columns))
+}
+
+fn logical_path(expr: &Expr, columns: &Fields) -> Option<FieldPath> {
+    match expr {
+        Expr::Column(column) => Some(whole_column(columns.find(&column.name)?.0)),
+        Expr::ScalarFunction(call) if is_access(&call.func) => {
+            let (whole, keys) = call.args.split_first()?;
+            keys.iter().try_fold(logical_path(whole, columns)?, |path, key| step(path, call.name(), key.as_literal()?, columns))
+        }
+        _ => None,
+    }
+}
+
+fn whole_column(column: usize) -> FieldPath {
+    FieldPath { column, steps: Vec::new(), extraction: None }
+}
+
+fn is_access(function: &ScalarUDF) -> bool {
+    match function.name() {
+        // A user's function may have the same name.
+        "get_field" => *built_in(function) == *datafusion::functions::core::get_field(),
+        name => name == FIELD_OF_ITEMS || name == EXTRACT_FUNCTION,
+    }
+}
+
+/// The path after one more key of a function; `None` if that takes no field, as the key of a map does.
+fn step(mut path: FieldPath, function: &str, key: &ScalarValue, columns: &Fields) -> Option<FieldPath> {
+    let key = key.try_as_str().flatten().filter(|_| path.extraction.is_none())?;
+    let is_in_list = path.fields(columns).any(|field| !matches!(field.data_type(), DataType::Struct(_)));
+    let last = path.fields(columns).last()?;
+    if function == EXTRACT_FUNCTION {
+        path.extraction = Some(Extraction::parse(key).filter(|_| is_variant(last) && !is_in_list)?);
+    } else {
+        let (at, _) = fields_within(last).filter(|_| is_in_list == (function == FIELD_OF_ITEMS))?.find(key)?;
+        path.steps.push(at);
+    }
+    Some(path)
+}

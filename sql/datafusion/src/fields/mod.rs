@@ -1,0 +1,17 @@
+//! Fields as columns. A server takes the path of a field wherever it takes the name of a column, and reads only that field's leaves.
+//!
+//! | expression | column | type |
+//! |---|---|---|
+//! | `bbox.xmin` | `bbox.xmin` | the field's |
+//! | the field `x` of each struct in the list `points` | `points.x` | a list of the field's |
+//! | `v.user.id::BIGINT` of a variant | `v.user.id::BIGINT` | the cast's |
+//!
+//! Plans keep these expressions over the table's own columns. They become columns only in a request (`columns.rs`).
+
+mod columns;
+mod items;
+mod path;
+
+pub use self::columns::{FieldColumns, access_of};
+pub use self::items::{FIELD_OF_ITEMS, field_of_items};
+pub use self::path::{FieldPath, fields_within};

@@ -1,0 +1,143 @@
+//! The paths of fields, and their names.
+
+use arrow::datatypes::{DataType, Field, Fields};
+use flightcache_piece::field_type;
+use flightcache_variant::{Extraction, is_variant};
+
+/// A longer name is no path. Finding a path takes time that grows with the square of its length.
+const MAX_NAME_BYTES: usize = 4 << 10;
+
+/// A field within a column.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FieldPath {
+    pub column: usize,
+    /// The field's position in each struct on the way. Lists take no step.
+    pub steps: Vec<usize>,
+    /// The part that is taken, if the steps lead to a variant.
+    pub extraction: Option<Extraction>,
+}
+
+/// The fields of a struct, or of the structs in a list. A variant has none: its struct is only how it is stored.
+pub fn fields_within(field: &Field) -> Option<&Fields> {
+    match field.data_type() {
+        DataType::Struct(fields) if !is_variant(field) => Some(fields),
+        DataType::List(item) | DataType::LargeList(item) => fields_within(item),
+        _ => None,
+    }
+}
+
+impl FieldPath {
+    /// The field that a name stands for; `None` if there is none, or if the name is a column's own.
+    ///
+    /// Names are joined by dots, and match as those of columns do. Longer names are tried first, so a name with a dot wins over a path.
+    /// A name in double quotes is never split or joined: `"a"."b.c"`.
+    pub fn parse(columns: &Fields, name: &str) -> Option<Self> {
+        let (mut steps, extraction) = find(columns, Some(name).filter(|name| name.len() <= MAX_NAME_BYTES)?, false)?;
+        let column = steps.remove(0);
+        (!steps.is_empty() || extraction.is_some()).then_some(Self { column, steps, extraction })
+    }
+
+    /// The name that [`FieldPath::parse`] reads as this path; `None` if fields on the way have equal names.
+    pub fn name(&self, columns: &Fields) -> Option<String> {
+        let extraction = self.extraction.as_ref().map(ToString::to_string).unwrap_or_default();
+        let joined = |spell: fn(&str) -> String| {
+            self.fields(columns).map(|field| spell(field.name())).collect::<Vec<_>>().join(".") + &extraction
+        };
+        let spellings: [fn(&str) -> String; 2] = [str::to_owned, |name| format!("\"{}\"", name.replace('"', "\"\""))];
+        spellings.into_iter().map(joined).find(|name| Self::parse(columns, name).as_ref() == Some(self))
+    }
+
+    /// The column that it is read as.
+    pub fn field(&self, columns: &Fields, name: &str) -> Field {
+        if let Some(extraction) = &self.extraction {
+            return extraction.field(name);
+        }
+        let (mut is_nullable, mut last) = (false, columns[self.column].as_ref());
+        for field in self.fields(columns) {
+            (is_nullable, last) = (is_nullable || field.is_nullable(), field);
+            if !matches!(field.data_type(), DataType::Struct(_)) {
+                break;
+            }
+        }
+        let data_type = field_type(columns[self.column].data_type(), &self.steps);
+        Field::new(name, data_type, is_nullable).with_metadata(last.metadata().clone())
+    }
+
+    /// The column, and then the field of each step.
+    pub fn fields<'a>(&'a self, columns: &'a Fields) -> impl Iterator<Item = &'a Field> {
+        let mut steps = self.steps.iter();
+        std::iter::successors(Some(columns[self.column].as_ref()), move |field| Some(&fields_within(field)?[*steps.next()?]))
+    }
+}
+
+fn find(fields: &Fields, text: &str, is_in_list: bool) -> Option<(Vec<usize>, Option<Extraction>)> {
+    let ends = std::iter::once(text.len()).chain(text.rmatch_indices(['.', ':', '[']).map(|(at, _)| at));
+    ends.map(|end| (text[..end].to_owned(), &text[end..])).chain(quoted(text)).find_map(|(name, rest)| {
+        let at = position(fields, &name)?;
+        let field = &fields[at];
+        let (mut steps, extraction) = match fields_within(field) {
+            _ if rest.is_empty() => (Vec::new(), None),
+            Some(inner) => find(inner, rest.strip_prefix('.')?, is_in_list || !matches!(field.data_type(), DataType::Struct(_)))?,
+            None if is_variant(field) && !is_in_list => (Vec::new(), Some(Extraction::parse(rest)?)),
+            None => return None,
+        };
+        steps.insert(0, at);
+        Some((steps, extraction))
+    })
+}
+
+/// The name in double quotes with which a text begins, and the rest of the text.
+fn quoted(text: &str) -> Option<(String, &str)> {
+    let mut rest = text.strip_prefix('"')?;
+    let mut name = String::new();
+    loop {
+        let (part, after) = rest.split_once('"')?;
+        name.push_str(part);
+        let Some(after) = after.strip_prefix('"') else { return Some((name, after)) };
+        name.push('"');
+        rest = after;
+    }
+}
+
+/// The field of exactly this name, or else the only one of it in any letter case.
+fn position(fields: &Fields, name: &str) -> Option<usize> {
+    fields.iter().position(|field| field.name() == name).or_else(|| {
+        let name = name.to_lowercase();
+        let mut alike = fields.iter().enumerate().filter(|(_, field)| field.name().to_lowercase() == name);
+        alike.next().filter(|_| alike.next().is_none()).map(|(at, _)| at)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(name: &str, fields: Vec<Field>) -> Field {
+        Field::new_struct(name, fields, false)
+    }
+
+    fn number(name: &str) -> Field {
+        Field::new(name, DataType::Int32, false)
+    }
+
+    #[test]
+    fn a_name_with_a_dot_wins_and_quotes_reach_the_rest() {
+        let columns: Fields =
+            vec![of("a", vec![number("b"), number("c.d"), of("c", vec![number("d")]), number("x\"y")]), number("a.b")].into();
+        let steps = |name: &str| FieldPath::parse(&columns, name).map(|path| path.steps);
+        assert_eq!((steps("a.b"), steps("a"), steps("a.e"), steps("a.b.c"), steps("a.")), (None, None, None, None, None));
+        assert_eq!((steps("A.C.D"), steps("a.\"c\".d")), (Some(vec![1]), Some(vec![2, 0])));
+        for (steps, name) in
+            [(vec![0], "\"a\".\"b\""), (vec![1], "a.c.d"), (vec![2, 0], "\"a\".\"c\".\"d\""), (vec![3], "a.x\"y")]
+        {
+            assert_eq!(FieldPath { column: 0, steps, extraction: None }.name(&columns).unwrap(), name);
+        }
+    }
+
+    #[test]
+    fn lists_stay_around_a_field() {
+        let columns: Fields = vec![Field::new_list("l", of("item", vec![number("x"), number("y")]), false)].into();
+        let field = FieldPath::parse(&columns, "l.y").unwrap().field(&columns, "l.y");
+        assert_eq!(field, Field::new_list("l.y", Field::new("item", DataType::Int32, true), false));
+    }
+}
