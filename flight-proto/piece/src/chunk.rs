@@ -29,7 +29,7 @@ const MAX_KEPT_DICTIONARY_BYTES: usize = 64 << 10;
 /// First rows that take as many bytes as they may are decoded in about so many steps.
 const FIRST_ROWS_STEPS: u64 = 4;
 
-/// One root column of one row group.
+/// One column, or one field of a column, of one row group.
 #[derive(Clone, Debug)]
 pub enum Chunk {
     /// As it was read.

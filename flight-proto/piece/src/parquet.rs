@@ -1,5 +1,6 @@
 //! A column chunk as the Parquet bytes it was read as.
 
+mod field;
 mod two_readings;
 
 use std::ops::Range;
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use flightcache_proto::{Error, ErrorKind, Result, thrift};
 use flightcache_size::copied_bytes;
 use parquet::arrow::arrow_reader::{
-    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
+    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder, RowSelectionPolicy,
 };
 use parquet::arrow::parquet_to_arrow_schema;
 use parquet::basic::{ConvertedType, Encoding, LogicalType, Type as PhysicalType};
@@ -22,11 +23,13 @@ use parquet::errors::{ParquetError, Result as ParquetResult};
 use parquet::file::metadata::{
     ColumnChunkMetaData, FileMetaData, ParquetMetaData, ParquetMetaDataReader, ParquetMetaDataWriter, RowGroupMetaData,
 };
+use parquet::file::page_index::offset_index::OffsetIndexMetaData;
 use parquet::file::reader::{ChunkReader, Length};
 use parquet::file::serialized_reader::SerializedPageReader;
 use parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
 
 use crate::ByteSegments;
+use crate::leaves::field_values;
 use crate::selection::Selection;
 
 /// Page headers are shorter.
@@ -53,6 +56,16 @@ pub struct ParquetChunk {
     row_bytes: u64,
     /// Every data page refers to a dictionary.
     is_dictionary: bool,
+    extent: Extent,
+}
+
+/// Which of its pages a chunk has.
+#[derive(Clone, Debug)]
+enum Extent {
+    All,
+    First,
+    /// Any pages, which the offset index of each leaf finds.
+    Indexed(Arc<[OffsetIndexMetaData]>),
 }
 
 impl ParquetChunk {
@@ -64,20 +77,39 @@ impl ParquetChunk {
         leaves: Range<usize>,
         pages: ByteSegments,
     ) -> Result<Self> {
+        Self::of_leaves(object, row_group, column, &leaves.collect::<Vec<_>>(), pages)
+    }
+
+    /// The chunk of some leaves of a root column, in ascending order. It is read as the field that has these leaves.
+    #[doc(hidden)]
+    pub fn of_leaves(
+        object: &ParquetMetaData,
+        row_group: usize,
+        column: usize,
+        leaves: &[usize],
+        pages: ByteSegments,
+    ) -> Result<Self> {
         let group = object.row_group(row_group);
-        let is_dictionary = leaves.clone().all(|leaf| is_dictionary_encoded(group.column(leaf)));
+        let is_dictionary = leaves.iter().all(|&leaf| is_dictionary_encoded(group.column(leaf)));
         let metadata = metadata_of(object.file_metadata(), group, column, leaves).map_err(|e| parquet_error(&e))?;
         let rows = usize::try_from(group.num_rows()).unwrap_or(0);
         let row_bytes = row_bytes(metadata.row_group(0));
         let mut bytes = Vec::new();
         ParquetMetaDataWriter::new(&mut bytes, &metadata).finish().map_err(|e| parquet_error(&e))?;
         bytes.truncate(bytes.len() - TRAILER_BYTES);
-        Ok(Self { metadata: bytes.into(), pages, rows, row_bytes, is_dictionary })
+        Ok(Self { metadata: bytes.into(), pages, rows, row_bytes, is_dictionary, extent: Extent::All })
+    }
+
+    /// The same chunk, which has only some pages: those that `offsets` find, or else its first ones. Only their rows may be read.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_some_pages(self, offsets: Option<Arc<[OffsetIndexMetaData]>>) -> Self {
+        Self { extent: offsets.map_or(Extent::First, Extent::Indexed), ..self }
     }
 
     /// One that came from elsewhere.
     pub fn from_parts(metadata: Bytes, pages: ByteSegments, rows: usize, is_dictionary: bool) -> Result<Self> {
-        let mut chunk = Self { metadata, pages, rows, row_bytes: 0, is_dictionary };
+        let mut chunk = Self { metadata, pages, rows, row_bytes: 0, is_dictionary, extent: Extent::All };
         if !thrift::is_plausible(&chunk.metadata) {
             return Err(Error::new(ErrorKind::Corrupt, "the lengths and sizes of its metadata do not fit its bytes"));
         }
@@ -116,7 +148,9 @@ impl ParquetChunk {
 
     /// Bytes of memory it takes.
     pub fn weight_bytes(&self) -> usize {
-        self.pages.len() as usize + self.metadata.len()
+        let offsets = if let Extent::Indexed(offsets) = &self.extent { &offsets[..] } else { &[] };
+        let offsets_bytes: usize = offsets.iter().map(|leaf| size_of_val(&leaf.page_locations()[..])).sum();
+        self.pages.len() as usize + self.metadata.len() + offsets_bytes
     }
 
     /// The same in buffers that hold nothing else.
@@ -144,7 +178,11 @@ impl ParquetChunk {
         step_bytes: u64,
         data_type: &DataType,
     ) -> Result<ParquetReader> {
-        let metadata = Arc::new(self.read_metadata()?);
+        let mut metadata = self.read_metadata()?;
+        if let Extent::Indexed(offsets) = &self.extent {
+            metadata = metadata.into_builder().set_offset_index(Some(vec![offsets.to_vec()])).build();
+        }
+        let metadata = Arc::new(metadata);
         let pages = Pages(self.pages.clone());
         let step_rows = step_rows(&pages, metadata.row_group(0), batch_rows.max(1), step_bytes).map_err(|e| parquet_error(&e))?;
         let own = parquet_to_arrow_schema(metadata.file_metadata().schema_descr(), None).map_err(|e| parquet_error(&e))?;
@@ -161,9 +199,14 @@ impl ParquetChunk {
             if let Some(selection) = selection.for_parquet(self.rows) {
                 reader = reader.with_row_selection(selection);
             }
+            // The other policy decodes the rows between the selected ones too.
+            if !matches!(self.extent, Extent::All) {
+                reader = reader.with_row_selection_policy(RowSelectionPolicy::Selectors);
+            }
             reader.build()
         };
         let parquet = metadata.file_metadata().schema_descr();
+        let depth = field::depth(field.data_type(), data_type);
         let (reader, second) = if let Some((first, second)) = two_readings::readings(field, data_type, parquet) {
             (open(hinted(first)), second.map(|second| open(hinted(second))))
         } else {
@@ -178,12 +221,18 @@ impl ParquetChunk {
             };
             // What the reader cannot give is cast.
             let plain = |_| ArrowReaderMetadata::try_new(Arc::clone(&metadata), ArrowReaderOptions::new());
-            (open(hinted(field.as_ref().clone().with_data_type(direct.clone())).or_else(plain)), None)
+            (
+                open(
+                    hinted(field.as_ref().clone().with_data_type(field::wrapped(field.data_type(), depth, direct)))
+                        .or_else(plain),
+                ),
+                None,
+            )
         };
         let reader = reader.map_err(|e| parquet_error(&e))?;
         let second = second.transpose().map_err(|e| parquet_error(&e))?;
         let max_rows = if step_rows < batch_rows { step_rows.saturating_mul(MAX_STEPS) } else { usize::MAX };
-        Ok(ParquetReader { reader, second, data_type: data_type.clone(), decoded: None, left: selection.len(), max_rows })
+        Ok(ParquetReader { reader, second, depth, data_type: data_type.clone(), decoded: None, left: selection.len(), max_rows })
     }
 }
 
@@ -192,6 +241,8 @@ pub(crate) struct ParquetReader {
     reader: ParquetRecordBatchReader,
     /// Reads the same rows as other types, see `two_readings.rs`.
     second: Option<ParquetRecordBatchReader>,
+    /// The number of structs around the field that is read.
+    depth: usize,
     data_type: DataType,
     /// What was decoded beyond what was asked for.
     decoded: Option<ArrayRef>,
@@ -248,6 +299,7 @@ impl ParquetReader {
             if array.is_empty() {
                 continue;
             }
+            let array = field_values(&array, &vec![0; self.depth]).map_err(|e| arrow_error(&e))?;
             if *array.data_type() == self.data_type {
                 return Ok(Some(array));
             }
@@ -299,15 +351,16 @@ fn outside(start: u64) -> ParquetError {
     ParquetError::EOF(format!("a page at byte {start} reaches beyond its column chunk"))
 }
 
-/// The metadata of a file of one root column of one row group.
-fn metadata_of(
-    file: &FileMetaData,
-    group: &RowGroupMetaData,
-    column: usize,
-    leaves: Range<usize>,
-) -> ParquetResult<ParquetMetaData> {
-    let root = file.schema_descr().root_schema();
-    let schema = Type::group_type_builder(root.name()).with_fields(vec![writable(&root.get_fields()[column])?]).build()?;
+/// The metadata of a file that has some leaves of one root column of one row group.
+fn metadata_of(file: &FileMetaData, group: &RowGroupMetaData, column: usize, leaves: &[usize]) -> ParquetResult<ParquetMetaData> {
+    let all = file.schema_descr();
+    let root = all.root_schema();
+    let of_column =
+        (0..leaves.first().map_or(0, |leaf| leaf + 1)).rev().take_while(|&leaf| all.get_column_root_idx(leaf) == column);
+    let mut numbers = of_column.last().unwrap_or(0)..;
+    let kept =
+        writable(&root.get_fields()[column], &mut || numbers.next().is_some_and(|leaf| leaves.binary_search(&leaf).is_ok()))?;
+    let schema = Type::group_type_builder(root.name()).with_fields(kept.into_iter().collect()).build()?;
     let schema = Arc::new(SchemaDescriptor::new(Arc::new(schema)));
     let chunk = |(at, leaf): (usize, usize)| {
         let chunk: &ColumnChunkMetaData = group.column(leaf);
@@ -322,7 +375,7 @@ fn metadata_of(
             .set_dictionary_page_offset(chunk.dictionary_page_offset())
             .build()
     };
-    let chunks = leaves.enumerate().map(chunk).collect::<ParquetResult<Vec<_>>>()?;
+    let chunks = leaves.iter().copied().enumerate().map(chunk).collect::<ParquetResult<Vec<_>>>()?;
     let size = chunks.iter().map(ColumnChunkMetaData::uncompressed_size).fold(0, i64::saturating_add);
     let group = RowGroupMetaData::builder(Arc::clone(&schema))
         .set_num_rows(group.num_rows())
@@ -334,15 +387,18 @@ fn metadata_of(
     Ok(ParquetMetaData::new(file, vec![group]))
 }
 
-/// The same type without logical types of later versions, which can be read but not written.
-fn writable(column: &TypePtr) -> ParquetResult<TypePtr> {
+/// The same type with only some leaves, and without logical types of later versions, which can be read but not written.
+///
+/// `keeps_next` is asked about each leaf in turn. `None` if it keeps none.
+fn writable(column: &TypePtr, keeps_next: &mut dyn FnMut() -> bool) -> ParquetResult<Option<TypePtr>> {
     let info = column.get_basic_info();
     let logical_type = info.logical_type_ref().filter(|known| !matches!(known, LogicalType::_Unknown { .. })).cloned();
     let field_id = info.has_id().then(|| info.id());
     let built = match &**column {
+        Type::PrimitiveType { .. } if !keeps_next() => return Ok(None),
         Type::PrimitiveType { physical_type, type_length, scale, precision, .. } => {
             if logical_type.is_some() == info.logical_type_ref().is_some() {
-                return Ok(Arc::clone(column));
+                return Ok(Some(Arc::clone(column)));
             }
             Type::primitive_type_builder(column.name(), *physical_type)
                 .with_repetition(info.repetition())
@@ -353,15 +409,22 @@ fn writable(column: &TypePtr) -> ParquetResult<TypePtr> {
                 .with_id(field_id)
                 .build()?
         }
-        Type::GroupType { fields, .. } => Type::group_type_builder(column.name())
-            .with_repetition(info.repetition())
-            .with_converted_type(info.converted_type())
-            .with_logical_type(logical_type)
-            .with_fields(fields.iter().map(writable).collect::<ParquetResult<_>>()?)
-            .with_id(field_id)
-            .build()?,
+        Type::GroupType { fields, .. } => {
+            let kept =
+                fields.iter().filter_map(|field| writable(field, keeps_next).transpose()).collect::<ParquetResult<Vec<_>>>()?;
+            if kept.is_empty() && !fields.is_empty() {
+                return Ok(None);
+            }
+            Type::group_type_builder(column.name())
+                .with_repetition(info.repetition())
+                .with_converted_type(info.converted_type())
+                .with_logical_type(logical_type)
+                .with_fields(kept)
+                .with_id(field_id)
+                .build()?
+        }
     };
-    Ok(Arc::new(built))
+    Ok(Some(Arc::new(built)))
 }
 
 /// Whether every data page of a chunk is dictionary-encoded.

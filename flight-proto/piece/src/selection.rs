@@ -64,6 +64,19 @@ impl Selection {
         self.range.clone()
     }
 
+    /// The row behind the last selected one.
+    pub fn end(&self) -> usize {
+        let last = self.mask().map(|mask| mask.set_slices().last().map_or(0, |(_, end)| end));
+        last.map_or(self.range.end, |end| self.range.start + end)
+    }
+
+    /// Whether any of these rows is selected.
+    pub fn has_any(&self, rows: Range<usize>) -> bool {
+        let rows = rows.start.max(self.range.start)..rows.end.min(self.range.end);
+        !rows.is_empty()
+            && self.mask.as_ref().is_none_or(|mask| mask.slice(rows.start, rows.len()).set_indices().next().is_some())
+    }
+
     /// Of its range; `None` where all of that is selected.
     pub fn mask(&self) -> Option<BooleanBuffer> {
         self.mask.as_ref().map(|mask| mask.slice(self.range.start, self.range.len()))

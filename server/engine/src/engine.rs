@@ -281,7 +281,7 @@ impl Engine {
         let mut objects: HashMap<_, ResidentChunks> = HashMap::new();
         self.store.for_each_resident(|key, _, weight_bytes| {
             let chunks = objects.entry(Arc::clone(&key.object)).or_default();
-            chunks.insert((key.row_group, key.root_column() as u32), weight_bytes);
+            chunks.insert((key.row_group, key.file_column() as u32), weight_bytes);
         });
         objects
     }
@@ -314,7 +314,7 @@ impl Engine {
                     let planned = footer;
                     let footer = engine.catalog.open(&planned, &meter).await?;
                     let populate = plan.request.populate;
-                    let group = RowGroupRef { footer, row_group, request: id, populate, meter, record, is_for_peer: false };
+                    let group = RowGroupRef { populate, record, ..RowGroupRef::new(footer, row_group, id, meter) };
                     if engine.store.warm_at_owner(&group, &files).await.is_ok() {
                         return Ok(());
                     }

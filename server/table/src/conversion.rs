@@ -1,5 +1,7 @@
 //! Conversions from a file's type to its table's. They run after the cache, whose chunks stay in the file's type.
 
+mod field;
+
 use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, StructArray, make_array, new_null_array};
@@ -7,21 +9,22 @@ use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Fields, TimeUnit};
 use arrow::error::ArrowError;
 use datafusion::common::ScalarValue;
-use flightcache_piece::{children, map_children};
+use flightcache_piece::{children, field_values, map_children};
 use flightcache_proto::{Error, Result};
+use flightcache_variant::Extraction;
 
 use super::common_type::{common_type, digits, is_bytes, is_list};
 use super::rules::{MappingRules, absent_value};
 
 /// How the values of a column in a file become those of the table.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Conversion {
     from: DataType,
     to: DataType,
     step: Step,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Step {
     Keep,
     /// The file's type is `Null`.
@@ -32,6 +35,10 @@ enum Step {
     Fields(Fields, Vec<FieldSource>),
     /// A list's elements, or a map's entries.
     Items(Box<Conversion>),
+    /// One field of the converted values, by its steps.
+    Field(Box<Conversion>, Vec<usize>),
+    /// A part of a variant, which another conversion may have to take out of its column first.
+    Extract(Extraction, Option<Box<Conversion>>),
 }
 
 /// What a cast can do to values.
@@ -45,7 +52,7 @@ enum Loss {
     Refused,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum FieldSource {
     File(usize, Conversion),
     Constant(ScalarValue),
@@ -85,8 +92,10 @@ impl Conversion {
 
     /// Values of the file as values of the table.
     pub fn apply(&self, array: &ArrayRef) -> Result<ArrayRef> {
-        self.convert(array)
-            .map_err(|e| Error::invalid(format!("a value of type {} does not fit the table's {}: {e}", self.from, self.to)))
+        self.convert(array).map_err(|e| match self.step {
+            Step::Extract(..) => Error::invalid(e.to_string()),
+            _ => Error::invalid(format!("a value of type {} does not fit the table's {}: {e}", self.from, self.to)),
+        })
     }
 
     /// Least or greatest values of the file as those of the table, and whether they are still exact; `None` if they no longer bound it.
@@ -131,6 +140,18 @@ impl Conversion {
                     }
                 }
             }
+            Step::Field(whole, steps) => {
+                numbers.extend([100, steps.len() as u64].into_iter().chain(steps.iter().map(|&step| step as u64)));
+                whole.describe_steps(numbers, constants);
+            }
+            Step::Extract(extraction, first) => {
+                let text = extraction.to_string();
+                numbers
+                    .extend([101 + u64::from(first.is_some()), text.len() as u64].into_iter().chain(text.bytes().map(u64::from)));
+                if let Some(first) = first {
+                    first.describe_steps(numbers, constants);
+                }
+            }
             Step::Items(items) => {
                 numbers.push(4);
                 items.describe_steps(numbers, constants);
@@ -159,6 +180,9 @@ impl Conversion {
                 let columns = columns.collect::<Result<_, _>>()?;
                 Ok(Arc::new(StructArray::try_new_with_length(fields.clone(), columns, array.nulls().cloned(), array.len())?))
             }
+            Step::Field(whole, steps) => field_values(&whole.convert(array)?, steps),
+            Step::Extract(extraction, None) => extraction.apply(array),
+            Step::Extract(extraction, Some(first)) => extraction.apply(&first.convert(array)?),
             Step::Items(items) => {
                 // First the table's kind of list around the file's items, then the items.
                 let around = map_children(&self.to, |_| Arc::clone(&children(&self.from)[0]));

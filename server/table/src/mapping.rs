@@ -18,9 +18,9 @@ use super::snapshot::{DataFile, FileHead, Snapshot};
 /// Where a table column's values come from in one file.
 #[derive(Clone, Debug)]
 pub enum ColumnSource {
-    /// A root column of the file, of the table's type.
+    /// A column of the file, of the table's type. The fields of a file's root columns are numbered behind these.
     File(usize),
-    /// A root column of the file, of another type.
+    /// A column of the file, of another type.
     Converted(usize, Arc<Conversion>),
     /// The same for all rows: a partition value, a default, or NULL.
     Constant(ScalarValue),
@@ -43,7 +43,7 @@ struct Mapping {
 }
 
 impl ColumnSource {
-    /// The root column of the file, if it is one.
+    /// The column of the file, if it is one.
     pub fn file_column(&self) -> Option<usize> {
         match self {
             Self::File(column) | Self::Converted(column, _) => Some(*column),
@@ -52,7 +52,7 @@ impl ColumnSource {
         }
     }
 
-    /// The column's values in so many rows. `read` gives those of a root column of the file, in the file's type.
+    /// The column's values in so many rows. `read` gives those of a column of the file, in the file's type.
     pub fn values(&self, rows: usize, read: impl FnOnce(usize) -> Result<ArrayRef>) -> Result<ArrayRef> {
         match self {
             Self::File(column) => read(*column),

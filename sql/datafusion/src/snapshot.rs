@@ -9,8 +9,10 @@ use datafusion::common::{Result, Statistics, internal_err};
 use datafusion::physical_expr::{PhysicalExpr, conjunction_opt};
 use flightcache_proto::Error;
 use flightcache_proto::action::{SourcesInfo, TableInfo, TableObject};
+use flightcache_proto::predicate::FIELDS_VERSION;
 
 use crate::error::to_datafusion;
+use crate::fields::FieldColumns;
 use crate::{prune, schema, statistics};
 
 /// A table as it was at one time.
@@ -81,6 +83,17 @@ impl TableSnapshot {
             objects: info.objects.into_iter().map(Arc::new).collect(),
             of_objects: of_objects.into_iter().map(Arc::new).collect(),
         })
+    }
+
+    /// Expressions over its columns, with their accesses to fields as columns of their own if its server reads those apart.
+    /// Also returns the schema that they are over then.
+    pub(crate) fn with_field_columns(
+        &self,
+        exprs: impl IntoIterator<Item = Arc<dyn PhysicalExpr>>,
+    ) -> Result<(Vec<Arc<dyn PhysicalExpr>>, SchemaRef)> {
+        let mut columns = FieldColumns::new(&self.schema);
+        let of_fields = |expr| if self.predicate_version >= FIELDS_VERSION { columns.physical(expr) } else { Ok(expr) };
+        Ok((exprs.into_iter().map(of_fields).collect::<Result<_>>()?, columns.schema()))
     }
 
     /// Of each object, whether it may have rows that all of these are true for.

@@ -20,7 +20,6 @@ use tokio::time::Instant;
 use super::Engine;
 use crate::plan::{Described, Purpose, RowGroupPlan, ScanPlan, TableParts, restart_on_change};
 use crate::scan::PlannedUnit;
-use crate::store::ChunkKey;
 
 /// How long an owner may take to say what it has. The store confirms a version sooner.
 const CACHED_TIMEOUT: Duration = Duration::from_millis(500);
@@ -157,11 +156,11 @@ impl Engine {
     /// The row groups of a request that lack a chunk here, in memory and on disk.
     fn uncached_row_groups(&self, chunks: &ObjectChunks) -> Vec<u32> {
         let footer = self.catalog.footers().resident_of(&chunks.url).map(|(footer, _)| footer);
-        let has = |row_group: u32, column: usize| {
-            let object = footer.as_ref()?.id.as_ref().filter(|id| id.footer == chunks.footer)?;
-            Some(self.store.has(&ChunkKey::new(object, row_group, column, footer.as_ref()?.reading(column)?)))
+        let footer = footer.filter(|footer| footer.id.as_ref().is_some_and(|id| id.footer == chunks.footer));
+        let has = |row_group: u32, column: u32| {
+            footer.as_ref().is_some_and(|footer| self.store.has_any_of(footer, row_group, column as usize))
         };
-        let lacks_one = |&row_group: &u32| chunks.columns.iter().any(|&column| has(row_group, column as usize) != Some(true));
+        let lacks_one = |&row_group: &u32| chunks.columns.iter().any(|&column| !has(row_group, column));
         chunks.row_groups.iter().copied().filter(lacks_one).collect()
     }
 

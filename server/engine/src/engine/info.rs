@@ -96,6 +96,12 @@ fn column_info(field: &Field) -> ColumnInfo {
 
 fn object_info(object: &ObjectPlan, footer: &Footer, chunks: &ResidentChunks) -> ObjectInfo {
     let groups = 0..footer.metadata.num_row_groups() as u32;
+    // The fields of a column count as that column.
+    let mut of_roots = ResidentChunks::new();
+    for (&(group, column), bytes) in chunks {
+        *of_roots.entry((group, footer.file_schema.root_of(column as usize) as u32)).or_default() += bytes;
+    }
+    let chunks = &of_roots;
     let column = |(index, field): (usize, &Arc<Field>)| {
         let of_column = || chunks.iter().filter(move |((_, column), _)| *column as usize == index);
         ColumnInfo {

@@ -95,7 +95,7 @@ impl Engine {
         let uses = self.store.uses();
         let name = |url: &Arc<str>, column: u32| {
             let footer = self.catalog.footers().resident_of(url);
-            let name = footer.and_then(|(footer, _)| Some(footer.schema.arrow.fields().get(column as usize)?.name().clone()));
+            let name = footer.and_then(|(footer, _)| Some(footer.schema.field(column as usize)?.name().clone()));
             name.unwrap_or_else(|| format!("column {column}"))
         };
         let readable = uses.iter().filter(|((object, _), _)| caller.may_read(&object.url));

@@ -79,7 +79,7 @@ impl TieredEngine {
         let part = RecordPart::Chunk { row_group: 0, column: 0 };
         let record = RecordKey { object: footer.id.clone().unwrap(), part };
         let populate = Populate::Auto;
-        let group = RowGroupRef { footer, row_group: 0, request: 0, populate, meter, record: None, is_for_peer: false };
+        let group = RowGroupRef { populate, ..RowGroupRef::new(footer, 0, 0, meter) };
         Self { engine, group, record, _directory: directory }
     }
 

@@ -22,7 +22,7 @@ pub(super) struct ColumnFacts {
     pub(super) null_counts: Option<UInt64Array>,
 }
 
-/// The statistics of all row groups of one file, by table column. Each is read from the footer when it is first needed.
+/// The statistics of all row groups of one file, by column of the table, without fields. Each is read from the footer when it is first needed.
 pub(super) struct FileFacts(Box<[OnceLock<Box<ColumnFacts>>]>);
 
 impl FileFacts {
@@ -54,9 +54,9 @@ impl FileCandidates<'_> {
                 statistics::bounds(self.footer, source, &groups).map(|ColumnBounds { least, greatest, .. }| (least, greatest));
             ColumnFacts { bounds, null_counts: statistics::null_counts(self.footer, source, &groups) }
         };
-        match self.cached {
+        match self.cached.and_then(|cached| cached.0.get(column)) {
             Some(cached) if self.row_groups.iter().copied().eq(0..self.footer.metadata.num_row_groups() as u32) => {
-                ColumnFacts::clone(cached.0[column].get_or_init(|| Box::new(read())))
+                ColumnFacts::clone(cached.get_or_init(|| Box::new(read())))
             }
             _ => read(),
         }
@@ -89,9 +89,9 @@ impl<'a> Candidates<'a> {
 
     /// Whether any file has a column of the table as floats.
     pub(super) fn is_stored_as_floats(&self, column: usize) -> bool {
-        self.files.iter().any(|file| {
-            file.sources[column].file_column().is_some_and(|own| file.footer.schema.field(own).data_type().is_floating())
-        })
+        self.files
+            .iter()
+            .any(|file| file.sources[column].file_column().is_some_and(|own| file.footer.field(own).data_type().is_floating()))
     }
 
     pub(super) fn facts(&self, column: usize) -> Rc<ColumnFacts> {

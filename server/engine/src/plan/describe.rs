@@ -202,13 +202,15 @@ impl Catalog {
             objects.push(described.object());
             statistics.push(described.statistics());
             // Estimated: a URL, each row group's rows, bytes and offset, and each column's bounds and counts.
-            bytes +=
-                256 + object.footer.object.url().len() + 32 * footer.metadata.num_row_groups() + 120 * plan.table.fields().len();
+            bytes += 256
+                + object.footer.object.url().len()
+                + 32 * footer.metadata.num_row_groups()
+                + 120 * plan.snapshot.schema.fields().len();
             if bytes >= PART_BYTES {
                 break;
             }
         }
-        let write = |statistics: &[Statistics]| write_statistics(&plan.request.url, &plan.table, statistics);
+        let write = |statistics: &[Statistics]| write_statistics(&plan.request.url, &plan.snapshot.schema, statistics);
         let mut written = write(&statistics)?;
         // Bounds of strings may be longer than estimated.
         while written.len() > PART_BYTES && objects.len() > 1 {
@@ -281,7 +283,7 @@ impl<'a> ObjectDescription<'a> {
         Statistics {
             num_rows: Precision::Absent,
             total_byte_size: Precision::Absent,
-            column_statistics: (0..self.plan.table.fields().len()).map(|column| self.of_column(column)).collect(),
+            column_statistics: (0..self.plan.snapshot.schema.fields().len()).map(|column| self.of_column(column)).collect(),
         }
     }
 
@@ -302,7 +304,7 @@ impl<'a> ObjectDescription<'a> {
         let column = |said: &SortingColumn| {
             let leaf = usize::try_from(said.column_idx).ok().filter(|&leaf| leaf < parquet.num_columns())?;
             let is_it = |source: &ColumnSource| matches!(source, ColumnSource::File(column) if footer.leaves(*column) == (leaf..leaf + 1));
-            let column = object.columns.iter().position(is_it)?;
+            let column = object.columns.iter().take(plan.snapshot.schema.fields().len()).position(is_it)?;
             let data_type = plan.table.field(column).data_type();
             // Parquet does not say where a sorted column has NaN and negative zero, and some types have no defined order.
             let is_plain =

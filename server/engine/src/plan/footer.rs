@@ -3,11 +3,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Field, SchemaRef};
 use bytes::Bytes;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::schema::check_widths;
 use flightcache_object::{ByteSegments, FetchLimits, ObjectRef, Suffix};
+use flightcache_piece::ParquetChunk;
 use flightcache_proto::{Error, ErrorKind, ObjectId, Result, Version, thrift};
 use parquet::DecodeResult;
 use parquet::arrow::parquet_to_arrow_schema;
@@ -17,6 +18,7 @@ use parquet::file::metadata::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::field_chunks::FieldChunk;
 use super::file_types::{Reading, retyped};
 use super::schema::{FileSchema, announced_schema};
 
@@ -40,11 +42,18 @@ pub struct Footer {
     /// The schema it is announced with, one field a root column.
     pub schema: SchemaRef,
     /// The schema in a form that all files of a table share.
-    pub(super) file_schema: Arc<FileSchema>,
+    pub(crate) file_schema: Arc<FileSchema>,
     /// The first row of each row group, and behind the last one the number of rows.
     pub(super) starts: Vec<u64>,
     /// Another server told it, not the store.
     pub is_of_peer: bool,
+}
+
+/// What the first read of an object has brought beside its footer.
+pub(crate) enum ReadAlong {
+    Object(Bytes),
+    /// The page index, and where it begins.
+    PageIndex(u64, Bytes),
 }
 
 pub(super) enum FooterRead {
@@ -53,8 +62,7 @@ pub(super) enum FooterRead {
         footer: Box<Footer>,
         /// The bytes that it was parsed from.
         own: Bytes,
-        /// The whole object, if the first read brought that.
-        whole: Option<Bytes>,
+        along: Option<ReadAlong>,
     },
 }
 
@@ -68,14 +76,50 @@ impl Footer {
         self.file_schema.leaves[column].clone()
     }
 
-    /// How root column `column` is decoded.
-    pub fn reading(&self, column: usize) -> Reading {
-        self.file_schema.readings[column]
+    /// The leaves of a column, which may be a field.
+    pub(crate) fn leaves_of(&self, column: usize) -> impl Iterator<Item = usize> + use<> {
+        self.field_chunk(column).map_or_else(|| [self.leaves(column), 0..0], |field| field.leaves.clone()).into_iter().flatten()
     }
 
-    /// Whether a client of any release decodes the chunks of root column `column` as this server does, errors included.
+    /// The leaf of a column that has one value in each row. Only such a column has statistics, page bounds and a Bloom filter.
+    pub(crate) fn flat_leaf(&self, column: usize) -> Option<usize> {
+        self.leaves_of(column).next().filter(|_| !self.field(column).data_type().is_nested())
+    }
+
+    /// A root column, or one of the fields that are numbered behind those.
+    pub(crate) fn field(&self, column: usize) -> &Field {
+        self.file_schema.field(column).unwrap_or_else(|| self.schema.field(column))
+    }
+
+    /// `None` for a root column.
+    pub(crate) fn field_chunk(&self, column: usize) -> Option<&FieldChunk> {
+        self.file_schema.field_chunk(column)
+    }
+
+    /// See [`FileSchema::with_enclosing`].
+    pub(crate) fn with_enclosing(&self, column: usize) -> impl Iterator<Item = usize> {
+        self.file_schema.with_enclosing(column)
+    }
+
+    /// The fields within a column, at any depth.
+    pub(crate) fn enclosed(&self, column: usize) -> impl Iterator<Item = usize> {
+        self.field(column).data_type().is_nested().then(|| self.file_schema.columns().enclosed(column)).into_iter().flatten()
+    }
+
+    /// The chunk of a column in a row group, of the pages that were read for it.
+    pub(crate) fn parquet_chunk(&self, row_group: u32, column: usize, pages: ByteSegments) -> Result<ParquetChunk> {
+        let leaves: Vec<usize> = self.leaves_of(column).collect();
+        ParquetChunk::of_leaves(&self.metadata, row_group as usize, self.file_schema.root_of(column), &leaves, pages)
+    }
+
+    /// How column `column` is decoded.
+    pub fn reading(&self, column: usize) -> Reading {
+        self.file_schema.readings[self.file_schema.root_of(column)]
+    }
+
+    /// Whether a client of any release decodes the chunks of a column as this server does, errors included.
     pub(crate) fn may_send_chunks(&self, column: usize) -> bool {
-        self.reading(column) == Reading::Plain && !self.file_schema.is_encrypted
+        self.field_chunk(column).is_none() && self.reading(column) == Reading::Plain && !self.file_schema.is_encrypted
     }
 
     /// The error of data that cannot be decoded. Encrypted pages only look corrupt.
@@ -116,16 +160,16 @@ impl Footer {
         located
     }
 
-    /// The byte ranges of root column `column` in row group `row_group`.
+    /// The byte ranges of column `column` in row group `row_group`.
     pub fn chunk_ranges(&self, row_group: u32, column: usize) -> impl Iterator<Item = Range<u64>> + '_ {
         let group = self.metadata.row_group(row_group as usize);
-        self.leaves(column).map(move |leaf| {
+        self.leaves_of(column).map(move |leaf| {
             let (start, len) = group.column(leaf).byte_range();
             start..start + len
         })
     }
 
-    /// Compressed bytes of root column `column` in row group `row_group`.
+    /// Compressed bytes of column `column` in row group `row_group`.
     pub fn compressed_bytes(&self, row_group: u32, column: usize) -> u64 {
         self.chunk_ranges(row_group, column).map(|range| range.end - range.start).fold(0, u64::saturating_add)
     }
@@ -133,7 +177,7 @@ impl Footer {
     /// An estimate of the decoded size of a chunk, in bytes, on the high side for what the metadata can tell.
     pub fn decoded_bytes_estimate(&self, row_group: u32, column: usize) -> u64 {
         let group = self.metadata.row_group(row_group as usize);
-        self.leaves(column)
+        self.leaves_of(column)
             .map(|leaf| {
                 let chunk = group.column(leaf);
                 let values = u64::try_from(chunk.num_values()).unwrap_or(0);
@@ -181,7 +225,7 @@ impl Footer {
         if bytes.ends_with(b"PARE") {
             return Err(Error::new(ErrorKind::Unsupported, format!("{}: {ENCRYPTED}", object.url())));
         }
-        let whole = (bytes.len() as u64 == size).then(|| bytes.clone());
+        let whole = (bytes.len() as u64 == size).then(|| ReadAlong::Object(bytes.clone()));
         let mut pieces = vec![(size.saturating_sub(bytes.len() as u64), bytes)];
         // The decoder asks for bytes twice at most: for the footer's length, then for the footer.
         for _ in 0..3 {
@@ -193,7 +237,12 @@ impl Footer {
             let missing = match parsed {
                 DecodeResult::Data(metadata) => {
                     let (footer, own) = Self::new(object, version, size, metadata, &pieces)?;
-                    return Ok(FooterRead::Read { footer: Box::new(footer), own, whole });
+                    let along = whole.or_else(|| {
+                        let index = footer.whole_page_index()?;
+                        let bytes = slice(&pieces, index.start, index.end - index.start)?;
+                        Some(ReadAlong::PageIndex(index.start, Bytes::copy_from_slice(&bytes)))
+                    });
+                    return Ok(FooterRead::Read { footer: Box::new(footer), own, along });
                 }
                 DecodeResult::NeedsData(ranges) => ranges,
                 DecodeResult::Finished => {
@@ -271,6 +320,7 @@ impl Footer {
             leaves,
             readings,
             is_encrypted: thrift::has_field(&own, ENCRYPTION_FIELD),
+            columns: Arc::default(),
         });
         Ok((Self { object: object.clone(), id, size, metadata, schema, file_schema, starts, is_of_peer: false }, own))
     }

@@ -30,7 +30,7 @@ use tokio::time::Instant;
 pub use self::second_hand::{PeerFooter, PeerFooterFuture, PeerFooterQuery};
 use self::second_hand::{PeerFooterRead, confirmed_on_disk};
 use self::size_hint::SizeHint;
-use super::footer::{Footer, FooterRead};
+use super::footer::{Footer, FooterRead, ReadAlong};
 use super::packed::PackedFooter;
 use super::schema::SchemaInterner;
 
@@ -49,8 +49,8 @@ const PARTITIONS: usize = 8;
 
 type FooterPermit = Permit<Arc<str>, ResidentFooter, Error>;
 
-/// Takes an object that came whole with its footer, for the request of this number.
-type WholeObjectSink = Box<dyn Fn(&Arc<ObjectId>, Bytes, u64) + Send + Sync>;
+/// Takes what came with a footer, for the request of this number.
+type ReadAlongSink = Box<dyn Fn(&Arc<ObjectId>, ReadAlong, u64) + Send + Sync>;
 
 /// The footers that are known.
 ///
@@ -58,7 +58,7 @@ type WholeObjectSink = Box<dyn Fn(&Arc<ObjectId>, Bytes, u64) + Send + Sync>;
 /// is held while footers are invalidated or written to disk, so that an invalidated footer is not written. It is taken before a partition's lock.
 pub struct FooterCache {
     resident: Arc<Cache<Arc<str>, ResidentFooter, Error>>,
-    whole_objects: OnceLock<WholeObjectSink>,
+    read_along: OnceLock<ReadAlongSink>,
     state: Mutex<State>,
     schemas: Arc<SchemaInterner>,
     disk: Arc<DiskCache>,
@@ -151,7 +151,7 @@ impl FooterCache {
         let state = State { hints, forgotten: LruCache::new(MAX_FORGOTTEN), any_forgotten_at: None, confirmed };
         let footers = Self {
             resident: Cache::new(memory, PARTITIONS),
-            whole_objects: OnceLock::new(),
+            read_along: OnceLock::new(),
             state: Mutex::new(state),
             schemas: Arc::default(),
             disk,
@@ -161,9 +161,9 @@ impl FooterCache {
         (Arc::new(footers), receiver)
     }
 
-    /// Has small objects that arrive whole with their footers handed to `sink`. Only the first call counts.
-    pub(crate) fn hand_whole_objects_to(&self, sink: impl Fn(&Arc<ObjectId>, Bytes, u64) + Send + Sync + 'static) {
-        let _ = self.whole_objects.set(Box::new(sink));
+    /// Has what arrives with footers handed to `sink`. Only the first call counts.
+    pub(crate) fn hand_read_along_to(&self, sink: impl Fn(&Arc<ObjectId>, ReadAlong, u64) + Send + Sync + 'static) {
+        let _ = self.read_along.set(Box::new(sink));
     }
 
     /// The footer of a version that the source's freshness lets us serve.
@@ -317,7 +317,7 @@ impl FooterCache {
 
     /// The task of one read.
     async fn load(self: Arc<Self>, mut load: FooterLoad, permit: FooterPermit) {
-        let (ConfirmedFooter { footer, confirmed_at }, whole) = match self.find(&mut load).await {
+        let (ConfirmedFooter { footer, confirmed_at }, along) = match self.find(&mut load).await {
             Ok(found) => found,
             Err(error) => {
                 self.note_failure(&load, &error);
@@ -335,8 +335,8 @@ impl FooterCache {
             ResidentFooter { footer: Arc::clone(&footer), confirmed_at: Mutex::new(confirmed_at), is_overwritten: false.into() };
         let Some(id) = &footer.id else { return permit.answer_with(self.resident.detached(resident, weight_bytes)) };
         // Before the waiters wake: they ask for the data next.
-        if let (Some(bytes), Some(sink)) = (whole, self.whole_objects.get()) {
-            sink(id, bytes, load.meter.number());
+        if let (Some(along), Some(sink)) = (along, self.read_along.get()) {
+            sink(id, along, load.meter.number());
         }
         let state = self.lock();
         let is_invalidated = state.forgotten_at(&id.url).is_some_and(|at| at >= load.began_at);
@@ -346,8 +346,8 @@ impl FooterCache {
         }
     }
 
-    /// A footer from the disk, from other servers or from the store; and the whole object, if that came with it.
-    async fn find(&self, load: &mut FooterLoad) -> Result<(ConfirmedFooter, Option<Bytes>)> {
+    /// A footer from the disk, from other servers or from the store; and what came with it.
+    async fn find(&self, load: &mut FooterLoad) -> Result<(ConfirmedFooter, Option<ReadAlong>)> {
         let FooterLoad { object, stale, written, peer_read, may_be_whole, trusts_disk, meter, .. } = load;
         let known = stale.as_ref().map(|stale| Arc::clone(&stale.footer)).or(written.take());
         let on_disk = if known.is_none() { self.on_disk(object).await } else { None };
@@ -403,16 +403,16 @@ impl FooterCache {
         known: Option<Arc<PackedFooter>>,
         may_be_whole: bool,
         meter: &ScanMeter,
-    ) -> Result<(ConfirmedFooter, Option<Bytes>)> {
+    ) -> Result<(ConfirmedFooter, Option<ReadAlong>)> {
         let directory = object.url().rsplit_once('/').map_or("", |(directory, _)| directory).to_owned();
         let hint = self.lock().hints.get(&directory).copied();
         let hint_bytes = hint.map_or(DEFAULT_HINT_BYTES, |hint| hint.suffix_bytes(may_be_whole));
         let confirmed_at = Instant::now();
         let version = known.as_ref().and_then(|known| known.version());
         let read = Footer::read(object, version, hint_bytes, &self.limits, meter).await?;
-        let (footer, whole) = match (read, &known) {
-            (FooterRead::Read { footer, own, whole }, _) => {
-                (Arc::new(PackedFooter::pack(*footer, own, &self.schemas).await?), whole)
+        let (footer, along) = match (read, &known) {
+            (FooterRead::Read { footer, own, along }, _) => {
+                (Arc::new(PackedFooter::pack(*footer, own, &self.schemas).await?), along)
             }
             (FooterRead::NotModified, Some(known)) => (Arc::clone(known), None),
             (FooterRead::NotModified, None) => {
@@ -433,7 +433,7 @@ impl FooterCache {
         let hint = SizeHint::after(state.hints.peek(&directory).copied(), tail_bytes, footer.size);
         state.hints.put(directory, hint);
         drop(state);
-        Ok((ConfirmedFooter { footer, confirmed_at }, whole))
+        Ok((ConfirmedFooter { footer, confirmed_at }, along))
     }
 
     /// A resident footer, for others, and when the request was sent that last confirmed its version.

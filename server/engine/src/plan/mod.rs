@@ -10,14 +10,16 @@
 //! Reading order: [`footer`](Footer), `file_types`, `footers`, `predicate`, `scan_plan`.
 
 mod aggregate;
-mod bloom;
 mod candidates;
 mod describe;
+mod field_chunks;
 mod file_types;
 mod footer;
 mod footers;
+mod indexes;
 mod open_ended;
 mod packed;
+mod page_index;
 mod partition_filter;
 mod plan_cache;
 mod predicate;
@@ -44,22 +46,24 @@ use flightcache_tiers::memory::Memory;
 use tokio::sync::mpsc;
 
 pub(crate) use self::aggregate::Aggregate;
-use self::bloom::BloomFilterCache;
 pub use self::describe::Described;
 pub(crate) use self::describe::TableParts;
 pub use self::file_types::Reading;
 pub use self::footer::Footer;
-pub(crate) use self::footer::{panicked, task_panicked};
+pub(crate) use self::footer::{ReadAlong, panicked, task_panicked};
 pub use self::footers::{FooterCache, PeerFooter, PeerFooterFuture, PeerFooterQuery};
+use self::indexes::IndexCache;
 pub use self::packed::{FooterSummary, PackedFooter};
+pub(crate) use self::page_index::{MIN_PAGED_BYTES, PageIndex};
 use self::plan_cache::PlanCache;
 use self::predicate::Planner;
-pub(crate) use self::predicate::{Conjunct, Shape, of_expression, on_deep_stack};
+pub(crate) use self::predicate::{Conjunct, Predicate, Shape, of_expression, on_deep_stack};
 use self::scan_plan::DescriptionCache;
 pub use self::scan_plan::ScanPlan;
 pub(crate) use self::scan_plan::{ColumnDecoder, MAX_SHARE_OBJECTS, ObjectPlan, RowGroupPlan, Unit, schema_hash, versions};
 pub use self::scan_plan::{OpenTable, Purpose, TableDescription, restart_on_change};
 pub use self::schema::{FileSchema, announced_schema, sql_schema};
+pub(crate) use self::statistics::clustering;
 pub use self::step_bound::StepBound;
 
 pub struct CatalogConfig {
@@ -100,7 +104,7 @@ pub struct Catalog {
     footers: Arc<FooterCache>,
     /// Receives objects that turn out overwritten, until [`Catalog::take_renewed`] hands it out.
     renewed: Mutex<Option<mpsc::Receiver<OverwrittenObject>>>,
-    blooms: BloomFilterCache,
+    pub(crate) indexes: IndexCache,
     /// See [`Catalog::decode_columns_by`].
     decoder: OnceLock<ColumnDecoder>,
     plans: PlanCache,
@@ -122,7 +126,7 @@ impl Catalog {
             limits: limits.clone(),
             footers,
             renewed: Mutex::new(Some(renewed)),
-            blooms: BloomFilterCache::new(memory, limits.clone()),
+            indexes: IndexCache::new(memory, limits.clone()),
             decoder: OnceLock::new(),
             plans: PlanCache::new(memory),
             descriptions: DescriptionCache::new(memory),
@@ -175,7 +179,7 @@ impl Catalog {
         }));
         self.tables.evict_metadata(|url| targets.iter().any(|target| target.matches(url)));
         self.invalidate_plans();
-        self.blooms.invalidate_if(|object| targets.iter().any(|target| target.matches(&object.url)));
+        self.indexes.invalidate_if(|object| targets.iter().any(|target| target.matches(&object.url)));
         let footers = targets.iter().map(|target| match target {
             UrlTarget::Object(object) => self.footers.invalidate(object.url()),
             UrlTarget::Many(_) => self.footers.invalidate_if(|url| target.matches(url)),
@@ -199,7 +203,7 @@ impl Catalog {
 
     /// Evicts the Bloom filters of objects whose version matches.
     pub(crate) fn invalidate_bloom_filters(&self, matches: impl Fn(&ObjectId) -> bool) {
-        self.blooms.invalidate_if(matches);
+        self.indexes.invalidate_if(matches);
     }
 
     /// Asks other servers for an object's footer. Of a share, it is asked for the version and the owners that the share names.

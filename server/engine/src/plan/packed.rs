@@ -42,14 +42,14 @@ impl FooterSummary {
         self.id.as_ref().map(|id| &id.version)
     }
 
-    /// How a root column is decoded; `None` if there is no such column.
+    /// How a column is decoded; `None` if there is no such column.
     pub(crate) fn reading(&self, column: usize) -> Option<super::Reading> {
-        self.schema.readings.get(column).copied()
+        self.schema.readings.get(self.schema.root_of(column)).copied()
     }
 
     /// A row group, as a trace names it.
     pub(crate) fn traced(&self, row_group: u32) -> TracedRowGroup<'_> {
-        TracedRowGroup { url: self.object.url(), row_group, schema: &self.schema.arrow }
+        TracedRowGroup { url: self.object.url(), row_group, schema: &self.schema.columns().schema }
     }
 
     /// The footer again, of metadata that was parsed anew.

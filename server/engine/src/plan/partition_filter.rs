@@ -9,6 +9,7 @@ use arrow::array::RecordBatch;
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::SchemaRef;
 use datafusion::physical_expr::PhysicalExpr;
+use flightcache_datafusion::fields::FieldColumns;
 use flightcache_proto::{Result, ScanRequest};
 use flightcache_table::{FileMatches, PartitionFilter};
 
@@ -22,7 +23,8 @@ pub(super) struct RequestFilter<'a> {
 
 impl RequestFilter<'_> {
     /// The request's filter and its predicate, which is another form of filter. Where it has both, rows have to match both.
-    pub(super) fn predicate(&self, table: &SchemaRef) -> Result<Option<Predicate>> {
+    /// The fields that they test are added to the columns of `table`.
+    pub(super) fn predicate(&self, table: &mut FieldColumns) -> Result<Option<Predicate>> {
         let Self { planner, request, asked_at_us } = *self;
         let filter = request.filter.as_ref().map(|sql| Predicate::parse(planner, sql, table, asked_at_us)).transpose()?;
         let sent = request.predicate.as_ref().map(|bytes| Predicate::read(planner, bytes, table, asked_at_us)).transpose()?;
@@ -48,7 +50,7 @@ impl PartitionFilter for RequestFilter<'_> {
 
     fn bind(&self, schema: &SchemaRef) -> Option<Arc<dyn PhysicalExpr>> {
         // An error is for the scan itself to report.
-        Some(Arc::clone(self.predicate(schema).ok()??.announced()))
+        Some(Arc::clone(self.predicate(&mut FieldColumns::new(schema)).ok()??.announced()))
     }
 
     fn hash(&self) -> u64 {

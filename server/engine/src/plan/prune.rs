@@ -14,10 +14,11 @@ use flightcache_piece::Integers;
 use flightcache_proto::{ErrorKind, Result};
 use flightcache_table::ColumnSource;
 use futures::{StreamExt as _, TryStreamExt as _};
+use parquet::bloom_filter::Sbbf;
 
-use super::bloom::BloomFilterCache;
 use super::candidates::{Candidates, FileCandidates};
 use super::footer::Footer;
+use super::indexes::IndexCache;
 use super::predicate::{Predicate, Pruning, Shape};
 
 /// Row groups whose Bloom filters are read at a time.
@@ -53,7 +54,7 @@ pub(super) async fn prune_by_bloom_filters(
     mut kept: Vec<(u32, u64)>,
     predicate: &Predicate,
     sources: &[ColumnSource],
-    filters: &BloomFilterCache,
+    filters: &IndexCache,
     meter: &Arc<ScanMeter>,
 ) -> Result<Vec<(u32, u64)>> {
     let may_be_ruled_out = |&(number, proven): &(u32, u64)| {
@@ -71,10 +72,9 @@ pub(super) async fn prune_by_bloom_filters(
         .filter_map(|name| {
             // A Bloom filter has hashes of the file's own values.
             let ColumnSource::File(index) = sources[schema.index_of(name).ok()?] else { return None };
-            let leaves = footer.leaves(index);
             // Bloom filters compare bits. Floats may be equal and differ in their bits: 0 and -0, and all NaN.
-            let is_exact = !footer.schema.field(index).data_type().is_floating();
-            (leaves.len() == 1 && is_exact).then(|| (name.clone(), leaves.start))
+            let is_exact = !footer.field(index).data_type().is_floating();
+            Some((name.clone(), footer.flat_leaf(index).filter(|_| is_exact)?))
         })
         .collect();
     if !columns.is_empty() {
@@ -156,10 +156,13 @@ async fn may_contain(
     row_group: u32,
     pruning: &PruningPredicate,
     columns: &[(String, usize)],
-    filters: &BloomFilterCache,
+    filters: &IndexCache,
     meter: &Arc<ScanMeter>,
 ) -> Result<bool> {
-    let found = match filters.get(footer, row_group, columns.iter().map(|(_, leaf)| *leaf), meter).await {
+    let chunks = footer.metadata.row_group(row_group as usize).columns();
+    let range = |leaf: usize| footer.index_range(chunks[leaf].bloom_filter_offset(), chunks[leaf].bloom_filter_length());
+    let (columns, ranges): (Vec<_>, Vec<_>) = columns.iter().filter_map(|column| Some((column, range(column.1)?))).unzip();
+    let found = match filters.get(footer, ranges, meter).await {
         Ok(found) => found,
         Err(error) if error.kind == ErrorKind::Changed => return Err(error),
         // Without Bloom filters, the scan only reads more.
@@ -172,10 +175,12 @@ async fn may_contain(
         return Ok(true);
     }
     let mut statistics = BloomFilterStatistics::with_capacity(found.len());
-    for (leaf, filter) in found {
-        let column = footer.metadata.file_metadata().schema_descr().column(leaf);
-        let name = columns.iter().find_map(|(name, at)| (*at == leaf).then_some(name)).map_or("", String::as_str);
-        statistics.insert(name, filter, column.physical_type(), column.type_length());
+    for ((name, leaf), bytes) in columns.into_iter().zip(found) {
+        // A filter that cannot be parsed rules nothing out.
+        if let Some(filter) = Sbbf::from_bytes(&bytes).ok().filter(|filter| filter.num_blocks() > 0) {
+            let column = chunks[*leaf].column_descr();
+            statistics.insert(name, filter, column.physical_type(), column.type_length());
+        }
     }
     Ok(pruning.prune(&statistics).map_or(true, |keep| keep.first().copied().unwrap_or(true)))
 }

@@ -2,13 +2,14 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
 use flightcache_piece::{map_children, map_leaves};
 use parquet::basic::Type as PhysicalType;
 use parquet::schema::types::SchemaDescPtr;
 
+use super::field_chunks::{FieldChunk, FileColumns};
 use super::file_types::Reading;
 
 /// Schemas that a new footer's schema is compared with.
@@ -25,9 +26,42 @@ pub struct FileSchema {
     pub(super) readings: Vec<Reading>,
     /// Its footer is plain text, and some of its columns are encrypted.
     pub(super) is_encrypted: bool,
+    /// Set when a field is first asked for.
+    pub(super) columns: Arc<OnceLock<FileColumns>>,
 }
 
 impl FileSchema {
+    /// The schema of a file whose only column is a leaf.
+    pub(super) fn of_one_leaf(arrow: &SchemaRef, parquet: SchemaDescPtr) -> Self {
+        let (leaves, readings) = (std::iter::once(0..1).collect(), vec![Reading::Plain]);
+        Self { arrow: Arc::clone(arrow), parquet, leaves, readings, is_encrypted: false, columns: Arc::default() }
+    }
+
+    /// The root columns and their fields.
+    pub(crate) fn columns(&self) -> &FileColumns {
+        self.columns.get_or_init(|| FileColumns::new(&self.arrow, &self.leaves))
+    }
+
+    /// A root column or a field; `None` if there is none of that number.
+    pub(crate) fn field(&self, column: usize) -> Option<&Field> {
+        self.arrow.fields().get(column).or_else(|| self.columns().schema.fields().get(column)).map(AsRef::as_ref)
+    }
+
+    /// `None` for a root column.
+    pub(crate) fn field_chunk(&self, column: usize) -> Option<&FieldChunk> {
+        (column >= self.leaves.len()).then(|| self.columns().get(column))?
+    }
+
+    /// The root column that a column is, or is a field of.
+    pub(crate) fn root_of(&self, column: usize) -> usize {
+        self.field_chunk(column).map_or(column, |field| field.root)
+    }
+
+    /// A column, and then those that have all of its leaves, the smallest first.
+    pub(crate) fn with_enclosing(&self, column: usize) -> impl Iterator<Item = usize> {
+        std::iter::successors(Some(column), |&column| Some(self.field_chunk(column)?.enclosing))
+    }
+
     /// The schema with its INT96 columns as nanoseconds; `None` if no column is retyped.
     pub(super) fn with_int96_nanoseconds(&self) -> Option<SchemaRef> {
         let mut leaves = self.parquet.columns().iter();
@@ -124,6 +158,7 @@ impl SchemaInterner {
                         leaves: schema.leaves.clone(),
                         readings: schema.readings.clone(),
                         is_encrypted: schema.is_encrypted,
+                        columns: Arc::clone(&other.columns),
                     };
                     let bytes = own.metadata_bytes() + size_of_val(&own.leaves[..]) + size_of::<FileSchema>();
                     (Arc::new(own), bytes)

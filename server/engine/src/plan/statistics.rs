@@ -8,7 +8,7 @@ use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::ScalarValue;
 use flightcache_object::hive_directories;
 use flightcache_piece::leaf_types;
-use flightcache_table::{ColumnSource, FileHead, TimestampNeed, column_position};
+use flightcache_table::{ColumnSource, Conversion, FileHead, TimestampNeed, column_position};
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use parquet::basic::{ColumnOrder, ConvertedType, SortOrder, Type as PhysicalType};
 use parquet::file::metadata::{FileMetaData, RowGroupMetaData};
@@ -48,19 +48,23 @@ fn are_bounds_trusted(file: &FileMetaData, leaf: usize, statistics: &Statistics)
     }
 }
 
-/// The leaf of a root column that is not nested, and a converter of its statistics.
+/// The leaf of a column that is not nested, and a converter of its statistics.
 fn converter(footer: &Footer, column: usize) -> Option<(usize, StatisticsConverter<'_>)> {
-    let field = footer.schema.field(column);
-    let leaves = Some(footer.leaves(column)).filter(|leaves| leaves.len() == 1 && !field.data_type().is_nested())?;
-    let converter =
-        StatisticsConverter::from_column_index(leaves.start, field, footer.metadata.file_metadata().schema_descr()).ok()?;
-    Some((leaves.start, converter.with_missing_null_counts_as_zero(false)))
+    let leaf = footer.flat_leaf(column)?;
+    let parquet = footer.metadata.file_metadata().schema_descr();
+    Some((
+        leaf,
+        StatisticsConverter::from_column_index(leaf, footer.field(column), parquet).ok()?.with_missing_null_counts_as_zero(false),
+    ))
 }
 
 /// The bounds of a table's column in row groups of a file.
 pub(super) fn bounds(footer: &Footer, source: &ColumnSource, groups: &[&RowGroupMetaData]) -> Option<ColumnBounds> {
     match source {
         ColumnSource::File(column) => file_bounds(footer, *column, groups),
+        ColumnSource::Converted(column, conversion) if conversion.extracted_keys().is_some() => {
+            shredded_bounds(footer, *column, conversion, groups)
+        }
         ColumnSource::Converted(column, conversion) => {
             let bounds = file_bounds(footer, *column, groups)?;
             let (least, is_exact) = conversion.apply_to_bounds(&bounds.least)?;
@@ -80,6 +84,36 @@ pub(super) fn bounds(footer: &Footer, source: &ColumnSource, groups: &[&RowGroup
     }
 }
 
+/// The bounds of a variant's key: those of its `typed_value`, in the row groups where no value of another type is in its `value`.
+fn shredded_bounds(
+    footer: &Footer,
+    column: usize,
+    conversion: &Conversion,
+    groups: &[&RowGroupMetaData],
+) -> Option<ColumnBounds> {
+    let [typed, untyped] = footer.file_schema.columns().shredded(column, conversion.extracted_keys()?)?;
+    let source = ColumnSource::Converted(typed?, Arc::new(conversion.of_shredded(footer.field(typed?).data_type())?));
+    let ColumnBounds { least, greatest, .. } = bounds(footer, &source, groups)?;
+    let has_untyped = |group: &&RowGroupMetaData| {
+        let chunk = group.column(footer.leaves_of(untyped?).next()?);
+        Some(chunk.statistics().and_then(Statistics::null_count_opt) != Some(chunk.num_values().unsigned_abs()))
+    };
+    let is_unknown: BooleanArray = groups.iter().map(has_untyped).collect();
+    let (least, greatest) = (nullif(&least, &is_unknown).ok()?, nullif(&greatest, &is_unknown).ok()?);
+    Some(ColumnBounds { least, greatest, is_least_exact: false, is_greatest_exact: false })
+}
+
+/// A column's least and greatest value in a row group, and whether that range is apart from the range of a neighbouring row group.
+pub(crate) fn clustering(footer: &Footer, source: &ColumnSource, row_group: u32) -> Option<([ArrayRef; 2], bool)> {
+    let own = usize::from(row_group > 0);
+    let groups: Vec<_> = footer.metadata.row_groups().iter().skip(row_group as usize - own).take(own + 2).collect();
+    let ColumnBounds { least, greatest, .. } =
+        bounds(footer, source, &groups).filter(|all| all.least.null_count() + all.greatest.null_count() == 0)?;
+    let compare = make_comparator(&greatest, &least, SortOptions::default()).ok()?;
+    let is_apart = (0..groups.len()).any(|other| other != own && (compare(own, other).is_le() || compare(other, own).is_le()));
+    Some(([least.slice(own, 1), greatest.slice(own, 1)], is_apart))
+}
+
 fn file_bounds(footer: &Footer, column: usize, groups: &[&RowGroupMetaData]) -> Option<ColumnBounds> {
     let (leaf, converter) = converter(footer, column)?;
     let file = footer.metadata.file_metadata();
@@ -94,7 +128,7 @@ fn file_bounds(footer: &Footer, column: usize, groups: &[&RowGroupMetaData]) -> 
         Some((converter.row_group_mins(groups.iter().copied()).ok()?, converter.row_group_maxes(groups.iter().copied()).ok()?))
     }));
     let (mut least, mut greatest) = converted.ok()??;
-    let data_type = footer.schema.field(column).data_type();
+    let data_type = footer.field(column).data_type();
     if data_type.is_floating() {
         least = float_bounds(&least, -0.0)?;
         greatest = float_bounds(&greatest, 0.0)?;
@@ -135,7 +169,7 @@ pub(super) fn null_counts(footer: &Footer, source: &ColumnSource, groups: &[&Row
     let of_constant =
         |is_null: bool| groups.iter().map(|group| if is_null { group.num_rows().unsigned_abs() } else { 0 }).collect();
     match source {
-        ColumnSource::File(column) if footer.schema.field(*column).data_type().is_null() => Some(of_constant(true)),
+        ColumnSource::File(column) if footer.field(*column).data_type().is_null() => Some(of_constant(true)),
         ColumnSource::File(column) | ColumnSource::Converted(column, _) => {
             let (leaf, converter) = converter(footer, *column)?;
             // A required column has no NULL, whether or not its writer counted them.

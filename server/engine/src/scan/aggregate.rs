@@ -30,7 +30,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::memory::Share;
 use self::unit::{Progress, Run};
 use super::owners::{OwnerRead, by_owner};
-use super::unit_reader::UnitReader;
+use super::unit_reader::{CurrentRun, UnitReader};
 use super::{Batch, ReadAt, Scanner};
 use crate::plan::{Aggregate, MAX_SHARE_OBJECTS, ScanPlan, Unit, of_expression, task_panicked};
 
@@ -95,6 +95,7 @@ struct Driver {
     queue: VecDeque<Unit>,
     running: VecDeque<(Unit, AbortOnDropHandle<Result<Progress>>)>,
     max_ahead: usize,
+    current_run: CurrentRun,
     merger: Merger,
     merger_memory: Share,
     /// States that the reader gets next.
@@ -110,6 +111,7 @@ impl Driver {
             queue: run.reader.plan.units().collect(),
             running: VecDeque::new(),
             max_ahead: run.reader.max_ahead(),
+            current_run: None,
             merger,
             merger_memory: run.memory.share(),
             ready: VecDeque::new(),
@@ -149,7 +151,8 @@ impl Driver {
         if let Some(states) = reader.cached_states(unit) {
             return states.into_iter().try_for_each(|states| self.merge(states));
         }
-        let task = tokio::spawn(scheduled(reader.meter.payer(), Arc::clone(&self.run).aggregate(unit, reader.record(unit))));
+        let begun = reader.begin(unit, &mut self.current_run);
+        let task = tokio::spawn(scheduled(reader.meter.payer(), Arc::clone(&self.run).aggregate(unit, begun)));
         self.running.push_back((unit, AbortOnDropHandle::new(task)));
         Ok(())
     }

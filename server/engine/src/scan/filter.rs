@@ -1,6 +1,7 @@
 //! Which rows of a row group match.
 //!
 //! 1. The conjuncts that statistics did not prove are put in order (`filter/order.rs`). Each is evaluated only on the rows that are left.
+//!    Of columns that are not cached, the page index may rule out rows first (`filter/pages.rs`).
 //! 2. Comparisons, lists and key sets are evaluated on the encoded chunk. Where the file has another type than the table, their values are
 //!    rewritten to the file's type, if that is exact.
 //! 3. Any other conjunct of one column is evaluated once for each value of a dictionary.
@@ -12,6 +13,7 @@
 mod decoded;
 mod encoded;
 mod order;
+mod pages;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +26,7 @@ use flightcache_piece::{Chunk, Selection};
 use flightcache_proto::cause::Result;
 use flightcache_table::ColumnSource;
 
-use super::Scanner;
+use super::{PlannedUnit, Scanner};
 use crate::guard;
 use crate::plan::{Conjunct, panicked};
 use crate::store::{PinnedChunk, RowGroupRef};
@@ -33,6 +35,9 @@ use crate::store::{PinnedChunk, RowGroupRef};
 const MAX_INLINE_BYTES: usize = 256 << 10;
 /// So are comparisons of encoded chunks with up to so many values in all, which take about a millisecond.
 const MAX_INLINE_VALUES: usize = 2 << 20;
+
+/// The page index leaves few rows if they are no more than this part of the row group.
+const FEW_ROWS_SHARE: usize = 8;
 
 /// The values of a column of the table in one row group.
 struct FilterColumn {
@@ -46,8 +51,8 @@ impl Scanner {
     pub(super) async fn matching(
         &self,
         conjuncts: &[Arc<Conjunct>],
-        sources: &[ColumnSource],
-        live: Option<BooleanBuffer>,
+        unit: PlannedUnit<'_>,
+        mut live: Option<BooleanBuffer>,
         group: &RowGroupRef,
     ) -> Result<BooleanBuffer> {
         let steps = order::steps(conjuncts, group.row_group);
@@ -57,8 +62,21 @@ impl Scanner {
         let mut read: Vec<usize> = steps.iter().flat_map(|step| step[0].columns()).copied().collect();
         read.sort_unstable();
         read.dedup();
+        let sources = &unit.object.columns;
         let files: Vec<usize> = read.iter().filter_map(|&column| sources[column].file_column()).collect();
-        let chunks = self.store.chunks(group, &files).await?;
+        // Where the index leaves few pages, some row of them is likely to match. So the answer's pages are read at once too.
+        let mut later = Vec::new();
+        if let Some(rows) = self.rows_by_page_index(unit, conjuncts, group).await? {
+            live = Some(live.map_or_else(|| rows.clone(), |live| &live & &rows));
+            if rows.count_set_bits() <= group.rows() / FEW_ROWS_SHARE {
+                later = unit.object.file_columns(&unit.plan.output);
+            }
+        }
+        let rows = live.clone().map_or_else(|| Selection::all(group.rows()), Selection::matching);
+        if rows.is_empty() {
+            return Ok(BooleanBuffer::new_unset(group.rows()));
+        }
+        let chunks = self.store.chunks_of_rows(group, &files, &later, &rows).await?;
         let is_open_ended = steps.iter().flatten().any(|conjunct| conjunct.is_open_ended());
         let is_quick = chunks.iter().map(|chunk| chunk.weight_bytes()).sum::<usize>() <= MAX_INLINE_BYTES
             || chunks.iter().all(|chunk| matches!(**chunk, Chunk::Pieces(_)))
@@ -68,7 +86,7 @@ impl Scanner {
         let column = |column: usize| {
             let chunk = sources[column]
                 .file_column()
-                .and_then(|file| Some((chunks.next()?, group.footer.schema.field(file).data_type().clone())));
+                .and_then(|file| Some((chunks.next()?, group.footer.field(file).data_type().clone())));
             (column, FilterColumn { source: sources[column].clone(), chunk })
         };
         let columns: BTreeMap<usize, FilterColumn> = read.into_iter().map(column).collect();

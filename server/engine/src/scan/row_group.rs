@@ -44,7 +44,7 @@ const MIN_SAVED_SHARE: u64 = 8;
 const MAX_UNSHRUNK_BYTES: u64 = 8 << 20;
 
 impl RowGroupRef {
-    /// The values of a table's column in some of its rows, given how to `read` a root column of the file. Errors name the column.
+    /// The values of a table's column in some of its rows, given how to `read` a column of the file. Errors name the column.
     pub(super) fn values(
         &self,
         source: &ColumnSource,
@@ -144,7 +144,7 @@ impl Scanner {
         if rest.is_empty() {
             return Ok(OpenRowGroup::NoMatch);
         }
-        if let (None, Some(limit)) = (&plan.predicate, plan.request.limit) {
+        if let Some(limit) = plan.request.limit {
             rest.truncate(usize::try_from(limit).unwrap_or(rows));
         }
         let is_whole = rest.len() == rows && plan.request.limit.is_none() && !plan.output.is_empty();
@@ -186,7 +186,7 @@ impl RowGroupRows {
         let files = self.plan.objects[self.object].file_columns(&self.plan.output);
         let chunks = match looked_up {
             Some(mut chunks) => files.iter().filter_map(|column| chunks.remove(column)).collect(),
-            None => self.scanner.store.first_rows(&self.group, &files, self.rest.range().end).await?,
+            None => self.scanner.store.chunks_of_rows(&self.group, &files, &[], &self.rest).await?,
         };
         let is_slow = chunks.iter().any(|chunk| matches!(**chunk, Chunk::Parquet(_)));
         let constants = self
@@ -200,7 +200,7 @@ impl RowGroupRows {
             self.batch_rows = aligned_batch_rows(chunks.iter().map(|chunk| &**chunk), self.batch_rows);
         }
         let open = |(&column, chunk): (&usize, &PinnedChunk)| {
-            let data_type = self.group.footer.schema.field(column).data_type();
+            let data_type = self.group.footer.field(column).data_type();
             let reader = ColumnReader::open(chunk, &self.rest, self.batch_rows, data_type);
             Ok((column, reader.map_err(|error| self.group.column_error(column, &error))?))
         };
@@ -299,7 +299,7 @@ impl RowGroupRows {
         }
         let mut slices = piece_slices(columns.held.iter().map(|chunk| &**chunk), rows, self.scanner.store.memory());
         for (slice, (column, _)) in slices.iter_mut().zip(&columns.readers) {
-            slice.take_if(|slice| slice.data_type() != self.group.footer.schema.field(*column).data_type());
+            slice.take_if(|slice| slice.data_type() != self.group.footer.field(*column).data_type());
         }
         slices
     }

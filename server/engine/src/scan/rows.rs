@@ -19,7 +19,7 @@ use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::record::RequestRecord;
 use flightcache_object::UrlTarget;
-use flightcache_piece::{compact, copied_bytes, held_bytes};
+use flightcache_piece::{Selection, compact, copied_bytes, held_bytes};
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Ticket};
 use flightcache_table::ColumnSource;
 use flightcache_tiers::memory::Charge;
@@ -377,15 +377,8 @@ impl Scanner {
                 record.rows(rows[..limit].iter().filter(|row| numbers.binary_search(row).is_ok()).count() as u64);
             }
             let populate = plan.request.populate;
-            let group = RowGroupRef {
-                footer: Arc::clone(&footer),
-                row_group,
-                request,
-                populate,
-                meter: Arc::clone(meter),
-                record,
-                is_for_peer: false,
-            };
+            let group =
+                RowGroupRef { populate, record, ..RowGroupRef::new(Arc::clone(&footer), row_group, request, Arc::clone(meter)) };
             picks.push(self.pick(Arc::clone(&object.columns), read.clone(), Arc::clone(&schema), group, offsets));
         }
         let picks = futures::stream::iter(picks).buffered(ROW_GROUPS_AT_A_TIME).map(|rows| counted(rows.map_err(outdated)?));
@@ -431,7 +424,12 @@ impl Scanner {
     ) -> Result<RecordBatch> {
         group.meter.row_groups.fetch_add(1, Ordering::Relaxed);
         let files: Vec<usize> = read.iter().filter_map(|&column| sources[column].file_column()).collect();
-        let chunks = self.store.chunks(&group, &files).await?;
+        let chunks = if self.store.pageable(&group, &files).is_empty() {
+            self.store.chunks(&group, &files).await?
+        } else {
+            let rows = Selection::of_rows(offsets.iter().map(|&row| row as usize), group.rows());
+            self.store.chunks_of_rows(&group, &files, &[], &rows).await?
+        };
         let is_short = offsets.len() * read.len() <= MAX_INLINE_VALUES
             && chunks.iter().all(|chunk| matches!(**chunk, flightcache_piece::Chunk::Pieces(_)));
         let offsets = UInt32Array::from(offsets);
@@ -440,7 +438,7 @@ impl Scanner {
             let mut chunks = chunks.iter();
             let mut pick = |file: usize| {
                 let chunk = chunks.next().ok_or_else(|| Error::internal("it was not read"))?;
-                chunk.pick(&offsets, group.footer.schema.field(file).data_type())
+                chunk.pick(&offsets, group.footer.field(file).data_type())
             };
             let arrays =
                 read.iter().map(|&column| group.values(&sources[column], offsets.len(), &mut pick)).collect::<Result<_>>()?;

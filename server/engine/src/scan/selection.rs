@@ -72,9 +72,8 @@ impl Scanner {
     }
 
     async fn mask(&self, unit: PlannedUnit<'_>, conjuncts: &[Arc<Conjunct>], group: &RowGroupRef) -> Result<BooleanBuffer> {
-        let sources = &unit.object.columns[..];
         let Some(key) = self.results.is_on().then(|| unit.mask_key()).flatten() else {
-            return self.matching(conjuncts, sources, unit.live(), group).await;
+            return self.matching(conjuncts, unit, unit.live(), group).await;
         };
         let (keyed, others): (Vec<_>, Vec<_>) = conjuncts.iter().cloned().partition(|conjunct| conjunct.canonical().is_some());
         let is_kept_at_once = others.is_empty() && unit.plan.aggregate.is_none() && unit.plan.request.limit.is_none();
@@ -92,9 +91,9 @@ impl Scanner {
                 return self.narrowed(bits, &others, unit, group).await;
             }
             Reuse::Compute(publisher) if publisher.is_wanted() => publisher,
-            Reuse::Compute(_) => return self.matching(conjuncts, sources, unit.live(), group).await,
+            Reuse::Compute(_) => return self.matching(conjuncts, unit, unit.live(), group).await,
         };
-        match self.matching(&keyed, sources, unit.live(), group).await {
+        match self.matching(&keyed, unit, unit.live(), group).await {
             Ok(bits) => {
                 let mask = Mask::of(&bits);
                 let weight_bytes = mask.weight_bytes();
@@ -104,7 +103,7 @@ impl Scanner {
             // A conjunct may fail on rows that the others rule out. Then the scan succeeds without reuse, and so it must with it.
             Err(error) if error.kind == ErrorKind::InvalidRequest && !others.is_empty() => {
                 publisher.bypass();
-                self.matching(conjuncts, sources, unit.live(), group).await
+                self.matching(conjuncts, unit, unit.live(), group).await
             }
             Err(error) => Err(error),
         }
@@ -121,7 +120,7 @@ impl Scanner {
         if conjuncts.is_empty() || bits.count_set_bits() == 0 {
             return Ok(bits);
         }
-        self.matching(conjuncts, &unit.object.columns, Some(bits), group).await
+        self.matching(conjuncts, unit, Some(bits), group).await
     }
 
     fn count_mask(&self, unit: PlannedUnit<'_>, mask: &Kept<Mask>, meter: &ScanMeter) {

@@ -16,7 +16,7 @@ use futures::{FutureExt as _, Stream, TryFutureExt as _};
 
 use super::owners::OwnerRead;
 use super::row_group::OpenRowGroup;
-use super::unit_reader::UnitReader;
+use super::unit_reader::{CurrentRun, UnitReader};
 use super::{AnswerPart, Delivery, ReadAt, Scanner};
 use crate::plan::{ScanPlan, Unit, task_panicked};
 
@@ -35,6 +35,7 @@ struct Driver {
     /// Units that may be running at the moment.
     ahead: usize,
     max_ahead: usize,
+    current_run: CurrentRun,
     delivery: Delivery,
     read_at: ReadAt,
 }
@@ -44,7 +45,7 @@ impl Driver {
         let queue = reader.plan.units().collect();
         let max_ahead = reader.max_ahead();
         let ahead = if reader.plan.request.limit.is_some() { 1 } else { max_ahead };
-        Self { reader, queue, running: VecDeque::new(), ahead, max_ahead, delivery, read_at }
+        Self { reader, queue, running: VecDeque::new(), ahead, max_ahead, current_run: None, delivery, read_at }
     }
 
     /// Opens units until there are as many as may be ahead.
@@ -67,12 +68,12 @@ impl Driver {
                 self.queue.pop_front();
                 continue;
             } else {
-                record = self.reader.record(unit);
-                let record = record.clone();
+                let begun = self.reader.begin(unit, &mut self.current_run);
+                record.clone_from(&begun.record);
                 let reader = self.reader.clone();
                 let delivery = self.delivery;
                 scheduled(meter.payer(), async move {
-                    let group = reader.open_recorded(unit, record).await?;
+                    let group = reader.open(unit, begun).await?;
                     reader.scanner.open_row_group(reader.plan, unit.object, group, delivery).await
                 })
                 .boxed()

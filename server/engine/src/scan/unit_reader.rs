@@ -11,12 +11,21 @@ use flightcache_proto::cause::CausedError;
 use super::Scanner;
 use super::reuse_keys::PlannedUnit;
 use crate::plan::{ScanPlan, Unit};
-use crate::store::RowGroupRef;
+use crate::store::{RowGroupRef, Run};
 
 /// Units that one scan opens ahead of its reader.
 const MAX_AHEAD: usize = 8;
 /// One scan reads ahead at most an eighth of the memory.
 const AHEAD_SHARE: u64 = 8;
+
+/// The run of the unit that began last, with its object and the number of that object's planned row groups behind it.
+pub(super) type CurrentRun = Option<(usize, usize, Arc<Run>)>;
+
+/// What a unit gets in the order of the plan, before its task begins.
+pub(super) struct BegunUnit {
+    pub(super) record: Option<Arc<RowGroupRecord>>,
+    run: Option<Arc<Run>>,
+}
 
 /// Opens the units of a plan that are read on this server.
 #[derive(Clone)]
@@ -42,22 +51,23 @@ impl UnitReader {
         (ahead_bytes / mean_bytes.max(1)).clamp(1, MAX_AHEAD as u64) as usize
     }
 
-    /// Begins a unit's line in the access trace. Lines are written in the order of these calls.
-    pub(super) fn record(&self, unit: Unit) -> Option<Arc<RowGroupRecord>> {
-        self.record.as_ref().map(|record| record.row_group(&self.plan.objects[unit.object].footer.traced(unit.row_group)))
+    /// Begins a unit's line in the access trace, and finds its run. Call it in the order of the plan.
+    pub(super) fn begin(&self, unit: Unit, current: &mut CurrentRun) -> BegunUnit {
+        let left = self.plan.row_groups_from(unit);
+        if !current.as_ref().is_some_and(|(object, behind, _)| *object == unit.object && *behind < left.len()) {
+            let run = Run::starting(left, self.plan.predicate.is_some(), self.plan.request.limit.is_some());
+            *current = run.map(|run| (unit.object, left.len() - run.count(), Arc::new(run)));
+        }
+        let footer = &self.plan.objects[unit.object].footer;
+        let record = self.record.as_ref().map(|record| record.row_group(&footer.traced(unit.row_group)));
+        BegunUnit { record, run: current.as_ref().map(|(.., run)| Arc::clone(run)) }
     }
 
-    /// Opens the footer of a unit whose line has begun. Loads no chunk.
-    pub(super) async fn open_recorded(&self, unit: Unit, record: Option<Arc<RowGroupRecord>>) -> Result<RowGroupRef> {
-        Ok(RowGroupRef {
-            footer: self.scanner.catalog.open(&self.plan.objects[unit.object].footer, &self.meter).await?,
-            row_group: unit.row_group,
-            request: self.request,
-            populate: self.plan.request.populate,
-            meter: Arc::clone(&self.meter),
-            record,
-            is_for_peer: false,
-        })
+    /// Opens the footer of a unit. Loads no chunk.
+    pub(super) async fn open(&self, unit: Unit, BegunUnit { record, run }: BegunUnit) -> Result<RowGroupRef> {
+        let footer = self.scanner.catalog.open(&self.plan.objects[unit.object].footer, &self.meter).await?;
+        let group = RowGroupRef::new(footer, unit.row_group, self.request, Arc::clone(&self.meter));
+        Ok(RowGroupRef { populate: self.plan.request.populate, record, run, ..group })
     }
 
     /// Invalidates what a unit's error shows to be outdated, and returns the error.

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use arrow::array::ArrayRef;
 use flightcache_piece::{ColumnReader, Selection};
-use flightcache_proto::{Error, Populate, Result};
+use flightcache_proto::{Error, Result};
 use futures::{Stream, StreamExt as _};
 
 use super::{PinnedChunk, RowGroupRef, Store};
@@ -17,7 +17,7 @@ const BATCH_ROWS: usize = 8_192;
 pub(super) fn decoder(store: Weak<Store>) -> ColumnDecoder {
     Box::new(move |footer, row_group, columns, meter| {
         let request = meter.number();
-        let group = RowGroupRef { footer, row_group, request, populate: Populate::Auto, meter, record: None, is_for_peer: false };
+        let group = RowGroupRef::new(footer, row_group, request, meter);
         decode(store.upgrade(), group, columns).boxed()
     })
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::DataType;
 use flightcache_piece::{Chunk, Encoding, ParquetChunk, PieceList};
 use flightcache_proto::Result;
 use flightcache_tiers::disk::WriteReason;
@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::{ChunkKey, ResidentChunk, RowGroupRef, Store};
-use crate::plan::{FooterSummary, panicked};
+use crate::plan::{FileSchema, FooterSummary, panicked};
 
 /// What is encoded may take so many times the bytes of its Parquet pages: it is faster, but what does not fit is slowest.
 const MAX_GROWTH: u64 = 4;
@@ -42,15 +42,15 @@ enum EncodeOutcome {
 impl Store {
     /// Has a chunk that is of use encoded, if it rests as Parquet, by a task of its own; then it is written to disk.
     pub(super) fn settle_later(self: &Arc<Self>, key: &ChunkKey, entry: &Pinned<ResidentChunk>, group: &RowGroupRef) {
-        self.settle(key, entry, &group.footer.schema);
+        self.settle(key, entry, &group.footer.file_schema);
     }
 
     /// As [`Store::settle_later`], for the chunks of file columns that are resident. Counts as no look-up.
     pub(crate) fn settle_resident(self: &Arc<Self>, footer: &FooterSummary, row_group: u32, columns: &[usize]) {
-        let key = |&column: &usize| Some(ChunkKey::new(footer.id.as_ref()?, row_group, column, footer.reading(column)?));
-        for key in columns.iter().filter_map(key) {
+        let key = |column: usize| Some(ChunkKey::new(footer.id.as_ref()?, row_group, column, footer.reading(column)?));
+        for key in columns.iter().flat_map(|&column| footer.schema.with_enclosing(column)).filter_map(key) {
             if let Some(entry) = self.chunks.peek(&key) {
-                self.settle(&key, &entry, &footer.schema.arrow);
+                self.settle(&key, &entry, &footer.schema);
             }
         }
     }
@@ -60,7 +60,7 @@ impl Store {
         self: &Arc<Self>,
         key: &ChunkKey,
         entry: &Pinned<ResidentChunk>,
-        file: &Schema,
+        file: &FileSchema,
     ) -> Option<JoinHandle<()>> {
         if entry.is_settled.load(Ordering::Relaxed) || entry.is_settled.swap(true, Ordering::Relaxed) {
             return None;
@@ -73,7 +73,7 @@ impl Store {
         // In this order: who forgets it removes it from memory before the count changes.
         let forget_count = Some(self.disk.forget_count()).filter(|_| self.is_in_memory(key, entry));
         let (store, key, entry) = (Arc::clone(self), key.clone(), Arc::downgrade(entry));
-        let data_type = file.field(key.root_column()).data_type().clone();
+        let data_type = file.field(key.file_column())?.data_type().clone();
         let due = Instant::now() + MAX_DELAY;
         Some(tokio::spawn(async move {
             // Few at a time ask for cores, so that readers wait for few; the others hold no memory meanwhile.

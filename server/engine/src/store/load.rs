@@ -11,6 +11,7 @@ use flightcache_proto::{Error, ErrorKind, Populate, Result};
 use flightcache_tiers::disk::WriteReason;
 use flightcache_tiers::memory::{LoadGroup, Lookup, Permit, Pinned, Reservation, ReserveError, SharedLoad};
 
+use super::pages::PageHistory;
 use super::peers::PulledChunk;
 use super::{CHUNK_OVERHEAD_BYTES, ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store};
 
@@ -32,7 +33,14 @@ struct PendingChunk {
 
 impl ResidentChunk {
     pub(super) fn new(chunk: Chunk) -> Self {
-        Self { chunk, uses: AtomicU32::new(1), is_reused: AtomicBool::new(false), is_settled: AtomicBool::new(false) }
+        Self {
+            chunk,
+            uses: AtomicU32::new(1),
+            is_reused: AtomicBool::new(false),
+            is_settled: AtomicBool::new(false),
+            history: PageHistory::default(),
+            _viewed: None,
+        }
     }
 
     /// The same chunk in another form.
@@ -46,19 +54,8 @@ impl ResidentChunk {
 }
 
 impl Store {
-    /// The chunks of file columns `columns`, in that order. What is missing is loaded together, by one task that goes on as long as
-    /// anybody waits for any of it. What is resident waits for nothing.
-    pub async fn chunks(self: &Arc<Self>, group: &RowGroupRef, columns: &[usize]) -> Result<Vec<PinnedChunk>> {
-        self.found_or_loaded(group, columns, false).await
-    }
-
-    /// The same, or previews of them.
-    pub(super) async fn found_or_loaded(
-        self: &Arc<Self>,
-        group: &RowGroupRef,
-        columns: &[usize],
-        is_preview: bool,
-    ) -> Result<Vec<PinnedChunk>> {
+    /// Like [`Store::chunks`], with each column cached under its own key, even if a column around it is cached.
+    pub(crate) async fn own_chunks(self: &Arc<Self>, group: &RowGroupRef, columns: &[usize]) -> Result<Vec<PinnedChunk>> {
         // What another server asks for would not go to another owner.
         if !group.is_for_peer {
             self.cluster.touched(|| group.slot(), || group.decoded_bytes(columns));
@@ -68,10 +65,9 @@ impl Store {
             group.looked_up(columns, std::iter::repeat(false));
             return self.uncached(group, columns).await;
         };
-        let key = |&column: &usize| ChunkKey { is_preview, ..group.key(&object, column) };
-        let keys: Vec<ChunkKey> = columns.iter().map(key).collect();
+        let keys: Vec<ChunkKey> = columns.iter().map(|&column| group.key(&object, column)).collect();
         for lookups in 1..=MAX_LOOKUPS {
-            let (found, has_joined) = self.look_up(group, &keys, is_preview);
+            let (found, has_joined) = self.look_up(group, &keys);
             if lookups == 1 {
                 self.count(group, columns, &found);
             }
@@ -91,7 +87,7 @@ impl Store {
     }
 
     /// Looks chunks up, and begins to load those that nobody loads. Also returns whether others load any.
-    fn look_up(self: &Arc<Self>, group: &RowGroupRef, keys: &[ChunkKey], is_preview: bool) -> (Vec<FoundChunk>, bool) {
+    fn look_up(self: &Arc<Self>, group: &RowGroupRef, keys: &[ChunkKey]) -> (Vec<FoundChunk>, bool) {
         let load = LoadGroup::new();
         let (mut found, mut permits) = (Vec::with_capacity(keys.len()), Vec::new());
         let mut has_joined = false;
@@ -116,8 +112,7 @@ impl Store {
         if !permits.is_empty() {
             // The load may outlive this request, whose record ends with it.
             let group = RowGroupRef { record: None, ..group.clone() };
-            let store = Arc::clone(self);
-            if is_preview { load.spawn(store.load_previews(group, permits)) } else { load.spawn(store.load(group, permits)) }
+            load.spawn(Arc::clone(self).load(group, permits));
         }
         // From here on only those who wait for it keep the load alive.
         (found, has_joined)
@@ -187,10 +182,7 @@ impl Store {
         if !found.is_empty() && !group.is_for_peer && found.iter().all(Result::is_ok) {
             self.metrics.saved_requests.inc();
         }
-        // A preview has fewer rows, and saves less.
-        let hits =
-            columns.iter().zip(found).filter(|(_, found)| found.as_ref().is_ok_and(|entry| entry.chunk.rows() == group.rows()));
-        self.count_saved(group, hits.map(|(&column, _)| column));
+        self.count_saved(group, columns.iter().zip(found).filter(|(_, found)| found.is_ok()).map(|(&column, _)| column));
         group.looked_up(columns, found.iter().map(Result::is_ok));
     }
 
@@ -207,7 +199,7 @@ impl Store {
         let (began, all) = (Instant::now(), permits.len());
         // What memory has no room for is written to disk all the same, unless anything is forgotten from here on.
         let forget_count = (group.populate == Populate::Auto).then(|| self.disk.forget_count());
-        let columns: Vec<usize> = permits.iter().map(|permit| permit.key().root_column()).collect();
+        let columns: Vec<usize> = permits.iter().map(|permit| permit.key().file_column()).collect();
         // The first one last: who waits for several waits for that, and finds nothing of this load when it looks again.
         let fail =
             |permits: Vec<ChunkPermit>, error: Error| permits.into_iter().rev().for_each(|permit| permit.fail(error.clone()));
@@ -226,12 +218,12 @@ impl Store {
             ];
             group.meter.stage("load", began, &figures);
         };
-        let columns: Vec<usize> = permits.iter().map(|permit| permit.key().root_column()).collect();
+        let columns: Vec<usize> = permits.iter().map(|permit| permit.key().file_column()).collect();
         let mut pulled = self.pulled(&group, &columns, reservation.split(0)).await;
         self.count_saved(&group, pulled.keys().copied());
         let mut left = Vec::new();
         for permit in permits {
-            match pulled.remove(&permit.key().root_column()) {
+            match pulled.remove(&permit.key().file_column()) {
                 Some(PulledChunk { chunk, held }) => {
                     let resident = ResidentChunk::new(chunk);
                     let (key, weight) = (permit.key().clone(), resident.weight_bytes());
@@ -245,9 +237,9 @@ impl Store {
             self.metrics.saved_requests.inc();
             return report(0);
         }
-        let columns: Vec<usize> = left.iter().map(|permit| permit.key().root_column()).collect();
-        // What came with the footer tells nothing of the store.
-        let asks_store = !self.whole_objects.has(&group.footer);
+        let columns: Vec<usize> = left.iter().map(|permit| permit.key().file_column()).collect();
+        // What came with the footer or with other row groups tells nothing of the store.
+        let asks_store = !self.whole_objects.has(&group.footer) && group.run.is_none();
         let started = Instant::now();
         let hand_over = |column: usize, permit: ChunkPermit, chunk: Result<ParquetChunk>| {
             let share = reservation.split(group.weight_bytes(&[column]));
@@ -258,6 +250,9 @@ impl Store {
             let (key, weight) = (permit.key().clone(), resident.weight_bytes());
             self.metrics.miss_bytes.inc_by(weight);
             let entry = permit.complete(resident, weight, share);
+            if self.is_in_memory(&key, &entry) {
+                self.remove_parts_of(&group, column);
+            }
             self.write_to_disk(&key, &entry, WriteReason::Loaded, forget_count);
         };
         self.read_parquet(&group, columns.iter().copied().zip(left).collect(), hand_over).await;
@@ -293,20 +288,22 @@ impl Store {
         mut done: impl FnMut(usize, T, Result<ParquetChunk>),
     ) {
         let footer = &group.footer;
-        let chunk_of = |column: usize, pages: Result<ByteSegments>| {
-            let chunk = ParquetChunk::new(&footer.metadata, group.row_group as usize, column, footer.leaves(column), pages?);
-            chunk.map_err(|error| group.column_error(column, &error))
+        let mut read = |(column, with, known): (usize, T, Vec<ByteSegments>), pages: Result<ByteSegments>| {
+            let chunk = |pages| footer.parquet_chunk(group.row_group, column, known.into_iter().chain([pages]).collect());
+            done(column, with, pages.and_then(|pages| chunk(pages).map_err(|error| group.column_error(column, &error))));
         };
-        let mut read = |(column, with): (usize, T), pages: Result<ByteSegments>| done(column, with, chunk_of(column, pages));
-        let with_ranges = |(column, with): (usize, T)| ((column, with), group.ranges(&[column]));
-        let waiting: Vec<_> = columns.into_iter().map(with_ranges).collect();
-        let Some(object) = self.whole_objects.take(footer) else {
-            return footer.object.read(footer.version(), waiting, &self.limits, &group.meter, read).await;
-        };
-        let object = ByteSegments::whole(object);
-        for (column, ranges) in waiting {
-            read(column, object.copy_of(&ranges).ok_or_else(|| Error::internal("bytes are missing of what was read")));
+        let numbers: Vec<usize> = columns.iter().map(|(column, _)| *column).collect();
+        let whole = self.whole_objects.take(footer).map(ByteSegments::whole);
+        let at_hand = if whole.is_some() { Ok(whole.as_ref()) } else { self.bytes_of_run(group, &numbers).await };
+        let mut waiting = Vec::new();
+        for (column, with) in columns {
+            let (known, ranges) = self.leaves_to_read(group, column);
+            match at_hand.clone().map(|bytes| bytes?.copy_of(&ranges)).transpose() {
+                Some(pages) => read((column, with, known), pages),
+                None => waiting.push(((column, with, known), ranges)),
+            }
         }
+        footer.object.read(footer.version(), waiting, &self.limits, &group.meter, read).await;
     }
 
     /// Chunks that do not stay: of objects without a version, and of row groups that memory has no room for.

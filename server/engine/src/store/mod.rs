@@ -1,19 +1,22 @@
 //! Column chunks: one call gives a row group's columns, from the first tier that has them. Knows neither plans nor filters.
 //!
 //! ```text
-//!  Store::chunks --load.rs--> memory | disk (on_disk.rs) | other servers (peers.rs) | the object store --> Chunk
-//!  Store::first_rows          \-preview.rs: no more than their first pages
+//!  Store::chunks_of_rows --pages.rs: only some pages, where few rows are wanted
+//!       |
+//!  Store::chunks --fields.rs--> load.rs: memory | disk (on_disk.rs) | other servers (peers.rs) | the object store (runs.rs) --> Chunk
 //!                                 \--encode.rs: what a second request uses is encoded and written to disk, behind the answers
 //! ```
 
 mod chunk_set;
 mod columns;
 mod encode;
+mod fields;
 mod load;
 mod on_disk;
+mod pages;
 pub mod peers;
 mod pins;
-mod preview;
+mod runs;
 mod tier_times;
 mod whole_objects;
 mod written;
@@ -38,27 +41,29 @@ use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::chunk_set::ChunkSet;
+use self::pages::PageHistory;
 use self::peers::PeerPool;
 pub(crate) use self::pins::Pin;
 use self::pins::PinCounts;
+pub(crate) use self::runs::Run;
 use self::tier_times::TierTimes;
 use self::whole_objects::WholeObjects;
 pub(crate) use self::written::Tier;
-use crate::plan::{Catalog, Footer, Reading};
+use crate::plan::{Catalog, Footer, ReadAlong, Reading};
 
 /// What a resident chunk takes beside its data: keys, list links and headers, roughly.
 pub(crate) const CHUNK_OVERHEAD_BYTES: u64 = 512;
 
-/// One root column of one row group of one object version, or its first rows.
+/// One column or field of one row group of one object version, or some of its pages.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ChunkKey {
     /// The object and its version.
     pub object: Arc<ObjectId>,
     /// Row group.
     pub row_group: u32,
-    /// Root column. Its two highest bits are the column's [`Reading`], so a chunk is never taken for one of another type.
+    /// The column: a root, or a field that is numbered behind the roots. Its two highest bits are the column's [`Reading`], so a chunk is never taken for one of another type.
     pub column: u32,
-    /// No more than its first rows.
+    /// Only some of its pages.
     pub is_preview: bool,
 }
 
@@ -70,12 +75,12 @@ impl ChunkKey {
         Self { object: Arc::clone(object), row_group, column, is_preview: false }
     }
 
-    pub(crate) fn root_column(&self) -> usize {
-        Self::root_of(self.column)
+    pub(crate) fn file_column(&self) -> usize {
+        Self::column_of(self.column)
     }
 
-    /// The root column in a value of [`ChunkKey::column`].
-    pub(crate) fn root_of(column: u32) -> usize {
+    /// The file column in a value of [`ChunkKey::column`].
+    pub(crate) fn column_of(column: u32) -> usize {
         column as usize % (1 << Self::READING_BIT)
     }
 }
@@ -97,6 +102,9 @@ pub(crate) struct ResidentChunk {
     is_reused: AtomicBool,
     /// It was taken up to be encoded and written to disk, and need not be again.
     is_settled: AtomicBool,
+    history: PageHistory,
+    /// The chunk whose memory it shares, if it is a view of a field.
+    _viewed: Option<PinnedChunk>,
 }
 
 /// A chunk that stays in memory while this is held.
@@ -144,9 +152,16 @@ pub struct RowGroupRef {
     pub record: Option<Arc<RowGroupRecord>>,
     /// It is read for another server of the cluster.
     pub(crate) is_for_peer: bool,
+    /// The neighbours that it is read from the store with.
+    pub(crate) run: Option<Arc<Run>>,
 }
 
 impl RowGroupRef {
+    /// A row group that is read alone, for a client, and is in no trace.
+    pub(crate) fn new(footer: Arc<Footer>, row_group: u32, request: u64, meter: Arc<ScanMeter>) -> Self {
+        Self { footer, row_group, request, populate: Populate::Auto, meter, record: None, is_for_peer: false, run: None }
+    }
+
     pub(crate) fn slot(&self) -> Slot {
         Slot::of(self.footer.object.url(), Part::RowGroup(self.row_group))
     }
@@ -158,6 +173,10 @@ impl RowGroupRef {
 
     fn key(&self, object: &Arc<ObjectId>, column: usize) -> ChunkKey {
         ChunkKey::new(object, self.row_group, column, self.footer.reading(column))
+    }
+
+    fn key_of_pages(&self, object: &Arc<ObjectId>, column: usize) -> ChunkKey {
+        ChunkKey { is_preview: true, ..self.key(object, column) }
     }
 
     /// Bytes that are read for these columns, the gaps between them included.
@@ -197,7 +216,7 @@ impl RowGroupRef {
     /// The error of a column's bytes, which names the column.
     pub(crate) fn column_error(&self, column: usize, error: &Error) -> Error {
         let error = self.footer.decode_error(error);
-        self.error(error.kind, &format!("column {:?}: {}", self.footer.schema.field(column).name(), error.message))
+        self.error(error.kind, &format!("column {:?}: {}", self.footer.field(column).name(), error.message))
     }
 
     pub(crate) fn no_memory(&self, error: &ReserveError) -> Error {
@@ -221,8 +240,11 @@ impl Store {
         let chunks = Cache::new(memory, partitions);
         disk.keep_in_use(on_disk::is_resident(&chunks, catalog.footers()));
         let whole_objects = WholeObjects::new(memory);
-        let sink = whole_objects.clone();
-        catalog.footers().hand_whole_objects_to(move |object, bytes, request| sink.put(object, bytes, request));
+        let (objects, indexes) = (whole_objects.clone(), catalog.indexes.clone());
+        catalog.footers().hand_read_along_to(move |object, along, request| match along {
+            ReadAlong::Object(bytes) => objects.put(object, bytes, request),
+            ReadAlong::PageIndex(start, bytes) => indexes.offer(object, start, bytes, request),
+        });
         let store = Arc::new(Self {
             chunks,
             whole_objects,
@@ -332,7 +354,7 @@ impl Store {
             if key.is_preview {
                 return;
             }
-            let (uses, bytes) = columns.entry((Arc::clone(&key.object), key.root_column() as u32)).or_default();
+            let (uses, bytes) = columns.entry((Arc::clone(&key.object), key.file_column() as u32)).or_default();
             *uses += u64::from(entry.uses.load(Ordering::Relaxed));
             *bytes += entry.weight_bytes();
         });

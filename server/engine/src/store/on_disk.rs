@@ -16,7 +16,7 @@ use futures::stream::FuturesUnordered;
 
 use super::load::ChunkPermit;
 use super::{ChunkCache, ChunkKey, ResidentChunk, RowGroupRef, Store};
-use crate::plan::FooterCache;
+use crate::plan::{FooterCache, FooterSummary};
 
 /// How long writing what is in memory may wait for one batch of it.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,7 +79,7 @@ impl Store {
         let mut reads: FuturesUnordered<_> = found
             .into_iter()
             .map(|permit| {
-                let column = permit.key().root_column();
+                let column = permit.key().file_column();
                 let share = reservation.split(group.weight_bytes(&[column]));
                 async move {
                     let Some(chunk) = self.chunk_on_disk(group, permit.key()).await else { return Some((permit, share)) };
@@ -106,7 +106,7 @@ impl Store {
     }
 
     async fn chunk_on_disk(&self, group: &RowGroupRef, key: &ChunkKey) -> Option<Chunk> {
-        let types = [group.footer.schema.field(key.root_column()).data_type().clone()];
+        let types = [group.footer.field(key.file_column()).data_type().clone()];
         let (rows, memory) = (group.rows(), Arc::clone(&self.memory));
         let parse = move |set: Buffer| {
             // Beside the chunk, for which memory is reserved.
@@ -117,7 +117,7 @@ impl Store {
         };
         let chunk = self.disk.read(&key.to_record(), parse).await?;
         self.metrics.disk_chunks.inc();
-        self.count_saved(group, [key.root_column()]);
+        self.count_saved(group, [key.file_column()]);
         group.meter.chunks_from_disk.fetch_add(1, Ordering::Relaxed);
         Some(chunk)
     }
@@ -138,15 +138,16 @@ impl Store {
         columns.iter().filter_map(|&column| self.disk.record_bytes(&group.key(object, column).to_record())).sum()
     }
 
-    /// Whether chunks of all these columns can be had without the store.
-    pub(super) fn is_near(&self, group: &RowGroupRef, columns: &[usize]) -> bool {
-        let Some(object) = &group.footer.id else { return false };
-        columns.iter().all(|&column| self.has(&group.key(object, column)))
-    }
-
     /// Whether a chunk is in memory or on disk.
     pub fn has(&self, key: &ChunkKey) -> bool {
         self.chunks.peek(key).is_some() || self.disk.record_bytes(&key.to_record()).is_some()
+    }
+
+    /// Whether a column's chunk is cached, alone or within a column around it, or some of its pages are.
+    pub(crate) fn has_any_of(&self, footer: &FooterSummary, row_group: u32, column: usize) -> bool {
+        let key = |column: usize| Some(ChunkKey::new(footer.id.as_ref()?, row_group, column, footer.reading(column)?));
+        footer.schema.with_enclosing(column).filter_map(key).any(|key| self.has(&key))
+            || key(column).is_some_and(|key| self.chunks.peek(&ChunkKey { is_preview: true, ..key }).is_some())
     }
 
     /// Whether an entry is what is in memory of its chunk.

@@ -113,7 +113,7 @@ impl Store {
             let chunk = chunk_key(&key)?;
             let entry = self.chunks.peek(&chunk)?;
             let (footer, _) = self.catalog.footers().resident_of(&key.object.url)?;
-            (footer.id.as_ref() == Some(&key.object)).then(|| self.settle(&chunk, &entry, &footer.schema.arrow))?
+            (footer.id.as_ref() == Some(&key.object)).then(|| self.settle(&chunk, &entry, &footer.schema))?
         };
         futures::future::join_all(keys.into_iter().filter_map(begin).collect::<Vec<_>>()).await;
     }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use flightcache_object::ByteSegments;
-use flightcache_piece::{Chunk, ParquetChunk};
+use flightcache_piece::Chunk;
 use flightcache_proto::{Error, Result};
 use flightcache_tiers::disk::WriteReason;
 
@@ -49,7 +49,7 @@ impl Store {
             let pages: Option<ByteSegments> =
                 footer.chunk_ranges(row_group, column).map(|range| unshared(bytes, range)).collect();
             let pages = pages.ok_or_else(|| Error::internal("bytes of a written row group are missing"))?;
-            let chunk = ParquetChunk::new(&footer.metadata, row_group as usize, column, footer.leaves(column), pages)?;
+            let chunk = footer.parquet_chunk(row_group, column, pages)?;
             let forget_count = self.disk.forget_count();
             // This counts as a use, or the chunks could evict their own footer.
             if !self.catalog.footers().touch(object, request) {

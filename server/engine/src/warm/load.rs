@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_proto::{Error, ErrorKind, ObjectId, ObjectShare, Populate, Result, Share, Ticket};
+use flightcache_proto::{Error, ErrorKind, ObjectId, ObjectShare, Result, Share, Ticket};
 
 use super::listing::{Listing, Turn};
 use super::placement::Item;
@@ -60,7 +60,7 @@ impl Loader<'_> {
             return Ok(self.keep(item));
         };
         let footer = packed.open().await?;
-        let columns: Vec<usize> = item.columns.iter().copied().map(ChunkKey::root_of).collect();
+        let columns: Vec<usize> = item.columns.iter().copied().map(ChunkKey::column_of).collect();
         if row_group as usize >= footer.metadata.num_row_groups()
             || columns.iter().any(|&column| packed.reading(column).is_none())
         {
@@ -70,21 +70,12 @@ impl Loader<'_> {
             item.keys().zip(&columns).filter(|(key, _)| store.residency(key).is_none() && !store.disk().has_or_expects(key));
         let remote_bytes = remote.map(|(_, &column)| footer.compressed_bytes(row_group, column)).fold(0, u64::saturating_add);
         self.throttle.rate.take(remote_bytes.min(footer.size)).await;
-        let meter = Arc::clone(self.meter);
-        let group = RowGroupRef {
-            footer,
-            row_group,
-            request: meter.number(),
-            populate: Populate::Auto,
-            meter,
-            record: None,
-            is_for_peer: false,
-        };
+        let group = RowGroupRef::new(footer, row_group, self.meter.number(), Arc::clone(self.meter));
         let forget_count = store.disk().forget_count();
         let resident: Option<Vec<_>> = store.resident(&group, &columns).into_iter().collect();
         let chunks = match resident {
             Some(chunks) => chunks,
-            None => store.chunks(&group, &columns).await.map_err(|error| catalog.invalidate_after(error, &packed))?,
+            None => store.own_chunks(&group, &columns).await.map_err(|error| catalog.invalidate_after(error, &packed))?,
         };
         if !self.keep(item) && is_for_disk && !store.keep_on_disk(&group, &columns, &chunks, forget_count).await {
             self.is_disk_refusing.store(true, Ordering::Relaxed);

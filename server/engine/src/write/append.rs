@@ -29,6 +29,7 @@ pub(super) struct ExistingTable {
 
 impl Writer {
     /// Returns the columns that an append to a URL has to fit, without those that directories state.
+    #[doc(hidden)]
     pub async fn columns_to_append_to(&self, url: &str, caller: &Caller) -> Result<Fields> {
         let table = match self.destination(url, caller)? {
             Destination::Scratch(_) => self.existing_table(&as_directory(url), &as_directory(url)).await?,

@@ -151,6 +151,7 @@ impl Writer {
     }
 
     /// Whether a put with the mode `create` would find a URL taken.
+    #[doc(hidden)]
     pub async fn is_taken(&self, url: &str, caller: &Caller) -> Result<bool> {
         match self.destination(url, caller)? {
             Destination::Scratch(scratch) => {

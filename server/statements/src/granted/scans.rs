@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use arrow::array::AsArray as _;
-use arrow::datatypes::{DataType, Int64Type, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Fields, Int64Type, Schema, SchemaRef};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result as PlanResult, Statistics, exec_err, plan_datafusion_err};
@@ -18,11 +18,12 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_datafusion::fields::{EXTRACT_FUNCTION, FIELD_OF_ITEMS, FieldPath};
 use flightcache_datafusion::{predicate, schema, statistics, to_datafusion};
 use flightcache_dialect::walk::ExprWalks as _;
 use flightcache_engine::plan::StepBound;
 use flightcache_proto::action::{TableInfo, TableObject, TablePart, TableRequest};
-use flightcache_proto::predicate::{Predicate, VERSION};
+use flightcache_proto::predicate::{CHECKED_VERSION, Predicate};
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
 use flightcache_table::column_position;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -102,7 +103,8 @@ impl Sql {
         }
         let unknown = vec![Statistics::new_unknown(&columns); objects.len()];
         Ok(TableInfo {
-            predicate_version: VERSION,
+            // The predicate of a view names no fields.
+            predicate_version: CHECKED_VERSION,
             schema: schema::write(&columns),
             objects_total: objects.len() as u64,
             statistics: statistics::write(&columns, &unknown).map_err(|error| from_datafusion(&error))?,
@@ -124,7 +126,8 @@ impl Sql {
                 let schema = self.table_schema(view, caller).await?;
                 let spelled = |name: &String| match column_position(schema.fields(), name) {
                     Some(at) => Ok(quoted(schema.field(at).name())),
-                    None => Err(Error::new(ErrorKind::NotFound, format!("view {view:?} has no column {name:?}"))),
+                    None => field_as(name, schema.fields())
+                        .ok_or_else(|| Error::new(ErrorKind::NotFound, format!("view {view:?} has no column {name:?}"))),
                 };
                 names.iter().map(spelled).collect::<Result<Vec<_>>>()?.join(", ")
             }
@@ -153,6 +156,20 @@ impl Sql {
 
 fn has_no_columns(scan: &ScanRequest) -> bool {
     scan.columns.as_ref().is_some_and(Vec::is_empty)
+}
+
+/// The item of a select list that returns the field with this path; `None` if the name is no path.
+fn field_as(name: &str, columns: &Fields) -> Option<String> {
+    let path = FieldPath::parse(columns, name)?;
+    let call = |function: &str, of: &str, key: &str| format!("{function}({of}, '{}')", key.replace('\'', "''"));
+    let mut sql = quoted(columns[path.column].name());
+    let mut is_in_list = false;
+    for (outer, field) in path.fields(columns).zip(path.fields(columns).skip(1)) {
+        is_in_list |= !matches!(outer.data_type(), DataType::Struct(_));
+        sql = call(if is_in_list { FIELD_OF_ITEMS } else { "get_field" }, &sql, field.name());
+    }
+    let sql = path.extraction.iter().fold(sql, |sql, part| call(EXTRACT_FUNCTION, &sql, &part.to_string()));
+    Some(format!("{sql} AS {}", quoted(name)))
 }
 
 fn quoted(name: &str) -> String {

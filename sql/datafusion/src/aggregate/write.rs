@@ -46,8 +46,8 @@ pub(crate) struct PushedAggregate {
 impl PushedAggregate {
     /// The partial aggregate `exec` over `inputs`, which are over the columns of a table. `None` if its server cannot be asked for it.
     pub(crate) fn new(inputs: &[Arc<dyn PhysicalExpr>], exec: &AggregateExec, snapshot: &TableSnapshot) -> Option<Self> {
-        let table = &snapshot.schema;
-        let mut columns: Vec<usize> = inputs.iter().flat_map(collect_columns).map(|column| column.index()).collect();
+        let (of_fields, table) = snapshot.with_field_columns(inputs.iter().cloned()).ok()?;
+        let mut columns: Vec<usize> = of_fields.iter().flat_map(collect_columns).map(|column| column.index()).collect();
         columns.sort_unstable();
         columns.dedup();
         let rows = table.project(&columns).ok()?;
@@ -61,7 +61,7 @@ impl PushedAggregate {
         if states.fields().iter().map(|field| field.name()).collect::<HashSet<_>>().len() < states.fields().len() {
             return None;
         }
-        let aggregation = write(inputs, exec, snapshot)?;
+        let aggregation = write(&of_fields, exec, snapshot, &table)?;
         // What is read must say the same: of the states' types that is made sure here, rather than by a refusal later.
         super::read(&aggregation, Arc::new(EmptyExec::new(Arc::new(rows))), &|expr, _| Ok(expr)).ok()?;
         let aggregation = aggregation.to_bytes();
@@ -88,7 +88,10 @@ impl PushedAggregate {
         use datafusion::physical_expr::utils::reassign_expr_columns;
         use datafusion::physical_plan::projection::ProjectionExec;
 
-        let indices = columns.iter().map(|name| table.index_of(name)).collect::<Result<Vec<_>, _>>()?;
+        let mut with_fields = crate::fields::FieldColumns::new(&Arc::new(table.clone()));
+        let position = |name: &String| table.index_of(name).or_else(|unknown| with_fields.add(name).ok_or(unknown));
+        let indices = columns.iter().map(position).collect::<Result<Vec<_>, _>>()?;
+        let table = &with_fields.schema();
         let rows = Arc::new(EmptyExec::new(Arc::new(table.project(&indices)?)));
         let exec = Aggregation::parse(&aggregation).and_then(|parsed| super::read(&parsed, rows, &|expr, _| Ok(expr)));
         let exec = exec.map_err(crate::to_datafusion)?;
@@ -124,24 +127,25 @@ fn display(exec: &AggregateExec) -> String {
 
 /// Whether an aggregation for a table's server may hold an expression over the table's columns.
 pub(crate) fn can_say(expr: &Arc<dyn PhysicalExpr>, table: &TableSnapshot) -> bool {
-    writer(table).exact(expr, 0).is_some()
+    let of_fields = table.with_field_columns([Arc::clone(expr)]);
+    of_fields.is_ok_and(|(exprs, schema)| writer(table, &schema).exact(&exprs[0], 0).is_some())
 }
 
-fn writer(table: &TableSnapshot) -> Writer<'_> {
+fn writer<'a>(table: &TableSnapshot, schema: &'a Schema) -> Writer<'a> {
     let version = match table.aggregation_version {
         CHECKED_VERSION.. => predicate::CHECKED_VERSION,
         older => older.min(DISTINCT_VERSION),
     };
-    Writer::for_server(&table.schema, version)
+    Writer::for_server(schema, version)
 }
 
 /// The aggregation states the oldest version that has all of it, so older servers take what they know.
-fn write(inputs: &[Arc<dyn PhysicalExpr>], exec: &AggregateExec, table: &TableSnapshot) -> Option<Aggregation> {
+fn write(inputs: &[Arc<dyn PhysicalExpr>], exec: &AggregateExec, table: &TableSnapshot, schema: &Schema) -> Option<Aggregation> {
     let groups = exec.group_expr();
     if groups.has_grouping_set() || inputs.len() + groups.expr().len() + 3 * exec.aggr_expr().len() > MAX_EXPRESSIONS {
         return None;
     }
-    let mut writer = writer(table);
+    let mut writer = writer(table, schema);
     let inputs = inputs.iter().map(|input| writer.exact(input, 0)).collect::<Option<Vec<_>>>()?;
     let numbers = Schema::new((0..inputs.len()).map(|at| Field::new(at.to_string(), DataType::Null, true)).collect::<Vec<_>>());
     let mut writer = writer.over(&numbers);

@@ -21,11 +21,22 @@ pub struct FieldColumns {
     fields: Vec<(FieldPath, FieldRef)>,
     /// The positions of the fields among all columns, by name.
     positions: HashMap<String, usize>,
+    is_closed: bool,
 }
 
 impl FieldColumns {
     pub fn new(table: &SchemaRef) -> Self {
-        Self { table: Arc::clone(table), fields: Vec::new(), positions: HashMap::new() }
+        Self { table: Arc::clone(table), fields: Vec::new(), positions: HashMap::new(), is_closed: false }
+    }
+
+    /// Columns to which no field is added.
+    pub fn closed(table: &SchemaRef) -> Self {
+        Self { is_closed: true, ..Self::new(table) }
+    }
+
+    /// The schema without the fields.
+    pub fn table(&self) -> SchemaRef {
+        Arc::clone(&self.table)
     }
 
     /// The paths of the fields, in the order of their columns.
@@ -44,10 +55,13 @@ impl FieldColumns {
 
     /// The position of the field that a name stands for, which is added if it is new. `None` if the name is no path.
     pub fn add(&mut self, name: &str) -> Option<usize> {
+        if !name.contains(['.', ':', '[']) {
+            return None;
+        }
         if let Some(&at) = self.positions.get(name) {
             return Some(at);
         }
-        let path = FieldPath::parse(self.table.fields(), name)?;
+        let path = FieldPath::parse(self.table.fields(), name).filter(|_| !self.is_closed)?;
         let field = Arc::new(path.field(self.table.fields(), name));
         let at = self.table.fields().len() + self.fields.len();
         self.fields.push((path, field));
@@ -72,14 +86,10 @@ impl FieldColumns {
         .data()
     }
 
-    /// The same for a logical expression. A column that is named by a path is added too.
+    /// The same for a logical expression.
     pub fn logical(&mut self, expr: Expr) -> Result<Expr> {
         expr.transform_down(|expr| {
-            let path = match &expr {
-                Expr::Column(column) if self.table.fields().find(&column.name).is_none() => self.add(&column.name).and(None),
-                Expr::ScalarFunction(_) => logical_path(&expr, self.table.fields()),
-                _ => None,
-            };
+            let path = matches!(expr, Expr::ScalarFunction(_)).then(|| logical_path(&expr, self.table.fields())).flatten();
             let column = |(name, _)| Transformed::yes(Expr::Column(Column::new_unqualified(name)));
             Ok(self.add_path(path).map_or(Transformed::no(expr), column))
         })

@@ -12,6 +12,8 @@ mod columns;
 mod items;
 mod path;
 
+pub use flightcache_variant::EXTRACT_FUNCTION;
+
 pub use self::columns::{FieldColumns, access_of};
 pub use self::items::{FIELD_OF_ITEMS, field_of_items};
-pub use self::path::{FieldPath, fields_within};
+pub use self::path::{FieldPath, fields_within, stored_fields};

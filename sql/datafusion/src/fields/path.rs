@@ -19,11 +19,16 @@ pub struct FieldPath {
 
 /// The fields of a struct, or of the structs in a list. A variant has none: its struct is only how it is stored.
 pub fn fields_within(field: &Field) -> Option<&Fields> {
-    match field.data_type() {
-        DataType::Struct(fields) if !is_variant(field) => Some(fields),
-        DataType::List(item) | DataType::LargeList(item) => fields_within(item),
-        _ => None,
-    }
+    Some(innermost_item(field)).filter(|item| !is_variant(item)).and_then(stored_fields)
+}
+
+/// Like [`fields_within`], with the parts of a variant as its fields.
+pub fn stored_fields(field: &Field) -> Option<&Fields> {
+    if let DataType::Struct(fields) = innermost_item(field).data_type() { Some(fields) } else { None }
+}
+
+fn innermost_item(field: &Field) -> &Field {
+    if let DataType::List(item) | DataType::LargeList(item) = field.data_type() { innermost_item(item) } else { field }
 }
 
 impl FieldPath {
@@ -66,7 +71,7 @@ impl FieldPath {
     /// The column, and then the field of each step.
     pub fn fields<'a>(&'a self, columns: &'a Fields) -> impl Iterator<Item = &'a Field> {
         let mut steps = self.steps.iter();
-        std::iter::successors(Some(columns[self.column].as_ref()), move |field| Some(&fields_within(field)?[*steps.next()?]))
+        std::iter::successors(Some(columns[self.column].as_ref()), move |field| Some(&stored_fields(field)?[*steps.next()?]))
     }
 }
 

@@ -13,14 +13,16 @@ use datafusion::physical_expr::expressions::{
 };
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use flightcache_proto::predicate::{
-    Binary, Bloom, CHECKED_FUNCTIONS, CHECKED_VERSION, Call, Case, Cast, Expression, Expressions, FIRST_VERSION, FUNCTIONS,
-    HINTS_VERSION, Hint, InList, Kind, LATER_FUNCTIONS, Like, MAX_BYTES, MAX_DEPTH, MAX_ITEMS, Operator, Predicate, Values, When,
+    Binary, Bloom, CHECKED_FUNCTIONS, CHECKED_VERSION, Call, Case, Cast, Expression, Expressions, FIELDS_VERSION, FIRST_VERSION,
+    FUNCTIONS, HINTS_VERSION, Hint, InList, Kind, LATER_FUNCTIONS, Like, MAX_BYTES, MAX_DEPTH, MAX_ITEMS, Operator, Predicate,
+    Values, When,
 };
 
 use super::{InBloom, OPERATORS, bloom, values};
 use crate::amended::{self, built_in};
 use crate::calendar;
 use crate::checked::{self, Operation};
+use crate::fields::access_of;
 use crate::markers::Marker;
 use crate::scalars::scalars_to_array;
 
@@ -182,6 +184,11 @@ impl<'a> Writer<'a> {
         if let Some(column) = expr.downcast_ref::<Column>() {
             let field = self.table.fields().get(column.index())?;
             return Some(Expression::new(Kind::Column(field.name().clone())));
+        }
+        if self.server_version >= FIELDS_VERSION
+            && let Some(path) = access_of(expr, self.table.fields())
+        {
+            return Some(Expression::new(Kind::Column(path.name(self.table.fields())?)));
         }
         if let Some(literal) = expr.downcast_ref::<Literal>() {
             return self.literal(literal.value());

@@ -9,6 +9,7 @@ mod tests;
 use std::fmt;
 use std::sync::Arc;
 
+use arrow::datatypes::SchemaRef;
 use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -18,7 +19,7 @@ use datafusion::datasource::projection::{ProjectionOpener, SplitProjection};
 use datafusion::datasource::table_schema::TableSchema;
 use datafusion::object_store::ObjectStore;
 use datafusion::physical_expr::expressions::DynamicFilterTracking;
-use datafusion::physical_expr::projection::ProjectionExprs;
+use datafusion::physical_expr::projection::{ProjectionExpr, ProjectionExprs};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr, PhysicalSortExpr, conjunction};
 use datafusion::physical_expr_adapter::DefaultPhysicalExprAdapterFactory;
 use datafusion::physical_plan::DisplayFormatType;
@@ -128,10 +129,9 @@ impl CachedSource {
             return None;
         }
         let table = &self.table;
-        let columns = match &self.aggregate {
-            Some(pushed) => pushed.columns.clone(),
-            None => self.projection.file_indices.iter().map(|&column| table.schema.field(column).name().clone()).collect(),
-        };
+        let (projection, schema) = self.projection_of_fields().ok()?;
+        let of_rows = || projection.file_indices.iter().map(|&column| schema.field(column).name().clone()).collect();
+        let columns = self.aggregate.as_ref().map_or_else(of_rows, |pushed| pushed.columns.clone());
         let predicate = write_for(table.predicate_version, &self.exact, [], &table.schema)?;
         let request = ScanRequest {
             columns: Some(columns),
@@ -140,6 +140,18 @@ impl CachedSource {
             ..ScanRequest::new(&table.url)
         };
         Some((request, !self.dynamic.is_empty() || !self.join_filters.is_empty()))
+    }
+
+    /// Its projection over the columns and fields that it asks for, and the schema of these.
+    fn projection_of_fields(&self) -> Result<(SplitProjection, SchemaRef)> {
+        let file_schema = self.table_schema.file_schema();
+        let is_nested = |&column: &usize| file_schema.field(column).data_type().is_nested();
+        if self.aggregate.is_some() || !self.projection.file_indices.iter().any(is_nested) {
+            return Ok((self.projection.clone(), Arc::clone(file_schema)));
+        }
+        let (exprs, schema) = self.table.with_field_columns(self.projection.source.expr_iter())?;
+        let named = exprs.into_iter().zip(self.projection.source.iter()).map(|(expr, own)| ProjectionExpr::new(expr, &own.alias));
+        Ok((SplitProjection::new(&schema, &ProjectionExprs::new(named)), schema))
     }
 
     fn all_filters(&self) -> Option<Arc<dyn PhysicalExpr>> {
@@ -178,10 +190,11 @@ impl FileSource for CachedSource {
             let adapters = config.expr_adapter_factory.clone().unwrap_or_else(|| Arc::new(DefaultPhysicalExprAdapterFactory));
             return Ok(Arc::new(RoutedOpener { source: self.clone(), routed, store, adapters, limit, partition }));
         }
+        let (projection, with_fields) = self.projection_of_fields()?;
         let (columns, schema) = if let Some(pushed) = &self.aggregate {
             (pushed.columns.clone(), Arc::clone(pushed.schema.table_schema()))
         } else {
-            let schema = Arc::new(self.table.schema.project(&self.projection.file_indices)?);
+            let schema = Arc::new(with_fields.project(&projection.file_indices)?);
             (schema.fields().iter().map(|field| field.name().clone()).collect(), schema)
         };
         let opener = Opener {
@@ -199,7 +212,7 @@ impl FileSource for CachedSource {
             metrics: self.metrics.clone(),
             partition,
         };
-        ProjectionOpener::try_new(self.projection.clone(), Arc::new(opener), self.table_schema.file_schema())
+        ProjectionOpener::try_new(projection, Arc::new(opener), &with_fields)
     }
 
     fn table_schema(&self) -> &TableSchema {

@@ -31,6 +31,7 @@ use datafusion::physical_expr::utils::reassign_expr_columns;
 use datafusion::physical_expr::{PhysicalExpr, conjunction};
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr as SqlExpr};
 use flightcache_datafusion::error::{from_datafusion, sources};
+use flightcache_datafusion::fields::FieldColumns;
 use flightcache_datafusion::monotone::prunable;
 use flightcache_datafusion::predicate::key_set_of;
 use flightcache_piece::expand_mask;
@@ -85,20 +86,29 @@ struct Binder<'a> {
 }
 
 impl Binder<'_> {
-    fn predicate(self, exact: Option<Expr>, hints: Vec<Expr>) -> Result<Predicate> {
+    /// Binds expressions to `columns`, which begin with the binder's table. The fields that they name or take become columns too.
+    fn predicate(self, exact: Option<Expr>, hints: Vec<Expr>, columns: &mut FieldColumns) -> Result<Predicate> {
         let depends_on_time = exact.iter().chain(&hints).any(depends_on_time);
-        let mut conjuncts = Vec::new();
-        for expr in exact.map(|exact| self.simplified(exact)).transpose()?.map(split).unwrap_or_default() {
-            conjuncts.push(Arc::new(Conjunct::new(self, expr, false)?));
+        for column in exact.iter().chain(&hints).flat_map(Expr::column_refs) {
+            columns.add(&column.name);
         }
+        let table = columns.schema();
+        let mut simplified = |expr: Expr| {
+            let simplified = Binder { table: &table, ..self }.simplified(expr)?;
+            columns.logical(simplified).map(split).map_err(|e| of_expression(&e).error)
+        };
+        let exact = exact.map(&mut simplified).transpose()?.unwrap_or_default();
         let mut simplified_hints = Vec::new();
         for hint in hints.into_iter().take(MAX_HINTS) {
-            simplified_hints.extend(if key_set_of(&hint).is_some() { vec![hint] } else { split(self.simplified(hint)?) });
+            simplified_hints.extend(if key_set_of(&hint).is_some() { vec![hint] } else { simplified(hint)? });
         }
-        for hint in simplified_hints.into_iter().take(MAX_HINTS) {
-            conjuncts.push(Arc::new(Conjunct::new(self, hint, true)?));
-        }
-        Ok(Predicate::new(conjuncts, Arc::clone(self.table), depends_on_time))
+        let table = columns.schema();
+        let all = exact
+            .into_iter()
+            .map(|expr| (expr, false))
+            .chain(simplified_hints.into_iter().take(MAX_HINTS).map(|hint| (hint, true)));
+        let conjuncts = all.map(|(expr, is_hint)| Conjunct::new(Binder { table: &table, ..self }, expr, is_hint).map(Arc::new));
+        Ok(Predicate::new(conjuncts.collect::<Result<_>>()?, table, depends_on_time))
     }
 
     fn simplified(self, expr: Expr) -> Result<Expr> {
@@ -121,33 +131,35 @@ impl Binder<'_> {
 }
 
 impl Predicate {
-    fn new(conjuncts: Vec<Arc<Conjunct>>, table: SchemaRef, depends_on_time: bool) -> Self {
+    pub(crate) fn new(conjuncts: Vec<Arc<Conjunct>>, table: SchemaRef, depends_on_time: bool) -> Self {
         let mut columns: Vec<usize> = conjuncts.iter().flat_map(|conjunct| conjunct.columns()).copied().collect();
         columns.sort_unstable();
         columns.dedup();
         Self { conjuncts, table, columns, depends_on_time, announced: OnceLock::new(), pruning: OnceLock::new() }
     }
 
-    /// Reads a SQL boolean expression over the columns of `table`.
-    pub(crate) fn parse(planner: &Planner, sql: &str, table: &SchemaRef, asked_at_us: i64) -> Result<Self> {
+    /// Reads a SQL boolean expression over `columns`, and adds the fields that it tests to them.
+    pub(crate) fn parse(planner: &Planner, sql: &str, columns: &mut FieldColumns, asked_at_us: i64) -> Result<Self> {
+        let table = &columns.table();
         let operators = check_size(sql)?;
         let is_deep = operators > SHALLOW_OPERATORS;
         let parse = || {
             let schema = DFSchema::try_from(Arc::clone(table));
             let expr =
                 schema.and_then(|schema| planner.logical(planner.sql_expr(sql)?, &schema)).map_err(|e| of_expression(&e))?;
-            Binder { planner, table, asked_at_us, is_deep, is_text: true }.predicate(Some(expr), Vec::new())
+            Binder { planner, table, asked_at_us, is_deep, is_text: true }.predicate(Some(expr), Vec::new(), columns)
         };
         guarded_if(may_be_open_ended(sql, operators), sql.len(), || on_stack(is_deep, parse))
             .map_err(|e| Error::new(e.kind, format!("filter {sql:?}: {}", e.message)))
     }
 
-    /// Reads a `flightcache.v1.Predicate` over the columns of `table`.
-    pub(crate) fn read(planner: &Planner, bytes: &[u8], table: &SchemaRef, asked_at_us: i64) -> Result<Self> {
+    /// Reads a `flightcache.v1.Predicate` in the same way.
+    pub(crate) fn read(planner: &Planner, bytes: &[u8], columns: &mut FieldColumns, asked_at_us: i64) -> Result<Self> {
+        let table = &columns.table();
         let (exact, hints) = read_parts(bytes)?;
         let is_deep = exact.iter().chain(&hints).any(may_be_deep);
         let needs_guard = is_deep || exact.iter().chain(&hints).any(is_open_ended);
-        let read = || Binder { planner, table, asked_at_us, is_deep, is_text: false }.predicate(exact, hints);
+        let read = || Binder { planner, table, asked_at_us, is_deep, is_text: false }.predicate(exact, hints, columns);
         guarded_if(needs_guard, bytes.len(), || on_stack(is_deep, read))
             .map_err(|e| Error::new(e.kind, format!("predicate: {}", e.message)))
     }
@@ -171,17 +183,18 @@ impl Predicate {
                 }
             }
             let binder = |at| Binder { planner, table: columns, asked_at_us, is_deep: true, is_text: at >= first_of_text };
-            conjuncts.into_iter().enumerate().filter_map(|(at, expr)| binder(at).predicate(Some(expr), Vec::new()).ok()).collect()
+            let bind = |(at, expr)| binder(at).predicate(Some(expr), Vec::new(), &mut FieldColumns::closed(columns)).ok();
+            conjuncts.into_iter().enumerate().filter_map(bind).collect()
         };
         let bytes = request.filter.as_ref().map_or(0, String::len) + request.predicate.as_deref().map_or(0, <[u8]>::len);
         // An error is for the scan itself to report.
         guarded_if(needs_guard, bytes, || Ok(on_deep_stack(bind))).unwrap_or_default()
     }
 
-    /// The conjunction of a request's filter, which has no hints, with its predicate.
+    /// The conjunction of a request's filter, which has no hints, with its predicate, which was bound later.
     pub(crate) fn and(mut self, other: Self) -> Self {
         self.conjuncts.extend(other.conjuncts);
-        Self::new(self.conjuncts, self.table, self.depends_on_time || other.depends_on_time)
+        Self::new(self.conjuncts, other.table, self.depends_on_time || other.depends_on_time)
     }
 
     /// A row matches if all of these are true.

@@ -15,7 +15,7 @@ fn table() -> SchemaRef {
 }
 
 fn parse(sql: &str) -> Result<Predicate> {
-    Predicate::parse(&Planner::default(), sql, &table(), 1_800_000_000_000_000)
+    Predicate::parse(&Planner::default(), sql, &mut FieldColumns::new(&table()), 1_800_000_000_000_000)
 }
 
 #[test]
@@ -48,7 +48,9 @@ fn literals_of_any_text_type_are_compared_with_the_column_as_it_is() {
             (in_list(s(), vec![literal("yy"), literal("Xx")], &false, &table).unwrap(), [false, false, true, false, true]),
         ] {
             let written = flightcache_datafusion::predicate::write([&filter], [], &table).flatten().unwrap();
-            let read = Predicate::read(&Planner::default(), &prost::Message::encode_to_vec(&written), &table, 0).unwrap();
+            let read =
+                Predicate::read(&Planner::default(), &prost::Message::encode_to_vec(&written), &mut FieldColumns::new(&table), 0)
+                    .unwrap();
             assert_eq!(read.evaluate(&[Arc::clone(&plain)], 5).unwrap(), BooleanArray::from(expected.to_vec()), "{filter}");
             assert!(!read.announced().to_string().contains("CAST"), "{}", read.announced());
         }

@@ -71,7 +71,7 @@ impl DescribedObject {
             + footer.as_ref().map_or_else(|| plan.footer.held_bytes(), |footer| footer.metadata.memory_size())
             + plan.deleted.as_ref().map_or(0, |deleted| deleted.weight_bytes());
         let plan = ObjectPlan { row_groups: Vec::new(), ..plan.clone() };
-        let facts = footer.is_some().then(|| FileFacts::new(plan.columns.len()));
+        let facts = footer.is_some().then(|| FileFacts::new(statistics.column_statistics.len()));
         Self { plan, object, statistics, footer, facts, weight_bytes: bytes as u64 }
     }
 
@@ -89,7 +89,7 @@ impl DescribedObject {
         own.footer.id.is_some()
             && own.footer.id == other.footer.id
             && own.deleted.as_ref().map(Arc::as_ptr) == other.deleted.as_ref().map(Arc::as_ptr)
-            && own.columns.iter().zip(other.columns.iter()).all(is_same_source)
+            && own.columns.iter().zip(other.columns.iter()).take(self.statistics.column_statistics.len()).all(is_same_source)
     }
 }
 
@@ -109,7 +109,7 @@ impl TableDescription {
 
     /// With the metadata that its files have in common.
     pub fn table_schema(&self) -> &SchemaRef {
-        &self.plan.table
+        &self.plan.snapshot.schema
     }
 
     /// A hash of the snapshot, its schema and the versions of its objects. `None` if an object has no version.
@@ -165,9 +165,8 @@ fn fingerprint(plan: &ScanPlan) -> Option<u128> {
 impl Catalog {
     /// Binds a request to a described table, once for all shares with the same columns, predicate and aggregation. The plan has no objects.
     pub fn bind_to(&self, table: &TableDescription, request: ScanRequest) -> Result<ScanPlan> {
-        let ScanPlan { table: schema, snapshot, .. } = &*table.plan;
         let asked_at_us = chrono::Utc::now().timestamp_micros();
-        self.bind(&Ticket::Scan(request), Purpose::Read, Arc::clone(schema), Arc::clone(snapshot), asked_at_us)
+        self.bind(&Ticket::Scan(request), Purpose::Read, Arc::clone(&table.plan.snapshot), asked_at_us)
     }
 
     /// Plans a share that the table [covers](TableDescription::covers). `bound` is from [`Catalog::bind_to`]. The plan holds the
@@ -190,22 +189,23 @@ impl Catalog {
             };
             let mut row_groups = share.row_groups.unwrap_or_default();
             row_groups.retain(|&group| opened.row_group_rows(group) > 0);
-            files.push((planned, &*table.objects[at], opened, row_groups));
+            let columns = bound.with_fields(Arc::clone(&planned.columns), &opened);
+            files.push((planned, &*table.objects[at], opened, row_groups, columns));
         }
-        let candidates = files.iter().map(|(planned, described, opened, row_groups)| FileCandidates {
+        let candidates = files.iter().map(|(_, described, opened, row_groups, columns)| FileCandidates {
             footer: opened,
             row_groups,
-            sources: &planned.columns,
+            sources: columns,
             cached: described.facts.as_ref(),
         });
         let kept = bound.prune(&candidates.collect::<Vec<_>>());
         // Files that have Bloom filters may have to read them, so they go side by side.
         let mut objects = Vec::with_capacity(files.len());
-        for ((planned, _, opened, row_groups), kept) in files.into_iter().zip(kept) {
+        for ((planned, _, opened, row_groups, columns), kept) in files.into_iter().zip(kept) {
             objects.push(async move {
                 let mut object = ObjectPlan {
                     footer: planned.footer.holding(&opened),
-                    columns: Arc::clone(&planned.columns),
+                    columns,
                     deleted: planned.deleted.clone(),
                     row_groups: Vec::new(),
                     pruned: 0,

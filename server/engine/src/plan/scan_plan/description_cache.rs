@@ -118,7 +118,7 @@ impl Catalog {
             }
             return Ok(Arc::clone(&cached.description));
         }
-        let cached = cached.filter(|cached| cached.description.table_schema().fields() == plan.table.fields());
+        let cached = cached.filter(|cached| cached.description.table_schema().fields() == plan.snapshot.schema.fields());
         let earlier = cached.as_ref().map(|cached| &cached.objects);
         let description = Arc::new(self.describe_anew(plan, earlier, meter).await?);
         // The few files of a preview would take the place of all.

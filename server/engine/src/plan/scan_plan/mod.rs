@@ -26,6 +26,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::SchemaRef;
+use flightcache_datafusion::fields::FieldPath;
 use flightcache_datafusion::schema::{self, SnapshotHeader};
 use flightcache_proto::action::TableInfoPart;
 use flightcache_proto::table::TableSummary;
@@ -49,8 +50,10 @@ pub struct ScanPlan {
     pub request: ScanRequest,
     /// The schema of its rows.
     pub schema: SchemaRef,
-    /// The schema of all columns of the table, of which a scan may return some only.
+    /// All columns of the table, followed by the fields that the scan reads as columns.
     pub(crate) table: SchemaRef,
+    /// The paths of these fields.
+    fields: Arc<[FieldPath]>,
     /// The columns of the answer, in order, as indexes into `table`.
     pub(crate) output: Vec<usize>,
     pub(crate) predicate: Option<Arc<Predicate>>,
@@ -75,6 +78,8 @@ pub struct ScanPlan {
 /// The snapshot that a plan is of.
 pub(crate) struct PlannedSnapshot {
     pub(crate) header: SnapshotHeader,
+    /// The columns of the table.
+    pub(crate) schema: SchemaRef,
     /// The table, with its canonical URL; `None` if a ticket named the objects.
     pub(crate) definition: Option<TableDefinition>,
     /// One object determines the schema, so tickets need not carry it.
@@ -111,12 +116,21 @@ pub struct RowGroupPlan {
     pub(crate) first_row: u64,
     /// With the deleted ones.
     pub(crate) file_rows: u64,
+    /// See [`RowGroupPlan::bytes`].
+    span: (u64, u64),
     /// Bit `i` is set if statistics prove conjunct `i` of the filter true for all of its rows.
     pub(crate) proven: u64,
     /// Estimated bytes of the answer's columns as Arrow.
     pub(crate) decoded_bytes: u64,
     /// Bytes in the object of all columns that are read, the filter's included.
     pub(crate) compressed_bytes: u64,
+}
+
+impl RowGroupPlan {
+    /// Its range in the object, with all columns.
+    pub(crate) fn bytes(&self) -> std::ops::Range<u64> {
+        self.span.0..self.span.1
+    }
 }
 
 /// One row group of one object of a plan: what is placed at an owner, and scanned.
@@ -130,7 +144,7 @@ pub struct Unit {
 }
 
 impl ObjectPlan {
-    /// The root columns of the file that these columns of the table are read from, ascending and distinct.
+    /// The columns of the file that these columns of the table are read from, ascending and distinct.
     pub(crate) fn file_columns(&self, columns: &[usize]) -> Vec<usize> {
         let mut files: Vec<usize> = columns.iter().filter_map(|&column| self.columns[column].file_column()).collect();
         files.sort_unstable();
@@ -177,6 +191,11 @@ impl ScanPlan {
         &self.objects[unit.object].row_groups[unit.at]
     }
 
+    /// A unit's row group, and the later ones of its object.
+    pub(crate) fn row_groups_from(&self, unit: Unit) -> &[RowGroupPlan] {
+        &self.objects[unit.object].row_groups[unit.at..]
+    }
+
     /// The same plan for some of its units, which are in the plan's order.
     pub(crate) fn of_units(&self, units: &[Unit]) -> Self {
         let of_object = |units: &[Unit]| {
@@ -197,7 +216,8 @@ impl ScanPlan {
     pub fn of_rows(&self, units: &[Unit], rows: Vec<u64>) -> Result<Self> {
         let part = self.of_units(units).of_columns(self.read_columns())?;
         // Where all columns are read, two of them may have the same name.
-        let columns = part.request.columns.clone().filter(|names| names.len() < self.table.fields().len());
+        let columns =
+            part.request.columns.clone().filter(|names| names.len() < self.table.fields().len() || !self.fields.is_empty());
         let request =
             ScanRequest { columns, rows: Some(rows), populate: self.request.populate, ..ScanRequest::new(&self.request.url) };
         Ok(Self { request, predicate: None, ..part })
@@ -205,7 +225,7 @@ impl ScanPlan {
 
     /// The table's schema with its snapshot, as tickets and planners get it.
     pub(crate) fn ticket_schema(&self) -> &[u8] {
-        self.snapshot.ticket_schema.get_or_init(|| schema::write_with_header(&self.snapshot.header, &self.table))
+        self.snapshot.ticket_schema.get_or_init(|| schema::write_with_header(&self.snapshot.header, &self.snapshot.schema))
     }
 
     /// What answers derive from the plan's schema: `make` derives it once, and later answers by the same plan share it.
@@ -277,6 +297,7 @@ impl ScanPlan {
             request: self.request.clone(),
             schema: Arc::clone(&self.schema),
             table: Arc::clone(&self.table),
+            fields: Arc::clone(&self.fields),
             output: self.output.clone(),
             predicate: self.predicate.clone(),
             aggregate: self.aggregate.clone(),

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::{Error, ErrorKind, ObjectShare, Result};
-use flightcache_table::ColumnMapper;
+use flightcache_table::{ColumnMapper, ColumnSource};
+use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
 
 use super::super::Catalog;
 use super::super::candidates::FileCandidates;
@@ -32,7 +33,7 @@ impl Catalog {
         let whole = requested.is_none();
         let mut row_groups = requested.unwrap_or_else(|| (0..opened.metadata.num_row_groups() as u32).collect());
         row_groups.retain(|&group| opened.row_group_rows(group) > 0);
-        let columns = mapper.map(&file, &footer.head);
+        let columns = plan.with_fields(mapper.map(&file, &footer.head), &opened);
         let mut object = ObjectPlan { footer, columns, deleted: None, row_groups: Vec::new(), pruned: 0, whole };
         let kept = plan
             .prune(&[FileCandidates { footer: &opened, row_groups: &row_groups, sources: &object.columns, cached: None }])
@@ -58,7 +59,7 @@ impl Catalog {
         meter: &Arc<ScanMeter>,
     ) -> Result<Vec<(u32, u64)>> {
         if let Some(predicate) = plan.pruning_predicate() {
-            let left = prune_by_bloom_filters(opened, kept, predicate, &object.columns, &self.blooms, meter).await;
+            let left = prune_by_bloom_filters(opened, kept, predicate, &object.columns, &self.indexes, meter).await;
             kept = left.map_err(|error| self.invalidate_after(error, &object.footer))?;
         }
         object.pruned = (candidates - kept.len()) as u64;
@@ -67,6 +68,21 @@ impl Catalog {
 }
 
 impl ScanPlan {
+    /// The sources of the table's columns in a file, followed by those of the plan's fields.
+    pub(super) fn with_fields(&self, sources: Arc<Vec<ColumnSource>>, footer: &Footer) -> Arc<Vec<ColumnSource>> {
+        let table = self.snapshot.schema.fields();
+        if self.fields.is_empty() && sources.len() == table.len() {
+            return sources;
+        }
+        let find = |root: usize, steps: &[usize], keys: &[&str]| {
+            let column = footer.file_schema.columns().find(root, steps, keys)?;
+            Some((column, footer.field(column).data_type().clone()))
+        };
+        let fields = self.fields.iter().zip(&self.table.fields()[table.len()..]);
+        let fields = fields.map(|(path, field)| sources[path.column].of_field(table, path, field, &find));
+        Arc::new(sources[..table.len()].iter().cloned().chain(fields).collect())
+    }
+
     /// Row numbers name their rows, whatever the filter.
     fn pruning_predicate(&self) -> Option<&Predicate> {
         self.predicate.as_deref().filter(|_| self.request.rows.is_none())
@@ -90,12 +106,20 @@ impl ObjectPlan {
             rows: self.row_group_rows(opened, number),
             first_row: opened.row_range(number).start,
             file_rows: opened.row_group_rows(number) as u64,
+            span: span(opened.metadata.row_group(number as usize)),
             proven,
             decoded_bytes: plan.decoded_bytes(&self.columns, opened, number),
             compressed_bytes: read.iter().map(|&column| opened.compressed_bytes(number, column)).fold(0, u64::saturating_add),
         };
         self.row_groups = kept.into_iter().map(planned).filter(|group| group.rows > 0).collect();
     }
+}
+
+/// The first byte of a row group and the one behind its last, if its chunks are in the order of the columns.
+fn span(group: &RowGroupMetaData) -> (u64, u64) {
+    let start = group.columns().first().map_or(0, |chunk| chunk.byte_range().0);
+    let (last, length) = group.columns().last().map_or((0, 0), ColumnChunkMetaData::byte_range);
+    (start, start.max(last + length))
 }
 
 /// The row groups that a share names of an object; `None` if all are to be read. Numbers mean something in one version only, so the share

@@ -12,8 +12,10 @@ use std::sync::{Arc, OnceLock};
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_datafusion::fields::FieldColumns;
 use flightcache_datafusion::schema::conflict;
 use flightcache_object::ObjectRef;
+use flightcache_proto::predicate::FIELDS_VERSION;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Share, Ticket};
 use flightcache_table::{
     ColumnSource, FOOTERS_AT_A_TIME, FooterReader as _, Snapshot, TableDefinition, Wanted, column_position, metadata_of_part,
@@ -188,10 +190,10 @@ impl Catalog {
         planning: Planning<'_>,
     ) -> Result<ScanPlan> {
         let Planning { ticket, purpose, definition, footers, asked_at_us, .. } = planning;
-        let table = Arc::clone(snapshot.schema());
         let mapper = snapshot.mapper();
         let snapshot = Arc::new(PlannedSnapshot {
             header: snapshot.header(),
+            schema: Arc::clone(snapshot.schema()),
             definition: definition.cloned(),
             is_one_object: snapshot.is_one_object,
             left_out: snapshot.left_out,
@@ -199,7 +201,7 @@ impl Catalog {
             is_for_older_nodes: footers.has_older_nodes,
             ticket_schema: OnceLock::new(),
         });
-        let mut plan = self.bind(ticket, purpose, table, snapshot, asked_at_us)?;
+        let mut plan = self.bind(ticket, purpose, snapshot, asked_at_us)?;
         let planned =
             futures::stream::iter(objects).map(|object| self.plan_object(&plan, object, &mapper, purpose, footers.meter()));
         let planned = planned.buffered(FOOTERS_AT_A_TIME).try_collect().await?;
@@ -218,13 +220,15 @@ impl Catalog {
         &self,
         ticket: &Ticket,
         purpose: Purpose,
-        table: SchemaRef,
         snapshot: Arc<PlannedSnapshot>,
         asked_at_us: i64,
     ) -> Result<ScanPlan> {
         let request = ticket.request().clone();
-        let output = output_columns(&request, &table)?;
-        let schema = answer_schema(&request, &table, &output);
+        // Nodes of earlier releases know no fields, and any of them may get a part of a scan.
+        let takes_fields = matches!(ticket, Ticket::Share(_)) || self.predicate_version() >= FIELDS_VERSION;
+        let mut columns = if takes_fields { FieldColumns::new(&snapshot.schema) } else { FieldColumns::closed(&snapshot.schema) };
+        let output = output_columns(&request, &snapshot.schema, &mut columns)?;
+        let schema = answer_schema(&request, &columns.schema(), &output);
         if matches!(ticket, Ticket::Share(share) if share.schema_hash != 0 && share.schema_hash != answer_hash(&request, &schema))
         {
             let message =
@@ -236,7 +240,8 @@ impl Catalog {
         {
             return Err(conflict);
         }
-        let predicate = RequestFilter { planner: &self.planner, request: &request, asked_at_us }.predicate(&table)?.map(Arc::new);
+        let predicate =
+            RequestFilter { planner: &self.planner, request: &request, asked_at_us }.predicate(&mut columns)?.map(Arc::new);
         let aggregate = request.aggregation.as_ref().map(|bytes| Aggregate::read(bytes, &schema)).transpose()?.map(Arc::new);
         if aggregate.is_some() && (request.limit.is_some() || request.rows.is_some()) {
             return Err(Error::invalid(format!("{}: neither limits nor row numbers go with aggregates", request.url)));
@@ -244,7 +249,8 @@ impl Catalog {
         Ok(ScanPlan {
             request,
             schema,
-            table,
+            table: columns.schema(),
+            fields: columns.paths().cloned().collect(),
             output,
             predicate,
             aggregate,
@@ -310,18 +316,26 @@ impl ScanPlan {
     }
 }
 
-/// The columns that a request names, as indexes into the table's schema; all of them if it names none.
-fn output_columns(request: &ScanRequest, table: &Schema) -> Result<Vec<usize>> {
+/// The columns that a request names, as indexes into `columns`; all of the table if it names none. A path adds its field to `columns`.
+fn output_columns(request: &ScanRequest, table: &Schema, columns: &mut FieldColumns) -> Result<Vec<usize>> {
     let Some(names) = &request.columns else { return Ok((0..table.fields().len()).collect()) };
     // A search for each of thousands of names would take longer than the scan. Of equal names, the first is inserted last.
     let indexed = if names.len() > MAX_SEARCHED_COLUMNS { &table.fields()[..] } else { &[] };
     let exact: HashMap<&String, usize> = indexed.iter().enumerate().rev().map(|(at, field)| (field.name(), at)).collect();
     let find = |name: &String| {
-        exact.get(name).copied().or_else(|| column_position(table.fields(), name)).ok_or_else(|| {
-            let known: Vec<_> = table.fields().iter().take(MAX_LISTED_COLUMNS).map(|field| field.name().as_str()).collect();
-            let more = if table.fields().len() > MAX_LISTED_COLUMNS { ", …" } else { "" };
-            Error::new(ErrorKind::NotFound, format!("{}: no column {name:?}; there are {}{more}", request.url, known.join(", ")))
-        })
+        exact.get(name).copied().or_else(|| column_position(table.fields(), name)).or_else(|| columns.add(name)).ok_or_else(
+            || {
+                if let Some(conflict) = name.split('.').next().and_then(|root| conflict(table.field_with_name(root).ok()?)) {
+                    return conflict;
+                }
+                let known: Vec<_> = table.fields().iter().take(MAX_LISTED_COLUMNS).map(|field| field.name().as_str()).collect();
+                let more = if table.fields().len() > MAX_LISTED_COLUMNS { ", …" } else { "" };
+                Error::new(
+                    ErrorKind::NotFound,
+                    format!("{}: no column {name:?}; there are {}{more}", request.url, known.join(", ")),
+                )
+            },
+        )
     };
     names.iter().map(find).collect()
 }

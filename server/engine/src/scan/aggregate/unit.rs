@@ -13,7 +13,6 @@ use arrow::array::{ArrayRef, RecordBatch};
 use datafusion::common::DataFusionError;
 use flightcache_aggregate::{Aggregator, ChunkColumn, Column, Conversion, Cursor};
 use flightcache_base::telemetry::meter::add_time;
-use flightcache_base::telemetry::record::RowGroupRecord;
 use flightcache_piece::{Chunk, Selection, held_bytes};
 use flightcache_proto::cause::Result;
 use flightcache_proto::{Error, ErrorKind};
@@ -26,7 +25,7 @@ use super::memory::{ResponseMemory, Share};
 use crate::plan::{Aggregate, Unit, on_deep_stack, panicked};
 use crate::reuse::Reuse;
 use crate::scan::reused_states::StatesPublisher;
-use crate::scan::unit_reader::UnitReader;
+use crate::scan::unit_reader::{BegunUnit, UnitReader};
 use crate::store::{PinnedChunk, RowGroupRef};
 
 /// Encoded chunks are aggregated on the async threads, which other tasks get after this time.
@@ -119,9 +118,9 @@ impl Run {
         None
     }
 
-    pub(super) async fn aggregate(self: Arc<Self>, unit: Unit, record: Option<Arc<RowGroupRecord>>) -> Result<Progress> {
+    pub(super) async fn aggregate(self: Arc<Self>, unit: Unit, begun: BegunUnit) -> Result<Progress> {
         let UnitReader { scanner, plan, .. } = &self.reader;
-        let group = self.reader.open_recorded(unit, record).await?;
+        let group = self.reader.open(unit, begun).await?;
         if self.reader.reuses_states() && self.states_may_fit() {
             let publisher = match scanner.reused_states(plan, unit.object, &group).await {
                 Reuse::Hit(states) => return Ok(Progress::Mergeable(states)),
@@ -179,11 +178,11 @@ impl Run {
         let UnitReader { scanner, plan, .. } = &self.reader;
         let object = &plan.objects[object];
         let files = object.file_columns(&plan.output);
-        let pinned = scanner.store.chunks(group, &files).await?;
+        let pinned = scanner.store.chunks_of_rows(group, &files, &[], &selection).await?;
         let of_file = |file: usize, conversion: Option<Conversion>| {
             let chunk = files.binary_search(&file).ok().and_then(|at| pinned.get(at));
             let chunk = chunk.ok_or_else(|| Error::internal("a column was not loaded"))?;
-            let data_type = group.footer.schema.field(file).data_type().clone();
+            let data_type = group.footer.field(file).data_type().clone();
             let group = group.clone();
             let name_error = Box::new(move |error: Error| group.column_error(file, &error));
             Ok(Column::Chunk(ChunkColumn { chunk, data_type, conversion, name_error }))

@@ -72,14 +72,11 @@ impl Store {
         let columns = plan.output.iter().map(|&column| object.columns[column].file_column());
         let columns: Option<Vec<usize>> = columns.collect();
         let columns = columns.ok_or_else(|| Error::invalid("servers ask each other for columns of the file"))?;
+        let footer = self.catalog.open(&object.footer, meter).await?;
         let group = RowGroupRef {
-            footer: self.catalog.open(&object.footer, meter).await?,
-            row_group,
-            request,
             populate: plan.request.populate,
-            meter: Arc::clone(meter),
-            record: None,
             is_for_peer: true,
+            ..RowGroupRef::new(footer, row_group, request, Arc::clone(meter))
         };
         // A server that states no schema would take the chunks for the Parquet library's types.
         if share.schema_hash == 0 && columns.iter().any(|&column| group.footer.reading(column) != Reading::Plain) {

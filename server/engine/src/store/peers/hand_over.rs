@@ -4,9 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flightcache_proto::{
-    Error, ErrorKind, NodeState, ObjectId, Part, PeerRequestKind, Populate, Result, ScanStats, Slot, SlotMap,
-};
+use flightcache_proto::{Error, ErrorKind, NodeState, ObjectId, Part, PeerRequestKind, Result, ScanStats, Slot, SlotMap};
 use futures::StreamExt as _;
 use tokio::time::timeout;
 
@@ -73,15 +71,7 @@ impl Store {
         let taken = futures::stream::iter(groups)
             .map(|(footer, row_group, columns)| async move {
                 let Ok(footer) = footer.open().await else { return false };
-                let group = RowGroupRef {
-                    footer,
-                    row_group,
-                    request: 0,
-                    populate: Populate::Auto,
-                    meter: Arc::default(),
-                    record: None,
-                    is_for_peer: false,
-                };
+                let group = RowGroupRef::new(footer, row_group, 0, Arc::default());
                 let mut attempt = 0;
                 loop {
                     let Err(error) = self.warm_at_owner(&group, &columns).await else { return true };
@@ -117,7 +107,7 @@ fn row_groups(chunks: impl IntoIterator<Item = ChunkKey>) -> Vec<RowGroupColumns
             groups.push(((Arc::clone(&key.object), key.row_group), Vec::new()));
         }
         let (_, columns) = &mut groups[place];
-        columns.push(key.root_column());
+        columns.push(key.file_column());
     }
     groups
 }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::buffer::{Buffer, MutableBuffer};
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::{DataType, Field, Schema};
 use flightcache::receive::PeerPayload;
+use flightcache_datafusion::fields::FieldPath;
 use flightcache_piece::{Chunk, Piece, PieceList, read_chunks};
 use flightcache_proto::chunks::{ChunkSetPart, MAX_SET_BYTES};
 use flightcache_proto::{
@@ -137,12 +138,17 @@ fn panicked() -> Error {
 /// Asks for columns of a row group; `None` if their names do not tell them apart.
 pub(super) fn ticket(group: &RowGroupRef, columns: &[usize], kind: PeerRequestKind, epoch: u64) -> Option<Ticket> {
     let footer = &group.footer;
-    let names: Vec<String> = columns.iter().map(|&column| footer.schema.field(column).name().clone()).collect();
-    let is_one = |name: &String| footer.schema.fields().iter().filter(|field| field.name() == name).count() == 1;
-    let version = footer.version()?.to_string();
-    if !names.iter().all(is_one) {
-        return None;
-    }
+    let roots = footer.schema.fields();
+    let fields: Vec<Field> = columns.iter().map(|&column| footer.field(column).clone()).collect();
+    let is_named = |(&column, field): (&usize, &Field)| match footer.field_chunk(column) {
+        Some(own) => {
+            FieldPath::parse(roots, field.name())
+                == Some(FieldPath { column: own.root, steps: own.steps.clone(), extraction: None })
+        }
+        None => roots.iter().filter(|other| other.name() == field.name()).count() == 1,
+    };
+    let version = footer.version().filter(|_| columns.iter().zip(&fields).all(is_named))?.to_string();
+    let names = fields.iter().map(|field| field.name().clone()).collect();
     let populate = if kind == PeerRequestKind::Resident { Populate::Never } else { group.populate };
     let url = footer.object.url().to_owned();
     let object = ObjectShare { url: url.clone(), version: Some(version), row_groups: Some(vec![group.row_group]) };
@@ -152,7 +158,7 @@ pub(super) fn ticket(group: &RowGroupRef, columns: &[usize], kind: PeerRequestKi
         epoch,
         schema: None,
         // A server that reads these columns as other types refuses.
-        schema_hash: schema_hash(&footer.schema.project(columns).ok()?),
+        schema_hash: schema_hash(&Schema::new(fields)),
         asked_at_us: 0,
     }))
 }
@@ -190,7 +196,7 @@ impl<'a> ReceivedChunks<'a> {
             return Err(Error::internal("a second schema"));
         }
         self.sent = columns_of(footer, self.columns, schema)?;
-        self.types = self.sent.iter().map(|&column| footer.schema.field(column).data_type().clone()).collect();
+        self.types = self.sent.iter().map(|&column| footer.field(column).data_type().clone()).collect();
         self.parquet = vec![None; self.sent.len()];
         self.pieces = vec![Vec::new(); self.sent.len()];
         Ok(())
@@ -259,7 +265,7 @@ impl<'a> ReceivedChunks<'a> {
 fn columns_of(footer: &Arc<Footer>, wanted: &[usize], schema: &Schema) -> Result<Vec<usize>> {
     let mut left = wanted.to_vec();
     let column = |name: &String| {
-        let at = left.iter().position(|&column| footer.schema.field(column).name() == name)?;
+        let at = left.iter().position(|&column| footer.field(column).name() == name)?;
         Some(left.swap_remove(at))
     };
     let columns: Option<Vec<usize>> = schema.fields().iter().map(|field| field.name()).map(column).collect();

@@ -1,0 +1,230 @@
+//! The fields of a file's columns, which are fetched and cached apart from the rest of their column.
+//!
+//! A file's columns are numbered: first its root columns, then their fields, depth first. The numbers are part of the keys on disk.
+//!
+//! ```text
+//!  0: id   1: bbox   2: points          3: bbox.xmin   4: bbox.xmax   5: points.x   6: points.y
+//! ```
+//!
+//! Each shredded key of a variant has a number too. Its chunk is a variant that has only the `metadata` and that key.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef};
+use flightcache_datafusion::fields::{FieldPath, stored_fields};
+use flightcache_piece::leaf_types;
+
+const METADATA: &str = "metadata";
+const VALUE: &str = "value";
+const TYPED_VALUE: &str = "typed_value";
+
+/// One field of a root column.
+#[derive(Clone, Debug)]
+pub(crate) struct FieldChunk {
+    pub(crate) root: usize,
+    /// See [`FieldPath::steps`].
+    pub(crate) steps: Vec<usize>,
+    /// The keys within the variant that the steps lead to.
+    keys: Vec<String>,
+    /// The smallest column that has all of its leaves.
+    pub(crate) enclosing: usize,
+    /// Its leaves, ascending. Only a variant's key has two ranges.
+    pub(crate) leaves: [Range<usize>; 2],
+    /// For a variant's key, the steps to the struct that has its `value` and its `typed_value`.
+    shredded: Vec<usize>,
+}
+
+/// All columns of a file.
+#[derive(Debug)]
+pub(crate) struct FileColumns {
+    /// The root columns, and then the fields.
+    pub(crate) schema: SchemaRef,
+    /// Sorted by root and steps.
+    fields: Vec<FieldChunk>,
+}
+
+impl FileColumns {
+    /// `leaves` has the leaves of each root column.
+    pub(super) fn new(roots: &SchemaRef, leaves: &[Range<usize>]) -> Self {
+        let mut walk = Walk { roots: roots.fields(), columns: roots.fields().to_vec(), fields: Vec::new() };
+        for (root, (field, leaves)) in roots.fields().iter().zip(leaves).enumerate() {
+            if leaf_count(field) == leaves.len() {
+                walk.within(field, &FieldPath { column: root, steps: Vec::new(), extraction: None }, root, leaves.start);
+            }
+        }
+        let schema = if walk.fields.is_empty() { Arc::clone(roots) } else { Arc::new(Schema::new(walk.columns)) };
+        Self { schema, fields: walk.fields }
+    }
+
+    fn roots(&self) -> usize {
+        self.schema.fields().len() - self.fields.len()
+    }
+
+    /// `None` for a root column.
+    pub(crate) fn get(&self, column: usize) -> Option<&FieldChunk> {
+        self.fields.get(column.checked_sub(self.roots())?)
+    }
+
+    /// The smallest column that has a field, and that has these keys if the field is a variant.
+    pub(super) fn find(&self, root: usize, steps: &[usize], keys: &[&str]) -> Option<usize> {
+        let first = self.fields.partition_point(|field| (field.root, &field.steps[..]) < (root, steps));
+        let alike =
+            self.fields.iter().enumerate().skip(first).take_while(|(_, field)| field.root == root && field.steps == steps);
+        let on_path = alike.filter(|(_, field)| keys.get(..field.keys.len()).is_some_and(|keys| field.keys == keys));
+        on_path.last().map(|(at, _)| self.roots() + at).or(steps.is_empty().then_some(root))
+    }
+
+    fn enclosing(&self, column: usize) -> impl Iterator<Item = usize> {
+        std::iter::successors(Some(column), |&column| Some(self.get(column)?.enclosing)).skip(1)
+    }
+
+    /// The columns that a column encloses, each before those that it encloses itself.
+    pub(crate) fn enclosed(&self, column: usize) -> impl Iterator<Item = usize> {
+        let root = self.get(column).map_or(column, |field| field.root);
+        let end_of = |root: usize| self.roots() + self.fields.partition_point(|field| field.root < root);
+        (end_of(root)..end_of(root + 1)).filter(move |&other| self.enclosing(other).any(|outer| outer == column))
+    }
+
+    /// The columns of a variant's key: its `typed_value` if it has one, and its `value` if it has one. `None` for other columns.
+    pub(super) fn shredded(&self, column: usize, keys: usize) -> Option<[Option<usize>; 2]> {
+        let FieldChunk { root, shredded, .. } = self.get(column).filter(|field| keys > 0 && field.keys.len() == keys)?;
+        let parts = stored_fields(self.schema.field(self.find(*root, shredded, &[])?))?;
+        Some([TYPED_VALUE, VALUE].map(|part| self.find(*root, &[&shredded[..], &[parts.find(part)?.0]].concat(), &[])))
+    }
+}
+
+fn leaf_count(field: &Field) -> usize {
+    leaf_types(field.data_type()).len()
+}
+
+/// Each field with its position and its leaves, given the first leaf of all.
+fn with_leaves(fields: &Fields, first_leaf: usize) -> impl Iterator<Item = (usize, &FieldRef, Range<usize>)> {
+    fields.iter().enumerate().scan(first_leaf, |end, (at, field)| {
+        let start = std::mem::replace(end, *end + leaf_count(field));
+        Some((at, field, start..*end))
+    })
+}
+
+/// The field of a struct that has this name, with its position and its leaves.
+fn part<'a>(of: &'a Field, name: &str, first_leaf: usize) -> Option<(usize, &'a FieldRef, Range<usize>)> {
+    let DataType::Struct(fields) = of.data_type() else { return None };
+    with_leaves(fields, first_leaf).find(|(_, field, _)| field.name() == name)
+}
+
+/// A variant's type with only its metadata and the shredded field of some keys.
+fn with_keys_only(field: &Field, names: &[&str], keeps_metadata: bool) -> Field {
+    let (DataType::Struct(fields), [name, rest @ ..]) = (field.data_type(), names) else { return field.clone() };
+    let kept = fields.iter().filter_map(|inner| match inner.name() {
+        own if own == name => Some(with_keys_only(inner, rest, false)),
+        own => (keeps_metadata && own == METADATA).then(|| inner.as_ref().clone()),
+    });
+    field.clone().with_data_type(DataType::Struct(kept.collect()))
+}
+
+/// Numbers the fields.
+struct Walk<'a> {
+    roots: &'a Fields,
+    columns: Vec<FieldRef>,
+    fields: Vec<FieldChunk>,
+}
+
+impl Walk<'_> {
+    /// Adds the fields within `field`, which is the column `number`.
+    fn within(&mut self, field: &Field, path: &FieldPath, number: usize, first_leaf: usize) {
+        if let Some((_, _, metadata)) =
+            part(field, METADATA, first_leaf).filter(|_| self.columns[number].data_type() == field.data_type())
+        {
+            let leaves = [metadata, 0..0];
+            let (steps, shredded) = (path.steps.clone(), path.steps.clone());
+            let variant = FieldChunk { root: path.column, steps, keys: Vec::new(), enclosing: number, leaves, shredded };
+            self.keys_within(field, first_leaf, &variant, number);
+        }
+        for (at, inner, leaves) in stored_fields(field).into_iter().flat_map(|fields| with_leaves(fields, first_leaf)) {
+            let inner_path = FieldPath { steps: [&path.steps[..], &[at]].concat(), ..path.clone() };
+            let name = format!("{}.{}", self.columns[number].name(), inner.name());
+            self.columns.push(Arc::new(inner_path.field(self.roots, &name)));
+            self.fields.push(FieldChunk {
+                root: path.column,
+                steps: inner_path.steps.clone(),
+                keys: Vec::new(),
+                enclosing: number,
+                leaves: [leaves.clone(), 0..0],
+                shredded: Vec::new(),
+            });
+            self.within(inner, &inner_path, self.columns.len() - 1, leaves.start);
+        }
+    }
+
+    /// Adds the shredded keys of an object within the variant that is the column `number`. `outer` has the object's own keys and column,
+    /// and the leaves of the metadata.
+    fn keys_within(&mut self, object: &Field, first_leaf: usize, outer: &FieldChunk, number: usize) {
+        let Some((typed_at, typed, typed_leaves)) = part(object, TYPED_VALUE, first_leaf) else { return };
+        let DataType::Struct(keys) = typed.data_type() else { return };
+        for (at, key, leaves) in with_leaves(keys, typed_leaves.start) {
+            let keys = [&outer.keys[..], std::slice::from_ref(key.name())].concat();
+            let names: Vec<&str> = keys.iter().flat_map(|key| [TYPED_VALUE, key]).collect();
+            let variant = &self.columns[number];
+            let name = format!("{}.{}", variant.name(), keys.join("."));
+            self.columns.push(Arc::new(with_keys_only(variant, &names, true).with_name(name)));
+            let inner = FieldChunk {
+                root: outer.root,
+                steps: outer.steps.clone(),
+                keys,
+                enclosing: self.columns.len() - 1,
+                leaves: outer.leaves.clone(),
+                shredded: [&outer.shredded[..], &[typed_at, at]].concat(),
+            };
+            let mut own_leaves = [outer.leaves[0].clone(), leaves.clone()];
+            own_leaves.sort_unstable_by_key(|leaves| leaves.start);
+            self.fields.push(FieldChunk { enclosing: outer.enclosing, leaves: own_leaves, ..inner.clone() });
+            self.keys_within(key, leaves.start, &inner, number);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(name: &str, fields: Vec<Field>) -> Field {
+        Field::new_struct(name, fields, true)
+    }
+
+    fn leaf(name: &str) -> Field {
+        Field::new(name, DataType::Binary, true)
+    }
+
+    /// Chunks on disk are found by these numbers, so they must never change.
+    #[test]
+    fn fields_are_numbered_depth_first_behind_the_roots() {
+        let key = |name: &str, typed: Field| of(name, vec![leaf(VALUE), typed]);
+        let object = of(TYPED_VALUE, vec![key("a", of(TYPED_VALUE, vec![key("b", leaf(TYPED_VALUE))]))]);
+        let roots = Arc::new(Schema::new(vec![
+            of("s", vec![of("t", vec![leaf("u")]), leaf("w")]),
+            Field::new_list("l", of("item", vec![leaf("x"), leaf("y")]), true),
+            of("v", vec![leaf(METADATA), leaf(VALUE), object]),
+        ]));
+        let columns = FileColumns::new(&roots, &[0..2, 2..4, 4..9]);
+        let described = |column: usize| {
+            let field = columns.get(column).unwrap();
+            let leaves: Vec<_> = field.leaves.clone().into_iter().flatten().collect();
+            format!("{} in {} {leaves:?}", columns.schema.field(column).name(), field.enclosing)
+        };
+        let expected = [
+            "s.t in 0 [0]",
+            "s.t.u in 3 [0]",
+            "s.w in 0 [1]",
+            "l.x in 1 [2]",
+            "l.y in 1 [3]",
+            "v.a in 2 [4, 6, 7, 8]",
+            "v.a.b in 8 [4, 7, 8]",
+        ];
+        assert_eq!((3..10).map(described).collect::<Vec<_>>(), expected);
+        assert_eq!(columns.enclosed(0).collect::<Vec<_>>(), [3, 4, 5]);
+        let of_keys = |keys: &[&str]| columns.find(2, &[], keys).unwrap();
+        assert_eq!([of_keys(&["a", "b", "c"]), of_keys(&["a", "c"]), of_keys(&["c"])], [9, 8, 2]);
+        let parts = columns.shredded(9, 2).unwrap().map(|column| columns.get(column.unwrap()).unwrap().leaves[0].start);
+        assert_eq!((parts, columns.shredded(9, 3)), ([8, 7], None));
+    }
+}

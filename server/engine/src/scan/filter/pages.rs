@@ -1,0 +1,93 @@
+//! The rows that the page index leaves of a filter, before any chunk of its columns is read.
+//!
+//! Unless the index is cached, it costs a request. So it is read only where the row groups' statistics let expect few pages.
+
+use std::sync::Arc;
+
+use arrow::array::Array as _;
+use arrow::buffer::BooleanBuffer;
+use flightcache_piece::{Comparison, Integers};
+use flightcache_proto::Result;
+use flightcache_table::ColumnSource;
+
+use crate::plan::{Conjunct, Predicate, Shape, clustering};
+use crate::scan::{PlannedUnit, Scanner};
+use crate::store::RowGroupRef;
+
+/// The greatest share of a column's values that a filter may keep, where the row groups follow each other in that column.
+const MAX_CLUSTERED_SHARE: f64 = 0.5;
+/// The same where they do not, or where there is only one. Then only rare values are in few pages.
+const MAX_SCATTERED_SHARE: f64 = 0.001;
+/// A chunk with a shorter dictionary is taken to have few distinct values.
+const MIN_DICTIONARY_BYTES: i64 = 64 << 10;
+
+impl Scanner {
+    /// The rows of the pages that may match all conjuncts; `None` if the index is not asked, or has no bounds of their columns.
+    pub(super) async fn rows_by_page_index(
+        &self,
+        unit: PlannedUnit<'_>,
+        conjuncts: &[Arc<Conjunct>],
+        group: &RowGroupRef,
+    ) -> Result<Option<BooleanBuffer>> {
+        let (footer, sources) = (&group.footer, &unit.object.columns);
+        let chunks = footer.metadata.row_group(group.row_group as usize).columns();
+        let leaf_of = |column: usize| footer.flat_leaf(sources[column].file_column()?);
+        let of_one_column = conjuncts.iter().filter_map(|conjunct| <[usize; 1]>::try_from(conjunct.columns()).ok());
+        let mut columns: Vec<usize> = of_one_column.flatten().collect();
+        columns.retain(|&column| leaf_of(column).is_some_and(|leaf| chunks[leaf].column_index_offset().is_some()));
+        if columns.is_empty() {
+            return Ok(None);
+        }
+        let pageable = self.store.pageable(group, &unit.object.file_columns(&unit.plan.read_columns()));
+        columns.sort_unstable();
+        columns.dedup();
+        columns.retain(|&column| sources[column].file_column().is_some_and(|own| pageable.contains(&own)));
+        let of_column =
+            |column: usize| conjuncts.iter().filter(|conjunct| conjunct.columns() == [column]).cloned().collect::<Vec<_>>();
+        let is_worth_a_request = |&column: &usize| keeps_few(&of_column(column), &sources[column], group).unwrap_or(false);
+        let is_asked = !columns.is_empty()
+            && (self.catalog.has_page_index(footer)
+                || self.store.has_pages(group, &unit.object.file_columns(&columns))
+                || columns.iter().any(is_worth_a_request));
+        if !is_asked {
+            return Ok(None);
+        }
+        // The offsets of the other columns come with the same request.
+        let bounded: Vec<usize> = columns.iter().copied().filter_map(leaf_of).collect();
+        let leaves: Vec<usize> = bounded.iter().copied().chain(pageable.iter().flat_map(|&own| footer.leaves_of(own))).collect();
+        let indexes = self.catalog.page_indexes(footer, group.row_group, &leaves, &bounded, &group.meter).await?;
+        let rows = columns.iter().zip(indexes).filter_map(|(&column, index)| {
+            index?.may_match(footer, &sources[column], &Predicate::new(of_column(column), Arc::clone(&unit.plan.table), false))
+        });
+        Ok(rows.reduce(|a, b| &a & &b))
+    }
+}
+
+/// Whether conjuncts of one column are likely to be true in few pages, if values are spread evenly between the chunk's bounds.
+fn keeps_few(conjuncts: &[Arc<Conjunct>], source: &ColumnSource, group: &RowGroupRef) -> Option<bool> {
+    let (bounds, is_clustered) = clustering(&group.footer, source, group.row_group)?;
+    let integer = |array| Integers::of_array(array).map(|values| values.value(0) as f64);
+    let points = conjuncts.iter().filter_map(|conjunct| match conjunct.shape() {
+        Shape::Compare(Comparison::Eq, _) => Some(1.0),
+        Shape::InList { list, is_negated: false } => Some(list.len() as f64),
+        Shape::InSet(keys) => Some(keys.len() as f64),
+        _ => None,
+    });
+    let points = points.reduce(f64::min);
+    let Some((least, greatest)) = integer(&bounds[0]).zip(integer(&bounds[1])) else {
+        let chunk =
+            group.footer.metadata.row_group(group.row_group as usize).column(group.footer.flat_leaf(source.file_column()?)?);
+        let dictionary_bytes = chunk.dictionary_page_offset().map(|start| chunk.data_page_offset().saturating_sub(start));
+        return points.map(|_| is_clustered || dictionary_bytes.is_none_or(|bytes| bytes >= MIN_DICTIONARY_BYTES));
+    };
+    let (mut low, mut high) = (least, greatest);
+    for conjunct in conjuncts {
+        match conjunct.shape() {
+            Shape::Compare(Comparison::Gt | Comparison::GtEq, value) => low = low.max(integer(value)?),
+            Shape::Compare(Comparison::Lt | Comparison::LtEq, value) => high = high.min(integer(value)?),
+            _ => {}
+        }
+    }
+    let share = points.unwrap_or(f64::INFINITY).min(high - low + 1.0) / (greatest - least + 1.0);
+    Some(share <= if is_clustered { MAX_CLUSTERED_SHARE } else { MAX_SCATTERED_SHARE })
+}

@@ -1,0 +1,129 @@
+//! Chunks of fields, and the chunks of the columns around them. The store is asked for a leaf once, whichever comes first.
+//!
+//! - A field whose column is cached is a view of that chunk, and takes no memory of its own.
+//! - A column takes the pages of its resident fields, and replaces these.
+
+use std::sync::Arc;
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _, StructArray};
+use arrow::datatypes::DataType;
+use arrow::error::ArrowError;
+use flightcache_object::ByteSegments;
+use flightcache_piece::{Chunk, Piece, field_values};
+use flightcache_proto::{Error, Result};
+
+use super::{ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store};
+
+/// A column on disk is read for one of its fields only if it takes no more than this part of the memory.
+const MAX_DISK_SHARE: u64 = 4;
+
+impl Store {
+    /// The chunks of file columns `columns`, in that order. What is missing is loaded together, by one task that goes on as long as
+    /// anybody waits for any of it. What is resident waits for nothing.
+    pub async fn chunks(self: &Arc<Self>, group: &RowGroupRef, columns: &[usize]) -> Result<Vec<PinnedChunk>> {
+        if columns.iter().all(|&column| group.footer.field_chunk(column).is_none()) {
+            return self.own_chunks(group, columns).await;
+        }
+        let holders: Vec<usize> = columns.iter().map(|&column| self.holder(group, column, columns)).collect();
+        let mut distinct = holders.clone();
+        distinct.sort_unstable();
+        distinct.dedup();
+        let chunks = self.own_chunks(group, &distinct).await?;
+        let of_holder = |(&column, holder): (&usize, usize)| {
+            let chunk = &chunks[distinct.partition_point(|&other| other < holder)];
+            if column == holder {
+                return Ok(chunk.clone());
+            }
+            let view = view(group, column, holder, chunk).map_err(|error| group.column_error(column, &error))?;
+            Ok(PinnedChunk(self.chunks.detached(ResidentChunk { _viewed: Some(chunk.clone()), ..ResidentChunk::new(view) }, 0)))
+        };
+        columns.iter().zip(holders).map(of_holder).collect()
+    }
+
+    /// The column whose chunk a column is read from: itself, or one around it that is cached or `asked` for too.
+    fn holder(&self, group: &RowGroupRef, column: usize, asked: &[usize]) -> usize {
+        let outermost = || group.footer.with_enclosing(column).filter(|outer| asked.contains(outer)).last();
+        self.cached_holder(group, column).or_else(outermost).unwrap_or(column)
+    }
+
+    /// The column, or the smallest one around it, that is in memory or else on disk.
+    pub(super) fn cached_holder(&self, group: &RowGroupRef, column: usize) -> Option<usize> {
+        let object = group.footer.id.as_ref()?;
+        let is_on_disk = |&outer: &usize| {
+            let bytes = self.disk.record_bytes(&group.key(object, outer).to_record());
+            bytes.is_some_and(|bytes| outer == column || bytes <= self.memory.capacity_bytes() / MAX_DISK_SHARE)
+        };
+        let resident = group.footer.with_enclosing(column).find(|&outer| self.chunks.peek(&group.key(object, outer)).is_some());
+        resident.or_else(|| group.footer.with_enclosing(column).find(is_on_disk))
+    }
+
+    /// The fields of a column that are resident as Parquet, each with its pages.
+    fn resident_fields(&self, group: &RowGroupRef, column: usize) -> Vec<(ChunkKey, ByteSegments)> {
+        let resident = |field: usize| {
+            let key = group.key(group.footer.id.as_ref()?, field);
+            let Chunk::Parquet(chunk) = &self.chunks.peek(&key)?.chunk else { return None };
+            Some((key, chunk.pages().clone()))
+        };
+        group.footer.enclosed(column).filter_map(resident).collect()
+    }
+
+    /// The leaves of a column that its resident fields have, and the ranges of the others.
+    pub(super) fn leaves_to_read(&self, group: &RowGroupRef, column: usize) -> (Vec<ByteSegments>, Vec<std::ops::Range<u64>>) {
+        let fields = self.resident_fields(group, column);
+        let (mut known, mut missing) = (Vec::new(), Vec::new());
+        for range in group.ranges(&[column]) {
+            match fields.iter().find_map(|(_, pages)| pages.get(range.clone())) {
+                Some(bytes) => known.push(ByteSegments::at(range.start, bytes)),
+                None => missing.push(range),
+            }
+        }
+        (known, missing)
+    }
+
+    /// Removes what a column's chunk has made redundant: its single pages, and its fields unless they are encoded or pinned.
+    pub(super) fn remove_parts_of(&self, group: &RowGroupRef, column: usize) {
+        let Some(object) = &group.footer.id else { return };
+        for part in group.footer.enclosed(column).chain([column]) {
+            self.chunks.remove(&group.key_of_pages(object, part));
+        }
+        for (key, _) in self.resident_fields(group, column) {
+            self.evict_unpinned(&key.to_record());
+        }
+    }
+}
+
+/// A field's chunk, which shares the memory of the chunk of a column around it.
+fn view(group: &RowGroupRef, column: usize, holder: usize, chunk: &Chunk) -> Result<Chunk> {
+    let footer = &group.footer;
+    let missing = || Error::internal("the column around it lacks it");
+    match chunk {
+        Chunk::Parquet(chunk) => {
+            let leaf = |range: std::ops::Range<u64>| Some(ByteSegments::at(range.start, chunk.pages().get(range)?));
+            let pages: Option<ByteSegments> = footer.chunk_ranges(group.row_group, column).map(leaf).collect();
+            footer.parquet_chunk(group.row_group, column, pages.ok_or_else(missing)?).map(Chunk::Parquet)
+        }
+        Chunk::Pieces(pieces) => {
+            let steps = &footer.field_chunk(column).ok_or_else(missing)?.steps;
+            let steps = &steps[footer.field_chunk(holder).map_or(0, |outer| outer.steps.len())..];
+            let of_piece = |piece: &Piece| {
+                // Nested types have no encoding.
+                let Piece::Arrow(array) = piece else { return Err(missing()) };
+                let values = field_values(array, steps).and_then(|values| narrowed(values, footer.field(column).data_type()));
+                values.map(Piece::Arrow).map_err(|e| Error::internal(e.to_string()))
+            };
+            pieces.as_slice().iter().map(of_piece).collect::<Result<_>>().map(Chunk::Pieces)
+        }
+    }
+}
+
+/// Structs with only the fields that a type has, which is how a variant's key is cut out of the variant.
+fn narrowed(array: ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
+    let (Some(structs), DataType::Struct(fields)) = (array.as_struct_opt().filter(|_| array.data_type() != to), to) else {
+        return Ok(array);
+    };
+    let columns = fields.iter().map(|field| {
+        let column = structs.column_by_name(field.name()).ok_or_else(|| ArrowError::SchemaError(field.name().clone()))?;
+        narrowed(Arc::clone(column), field.data_type())
+    });
+    Ok(Arc::new(StructArray::try_new(fields.clone(), columns.collect::<Result<_, _>>()?, structs.nulls().cloned())?))
+}

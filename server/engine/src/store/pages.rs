@@ -1,0 +1,196 @@
+//! Single pages of chunks, for a limit, a filter or a list of rows that needs a small part of them.
+//!
+//! 1. `needed.rs` finds the pages of the selected rows, and decides for each column between these and the whole chunk.
+//! 2. The pages that are missing are read together, and join those that were read before. So a column has one entry of pages in memory.
+//! 3. Once its pages have cost half of the chunk, the next miss loads the whole chunk, which replaces them. No pattern of reads costs more
+//!    than twice the chunk.
+//!
+//! Pages stay Parquet, and go neither to the disk nor to other nodes. Loads follow the rules of `load.rs` for cancellation and errors.
+
+mod needed;
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use arrow::array::UInt32Array;
+use flightcache_object::ByteSegments;
+use flightcache_piece::{Chunk, Selection};
+use flightcache_proto::{ErrorKind, Populate, Result};
+use flightcache_tiers::memory::{LoadGroup, Lookup, Pinned};
+
+use self::needed::{NeededPages, bridges, length};
+use super::load::ChunkPermit;
+use super::{PinnedChunk, ResidentChunk, RowGroupRef, Store};
+use crate::plan::panicked;
+
+/// A read of pages counts as at least so many bytes, which take about as long as its request.
+const REQUEST_BYTES: u64 = 512 << 10;
+/// A request waits so often for the pages of others. Then the chunk is in demand, and is loaded whole.
+const MAX_WAITS: usize = 3;
+/// Where the first pages prove too few, so many times as many are read next.
+const GROWTH: u64 = 4;
+
+/// What an entry of pages knows beside them.
+#[derive(Debug, Default)]
+pub(super) struct PageHistory {
+    /// What reading them has cost, in bytes.
+    spent_bytes: AtomicU64,
+    /// Without a page index: the number of first rows that are known to be in them.
+    first_rows: AtomicUsize,
+}
+
+/// Entries of pages by file column, each with whether an earlier request loaded it.
+type FoundPages = HashMap<usize, (Pinned<ResidentChunk>, bool)>;
+
+impl Store {
+    /// Chunks of file columns that have at least the selected rows. If pages are read, so are those of the columns that are needed `later`.
+    pub(crate) async fn chunks_of_rows(
+        self: &Arc<Self>,
+        group: &RowGroupRef,
+        columns: &[usize],
+        later: &[usize],
+        rows: &Selection,
+    ) -> Result<Vec<PinnedChunk>> {
+        let mut growth = 1;
+        loop {
+            let needed = self.needed_pages(group, &[columns, later].concat(), rows, growth).await?;
+            if needed.is_empty() {
+                return self.chunks(group, columns).await;
+            }
+            let is_paged = |column: &usize| needed.iter().any(|pages| pages.column == *column);
+            let whole: Vec<usize> = columns.iter().copied().filter(|column| !is_paged(column)).collect();
+            let (pages, chunks) = futures::try_join!(self.pages(group, &needed), self.chunks(group, &whole))?;
+            let Some(pages) = pages else { return self.chunks(group, columns).await };
+            if !self.have_rows(group, &needed, &pages, rows).await? {
+                growth *= GROWTH;
+                continue;
+            }
+            self.count_pages(group, columns, &pages);
+            let mut chunks = chunks.into_iter();
+            let of_column = |column| pages.get(column).map(|(entry, _)| PinnedChunk(Arc::clone(entry))).or_else(|| chunks.next());
+            return Ok(columns.iter().filter_map(of_column).collect());
+        }
+    }
+
+    /// Entries that have the needed pages; `None` if other requests kept loading other pages of the same columns.
+    async fn pages(self: &Arc<Self>, group: &RowGroupRef, needed: &[NeededPages]) -> Result<Option<FoundPages>> {
+        let Some(object) = &group.footer.id else { return Ok(None) };
+        let mut found = FoundPages::new();
+        for _ in 0..MAX_WAITS {
+            let load = LoadGroup::new();
+            let (mut led, mut pending) = (Vec::new(), Vec::new());
+            for pages in needed {
+                if found.contains_key(&pages.column) {
+                    continue;
+                }
+                let key = group.key_of_pages(object, pages.column);
+                match self.chunks.lookup_usable(&key, group.request, &load, |entry| pages.missing(Some(entry)).is_empty()) {
+                    (Lookup::Hit { entry, is_reused }, _) => drop(found.insert(pages.column, (entry, is_reused))),
+                    (Lookup::Wait { load, .. }, _) => pending.push((pages, load)),
+                    (Lookup::Lead(permit, load), before) => {
+                        led.push((permit, pages.clone(), before));
+                        pending.push((pages, load));
+                    }
+                }
+            }
+            if !led.is_empty() {
+                load.spawn(Arc::clone(self).load_pages(RowGroupRef { record: None, ..group.clone() }, led));
+            }
+            drop(load);
+            for (pages, load) in pending {
+                let abandoned = || group.error(ErrorKind::Internal, "the load of its pages ended without a result");
+                let entry = load.wait().await.map_err(|error| error.or_abandoned(abandoned))?;
+                if pages.missing(Some(&entry)).is_empty() {
+                    found.insert(pages.column, (entry, false));
+                }
+            }
+            if found.len() == needed.len() {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The task of one load. Each column comes with the entry that it had before.
+    async fn load_pages(
+        self: Arc<Self>,
+        group: RowGroupRef,
+        led: Vec<(ChunkPermit, NeededPages, Option<Pinned<ResidentChunk>>)>,
+    ) {
+        let missing: Vec<Vec<Range<u64>>> =
+            led.iter().map(|(_, pages, before)| pages.missing(before.as_ref().map(|entry| &***entry))).collect();
+        let columns: Vec<usize> = led.iter().map(|(_, pages, _)| pages.column).collect();
+        let bridges = bridges(missing.concat(), group.fetched_bytes(&columns));
+        let bridged_bytes = length(&bridges);
+        let mut reservation = match self.memory.reserve(length(&missing.concat()) + bridged_bytes).await {
+            Ok(reservation) => reservation,
+            Err(error) => return led.into_iter().rev().for_each(|(permit, ..)| permit.fail(group.no_memory(&error))),
+        };
+        let done = |led: Option<(ChunkPermit, NeededPages, Option<Pinned<ResidentChunk>>)>, read: Result<ByteSegments>| {
+            let Some((permit, needed, before)) = led else { return };
+            let read_bytes = read.as_ref().map_or(0, ByteSegments::len);
+            let known = before.as_ref().and_then(|entry| pages_of(entry)).cloned();
+            let chunk = read.and_then(|read| {
+                let chunk = group.footer.parquet_chunk(group.row_group, needed.column, known.into_iter().chain([read]).collect());
+                chunk.map_err(|error| group.column_error(needed.column, &error))
+            });
+            let resident = match chunk {
+                Ok(chunk) => ResidentChunk::new(Chunk::Parquet(chunk.of_some_pages(needed.offsets))),
+                Err(error) => return permit.fail(error),
+            };
+            let spent_before = before.map_or(0, |entry| entry.history.spent_bytes.load(Ordering::Relaxed));
+            let spent_bytes = (read_bytes + bridged_bytes / columns.len() as u64).max(REQUEST_BYTES);
+            resident.history.spent_bytes.store(spent_before + spent_bytes, Ordering::Relaxed);
+            self.metrics.miss_bytes.inc_by(read_bytes);
+            let (weight_bytes, share) = (resident.weight_bytes(), reservation.split(read_bytes));
+            if group.populate == Populate::Auto {
+                permit.complete(resident, weight_bytes, share);
+            } else {
+                permit.answer_with(self.chunks.detached(resident, weight_bytes));
+            }
+        };
+        let waiting = led.into_iter().map(Some).zip(missing).chain([(None, bridges)]).collect();
+        group.footer.object.read(group.footer.version(), waiting, &self.limits, &group.meter, done).await;
+    }
+
+    /// Whether the pages that were read without an index reach the last selected row. Only decoding that row tells.
+    async fn have_rows(&self, group: &RowGroupRef, needed: &[NeededPages], found: &FoundPages, rows: &Selection) -> Result<bool> {
+        let end = rows.end();
+        let guessed = needed.iter().filter(|pages| pages.offsets.is_none());
+        for (column, (entry, _)) in guessed.filter_map(|pages| Some((pages.column, found.get(&pages.column)?))) {
+            if entry.history.first_rows.load(Ordering::Relaxed) >= end {
+                continue;
+            }
+            let (chunk, data_type) = (Arc::clone(entry), group.footer.field(column).data_type().clone());
+            let last_row = move || chunk.chunk.pick(&UInt32Array::from(vec![end as u32 - 1]), &data_type).map(drop);
+            let named = |panic| Err(panicked(group.footer.object.url(), &format!("row group {}", group.row_group), panic));
+            match self.compute(group.meter.payer(), last_row).await.unwrap_or_else(named) {
+                Ok(()) => drop(entry.history.first_rows.fetch_max(end, Ordering::Relaxed)),
+                // Pages that are cut off look corrupt. If they really are, the whole chunk shows that in the end.
+                Err(error) if error.kind == ErrorKind::Corrupt => return Ok(false),
+                Err(error) => return Err(group.column_error(column, &error)),
+            }
+        }
+        Ok(true)
+    }
+
+    fn count_pages(&self, group: &RowGroupRef, columns: &[usize], found: &FoundPages) {
+        let (columns, found): (Vec<usize>, Vec<_>) =
+            columns.iter().filter_map(|column| Some((*column, found.get(column)?))).unzip();
+        for (entry, is_hit) in &found {
+            let count = if *is_hit { &group.meter.chunks_hit } else { &group.meter.chunks_missed };
+            count.fetch_add(1, Ordering::Relaxed);
+            self.metrics.hit_bytes.inc_by(if *is_hit { entry.weight_bytes() } else { 0 });
+        }
+        if !found.is_empty() && found.iter().all(|(_, is_hit)| *is_hit) {
+            self.metrics.saved_requests.inc();
+        }
+        group.looked_up(&columns, found.iter().map(|(_, is_hit)| *is_hit));
+    }
+}
+
+fn pages_of(entry: &ResidentChunk) -> Option<&ByteSegments> {
+    if let Chunk::Parquet(chunk) = &entry.chunk { Some(chunk.pages()) } else { None }
+}

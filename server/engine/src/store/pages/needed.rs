@@ -1,0 +1,167 @@
+//! Which pages the selected rows need, and whether reading these alone is worth it.
+//!
+//! The page index says where the rows are. Without one, only a chunk's first pages can be found, and their length is estimated by what
+//! writers do.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use flightcache_object::read_bytes;
+use flightcache_piece::Selection;
+use flightcache_proto::Result;
+use parquet::file::metadata::ColumnChunkMetaData;
+use parquet::file::page_index::offset_index::OffsetIndexMetaData;
+
+use super::pages_of;
+use crate::plan::{MIN_PAGED_BYTES, PageIndex};
+use crate::store::{ResidentChunk, RowGroupRef, Store};
+
+/// Pages are read only where they are at most this part of their chunk.
+const MAX_SHARE: u64 = 2;
+/// Writers end a page at about so many bytes before compression.
+const PAGE_BYTES: u64 = 1 << 20;
+/// A page may take so many bytes more: its header, and the value that filled it.
+const PAGE_SLACK_BYTES: u64 = 8 << 10;
+/// A page takes about so many bytes of an offset index.
+const LOCATION_BYTES: usize = 12;
+/// Whole chunks of a row group take one or two requests. Pages are joined to so many, if that reads no more than [`MAX_BRIDGED_BYTES`].
+const MAX_REQUESTS: usize = 3;
+const MAX_BRIDGED_BYTES: u64 = 5 << 20;
+
+/// The pages of one file column that some rows need.
+#[derive(Clone)]
+pub(super) struct NeededPages {
+    pub(super) column: usize,
+    /// Each is a page, a dictionary, or a step of [`first_pages`]. So two ranges of one column are equal or do not overlap.
+    ranges: Vec<Range<u64>>,
+    /// The offset index of each leaf, if the file has them.
+    pub(super) offsets: Option<Arc<[OffsetIndexMetaData]>>,
+}
+
+impl NeededPages {
+    /// The ranges that an entry of pages lacks.
+    pub(super) fn missing(&self, entry: Option<&ResidentChunk>) -> Vec<Range<u64>> {
+        let has = |range: &Range<u64>| entry.and_then(pages_of).is_some_and(|pages| pages.tail(range.start).is_some());
+        self.ranges.iter().filter(|range| !has(range)).cloned().collect()
+    }
+}
+
+impl Store {
+    /// Those of these columns that are not cached whole, if pages of them may be read or are resident. Otherwise none.
+    pub(crate) fn pageable(&self, group: &RowGroupRef, columns: &[usize]) -> Vec<usize> {
+        let mut far: Vec<usize> = columns.iter().copied().filter(|&column| self.cached_holder(group, column).is_none()).collect();
+        far.sort_unstable();
+        far.dedup();
+        let is_large = || length(&group.ranges(&far)) >= MIN_PAGED_BYTES && !self.whole_objects.has(&group.footer);
+        if group.footer.id.is_some() && (is_large() || self.has_pages(group, &far)) { far } else { Vec::new() }
+    }
+
+    /// Whether pages of any of these columns are resident.
+    pub(crate) fn has_pages(&self, group: &RowGroupRef, columns: &[usize]) -> bool {
+        let Some(object) = &group.footer.id else { return false };
+        columns.iter().any(|&column| self.chunks.peek(&group.key_of_pages(object, column)).is_some())
+    }
+
+    /// The pages of those columns that are not to be loaded whole. Without an index, `growth` multiplies the estimate.
+    pub(super) async fn needed_pages(
+        &self,
+        group: &RowGroupRef,
+        columns: &[usize],
+        rows: &Selection,
+        growth: u64,
+    ) -> Result<Vec<NeededPages>> {
+        let footer = &group.footer;
+        let is_few = !rows.is_empty() && rows.len() as u64 <= group.rows() as u64 / MAX_SHARE;
+        let Some(object) = footer.id.as_ref().filter(|_| is_few) else { return Ok(Vec::new()) };
+        let mut columns = self.pageable(group, columns);
+        let chunks = footer.metadata.row_group(group.row_group as usize).columns();
+        if !columns.is_empty() && !self.catalog.has_page_index(footer) {
+            let may_need_few =
+                |column: usize| footer.leaves_of(column).any(|leaf| may_need_few(&chunks[leaf], rows, group.rows()));
+            columns.retain(|&column| may_need_few(column) || self.has_pages(group, &[column]));
+        }
+        if columns.is_empty() {
+            return Ok(Vec::new());
+        }
+        let leaves: Vec<usize> = columns.iter().flat_map(|&column| footer.leaves_of(column)).collect();
+        let mut indexes = self.catalog.page_indexes(footer, group.row_group, &leaves, &[], &group.meter).await?.into_iter();
+        let (mut resident, mut to_read, mut missing) = (Vec::new(), Vec::new(), Vec::new());
+        for column in columns {
+            let leaves = footer.leaves_of(column).map(|leaf| &chunks[leaf]);
+            let own: Vec<Option<PageIndex>> = footer.leaves_of(column).map(|_| indexes.next().flatten()).collect();
+            let needed = if let Some(own) = own.into_iter().collect::<Option<Vec<_>>>() {
+                let ranges = leaves.zip(&own).flat_map(|(chunk, index)| indexed_pages(chunk, index, rows)).collect();
+                NeededPages { column, ranges, offsets: Some(own.into_iter().map(|index| index.offsets).collect()) }
+            } else {
+                let share = rows.end() as f64 / group.rows() as f64;
+                NeededPages {
+                    column,
+                    ranges: leaves.flat_map(|chunk| first_pages(chunk, share, growth)).collect(),
+                    offsets: None,
+                }
+            };
+            let entry = self.chunks.peek(&group.key_of_pages(object, column));
+            let lacked = needed.missing(entry.as_ref().map(|entry| &***entry));
+            let spent_bytes = entry.map_or(0, |entry| entry.history.spent_bytes.load(Ordering::Relaxed));
+            let max_bytes = footer.compressed_bytes(group.row_group, column) / MAX_SHARE;
+            if length(&needed.ranges) > max_bytes {
+                continue;
+            }
+            if lacked.is_empty() {
+                resident.push(needed);
+            } else if spent_bytes < max_bytes {
+                missing.extend(lacked);
+                to_read.push(needed);
+            }
+        }
+        // Pages that lie close together are read with all that lies between them.
+        let columns: Vec<usize> = to_read.iter().map(|pages| pages.column).collect();
+        if read_bytes(&missing) <= group.fetched_bytes(&columns) / MAX_SHARE {
+            resident.append(&mut to_read);
+        }
+        Ok(resident)
+    }
+}
+
+pub(super) fn length(ranges: &[Range<u64>]) -> u64 {
+    ranges.iter().map(|range| range.end - range.start).fold(0, u64::saturating_add)
+}
+
+/// Whether the rows would be in few pages if all pages had equally many. That is known without reading the index.
+fn may_need_few(chunk: &ColumnChunkMetaData, selected: &Selection, rows: usize) -> bool {
+    let Some(index_bytes) = chunk.offset_index_length() else { return true };
+    let pages = (index_bytes.unsigned_abs() as usize / LOCATION_BYTES).clamp(1, rows);
+    let needed = (0..pages).filter(|page| selected.has_any(page * rows / pages..(page + 1) * rows / pages)).count();
+    needed as u64 <= pages as u64 / MAX_SHARE
+}
+
+/// A leaf's dictionary, and its pages that have a selected row.
+fn indexed_pages(chunk: &ColumnChunkMetaData, index: &PageIndex, rows: &Selection) -> Vec<Range<u64>> {
+    let dictionary = index.pages().next().map(|(_, first)| chunk.byte_range().0..first.start).filter(|bytes| !bytes.is_empty());
+    dictionary.into_iter().chain(index.pages().filter(|(own, _)| rows.has_any(own.clone())).map(|(_, bytes)| bytes)).collect()
+}
+
+/// The beginning of a leaf that is estimated to have this share of its rows: its dictionary and first page, then steps that double.
+fn first_pages(chunk: &ColumnChunkMetaData, share: f64, growth: u64) -> Vec<Range<u64>> {
+    let (start, length) = chunk.byte_range();
+    let dictionary = chunk.data_page_offset().unsigned_abs().saturating_sub(start).min(length);
+    let page = PAGE_BYTES.saturating_mul(length) / chunk.uncompressed_size().unsigned_abs().max(length).max(1) + PAGE_SLACK_BYTES;
+    let wanted = (((length - dictionary) as f64 * share) as u64).max(page).saturating_mul(growth).min(length - dictionary);
+    let mut ranges: Vec<Range<u64>> = Vec::new();
+    let mut data = 0_u64;
+    while ranges.is_empty() || data < wanted {
+        data = data.saturating_mul(2).max(page);
+        ranges.push(ranges.last().map_or(start, |last| last.end)..start + length.min(dictionary.saturating_add(data)));
+    }
+    ranges
+}
+
+/// The gaps to read along, so that `ranges` take few requests; none if that would lose most of what pages save of `whole_bytes`.
+pub(super) fn bridges(mut ranges: Vec<Range<u64>>, whole_bytes: u64) -> Vec<Range<u64>> {
+    ranges.sort_unstable_by_key(|range| range.start);
+    let mut gaps: Vec<Range<u64>> = ranges.windows(2).map(|pair| pair[0].end..pair[1].start.max(pair[0].end)).collect();
+    gaps.sort_unstable_by_key(|gap| gap.end - gap.start);
+    gaps.truncate(gaps.len().saturating_sub(MAX_REQUESTS - 1));
+    if length(&ranges) + length(&gaps) <= MAX_BRIDGED_BYTES.min(whole_bytes / MAX_SHARE) { gaps } else { Vec::new() }
+}

@@ -1,0 +1,102 @@
+//! Where a field of a table's column is in a file. That follows from the conversion of the whole column.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field, Fields};
+use flightcache_datafusion::fields::FieldPath;
+use flightcache_piece::field_type;
+use flightcache_proto::Error;
+
+use super::{Conversion, FieldSource, Step, loss};
+use crate::mapping::ColumnSource;
+use crate::rules::null_of;
+
+/// Finds the smallest column of a file that has a field, by its root column, its steps and its keys within a variant.
+/// Returns that column's number and type.
+type FindColumn<'a> = &'a dyn Fn(usize, &[usize], &[&str]) -> Option<(usize, DataType)>;
+
+impl ColumnSource {
+    /// The source of a field of the column that this is the source of. `field` is the column that `path` is read as.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_field(&self, table: &Fields, path: &FieldPath, field: &Field, find: FindColumn<'_>) -> Self {
+        let column_type = table[path.column].data_type();
+        let unchanged = Conversion { from: column_type.clone(), to: column_type.clone(), step: Step::Keep };
+        let null = || null_of(field).map_or_else(|error| Self::Unreadable(None, error), Self::Constant);
+        let (root, whole) = match self {
+            Self::File(root) => (*root, &unchanged),
+            Self::Converted(root, conversion) => (*root, &**conversion),
+            Self::Constant(value) if value.is_null() => return null(),
+            Self::Constant(_) => {
+                let values = self.values(1, |_| Err(Error::internal("a constant is not read")));
+                let values = values.and_then(|values| unchanged.then_field(path, field).apply(&values));
+                let value = values.and_then(|values| {
+                    datafusion::common::ScalarValue::try_from_array(&values, 0).map_err(|e| Error::internal(e.to_string()))
+                });
+                return value.map_or_else(|error| Self::Unreadable(None, error), Self::Constant);
+            }
+            Self::Unreadable(..) => return self.clone(),
+        };
+        let (steps, conversion) = whole.of_field(&path.steps);
+        let keys = path.extraction.as_ref().map(|extraction| extraction.leading_keys()).unwrap_or_default();
+        match (&conversion.step, &path.extraction, find(root, &steps, &keys)) {
+            (Step::Nulls, ..) => null(),
+            (Step::Keep, None, Some((column, _))) => Self::File(column),
+            (_, None, Some((column, _))) => Self::Converted(column, Arc::new(conversion)),
+            // An extraction takes a variant however it is shredded, so the variant itself is not converted.
+            (step, Some(extraction), Some((column, from))) if !matches!(step, Step::Field(..)) => {
+                let step = Step::Extract(extraction.clone(), None);
+                Self::Converted(column, Arc::new(Conversion { from, to: field.data_type().clone(), step }))
+            }
+            _ => Self::Converted(root, Arc::new(whole.then_field(path, field))),
+        }
+    }
+}
+
+impl Conversion {
+    /// The steps to the part of the file's values that a field is read from, and the conversion of that part.
+    fn of_field(&self, steps: &[usize]) -> (Vec<usize>, Self) {
+        let Some((&at, rest)) = steps.split_first() else { return (Vec::new(), self.clone()) };
+        let (in_file, step) = match &self.step {
+            Step::Keep => (steps.to_vec(), Step::Keep),
+            Step::Nulls => (Vec::new(), Step::Nulls),
+            Step::Fields(_, sources) if let FieldSource::File(in_file, inner) = &sources[at] => {
+                let (steps, inner) = inner.of_field(rest);
+                return ([&[*in_file], &steps[..]].concat(), inner);
+            }
+            // In a list, any other field tells how many NULLs there are.
+            Step::Fields(_, sources) if matches!(&sources[at], FieldSource::Constant(value) if value.is_null()) => {
+                (vec![0], Step::Nulls)
+            }
+            Step::Items(items) => {
+                let (steps, inner) = items.of_field(steps);
+                (steps, Step::Items(Box::new(inner)))
+            }
+            _ => (Vec::new(), Step::Field(Box::new(self.clone()), steps.to_vec())),
+        };
+        let conversion = Self { from: field_type(&self.from, &in_file), to: field_type(&self.to, steps), step };
+        (in_file, conversion)
+    }
+
+    /// Converts a whole column, and then takes a field of it.
+    fn then_field(&self, path: &FieldPath, field: &Field) -> Self {
+        let step = Step::Field(Box::new(self.clone()), path.steps.clone());
+        let taken = Self { from: self.from.clone(), to: field_type(&self.to, &path.steps), step };
+        let Some(extraction) = path.extraction.clone() else { return taken };
+        Self { from: self.from.clone(), to: field.data_type().clone(), step: Step::Extract(extraction, Some(Box::new(taken))) }
+    }
+
+    /// For a part of a variant that the file may have shredded: the number of its keys.
+    #[doc(hidden)]
+    pub fn extracted_keys(&self) -> Option<usize> {
+        if let Step::Extract(extraction, None) = &self.step { Some(extraction.leading_keys().len()) } else { None }
+    }
+
+    /// The conversion of that part where it is shredded as this type; `None` if bounds of that type say nothing of the result.
+    #[doc(hidden)]
+    pub fn of_shredded(&self, shredded: &DataType) -> Option<Self> {
+        let Step::Extract(extraction, None) = &self.step else { return None };
+        let loss = if *shredded == self.to { super::Loss::None } else { loss(shredded, &self.to, true)? };
+        extraction.is_cast_of(shredded).then(|| Self { from: shredded.clone(), to: self.to.clone(), step: Step::Cast(loss) })
+    }
+}
