@@ -1,9 +1,15 @@
 """An S3 store on loopback for the released samples. Its ETags are MD5 sums, as in the store that the samples were made from."""
 
 import contextlib
+import functools
 import hashlib
 import http.server
 import threading
+
+
+@functools.lru_cache(maxsize=8)
+def etag_of(data):
+    return f'"{hashlib.md5(data).hexdigest()}"'
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -14,7 +20,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         data = self.server.objects.get(key)
         if data is None:
             return self.respond(404)
-        etag = f'"{hashlib.md5(data).hexdigest()}"'
+        etag = etag_of(bytes(data))
         headers = {"ETag": etag, "Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT"}
         if self.headers.get("If-Match", etag) != etag:
             return self.respond(412)

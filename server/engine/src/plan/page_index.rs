@@ -122,7 +122,8 @@ impl PageIndex {
         let file = FileMetaData::new(file.version(), 0, file.created_by().map(str::to_owned), None, schema, order);
         let mut reader = ParquetMetaDataReader::new_with_metadata(ParquetMetaData::new(file, vec![indexed]))
             .with_page_index_policy(PageIndexPolicy::Optional);
-        reader.read_page_indexes(&Bytes::from([bounds, offsets].concat())).ok()?;
+        // The library wants bytes behind the index, where a file has its footer.
+        reader.read_page_indexes(&Bytes::from([bounds, offsets, &[0; 8]].concat())).ok()?;
         let metadata = reader.finish().ok()?;
         let offsets = metadata.offset_index()?.first()?.first()?.clone();
 
