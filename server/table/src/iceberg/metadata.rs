@@ -260,6 +260,10 @@ impl TableMetadata {
         Ok((Some(id), self.snapshot(id)?.schema_id.unwrap_or(self.current_schema)))
     }
 
+    pub(super) fn has_snapshots(&self) -> bool {
+        !self.snapshots.is_empty()
+    }
+
     pub(super) fn snapshot(&self, id: i64) -> Result<&SnapshotEntry> {
         let found = self.snapshots.iter().rev().find(|snapshot| snapshot.snapshot_id == id);
         found.ok_or_else(|| FORMAT.damaged(&self.url, format_args!("it lacks the snapshot {id}")))

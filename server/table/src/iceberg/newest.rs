@@ -3,6 +3,9 @@
 //! - With `version-hint.text`, it is the file that the hint names, or the last of those that follow it without a gap. Writers update the hint
 //!   after their commit, and may fail to.
 //! - Without, it is the file with the highest number, unless other files cast doubt on that.
+//!
+//! A writer that creates a table writes a file of number 0 before its catalog finds that the table exists. Such a file has another UUID and
+//! no snapshot, and casts no doubt.
 
 use flightcache_object::{ListedName, ObjectRef};
 use flightcache_proto::{Error, Result};
@@ -60,11 +63,28 @@ async fn newest(reader: &MetadataReader, listed: &[ListedName]) -> Result<Option
     let files: Vec<&ListedName> = listed.iter().filter(|file| file.name != HINT).collect();
     let Some(highest) = files.iter().copied().max_by_key(|file| number(&file.name)) else { return Ok(None) };
     let hinted = if files.len() < listed.len() { hinted(reader, &files).await? } else { None };
-    let (object, file) = read(reader, hinted.unwrap_or(highest), false).await?;
+    let chosen = match hinted {
+        Some(hinted) => hinted,
+        None if is_of_creation(highest) && files.len() > 1 => first_created(reader, &files).await?.unwrap_or(highest),
+        None => highest,
+    };
+    let (object, file) = read(reader, chosen, false).await?;
     if hinted.is_none() {
-        check_unambiguous(reader, &files, highest, &file.metadata).await?;
+        check_unambiguous(reader, &files, chosen, &file.metadata).await?;
     }
     Ok(Some((object, file.metadata.hash)))
+}
+
+/// The file of a table without commits, among those of later attempts to create it. A table may be created with rows.
+async fn first_created<'a>(reader: &MetadataReader, files: &[&'a ListedName]) -> Result<Option<&'a ListedName>> {
+    let mut created: Vec<&ListedName> = files.iter().copied().filter(|file| is_of_creation(file)).collect();
+    created.sort_by_key(|file| file.modified_ms);
+    let mut ranked = Vec::new();
+    for listed in created.into_iter().take(MAX_DOUBTS) {
+        let (_, file) = read(reader, listed, true).await?;
+        ranked.push(((!file.metadata.has_snapshots(), file.metadata.last_updated_ms), listed));
+    }
+    Ok(ranked.into_iter().min_by_key(|(rank, _)| *rank).map(|(_, listed)| listed))
 }
 
 async fn read(reader: &MetadataReader, listed: &ListedName, may_be_cached: bool) -> Result<(ObjectRef, Cached<MetadataFile>)> {
@@ -119,19 +139,34 @@ async fn check_unambiguous(
     };
     let mut strays: Vec<&ListedName> =
         files.iter().copied().filter(|file| file.name != highest.name && !newest.earlier_files.contains(&file.name)).collect();
-    if let Some(other) = strays.iter().find(|file| number(&file.name).is_none_or(|own| Some(own) == number(&highest.name))) {
+    let is_rival = |file: &&&ListedName| number(&file.name).is_none_or(|own| own > 0 && Some(own) == number(&highest.name));
+    if let Some(other) = strays.iter().find(is_rival) {
         return Err(ambiguous(other));
     }
     // The history lists only the last files, so most strays are just older. Those that were written last would be the ones that are not.
     strays.sort_by_key(|file| std::cmp::Reverse(file.modified_ms));
     let is_doubt = |(at, file): &(usize, &ListedName)| *at == 0 || file.modified_ms >= highest.modified_ms;
-    for (_, other) in strays.into_iter().enumerate().filter(is_doubt).take(MAX_DOUBTS) {
+    // A job may try to create its table at each run. Those files must not crowd out the others.
+    let (created, committed): (Vec<_>, Vec<_>) = strays.into_iter().partition(|file| is_of_creation(file));
+    let mut doubts = Vec::new();
+    for strays in [committed, created] {
+        doubts.extend(strays.into_iter().enumerate().filter(is_doubt).take(MAX_DOUBTS));
+    }
+    for (_, other) in doubts {
         let (_, file) = read(reader, other, true).await?;
-        if file.metadata.uuid != newest.uuid || file.metadata.last_updated_ms > newest.last_updated_ms {
+        if is_of_creation(other) && !file.metadata.has_snapshots() {
+            continue;
+        }
+        if is_of_creation(highest) || file.metadata.uuid != newest.uuid || file.metadata.last_updated_ms > newest.last_updated_ms
+        {
             return Err(ambiguous(other));
         }
     }
     Ok(())
+}
+
+fn is_of_creation(file: &ListedName) -> bool {
+    number(&file.name) == Some(0)
 }
 
 /// The number of `v7.metadata.json` or `00007-….metadata.json`.
