@@ -237,6 +237,7 @@ def aws(store):
         # Spark leaves a placeholder as the location, and has the real one in the SerDe's parameters.
         glue_table("delta_by_spark", "s3://lake/db/t-__PLACEHOLDER__", {"spark.sql.sources.provider": "delta"}, SerdeInfo={"Parameters": {"path": delta}}),
         glue_table("plain", plain, {"classification": "parquet"}, {"id": "bigint", "added": "array<string>"}, {"zip": "string", "day": "date"}, **PARQUET),
+        glue_table("odd", plain, {}, {"u": "uniontype<int,string>", "id": "bigint"}, {"zip": "string", "day": "interval_day_time"}, **PARQUET),
         glue_table("text", plain, {"classification": "csv"}, {"id": "bigint"}, **CSV),
         glue_table("elsewhere", "s3://other/t", {"classification": "parquet"}, {"id": "bigint"}, **PARQUET),
     ]
@@ -265,6 +266,13 @@ def test_iceberg_and_delta_in_glue(lake, table, name):
 def test_plain_parquet_has_glues_columns(lake):
     lake.expect(Reference("aws.db.plain"), [(1, None, "01067", date(2026, 3, 1)), (2, None, "10115", date(2026, 3, 2))])
     lake.expect_ids(Reference("aws.db.plain"), [1], filter="zip = '01067'")
+
+
+def test_a_type_that_is_not_supported_fails_only_its_column(lake):
+    table = Reference("aws.db.odd")
+    lake.expect_ids(table, [1], filter="zip = '01067'")
+    lake.expect_refusal(table, "UNIMPLEMENTED", '"u"', "uniontype<int,string>")
+    assert "interval_day_time" in lake.refusal(table, columns=["id"], filter="day IS NULL")[1]
 
 
 def test_glue_decides_which_metadata_is_current(lake, aws):

@@ -4,6 +4,7 @@
 //! `{"url": "s3://lake/sales/", "columns": ["id BIGINT", "net DECIMAL(12, 2)"], "partitioned_by": ["day DATE"]}`.
 //! So it is with an earlier state of an Iceberg or Delta table: `{"url": "s3://lake/orders/", "version": "41"}`.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use arrow::compute::kernels::cast_utils::string_to_datetime;
@@ -15,6 +16,7 @@ use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::log::excerpt;
 use flightcache_base::url::canonical;
+use flightcache_datafusion::schema::unsupported_field;
 use flightcache_proto::table::deserialize_version;
 use flightcache_proto::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
@@ -38,6 +40,9 @@ pub struct TableDefinition {
     /// Each a name, and perhaps a type.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     partitioned_by: Vec<String>,
+    /// The types that a catalog states and that are not supported, by column. They replace the declared ones.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) unsupported: BTreeMap<String, String>,
     /// A Delta version, or an Iceberg snapshot id, tag or branch.
     #[serde(default, deserialize_with = "deserialize_version", skip_serializing_if = "Option::is_none")]
     version: Option<String>,
@@ -80,7 +85,8 @@ pub(super) enum TimeTravel {
 /// The declared columns of a table.
 #[derive(Debug, Default)]
 pub(super) struct Declaration {
-    /// In order, partition columns included. One of type `Null` is a partition column whose type follows from its values.
+    /// In order, partition columns included. One of type `Null` is not supported, or is a partition column whose type follows
+    /// from its values.
     pub(super) fields: Vec<Field>,
     /// Not only partition columns are declared, so the files add no columns.
     pub(super) is_complete: bool,
@@ -227,6 +233,11 @@ impl TableDefinition {
                 None => fields.push(field),
                 Some(known) if field.data_type().is_null() || field.data_type() == known.data_type() => {}
                 Some(_) => return Err(Error::invalid(format!("column {:?} is declared with two types", field.name()))),
+            }
+        }
+        for field in &mut fields {
+            if let Some(type_name) = self.unsupported.get(field.name()) {
+                *field = unsupported_field(field.name(), type_name);
             }
         }
         Ok(Declaration { is_complete: fields.len() > partitions, fields })

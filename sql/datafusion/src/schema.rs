@@ -18,6 +18,8 @@ pub const VARIANT: &str = "arrow.parquet.variant";
 const SNAPSHOT: &str = "flightcache.snapshot";
 /// The key of a field's metadata that says why the column has no type.
 const CONFLICT: &str = "flightcache.conflict";
+/// The key of a field's metadata that marks its conflict as one of a type that is not supported.
+const UNSUPPORTED: &str = "flightcache.unsupported";
 /// Wider values are refused: each row of a batch takes as much, even if it is NULL.
 const MAX_FIXED_BYTES: u64 = 2 << 20;
 
@@ -72,9 +74,20 @@ pub fn conflicting_field(name: &str, message: String) -> Field {
     Field::new(name, DataType::Null, true).with_metadata([(CONFLICT.to_owned(), message)].into())
 }
 
-/// The error of reading a column whose files have no common type; `None` for all other columns.
+/// The field of a column that is of a type that is not supported, or has one within it. It acts as a [`conflicting_field`].
+#[doc(hidden)]
+pub fn unsupported_field(name: &str, type_name: &str) -> Field {
+    let message = format!("column {name:?} has values of the type {type_name}, which is not supported: leave the column out");
+    let mut field = conflicting_field(name, message);
+    field.metadata_mut().insert(UNSUPPORTED.to_owned(), String::new());
+    field
+}
+
+/// The error of reading a column whose files have no common type, or whose type is not supported; `None` for all other columns.
 pub fn conflict(field: &Field) -> Option<Error> {
-    field.metadata().get(CONFLICT).filter(|_| field.data_type().is_null()).map(Error::invalid)
+    let message = field.metadata().get(CONFLICT).filter(|_| field.data_type().is_null())?;
+    let kind = if field.metadata().contains_key(UNSUPPORTED) { ErrorKind::Unsupported } else { ErrorKind::InvalidRequest };
+    Some(Error::new(kind, message.clone()))
 }
 
 /// Refuses types whose values are too wide to be sent, even if they are NULL.

@@ -6,6 +6,8 @@
 //! | INTERVAL | days and milliseconds | months too |
 //! | UUID, JSON | plain bytes and text | Arrow's extension types |
 
+use std::ops::Range;
+
 use arrow::datatypes::{DataType, Field, IntervalUnit, Schema, TimeUnit};
 use flightcache_datafusion::schema::{EXTENSION_NAME, JSON, UUID};
 use flightcache_object::Int96Unit;
@@ -29,12 +31,12 @@ pub enum Reading {
     CheckedNanoseconds = 2,
 }
 
-/// A file's schema with the types of this module, and the reading of each root column.
-pub(super) fn retyped(schema: &Schema, file: &FileMetaData, int96: Int96Unit) -> (Schema, Vec<Reading>) {
+/// A file's schema with the types of this module, and the reading of each root column. `leaves` are those of each root column.
+pub(super) fn retyped(schema: &Schema, file: &FileMetaData, leaves: &[Range<usize>], int96: Int96Unit) -> (Schema, Vec<Reading>) {
     // Arrow's writers store an interval of months or of days, and say in their own schema which one it is.
     let has_arrow_schema = file.key_value_metadata().into_iter().flatten().any(|entry| entry.key == ARROW_SCHEMA_META_KEY);
-    let mut leaves = file.schema_descr().columns().iter();
-    let retype = |field: &std::sync::Arc<Field>| {
+    let retype = |(field, leaves): (&std::sync::Arc<Field>, &Range<usize>)| {
+        let mut leaves = file.schema_descr().columns()[leaves.clone()].iter();
         let mut has_nanoseconds = false;
         let retyped = map_leaves(field, &mut |leaf| {
             let Some(parquet) = leaves.next() else { return leaf.clone() };
@@ -57,7 +59,7 @@ pub(super) fn retyped(schema: &Schema, file: &FileMetaData, int96: Int96Unit) ->
         };
         (retyped, reading)
     };
-    let (fields, readings): (Vec<_>, Vec<_>) = schema.fields().iter().map(retype).unzip();
+    let (fields, readings): (Vec<_>, Vec<_>) = schema.fields().iter().zip(leaves).map(retype).unzip();
     (Schema::new_with_metadata(fields, schema.metadata().clone()), readings)
 }
 

@@ -10,7 +10,6 @@ use flightcache_datafusion::schema::check_widths;
 use flightcache_object::{ByteSegments, FetchLimits, ObjectRef, Suffix};
 use flightcache_proto::{Error, ErrorKind, ObjectId, Result, Version, thrift};
 use parquet::DecodeResult;
-use parquet::arrow::parquet_to_arrow_schema;
 use parquet::errors::ParquetError;
 use parquet::file::metadata::{
     ColumnChunkMetaData, PageIndexPolicy, ParquetMetaData, ParquetMetaDataPushDecoder, RowGroupMetaData,
@@ -19,6 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::file_types::{Reading, retyped};
 use super::schema::{FileSchema, announced_schema};
+use super::unsupported_columns::arrow_schema;
 
 /// Metadata larger than this is refused.
 pub(super) const MAX_METADATA_BYTES: u64 = 256 << 20;
@@ -246,20 +246,14 @@ impl Footer {
     ) -> Result<(Self, Bytes)> {
         let metadata = repaired(metadata);
         let file = metadata.file_metadata();
-        let schema = parquet_to_arrow_schema(file.schema_descr(), file.key_value_metadata())
-            // An embedded Arrow schema that does not fit the file is only a hint.
-            .or_else(|_| parquet_to_arrow_schema(file.schema_descr(), None))
-            .map_err(|error| parquet_error(object.url(), "schema", &error))?;
-        let (schema, readings) = retyped(&announced_schema(&schema), file, object.source().int96(object.url()));
         let descr = file.schema_descr_ptr();
         let mut leaves = vec![0..0; descr.root_schema().get_fields().len()];
         for leaf in 0..descr.num_columns() {
             let range = &mut leaves[descr.get_column_root_idx(leaf)];
             *range = if range.start == range.end { leaf..leaf + 1 } else { range.start..leaf + 1 };
         }
-        if leaves.len() != schema.fields().len() {
-            return Err(Error::new(ErrorKind::Unsupported, format!("{}: some columns have no Arrow type", object.url())));
-        }
+        let (schema, readings) =
+            retyped(&announced_schema(&arrow_schema(file)), file, &leaves, object.source().int96(object.url()));
         check(&metadata, size, object.url())?;
         check_widths(&schema).map_err(|e| Error::new(e.kind, format!("{}: {}", object.url(), e.message)))?;
         let own = footer_bytes(size, pieces).ok_or_else(|| Error::internal("a footer was parsed of bytes that are not there"))?;

@@ -27,6 +27,7 @@ mod scan_plan;
 mod schema;
 mod statistics;
 mod step_bound;
+mod unsupported_columns;
 mod versions;
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};

@@ -30,15 +30,17 @@ pub struct FileSchema {
 impl FileSchema {
     /// The schema with its INT96 columns as nanoseconds; `None` if no column is retyped.
     pub(super) fn with_int96_nanoseconds(&self) -> Option<SchemaRef> {
-        let mut leaves = self.parquet.columns().iter();
-        let mut in_nanoseconds = |leaf: &Field| match (leaves.next().map(|leaf| leaf.physical_type()), leaf.data_type()) {
-            (Some(PhysicalType::INT96), DataType::Timestamp(_, zone)) => {
-                leaf.clone().with_data_type(DataType::Timestamp(TimeUnit::Nanosecond, zone.clone()))
-            }
-            _ => leaf.clone(),
+        let in_nanoseconds = |(field, leaves): (&FieldRef, &Range<usize>)| {
+            let mut leaves = self.parquet.columns()[leaves.clone()].iter();
+            map_leaves(field, &mut |leaf| match (leaves.next().map(|leaf| leaf.physical_type()), leaf.data_type()) {
+                (Some(PhysicalType::INT96), DataType::Timestamp(_, zone)) => {
+                    leaf.clone().with_data_type(DataType::Timestamp(TimeUnit::Nanosecond, zone.clone()))
+                }
+                _ => leaf.clone(),
+            })
         };
         self.readings.contains(&Reading::Retyped).then(|| {
-            let fields: Vec<_> = self.arrow.fields().iter().map(|field| map_leaves(field, &mut in_nanoseconds)).collect();
+            let fields: Vec<_> = self.arrow.fields().iter().zip(&self.leaves).map(in_nanoseconds).collect();
             Schema::new_with_metadata(fields, self.arrow.metadata().clone()).into()
         })
     }

@@ -1,5 +1,8 @@
 //! What a table of Glue is: Iceberg, Delta, a directory of Parquet files, or something that is refused by name.
 
+use std::collections::BTreeMap;
+
+use flightcache_base::telemetry::log::excerpt;
 use flightcache_object::hive_directories;
 use flightcache_proto::Result;
 use serde::Deserialize;
@@ -7,7 +10,7 @@ use serde::Deserialize;
 use super::hive_types::sql_type;
 use super::name::{is_same_ignoring_case, quoted};
 use super::protocol::{CatalogTable, Properties, directory_of, unsupported, url_of};
-use crate::TableDefinition;
+use crate::{TableDefinition, declared_column};
 
 /// The parameter in which Spark names the format of a table that it manages itself.
 const PROVIDER: &str = "spark.sql.sources.provider";
@@ -90,12 +93,14 @@ fn format_named(text: &str) -> String {
 }
 
 impl Column {
-    /// Its name and type, as in SQL.
-    fn declaration(&self) -> Result<String> {
+    /// Its name and type, as in SQL. A type that is not supported is added to `unsupported`, and text stands in for it.
+    fn declaration(&self, unsupported: &mut BTreeMap<String, String>) -> String {
         let hive = self.hive_type.as_deref().unwrap_or_default();
-        let sql =
-            sql_type(hive).ok_or_else(|| unsupported(format!("column {:?}: the type {hive:?} is not supported", self.name)))?;
-        Ok(format!("{} {sql}", quoted(&self.name)))
+        let declared = |sql: &str| format!("{} {sql}", quoted(&self.name));
+        sql_type(hive).map(|sql| declared(&sql)).filter(|text| declared_column(text).is_ok()).unwrap_or_else(|| {
+            unsupported.insert(self.name.clone(), excerpt(hive).to_owned());
+            declared("VARCHAR")
+        })
     }
 
     /// Whether a directory's value, where `None` is NULL, is the one that Glue has for a partition.
@@ -185,8 +190,12 @@ impl GlueTable {
             }
             columns => columns,
         };
-        let declared = |columns: &[Column]| columns.iter().map(Column::declaration).collect::<Result<Vec<_>>>();
-        TableDefinition::new(location, declared(columns)?, declared(self.keys())?).map_err(|error| unsupported(error.message))
+        let mut types = BTreeMap::new();
+        let mut declared = |columns: &[Column]| columns.iter().map(|column| column.declaration(&mut types)).collect();
+        let mut definition = TableDefinition::new(location, declared(columns), declared(self.keys()))
+            .map_err(|error| unsupported(error.message))?;
+        definition.unsupported = types;
+        Ok(definition)
     }
 
     /// With Athena's partition projection, registered partitions do not count.

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
-use flightcache_datafusion::schema::conflicting_field;
+use flightcache_datafusion::schema::{conflict, conflicting_field};
 
 use super::super::common_type::{common_field, common_type};
 use super::super::definition::Declaration;
@@ -53,7 +53,7 @@ pub(super) fn merged(files: &[OpenedFile], partitions: &[Field], declared: &Decl
 /// The declared columns. Partition columns without a type get the one of their values.
 pub(super) fn declared_fields(declared: &Declaration, partitions: &[Field]) -> Vec<Field> {
     let typed = |field: &Field| {
-        if !field.data_type().is_null() {
+        if !field.data_type().is_null() || conflict(field).is_some() {
             return field.clone();
         }
         let inferred = partitions.iter().find(|partition| partition.name().to_lowercase() == field.name().to_lowercase());
@@ -146,7 +146,7 @@ fn with_partition(field: &Field, partition: &Field, files: &[OpenedFile]) -> Fie
             .iter()
             .any(|(other, value)| other.to_lowercase() == name && partition_value(field, value).is_err())
     });
-    let Some((misfit, _)) = misfit.filter(|_| flightcache_datafusion::schema::conflict(field).is_none()) else {
+    let Some((misfit, _)) = misfit.filter(|_| conflict(field).is_none()) else {
         return field.clone();
     };
     common_type(field.data_type(), partition.data_type(), false).map_or_else(

@@ -234,7 +234,7 @@ impl Catalog {
         if purpose == Purpose::Read
             && let Some(conflict) = schema.fields().iter().find_map(|field| conflict(field))
         {
-            return Err(conflict);
+            return Err(Error::new(conflict.kind, format!("{}: {}", request.url, conflict.message)));
         }
         let predicate = RequestFilter { planner: &self.planner, request: &request, asked_at_us }.predicate(&table)?.map(Arc::new);
         let aggregate = request.aggregation.as_ref().map(|bytes| Aggregate::read(bytes, &schema)).transpose()?.map(Arc::new);

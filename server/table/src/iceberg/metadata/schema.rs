@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Field, Fields, Schema, TimeUnit};
 use datafusion::common::ScalarValue;
-use flightcache_datafusion::schema::check_widths;
+use flightcache_base::telemetry::log::excerpt;
+use flightcache_datafusion::schema::{check_widths, unsupported_field};
 use flightcache_proto::Result;
 use serde::Deserialize;
 use serde_json::Value;
@@ -92,17 +93,26 @@ impl NestedField {
         }
     }
 
+    /// The first type within it that is not supported, such as `geometry`.
+    fn unsupported_type(&self) -> Option<&str> {
+        match &self.kind {
+            Type::Primitive(kind) => (!matches!(kind.as_str(), "uuid" | "variant") && primitive(kind).is_none()).then_some(kind),
+            _ => self.children().iter().find_map(Self::unsupported_type),
+        }
+    }
+
     /// Its Arrow field. Adds its default, and those of its children.
     fn to_arrow(&self, url: &str, defaults: &mut HashMap<String, ScalarValue>) -> Result<Field> {
         let Self { id, name, required, .. } = self;
+        if let Some(kind) = self.unsupported_type() {
+            return Ok(with_field_id(unsupported_field(name, excerpt(kind)), (*id).into()));
+        }
         let children: Fields = self.children().iter().map(|child| child.to_arrow(url, defaults)).collect::<Result<_>>()?;
         let of_type = |data_type: DataType| Field::new(name, data_type, !required);
         let field = match &self.kind {
             Type::Primitive(kind) if kind == "uuid" => extension_types::uuid(name, !required),
             Type::Primitive(kind) if kind == "variant" => extension_types::variant(name, !required),
-            Type::Primitive(kind) => of_type(
-                primitive(kind).ok_or_else(|| FORMAT.unsupported(url, format_args!("column {name:?} has the type {kind}")))?,
-            ),
+            Type::Primitive(kind) => of_type(primitive(kind).unwrap_or(DataType::Null)),
             Type::Struct(_) => of_type(DataType::Struct(children)),
             Type::List(_) => of_type(DataType::List(Arc::clone(&children[0]))),
             Type::Map(_) => of_type(DataType::Map(Arc::new(Field::new("key_value", DataType::Struct(children), false)), false)),

@@ -1,0 +1,52 @@
+//! The Arrow schema of a file in which some columns have no Arrow type, such as an integer of an unknown logical type. The
+//! library refuses the whole file then. Here only the requests fail that read such a column.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{FieldRef, Fields, Schema};
+use flightcache_base::telemetry::log::excerpt;
+use flightcache_datafusion::schema::unsupported_field;
+use parquet::arrow::{ProjectionMask, parquet_to_arrow_schema, parquet_to_arrow_schema_by_columns};
+use parquet::file::metadata::FileMetaData;
+use parquet::schema::printer::print_schema;
+use parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
+
+/// A file's schema, with one field for each root column.
+pub(super) fn arrow_schema(file: &FileMetaData) -> Schema {
+    let parquet = file.schema_descr();
+    let roots = parquet.root_schema().get_fields();
+    let of_columns = |mask: ProjectionMask, count: usize| {
+        // An embedded Arrow schema that does not fit the file is only a hint.
+        let schema = parquet_to_arrow_schema_by_columns(parquet, mask.clone(), file.key_value_metadata())
+            .or_else(|_| parquet_to_arrow_schema_by_columns(parquet, mask, None));
+        schema.ok().filter(|schema| schema.fields().len() == count)
+    };
+    if let Some(schema) = of_columns(ProjectionMask::all(), roots.len()) {
+        return schema;
+    }
+    let alone: Vec<Option<FieldRef>> = roots.iter().map(field_alone).collect();
+    let supported: Vec<usize> = (0..roots.len()).filter(|&at| alone[at].is_some()).collect();
+    // The library checks the shape of lists and maps even if they are masked out. The other columns then do without the hint.
+    let hinted =
+        of_columns(ProjectionMask::roots(parquet, supported.iter().copied()), supported.len()).unwrap_or_else(Schema::empty);
+    let mut hinted_fields = hinted.fields().iter().cloned();
+    let field = |(root, alone): (&TypePtr, Option<FieldRef>)| match alone {
+        Some(alone) => hinted_fields.next().unwrap_or(alone),
+        None => Arc::new(unsupported_field(root.name(), excerpt(&type_name(root)))),
+    };
+    let fields: Fields = roots.iter().zip(alone).map(field).collect();
+    Schema::new_with_metadata(fields, hinted.metadata().clone())
+}
+
+/// The field of a root column, as if the file had no other.
+fn field_alone(root: &TypePtr) -> Option<FieldRef> {
+    let file = Type::group_type_builder("").with_fields(vec![Arc::clone(root)]).build().ok()?;
+    parquet_to_arrow_schema(&SchemaDescriptor::new(Arc::new(file)), None).ok()?.fields().first().cloned()
+}
+
+/// A column in the notation of Parquet's schemas, on one line.
+fn type_name(root: &Type) -> String {
+    let mut text = Vec::new();
+    print_schema(&mut text, root);
+    String::from_utf8_lossy(&text).split_whitespace().collect::<Vec<_>>().join(" ").trim_end_matches(';').to_owned()
+}
