@@ -228,11 +228,34 @@ def test_files_that_no_commit_names_are_no_part_of_the_table(clients, store, url
     clients.expect_ids(writer.table, [1])
 
 
-@pytest.mark.parametrize("hint", [None, b"", b'{"version":', b'{"version": 0, "size": 3}'], ids=["missing", "empty", "truncated", "stale"])
+HINTS = {
+    "missing": None,
+    "empty": b"",
+    "truncated": b'{"version":',
+    "stale": b'{"version": 0, "size": 3}',
+    "deleted": b'{"version": 3, "size": 3}',
+    "ahead": b'{"version": 70, "size": 3, "parts": 2}',
+}
+
+
+@pytest.mark.parametrize("hint", HINTS.values(), ids=HINTS)
 def test_the_last_checkpoint_file_is_only_a_hint(clients, store, url, hint):
     files = spark.files_of("delta/checkpoint") | {"_delta_log/_last_checkpoint": hint}
     put_files(store, key_of(url), {path: data for path, data in files.items() if data is not None})
     clients.expect_ids(Reference(f"{url}/"), range(30))
+
+
+def test_without_the_hinted_checkpoint_the_log_has_to_be_whole(clients, store, url):
+    writer = Delta(store, url, COLUMNS)
+    writer.append({"id": [1]})
+    writer.write_commit({"protocol": writer.protocol}, {"metaData": writer.metadata})
+    writer.append({"id": [2]})
+    put(store, f"{url}/_delta_log/_last_checkpoint", b'{"version": 2, "size": 3}')
+    clients.expect_ids(writer.table, [1, 2])
+    clients.expect_ids(replace(writer.table, version=2), [1])
+    for version in (0, 1):
+        del store.objects[key_of(writer.commit_url(version))]
+    clients.expect_refusal(writer.table, "DATA_LOSS", "neither a checkpoint nor its first commit")
 
 
 # Local files

@@ -1,5 +1,6 @@
 """Iceberg and Delta tables with the habits of other writers, and tables that were moved, edited or made anew."""
 
+import glob
 import io
 import itertools
 import json
@@ -141,9 +142,37 @@ def test_a_required_column_without_values(clients, store, url, values):
     clients.expect_ids(writer.table, [1, 2])
 
 
-def test_a_geospatial_delta_table(clients, store, url):
-    writer = Delta(store, url, {"id": "long", "place": "geometry(OGC:CRS84)"}, features=["geospatial"])
-    clients.expect_refusal(writer.table, "UNIMPLEMENTED", url, "place", "geometry", "_delta_log/0+.json")
+def test_creating_a_table_that_exists_leaves_it_as_it_is(clients, catalog):
+    rows = pa.table({"id": [1, 2]})
+    table = catalog.create_table_if_not_exists("n.t", rows.schema)
+    catalog.create_table_if_not_exists("n.t", pa.schema({"other": pa.string()}))
+    clients.expect_ids(directory_of(table), [])
+    for run in range(1, 4):
+        catalog.create_table_if_not_exists("n.t", rows.schema).append(rows)
+        catalog.create_table_if_not_exists("n.t", rows.schema)
+        clients.expect_ids(directory_of(table), [1, 2] * run)
+    assert len(glob.glob(f"{table.location()}/metadata/00000-*.metadata.json")) == 8
+
+
+def test_attempts_to_create_a_table_hide_no_other_table(clients, catalog):
+    def create_with_rows(ids):
+        with catalog.create_table_transaction("n.t", pa.schema({"id": pa.int64()})) as creation:
+            creation.append(pa.table({"id": ids}))
+        return catalog.load_table("n.t")
+
+    table = create_with_rows([1])
+    catalog.create_table_if_not_exists("n.t", table.schema())
+    clients.expect_ids(directory_of(table), [1])
+    catalog.drop_table("n.t")
+    table = create_with_rows([2])
+    clients.expect_refusal(directory_of(table), "INVALID_ARGUMENT", "ambiguous")
+    for number in (3, 4):
+        table.append(pa.table({"id": [number]}))
+    catalog.drop_table("n.t")
+    catalog.create_table("n.t", table.schema()).append(pa.table({"id": [5]}))
+    for _ in range(10):
+        catalog.create_table_if_not_exists("n.t", table.schema())
+    clients.expect_refusal(directory_of(table), "INVALID_ARGUMENT", "ambiguous")
 
 
 @pytest.mark.parametrize("kind", [Iceberg, Delta])

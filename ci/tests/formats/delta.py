@@ -24,18 +24,18 @@ def z85(data):
 
 
 class Delta:
-    """A table at `url`, with `columns` such as `{"id": "long"}`. File names depend only on the order of calls."""
+    """A table at `url`, with `columns` such as `{"id": "long"}`, and `notes` with the metadata of some. File names depend only on the order of calls."""
 
-    def __init__(self, store, url, columns, partitioned_by=(), features=()):
+    def __init__(self, store, url, columns, partitioned_by=(), features=(), notes=()):
         self.store = store
         self.url = url
         self.table = Reference(f"{url}/")
         self.partitioned_by = list(partitioned_by)
         self.numbers = itertools.count()
         self.version = -1
-        fields = [{"name": name, "type": kind, "nullable": True, "metadata": {}} for name, kind in columns.items()]
+        fields = [{"name": name, "type": kind, "nullable": True, "metadata": dict(notes).get(name, {})} for name, kind in columns.items()]
         features = ["deletionVectors", *features]
-        metadata = {
+        self.metadata = {
             "id": str(uuid.UUID(int=next(TABLE_NUMBERS))),
             "format": {"provider": "parquet", "options": {}},
             "schemaString": json.dumps({"type": "struct", "fields": fields}),
@@ -43,8 +43,8 @@ class Delta:
             "configuration": {"delta.enableDeletionVectors": "true"},
             "createdTime": WRITTEN_AT_MS,
         }
-        protocol = {"minReaderVersion": 3, "minWriterVersion": 7, "readerFeatures": features, "writerFeatures": features}
-        self.write_commit({"protocol": protocol}, {"metaData": metadata})
+        self.protocol = {"minReaderVersion": 3, "minWriterVersion": 7, "readerFeatures": features, "writerFeatures": features}
+        self.write_commit({"protocol": self.protocol}, {"metaData": self.metadata})
 
     def commit_url(self, version):
         return f"{self.url}/_delta_log/{version:020}.json"

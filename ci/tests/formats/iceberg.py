@@ -3,6 +3,7 @@
 import io
 import itertools
 import json
+import math
 import struct
 import uuid
 
@@ -42,11 +43,15 @@ def parquet(rows, field_ids, **options):
     return by_pyarrow(rows.cast(schema), store_schema=False, store_decimal_as_integer=True, **options)
 
 
+def is_nan(value):
+    return isinstance(value, float) and math.isnan(value)
+
+
 def summary_of(kind, values):
     """What a manifest list says of one partition field."""
-    present = [value for value in values if value is not None]
+    present = [value for value in values if value is not None and not is_nan(value)]
     bounds = {"lower_bound": to_bytes(kind, min(present)), "upper_bound": to_bytes(kind, max(present))} if present else {}
-    return {"contains_null": None in values, "contains_nan": False} | bounds
+    return {"contains_null": None in values, "contains_nan": any(map(is_nan, values))} | bounds
 
 
 class Iceberg:

@@ -23,6 +23,7 @@ mod file_metadata;
 mod iceberg;
 mod mapping;
 mod names;
+mod nested_partitions;
 mod open;
 mod rules;
 mod snapshot;

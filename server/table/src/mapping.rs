@@ -12,6 +12,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use super::conversion::Conversion;
 use super::extension_types::check_not_shredded;
 use super::field_names::position;
+use super::nested_partitions::rules_of_file;
 use super::rules::{MappingRules, absent_value, null_of};
 use super::snapshot::{DataFile, FileHead, Snapshot};
 
@@ -101,15 +102,20 @@ impl ColumnMapper {
         let fields = self.table.fields();
         let in_path: HashMap<usize, &ScalarValue> =
             partition_values.iter().filter_map(|(name, value)| Some((position(fields, name)?, value))).collect();
+        let rules = rules_of_file(&self.rules, fields, &partition_values);
         let refusal = self.rules.check(head.schema.fields()).err();
         let sources =
             fields.iter().zip(self.rules.find(fields, head.schema.fields())).enumerate().map(|(at, (field, column))| {
                 let column = column.filter(|_| !self.rules.partitions_win || !in_path.contains_key(&at));
+                // A column of a type that is not supported must not pass for NULLs, and nothing may decode it.
+                if let Some(error) = column.filter(|_| head.rows > 0).and_then(|column| conflict(head.schema.field(column))) {
+                    return ColumnSource::Unreadable(None, conflict(field).unwrap_or(error));
+                }
                 let source = match (conflict(field).or_else(|| refusal.clone()), column, in_path.get(&at)) {
                     (Some(error), ..) => Err(error),
-                    (None, Some(column), _) => self.of_column(field, head, column),
+                    (None, Some(column), _) => Self::of_column(field, head, column, &rules),
                     (None, None, Some(value)) => partition_value(field, value).map(ColumnSource::Constant),
-                    (None, None, None) => absent_value(field, &self.rules).map(ColumnSource::Constant),
+                    (None, None, None) => absent_value(field, &rules).map(ColumnSource::Constant),
                 };
                 let lacks_values = |source: &ColumnSource| match source {
                     ColumnSource::Constant(value) => value.is_null() && head.rows > 0,
@@ -125,7 +131,7 @@ impl ColumnMapper {
         sources
     }
 
-    fn of_column(&self, field: &Field, head: &FileHead, column: usize) -> Result<ColumnSource> {
+    fn of_column(field: &Field, head: &FileHead, column: usize, rules: &MappingRules) -> Result<ColumnSource> {
         let in_file = head.schema.field(column).data_type();
         if in_file == field.data_type() {
             return Ok(ColumnSource::File(column));
@@ -134,9 +140,9 @@ impl ColumnMapper {
             return null_of(field).map(ColumnSource::Constant);
         }
         check_not_shredded(field, head.schema.field(column))?;
-        match Conversion::between(in_file, field.data_type(), &self.rules) {
+        match Conversion::between(in_file, field.data_type(), rules) {
             Some(conversion) => Ok(ColumnSource::Converted(column, Arc::new(conversion))),
-            None if self.rules.is_declared => Err(Error::invalid(format!(
+            None if rules.is_declared => Err(Error::invalid(format!(
                 "column {:?} is {in_file}, which cannot be read as the declared {}",
                 field.name(),
                 field.data_type()

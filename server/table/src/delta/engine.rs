@@ -5,12 +5,12 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use arrow::array::{AsArray as _, RecordBatch};
 use bytes::Bytes;
 use delta_kernel::engine::arrow_conversion::TryIntoKernel as _;
 use delta_kernel::engine::arrow_expression::ArrowEvaluationHandler;
 use delta_kernel::engine::{arrow_utils, reader_options};
-use delta_kernel::schema::{SchemaRef, StructField};
+use delta_kernel::schema::SchemaRef;
+use delta_kernel::snapshot::SnapshotBuilder;
 use delta_kernel::{
     Engine, EngineData, EvaluationHandler, FileDataReadResultIterator, FileMeta, FileSlice, FilteredEngineData, JsonHandler,
     KernelError, KernelResult, KernelResultIterator, KernelResultIteratorStatic, ParquetFooter, ParquetHandler, PredicateRef,
@@ -25,11 +25,13 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use url::Url;
 
-use super::FORMAT;
 use super::paths::{self, ROOT};
+use super::{FORMAT, unsupported};
 use crate::versioned::MetadataReader;
 
 const LOG: &str = "_delta_log";
+const HINT: &str = "_last_checkpoint";
+const CHECKSUM_SUFFIX: &str = ".crc";
 const FILES_AT_A_TIME: usize = 16;
 const BATCH_ROWS: usize = 4_096;
 
@@ -46,6 +48,8 @@ pub(super) struct LogEngine {
     pub(super) asked_at: Instant,
     runtime: Handle,
     abandoned: CancellationToken,
+    /// The kernel is told that the log has no [`HINT`], so it lists all of the log.
+    ignores_hint: bool,
     /// The lock is held only to read or replace a field.
     progress: Arc<Mutex<Progress>>,
 }
@@ -55,8 +59,6 @@ struct Progress {
     listing: Option<Arc<LogListing>>,
     /// The first read that failed. The kernel would lose its kind.
     failure: Option<Error>,
-    /// The first schema that the replay met, which is the newest, and the URL of its file.
-    schema: Option<(String, String)>,
 }
 
 impl LogListing {
@@ -91,6 +93,7 @@ impl LogEngine {
             asked_at: Instant::now(),
             runtime: Handle::current(),
             abandoned,
+            ignores_hint: false,
             progress: Arc::default(),
         };
         let result = reader.parse(reader.location(), move || work(&engine)).await;
@@ -102,10 +105,8 @@ impl LogEngine {
     }
 
     pub(super) fn snapshot(&self, version: Option<u64>) -> Result<SnapshotRef> {
-        let builder = Snapshot::builder_for(ROOT);
-        let Some(version) = version else { return builder.build(self).map_err(|error| self.error(error)) };
-        builder.at_version(version).build(self).map_err(|error| {
-            let error = self.error(error);
+        let Some(version) = version else { return self.replay(None) };
+        self.replay(Some(version)).map_err(|error| {
             let listing = self.listing();
             let has = |name: String| listing.files.iter().any(|file| file.name.starts_with(&name));
             let can_begin = has(format!("{:020}.json", 0))
@@ -118,6 +119,22 @@ impl LogEngine {
                 format!("{}: the Delta table's log no longer has version {version}", self.reader.location()),
             )
         })
+    }
+
+    fn replay(&self, version: Option<u64>) -> Result<SnapshotRef> {
+        let build =
+            |engine: &Self| version.into_iter().fold(Snapshot::builder_for(ROOT), SnapshotBuilder::at_version).build(engine);
+        let snapshot = match build(self) {
+            // The hint may name a checkpoint that was deleted, or one of a table that was dropped.
+            Err(KernelError::InvalidCheckpoint(_)) => build(&Self { ignores_hint: true, ..self.clone() }),
+            built => built,
+        };
+        let snapshot = snapshot.map_err(|error| self.error(error))?;
+        // The kernel would take the first commit that is left for the table's first, and lose the files of all before it.
+        if snapshot.log_segment().checkpoint_version.is_none() && self.listing().find(&format!("{:020}.json", 0)).is_none() {
+            return Err(FORMAT.damaged(self.reader.location(), "its log has neither a checkpoint nor its first commit"));
+        }
+        Ok(snapshot)
     }
 
     /// The last listing that the kernel asked for.
@@ -135,10 +152,6 @@ impl LogEngine {
         match error {
             KernelError::Backtraced { source, .. } => self.error(*source),
             KernelError::Unsupported(_) | KernelError::InvalidProtocol(_) => FORMAT.unsupported(location, text(&error)),
-            KernelError::Schema(message) if message.starts_with("Unsupported") => {
-                let column = self.progress().schema.as_ref().and_then(|(schema, url)| unsupported_column(schema, url));
-                FORMAT.unsupported(location, text(&column.unwrap_or(message)))
-            }
             KernelError::MaxCatalogVersion(_) => {
                 FORMAT.unsupported(location, "it is catalog-managed (catalogManaged), so its log may lack commits")
             }
@@ -153,16 +166,6 @@ impl LogEngine {
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Keeps the schema among some actions. The kernel names no column if it refuses a type.
-    fn note_schema(&self, url: &str, actions: &RecordBatch) {
-        let schemas =
-            actions.column_by_name("metaData").and_then(|action| action.as_struct_opt()?.column_by_name("schemaString"));
-        let mut schemas = schemas.and_then(|schemas| schemas.as_string_opt::<i32>()).into_iter().flatten().flatten();
-        if let Some(schema) = schemas.find(|schema| !schema.is_empty()) {
-            self.progress().schema.get_or_insert_with(|| (schema.to_owned(), url.to_owned()));
-        }
     }
 
     fn wait<T>(&self, read: impl Future<Output = Result<T>>) -> KernelResult<T> {
@@ -221,14 +224,6 @@ impl LogEngine {
     }
 }
 
-/// Names the first column of a schema whose type the kernel lacks.
-fn unsupported_column(schema: &str, url: &str) -> Option<String> {
-    let schema: serde_json::Value = serde_json::from_str(schema).ok()?;
-    let field =
-        schema["fields"].as_array()?.iter().find(|field| serde_json::from_value::<StructField>((*field).clone()).is_err())?;
-    Some(format!("column {} has the type {}, by {}", field["name"], field["type"], url.strip_prefix(ROOT).unwrap_or(url)))
-}
-
 fn read_only<T>() -> KernelResult<T> {
     Err(KernelError::unsupported("the log is only read"))
 }
@@ -277,6 +272,10 @@ impl StorageHandler for LogEngine {
     fn read_files(&self, files: Vec<FileSlice>) -> KernelResult<KernelResultIteratorStatic<Bytes>> {
         let engine = self.clone();
         Ok(Box::new(files.into_iter().map(move |(url, range)| match range {
+            None if engine.ignores_hint && url.path().ends_with(HINT) => Err(KernelError::FileNotFound(HINT.to_owned())),
+            None if url.path().ends_with(CHECKSUM_SUFFIX) => {
+                engine.wait(engine.clone().read(url, None)).map(unsupported::in_checksum)
+            }
             None => engine.wait(engine.clone().read(url, None)),
             Some(_) => Err(KernelError::unsupported("files of the log are read whole")),
         })))
@@ -312,9 +311,7 @@ impl JsonHandler for LogEngine {
     ) -> KernelResult<FileDataReadResultIterator> {
         let in_json = Arc::new(arrow_utils::json_arrow_schema(&schema)?);
         let order: Arc<[_]> = arrow_utils::build_json_reorder_indices(&schema)?.into();
-        let engine = self.clone();
         Ok(self.batches(files, move |url, bytes| {
-            let engine = engine.clone();
             if bytes.is_empty() {
                 return Err(KernelError::generic(format!("{url} is empty")));
             }
@@ -322,8 +319,7 @@ impl JsonHandler for LogEngine {
                 arrow::json::ReaderBuilder::new(Arc::clone(&in_json)).with_batch_size(BATCH_ROWS).with_coerce_primitive(true);
             let order = Arc::clone(&order);
             Ok(Box::new(builder.build(std::io::Cursor::new(bytes))?.map(move |batch| {
-                let batch = batch.map_err(|e| KernelError::generic(format!("{url}: {e}")))?;
-                engine.note_schema(&url, &batch);
+                let batch = batch.and_then(unsupported::in_actions).map_err(|e| KernelError::generic(format!("{url}: {e}")))?;
                 Ok(Box::new(arrow_utils::fixup_json_read(batch, &order, &url)?) as _)
             })))
         }))
@@ -341,17 +337,14 @@ impl ParquetHandler for LogEngine {
         schema: SchemaRef,
         _: Option<PredicateRef>,
     ) -> KernelResult<FileDataReadResultIterator> {
-        let engine = self.clone();
         Ok(self.batches(files, move |url, bytes| {
-            let engine = engine.clone();
             let metadata = parquet_metadata(&url, &bytes)?;
             let (order, columns) = arrow_utils::parquet_read_plan(&schema, &metadata)?;
             let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(bytes, metadata).with_batch_size(BATCH_ROWS);
             let builder = builder.with_projection(columns.unwrap_or_else(parquet::arrow::ProjectionMask::all));
             let schema = Arc::clone(&schema);
             Ok(Box::new(builder.build()?.map(move |batch| {
-                let batch = batch?;
-                engine.note_schema(&url, &batch);
+                let batch = unsupported::in_actions(batch?)?;
                 Ok(Box::new(arrow_utils::fixup_parquet_read(batch, &order, None, Some(&url), Some(&schema))?) as _)
             })))
         }))

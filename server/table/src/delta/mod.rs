@@ -4,13 +4,20 @@
 //!  _delta_log/ --engine.rs--> the kernel replays the log --schema.rs, state.rs--> DeltaState --deletes.rs--> bitmaps
 //! ```
 //!
+//! `partition_values.rs` and `statistics.rs` read what the log says of each file. `type_changes.rs` and `unsupported.rs` deal
+//! with types that cannot be read.
+//!
 //! The files of the log are cached by their versions, so a refresh replays it from memory and reads only what is new.
 
 mod deletes;
 mod engine;
+mod partition_values;
 mod paths;
 mod schema;
 mod state;
+mod statistics;
+mod type_changes;
+mod unsupported;
 
 use std::sync::Arc;
 

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Field, Fields, Schema, TimeUnit};
 use delta_kernel::schema::{DataType as Delta, PrimitiveType, StructField, StructType};
 use delta_kernel::table_features::ColumnMappingMode;
-use flightcache_datafusion::schema::check_widths;
+use flightcache_base::telemetry::log::excerpt;
+use flightcache_datafusion::schema::{check_widths, unsupported_field};
 use flightcache_proto::Result;
 
-use super::FORMAT;
+use super::{FORMAT, type_changes, unsupported};
 use crate::rules::with_field_id;
 use crate::{FieldNames, MappingRules, extension_types};
 
@@ -40,7 +41,11 @@ impl Conversion<'_> {
     }
 
     fn mapped(&mut self, field: &StructField) -> Result<Field> {
-        let converted = self.field(field.name(), field.data_type(), field.is_nullable())?;
+        type_changes::check(self.location, field)?;
+        let converted = match unsupported::replaced_type(field) {
+            Some(type_name) => unsupported_field(field.name(), excerpt(type_name)),
+            None => self.field(field.name(), field.data_type(), field.is_nullable())?,
+        };
         if self.mode == ColumnMappingMode::None {
             return Ok(converted);
         }
@@ -70,7 +75,7 @@ impl Conversion<'_> {
     }
 }
 
-fn of_primitive(kind: &PrimitiveType) -> Option<DataType> {
+pub(super) fn of_primitive(kind: &PrimitiveType) -> Option<DataType> {
     Some(match kind {
         PrimitiveType::Void => DataType::Null,
         PrimitiveType::Boolean => DataType::Boolean,

@@ -177,6 +177,11 @@ impl FileDeletes {
         }
     }
 
+    /// Only then is [`Self::max_rows`] exact: position deletes may repeat a row, and name those of other files.
+    pub(super) fn is_one_vector(&self) -> bool {
+        self.equality.is_empty() && matches!(&self.positions[..], [delete] if matches!(delete.kind, DeleteKind::Vector { .. }))
+    }
+
     async fn bitmap(self, rows: u64) -> Result<(DeletedRows, u64)> {
         let mut deleted = RoaringTreemap::new();
         let reads = futures::stream::iter(0..self.positions.len()).map(|at| self.positions_of(&self.positions[at]));

@@ -8,7 +8,7 @@ use datafusion::common::ScalarValue;
 use flightcache_proto::Result;
 
 use super::avro::{self, Record};
-use super::manifest_list::{ListedManifest, PartitionBounds, bucket_hashes, column_id, lacks_buckets, partition_range};
+use super::manifest_list::{ListedManifest, PartitionBounds, bucket_hashes, lacks_buckets, last_field, partition_range};
 use super::metadata::TableMetadata;
 use super::paths::Paths;
 use super::transform::PartitionField;
@@ -25,6 +25,7 @@ const ALL_NULLS: u8 = 2;
 const NO_NANS: u8 = 4;
 const HAS_LOWER: u8 = 8;
 const HAS_UPPER: u8 = 16;
+const COUNTS_ALL_ROWS: u8 = 32;
 
 pub(super) struct Manifest {
     pub(super) spec: i32,
@@ -112,7 +113,7 @@ impl Manifest {
             let partition = *places.entry(file.partition_values()?).or_insert_with_key(|values| {
                 let bounds = |value: &Option<Box<[u8]>>| {
                     let nulls = if value.is_some() { Nulls::None } else { Nulls::All };
-                    PartitionBounds { lower: value.clone(), upper: value.clone(), nulls }
+                    PartitionBounds { lower: value.clone(), upper: value.clone(), nulls, may_omit_nan: false }
                 };
                 let tuple: Vec<_> = values.iter().map(bounds).collect();
                 weight_bytes += size_of_val(&tuple) + tuple.iter().map(PartitionBounds::weight_bytes).sum::<usize>();
@@ -200,25 +201,21 @@ impl ManifestEntry {
         }
     }
 
-    fn range(&self, id: i32, column: &Field) -> ValueRange {
+    fn range(&self, id: i32, column: &Field, is_in_struct: bool) -> ValueRange {
         let ColumnStatistics { flags, lower, upper } = self.statistics_of(id).unwrap_or_default();
         let has = |flag: u8| flags & flag != 0;
-        let is_float = column.data_type().is_floating();
-        let bound = |bytes: &[u8], flag: u8, zero: f32| {
-            // Bounds leave NaN out, and may not tell the two zeros apart.
-            let value = values::from_bytes(bytes, column.data_type()).filter(|_| has(flag) && (!is_float || has(NO_NANS)))?;
-            Some(match value {
-                ScalarValue::Float32(Some(0.0)) => zero.into(),
-                ScalarValue::Float64(Some(0.0)) => f64::from(zero).into(),
-                other => other,
-            })
+        // Bounds leave NaN out.
+        let covers_all = !column.data_type().is_floating() || has(NO_NANS);
+        let bound = |bytes: &[u8], flag: u8| {
+            values::bound(bytes, column.data_type(), flag == HAS_UPPER).filter(|_| has(flag) && covers_all)
         };
-        let nulls = match (has(NO_NULLS), has(ALL_NULLS)) {
+        // A writer may leave the rows whose struct is NULL out of the counts of its fields.
+        let nulls = match (has(NO_NULLS) && (!is_in_struct || has(COUNTS_ALL_ROWS)), has(ALL_NULLS)) {
             (true, _) => Nulls::None,
             (_, true) => Nulls::All,
             _ => Nulls::Unknown,
         };
-        ValueRange { least: bound(lower, HAS_LOWER, -0.0), greatest: bound(upper, HAS_UPPER, 0.0), nulls }
+        ValueRange { least: bound(lower, HAS_LOWER), greatest: bound(upper, HAS_UPPER), nulls }
     }
 }
 
@@ -232,11 +229,12 @@ fn only_data_file(file: Record<'_>) -> Option<&str> {
 /// Bounds of more than 255 bytes are left out. Writers truncate them to 16 characters by default.
 fn pack_statistics(file: Record<'_>, rows: u64) -> Box<[u8]> {
     let mut columns: BTreeMap<i32, ColumnStatistics<'_>> = BTreeMap::new();
-    for name in ["null_value_counts", "nan_value_counts", "lower_bounds", "upper_bounds"] {
+    for name in ["value_counts", "null_value_counts", "nan_value_counts", "lower_bounds", "upper_bounds"] {
         for pair in file.records(name) {
             let Some(id) = pair.long("key") else { continue };
             let column = columns.entry(id as i32).or_default();
             column.flags |= match (name, pair.long("value"), pair.bytes("value").filter(|bytes| bytes.len() <= u8::MAX.into())) {
+                ("value_counts", Some(values), _) if values as u64 == rows => COUNTS_ALL_ROWS,
                 ("null_value_counts", Some(0), _) => NO_NULLS,
                 ("null_value_counts", Some(nulls), _) if nulls as u64 == rows => ALL_NULLS,
                 ("nan_value_counts", Some(0), _) => NO_NANS,
@@ -264,16 +262,16 @@ impl Containers for FileRanges<'_> {
         self.manifest.files.len()
     }
 
-    fn ranges(&self, column: &Field) -> Vec<ValueRange> {
+    fn ranges(&self, path: &[&Field]) -> Vec<ValueRange> {
         let Manifest { partitions, files, .. } = self.manifest;
-        let Some(id) = column_id(column) else { return vec![ValueRange::default(); files.len()] };
+        let Some((id, column)) = last_field(path) else { return vec![ValueRange::default(); files.len()] };
         let of_partitions: Vec<_> = partitions.iter().map(|bounds| partition_range(self.spec, bounds, id, column)).collect();
-        files.iter().map(|file| file.range(id, column).or(of_partitions[file.partition].clone())).collect()
+        files.iter().map(|file| file.range(id, column, path.len() > 1).or(of_partitions[file.partition].clone())).collect()
     }
 
-    fn lacks(&self, column: &Field, values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
+    fn lacks(&self, path: &[&Field], values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
         let Manifest { partitions, files, .. } = self.manifest;
-        let id = column_id(column)?;
+        let (id, column) = last_field(path)?;
         let hashes = bucket_hashes(column, values)?;
         let lacks: Vec<bool> = partitions.iter().map(|bounds| lacks_buckets(self.spec, bounds, id, &hashes)).collect();
         Some(files.iter().map(|file| lacks[file.partition]).collect())

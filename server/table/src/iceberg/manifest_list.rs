@@ -37,6 +37,8 @@ pub(super) struct PartitionBounds {
     pub(super) lower: Option<Box<[u8]>>,
     pub(super) upper: Option<Box<[u8]>>,
     pub(super) nulls: Nulls,
+    /// There may be a NaN besides the values within the bounds.
+    pub(super) may_omit_nan: bool,
 }
 
 /// Manifests as containers to prune.
@@ -103,6 +105,7 @@ impl ListedManifest {
             lower: summary.bytes("lower_bound").map(Into::into),
             upper: summary.bytes("upper_bound").map(Into::into),
             nulls: if summary.flag("contains_null") == Some(false) { Nulls::None } else { Nulls::Unknown },
+            may_omit_nan: summary.flag("contains_nan") != Some(false),
         };
         Ok(Self {
             url: paths.url(record.text("manifest_path").ok_or_else(|| record.invalid("manifest_path"))?),
@@ -126,16 +129,19 @@ impl PartitionBounds {
     }
 }
 
-/// The Iceberg id of a root column.
-pub(super) fn column_id(column: &Field) -> Option<i32> {
-    field_id(column)?.parse().ok()
+/// The field at the end of a path, and its Iceberg id.
+pub(super) fn last_field<'a>(path: &[&'a Field]) -> Option<(i32, &'a Field)> {
+    let field = *path.last()?;
+    Some((field_id(field)?.parse().ok()?, field))
 }
 
 /// The range of a column in rows of these partition values.
 pub(super) fn partition_range(spec: &[PartitionField], bounds: &[PartitionBounds], id: i32, column: &Field) -> ValueRange {
     let of_column = spec.iter().zip(bounds).filter(|(field, _)| field.source_id == Some(id) && spec.len() == bounds.len());
-    of_column.fold(ValueRange::default(), |range, (field, PartitionBounds { lower, upper, nulls })| {
-        range.or(field.transform.source_range(lower.as_deref(), upper.as_deref(), *nulls, column.data_type()))
+    of_column.fold(ValueRange::default(), |range, (field, PartitionBounds { lower, upper, nulls, may_omit_nan })| {
+        let [lower, upper] =
+            [lower, upper].map(|bound| bound.as_deref().filter(|_| !(*may_omit_nan && column.data_type().is_floating())));
+        range.or(field.transform.source_range(lower, upper, *nulls, column.data_type()))
     })
 }
 
@@ -172,13 +178,13 @@ impl Containers for ManifestRanges<'_> {
         self.manifests.len()
     }
 
-    fn ranges(&self, column: &Field) -> Vec<ValueRange> {
-        let id = column_id(column);
-        self.each().map(|(spec, bounds)| id.map(|id| partition_range(spec, bounds, id, column)).unwrap_or_default()).collect()
+    fn ranges(&self, path: &[&Field]) -> Vec<ValueRange> {
+        let Some((id, column)) = last_field(path) else { return vec![ValueRange::default(); self.count()] };
+        self.each().map(|(spec, bounds)| partition_range(spec, bounds, id, column)).collect()
     }
 
-    fn lacks(&self, column: &Field, values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
-        let id = column_id(column)?;
+    fn lacks(&self, path: &[&Field], values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
+        let (id, column) = last_field(path)?;
         let hashes = bucket_hashes(column, values)?;
         Some(self.each().map(|(spec, bounds)| lacks_buckets(spec, bounds, id, &hashes)).collect())
     }

@@ -4,8 +4,8 @@
 //!   after their commit, and may fail to.
 //! - Without, it is the file with the highest number, unless other files cast doubt on that.
 //!
-//! A writer that creates a table writes a file of number 0 before its catalog finds that the table exists. Such a file has another UUID and
-//! no snapshot, and casts no doubt.
+//! A writer that creates a table writes a file of number 0 before its catalog finds that the table exists. Such a file has
+//! another UUID and no snapshot, and casts no doubt.
 
 use flightcache_object::{ListedName, ObjectRef};
 use flightcache_proto::{Error, Result};

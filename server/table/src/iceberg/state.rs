@@ -3,8 +3,9 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use arrow::datatypes::Field;
+use arrow::datatypes::{DataType, Field, FieldRef, Schema};
 use datafusion::common::ScalarValue;
+use flightcache_datafusion::schema::conflict;
 use flightcache_proto::Result;
 use flightcache_proto::table::TableSummary;
 use futures::future::BoxFuture;
@@ -14,14 +15,15 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::deletes::DeleteIndex;
 use super::manifest::{FileRanges, MANIFESTS_AT_A_TIME, Manifest, ManifestEntry};
-use super::manifest_list::{self, ListedManifest, ManifestRanges, column_id};
+use super::manifest_list::{self, ListedManifest, ManifestRanges, last_field};
 use super::metadata::TableMetadata;
 use super::transform::{PartitionField, Transform};
 use super::{FORMAT, values};
+use crate::nested_partitions;
 use crate::rules::field_id;
 use crate::versioned::{
-    Cached, Containers, MetadataReader, Nulls, PinnedAt, PinnedState, Pruner, Selection, StateHeader, TableState, ValueRange,
-    path_hash,
+    Cached, Containers, MetadataReader, Nulls, PinnedAt, PinnedState, Pruner, Selection, StateHeader, StatedRows, TableState,
+    ValueRange, path_hash,
 };
 use crate::{DataFile, FieldNames, MappingRules, PartitionValues};
 
@@ -33,6 +35,8 @@ const MAX_INDEXED_FILES: u64 = 1 << 20;
 pub(super) struct IcebergState {
     header: StateHeader,
     metadata: Arc<TableMetadata>,
+    /// The sources of identity partitions by field id, each with the name under which files state its value.
+    identities: HashMap<i32, (String, FieldRef)>,
     data: Vec<ListedManifest>,
     deletes: Arc<[ListedManifest]>,
     /// The manifests that lie outside the table's location.
@@ -55,8 +59,8 @@ struct MaybeUnmapped<'a> {
 }
 
 impl MaybeUnmapped<'_> {
-    fn has_default(&self, column: &Field) -> bool {
-        field_id(column).is_some_and(|id| self.rules.defaults.contains_key(id))
+    fn has_default(&self, path: &[&Field]) -> bool {
+        path.iter().filter_map(|field| field_id(field)).any(|id| self.rules.defaults.contains_key(id))
     }
 }
 
@@ -65,17 +69,17 @@ impl Containers for MaybeUnmapped<'_> {
         self.stated.count()
     }
 
-    fn ranges(&self, column: &Field) -> Vec<ValueRange> {
-        if self.has_default(column) {
+    fn ranges(&self, path: &[&Field]) -> Vec<ValueRange> {
+        if self.has_default(path) {
             return vec![ValueRange::default(); self.count()];
         }
-        let mut ranges = self.stated.ranges(column);
+        let mut ranges = self.stated.ranges(path);
         ranges.iter_mut().filter(|range| range.nulls == Nulls::None).for_each(|range| range.nulls = Nulls::Unknown);
         ranges
     }
 
-    fn lacks(&self, column: &Field, values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
-        self.stated.lacks(column, values).filter(|_| !self.has_default(column))
+    fn lacks(&self, path: &[&Field], values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
+        self.stated.lacks(path, values).filter(|_| !self.has_default(path))
     }
 }
 
@@ -114,10 +118,11 @@ impl IcebergState {
         };
         let source =
             |field: &PartitionField| fields.iter().find(|column| Some(column.id) == field.source_id).map(|column| &column.name);
-        let identities = metadata.specs.values().flatten().filter(|field| field.transform == Transform::Identity);
-        let mut partitions: Vec<String> = identities.filter_map(source).cloned().collect();
+        let identities = identity_sources(&metadata, &schema);
+        let is_identity = |column: &&FieldRef| last_field(&[column]).is_some_and(|(id, _)| identities.contains_key(&id));
+        let mut partitions: Vec<String> =
+            schema.fields().iter().filter(is_identity).map(|column| column.name().clone()).collect();
         partitions.sort_unstable();
-        partitions.dedup();
         let partitioning =
             metadata.specs.get(&metadata.default_spec).into_iter().flatten().filter(|field| field.transform != Transform::Void);
         let summary = TableSummary {
@@ -139,7 +144,7 @@ impl IcebergState {
         let outside = reader.outside(manifests.iter().map(|manifest| manifest.url.as_str()));
         let (deletes, data): (Vec<_>, Vec<_>) = manifests.into_iter().partition(|manifest| manifest.is_of_deletes);
         let index = Mutex::new(FileIndex { places: HashMap::new(), is_indexed: vec![false; data.len()] });
-        Ok((Self { header, metadata, data, deletes: deletes.into(), outside, index }, bytes))
+        Ok((Self { header, metadata, identities, data, deletes: deletes.into(), outside, index }, bytes))
     }
 
     /// The data manifests at these places, in that order. Their files are indexed.
@@ -175,36 +180,35 @@ impl IcebergState {
         spec.map(Vec::as_slice).ok_or_else(invalid)
     }
 
-    /// A data file, and the least number of its rows that are not deleted.
+    /// A data file, and what the manifests say of its rows.
     fn data_file(
         &self,
         manifest: &Manifest,
         entry: &ManifestEntry,
         deletes: Option<&Cached<DeleteIndex>>,
         reader: &MetadataReader,
-    ) -> Result<(DataFile, u64)> {
+    ) -> Result<(DataFile, StatedRows)> {
         let mut stated = Vec::new();
         for (field, value) in self.spec(manifest)?.iter().zip(&manifest.partitions[entry.partition]) {
-            let is_source = |column: &&arrow::datatypes::FieldRef| column_id(column) == field.source_id;
-            let column =
-                (field.transform == Transform::Identity).then(|| self.header.schema.fields().iter().find(is_source)).flatten();
-            let Some(column) = column else { continue };
+            let source = field.source_id.filter(|_| field.transform == Transform::Identity);
+            let Some((name, column)) = source.and_then(|id| self.identities.get(&id)) else { continue };
             let value = match &value.lower {
-                Some(bytes) => values::of_partition(bytes, column.data_type()),
+                Some(bytes) => values::from_bytes(bytes, column.data_type()),
                 None => ScalarValue::try_from(column.data_type()).ok(),
             };
             let invalid = || {
                 FORMAT.damaged(&entry.url, format_args!("its partition value is not of the type of column {:?}", column.name()))
             };
-            stated.push((column.name().clone(), value.ok_or_else(invalid)?));
+            stated.push((name.clone(), value.ok_or_else(invalid)?));
         }
         let mut file = reader.data_file(self.header.identity, &entry.url, entry.size, PartitionValues::Stated(stated.into()))?;
+        let stored = Some(entry.rows);
         let Some(deletes) = deletes.and_then(|index| index.of_file(manifest, entry, &file, reader)) else {
-            return Ok((file, entry.rows));
+            return Ok((file, StatedRows { stored, max_deleted: 0, is_exact: true }));
         };
-        let live_rows = entry.rows.saturating_sub(deletes.max_rows());
+        let rows = StatedRows { stored, max_deleted: deletes.max_rows(), is_exact: deletes.is_one_vector() };
         file.deleted = Some(Arc::new(deletes));
-        Ok((file, live_rows))
+        Ok((file, rows))
     }
 
     /// The places of the manifests or files that may have matching rows.
@@ -220,6 +224,25 @@ impl IcebergState {
     }
 }
 
+/// See [`IcebergState::identities`]. Fields whose type is not supported are left out.
+fn identity_sources(metadata: &TableMetadata, schema: &Schema) -> HashMap<i32, (String, FieldRef)> {
+    let identities = metadata.specs.values().flatten().filter(|field| field.transform == Transform::Identity);
+    let ids: HashSet<i32> = identities.filter_map(|field| field.source_id).collect();
+    let mut sources = HashMap::new();
+    let mut left: Vec<(&FieldRef, bool)> = schema.fields().iter().map(|column| (column, true)).collect();
+    while let Some((field, is_column)) = left.pop() {
+        match (field.data_type(), last_field(&[field])) {
+            (DataType::Struct(fields), _) => left.extend(fields.iter().map(|field| (field, false))),
+            (_, Some((id, _))) if ids.contains(&id) && conflict(field).is_none() => {
+                let name = if is_column { field.name().clone() } else { nested_partitions::name_of(id) };
+                sources.insert(id, (name, Arc::clone(field)));
+            }
+            _ => {}
+        }
+    }
+    sources
+}
+
 impl TableState for IcebergState {
     fn header(&self) -> &StateHeader {
         &self.header
@@ -228,7 +251,7 @@ impl TableState for IcebergState {
     fn select<'a>(
         &'a self,
         pruner: Option<&'a Pruner>,
-        selection: &'a mut Selection,
+        selection: &'a mut dyn Selection,
         reader: &'a MetadataReader,
     ) -> BoxFuture<'a, Result<()>> {
         async move {
@@ -242,8 +265,8 @@ impl TableState for IcebergState {
                     if selection.is_full() {
                         break;
                     }
-                    let (file, live_rows) = self.data_file(&manifest, &manifest.files[at], deletes.as_ref(), reader)?;
-                    selection.push(file, live_rows)?;
+                    let (file, rows) = self.data_file(&manifest, &manifest.files[at], deletes.as_ref(), reader)?;
+                    selection.push(file, rows)?;
                 }
                 tokio::task::coop::consume_budget().await;
             }

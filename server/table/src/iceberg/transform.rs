@@ -72,14 +72,13 @@ impl Transform {
         {
             return ValueRange { nulls, ..ValueRange::default() };
         }
-        // Bounds leave NaN out.
-        let bound = |bytes: Option<&[u8]>, is_upper: bool| self.bound(bytes.filter(|_| !source.is_floating())?, is_upper, source);
+        let bound = |bytes: Option<&[u8]>, is_upper: bool| self.bound(bytes?, is_upper, source);
         ValueRange { least: bound(lower, false), greatest: bound(upper, true), nulls }
     }
 
     fn bound(&self, bytes: &[u8], is_upper: bool, source: &DataType) -> Option<ScalarValue> {
         match (self, source) {
-            (Self::Identity, _) => values::from_bytes(bytes, source),
+            (Self::Identity, _) => values::bound(bytes, source, is_upper),
             (Self::Truncate(width), DataType::Utf8) if is_upper => {
                 let text = std::str::from_utf8(bytes).ok()?;
                 if text.chars().count() < *width as usize { Some(text.into()) } else { Some(above_prefix(text)?.into()) }

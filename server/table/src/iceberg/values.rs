@@ -17,6 +17,8 @@ pub(super) const MICROS_PER_DAY: i64 = 86_400_000_000;
 pub(super) fn from_bytes(bytes: &[u8], data_type: &DataType) -> Option<ScalarValue> {
     match data_type {
         DataType::Boolean => Some(ScalarValue::Boolean(Some(*bytes.first()? != 0))),
+        // Partition values have each `float` as a `double`.
+        DataType::Float32 if bytes.len() == 8 => Some((f64::from_le_bytes(bytes.try_into().ok()?) as f32).into()),
         DataType::Float32 => Some(f32::from_le_bytes(bytes.try_into().ok()?).into()),
         DataType::Float64 if bytes.len() == 4 => Some(f64::from(f32::from_le_bytes(bytes.try_into().ok()?)).into()),
         DataType::Float64 => Some(f64::from_le_bytes(bytes.try_into().ok()?).into()),
@@ -33,11 +35,15 @@ pub(super) fn from_bytes(bytes: &[u8], data_type: &DataType) -> Option<ScalarVal
     }
 }
 
-/// The value of an identity partition. Manifests widen each `float` to a `double`.
-pub(super) fn of_partition(bytes: &[u8], data_type: &DataType) -> Option<ScalarValue> {
-    match data_type {
-        DataType::Float32 => Some((f64::from_le_bytes(bytes.try_into().ok()?) as f32).into()),
-        _ => from_bytes(bytes, data_type),
+/// A bound of a column's values. NaN is none, and a bound of zero may not tell the two zeros apart.
+pub(super) fn bound(bytes: &[u8], data_type: &DataType, is_upper: bool) -> Option<ScalarValue> {
+    let zero = if is_upper { 0.0_f32 } else { -0.0 };
+    match from_bytes(bytes, data_type)? {
+        ScalarValue::Float32(Some(0.0)) => Some(zero.into()),
+        ScalarValue::Float64(Some(0.0)) => Some(f64::from(zero).into()),
+        ScalarValue::Float32(Some(value)) if value.is_nan() => None,
+        ScalarValue::Float64(Some(value)) if value.is_nan() => None,
+        other => Some(other),
     }
 }
 

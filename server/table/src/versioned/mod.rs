@@ -6,12 +6,14 @@
 //! ```
 //!
 //! All metadata is read through `reader.rs`, which checks paths, and is cached in the server's one memory (`cache.rs`).
+//! `row_counts.rs` counts rows without a snapshot.
 
 mod cache;
 mod deletion_vector;
 mod format;
 mod pruning;
 mod reader;
+mod row_counts;
 mod selection;
 
 use std::sync::Arc;
@@ -29,7 +31,8 @@ pub(super) use self::deletion_vector::read_deletion_vector;
 pub(super) use self::format::Format;
 pub(super) use self::pruning::{Containers, Nulls, Pruner, ValueRange, above_prefix};
 pub(super) use self::reader::{MetadataReader, ReadContext, absolute_url};
-pub(super) use self::selection::{Selection, path_hash};
+use self::selection::ScannedFiles;
+pub(super) use self::selection::{Selection, StatedRows, path_hash};
 use super::definition::TableDefinition;
 pub(super) use super::definition::{PinnedAt, PinnedState};
 use super::{DataFile, MappingRules, PartitionFilter, PartitionValues, Snapshot, Wanted};
@@ -55,7 +58,7 @@ pub(super) trait TableState: Send + Sync {
     fn select<'a>(
         &'a self,
         pruner: Option<&'a Pruner>,
-        selection: &'a mut Selection,
+        selection: &'a mut dyn Selection,
         reader: &'a MetadataReader,
     ) -> BoxFuture<'a, Result<()>>;
 
@@ -72,15 +75,18 @@ pub(super) struct VersionedTable {
 impl VersionedTable {
     /// The snapshot, with the files that a scan may need. No footer is read.
     pub(super) async fn snapshot(&self, definition: &TableDefinition, wanted: Wanted<'_>) -> Result<Snapshot> {
-        let header = self.state.header();
-        let pruner = wanted.filter.and_then(|filter| Pruner::new(filter.bind(&header.schema)?, &header.schema));
-        let mut selection = Selection::new(wanted.rows);
-        self.state.select(pruner.as_ref(), &mut selection, &self.reader).await.map_err(|error| self.reader.outdated(error))?;
-        let mut files = selection.into_files();
-        if let Some(filter) = wanted.filter.filter(|_| !header.partitions.is_empty() && !files.is_empty()) {
-            retain_by_partition(&mut files, header, filter);
-        }
+        let mut selection = ScannedFiles { files: Vec::new(), missing_rows: wanted.rows };
+        self.select(wanted.filter, &mut selection).await?;
+        let mut files = selection.files;
+        let mut matches = may_match(files.iter(), self.state.header(), wanted.filter).into_iter();
+        files.retain(|_| matches.next().unwrap_or(true));
         Ok(self.with_files(definition, files))
+    }
+
+    async fn select(&self, filter: Option<&dyn PartitionFilter>, selection: &mut dyn Selection) -> Result<()> {
+        let schema = &self.state.header().schema;
+        let pruner = filter.and_then(|filter| Pruner::new(filter.bind(schema)?, schema));
+        self.state.select(pruner.as_ref(), selection, &self.reader).await.map_err(|error| self.reader.outdated(error))
     }
 
     /// The snapshot, with the files that a ticket names.
@@ -124,23 +130,28 @@ impl PinnedState {
 }
 
 /// Evaluates a filter on the files' partition values. That decides what bounds cannot, such as `extract(month FROM day) = 3`.
-fn retain_by_partition(files: &mut Vec<DataFile>, header: &StateHeader, filter: &dyn PartitionFilter) {
+/// The result is empty if they decide nothing.
+fn may_match<'a>(
+    files: impl Iterator<Item = &'a DataFile>,
+    header: &StateHeader,
+    filter: Option<&dyn PartitionFilter>,
+) -> Vec<bool> {
+    let Some(filter) = filter.filter(|_| !header.partitions.is_empty()) else { return Vec::new() };
+    let files: Vec<&DataFile> = files.collect();
     let column = |name: &String| -> Option<(Field, (ArrayRef, BooleanBuffer))> {
         let field = header.schema.field_with_name(name).ok()?;
         let null = ScalarValue::try_from(field.data_type()).ok()?;
-        let stated = |file: &DataFile| match &file.partition_values {
-            PartitionValues::Stated(values) => values.iter().find(|(column, _)| column == name).map(|(_, value)| value.clone()),
-            PartitionValues::InPath => None,
-        };
-        let values: Vec<Option<ScalarValue>> = files.iter().map(stated).collect();
+        let values: Vec<Option<ScalarValue>> = files.iter().map(|file| stated_value(file, name)).collect();
         let unknown = values.iter().map(Option::is_none).collect();
         let values = ScalarValue::iter_to_array(values.into_iter().map(|value| value.unwrap_or_else(|| null.clone()))).ok()?;
         Some((field.clone().with_nullable(true), (values, unknown)))
     };
     let (fields, (values, unknown)): (Vec<_>, (Vec<_>, Vec<_>)) = header.partitions.iter().filter_map(column).unzip();
-    if let Ok(values) = RecordBatch::try_new(Arc::new(Schema::new(fields)), values) {
-        let matches = filter.may_match(&values, &unknown).files;
-        let mut may_match = matches.iter();
-        files.retain(|_| may_match.next().unwrap_or(true));
-    }
+    let values = RecordBatch::try_new(Arc::new(Schema::new(fields)), values);
+    values.map(|values| filter.may_match(&values, &unknown).files.iter().collect()).unwrap_or_default()
+}
+
+fn stated_value(file: &DataFile, column: &str) -> Option<ScalarValue> {
+    let PartitionValues::Stated(values) = &file.partition_values else { return None };
+    values.iter().find(|(name, _)| name == column).map(|(_, value)| value.clone())
 }

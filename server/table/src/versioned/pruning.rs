@@ -5,11 +5,14 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, BooleanArray, UInt64Array};
-use arrow::datatypes::{Field, SchemaRef};
+use arrow::datatypes::{DataType, Field, SchemaRef};
 use datafusion::common::pruning::PruningStatistics;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Column, ScalarValue};
 use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::Column as ColumnExpr;
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
+use flightcache_datafusion::fields::{FieldColumns, FieldPath};
 
 /// What metadata says of a column's values in a manifest or a file. Bounds need not be values that occur.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -31,17 +34,21 @@ pub(crate) enum Nulls {
 pub(crate) trait Containers {
     fn count(&self) -> usize;
 
-    /// The range of a root column in each container, in the column's type.
-    fn ranges(&self, column: &Field) -> Vec<ValueRange>;
+    /// The range of a field in each container, in the field's type. `path` has a column, and then a field of each struct on the
+    /// way. The field of a NULL struct counts as NULL.
+    fn ranges(&self, path: &[&Field]) -> Vec<ValueRange>;
 
     /// For each container, whether it has none of these values. Ranges need not be considered.
-    fn lacks(&self, _column: &Field, _values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
+    fn lacks(&self, _path: &[&Field], _values: &HashSet<ScalarValue>) -> Option<Vec<bool>> {
         None
     }
 }
 
 /// A filter, as a test of ranges.
-pub(crate) struct Pruner(PruningPredicate);
+pub(crate) struct Pruner {
+    predicate: PruningPredicate,
+    table: SchemaRef,
+}
 
 impl ValueRange {
     /// The range of a column that has one value, or NULL, in all rows.
@@ -60,16 +67,24 @@ impl ValueRange {
 }
 
 impl Pruner {
-    /// `None` if ranges can rule nothing out.
-    pub(super) fn new(filter: Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> Option<Self> {
-        let predicate = PruningPredicateBuilder::new().with_file_schema(Arc::clone(schema)).try_build(filter).ok()?;
-        (!predicate.always_true() || !predicate.literal_guarantees().is_empty()).then_some(Self(predicate))
+    /// `None` if ranges can rule nothing out. The filter may take a field by a call, or by a column that is named by its path.
+    pub(super) fn new(filter: Arc<dyn PhysicalExpr>, table: &SchemaRef) -> Option<Self> {
+        let mut columns = FieldColumns::new(table);
+        let reassigned = filter.transform_up(|expr| {
+            let field = expr.downcast_ref::<ColumnExpr>().filter(|column| column.index() >= table.fields().len());
+            let column = field.and_then(|field| Some(ColumnExpr::new(field.name(), columns.add(field.name())?)));
+            Ok(column.map_or(Transformed::no(expr), |column| Transformed::yes(Arc::new(column) as _)))
+        });
+        let filter = columns.physical(reassigned.ok()?.data).ok()?;
+        let predicate = PruningPredicateBuilder::new().with_file_schema(columns.schema()).try_build(filter).ok()?;
+        (!predicate.always_true() || !predicate.literal_guarantees().is_empty())
+            .then(|| Self { predicate, table: Arc::clone(table) })
     }
 
     /// The places of the containers that may have matching rows, ascending. Without a pruner, those are all.
     pub(crate) fn kept(pruner: Option<&Self>, containers: &dyn Containers) -> Vec<usize> {
-        let may_match = pruner.filter(|_| containers.count() > 0).and_then(|Self(predicate)| {
-            predicate.prune(&RangeArrays { containers, schema: predicate.schema(), columns: RefCell::default() }).ok()
+        let may_match = pruner.filter(|_| containers.count() > 0).and_then(|Self { predicate, table }| {
+            predicate.prune(&RangeArrays { containers, table, columns: RefCell::default() }).ok()
         });
         (0..containers.count()).filter(|&at| may_match.as_ref().is_none_or(|may_match| may_match[at])).collect()
     }
@@ -78,17 +93,33 @@ impl Pruner {
 /// Ranges as `DataFusion` takes them. Each container counts as one row, which is NULL or not.
 struct RangeArrays<'a> {
     containers: &'a dyn Containers,
-    schema: &'a SchemaRef,
+    table: &'a SchemaRef,
     /// Least values, greatest values and NULL counts, by column.
     columns: RefCell<HashMap<String, Option<[ArrayRef; 3]>>>,
 }
 
 impl RangeArrays<'_> {
+    /// `None` unless the column is flat and only structs lead to it. Metadata has no ranges of the items of lists, or of the
+    /// parts of variants.
+    fn path(&self, column: &Column) -> Option<Vec<&Field>> {
+        let columns = self.table.fields();
+        let steps = match columns.find(column.name()) {
+            Some((column, _)) => FieldPath { column, steps: Vec::new(), extraction: None },
+            None => FieldPath::parse(columns, column.name())?,
+        };
+        let mut path = vec![&*columns[steps.column]];
+        for at in steps.steps {
+            let DataType::Struct(fields) = path.last()?.data_type() else { return None };
+            path.push(&fields[at]);
+        }
+        (!path.last()?.data_type().is_nested()).then_some(path)
+    }
+
     fn of(&self, column: &Column, part: usize) -> Option<ArrayRef> {
         let arrays = || {
-            let field = self.schema.field_with_name(column.name()).ok().filter(|field| !field.data_type().is_nested())?;
-            let unknown = ScalarValue::try_from(field.data_type()).ok()?;
-            let ranges = self.containers.ranges(field);
+            let path = self.path(column)?;
+            let unknown = ScalarValue::try_from(path.last()?.data_type()).ok()?;
+            let ranges = self.containers.ranges(&path);
             let count = |range: &ValueRange| (range.nulls != Nulls::Unknown).then_some(u64::from(range.nulls == Nulls::All));
             let nulls: ArrayRef = Arc::new(ranges.iter().map(count).collect::<UInt64Array>());
             let (least, greatest): (Vec<_>, Vec<_>) = ranges.into_iter().map(|range| (range.least, range.greatest)).unzip();
@@ -124,7 +155,7 @@ impl PruningStatistics for RangeArrays<'_> {
     }
 
     fn contained(&self, column: &Column, values: &HashSet<ScalarValue>) -> Option<BooleanArray> {
-        let lacks = self.containers.lacks(self.schema.field_with_name(column.name()).ok()?, values)?;
+        let lacks = self.containers.lacks(&self.path(column)?, values)?;
         Some(lacks.into_iter().map(|lacks| lacks.then_some(false)).collect())
     }
 }
@@ -136,7 +167,42 @@ pub(crate) fn above_prefix(prefix: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use arrow::datatypes::Schema;
+    use datafusion::logical_expr::Operator;
+    use datafusion::physical_expr::expressions::{BinaryExpr, lit};
+
     use super::*;
+
+    /// In container `n`, any field has the value `n` times the length of its path.
+    struct Multiples;
+
+    impl Containers for Multiples {
+        fn count(&self) -> usize {
+            7
+        }
+
+        fn ranges(&self, path: &[&Field]) -> Vec<ValueRange> {
+            (0..7).map(|n| ValueRange::of_constant((n * path.len() as u64).into())).collect()
+        }
+    }
+
+    #[test]
+    fn a_column_that_is_named_by_a_path_prunes_through_structs_only() {
+        let number = |name: &str| Field::new(name, DataType::UInt64, true);
+        let inner = Field::new_struct("t", vec![number("n")], true);
+        let columns = vec![
+            number("s.n"),
+            Field::new_struct("s", vec![number("n"), inner.clone()], true),
+            Field::new_list("l", inner, true),
+        ];
+        let table = Arc::new(Schema::new(columns));
+        let kept = |name: &str, index: usize| {
+            let filter = BinaryExpr::new(Arc::new(ColumnExpr::new(name, index)), Operator::Eq, lit(6_u64));
+            Pruner::kept(Pruner::new(Arc::new(filter), &table).as_ref(), &Multiples)
+        };
+        assert_eq!([kept("s.n", 0), kept("\"s\".\"n\"", 9), kept("S.T.n", 3)], [[6], [3], [2]]);
+        assert_eq!([kept("l.n", 3).len(), kept("s.missing", 3).len()], [7, 7]);
+    }
 
     #[test]
     fn a_prefix_has_an_upper_bound() {

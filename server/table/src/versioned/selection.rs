@@ -6,37 +6,52 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::DataFile;
 
-/// Collects the files of a scan.
-pub(crate) struct Selection {
-    files: Vec<DataFile>,
-    /// How many more rows are needed, if any rows will do.
-    missing_rows: Option<u64>,
+/// What metadata says of the rows of a file.
+#[derive(Clone, Copy)]
+pub(crate) struct StatedRows {
+    /// With the deleted ones.
+    pub(crate) stored: Option<u64>,
+    pub(crate) max_deleted: u64,
+    /// Exactly `max_deleted` rows are deleted.
+    pub(crate) is_exact: bool,
 }
 
-impl Selection {
-    pub(super) fn new(rows: Option<u64>) -> Self {
-        Self { files: Vec::new(), missing_rows: rows }
-    }
+/// Takes the files of a state that may have matching rows.
+pub(crate) trait Selection: Send {
+    fn push(&mut self, file: DataFile, rows: StatedRows) -> Result<()>;
 
-    /// Adds a file that has at least `live_rows` rows that are not deleted.
-    pub(crate) fn push(&mut self, file: DataFile, live_rows: u64) -> Result<()> {
-        if self.files.len() == MAX_OBJECTS {
-            let message = format!("a scan of more than {MAX_OBJECTS} files of one table; filter by its partition columns");
-            return Err(Error::new(ErrorKind::ResourceExhausted, message));
-        }
+    /// Whether it needs no more files.
+    fn is_full(&self) -> bool;
+}
+
+/// Collects the files of a scan.
+pub(super) struct ScannedFiles {
+    pub(super) files: Vec<DataFile>,
+    /// How many more rows are needed, if any rows will do.
+    pub(super) missing_rows: Option<u64>,
+}
+
+impl Selection for ScannedFiles {
+    fn push(&mut self, file: DataFile, rows: StatedRows) -> Result<()> {
+        check_room(self.files.len())?;
         self.files.push(file);
+        let live_rows = rows.stored.unwrap_or_default().saturating_sub(rows.max_deleted);
         self.missing_rows = self.missing_rows.map(|rows| rows.saturating_sub(live_rows));
         Ok(())
     }
 
-    /// Whether the files have all the rows that are wanted.
-    pub(crate) fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         self.missing_rows == Some(0)
     }
+}
 
-    pub(super) fn into_files(self) -> Vec<DataFile> {
-        self.files
+/// Fails if a request that holds so many files may hold no more.
+pub(super) fn check_room(files: usize) -> Result<()> {
+    if files < MAX_OBJECTS {
+        return Ok(());
     }
+    let message = format!("a scan of more than {MAX_OBJECTS} files of one table; filter by its partition columns");
+    Err(Error::new(ErrorKind::ResourceExhausted, message))
 }
 
 /// Stands for a file's URL in indexes. It is long enough that no two collide.

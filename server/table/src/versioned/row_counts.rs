@@ -1,0 +1,118 @@
+//! The numbers of a table's rows by partition, from its metadata.
+//!
+//! | a data file | what is read for it |
+//! |---|---|
+//! | without deletes, or with one deletion vector | nothing |
+//! | with position deletes | those |
+//! | with equality deletes | those, and its key columns |
+//! | without a stated number of rows | its footer |
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::array::{RecordBatch, RecordBatchOptions, new_empty_array};
+use arrow::datatypes::{Field, Schema};
+use datafusion::common::ScalarValue;
+use flightcache_proto::{Error, Result};
+use futures::{StreamExt as _, TryStreamExt as _};
+
+use super::selection::{Selection, StatedRows, check_room};
+use super::{VersionedTable, may_match};
+use crate::{DataFile, FOOTERS_AT_A_TIME, FooterReader, PartitionFilter, Table, TableFiles};
+
+/// Adds up the rows of files that have the same values in some partition columns.
+struct RowCounter<'a> {
+    columns: &'a [String],
+    rows: HashMap<Vec<ScalarValue>, u64>,
+    /// The files whose metadata does not tell how many of their rows are left, each with its values and its stored rows.
+    uncounted: Vec<(DataFile, Vec<ScalarValue>, Option<u64>)>,
+    /// A file states no value of one of the columns, as it was written with another partition spec.
+    lacks_values: bool,
+}
+
+impl RowCounter<'_> {
+    fn add(&mut self, values: Vec<ScalarValue>, rows: u64) {
+        let total = self.rows.entry(values).or_default();
+        *total = total.saturating_add(rows);
+    }
+}
+
+impl Selection for RowCounter<'_> {
+    fn push(&mut self, file: DataFile, rows: StatedRows) -> Result<()> {
+        check_room(self.rows.len().max(self.uncounted.len()))?;
+        let values: Option<Vec<ScalarValue>> = self.columns.iter().map(|name| super::stated_value(&file, name)).collect();
+        match (values, rows.stored.filter(|_| rows.is_exact).and_then(|stored| stored.checked_sub(rows.max_deleted))) {
+            (None, _) => self.lacks_values = true,
+            (Some(values), Some(live_rows)) => self.add(values, live_rows),
+            (Some(values), None) => self.uncounted.push((file, values, rows.stored)),
+        }
+        Ok(())
+    }
+
+    fn is_full(&self) -> bool {
+        self.lacks_values
+    }
+}
+
+impl Table {
+    /// The distinct values of some partition columns, and the number of rows that have each. The numbers are exact for the values
+    /// that match the filter, which names no other columns. `None` unless the table's metadata states these values for each file.
+    #[doc(hidden)]
+    pub async fn rows_by_partition(
+        &self,
+        columns: &[String],
+        filter: Option<&dyn PartitionFilter>,
+        footers: &dyn FooterReader,
+    ) -> Result<Option<(RecordBatch, Vec<u64>)>> {
+        let TableFiles::Versioned(table) = &self.files else { return Ok(None) };
+        let header = table.state.header();
+        let field =
+            |name: &String| header.schema.field_with_name(name).ok().filter(|_| header.partitions.contains(name)).cloned();
+        let Some(fields) = columns.iter().map(field).collect::<Option<Vec<Field>>>() else { return Ok(None) };
+        let Some(rows) = table.count(columns, filter, footers).await? else { return Ok(None) };
+        let column = |(at, field): (usize, &Field)| match rows.len() {
+            0 => Ok(new_empty_array(field.data_type())),
+            _ => ScalarValue::iter_to_array(rows.keys().map(|values| values[at].clone()))
+                .map_err(|e| Error::internal(e.to_string())),
+        };
+        let values = fields.iter().enumerate().map(column).collect::<Result<_>>()?;
+        let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
+        // A scan reports the file whose required column is NULL.
+        let values = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), values, &options).ok();
+        Ok(values.map(|values| (values, rows.into_values().collect())))
+    }
+}
+
+impl VersionedTable {
+    async fn count(
+        &self,
+        columns: &[String],
+        filter: Option<&dyn PartitionFilter>,
+        footers: &dyn FooterReader,
+    ) -> Result<Option<HashMap<Vec<ScalarValue>, u64>>> {
+        let mut counter = RowCounter { columns, rows: HashMap::new(), uncounted: Vec::new(), lacks_values: false };
+        self.select(filter, &mut counter).await?;
+        if counter.lacks_values {
+            return Ok(None);
+        }
+        let mut uncounted = std::mem::take(&mut counter.uncounted);
+        let mut matches = may_match(uncounted.iter().map(|(file, ..)| file), self.state.header(), filter).into_iter();
+        uncounted.retain(|_| matches.next().unwrap_or(true));
+        let count = |(file, values, stored): (DataFile, Vec<ScalarValue>, Option<u64>)| async move {
+            let stored = match stored {
+                Some(stored) => stored,
+                None => footers.head(&file, true).await?.rows,
+            };
+            let live_rows = match &file.deleted {
+                Some(deleted) => deleted.load(stored).await?.live_rows(),
+                None => stored,
+            };
+            Ok::<_, Error>((values, live_rows))
+        };
+        let mut counts = futures::stream::iter(uncounted).map(count).buffer_unordered(FOOTERS_AT_A_TIME).boxed();
+        while let Some((values, rows)) = counts.try_next().await? {
+            counter.add(values, rows);
+        }
+        Ok(Some(counter.rows))
+    }
+}
