@@ -219,6 +219,21 @@ impl Cache for LocalCache {
         Some(async move { cache.at_io(cache.describe(&url, part)).await }.boxed())
     }
 
+    fn rows_by_partition(
+        &self,
+        url: &str,
+        columns: Vec<String>,
+        predicate: Option<Vec<u8>>,
+    ) -> BoxFuture<'static, Result<Option<(RecordBatch, Vec<u64>)>>> {
+        let cache = self.clone();
+        let url = url.to_owned();
+        async move {
+            let open = cache.open(&url).await?;
+            cache.at_io(cache.engine.catalog().rows_by_partition(&open, &columns, predicate)).await
+        }
+        .boxed()
+    }
+
     fn is_in_process(&self) -> bool {
         self.engine.slot_map().nodes().len() <= 1
     }

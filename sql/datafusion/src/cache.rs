@@ -14,6 +14,8 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use crate::error::to_datafusion;
 use crate::snapshot::TableSnapshot;
 
+type RowsByPartition = BoxFuture<'static, Result<Option<(RecordBatch, Vec<u64>)>>>;
+
 /// A cache, wherever it is.
 pub trait Cache: fmt::Debug + Send + Sync + 'static {
     /// What a URL holds now: an object, a prefix or a glob.
@@ -33,6 +35,13 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
     #[doc(hidden)]
     fn snapshot(&self, _url: &str, _part: &TablePart) -> Option<BoxFuture<'static, Result<TableSnapshot>>> {
         None
+    }
+
+    /// The distinct values of some partition columns of an Iceberg or Delta table, and the number of rows that have each. Values
+    /// that do not match the predicate may be missing. `None` if metadata does not tell, and in any cache but the server's own.
+    #[doc(hidden)]
+    fn rows_by_partition(&self, _url: &str, _columns: Vec<String>, _predicate: Option<Vec<u8>>) -> RowsByPartition {
+        Box::pin(std::future::ready(Ok(None)))
     }
 
     /// Whether every share is evaluated in this process. A predicate may then refer to a key set instead of holding its bytes.

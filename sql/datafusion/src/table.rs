@@ -2,6 +2,7 @@
 
 mod file_names;
 mod lookup;
+mod row_count;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};

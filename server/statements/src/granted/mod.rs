@@ -33,7 +33,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{NamedDefinition, ViewDefinition};
 use futures::future::BoxFuture;
 
-pub(super) use self::barrier::{BarrierPlanner, PushHarmlessFilters};
+pub(super) use self::barrier::{BarrierPlanner, PushHarmlessFilters, is_barrier};
 use self::barrier::{is_harmless, with_barriers, without_cast_to_day};
 use super::catalog::StatementSchema;
 use super::error::from_datafusion;

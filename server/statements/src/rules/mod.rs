@@ -11,6 +11,7 @@ mod join_filters;
 mod join_order;
 mod lazy_tables;
 mod repeated;
+mod stated_counts;
 #[cfg(test)]
 mod tests;
 
@@ -104,6 +105,8 @@ async fn optimize_joins(
     state: &SessionState,
     mut note: impl FnMut(&LogicalPlan, &str),
 ) -> Result<LogicalPlan> {
+    // This comes first, since ordering joins reads the footers of all scans.
+    let plan = stated_counts::replace(plan, state).await?;
     if !has_join(&plan)? {
         return Ok(plan);
     }

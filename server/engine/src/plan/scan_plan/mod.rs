@@ -17,6 +17,7 @@ mod footer_ref;
 mod object_plan;
 mod objects;
 mod planning;
+mod row_counts;
 mod shares;
 #[cfg(test)]
 mod tests;

@@ -1,0 +1,81 @@
+//! `count(*)` of an Iceberg or Delta table, as a constant from its metadata. A filter may name partition columns.
+//!
+//! The count is of the state that the statement has opened, which the key of its answer names. It is taken before that answer is
+//! looked up, and checks the rights to the table's files as a scan does.
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNodeRecursion};
+use datafusion::common::{DFSchema, Result};
+use datafusion::datasource::source_as_provider;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::expr_rewriter::unnormalize_col;
+use datafusion::logical_expr::{Aggregate, EmptyRelation, Expr, LogicalPlan, Projection, TableScan, lit};
+use flightcache_datafusion::CachedTable;
+use flightcache_dialect::walk::PlanWalks as _;
+
+use super::super::granted::is_barrier;
+
+/// Replaces such aggregates in an optimised plan.
+pub(super) async fn replace(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
+    let mut inputs = Vec::new();
+    plan.apply_with_subqueries_dyn(|node| {
+        inputs.extend(only_counts(node).map(|aggregate| Arc::clone(&aggregate.input)));
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    let mut counted = Vec::new();
+    for input in inputs {
+        let Some((scan, filter)) = filtered_scan(&input) else { continue };
+        let Ok(provider) = source_as_provider(&scan.source) else { continue };
+        let Some(table) = provider.downcast_ref::<CachedTable>() else { continue };
+        let rows = table.stated_rows(state, filter.cloned().map(unnormalize_col).as_ref()).await?;
+        counted.extend(rows.and_then(|rows| i64::try_from(rows).ok()).map(|rows| (input, rows)));
+    }
+    if counted.is_empty() {
+        return Ok(plan);
+    }
+    // On the way down, an aggregate's input is still the one that was counted.
+    plan.transform_down_with_subqueries(|node| {
+        let found =
+            only_counts(&node).and_then(|aggregate| counted.iter().find(|(input, _)| Arc::ptr_eq(input, &aggregate.input)));
+        let Some((_, rows)) = found else { return Ok(Transformed::no(node)) };
+        let columns = node.schema().iter().map(|(table, field)| lit(*rows).alias_qualified(table.cloned(), field.name()));
+        let one_row = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema: Arc::new(DFSchema::empty()) });
+        Ok(Transformed::yes(LogicalPlan::Projection(Projection::try_new(columns.collect(), Arc::new(one_row))?)))
+    })
+    .data()
+}
+
+/// An aggregate without groups that does nothing but count all rows.
+fn only_counts(plan: &LogicalPlan) -> Option<&Aggregate> {
+    let LogicalPlan::Aggregate(aggregate) = plan else { return None };
+    (aggregate.group_expr.is_empty() && aggregate.aggr_expr.iter().all(counts_all_rows)).then_some(aggregate)
+}
+
+fn counts_all_rows(expr: &Expr) -> bool {
+    match expr {
+        Expr::Alias(alias) => counts_all_rows(&alias.expr),
+        Expr::AggregateFunction(call) => {
+            let is_value = |argument: &Expr| argument.as_literal().is_some_and(|value| !value.is_null());
+            call.func.name() == "count"
+                && !call.params.distinct
+                && call.params.filter.is_none()
+                && call.params.args.iter().all(is_value)
+        }
+        _ => false,
+    }
+}
+
+/// The scan whose rows a plan has, and the filter directly above it. A filter above a granted view's barrier must see no hidden
+/// partition, so it leaves the plan as it is.
+fn filtered_scan(mut plan: &LogicalPlan) -> Option<(&TableScan, Option<&Expr>)> {
+    while matches!(plan, LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_)) || is_barrier(plan) {
+        plan = plan.inputs().first()?;
+    }
+    let (input, filter) = match plan {
+        LogicalPlan::Filter(filter) => (&*filter.input, Some(&filter.predicate)),
+        other => (other, None),
+    };
+    let LogicalPlan::TableScan(scan) = input else { return None };
+    scan.fetch.is_none().then_some((scan, filter))
+}
