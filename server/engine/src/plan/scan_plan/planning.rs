@@ -238,7 +238,7 @@ impl Catalog {
         if purpose == Purpose::Read
             && let Some(conflict) = schema.fields().iter().find_map(|field| conflict(field))
         {
-            return Err(conflict);
+            return Err(Error::new(conflict.kind, format!("{}: {}", request.url, conflict.message)));
         }
         let predicate =
             RequestFilter { planner: &self.planner, request: &request, asked_at_us }.predicate(&mut columns)?.map(Arc::new);
