@@ -1,16 +1,33 @@
 //! Parquet's VARIANT as Arrow arrays: paths, casts and JSON, with `DuckDB`'s results.
+//!
+//! ```text
+//!  struct array --read/--> a Value for each row --extraction/: a path--> Value --+-- cast/ --> an array of a type
+//!                                                                                +-- text.rs --> JSON, text, a type's name
+//!                                                                                +-- order.rs --> a key to compare by
+//!                                                                                +-- unshred.rs --> an unshredded variant
+//! ```
+//!
+//! The formats are those of `VariantEncoding.md` and `VariantShredding.md` in Apache's parquet-format. `schema.rs` finds variants
+//! among Arrow's and Parquet's types.
 
+mod cast;
 mod extraction;
+mod order;
+mod read;
+mod schema;
+#[cfg(test)]
+mod tests;
+mod text;
+mod unshred;
 
-use arrow::datatypes::{DataType, Field};
-
-pub use self::extraction::Extraction;
+pub use self::cast::CastType;
+pub use self::extraction::{Extraction, Step, Target};
+pub use self::order::ranked_constant;
+pub use self::schema::{
+    annotate_variants, as_variant, has_variant_layout, holds_variant, is_variant, mark_variants, unshredded_type,
+};
+pub use self::text::{json_texts, variants_as_json};
+pub use self::unshred::unshred;
 
 /// The function through which SQL takes a part of a variant. Its arguments are the variant, and an [`Extraction`] as a text literal.
 pub const EXTRACT_FUNCTION: &str = "_variant";
-
-/// Whether a field is a variant, shredded or not.
-pub fn is_variant(field: &Field) -> bool {
-    matches!(field.data_type(), DataType::Struct(_))
-        && field.metadata().get("ARROW:extension:name").is_some_and(|name| name == "arrow.parquet.variant")
-}

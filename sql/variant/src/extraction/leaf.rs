@@ -1,0 +1,113 @@
+//! Extractions that are Arrow's cast of one shredded column, without a look at single values.
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray};
+use arrow::buffer::NullBuffer;
+use arrow::compute::{CastOptions, cast_with_options, nullif};
+use arrow::datatypes::{DataType, TimeUnit};
+
+use super::{Extraction, Step, Target};
+use crate::cast::CastType;
+use crate::order::RANKED_NUMBER;
+use crate::schema::{TYPED_VALUE, VALUE};
+
+/// A double holds so many decimal digits.
+const DOUBLE_DIGITS: u8 = 15;
+
+/// How Arrow's cast of a shredded column compares with an extraction.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Likeness {
+    /// It gives the same result for each value, and keeps their order.
+    Same,
+    /// So it does for the values that fit the result's type. It fails for the others, as the extraction does.
+    SameIfFits,
+    /// It gives the same results, in another order.
+    Unordered,
+}
+
+impl Extraction {
+    /// Whether the path has keys only, and the result for a value that is shredded as `shredded` is Arrow's cast of that value.
+    ///
+    /// That cast keeps the order of values, and makes none NULL. It may round, as from `BIGINT` to `DOUBLE`. It may fail for a
+    /// value that does not fit, and then the extraction does too.
+    pub fn is_cast_of(&self, shredded: &DataType) -> bool {
+        let is_try = matches!(self.target, Target::Cast { is_try: true, .. });
+        self.steps.iter().all(|step| matches!(step, Step::Key(_)))
+            && self.likeness(shredded).is_some_and(|like| like == Likeness::Same || like == Likeness::SameIfFits && !is_try)
+    }
+
+    fn likeness(&self, from: &DataType) -> Option<Likeness> {
+        use DataType as T;
+        use Likeness::{Same, SameIfFits, Unordered};
+        let (to, is_in_utc) = match &self.target {
+            Target::Cast { to: CastType::Flat(to), zone, .. } => (to, zone.is_none()),
+            Target::JsonText if from.is_string() || from.is_signed_integer() => (&T::Utf8, true),
+            Target::RankedText if from.is_string() => return Some(Same),
+            // A number that does not fit becomes the greatest one.
+            Target::RankedNumber => return exact_numbers(from, &RANKED_NUMBER).filter(|like| *like == Same),
+            _ => return None,
+        };
+        match (from, to) {
+            (T::Boolean, T::Boolean)
+            | (T::Utf8 | T::LargeUtf8 | T::Utf8View, T::Utf8)
+            | (T::Binary | T::LargeBinary | T::BinaryView, T::Binary)
+            | (T::FixedSizeBinary(16), T::FixedSizeBinary(16))
+            | (T::Date32, T::Date32)
+            | (T::Time64(TimeUnit::Microsecond), T::Time64(TimeUnit::Microsecond))
+            | (T::Int8 | T::Int16 | T::Int32 | T::Int64 | T::Float32, T::Float32 | T::Float64)
+            | (T::Float64 | T::Decimal128(..=DOUBLE_DIGITS, 0..), T::Float64) => Some(Same),
+            (T::Int8 | T::Int16 | T::Int32 | T::Int64, T::Utf8) => Some(Unordered),
+            (T::Timestamp(from @ (TimeUnit::Microsecond | TimeUnit::Nanosecond), from_zone), T::Timestamp(to, to_zone))
+                if from <= to && (from_zone.is_some() == to_zone.is_some() || is_in_utc) =>
+            {
+                Some(if from == to { Same } else { SameIfFits })
+            }
+            _ => exact_numbers(from, to),
+        }
+    }
+
+    /// The result, if the path is shredded, all its values are in the typed column, and Arrow can cast that.
+    pub(super) fn of_typed_leaf(&self, variants: &ArrayRef) -> Option<ArrayRef> {
+        let mut group = variants.as_struct_opt()?;
+        let mut nulls = group.nulls().cloned();
+        for step in &self.steps {
+            let Step::Key(key) = step else { return None };
+            let objects = group.column_by_name(TYPED_VALUE)?.as_struct_opt()?;
+            group = objects.column_by_name(key)?.as_struct_opt()?;
+            nulls = NullBuffer::union(nulls.as_ref(), NullBuffer::union(objects.nulls(), group.nulls()).as_ref());
+        }
+        let typed = group.column_by_name(TYPED_VALUE)?;
+        self.likeness(typed.data_type())?;
+        if let Some(values) = group.column_by_name(VALUE).filter(|values| values.logical_null_count() < values.len()) {
+            // A variant's own null is the one byte 0. It is common, and NULL in the result.
+            let values = values.as_binary_opt::<i32>()?;
+            let is_null = |(at, value): (usize, Option<&[u8]>)| value.is_none_or(|value| value == [0] && typed.is_null(at));
+            values.iter().enumerate().all(is_null).then_some(())?;
+        }
+        let typed = match nulls.filter(|nulls| typed.nulls().is_none_or(|own| !own.contains(nulls))) {
+            Some(nulls) => nullif(typed, &BooleanArray::new(!nulls.inner(), None)).ok()?,
+            None => typed.clone(),
+        };
+        // If a value does not fit, the long way says which, or makes it NULL.
+        cast_with_options(&typed, self.field("").data_type(), &CastOptions { safe: false, ..CastOptions::default() }).ok()
+    }
+}
+
+/// For casts between integers and decimals that drop no digit after the point.
+fn exact_numbers(from: &DataType, to: &DataType) -> Option<Likeness> {
+    use DataType as T;
+    let digits = |number: &DataType| match *number {
+        T::Int8 => Some((3, 0)),
+        T::Int16 => Some((5, 0)),
+        T::Int32 => Some((10, 0)),
+        T::Int64 => Some((19, 0)),
+        T::Decimal128(precision, scale @ 0..) => Some((i16::from(precision) - i16::from(scale), scale)),
+        _ => None,
+    };
+    let (from_whole, from_scale) = digits(from)?;
+    if to.is_integer() {
+        let is_wider = to.is_signed_integer() && to.primitive_width() >= from.primitive_width();
+        return from.is_integer().then_some(if is_wider { Likeness::Same } else { Likeness::SameIfFits });
+    }
+    let (to_whole, to_scale) = digits(to)?;
+    (from_scale <= to_scale).then_some(if from_whole <= to_whole { Likeness::Same } else { Likeness::SameIfFits })
+}

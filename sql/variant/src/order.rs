@@ -1,0 +1,148 @@
+//! How variants compare, as in `DuckDB`: first by their kind, and then by their value.
+//!
+//! The kinds ascend: booleans, integers and decimals, floats, text, bytes, UUIDs, dates and timestamps, instants, times, arrays,
+//! objects. A null within an array or an object comes last.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, Decimal128Array};
+use arrow::datatypes::DataType;
+use flightcache_proto::Result;
+
+use crate::cast::times::nanos_of;
+use crate::extraction::Target;
+use crate::read::{Value, with_values};
+use crate::text::{byte_strings, texts};
+
+const RANKED_SCALE: u8 = 18;
+/// The type of [`Target::RankedNumber`].
+pub(crate) const RANKED_NUMBER: DataType = DataType::Decimal128(38, RANKED_SCALE as i8);
+const GREATEST_NUMBER: i128 = 10_i128.pow(38) - 1;
+const GREATEST_TEXT: &str = "\u{10ffff}";
+
+const NUMBER: u8 = 2;
+const TEXT: u8 = 4;
+
+fn rank(value: &Value<'_>) -> u8 {
+    match value {
+        Value::Bool(_) => 1,
+        Value::Int(..) | Value::Decimal { .. } => NUMBER,
+        Value::Float(_) | Value::Double(_) => 3,
+        Value::Text(_) => TEXT,
+        Value::Bytes(_) => 5,
+        Value::Uuid(_) => 6,
+        Value::Date(_) | Value::Timestamp { is_instant: false, .. } => 7,
+        Value::Timestamp { .. } => 8,
+        Value::Time(_) => 9,
+        Value::Array(_) => 10,
+        Value::Object(_) => 11,
+        Value::Null => 12,
+    }
+}
+
+/// Bytes that compare as the values do.
+pub(crate) fn sort_keys(values: &[Value<'_>]) -> Result<ArrayRef> {
+    Ok(Arc::new(byte_strings(values, write_key)?))
+}
+
+fn write_key(value: &Value<'_>, key: &mut Vec<u8>) -> Result<()> {
+    key.push(rank(value));
+    match *value {
+        Value::Null => {}
+        Value::Bool(value) => key.push(value.into()),
+        Value::Int(value, _) => write_number(value.into(), 0, key),
+        Value::Decimal { digits, scale, .. } => write_number(digits, scale, key),
+        Value::Float(value) => write_float(value.into(), key),
+        Value::Double(value) => write_float(value, key),
+        Value::Text(text) => write_bytes(text.as_bytes(), key),
+        Value::Bytes(bytes) => write_bytes(bytes, key),
+        Value::Uuid(bytes) => key.extend(bytes),
+        Value::Date(_) | Value::Time(_) | Value::Timestamp { .. } => write_number(nanos_of(value).unwrap_or_default(), 0, key),
+        Value::Array(ref array) => {
+            array.items().try_for_each(|item| write_key(&item?, key))?;
+            key.push(0);
+        }
+        Value::Object(ref object) => {
+            for (name, member) in object.members()? {
+                key.push(1);
+                write_bytes(name.as_bytes(), key);
+                write_key(&member, key)?;
+            }
+            key.push(0);
+        }
+    }
+    Ok(())
+}
+
+/// Writes the number rounded down, and then whether a fraction of 38 places follows.
+fn write_number(digits: i128, scale: u8, key: &mut Vec<u8>) {
+    let one = 10_i128.pow(scale.into());
+    key.extend((digits.div_euclid(one) ^ i128::MIN).to_be_bytes());
+    let fraction = digits.rem_euclid(one) * 10_i128.pow(38 - u32::from(scale));
+    key.push((fraction != 0).into());
+    key.extend((fraction != 0).then(|| fraction.to_be_bytes()).into_iter().flatten());
+}
+
+/// The two zeros are equal, and NaN is above all numbers.
+fn write_float(value: f64, key: &mut Vec<u8>) {
+    let bits = if value.is_nan() { f64::INFINITY.to_bits() + 1 } else { (value + 0.0).to_bits() };
+    key.extend((if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }).to_be_bytes());
+}
+
+/// A zero ends the bytes, so zeros and ones among them follow a one.
+fn write_bytes(bytes: &[u8], key: &mut Vec<u8>) {
+    for &byte in bytes {
+        key.extend((byte <= 1).then_some(1));
+        key.push(byte);
+    }
+    key.push(0);
+}
+
+/// The target whose results compare with this constant as variants do, if there is one, and the constant as such a result.
+///
+/// Unlike a sort key, such a result is a shredded column's own value, so statistics prune by it.
+pub fn ranked_constant(constant: &ArrayRef) -> Option<(Target, ArrayRef)> {
+    let ranked = with_values(constant, |values| {
+        Ok(match *values {
+            [Value::Int(..)] => Some((Target::RankedNumber, ranked_numbers(values))),
+            [Value::Decimal { precision, scale, .. }] if scale < RANKED_SCALE && precision.saturating_sub(scale) < 20 => {
+                Some((Target::RankedNumber, ranked_numbers(values)))
+            }
+            [Value::Text(text)] if !text.is_empty() && text < GREATEST_TEXT => Some((Target::RankedText, ranked_texts(values)?)),
+            _ => None,
+        })
+    });
+    ranked.ok().flatten()
+}
+
+/// Other kinds become the least or the greatest decimal. A number with too many places lies strictly between two constants.
+pub(crate) fn ranked_numbers(values: &[Value<'_>]) -> ArrayRef {
+    let scaled = |digits: i128, scale: u8| {
+        let exact = if scale <= RANKED_SCALE {
+            digits.saturating_mul(10_i128.pow((RANKED_SCALE - scale).into()))
+        } else {
+            let step = 10_i128.pow(u32::from(scale - RANKED_SCALE) + 1);
+            digits.div_euclid(step) * 10 + if digits % step == 0 { 0 } else { 5 }
+        };
+        exact.clamp(-GREATEST_NUMBER, GREATEST_NUMBER)
+    };
+    let numbers = values.iter().map(|value| match *value {
+        Value::Null => None,
+        Value::Int(value, _) => Some(scaled(value.into(), 0)),
+        Value::Decimal { digits, scale, .. } => Some(scaled(digits, scale)),
+        _ => Some(if rank(value) < NUMBER { -GREATEST_NUMBER } else { GREATEST_NUMBER }),
+    });
+    Arc::new(numbers.collect::<Decimal128Array>().with_data_type(RANKED_NUMBER))
+}
+
+/// Other kinds become the empty text, or one that is above all constants.
+pub(crate) fn ranked_texts(values: &[Value<'_>]) -> Result<ArrayRef> {
+    texts(values, |value, out| {
+        out.push_str(match value {
+            Value::Text(text) => text,
+            _ if rank(value) < TEXT => "",
+            _ => GREATEST_TEXT,
+        });
+        Ok(())
+    })
+}
