@@ -2,7 +2,6 @@
 
 import itertools
 
-import pyarrow as pa
 import pytest
 from bucket import put as put_files
 from formats.clients import serving
@@ -118,22 +117,6 @@ def hudi(store, url):
     return ("Hudi",)
 
 
-def shredded_variants():
-    """The integer 7, in `typed_value` alone."""
-    kind = pa.struct([pa.field("metadata", pa.binary(), False), ("value", pa.binary()), ("typed_value", pa.int64())])
-    return {"id": [1], "v": pa.array([{"metadata": b"\x01\x00\x00", "value": None, "typed_value": 7}], kind)}
-
-
-def shredded_variant_in_iceberg(store, url):
-    IcebergV3(store, url, COLUMNS | {"v": "variant"}).append(shredded_variants())
-    return ("(?i)shred",)
-
-
-def shredded_variant_in_delta(store, url):
-    Delta(store, url, COLUMNS | {"v": "variant"}, features=["variantType", "variantShredding"]).append(shredded_variants())
-    return ("(?i)shred",)
-
-
 UNSUPPORTED = [
     unknown_reader_feature,
     reader_feature_of_a_later_commit,
@@ -146,8 +129,6 @@ UNSUPPORTED = [
     encrypted_manifest_list,
     format_version_4,
     hudi,
-    shredded_variant_in_iceberg,
-    shredded_variant_in_delta,
 ]
 
 

@@ -10,6 +10,7 @@ use arrow::datatypes::{
 };
 use flightcache_datafusion::schema::{EXTENSION_NAME, UUID};
 use flightcache_piece::children;
+use flightcache_variant::{as_variant, has_variant_layout, is_variant, unshredded_type};
 
 use super::field_names::by_name;
 
@@ -36,6 +37,12 @@ pub(super) fn common_field(a: &Field, b: &Field, is_far: bool) -> Option<Field> 
             .collect(),
     };
     let is_nullable = a.is_nullable() || b.is_nullable() || a.data_type().is_null() || b.data_type().is_null();
+    if (is_variant(a) || is_variant(b)) && !a.data_type().is_null() && !b.data_type().is_null() {
+        // Some writers store a variant without saying that it is one.
+        let data_type = if a.data_type() == b.data_type() { a.data_type().clone() } else { unshredded_type() };
+        let is_stored_so = has_variant_layout(a.data_type()) && has_variant_layout(b.data_type());
+        return is_stored_so.then(|| as_variant(Field::new(a.name(), data_type, is_nullable).with_metadata(metadata)));
+    }
     Some(Field::new(a.name(), common_type(a.data_type(), b.data_type(), is_far)?, is_nullable).with_metadata(metadata))
 }
 

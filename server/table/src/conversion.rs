@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, StructArray, make_array, new_null_array};
 use arrow::compute::{CastOptions, cast_with_options};
-use arrow::datatypes::{DataType, Fields, TimeUnit};
+use arrow::datatypes::{DataType, Field, Fields, TimeUnit};
 use arrow::error::ArrowError;
 use datafusion::common::ScalarValue;
 use flightcache_piece::{children, map_children};
 use flightcache_proto::{Error, Result};
+use flightcache_variant::{has_variant_layout, is_variant, unshred, unshredded_type};
 
 use super::common_type::{common_type, digits, is_bytes, is_list};
 use super::rules::{MappingRules, absent_value};
@@ -32,6 +33,8 @@ enum Step {
     Fields(Fields, Vec<FieldSource>),
     /// A list's elements, or a map's entries.
     Items(Box<Conversion>),
+    /// A variant, from the file's shredding to none.
+    Unshred,
 }
 
 /// What a cast can do to values.
@@ -67,7 +70,7 @@ impl Conversion {
                 Step::Items(Box::new(Self { from: from.data_type().clone(), to: to.data_type().clone(), step }))
             }
             _ if is_list(from) && is_list(to) => {
-                Step::Items(Box::new(Self::between(children(from)[0].data_type(), children(to)[0].data_type(), rules)?))
+                Step::Items(Box::new(Self::to_field(children(from)[0].data_type(), &children(to)[0], rules)?))
             }
             _ if from.is_nested() || to.is_nested() => return None,
             _ => Step::Cast(loss(from, to, rules.is_declared)?),
@@ -75,9 +78,18 @@ impl Conversion {
         Some(Self { from: from.clone(), to: to.clone(), step })
     }
 
+    /// Like [`Conversion::between`], for a field that may be a variant. The parts of a variant are never converted one by one.
+    pub(crate) fn to_field(from: &DataType, to: &Field, rules: &MappingRules) -> Option<Self> {
+        if !is_variant(to) || from == to.data_type() || from.is_null() {
+            return Self::between(from, to.data_type(), rules);
+        }
+        let is_possible = has_variant_layout(from) && *to.data_type() == unshredded_type();
+        is_possible.then(|| Self { from: from.clone(), to: unshredded_type(), step: Step::Unshred })
+    }
+
     fn fields(from: &Fields, to: &Fields, found: Vec<Option<usize>>, rules: &MappingRules) -> Option<Step> {
         let sources = to.iter().zip(found).map(|(field, found)| match found {
-            Some(at) => Some(FieldSource::File(at, Self::between(from[at].data_type(), field.data_type(), rules)?)),
+            Some(at) => Some(FieldSource::File(at, Self::to_field(from[at].data_type(), field, rules)?)),
             None => absent_value(field, rules).ok().map(FieldSource::Constant),
         });
         Some(Step::Fields(to.clone(), sources.collect::<Option<_>>()?))
@@ -85,8 +97,12 @@ impl Conversion {
 
     /// Values of the file as values of the table.
     pub fn apply(&self, array: &ArrayRef) -> Result<ArrayRef> {
-        self.convert(array)
-            .map_err(|e| Error::invalid(format!("a value of type {} does not fit the table's {}: {e}", self.from, self.to)))
+        self.convert(array).map_err(|e| {
+            let ours = std::error::Error::source(&e).and_then(|source| source.downcast_ref::<Error>()).cloned();
+            ours.unwrap_or_else(|| {
+                Error::invalid(format!("a value of type {} does not fit the table's {}: {e}", self.from, self.to))
+            })
+        })
     }
 
     /// Least or greatest values of the file as those of the table, and whether they are still exact; `None` if they no longer bound it.
@@ -112,6 +128,7 @@ impl Conversion {
         match &self.step {
             Step::Keep => numbers.push(0),
             Step::Nulls => numbers.push(1),
+            Step::Unshred => numbers.push(5),
             Step::Cast(loss) => {
                 numbers.push(2);
                 numbers.push(*loss as u64);
@@ -142,6 +159,7 @@ impl Conversion {
         match &self.step {
             Step::Keep => Ok(Arc::clone(array)),
             Step::Nulls => Ok(new_null_array(&self.to, array.len())),
+            Step::Unshred => unshred(array).map_err(|error| ArrowError::ExternalError(error.into())),
             Step::Cast(loss) => {
                 let converted = cast(array, &self.to)?;
                 if *loss == Loss::Refused && *cast(&converted, &self.from)? != **array {

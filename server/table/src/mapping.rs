@@ -10,7 +10,6 @@ use flightcache_datafusion::schema::conflict;
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::conversion::Conversion;
-use super::extension_types::check_not_shredded;
 use super::field_names::position;
 use super::rules::{MappingRules, absent_value, null_of};
 use super::snapshot::{DataFile, FileHead, Snapshot};
@@ -133,8 +132,7 @@ impl ColumnMapper {
         if in_file.is_null() || head.rows == 0 || head.null_columns.contains(&column) {
             return null_of(field).map(ColumnSource::Constant);
         }
-        check_not_shredded(field, head.schema.field(column))?;
-        match Conversion::between(in_file, field.data_type(), &self.rules) {
+        match Conversion::to_field(in_file, field, &self.rules) {
             Some(conversion) => Ok(ColumnSource::Converted(column, Arc::new(conversion))),
             None if self.rules.is_declared => Err(Error::invalid(format!(
                 "column {:?} is {in_file}, which cannot be read as the declared {}",

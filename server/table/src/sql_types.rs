@@ -10,6 +10,9 @@ use flightcache_datafusion::schema::{EXTENSION_NAME, JSON, UUID};
 /// A nullable field of a SQL type; `None` for a type that Parquet files do not have.
 pub(super) fn field(name: &str, sql: &Sql) -> Option<Field> {
     let extension = match sql {
+        Sql::Custom(custom, modifiers) if modifiers.is_empty() && custom.to_string().eq_ignore_ascii_case("variant") => {
+            return Some(super::extension_types::variant(name, true));
+        }
         Sql::Uuid => Some(UUID),
         Sql::JSON | Sql::JSONB => Some(JSON),
         _ => None,

@@ -4,12 +4,13 @@
 //! |---|---|---|
 //! | INT96 | nanoseconds, which wrap around outside the years 1677 to 2262 | microseconds, or checked nanoseconds |
 //! | INTERVAL | days and milliseconds | months too |
-//! | UUID, JSON | plain bytes and text | Arrow's extension types |
+//! | UUID, JSON, VARIANT | plain bytes, text and structs | Arrow's extension types |
 
 use arrow::datatypes::{DataType, Field, IntervalUnit, Schema, TimeUnit};
 use flightcache_datafusion::schema::{EXTENSION_NAME, JSON, UUID};
 use flightcache_object::Int96Unit;
 use flightcache_piece::map_leaves;
+use flightcache_variant::mark_variants;
 use parquet::arrow::ARROW_SCHEMA_META_KEY;
 use parquet::basic::{ConvertedType, LogicalType, Type as PhysicalType};
 use parquet::file::metadata::FileMetaData;
@@ -34,6 +35,7 @@ pub(super) fn retyped(schema: &Schema, file: &FileMetaData, int96: Int96Unit) ->
     // Arrow's writers store an interval of months or of days, and say in their own schema which one it is.
     let has_arrow_schema = file.key_value_metadata().into_iter().flatten().any(|entry| entry.key == ARROW_SCHEMA_META_KEY);
     let mut leaves = file.schema_descr().columns().iter();
+    let mut roots = file.schema_descr().root_schema().get_fields().iter();
     let retype = |field: &std::sync::Arc<Field>| {
         let mut has_nanoseconds = false;
         let retyped = map_leaves(field, &mut |leaf| {
@@ -50,6 +52,7 @@ pub(super) fn retyped(schema: &Schema, file: &FileMetaData, int96: Int96Unit) ->
                 _ => with_extension(leaf, parquet),
             }
         });
+        let retyped = roots.next().map(|root| mark_variants(&retyped, root)).unwrap_or(retyped);
         let reading = match (has_nanoseconds, retyped.data_type() == field.data_type()) {
             (true, _) => Reading::CheckedNanoseconds,
             (false, true) => Reading::Plain,

@@ -12,6 +12,7 @@ use flightcache_datafusion::schema::conflict;
 use flightcache_piece::{children, leaf_types};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{column_position, places_by_name};
+use flightcache_variant::is_variant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::exact::may_fit;
@@ -141,6 +142,10 @@ fn matched(new: &Field, table: &Field) -> Option<Field> {
     let data_type = match (new.data_type(), table.data_type()) {
         (DataType::Null, typed) => typed.clone(),
         (_, DataType::Null) => return Some(new.clone().with_name(table.name()).with_nullable(true)),
+        // A variant keeps its own shredding. Under another, readers would not find its values.
+        (from, to) if (is_variant(new) || is_variant(table)) && signature(from) != signature(to) => {
+            (is_variant(new) && is_variant(table)).then(|| from.clone())?
+        }
         (DataType::Struct(from), DataType::Struct(to)) => {
             let places = Some(places_by_name(to, from)).filter(|places| places.iter().flatten().count() == from.len())?;
             let fields = to.iter().zip(places).map(|(field, at)| match at {

@@ -17,6 +17,7 @@ use arrow::datatypes::{DataType, Field, FieldRef, Schema, TimeUnit};
 use flightcache_datafusion::schema::{EXTENSION_NAME, JSON, UUID, check_widths};
 use flightcache_piece::{children, leaf_types, map_children, map_leaves};
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_variant::annotate_variants;
 use parquet::arrow::{ARROW_SCHEMA_META_KEY, ArrowSchemaConverter};
 use parquet::basic::LogicalType;
 use parquet::schema::types::{Type, TypePtr};
@@ -99,6 +100,7 @@ impl Column {
         }));
         let parquet = ArrowSchemaConverter::new().convert(&Schema::new([Arc::clone(&physical)]));
         let parquet = parquet.and_then(|schema| annotated(&schema.root_schema().get_fields()[0], &mut annotations.into_iter()));
+        let parquet = parquet.and_then(|parquet| annotate_variants(&parquet, &physical));
         Ok(Self {
             input,
             field: Arc::new(field),

@@ -14,6 +14,7 @@ use flightcache_functions::cast_in_zone;
 use flightcache_piece::children;
 use flightcache_proto::Error;
 use flightcache_proto::cause::{CausedError, Result};
+use flightcache_variant::{has_variant_layout, holds_variant, is_variant, unshred, unshredded_type};
 use uuid::Uuid;
 
 use super::super::error::from_datafusion;
@@ -39,6 +40,10 @@ pub(super) fn assign(values: &ArrayRef, column: &Field, zone: Option<&Arc<str>>)
         Ok(new_null_array(to, values.len()))
     } else if to.is_null() {
         return Err(refused("takes only NULL: give it a type when the table is created").into());
+    } else if is_variant(column) && *to == unshredded_type() && has_variant_layout(from) {
+        return Ok(unshred(values)?);
+    } else if holds_variant(column) {
+        return Err(refused("takes only VARIANTs that are shredded as it is; COPY with MODE append takes any").into());
     } else if !is_convertible(from, column) {
         return Err(refused(&format!("takes no value of type {from}: write a CAST")).into());
     } else if column.extension_type_name() == Some(UUID) && from.is_string() {
@@ -61,7 +66,7 @@ pub(super) fn is_convertible(from: &DataType, column: &Field) -> bool {
     let to = column.data_type();
     from.is_string() && column.extension_type_name() == Some(UUID)
         || from.is_numeric() && to.is_numeric()
-        || !to.is_null() && is_assignable(from, to) && can_cast_types(from, to)
+        || !to.is_null() && !holds_variant(column) && is_assignable(from, to) && can_cast_types(from, to)
 }
 
 fn is_assignable(from: &DataType, to: &DataType) -> bool {
