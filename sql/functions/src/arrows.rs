@@ -17,6 +17,8 @@ use datafusion::sql::sqlparser::ast::{
 };
 use flightcache_dialect::walk::visit_mut;
 
+use crate::variant::AS_JSON;
+
 /// Precedences, from the loosest.
 const COMPARISON: u8 = 0;
 const CONCATENATION: u8 = 1;
@@ -26,7 +28,7 @@ const PRODUCT: u8 = 4;
 const POWER: u8 = 5;
 
 /// Makes JSON's arrows bind more tightly than comparisons and `||`, makes lambdas of arrows in calls of functions that take one, and
-/// makes `^` the power. A cast to JSON becomes one to text.
+/// makes `^` the power. A cast to JSON becomes one to text, of a variant's JSON.
 pub fn bind_arrows(node: &mut impl VisitMut) {
     let _ = node.visit(&mut Arrows);
 }
@@ -67,7 +69,13 @@ impl VisitorMut for Arrows {
             Expr::BinaryOp { left, op: BinaryOperator::BitwiseXor, right } => {
                 *expr = regrouped(take(left), take(right), POWER, power);
             }
-            Expr::Cast { data_type: data_type @ (DataType::JSON | DataType::JSONB), .. } => *data_type = DataType::Text,
+            Expr::Cast { expr: value, data_type: data_type @ (DataType::JSON | DataType::JSONB), .. } => {
+                *data_type = DataType::Text;
+                if !matches!(**value, Expr::Value(_)) {
+                    let op = BinaryOperator::Custom(AS_JSON.to_owned());
+                    **value = Expr::BinaryOp { left: Box::new(take(value)), op, right: Box::new(Expr::value(Value::Null)) };
+                }
+            }
             _ => {}
         }
         ControlFlow::Continue(())

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Reading order: `function`, `forms`, `arguments`; then the tables in `time`, `format`, `text`, `printf`, `regexp`, `values` and `json`; then
-//! `aggregates` and `corrections`.
+//! `aggregates`, `corrections` and `variant`.
 
 mod aggregates;
 mod arguments;
@@ -24,6 +24,7 @@ mod text;
 mod time;
 mod type_names;
 mod values;
+mod variant;
 
 use std::sync::Arc;
 
@@ -38,6 +39,8 @@ use datafusion::logical_expr::{DocSection, ScalarUDF};
 use flightcache_datafusion::calendar;
 pub use time::zone::{DECLARED_INSTANTS, cast_in_zone, set_time_zone, with_time_zones, zone_name};
 pub use type_names::type_name;
+#[doc(hidden)]
+pub use variant::rewrite_variants;
 
 use self::function::Function;
 
@@ -75,6 +78,7 @@ pub const SHOW_FUNCTIONS: &str = "SELECT * FROM (
 
 /// Adds the functions to a session that has `DataFusion`'s defaults. Its statements must also pass through [`bind_arrows`].
 pub fn register(state: &mut SessionState) -> Result<()> {
+    variant::register(state)?;
     for (section, functions) in SCALAR_FUNCTIONS {
         for function in functions {
             state.register_udf(function.udf(section.clone()))?;
@@ -94,4 +98,5 @@ pub fn register(state: &mut SessionState) -> Result<()> {
 pub fn is_known(name: &str) -> bool {
     SCALAR_FUNCTIONS.iter().flat_map(|(_, functions)| *functions).any(|function| function.names[0] == name)
         || json::of_library().iter().any(|function| function.name() == name)
+        || variant::is_function(name)
 }

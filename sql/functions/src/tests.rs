@@ -192,7 +192,7 @@ async fn show_functions_has_all() {
     let shown = values(SHOW_FUNCTIONS).await.unwrap();
     let shown: BTreeSet<&str> = shown.split('|').collect();
     let state = state();
-    for name in state.scalar_functions().keys().chain(state.aggregate_functions().keys()) {
+    for name in state.scalar_functions().keys().chain(state.aggregate_functions().keys()).filter(|name| !name.starts_with('_')) {
         assert!(shown.contains(name.as_str()), "{name}");
     }
 }
@@ -214,7 +214,12 @@ fn the_reference_lists_all_functions() {
         aliases.iter().cloned().chain([(*name).to_owned()]).collect()
     };
     let is_listed = |function: &&(&str, &[String])| names(function).iter().any(|name| listed.contains(name.as_str()));
-    let missing: BTreeSet<_> = functions.iter().filter(|function| !is_listed(function)).map(|(name, _)| name).collect();
+    let missing: BTreeSet<_> = functions
+        .iter()
+        .filter(|function| !is_listed(function))
+        .map(|(name, _)| name)
+        .filter(|name| !name.starts_with('_'))
+        .collect();
     assert!(missing.is_empty(), "docs/reference/sql.md lacks {missing:?}");
     let known: BTreeSet<String> = functions.iter().flat_map(names).collect();
     let unknown: Vec<_> = listed.iter().filter(|name| !known.contains(**name)).collect();

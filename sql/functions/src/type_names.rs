@@ -1,6 +1,7 @@
 //! The names that `DuckDB` has for Arrow's types.
 
-use arrow::datatypes::{DataType, TimeUnit};
+use arrow::datatypes::{DataType, Field, TimeUnit};
+use flightcache_variant::is_variant;
 
 /// A type's name in SQL, as `typeof` returns it: `BIGINT`, `DECIMAL(9,2)`, `VARCHAR[]`.
 pub fn type_name(data_type: &DataType) -> String {
@@ -32,16 +33,16 @@ pub fn type_name(data_type: &DataType) -> String {
         | T::Decimal128(precision, scale)
         | T::Decimal256(precision, scale) => return format!("DECIMAL({precision},{scale})"),
         T::List(item) | T::LargeList(item) | T::ListView(item) | T::LargeListView(item) | T::FixedSizeList(item, _) => {
-            return format!("{}[]", type_name(item.data_type()));
+            return format!("{}[]", of_field(item));
         }
         T::Dictionary(_, values) => return type_name(values),
         T::RunEndEncoded(_, values) => return type_name(values.data_type()),
-        T::Struct(fields) => return with_members("STRUCT", fields.iter().map(|field| member(field.name(), field.data_type()))),
+        T::Struct(fields) => return with_members("STRUCT", fields.iter().map(|field| member(field))),
         T::Union(fields, _) => {
-            return with_members("UNION", fields.iter().map(|(_, field)| member(field.name(), field.data_type())));
+            return with_members("UNION", fields.iter().map(|(_, field)| member(field)));
         }
         T::Map(entries, _) => match entries.data_type() {
-            T::Struct(pair) => return with_members("MAP", pair.iter().map(|field| type_name(field.data_type()))),
+            T::Struct(pair) => return with_members("MAP", pair.iter().map(|field| of_field(field))),
             _ => "MAP",
         },
     };
@@ -52,9 +53,14 @@ fn with_members(kind: &str, members: impl Iterator<Item = String>) -> String {
     format!("{kind}({})", members.collect::<Vec<_>>().join(", "))
 }
 
-fn member(name: &str, data_type: &DataType) -> String {
+fn of_field(field: &Field) -> String {
+    if is_variant(field) { "VARIANT".to_owned() } else { type_name(field.data_type()) }
+}
+
+fn member(field: &Field) -> String {
+    let name = field.name();
     let is_word =
         name.starts_with(|first: char| !first.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let name = if is_word { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) };
-    format!("{name} {}", type_name(data_type))
+    format!("{name} {}", of_field(field))
 }

@@ -5,27 +5,39 @@
 
 use std::sync::Arc;
 
-use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_expr::expressions::{BinaryExpr, case, lit};
+use datafusion::physical_expr::expressions::{BinaryExpr, Literal, case, lit};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::joins::utils::JoinFilter;
 use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, NestedLoopJoinExecBuilder, SortMergeJoinExec};
+use flightcache_variant::{EXTRACT_FUNCTION, Extraction};
 
 use super::Operation;
 
 type Expr = Arc<dyn PhysicalExpr>;
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// Whether an expression calls an [`Operation`].
+/// Whether an expression calls an [`Operation`], or casts a variant.
 pub(crate) fn may_fail(expr: &Expr) -> bool {
     // The walk fails only where the question does.
-    expr.exists(|expr| Ok(Operation::of_physical(expr).is_some())).unwrap_or(true)
+    expr.exists(|expr| Ok(Operation::of_physical(expr).is_some() || casts_variant(expr))).unwrap_or(true)
+}
+
+fn casts_variant(expr: &Expr) -> bool {
+    let call = expr.downcast_ref::<ScalarFunctionExpr>();
+    call.is_some_and(|call| is_variant_cast(call.name(), || Some(call.args().get(1)?.downcast_ref::<Literal>()?.value())))
+}
+
+/// Whether a call of a function with this second argument takes a part of a variant, and fails for some values.
+pub(super) fn is_variant_cast<'a>(function: &str, argument: impl FnOnce() -> Option<&'a ScalarValue>) -> bool {
+    function == EXTRACT_FUNCTION
+        && argument().and_then(|text| Extraction::parse(text.try_as_str()??)).is_some_and(|part| part.may_fail())
 }
 
 /// A condition that is true for the same rows, and evaluates checked arithmetic only for those that need it. `None` if `condition` does so.

@@ -8,6 +8,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable as _, Operator, lit};
 use flightcache_dialect::walk::ExprWalks as _;
 
+use super::guard::is_variant_cast;
 use super::rewrite::is_call;
 
 pub(super) fn keep_lazy(mut expr: Expr, schema: &DFSchema) -> Transformed<Expr> {
@@ -41,7 +42,11 @@ fn is_boolean(case: &Case, schema: &DFSchema) -> bool {
 
 fn may_fail(expr: &Expr) -> bool {
     // The walk fails only where the question does.
-    expr.exists_dyn(|expr| Ok(is_call(expr))).unwrap_or(true)
+    expr.exists_dyn(|expr| Ok(is_call(expr) || casts_variant(expr))).unwrap_or(true)
+}
+
+pub(super) fn casts_variant(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if is_variant_cast(call.name(), || call.args.get(1)?.as_literal()))
 }
 
 /// Turns a condition's `AND` and `OR` into `CASE` where the right operand may fail. It stays true for the same rows. Returns whether it changed.

@@ -18,7 +18,7 @@ use datafusion::sql::sqlparser::ast::BinaryOperator;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use super::bounds::{Bounds, MAX_DEPTH};
-use super::lazy::keep_lazy;
+use super::lazy::{casts_variant, keep_lazy};
 use super::quotients::rounded_division;
 use super::{Operation, kernels};
 
@@ -48,7 +48,7 @@ impl AnalyzerRule for CheckArithmetic {
             let names = NamePreserver::new(&node);
             let is_limit = matches!(node, LogicalPlan::Limit(_));
             let node = node.map_expressions_dyn(|expr| {
-                if !expr.exists_dyn(|expr| Ok(is_operator(expr) || is_call(expr)))? {
+                if !expr.exists_dyn(|expr| Ok(is_operator(expr) || is_call(expr) || casts_variant(expr)))? {
                     return Ok(Transformed::no(expr));
                 }
                 let name = names.save(&expr);

@@ -11,7 +11,8 @@ const NO_MATCH: &str = "No function matches the given name and argument types";
 
 /// Returns the text that a user sees of an error with this cause.
 pub(super) fn plain(root: &DataFusionError, cause: Option<Cause>) -> String {
-    let text = text(root);
+    // The part of a variant is a struct only to the libraries.
+    let text = text(root).replace(&flightcache_variant::unshredded_type().to_string(), "VARIANT");
     match (root, cause) {
         (_, Some(Cause::Syntax)) => format!("syntax error: {text}"),
         (_, Some(Cause::DivisionByZero)) => "division by zero".to_owned(),

@@ -22,6 +22,7 @@ pub struct SyntaxRewrites(pub Vec<fn(&mut Statement) -> Result<()>>);
 pub struct DialectRewrite(pub Box<dyn Fn(&mut Statement, &SessionState) -> Result<()> + Send + Sync>);
 
 fn rewrite_dialect(state: &SessionState, statement: &mut Statement) -> Result<()> {
+    super::paths::rewrite_statement(statement, state);
     state.config().get_extension::<DialectRewrite>().map_or(Ok(()), |rewrite| rewrite.0(statement, state))
 }
 

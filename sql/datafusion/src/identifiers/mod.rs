@@ -5,6 +5,7 @@
 
 mod attempt;
 mod keywords;
+mod paths;
 mod scopes;
 mod wide_dividends;
 
@@ -29,12 +30,14 @@ pub use self::attempt::{DialectRewrite, SyntaxRewrites};
 #[doc(hidden)]
 pub use self::keywords::KeywordsAreCalls;
 use self::keywords::Trials;
+use self::paths::VariantNames;
 use self::wide_dividends::WideDividends;
 use crate::literals::{keep_digits_of_statement, may_have_long_number};
 use crate::{conflicts, number_placeholders, schema, time_travel, to_datafusion};
 
 /// Spells the unquoted names of an expression over one table as its columns are spelled. Of several that match, the one as written is taken.
 pub fn spell_as_in(expr: &mut Expr, columns: &Fields) {
+    paths::rewrite_filter(expr, columns);
     let _ = visit_expressions_mut(expr, |expr| {
         match expr {
             Expr::Identifier(name) => drop(spell(name, columns)),
@@ -104,6 +107,11 @@ pub async fn plan_statement(state: &SessionState, mut statement: Statement, sql:
         if Box::pin(scopes::respell_by_scope(state, tokens, &name)).await? {
             plan = Box::pin(plan_tokens(state, tokens.clone())).await?;
         }
+    }
+    let with_variants = VariantNames::of(&plan)?.map(|names| names.within(state));
+    let state = with_variants.as_deref().unwrap_or(state);
+    if with_variants.is_some() {
+        plan = Box::pin(plan_tokens(state, tokens.clone().map_or_else(|| tokenize(state, sql), Ok)?)).await?;
     }
     if let Some(wide) = WideDividends::of(&plan)? {
         let mut state = Box::new(state.clone());

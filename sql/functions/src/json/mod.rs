@@ -3,7 +3,7 @@
 //! `datafusion-functions-json` finds the text of a value, without building a tree. Its own `->` returns a union, which clients cannot read.
 //! So all functions here start from that text, and return plain types.
 
-mod path;
+pub(crate) mod path;
 
 use std::borrow::Cow;
 use std::sync::Arc;

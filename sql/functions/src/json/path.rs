@@ -6,7 +6,7 @@ use datafusion::common::{Result, ScalarValue, exec_datafusion_err};
 const MAX_STEPS: usize = 256;
 
 /// The keys and indexes that a path consists of. A negative index counts from the end.
-pub(super) fn steps(path: &ScalarValue) -> Result<Vec<ScalarValue>> {
+pub(crate) fn steps(path: &ScalarValue) -> Result<Vec<ScalarValue>> {
     let Some(Some(text)) = path.try_as_str() else { return Ok(vec![path.clone()]) };
     let steps = match text.split_at_checked(1) {
         Some(("$", rest)) => dotted(rest),

@@ -69,6 +69,7 @@ impl Planner {
         for rewrite in self.state.analyzer().function_rewrites() {
             expr = expr.transform_up(|expr| rewrite.rewrite(expr, schema, self.state.config_options()))?.data;
         }
+        let expr = flightcache_functions::rewrite_variants(expr, schema)?;
         // A call by another name of its function is wrapped in an alias, which would hide it from pruning.
         Ok(expr.unalias_nested().data)
     }

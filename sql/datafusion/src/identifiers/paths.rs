@@ -1,0 +1,139 @@
+//! The names after dots, as in `v.user.tags[1].Name`, in the forms that `DataFusion`'s planner takes.
+//!
+//! The parser reads `user` as a function, and the planner takes no name after a subscript. It also folds names to lower case,
+//! while the keys of a variant are spelled exactly. Only a plan shows which names are variants, so a statement with variants is
+//! planned twice.
+
+use std::collections::HashSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use arrow::datatypes::{Field, Fields};
+use datafusion::common::Result;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::{Expr as Planned, LogicalPlan};
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{
+    AccessExpr, CastKind, DataType, ExactNumberInfo, Expr, Function, FunctionArguments, Ident, Value,
+};
+use flightcache_dialect::nodes::take_expr;
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, visit_expressions_mut};
+use flightcache_piece::children;
+use flightcache_variant::{EXTRACT_FUNCTION, is_variant};
+
+/// The names of the columns and fields that are variants, in lower case. It is an extension of a session's configuration.
+#[derive(Debug, Default)]
+pub(super) struct VariantNames(HashSet<String>);
+
+impl VariantNames {
+    /// `None` if the plan takes no part of a variant.
+    pub(super) fn of(plan: &LogicalPlan) -> Result<Option<Self>> {
+        let mut names: Option<Self> = None;
+        let mut note = |expr: &Planned| {
+            if let Planned::ScalarFunction(call) = expr
+                && call.name() == EXTRACT_FUNCTION
+            {
+                let name = match call.args.first() {
+                    Some(Planned::Column(column)) => Some(column.name.as_str()),
+                    Some(Planned::ScalarFunction(field)) if field.name() == "get_field" => {
+                        field.args.last().and_then(|name| name.as_literal()?.try_as_str()?)
+                    }
+                    _ => None,
+                };
+                names.get_or_insert_default().0.extend(name.map(str::to_lowercase));
+            }
+            Ok(TreeNodeRecursion::Continue)
+        };
+        plan.apply_with_subqueries_dyn(|node| node.apply_expressions_dyn(|expr| expr.apply_dyn(&mut note)))?;
+        Ok(names)
+    }
+
+    /// A copy of a session that knows the names.
+    pub(super) fn within(self, state: &SessionState) -> Box<SessionState> {
+        let mut state = Box::new(state.clone());
+        state.config_mut().set_extension(Arc::new(self));
+        state
+    }
+
+    fn add(&mut self, field: &Field) {
+        if is_variant(field) {
+            self.0.insert(field.name().to_lowercase());
+        } else {
+            for child in children(field.data_type()) {
+                self.add(child);
+            }
+        }
+    }
+
+    /// Quotes the names that follow that of a variant. In `v.v.k`, the first `v` may be a table, so its column is spelled as
+    /// written.
+    fn quote_keys<'a>(&self, names: impl Iterator<Item = &'a mut Ident>) {
+        for key in names.skip_while(|name| !self.0.contains(&name.value.to_lowercase())).skip(1) {
+            key.quote_style.get_or_insert('"');
+        }
+    }
+}
+
+pub(super) fn rewrite_statement(statement: &mut Statement, state: &SessionState) {
+    match statement {
+        Statement::Explain(explain) => rewrite_statement(&mut explain.statement, state),
+        Statement::Statement(sql) => {
+            let variants = state.config().get_extension::<VariantNames>();
+            let _ = visit_expressions_mut(sql, |expr| rewrite(expr, variants.as_deref()));
+        }
+        _ => {}
+    }
+}
+
+pub(super) fn rewrite_filter(filter: &mut Expr, columns: &Fields) {
+    let mut variants = VariantNames::default();
+    columns.iter().for_each(|column| variants.add(column));
+    let _ = visit_expressions_mut(filter, |expr| rewrite(expr, Some(&variants).filter(|names| !names.0.is_empty())));
+}
+
+fn rewrite(expr: &mut Expr, variants: Option<&VariantNames>) -> ControlFlow<()> {
+    if let Expr::CompoundFieldAccess { root, access_chain } = expr {
+        // The names with which the path begins become one identifier, and later ones strings.
+        if let Expr::Identifier(first) = &**root {
+            let names: Vec<Ident> = std::iter::once(first.clone()).chain(access_chain.iter().map_while(name_of)).collect();
+            if names.len() > 1 {
+                access_chain.drain(..names.len() - 1);
+                **root = Expr::CompoundIdentifier(names);
+                let _ = rewrite(root, variants);
+            }
+        }
+        for step in access_chain.iter_mut() {
+            if let Some(name) = name_of(step) {
+                *step = AccessExpr::Dot(Expr::value(Value::SingleQuotedString(name.value)));
+            }
+        }
+        if access_chain.is_empty() {
+            *expr = take_expr(root);
+        }
+    }
+    match (variants, &mut *expr) {
+        (Some(variants), Expr::CompoundIdentifier(names)) => variants.quote_keys(names.iter_mut()),
+        // A variant compares otherwise with `2.5`, a decimal, than with `2.5e0`. The planner makes a double of both.
+        (Some(_), Expr::Value(value)) if matches!(&value.value, Value::Number(digits, _) if digits.contains(['e', 'E'])) => {
+            let data_type = DataType::Double(ExactNumberInfo::None);
+            *expr = Expr::Cast { kind: CastKind::Cast, expr: Box::new(take_expr(expr)), data_type, array: false, format: None };
+        }
+        _ => {}
+    }
+    ControlFlow::Continue(())
+}
+
+/// The name that follows a dot, whatever the parser has taken it for.
+fn name_of(step: &AccessExpr) -> Option<Ident> {
+    match step {
+        AccessExpr::Dot(Expr::Identifier(name)) => Some(name.clone()),
+        AccessExpr::Dot(Expr::Function(Function { name, args: FunctionArguments::None, .. })) => {
+            name.0.first()?.as_ident().cloned()
+        }
+        AccessExpr::Dot(Expr::Value(word)) if matches!(word.value, Value::Boolean(_) | Value::Null) => {
+            Some(Ident::with_span(word.span, word.to_string().to_lowercase()))
+        }
+        _ => None,
+    }
+}
