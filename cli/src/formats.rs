@@ -9,11 +9,12 @@ use arrow::csv;
 use arrow::datatypes::{Field, FieldRef, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use arrow::ipc::writer::{FileWriter, StreamWriter};
-use arrow::json::LineDelimitedWriter;
+use arrow::json::writer::{LineDelimited, WriterBuilder};
 use arrow::record_batch::RecordBatchWriter;
 use flightcache::text::HEADING_METADATA;
 use flightcache::{Error, Result};
 use parquet::arrow::ArrowWriter;
+use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 
@@ -21,9 +22,10 @@ use crate::formulas::FormulaGuard;
 use crate::parquet_types;
 use crate::rows::Rows;
 use crate::terminal::print_note;
+use crate::variants;
 
 pub(crate) async fn write_csv(rows: &mut Rows, out: impl Write + Send, guards_formulas: bool) -> Result<()> {
-    let schema = rows.schema();
+    let schema = variants::as_json(&RecordBatch::new_empty(rows.schema()))?.schema();
     check_csv(&schema)?;
     let mut guard = guards_formulas.then(FormulaGuard::default);
     let mut header = Vec::new();
@@ -34,7 +36,8 @@ pub(crate) async fn write_csv(rows: &mut Rows, out: impl Write + Send, guards_fo
     let mut writer = csv::WriterBuilder::new().with_header(true).build(out);
     // The first batch gives the header, which is there without rows, too.
     writer.write(&RecordBatch::new_empty(Arc::new(Schema::new(header)))).map_err(failed)?;
-    while let Some(mut batch) = rows.next().await? {
+    while let Some(batch) = rows.next().await? {
+        let mut batch = variants::as_json(&batch)?;
         if let Some(guard) = &mut guard {
             batch = guard.batch(&batch).map_err(failed)?;
         }
@@ -64,7 +67,12 @@ fn check_csv(schema: &Schema) -> Result<()> {
 
 pub(crate) async fn write_json(rows: &mut Rows, out: impl Write + Send) -> Result<()> {
     let schema = with_distinct_names(&rows.schema());
-    write_batches(rows, &schema, LineDelimitedWriter::new(out)).await
+    write_batches(
+        rows,
+        &schema,
+        WriterBuilder::new().with_encoder_factory(Arc::new(variants::JsonEncoders)).build::<_, LineDelimited>(out),
+    )
+    .await
 }
 
 pub(crate) async fn write_arrow(rows: &mut Rows, out: impl Write + Send, is_file: bool) -> Result<()> {
@@ -79,7 +87,9 @@ pub(crate) async fn write_arrow(rows: &mut Rows, out: impl Write + Send, is_file
 pub(crate) async fn write_parquet(rows: &mut Rows, out: impl Write + Send) -> Result<()> {
     let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
     let schema = parquet_types::writable_schema(&with_distinct_names(&without_headings(&rows.schema())));
-    let mut writer = ArrowWriter::try_new(out, Arc::clone(&schema), Some(properties)).map_err(|e| failed(e.into()))?;
+    let annotated = variants::parquet_schema(&schema).map_err(|e| failed(e.into()))?;
+    let options = ArrowWriterOptions::new().with_properties(properties).with_parquet_schema(annotated);
+    let mut writer = ArrowWriter::try_new_with_options(out, Arc::clone(&schema), options).map_err(|e| failed(e.into()))?;
     while let Some(batch) = rows.next().await? {
         writer.write(&parquet_types::writable(&batch, &schema)?).map_err(|e| failed(e.into()))?;
     }

@@ -19,6 +19,7 @@ mod table_info;
 mod terminal;
 mod token;
 mod usage;
+mod variants;
 mod warm;
 
 use std::path::PathBuf;

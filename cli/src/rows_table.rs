@@ -8,11 +8,13 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use comfy_table::{CellAlignment, ColumnConstraint, Width};
 use flightcache::Result;
 use flightcache::text::{HEADING_METADATA, printable};
+use flightcache_variant::is_variant;
 
 use crate::formats::failed;
 use crate::rows::Rows;
 use crate::table::{DEFAULT_WIDTH, table};
 use crate::terminal::finish;
+use crate::variants;
 
 /// Rows a table shows when no limit is given.
 pub(crate) const TABLE_ROWS: u64 = 100;
@@ -27,7 +29,7 @@ pub(crate) async fn write_table(mut stream: Rows, mut out: impl Write + Send, is
     let mut rows_read = 0;
     while let Some(batch) = stream.next().await? {
         rows_read += batch.num_rows();
-        batches.push(batch);
+        batches.push(variants::as_json(&batch)?);
         if is_cut && rows_read > TABLE_ROWS as usize {
             break;
         }
@@ -51,7 +53,8 @@ pub(crate) async fn write_table(mut stream: Rows, mut out: impl Write + Send, is
         columns.push((cells, number_chars));
     }
     let shown = columns.len();
-    let head = |at: usize| format!("{}\n{}", headings[at], short(&schema.field(at).data_type().to_string(), cell_chars));
+    let type_name = |field: &Field| if is_variant(field) { "VARIANT".to_owned() } else { field.data_type().to_string() };
+    let head = |at: usize| format!("{}\n{}", headings[at], short(&type_name(schema.field(at)), cell_chars));
     let header: Vec<String> = (0..shown).map(head).collect();
     let mut rows = table(&header.iter().map(String::as_str).collect::<Vec<_>>(), usize::MAX);
     for (column, (_, number_chars)) in rows.column_iter_mut().zip(&columns) {

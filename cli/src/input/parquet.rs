@@ -7,6 +7,7 @@ use arrow::array::RecordBatchReader as _;
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use flightcache::{Error, Result};
 use flightcache_piece::map_leaves;
+use flightcache_variant::{holds_variant, mark_variants};
 use parquet::arrow::ARROW_SCHEMA_META_KEY;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
 use parquet::basic::{ConvertedType, Type};
@@ -18,6 +19,7 @@ const MAX_PARQUET_BATCH_ROWS: i64 = 8192;
 
 pub(super) fn read(file: File, progress: &Progress) -> Result<Table> {
     let footer = with_sound_types(ArrowReaderMetadata::load(&file, ArrowReaderOptions::new()).map_err(unreadable)?, progress)?;
+    let footer = with_variants(footer)?;
     let row_bytes = footer.metadata().row_groups().iter().map(|group| group.total_byte_size() / group.num_rows().max(1)).max();
     let rows = (BATCH_BYTES as i64 / row_bytes.unwrap_or(0).max(1)).clamp(1, MAX_PARQUET_BATCH_ROWS);
     let bar = progress.step("sending", Some(footer.metadata().file_metadata().num_rows() as u64));
@@ -26,6 +28,18 @@ pub(super) fn read(file: File, progress: &Progress) -> Result<Table> {
     let reader = reader.build().map_err(unreadable)?;
     let schema = Arc::new(Schema::new_with_metadata(reader.schema().fields().clone(), metadata));
     Ok((schema, Box::new(reader.map(move |batch| batch.inspect(|batch| bar.inc(batch.num_rows() as u64)).map_err(unreadable)))))
+}
+
+/// By itself the library reads a variant as a plain struct, which would be written as one.
+fn with_variants(footer: ArrowReaderMetadata) -> Result<ArrowReaderMetadata> {
+    let columns = footer.schema().fields().iter().zip(footer.parquet_schema().root_schema().get_fields());
+    let fields: Vec<Field> = columns.map(|(field, parquet)| mark_variants(field, parquet)).collect();
+    if !fields.iter().any(holds_variant) {
+        return Ok(footer);
+    }
+    let schema = Schema::new_with_metadata(fields, footer.schema().metadata().clone());
+    let options = ArrowReaderOptions::new().with_schema(Arc::new(schema));
+    ArrowReaderMetadata::try_new(Arc::clone(footer.metadata()), options).map_err(unreadable)
 }
 
 /// By itself the library wraps an INT96 outside the years 1677 to 2262, and drops the months of an INTERVAL.

@@ -20,6 +20,7 @@ use axum::routing::{get, post};
 use flightcache_proto::action::{StatementUsage, StatementsRequest, Stats, TableUsage, Totals, UsageRequest, WarmRuleStatus};
 use flightcache_proto::text::HEADING_METADATA;
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_variant::variants_as_json;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -298,7 +299,10 @@ async fn answer(sql: &Arc<Sql>, text: String, caller: &Caller) -> Result<SqlAnsw
     let failed = |error: arrow::error::ArrowError| Error::internal(format!("the answer cannot be shown: {error}"));
     'all: while let Some(batch) = stream.next().await? {
         let options = FormatOptions::default().with_display_error(true);
-        let columns = batch.columns().iter().map(|column| ArrayFormatter::try_new(column.as_ref(), &options));
+        let arrays =
+            stream.schema.fields().iter().zip(batch.columns()).map(|(field, array)| Ok(variants_as_json(field, array)?.1));
+        let arrays = arrays.collect::<Result<Vec<_>>>()?;
+        let columns = arrays.iter().map(|column| ArrayFormatter::try_new(column.as_ref(), &options));
         let columns = columns.collect::<std::result::Result<Vec<_>, _>>().map_err(failed)?;
         for row in 0..batch.num_rows() {
             if answer.rows.len() == MAX_ROWS || bytes > MAX_ANSWER_BYTES {
@@ -308,7 +312,7 @@ async fn answer(sql: &Arc<Sql>, text: String, caller: &Caller) -> Result<SqlAnsw
             let value = |(column, array): (&ArrayFormatter<'_>, &Arc<dyn arrow::array::Array>)| {
                 array.is_valid(row).then(|| Cell::text(&column.value(row)))
             };
-            let values: Vec<_> = columns.iter().zip(batch.columns()).map(value).collect();
+            let values: Vec<_> = columns.iter().zip(&arrays).map(value).collect();
             bytes += values.iter().flatten().map(String::len).sum::<usize>();
             answer.rows.push(values);
         }

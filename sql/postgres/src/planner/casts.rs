@@ -6,6 +6,8 @@ use datafusion::functions::expr_fn::{greatest, left, round};
 use datafusion::logical_expr::expr::Cast;
 use datafusion::logical_expr::{Expr, cast, lit};
 use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_datafusion::schema::JSON;
+use flightcache_variant::is_variant;
 
 use super::{Place, as_interval, text};
 use crate::kernels::{CONVERT, ROUND, TO_JSON};
@@ -28,7 +30,7 @@ impl Place<'_> {
             (Expr::Literal(ScalarValue::Int64(Some(number)), _), Scalar::Int4) if !to.is_array => {
                 i32::try_from(number).map_or_else(|_| native(lit(number)), lit)
             }
-            (expr, _) if from.is_null() || matches!(expr, Expr::Placeholder(_)) => {
+            (expr, _) if from.is_null() || matches!(expr, Expr::Placeholder(_)) || self.is_of_variant(&expr, to) => {
                 Expr::Cast(Cast::new_from_field(Box::new(expr), field.into()))
             }
             (Expr::ScalarFunction(mut list), scalar) if to.is_array && list.name() == "make_array" && !list.args.is_empty() => {
@@ -64,6 +66,19 @@ impl Place<'_> {
             ) if !to.is_array => native(expr),
             (expr, _) => CONVERT.call(vec![expr, self.null(to)?, lit(&**self.zone)]),
         })
+    }
+
+    /// Whether an expression is a variant, or JSON that is taken from one and cast to JSON. A later rule folds such casts into
+    /// one path.
+    fn is_of_variant(&self, expr: &Expr, to: Type) -> bool {
+        let is_json = to == Scalar::Json.into();
+        match expr {
+            Expr::Cast(cast) => is_json && cast.field.extension_type_name() == Some(JSON) && self.is_of_variant(&cast.expr, to),
+            Expr::ScalarFunction(call) if is_json && call.name() == "json_extract" => {
+                call.args.first().is_some_and(|document| self.is_of_variant(document, to))
+            }
+            _ => self.field(expr).is_some_and(|field| is_variant(&field)),
+        }
     }
 
     /// Reads a string constant as the type of the operand that it meets.
@@ -152,6 +167,7 @@ impl Place<'_> {
     pub(super) fn form(&self, expr: Expr, form: &str) -> Result<Expr> {
         let from = self.data_type(&expr);
         Ok(match form {
+            "json" if self.is_of_variant(&expr, Scalar::Json.into()) => self.cast(expr, Scalar::Json.into())?,
             "json" => TO_JSON.call(vec![expr, self.null(Scalar::Json.into())?, lit(&**self.zone)]),
             "document" if from.is_nested() => self.form(expr, "json")?,
             // Unlike a cast, the output of a boolean is `t`.

@@ -71,7 +71,11 @@ fn own_name(expr: &Expr) -> Option<String> {
         Expr::CompoundFieldAccess { root, access_chain } => {
             let field =
                 access_chain.iter().rev().find_map(|step| if let AccessExpr::Dot(field) = step { Some(field) } else { None });
-            return own_name(field.unwrap_or(root));
+            return match field.unwrap_or(root) {
+                Expr::Value(name) if field.is_some() => name.value.clone().into_string(),
+                Expr::CompoundIdentifier(names) => names.last().map(normalized),
+                other => own_name(other),
+            };
         }
         Expr::Subquery(query) => {
             let SetExpr::Select(select) = &*query.body else { return None };

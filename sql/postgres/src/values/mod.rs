@@ -24,6 +24,7 @@ use arrow::datatypes::{
     IntervalMonthDayNanoType, TimeUnit, i256,
 };
 use arrow::error::ArrowError;
+use flightcache_variant::{is_variant, variants_as_json};
 
 pub use self::binary::text_of_binary;
 pub(crate) use self::input::parse;
@@ -104,6 +105,10 @@ impl Column {
     /// Instants are shown in `zone`, or else in their own.
     pub fn new(field: &Field, array: &ArrayRef, zone: Option<Tz>) -> Result<Self, ArrowError> {
         use DataType as T;
+        if is_variant(field) {
+            let (field, texts) = variants_as_json(field, array).map_err(|error| ArrowError::ExternalError(error.into()))?;
+            return Self::new(&field, &texts, zone);
+        }
         let integers =
             |array: &ArrayRef| Ok::<_, ArrowError>(cast(array, &T::Int64)?.as_primitive::<Int64Type>().values().clone());
         let scalar = Type::of_arrow(array.data_type(), field.extension_type_name()).scalar;
