@@ -10,7 +10,6 @@ use flightcache_datafusion::schema::conflict;
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::conversion::Conversion;
-use super::extension_types::check_not_shredded;
 use super::field_names::position;
 use super::nested_partitions::rules_of_file;
 use super::rules::{MappingRules, absent_value, null_of};
@@ -139,8 +138,7 @@ impl ColumnMapper {
         if in_file.is_null() || head.rows == 0 || head.null_columns.contains(&column) {
             return null_of(field).map(ColumnSource::Constant);
         }
-        check_not_shredded(field, head.schema.field(column))?;
-        match Conversion::between(in_file, field.data_type(), rules) {
+        match Conversion::to_field(in_file, field, rules) {
             Some(conversion) => Ok(ColumnSource::Converted(column, Arc::new(conversion))),
             None if rules.is_declared => Err(Error::invalid(format!(
                 "column {:?} is {in_file}, which cannot be read as the declared {}",

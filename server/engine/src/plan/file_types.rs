@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | INT96 | nanoseconds, which wrap around outside the years 1677 to 2262 | microseconds, or checked nanoseconds |
 //! | INTERVAL | days and milliseconds | months too |
-//! | UUID, JSON | plain bytes and text | Arrow's extension types |
+//! | UUID, JSON, VARIANT | plain bytes, text and structs | Arrow's extension types |
 
 use std::ops::Range;
 
@@ -12,6 +12,7 @@ use arrow::datatypes::{DataType, Field, IntervalUnit, Schema, TimeUnit};
 use flightcache_datafusion::schema::{EXTENSION_NAME, JSON, UUID};
 use flightcache_object::Int96Unit;
 use flightcache_piece::map_leaves;
+use flightcache_variant::mark_variants;
 use parquet::arrow::ARROW_SCHEMA_META_KEY;
 use parquet::basic::{ConvertedType, LogicalType, Type as PhysicalType};
 use parquet::file::metadata::FileMetaData;
@@ -35,6 +36,7 @@ pub enum Reading {
 pub(super) fn retyped(schema: &Schema, file: &FileMetaData, leaves: &[Range<usize>], int96: Int96Unit) -> (Schema, Vec<Reading>) {
     // Arrow's writers store an interval of months or of days, and say in their own schema which one it is.
     let has_arrow_schema = file.key_value_metadata().into_iter().flatten().any(|entry| entry.key == ARROW_SCHEMA_META_KEY);
+    let mut roots = file.schema_descr().root_schema().get_fields().iter();
     let retype = |(field, leaves): (&std::sync::Arc<Field>, &Range<usize>)| {
         let mut leaves = file.schema_descr().columns()[leaves.clone()].iter();
         let mut has_nanoseconds = false;
@@ -52,6 +54,7 @@ pub(super) fn retyped(schema: &Schema, file: &FileMetaData, leaves: &[Range<usiz
                 _ => with_extension(leaf, parquet),
             }
         });
+        let retyped = roots.next().map(|root| mark_variants(&retyped, root)).unwrap_or(retyped);
         let reading = match (has_nanoseconds, retyped.data_type() == field.data_type()) {
             (true, _) => Reading::CheckedNanoseconds,
             (false, true) => Reading::Plain,
