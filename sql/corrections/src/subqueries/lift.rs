@@ -5,11 +5,11 @@ use std::sync::Arc;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result, not_impl_err};
 use datafusion::logical_expr::{Distinct, Expr, JoinType, LogicalPlan, Operator, SortExpr, SubqueryAlias};
-use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_dialect::walk::{PlanWalks as _, with_stack};
 
 use super::outer::Outer;
 use super::plans::{
-    add_outer_columns, columns, conjuncts, distinct, filter, inline, join, named, outer_columns, project, replace, with_stack,
+    add_outer_columns, columns, conjuncts, distinct, filter, inline, join, named, outer_columns, project, replace,
 };
 
 /// A subquery without its references to the outer query. For one outer row, its rows are those of `plan` that meet the `conditions`.

@@ -10,12 +10,12 @@ use datafusion::logical_expr::{
     Expr, Join, JoinType, LogicalPlan, Operator, Sort, Subquery, Union, Values, binary_expr, cast, lit,
 };
 use flightcache_datafusion::stand_in::stand_in;
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, with_stack};
 
 use super::outer::Outer;
 use super::plans::{
     Names, add_outer_columns, columns, conjuncts, filter, has, has_joined, is_joined, join, join_conditions, one_row,
-    outer_columns, project, replace, subquery_of, with_stack,
+    outer_columns, project, replace, subquery_of,
 };
 use super::quantified::{Need, Test};
 use super::scalar::nullable_if_empty;

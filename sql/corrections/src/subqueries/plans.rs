@@ -35,11 +35,6 @@ impl Names {
     }
 }
 
-/// Gives a recursion over a plan the stack that it needs.
-pub(super) fn with_stack<T>(step: impl FnOnce() -> T) -> T {
-    stacker::maybe_grow(256 << 10, 4 << 20, step)
-}
-
 pub(super) fn columns(schema: &DFSchema) -> Vec<Expr> {
     schema.columns().into_iter().map(Expr::Column).collect()
 }

@@ -11,3 +11,9 @@ mod syntax;
 
 pub use self::logical::{ExprWalks, PlanWalks};
 pub use self::syntax::{SyntaxNode, visit, visit_expressions, visit_expressions_mut, visit_mut, visit_relations};
+
+/// Gives one step of a recursion over a plan or an expression the stack that it needs.
+#[doc(hidden)]
+pub fn with_stack<T>(step: impl FnOnce() -> T) -> T {
+    stacker::maybe_grow(256 << 10, 4 << 20, step)
+}
