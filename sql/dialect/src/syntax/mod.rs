@@ -5,6 +5,7 @@
 
 mod calls;
 mod expressions;
+mod fields;
 mod grouping_sets;
 mod queries;
 mod repeated_names;
@@ -24,6 +25,7 @@ use datafusion::sql::sqlparser::ast::{Expr, Function, Query, Select, SetExpr, St
 pub use self::row_subqueries::ROW_COLUMN;
 pub use self::tables::is_own_table_function;
 use self::windows::NamedWindows;
+use crate::nodes::normalized;
 use crate::relations::Operations;
 use crate::tokens::QUERY_ALIAS;
 use crate::walk::visit_mut;
@@ -42,6 +44,7 @@ pub(crate) struct Rewritten {
 struct SelectScope {
     windows: NamedWindows,
     has_outer_join: bool,
+    tables: Vec<String>,
 }
 
 struct Rewriter<'a> {
@@ -50,6 +53,8 @@ struct Rewriter<'a> {
     /// The address of the `SELECT` that names the answer's columns. It is only compared.
     answer: Option<*const Select>,
     scopes: Vec<SelectScope>,
+    /// The parameters of the lambdas around the node.
+    parameters: Vec<String>,
     /// How many queries are around the node.
     depth: usize,
     /// See [`expressions::reassociate`].
@@ -76,6 +81,7 @@ pub(crate) fn rewrite(statement: &mut Statement, state: &SessionState, names: Co
         names,
         answer,
         scopes: Vec::new(),
+        parameters: Vec::new(),
         depth: 0,
         is_reassociated: false,
         written_out: 0,
@@ -120,6 +126,7 @@ impl Rewriter<'_> {
             Some(select) => SelectScope {
                 windows: NamedWindows::new(&select.named_window)?,
                 has_outer_join: select.from.iter().any(tables::has_outer_join),
+                tables: fields::table_names(&select.from),
             },
             None => SelectScope::default(),
         };
@@ -167,6 +174,10 @@ impl VisitorMut for Rewriter<'_> {
 
     /// A named window is written out first, so that its expressions are rewritten like all others.
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<DataFusionError> {
+        if let Expr::Lambda(lambda) = expr {
+            self.parameters.extend(lambda.params.iter().map(|parameter| normalized(&parameter.name)));
+        }
+        fields::quote(expr, &self.parameters, &self.scopes);
         match (expr, self.scopes.last()) {
             (Expr::Function(Function { over: Some(window), .. }), Some(scope)) => flow(scope.windows.write_out(window)),
             _ => ControlFlow::Continue(()),
@@ -174,6 +185,9 @@ impl VisitorMut for Rewriter<'_> {
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<DataFusionError> {
+        if let Expr::Lambda(lambda) = expr {
+            self.parameters.truncate(self.parameters.len() - lambda.params.len());
+        }
         self.is_reassociated = expressions::reassociate(expr, self.is_reassociated);
         flow(self.write_out_rows(expr))?;
         expressions::keep_instant(expr);

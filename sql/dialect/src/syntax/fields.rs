@@ -1,0 +1,65 @@
+//! Fields after a dot, where the planner takes them only in brackets: `l[1].x`, `f(s).x`, `e -> e.x`, and `outer_table.s.x` in a
+//! subquery.
+
+use datafusion::sql::sqlparser::ast::{AccessExpr, Expr, Ident, TableFactor, TableWithJoins, Value};
+
+use super::SelectScope;
+use crate::nodes::{normalized, take_expr};
+
+/// The names by which a `FROM` makes its tables known.
+pub(super) fn table_names(from: &[TableWithJoins]) -> Vec<String> {
+    let mut joins: Vec<&TableWithJoins> = from.iter().collect();
+    let mut names = Vec::new();
+    while let Some(TableWithJoins { relation, joins: joined }) = joins.pop() {
+        for table in joined.iter().map(|join| &join.relation).chain([relation]) {
+            match table {
+                TableFactor::Table { alias: Some(alias), .. }
+                | TableFactor::Derived { alias: Some(alias), .. }
+                | TableFactor::UNNEST { alias: Some(alias), .. }
+                | TableFactor::Function { alias: Some(alias), .. }
+                | TableFactor::NestedJoin { alias: Some(alias), .. } => names.push(normalized(&alias.name)),
+                TableFactor::Table { name, .. } => names.extend(name.0.last().and_then(|part| part.as_ident()).map(normalized)),
+                TableFactor::NestedJoin { table_with_joins, .. } => joins.push(table_with_joins),
+                _ => {}
+            }
+        }
+    }
+    names
+}
+
+/// Makes strings of the names that can only be fields. `parameters` are those of the lambdas around the expression.
+pub(super) fn quote(expr: &mut Expr, parameters: &[String], scopes: &[SelectScope]) {
+    let has_table = |scope: &SelectScope, name: &Ident| scope.tables.contains(&normalized(name));
+    let is_table = |name: &Ident| scopes.iter().any(|scope| has_table(scope, name));
+    // How many of the first names say which column or parameter it is. `None` if the planner finds that out.
+    let root_length = |names: &[&Ident]| match names {
+        [first, _, ..] if parameters.contains(&normalized(first)) && !is_table(first) => Some(1),
+        [table, column, _, ..] if is_table(table) && !is_table(column) && !has_table(scopes.last()?, table) => Some(2),
+        _ => None,
+    };
+    if let Expr::CompoundIdentifier(names) = expr
+        && let Some(length) = root_length(&names.iter().collect::<Vec<_>>())
+    {
+        let access_chain = names.drain(length..).map(|name| AccessExpr::Dot(Expr::Identifier(name))).collect();
+        let root = if length == 1 { Expr::Identifier(names.remove(0)) } else { take_expr(expr) };
+        *expr = Expr::CompoundFieldAccess { root: Box::new(root), access_chain };
+    }
+    let Expr::CompoundFieldAccess { root, access_chain } = expr else { return };
+    let mut kept = 0;
+    if let Expr::Identifier(first) = &**root {
+        let dotted = access_chain.iter().map_while(|step| match step {
+            AccessExpr::Dot(Expr::Identifier(name)) => Some(name),
+            _ => None,
+        });
+        let names: Vec<&Ident> = std::iter::once(first).chain(dotted).collect();
+        kept = root_length(&names).unwrap_or(names.len()) - 1;
+    }
+    for step in &mut access_chain[kept..] {
+        if let AccessExpr::Dot(field) = step {
+            *field = match take_expr(field) {
+                Expr::Identifier(name) => Expr::value(Value::SingleQuotedString(normalized(&name))),
+                other => other,
+            };
+        }
+    }
+}
