@@ -14,6 +14,16 @@ impl Extraction {
         None
     }
 
+    /// The one extraction that does this and then `next`; `None` if there is none.
+    pub fn then(&self, _next: &Self) -> Option<Self> {
+        None
+    }
+
+    /// Whether it fails for a value of another type. Then it must see only the rows that a statement wants it for.
+    pub fn may_fail(&self) -> bool {
+        true
+    }
+
     /// The keys of objects with which the path begins, up to its first position in an array.
     pub fn leading_keys(&self) -> Vec<&str> {
         Vec::new()
