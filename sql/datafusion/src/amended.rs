@@ -29,11 +29,11 @@ pub fn amended(built_in: Arc<ScalarUDF>, invoke: Invoke, may_simplify: fn(&[Expr
 
 /// The amended functions that scans compute too.
 pub fn functions_of_scans() -> [Arc<ScalarUDF>; 3] {
-    [
-        amended(math::round(), without_overflow, |_| true),
-        amended(math::trunc(), without_overflow, |_| true),
-        amended(datafusion::functions::core::get_field(), field_of, |_| true),
-    ]
+    [amended(math::round(), without_overflow, |_| true), amended(math::trunc(), without_overflow, |_| true), get_field()]
+}
+
+pub(crate) fn get_field() -> Arc<ScalarUDF> {
+    amended(datafusion::functions::core::get_field(), field_of, |_| true)
 }
 
 /// `DataFusion` panics on a map's key that is a list or a struct.

@@ -24,7 +24,7 @@ use flightcache_macros::async_impl;
 use flightcache_proto::action::{SortedBy, TableObject};
 use flightcache_proto::{Error, ErrorKind};
 
-pub(crate) use self::file_names::with_file_names;
+pub(crate) use self::file_names::{is_cached, with_file_names};
 use crate::cache::Cache;
 use crate::error::to_datafusion;
 use crate::snapshot::{TableSnapshot, merged};

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  analysed plan --DataFusion's logical rules, to their fixed point--> --ours, once--> optimised plan
-//!                --build_sides.rs, around DataFusion's physical planner--> --physical rules--> operators
+//!                --FieldsPlanner--> --build_sides.rs, around DataFusion's physical planner--> --physical rules--> operators
 //! ```
 
 mod build_sides;
@@ -27,6 +27,7 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use flightcache_datafusion::barrier::RemoveBarriers;
 use flightcache_datafusion::checked::GuardArithmetic;
+use flightcache_datafusion::fields::{FieldsPlanner, MergeFields, NumberParameters, field_of_items};
 use flightcache_datafusion::rules::{AggregatePushdown, EagerAggregation, UnorderPercentiles};
 use flightcache_operators::{InsertCompactBatches, KeepTopRows};
 
@@ -48,6 +49,8 @@ fn logical_rules(state: &SessionState) -> impl Iterator<Item = &(dyn OptimizerRu
 pub(super) fn physical_rules(spills: bool) -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let mut rules = PhysicalOptimizer::default().rules;
     let before_filters = rules.iter().position(|rule| rule.name() == "FilterPushdown").unwrap_or(0);
+    rules.insert(before_filters + 1, Arc::new(MergeFields));
+    rules.insert(before_filters + 1, Arc::new(NumberParameters));
     rules.insert(before_filters + 1, Arc::new(GuardArithmetic));
     rules.insert(before_filters, Arc::new(EagerAggregation));
     rules.insert(before_filters, Arc::new(UnorderPercentiles));
@@ -75,9 +78,11 @@ pub(super) fn install(mut builder: SessionStateBuilder, is_cluster: bool) -> Ses
     for rule in builder.optimizer().get_or_insert_default().rules.iter_mut().filter(|rule| rule.name() == "push_down_filter") {
         *rule = Arc::new(PushHarmlessFilters(Arc::clone(rule)));
     }
+    // Plans from other nodes name it.
+    builder.scalar_functions().get_or_insert_default().push(field_of_items());
     builder
         .with_config(config)
-        .with_query_planner(Arc::new(JoinPlanner { is_cluster }))
+        .with_query_planner(Arc::new(FieldsPlanner(Some(Arc::new(JoinPlanner { is_cluster })))))
         .with_physical_optimizer_rules(physical_rules(false))
 }
 

@@ -34,7 +34,7 @@ pub(crate) fn install(session: &mut SessionStateBuilder) {
     let options = session.config().get_or_insert_default().options_mut();
     // It splits the group of NaN, and allocates for its whole limit at once.
     options.optimizer.enable_topk_aggregation = false;
-    // It confuses columns of the same name. Scans read whole structs, so it would save nothing.
+    // It confuses columns of the same name. `FieldsPlanner` of `flightcache_datafusion` does its job.
     options.optimizer.enable_leaf_expression_pushdown = false;
     // The logical and the physical planner differ in which `CASE` may be NULL. Operators use the physical schema only.
     options.execution.skip_physical_aggregate_schema_check = true;

@@ -113,7 +113,7 @@ fn whole_column(column: usize) -> FieldPath {
     FieldPath { column, steps: Vec::new(), extraction: None }
 }
 
-fn is_access(function: &ScalarUDF) -> bool {
+pub(super) fn is_access(function: &ScalarUDF) -> bool {
     match function.name() {
         // A user's function may have the same name.
         "get_field" => *built_in(function) == *datafusion::functions::core::get_field(),

@@ -7,11 +7,14 @@
 //! | `v.user.id::BIGINT` of a variant | `v.user.id::BIGINT` | the cast's |
 //!
 //! Plans keep these expressions over the table's own columns. They become columns only in a request (`columns.rs`).
+//! `pushdown/` moves them from the operators of a plan to its scans.
 
 mod columns;
 mod items;
 mod path;
+mod pushdown;
 
 pub use self::columns::{FieldColumns, access_of};
 pub use self::items::{FIELD_OF_ITEMS, field_of_items};
 pub use self::path::{FieldPath, fields_within};
+pub use self::pushdown::{FieldsPlanner, MergeFields, NumberParameters};

@@ -14,19 +14,24 @@ pub use aggregates::{AggregatePushdown, EagerAggregation, UnorderPercentiles};
 pub use reroute::Reroute;
 
 use crate::checked::GuardArithmetic;
+use crate::fields::{FieldsPlanner, MergeFields, NumberParameters};
 use crate::join_filters::JoinFilters;
 
 /// Adds the rules of this crate to a session, each in its place: [`Reroute`], if there is one, [`UnorderPercentiles`],
 /// [`EagerAggregation`], [`GuardArithmetic`], [`AggregatePushdown`] and [`JoinFilters`].
 ///
 /// Also applies [`without_aggregate_dynamic_filters`] to the builder's configuration, so call it after `with_config`.
+/// It wraps the builder's query planner, so that scans read only the fields that are used. Call it after `with_query_planner`.
 pub fn with_rules(mut builder: SessionStateBuilder, reroute: Option<Reroute>) -> SessionStateBuilder {
     let config = builder.config().take().unwrap_or_default();
     builder = builder.with_config(without_aggregate_dynamic_filters(config));
     let rules = builder.physical_optimizers().take();
     let mut rules = rules.map_or_else(|| PhysicalOptimizer::new().rules, |optimizer| optimizer.rules);
     let first = rules.iter().position(|rule| rule.name() == "FilterPushdown").unwrap_or(0);
-    rules.insert((first + 1).min(rules.len()), Arc::new(GuardArithmetic));
+    let after_filters = (first + 1).min(rules.len());
+    rules.insert(after_filters, Arc::new(MergeFields));
+    rules.insert(after_filters, Arc::new(NumberParameters));
+    rules.insert(after_filters, Arc::new(GuardArithmetic));
     rules.insert(first, Arc::new(EagerAggregation));
     rules.insert(first, Arc::new(UnorderPercentiles));
     if let Some(reroute) = reroute {
@@ -34,7 +39,8 @@ pub fn with_rules(mut builder: SessionStateBuilder, reroute: Option<Reroute>) ->
     }
     rules.push(Arc::new(AggregatePushdown));
     rules.push(Arc::new(JoinFilters));
-    builder.with_physical_optimizer_rules(rules)
+    let planner = FieldsPlanner(builder.query_planner().take());
+    builder.with_physical_optimizer_rules(rules).with_query_planner(Arc::new(planner))
 }
 
 /// Turns off the dynamic filters of `min` and `max`, with which `DataFusion` 55 skips rows that a result needs.

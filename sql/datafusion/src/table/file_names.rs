@@ -31,6 +31,11 @@ struct FileNamesTable {
     schema: SchemaRef,
 }
 
+/// Whether a table is one of a cache, with or without file names.
+pub(crate) fn is_cached(table: &dyn TableProvider) -> bool {
+    table.is::<CachedTable>() || table.is::<FileNamesTable>()
+}
+
 /// `None` if it is no table of a cache.
 pub(crate) fn with_file_names(table: &Arc<dyn TableProvider>, column: &str) -> Option<Arc<dyn TableProvider>> {
     let table = table.downcast_ref::<CachedTable>()?;

@@ -1,0 +1,214 @@
+//! Replaces the accesses in expressions by the columns of parts.
+//!
+//! A path moves inwards through whatever only selects among values: `l[1].x` is the first of the fields `x`, and
+//! `first_value(s).x` is `first_value(s.x)`. Anything else gets its operands whole, so a test of a struct tells NULL from a
+//! struct of NULLs.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field};
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{Column, DFSchema, Result};
+use datafusion::functions_nested::{cardinality, empty, extract, length, reverse};
+use datafusion::logical_expr::expr::{Cast, NullTreatment, ScalarFunction};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, ScalarUDF, cast};
+use flightcache_dialect::walk::with_stack;
+
+use super::lambdas::{self, Variable};
+use super::steps::{self, Path, Step, part_column, places, take, to_plain_field};
+use crate::amended::built_in;
+use crate::barrier::cast_never_fails;
+use crate::fields::columns::is_access;
+use crate::markers::Marker;
+
+/// For each column of a plan, the parts that are used. A column without any is not used.
+pub(super) type Needs = Vec<Vec<Path>>;
+
+/// Adds a path unless it is there. Returns its position.
+pub(super) fn add(paths: &mut Vec<Path>, path: &[Step]) -> usize {
+    paths.iter().position(|known| known == path).unwrap_or_else(|| {
+        paths.push(path.to_vec());
+        paths.len() - 1
+    })
+}
+
+/// Rewrites expressions over one schema.
+pub(super) struct Rewriter<'a> {
+    pub(super) schema: &'a DFSchema,
+    pub(super) needs: Needs,
+    /// The parameters of the lambdas around the expression, innermost last.
+    pub(super) variables: Vec<Variable>,
+    /// The expression is evaluated only for some of the rows.
+    pub(super) is_conditional: bool,
+    /// Parts stay expressions over the whole columns.
+    pub(super) is_in_place: bool,
+}
+
+impl<'a> Rewriter<'a> {
+    /// `needs` may lack the last columns.
+    pub(super) fn new(schema: &'a DFSchema, mut needs: Needs) -> Self {
+        needs.resize(schema.fields().len(), Vec::new());
+        Self { schema, needs, variables: Vec::new(), is_conditional: false, is_in_place: false }
+    }
+
+    pub(super) fn whole(&mut self, expr: Expr) -> Result<Expr> {
+        self.part(expr, &[])
+    }
+
+    /// A part of an expression's value.
+    pub(super) fn part(&mut self, expr: Expr, path: &[Step]) -> Result<Expr> {
+        with_stack(|| match expr {
+            Expr::Column(column) => self.column(&column, path),
+            Expr::LambdaVariable(variable) => self.variable(variable, path),
+            Expr::Alias(alias) if !path.is_empty() && alias.metadata.is_none() => self.part(*alias.expr, path),
+            Expr::ScalarFunction(mut call) if let Some(steps) = steps::of_call(&call, self.schema) => {
+                self.part(call.args.swap_remove(0), &[&steps, path].concat())
+            }
+            other if path.is_empty() => self.operands(other, &[]),
+            other => {
+                let (_, field) = other.to_field(self.schema)?;
+                let passed = self.passed(&other, &field, path)?;
+                Ok(take(self.operands(other, passed)?, &field, path, passed.len()))
+            }
+        })
+    }
+
+    fn column(&mut self, column: &Column, path: &[Step]) -> Result<Expr> {
+        let at = self.schema.index_of_column(column)?;
+        let field = self.schema.field(at);
+        let passed = if self.is_conditional { steps::infallible(path) } else { path };
+        add(&mut self.needs[at], passed);
+        let mut part = if self.is_in_place || passed.is_empty() {
+            take(column.clone().into(), field, passed, 0)
+        } else {
+            part_column(&self.schema.qualified_field(at).into(), passed).into()
+        };
+        if passed.len() < path.len() {
+            // If this expression moved into a scan, the scan would otherwise take the cast for a column of all rows.
+            Marker::Opaque.put(&mut part);
+        }
+        Ok(take(part, field, path, passed.len()))
+    }
+
+    /// The leading steps that can be taken from an expression's first operand instead of its `result`.
+    pub(super) fn passed<'p>(&self, expr: &Expr, result: &Field, path: &'p [Step]) -> Result<&'p [Step]> {
+        let path = to_plain_field(result, path);
+        let passes = match expr {
+            Expr::ScalarFunction(call) => selects_items(call) && self.has_part(&call.args[0], path)?,
+            Expr::HigherOrderFunction(call) => lambdas::selects_items(call) && self.may_zip(call)?,
+            Expr::Cast(cast) => self.casts_by_field(cast, result, path)?,
+            Expr::AggregateFunction(call) => {
+                !call.params.distinct && selects_row(call.func.name(), &call.params.args, call.params.null_treatment)
+            }
+            Expr::WindowFunction(call) => selects_row(call.fun.name(), &call.params.args, call.params.null_treatment),
+            _ => false,
+        };
+        Ok(if passes { path } else { &[] })
+    }
+
+    fn has_part(&self, expr: &Expr, path: &[Step]) -> Result<bool> {
+        Ok(places(&expr.to_field(self.schema)?.1, path).count() == path.len())
+    }
+
+    /// Whether a cast leaves a field in its place and with its values, as when a union merges two types of structs.
+    fn casts_by_field(&self, cast: &Cast, result: &Field, path: &[Step]) -> Result<bool> {
+        let (_, operand) = cast.expr.to_field(self.schema)?;
+        let shape = |whole| places(whole, path).map(|place| (place.position, place.is_in_list));
+        let from = steps::part_type(&operand, path);
+        let to = steps::part_type(result, path);
+        Ok(shape(&operand).eq(shape(result)) && (from.equals_datatype(&to) || cast_never_fails(&from, &to)))
+    }
+
+    /// Rewrites an expression's operands, and takes the [`passed`](Self::passed) steps from the first.
+    fn operands(&mut self, expr: Expr, passed: &[Step]) -> Result<Expr> {
+        let was_conditional = self.is_conditional;
+        let variables = self.variables.len();
+        let mut first = passed.to_vec();
+        match expr {
+            Expr::HigherOrderFunction(call) if self.may_zip(&call)? && passed.is_empty() != lambdas::selects_items(&call) => {
+                return self.zipped(call, passed);
+            }
+            Expr::Cast(Cast { expr: operand, field }) if !passed.is_empty() => {
+                let from = steps::part_type(&operand.to_field(self.schema)?.1, passed);
+                let to = steps::part_type(&field, passed);
+                return self.part(*operand, passed).map(|part| if from == to { part } else { cast(part, to) });
+            }
+            Expr::ScalarFunction(ref call) if counts_items(call) => first = self.lengths_of(&call.args[0])?,
+            Expr::IsNull(ref operand) | Expr::IsNotNull(ref operand) => first = self.lengths_of(operand)?,
+            Expr::AggregateFunction(ref call) => self.is_conditional |= call.params.filter.is_some(),
+            Expr::WindowFunction(ref call) => self.is_conditional |= call.params.filter.is_some(),
+            Expr::Lambda(ref lambda) => {
+                self.is_conditional = true;
+                self.variables.extend(lambda.params.iter().map(|name| Variable::whole(name)));
+            }
+            _ => {}
+        }
+        // `AND` and `OR` promise no order.
+        let is_lazy = expr.short_circuits() && !matches!(expr, Expr::BinaryExpr(_));
+        let rewritten = expr.map_children(|operand| {
+            let operand = self.part(operand, &std::mem::take(&mut first));
+            self.is_conditional |= is_lazy;
+            operand.map(Transformed::yes)
+        });
+        self.is_conditional = was_conditional;
+        self.variables.truncate(variables);
+        Ok(rewritten?.data)
+    }
+
+    /// The path to a part that has the lengths of a list of structs. It is empty for any other value.
+    pub(super) fn lengths_of(&self, list: &Expr) -> Result<Path> {
+        let (_, field) = list.to_field(self.schema)?;
+        if !matches!(field.data_type(), DataType::List(_) | DataType::LargeList(_)) {
+            return Ok(Vec::new());
+        }
+        let column = list.try_as_col().and_then(|column| self.schema.maybe_index_of_column(column));
+        Ok(steps::to_lengths(&field, column.map_or(&[], |at| &self.needs[at])))
+    }
+}
+
+/// Whether an expression may use only a part of an operand.
+pub(super) fn may_take_part(expr: &Expr) -> bool {
+    match expr {
+        Expr::ScalarFunction(call) => is_access(&call.func) || counts_items(call),
+        other => matches!(other, Expr::HigherOrderFunction(_) | Expr::IsNull(_) | Expr::IsNotNull(_)),
+    }
+}
+
+/// Whether an expression only selects from a column or a variable. Then it may be repeated for each part that is needed.
+pub(super) fn is_selection(whole: &Expr) -> bool {
+    let mut expr = whole;
+    loop {
+        expr = match expr {
+            Expr::Column(_) | Expr::LambdaVariable(_) => return !whole.is_volatile(),
+            Expr::Alias(alias) if alias.metadata.is_none() => &alias.expr,
+            Expr::Cast(cast) => &cast.expr,
+            Expr::ScalarFunction(call) if is_access(&call.func) || selects_items(call) => &call.args[0],
+            Expr::HigherOrderFunction(call) if lambdas::selects_items(call) => &call.args[0],
+            _ => return false,
+        };
+    }
+}
+
+/// A function of the same name may be a user's own.
+fn is_one_of(call: &ScalarFunction, functions: &[Arc<ScalarUDF>]) -> bool {
+    let function = built_in(&call.func);
+    !call.args.is_empty() && functions.iter().any(|known| known.name() == function.name() && **known == *function)
+}
+
+/// Whether a call returns items of a list by their positions.
+fn selects_items(call: &ScalarFunction) -> bool {
+    is_one_of(call, &[extract::array_element_udf(), extract::array_slice_udf(), reverse::array_reverse_udf()])
+}
+
+/// Whether a call depends only on the lengths of a list.
+fn counts_items(call: &ScalarFunction) -> bool {
+    is_one_of(call, &[length::array_length_udf(), cardinality::cardinality_udf(), empty::array_empty_udf()])
+}
+
+/// Whether an aggregate or a window function returns its first argument of a row that does not depend on that argument.
+fn selects_row(name: &str, arguments: &[Expr], nulls: Option<NullTreatment>) -> bool {
+    // The third argument of `lag` is a default.
+    matches!(name, "first_value" | "last_value" | "nth_value" | "lag" | "lead")
+        && nulls != Some(NullTreatment::IgnoreNulls)
+        && matches!(arguments, [value] | [value, _] if is_selection(value))
+}

@@ -1,0 +1,113 @@
+//! Gives a lambda only the fields that it uses.
+//!
+//! The lists of those fields are zipped, and the lambda takes the members of the result. `list_transform(l, e -> e.x + e.p.q)`
+//! becomes `list_transform(list_zip(l.x, l.p.q), e -> e['1'] + e['2'])`. If the lambda uses `e` itself, the whole list is a
+//! member.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field};
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{Result, internal_err};
+use datafusion::functions_nested::arrays_zip::arrays_zip_udf;
+use datafusion::logical_expr::expr::{HigherOrderFunction, Lambda, LambdaVariable};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, cast, lit};
+use flightcache_dialect::walk::ExprWalks as _;
+
+use super::expressions::{Rewriter, add, is_selection};
+use super::steps::{Path, Step, get_field, part_type, take, to_plain_field};
+use crate::fields::{field_of_items, fields_within};
+
+/// The list is repeated for each member, so the size of an expression is exponential in the lambdas within its list.
+const MAX_LAMBDAS_IN_LIST: usize = 1;
+
+/// A parameter of a lambda.
+pub(super) struct Variable {
+    name: String,
+    /// The members so far. `None` if its list is not zipped.
+    members: Option<Vec<Path>>,
+}
+
+impl Variable {
+    pub(super) fn whole(name: &str) -> Self {
+        Self { name: name.to_owned(), members: None }
+    }
+}
+
+/// Whether a call returns items of its list.
+pub(super) fn selects_items(call: &HigherOrderFunction) -> bool {
+    matches!((call.name(), &call.args[..]), ("array_filter" | "array_first", [_, _]))
+}
+
+/// The name that `list_zip` gives a member.
+fn member_name(at: usize) -> String {
+    (at + 1).to_string()
+}
+
+impl Rewriter<'_> {
+    pub(super) fn may_zip(&self, call: &HigherOrderFunction) -> Result<bool> {
+        let [list, Expr::Lambda(lambda)] = &call.args[..] else { return Ok(false) };
+        let mut lambdas = 0;
+        let is_too_deep = list.exists_dyn(|expr| {
+            lambdas += usize::from(matches!(expr, Expr::Lambda(_)));
+            Ok(lambdas > MAX_LAMBDAS_IN_LIST)
+        })?;
+        Ok((selects_items(call) || matches!(call.name(), "array_transform" | "array_any_match"))
+            && lambda.params.len() == 1
+            && !is_too_deep
+            && is_selection(list)
+            && matches!(list.get_type(self.schema)?, DataType::List(item) if fields_within(&item).is_some()))
+    }
+
+    /// A part of a parameter. A zipped one has no type until [`zipped`](Self::zipped) knows all its members.
+    pub(super) fn variable(&mut self, variable: LambdaVariable, path: &[Step]) -> Result<Expr> {
+        let Some(field) = variable.field.clone() else { return internal_err!("the parameter {} has no type", variable.name) };
+        let known = self.variables.iter_mut().rfind(|known| known.name == variable.name);
+        let Some(members) = known.and_then(|known| known.members.as_mut()) else {
+            return Ok(take(Expr::LambdaVariable(variable), &field, path, 0));
+        };
+        let passed = to_plain_field(&field, path);
+        let zipped = Expr::LambdaVariable(LambdaVariable { field: None, ..variable });
+        Ok(take(get_field(zipped, &member_name(add(members, passed))), &field, path, passed.len()))
+    }
+
+    /// The call over its zipped list. If it [`selects_items`], the result is the `passed` part of those.
+    pub(super) fn zipped(&mut self, call: HigherOrderFunction, passed: &[Step]) -> Result<Expr> {
+        let (_, result) = Expr::HigherOrderFunction(call.clone()).to_field(self.schema)?;
+        let Ok([list, Expr::Lambda(Lambda { params, body })]) = <[Expr; 2]>::try_from(call.args) else {
+            return internal_err!("{} has no list and lambda", call.func.name());
+        };
+        let DataType::List(item) = list.get_type(self.schema)? else { return internal_err!("{list} is no list") };
+        let name = params[0].clone();
+
+        let selected = (!passed.is_empty()).then(|| passed.to_vec());
+        self.variables.push(Variable { name: name.clone(), members: Some(selected.into_iter().collect()) });
+        let was_conditional = std::mem::replace(&mut self.is_conditional, true);
+        let body = self.whole(*body)?;
+        self.is_conditional = was_conditional;
+        let mut members = self.variables.pop().and_then(|variable| variable.members).unwrap_or_default();
+        if members.is_empty() {
+            members.push(self.lengths_of(&list)?);
+        }
+
+        let member = |(at, path): (usize, &Path)| Field::new(member_name(at), part_type(&item, path), true);
+        let field = Arc::new(Field::new_struct(&name, members.iter().enumerate().map(member).collect::<Vec<_>>(), true));
+        let body = body.transform_up_dyn(|expr| match expr {
+            Expr::LambdaVariable(variable) if variable.name == name && variable.field.is_none() => {
+                Ok(Transformed::yes(Expr::LambdaVariable(LambdaVariable { field: Some(Arc::clone(&field)), ..variable })))
+            }
+            other => Ok(Transformed::no(other)),
+        })?;
+        let lists = members.iter().map(|path| self.part(list.clone(), path)).collect::<Result<_>>()?;
+        let arguments = vec![arrays_zip_udf().call(lists), Expr::Lambda(Lambda::new(params, body.data))];
+        let call = Expr::HigherOrderFunction(HigherOrderFunction::new(call.func, arguments));
+
+        // The casts restore the name of the items, and that they are never NULL.
+        Ok(match result.data_type() {
+            DataType::List(item) if passed.is_empty() && !item.is_nullable() => cast(call, result.data_type().clone()),
+            _ if passed.is_empty() => call,
+            data_type if data_type == item.data_type() => get_field(call, &member_name(0)),
+            _ => cast(field_of_items().call(vec![call, lit(member_name(0))]), part_type(&result, passed)),
+        })
+    }
+}

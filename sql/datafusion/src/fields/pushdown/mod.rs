@@ -1,0 +1,90 @@
+//! Moves accesses to fields down to the scans, so that no operator above carries a struct of which it uses a part.
+//!
+//! 1. `nodes.rs` walks the optimised plan from its root, and tells each input which parts of its columns are needed.
+//! 2. `expressions.rs` replaces the accesses in a node's expressions by columns, and adds those to what the node needs.
+//! 3. Where a part can pass no further, a projection takes it. Above a scan, [`MergeFields`] then moves that projection into the
+//!    scan.
+//!
+//! For `SELECT l[1].x FROM t ORDER BY id`, the projection needs the field `x` of the items of `l`, and the sort passes that on:
+//!
+//! ```text
+//!  Projection: array_element(t.__field.l.x, 1)
+//!    Sort: t.id
+//!      Projection: t.id, _field_of_items(t.l, 'x') AS __field.l.x
+//!        TableScan: t
+//! ```
+//!
+//! The name of a part follows from its column and its path. So parts are ambiguous only if their columns are, and equal plans
+//! stay equal.
+//!
+//! Taking a field cannot fail, and the field of a NULL is NULL. So it passes filters, limits, barriers and both sides of any
+//! join. The cast of a variant may fail. It stays above whatever removes rows, and only its path goes on.
+
+mod expressions;
+mod lambdas;
+mod nodes;
+mod parameters;
+mod scans;
+mod steps;
+#[cfg(test)]
+mod tests;
+mod unnest;
+
+use std::sync::Arc;
+
+use datafusion::catalog::Session;
+use datafusion::common::Result;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::datasource::source_as_provider;
+use datafusion::execution::context::QueryPlanner;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner as _};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_macros::async_impl;
+use flightcache_variant::is_variant;
+
+pub use self::parameters::NumberParameters;
+pub use self::scans::MergeFields;
+use super::fields_within;
+use crate::table::is_cached;
+
+/// Moves accesses down, and hands the plan to another planner. `None` stands for `DataFusion`'s own.
+///
+/// It is no rule of the optimizer, whose next pass would merge the new projections with others and move filters through them.
+#[derive(Debug)]
+pub struct FieldsPlanner(pub Option<Arc<dyn QueryPlanner + Send + Sync>>);
+
+#[async_impl]
+impl QueryPlanner for FieldsPlanner {
+    async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
+        let narrowed = may_narrow(plan)?.then(|| nodes::with_all_columns(plan.clone())).transpose()?;
+        let plan = narrowed.as_ref().map_or(plan, |narrowed| &narrowed.data);
+        match &self.0 {
+            Some(planner) => planner.create_physical_plan(plan, session).await,
+            None => DefaultPhysicalPlanner::default().create_physical_plan(plan, session).await,
+        }
+    }
+}
+
+/// Whether a plan may use only a part of a cached column. A plan without nested columns costs one look at each scan.
+fn may_narrow(plan: &LogicalPlan) -> Result<bool> {
+    let scans_nested_column = |node: &LogicalPlan| {
+        let LogicalPlan::TableScan(scan) = node else { return false };
+        scan.projected_schema.fields().iter().any(|field| fields_within(field).is_some() || is_variant(field))
+            && source_as_provider(&scan.source).is_ok_and(|table| is_cached(&*table))
+    };
+    let takes_part = |node: &LogicalPlan| {
+        let found = node.apply_expressions_dyn(|expr| Ok(stop_if(expr.exists_dyn(|expr| Ok(expressions::may_take_part(expr)))?)));
+        matches!(node, LogicalPlan::Unnest(_)) || matches!(found, Ok(TreeNodeRecursion::Stop))
+    };
+    let has_name_of_part = |node: &LogicalPlan| node.schema().fields().iter().any(|field| steps::is_part(field.name()));
+    let exists = |test: &dyn Fn(&LogicalPlan) -> bool| {
+        plan.apply_with_subqueries_dyn(|node| Ok(stop_if(test(node)))).map(|end| end == TreeNodeRecursion::Stop)
+    };
+    Ok(exists(&scans_nested_column)? && exists(&takes_part)? && !exists(&has_name_of_part)?)
+}
+
+fn stop_if(is_found: bool) -> TreeNodeRecursion {
+    if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }
+}

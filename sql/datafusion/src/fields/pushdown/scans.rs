@@ -1,0 +1,96 @@
+//! Filters, and the last step into a scan.
+//!
+//! A filter that the scan can evaluate stays directly above it, and the parts are taken above the filter. Any other filter would
+//! then need whole columns, so the parts are taken below it. Those of its conjuncts that the scan can evaluate still get there,
+//! through the projection.
+
+use std::sync::Arc;
+
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
+use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::execution_props::ExecutionProps;
+use datafusion::logical_expr::expr_rewriter::unnormalize_col;
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
+use datafusion::logical_expr::{Expr, Filter, LogicalPlan, lit};
+use datafusion::physical_expr::create_physical_expr;
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::projection::ProjectionExec;
+use flightcache_proto::predicate::VERSION;
+
+use super::expressions::Rewriter;
+use super::nodes::{narrow_input, without_casts};
+use super::steps::Path;
+use crate::fields::{FieldColumns, access_of};
+use crate::predicate::write_for;
+use crate::spread::cached_scan;
+
+pub(super) fn filter(node: Filter, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
+    let schema = Arc::clone(node.input.schema());
+    let conjuncts = split_conjunction_owned(node.predicate);
+    let rebuilt = |conjuncts, input| Filter::try_new(conjunction(conjuncts).unwrap_or(lit(true)), input).map(LogicalPlan::Filter);
+    let mut at_scan = 0;
+    if matches!(*node.input, LogicalPlan::TableScan(_)) {
+        let mut rewriter = Rewriter::new(&schema, needs.to_vec());
+        rewriter.is_in_place = true;
+        let in_place = conjuncts.iter().map(|conjunct| rewriter.whole(conjunct.clone())).collect::<Result<Vec<_>>>()?;
+        at_scan = leading_sayable(&in_place, &schema)?;
+        if at_scan == conjuncts.len() {
+            return rebuilt(in_place, narrow_input(node.input, &[])?);
+        }
+    }
+    let mut rewriter = Rewriter::new(&schema, without_casts(needs));
+    let rewritten = conjuncts.into_iter().enumerate().map(|(at, conjunct)| {
+        // A conjunct that stays here may keep rows from the casts of later ones.
+        rewriter.is_conditional = at >= at_scan;
+        rewriter.whole(conjunct)
+    });
+    let conjuncts = rewritten.collect::<Result<_>>()?;
+    rebuilt(conjuncts, narrow_input(node.input, &rewriter.needs)?)
+}
+
+/// How many of the first conjuncts a scan can evaluate. If a server then evaluates fewer, it only reads more.
+fn leading_sayable(conjuncts: &[Expr], scanned: &DFSchema) -> Result<usize> {
+    let mut columns = FieldColumns::new(scanned.inner());
+    let conjuncts = conjuncts.iter().map(|conjunct| columns.logical(unnormalize_col(conjunct.clone())));
+    let conjuncts = conjuncts.collect::<Result<Vec<_>>>()?;
+    let Ok(schema) = DFSchema::try_from(columns.schema()) else { return Ok(0) };
+    let is_sayable = |conjunct: &&Expr| {
+        let physical = create_physical_expr(conjunct, &schema, &ExecutionProps::new(), &PhysicalPlanningContext::default());
+        physical.is_ok_and(|physical| write_for(VERSION, [&physical], [], schema.as_arrow()).is_some())
+    };
+    Ok(conjuncts.iter().take_while(is_sayable).count())
+}
+
+/// Moves a projection of columns and fields into the scan below it. It belongs right after `FilterPushdown`.
+///
+/// `DataFusion`'s rule for projections comes too late: by then rows may be spread over partitions between the two, as whole
+/// structs.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MergeFields;
+
+impl PhysicalOptimizerRule for MergeFields {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        plan.transform_up(|node| Ok(merged(&*node)?.map_or(Transformed::no(node), Transformed::yes))).data()
+    }
+
+    fn name(&self) -> &'static str {
+        "flightcache_merge_fields"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+fn merged(node: &dyn ExecutionPlan) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let projection = node.downcast_ref::<ProjectionExec>().filter(|projection| cached_scan(&**projection.input()).is_some());
+    let Some(projection) = projection else { return Ok(None) };
+    let scanned = projection.input().schema();
+    let mut computed = projection.expr().iter().filter(|item| !item.expr.is::<Column>()).peekable();
+    let takes_fields = computed.peek().is_some() && computed.all(|item| access_of(&item.expr, scanned.fields()).is_some());
+    if takes_fields { projection.input().try_swapping_with_projection(projection) } else { Ok(None) }
+}

@@ -1,0 +1,180 @@
+//! The steps from a value to one of its parts, and the expressions that take them.
+//!
+//! A step names a field, whether the value is a struct or a list of structs. So the same steps hold for a list and for its items.
+
+use std::fmt::Write as _;
+use std::sync::{Arc, LazyLock};
+
+use arrow::datatypes::{DataType, Field, Fields};
+use datafusion::common::{Column, DFSchema};
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::{Expr, ExprSchemable as _, ScalarUDF, lit};
+use flightcache_variant::{EXTRACT_FUNCTION, Extraction, is_variant};
+
+use crate::amended;
+use crate::fields::columns::is_access;
+use crate::fields::{FIELD_OF_ITEMS, field_of_items, fields_within};
+
+/// How the names of parts begin.
+const PART: &str = "__field.";
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Step {
+    Field(String),
+    /// A part of a variant, and the function that takes it.
+    Variant(Arc<ScalarUDF>, Extraction),
+}
+
+/// No steps stand for the whole value.
+pub(super) type Path = Vec<Step>;
+
+/// The column that holds a part of another.
+pub(super) fn part_column(whole: &Column, path: &[Step]) -> Column {
+    let spelled = |name: &str| {
+        if name.chars().all(|c| c.is_alphanumeric() || c == '_') { name.to_owned() } else { format!("{name:?}") }
+    };
+    if path.is_empty() {
+        return whole.clone();
+    }
+    let mut name = PART.to_owned() + &spelled(&whole.name);
+    for step in path {
+        // Writing to a string never fails.
+        let _ = match step {
+            Step::Field(field) => write!(name, ".{}", spelled(field)),
+            Step::Variant(_, part) => write!(name, " {:?}", part.to_string()),
+        };
+    }
+    Column::new(whole.relation.clone(), name)
+}
+
+pub(super) fn is_part(name: &str) -> bool {
+    name.starts_with(PART)
+}
+
+/// The steps that a call takes from its first argument. `None` if it does anything else, such as looking up a map's key.
+pub(super) fn of_call(call: &ScalarFunction, schema: &DFSchema) -> Option<Path> {
+    let (whole, keys) = call.args.split_first().filter(|_| is_access(&call.func))?;
+    let keys = keys.iter().map(|key| key.as_literal()?.try_as_str()?).collect::<Option<Vec<_>>>()?;
+    let (_, whole) = whole.to_field(schema).ok()?;
+    if call.name() == EXTRACT_FUNCTION {
+        return of_extraction(&call.func, keys.first().filter(|_| is_variant(&whole))?);
+    }
+    let path: Path = keys.into_iter().map(|key| Step::Field(key.to_owned())).collect();
+    let places: Vec<_> = places(&whole, &path).collect();
+    let fits = |place: &Place<'_>| place.is_in_list == (call.name() == FIELD_OF_ITEMS);
+    (places.len() == path.len() && places.iter().all(fits)).then_some(path)
+}
+
+/// An extraction that may fail, such as `.a.b::INT`, is two steps: its path, which cannot fail, and its cast.
+fn of_extraction(function: &Arc<ScalarUDF>, text: &str) -> Option<Path> {
+    let whole = Extraction::parse(text)?;
+    let split = |(at, _)| {
+        let (path, cast) = Extraction::parse(&text[..at]).zip(Extraction::parse(&text[at..]))?;
+        (at > 0 && whole.may_fail() && path.then(&cast)? == whole).then(|| vec![path, cast])
+    };
+    let parts = text.match_indices("::").find_map(split).unwrap_or_else(|| vec![whole]);
+    Some(parts.into_iter().map(|part| Step::Variant(Arc::clone(function), part)).collect())
+}
+
+/// The leading steps that cannot fail.
+pub(super) fn infallible(path: &[Step]) -> &[Step] {
+    &path[..path.iter().take_while(|step| !matches!(step, Step::Variant(_, part) if part.may_fail())).count()]
+}
+
+/// Where a step leads.
+pub(super) struct Place<'a> {
+    pub(super) position: usize,
+    pub(super) field: &'a Field,
+    /// The step is taken from the items of a list.
+    pub(super) is_in_list: bool,
+}
+
+/// The places of a path's leading steps, as far as they name fields of `whole`.
+pub(super) fn places<'a>(whole: &'a Field, path: &'a [Step]) -> impl Iterator<Item = Place<'a>> {
+    let mut parent = whole;
+    let mut is_in_list = false;
+    path.iter().map_while(move |step| {
+        let Step::Field(name) = step else { return None };
+        let (position, field) = fields_within(parent)?.find(name)?;
+        is_in_list |= !matches!(parent.data_type(), DataType::Struct(_));
+        parent = field;
+        Some(Place { position, field, is_in_list })
+    })
+}
+
+/// The type of the part of `whole` that some fields lead to.
+pub(super) fn part_type(whole: &Field, path: &[Step]) -> DataType {
+    flightcache_piece::field_type(whole.data_type(), &places(whole, path).map(|place| place.position).collect::<Vec<_>>())
+}
+
+/// Whether a field's values mean the same without the field. `unnest` and most functions drop an extension type.
+fn is_plain(field: &Field) -> bool {
+    field.extension_type_name().is_none() && !field.data_type().is_null() && !field.name().is_empty()
+}
+
+/// The most leading steps that lead to a plain field of `whole`.
+pub(super) fn to_plain_field<'a>(whole: &Field, path: &'a [Step]) -> &'a [Step] {
+    let last = places(whole, path).enumerate().filter(|(_, place)| is_plain(place.field)).last();
+    &path[..last.map_or(0, |(at, _)| at + 1)]
+}
+
+/// A part of a list that has its lengths and its NULLs, and is cheap to read: one that is `needed` anyway, or else the narrowest.
+pub(super) fn to_lengths(list: &Field, needed: &[Path]) -> Path {
+    // Further lists would count in `cardinality`.
+    let fits = |path: &&Path| {
+        let types: Vec<_> = places(list, path).map(|place| place.field.data_type()).collect();
+        let is_flat = |(last, structs): (&&DataType, &[&DataType])| {
+            !last.is_nested() && structs.iter().all(|parent| matches!(parent, DataType::Struct(_)))
+        };
+        types.split_last().is_none_or(is_flat) && to_plain_field(list, path).len() == path.len()
+    };
+    needed.iter().find(fits).cloned().or_else(|| Some(narrowest(fields_within(list)?)?.1)).unwrap_or_default()
+}
+
+/// The estimated bytes of a value of the narrowest leaf, and its path.
+fn narrowest(fields: &Fields) -> Option<(usize, Path)> {
+    const TEXT_BYTES: usize = 64;
+    let is_first_of_name = |at: usize, field: &Field| fields.find(field.name()).is_some_and(|(first, _)| first == at);
+    let leaf = |(at, field): (usize, &Arc<Field>)| {
+        let (bytes, mut path) = match field.data_type() {
+            _ if !is_plain(field) => return None,
+            DataType::Struct(inner) => narrowest(inner)?,
+            other if other.is_nested() => return None,
+            DataType::Boolean => (0, Vec::new()),
+            text if text.is_string() => (TEXT_BYTES, Vec::new()),
+            other => (other.primitive_width().unwrap_or(usize::MAX), Vec::new()),
+        };
+        path.insert(0, Step::Field(field.name().clone()));
+        is_first_of_name(at, field).then_some((bytes, path))
+    };
+    fields.iter().enumerate().filter_map(leaf).min_by_key(|(bytes, _)| *bytes)
+}
+
+/// Takes the rest of a `path` within `whole`. `expr` is the result of its first `taken` steps.
+pub(super) fn take(mut expr: Expr, whole: &Field, path: &[Step], taken: usize) -> Expr {
+    let mut are_in_list = places(whole, path).map(|place| place.is_in_list).skip(taken);
+    let mut steps = path[taken..].iter().peekable();
+    while let Some(step) = steps.next() {
+        expr = match step {
+            Step::Field(name) if are_in_list.next() == Some(true) => field_of_items().call(vec![expr, lit(name)]),
+            Step::Field(name) => get_field(expr, name),
+            Step::Variant(function, first) => {
+                // A scan reads one extraction as one column.
+                let mut all = first.clone();
+                while let Some(Step::Variant(_, next)) = steps.peek()
+                    && let Some(longer) = all.then(next)
+                {
+                    all = longer;
+                    steps.next();
+                }
+                function.call(vec![expr, lit(all.to_string())])
+            }
+        };
+    }
+    expr
+}
+
+pub(super) fn get_field(whole: Expr, name: &str) -> Expr {
+    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(amended::get_field);
+    FUNCTION.call(vec![whole, lit(name)])
+}
