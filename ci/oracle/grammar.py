@@ -20,6 +20,8 @@ WORDS = {
 # Ranks are unsigned, and their quotient would be a decimal.
 QUOTIENT = "(CAST({int} AS BIGINT) / nullif(CAST({int} AS BIGINT), 0))"
 ROW_IN = "(({a}, {b}) {not}IN ({query}))"
+ITEMS_FILTERED = "len(list_filter({relation}.ls, item -> item.k > 1))"
+ITEMS_TRANSFORMED = "list_transform({relation}.ls, item -> item.p.x + item.k)[1]"
 
 # The differences that docs/reference/sql.md states on purpose: our template, and how DuckDB is asked for the same.
 # `Engines` sets DuckDB's order of NULLs. Doubles are written with an exponent. The other differences are not generated.
@@ -31,9 +33,33 @@ DUCKDB_SPELLINGS = {
     "TRY_CAST({float} AS INTEGER)": "TRY_CAST(trunc({0}) AS INTEGER)",
     "CAST({decimal} AS BIGINT)": "CAST(trunc({0}) AS BIGINT)",
     "({date} {+|-} INTERVAL '{1 day|1 month|1 year}')": "CAST({0} {1} INTERVAL '{2}' AS DATE)",
+    ITEMS_FILTERED: "len(list_filter({0}.ls, lambda item: item.k > 1))",
+    ITEMS_TRANSFORMED: "list_transform({0}.ls, lambda item: item.p.x + item.k)[1]",
     # No difference, but DuckDB refuses it with a correlated subquery. This is the standard's definition.
     ROW_IN: "({2}CASE WHEN EXISTS (FROM ({3}) z WHERE {0} = z.c0 AND {1} = z.c1) THEN TRUE"
     " WHEN NOT EXISTS (FROM ({3}) z WHERE ({0} = z.c0 AND {1} = z.c1) IS NULL) THEN FALSE END)",
+}
+
+# Uses of a relation's nested columns that are more than a path to a leaf.
+OF_NESTED = {
+    "({relation}.st IS NULL)": "bool",
+    "({relation}.st.p.q IS NULL)": "bool",
+    "({relation}.ls IS NULL)": "bool",
+    "({relation}.ls[1] IS NULL)": "bool",
+    "len({relation}.ls)": "int",
+    ITEMS_FILTERED: "int",
+    ITEMS_TRANSFORMED: "float",
+}
+# Subqueries that pass a table's columns on. Each has the struct `u` too, which is the given one or an item of the given list.
+WITH_NESTED = {
+    "SELECT *, st.p AS u FROM {}": "st.p",
+    "SELECT *, st AS u FROM {} ORDER BY id LIMIT 4": "st",
+    "SELECT *, lag(st) OVER (ORDER BY id) AS u FROM {}": "st",
+    "SELECT DISTINCT ON (k) *, st AS u FROM {} ORDER BY k, id": "st",
+    "SELECT *, st AS u FROM {} UNION ALL SELECT *, st FROM t3": "st",
+    "SELECT *, unnest(ls) AS u FROM {}": "ls",
+    "SELECT z.*, u FROM {} AS z, UNNEST(z.ls) AS items(u)": "ls",
+    "SELECT *, ls[2] AS u FROM {}": "ls",
 }
 
 OF_ANY_TYPE = [

@@ -75,5 +75,6 @@ def describe(case: Case, verdict: Verdict) -> str:
         table = case.tables[name]
         fields = [field for field in table.rows.schema if field.name in words | {"id"}]
         columns = [f"{field.name}{'' if field.nullable else ' NOT NULL'} [{', '.join(map(str, table.rows[field.name].to_pylist()))}]" for field in fields]
-        lines.append(f"{name}, in files of {table.file_rows} rows and row groups of {table.row_group_rows}: {'; '.join(columns)}")
+        pages = f", with indexed pages of {table.page_rows}" if table.page_rows else ""
+        lines.append(f"{name}, in files of {table.file_rows} rows and row groups of {table.row_group_rows}{pages}: {'; '.join(columns)}")
     return "\n".join([*lines, verdict.detail]).strip()

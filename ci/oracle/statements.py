@@ -4,8 +4,8 @@ import dataclasses
 import random
 
 from oracle.expressions import COLUMN, Expressions, Scope
-from oracle.grammar import ROW_IN
-from oracle.tables import COLUMNS
+from oracle.grammar import OF_NESTED, ROW_IN, WITH_NESTED
+from oracle.tables import COLUMNS, NESTED, leaves
 from oracle.tree import ABSENT, Node, listed, node
 
 # Templates that the checks spell in other ways.
@@ -16,6 +16,7 @@ SPLIT = " WHERE {split}"
 ORDERED = "{query} ORDER BY {keys}{limit}"
 
 TYPES = [type for type, _ in COLUMNS.values()] + ["int"] * 3
+STRUCTS = {"st": NESTED["st"], "st.p": NESTED["st"]["p"], "ls": NESTED["ls"][0]}
 
 
 @dataclasses.dataclass(frozen=True)
@@ -37,6 +38,7 @@ class Statements(Expressions):
         self.budget = self.rng.choices([0, 1, 2, 3], [30, 45, 20, 5])[0]
         self.subquery_share = self.rng.choice([0, 0.15, 0.5])
         self.common_table: list[str] = []
+        self.has_nested = self.chance(0.35)
 
     def spend(self, share: float) -> bool:
         is_spent = self.budget > 0 and self.chance(share)
@@ -161,13 +163,25 @@ class Statements(Expressions):
         elif self.chance(0.03):
             rows = listed([node("", "({})", listed([self.constant(type) for type in types])) for _ in range(3)])
             tree = node("from", f"(VALUES {{}}) AS {alias}({', '.join(columns)})", rows)
+        elif self.has_nested and self.chance(0.3):
+            query, struct = self.rng.choice(list(WITH_NESTED.items()))
+            tree = node("from", f"({query}) AS {{}}", self.rng.choice(["t1", "t2"]), alias)
+            columns = {"k": "int"} | dict(leaves({"u": STRUCTS[struct]}))
         else:
             columns = {name: type for name, (type, _) in COLUMNS.items()}
             table = self.rng.choices(["t1", "t2", "t3", "t0"], [16, 12, 5, 1])[0]
             alias = table if table not in scope.names and self.chance(0.4) else alias
             tree = node("from", TABLE, table) if alias == table else node("from", ALIASED_TABLE, table, alias)
         values = [node(type, COLUMN, alias, name) for name, type in columns.items()]
+        if self.has_nested and "id" in columns:
+            values += self.rng.sample(self.accesses(alias), 12)
         return Relation(tree, Scope(tuple(values), scope.outer, scope.names | {alias}), values[:1] if "id" in columns else values)
+
+    def accesses(self, relation: str) -> list[Node]:
+        """The values within a table's nested columns."""
+        item = f"ls[{self.rng.choice([1, 1, 2, -1])}]"
+        paths = [node(type, COLUMN, relation, path) for path, type in leaves({"st": STRUCTS["st"], item: STRUCTS["ls"]})]
+        return paths + [node(type, template, relation) for template, type in OF_NESTED.items()]
 
     def joins(self, wanted: list[str], outer: Scope) -> Relation:
         left = self.source(wanted, outer)

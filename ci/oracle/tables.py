@@ -4,6 +4,7 @@ import dataclasses
 import math
 import pathlib
 import random
+from collections.abc import Callable, Iterator
 from datetime import date, datetime, time
 from decimal import Decimal
 from typing import Any
@@ -38,6 +39,11 @@ COLUMNS = {
     "ts": ("timestamp", pa.timestamp("us")),
     "tm": ("time", pa.time64("us")),
 }
+# Their leaves are named as the columns of their types. A dict is a struct, and a list has one item.
+NESTED: dict[str, Any] = {
+    "st": {"k": "k", "x": "x", "s": "s", "p": {"n": "n", "d": "d", "q": {"ts": "ts", "b": "b"}}},
+    "ls": [{"k": "k", "s": "s", "p": {"x": "x", "dt": "dt"}}],
+}
 
 
 @dataclasses.dataclass(frozen=True)
@@ -45,24 +51,51 @@ class Table:
     rows: pa.Table
     file_rows: int
     row_group_rows: int
+    # `None` for one page in each chunk, and no page index.
+    page_rows: int | None
 
     def write(self, directory: pathlib.Path, has_statistics: bool) -> None:
         for start in range(0, max(1, len(self.rows)), self.file_rows):
             rows = self.rows.slice(start, self.file_rows)
-            pq.write_table(rows, directory / f"{start:02}.parquet", row_group_size=self.row_group_rows, write_statistics=has_statistics, compression="none")
+            pages = {"write_page_index": True, "data_page_size": 1, "write_batch_size": self.page_rows} if self.page_rows else {}
+            path = directory / f"{start:02}.parquet"
+            pq.write_table(rows, path, row_group_size=self.row_group_rows, write_statistics=has_statistics, compression="none", **pages)
+
+
+def leaves(struct: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    """The path of each leaf of a struct, and its type in the grammar."""
+    for name, shape in struct.items():
+        if isinstance(shape, dict):
+            yield from ((f"{name}.{path}", type) for path, type in leaves(shape))
+        else:
+            yield name, COLUMNS[shape][0]
+
+
+def drawn(rng: random.Random, name: str, shape: Any) -> tuple[pa.Field, Callable[[], Any]]:
+    """A field of a shape, and what draws its values. Each level has NULLs of its own."""
+    if isinstance(shape, dict):
+        fields = [drawn(rng, *field) for field in shape.items()]
+        arrow_type, value = pa.struct([field for field, _ in fields]), lambda: {field.name: draw() for field, draw in fields}
+    elif isinstance(shape, list):
+        item, draw = drawn(rng, "element", shape[0])
+        arrow_type, value = pa.list_(item), lambda: [draw() for _ in range(rng.randrange(4))]
+    else:
+        # Few distinct values make duplicates, constant row groups and matches in joins.
+        values = [1, 2, 3, 0] if shape == "k" else rng.choices(VALUES[COLUMNS[shape][0]], k=rng.choice([2, 5, 20]))
+        arrow_type, value = COLUMNS[shape][1], lambda: rng.choice(values)
+    null_share = rng.choices([0, 0.25, 1], [8, 16, 1])[0]
+    return pa.field(name, arrow_type, nullable=null_share > 0 or rng.random() < 0.5), lambda: None if rng.random() < null_share else value()
 
 
 def table(rng: random.Random, count: int) -> Table:
-    fields = []
-    columns = []
-    for name, (type, arrow_type) in COLUMNS.items():
-        # Few distinct values make duplicates, constant row groups and matches in joins.
-        values = [1, 2, 3, 0] if name == "k" else rng.choices(VALUES[type], k=rng.choice([2, 5, 20]))
-        null_share = 0 if name == "id" else rng.choices([0, 0.25, 1], [8, 16, 1])[0]
-        column = [None if rng.random() < null_share else rng.choice(values) for _ in range(count)]
-        columns.append(range(1, count + 1) if name == "id" else column)
-        fields.append(pa.field(name, arrow_type, nullable=null_share > 0 or rng.random() < 0.5))
-    return Table(pa.table(columns, schema=pa.schema(fields)), file_rows=rng.choice([4, 5, 9]), row_group_rows=rng.choice([2, 2, 3, 5]))
+    fields = [pa.field("id", pa.int64(), nullable=rng.random() < 0.5)]
+    columns = [list(range(1, count + 1))]
+    for name, shape in ({name: name for name in COLUMNS if name != "id"} | NESTED).items():
+        field, draw = drawn(rng, name, shape)
+        fields.append(field)
+        columns.append([draw() for _ in range(count)])
+    rows = pa.table(columns, schema=pa.schema(fields))
+    return Table(rows, file_rows=rng.choice([4, 5, 9]), row_group_rows=rng.choice([2, 2, 3, 5, 9]), page_rows=rng.choice([None, 1, 1, 2]))
 
 
 def tables(seed: int) -> dict[str, Table]:
