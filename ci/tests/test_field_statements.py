@@ -145,35 +145,38 @@ def three(tmp_path_factory):
 
 
 def check(both, statement):
-    """Compares the rows with DuckDB's, and the names and types with those that were announced. Returns our spelling."""
+    """Compares the rows with DuckDB's, and the names and types with those that were announced."""
     ours, theirs = (statement, statement) if isinstance(statement, str) else statement
     found = both.table(ours)
     right = both.theirs(re.sub(r"(\w+) ->", r"lambda \1:", theirs))
     assert sorted(map(plain, rows_of(found)), key=repr) == sorted(right, key=repr), ours
     with both.connection.cursor() as cursor:
         assert found.schema == cursor.adbc_execute_schema(ours)
-    return ours
 
 
 def operators(both, sql):
     return dict(both.ours(f"EXPLAIN {sql}"))["physical_plan"]
 
 
+def served_bytes(both, statement, tables):
+    """Checks a statement, and returns the bytes that the store served for it. Only the footers and `id` of its tables were cached."""
+    [server] = both.servers
+    server.act("evict", {"url": both.url})
+    for name in tables:
+        server.scan(both.url + name, columns=["id"])
+    before = metric(server, "store_bytes_total")
+    check(both, statement)
+    return metric(server, "store_bytes_total") - before
+
+
 @pytest.mark.parametrize("statement", NARROW, ids=range(len(NARROW)))
 def test_only_the_fields_that_are_used_are_read(one, statement):
-    [server] = one.servers
-    server.act("evict", {"url": one.url})
-    # The first read of a footer takes more than the footer.
-    for name in ("t", "u", "wider"):
-        server.scan(f"{one.url}{name}/", columns=["id"])
-    before = metric(server, "store_bytes_total")
-    sql = check(one, statement)
-    served_bytes = metric(server, "store_bytes_total") - before
-    plan = operators(one, sql)
+    served = served_bytes(one, statement, ["t/", "u/", "wider/"])
+    plan = operators(one, statement if isinstance(statement, str) else statement[0])
     projections = re.findall(r"DataSourceExec: .*?projection=\[(.*?)\], file_type", plan)
     whole = [item for items in projections for item in re.findall(r"(?:^|, )(s|l|r|rl|ll)(?:@\d+)?(?: as |,|$)", items)]
     assert projections and not whole, plan
-    assert 0 < served_bytes < BIG, plan
+    assert 0 < served < BIG, plan
 
 
 @pytest.mark.parametrize("statement", WHOLE, ids=range(len(WHOLE)))
@@ -200,6 +203,38 @@ def test_other_nodes_run_their_part(three, statement):
 def test_rules_see_a_field_as_a_column(one, sql, at_scan):
     plan = operators(one, sql)
     assert any("DataSourceExec" in line and at_scan in line for line in plan.splitlines()), plan
+
+
+@pytest.fixture(scope="module")
+def variants(one):
+    """The table `v`, shredded by DuckDB. `v.n` is a number in the rows with `is_number`, which are those with an even `id`."""
+    path = one.url.removeprefix("file://") + "v.parquet"
+    one.duck.execute(f"""
+        CREATE TABLE v AS SELECT i AS id, i % 2 = 0 AS is_number, CASE WHEN i % 2 = 0
+            THEN {{'n': i, 'name': 'a', 'big': big}}::VARIANT ELSE {{'n': 'none', 'name': 'b', 'big': big}}::VARIANT END AS v
+        FROM (SELECT i, string_agg(md5((i * 10000 + j)::VARCHAR), '') AS big FROM range(8) a(i), range(5000) b(j) GROUP BY i) ORDER BY i;
+        COPY v TO '{path}'""")
+    one.table(f"CREATE EXTERNAL TABLE v STORED AS PARQUET LOCATION '{one.url}v.parquet'")
+    return one
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT sum(v.n::INT) FROM v WHERE is_number",
+        "SELECT v.n::INT FROM v WHERE md5(v.name::VARCHAR) = md5('a')",
+        "SELECT id FROM v WHERE md5(is_number::VARCHAR) = md5('true') AND v.n::INT > 2",
+        "SELECT CASE WHEN is_number THEN v.n::INT END, coalesce(CASE WHEN NOT is_number THEN 0 END, v.n::INT) FROM v",
+        "SELECT sum(CASE WHEN is_number THEN v.n::INT END) FROM v",
+        "SELECT x.v.n::INT, x.v.name::VARCHAR FROM v x JOIN t ON x.id = t.id * 2",
+        "SELECT x.v.n::INT FROM t LEFT JOIN v x ON x.id = t.id * 2",
+        "SELECT v.n::INT FROM (SELECT * FROM v ORDER BY is_number DESC LIMIT 4)",
+        "SELECT v.n::INT FROM (SELECT * FROM v QUALIFY rank() OVER (ORDER BY is_number DESC) = 1)",
+        "SELECT v.n::INT FROM (SELECT * FROM v WHERE id = 2 UNION ALL SELECT * FROM v WHERE id = 4)",
+    ],
+)
+def test_the_path_of_a_variant_goes_ahead_of_a_cast_that_may_fail(variants, sql):
+    assert served_bytes(variants, sql, ["t/", "v.parquet"]) < BIG, operators(variants, sql)
 
 
 def test_fields_pass_the_barrier_of_a_granted_view(tmp_path):

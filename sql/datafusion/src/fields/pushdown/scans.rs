@@ -10,7 +10,6 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::execution_props::ExecutionProps;
-use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, lit};
@@ -24,7 +23,7 @@ use flightcache_proto::predicate::VERSION;
 use super::expressions::Rewriter;
 use super::nodes::{narrow_input, without_casts};
 use super::steps::Path;
-use crate::fields::{FieldColumns, access_of};
+use crate::fields::access_of;
 use crate::predicate::write_for;
 use crate::spread::cached_scan;
 
@@ -37,7 +36,7 @@ pub(super) fn filter(node: Filter, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
         let mut rewriter = Rewriter::new(&schema, needs.to_vec());
         rewriter.is_in_place = true;
         let in_place = conjuncts.iter().map(|conjunct| rewriter.whole(conjunct.clone())).collect::<Result<Vec<_>>>()?;
-        at_scan = leading_sayable(&in_place, &schema)?;
+        at_scan = leading_sayable(&in_place, &schema);
         if at_scan == conjuncts.len() {
             return rebuilt(in_place, narrow_input(node.input, &[])?);
         }
@@ -53,16 +52,12 @@ pub(super) fn filter(node: Filter, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
 }
 
 /// How many of the first conjuncts a scan can evaluate. If a server then evaluates fewer, it only reads more.
-fn leading_sayable(conjuncts: &[Expr], scanned: &DFSchema) -> Result<usize> {
-    let mut columns = FieldColumns::new(scanned.inner());
-    let conjuncts = conjuncts.iter().map(|conjunct| columns.logical(unnormalize_col(conjunct.clone())));
-    let conjuncts = conjuncts.collect::<Result<Vec<_>>>()?;
-    let Ok(schema) = DFSchema::try_from(columns.schema()) else { return Ok(0) };
+fn leading_sayable(conjuncts: &[Expr], scanned: &DFSchema) -> usize {
     let is_sayable = |conjunct: &&Expr| {
-        let physical = create_physical_expr(conjunct, &schema, &ExecutionProps::new(), &PhysicalPlanningContext::default());
-        physical.is_ok_and(|physical| write_for(VERSION, [&physical], [], schema.as_arrow()).is_some())
+        let physical = create_physical_expr(conjunct, scanned, &ExecutionProps::new(), &PhysicalPlanningContext::default());
+        physical.is_ok_and(|physical| write_for(VERSION, [&physical], [], scanned.as_arrow()).is_some())
     };
-    Ok(conjuncts.iter().take_while(is_sayable).count())
+    conjuncts.iter().take_while(is_sayable).count()
 }
 
 /// Moves a projection of columns and fields into the scan below it. It belongs right after `FilterPushdown`.
