@@ -41,7 +41,8 @@ def smaller_cases(case: Case) -> Iterator[tuple[object, Case]]:
     for name in sorted(set(TABLE_NAME.findall(case.statement.sql()))):
         table = case.tables[name]
         for at, id in enumerate(table.rows["id"].to_pylist()):
-            rows = pa.concat_tables([table.rows.slice(0, at), table.rows.slice(at + 1)])
+            # DuckDB takes no slices of nested columns.
+            rows = table.rows.filter(pa.array([other != at for other in range(len(table.rows))]))
             yield (name, id), dataclasses.replace(case, tables=case.tables | {name: dataclasses.replace(table, rows=rows)})
 
 

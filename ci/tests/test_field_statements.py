@@ -12,8 +12,8 @@ from putting import metric
 from tenants import team
 
 ROWS = 24
-# The bytes of half the values of the fields `big`, which no statement uses. One is more than all else that a statement reads.
-BIG = 100_000
+# The bytes of some values of the fields `big`, which no statement uses. A shorter gap between two chunks would be read with them.
+BIG = 300_000
 INNER = pa.struct([("a", pa.int64()), ("b", pa.string()), ("big", pa.binary())])
 ITEM = pa.struct([("big", pa.binary()), ("x", pa.int64()), ("y", pa.string()), ("p", pa.struct([("q", pa.int64())])), ("kids", pa.list_(INNER))])
 STRUCT = pa.struct([("big", pa.binary()), ("k", pa.int32()), ("f", pa.float64()), ("name", pa.string()), ("i", INNER), ("Zip", pa.int64())])
@@ -25,7 +25,7 @@ def table(seed, struct=STRUCT):
 
     def value(of, name="", is_nullable=True):
         if name == "big":
-            return rng.randbytes(BIG if rng.random() < 0.5 else 1)
+            return rng.randbytes(BIG if rng.random() < 0.15 else 1)
         if is_nullable and rng.random() < 0.2:
             return None
         if pa.types.is_struct(of):
@@ -169,6 +169,7 @@ def served_bytes(both, statement, tables):
     return metric(server, "store_bytes_total") - before
 
 
+@pytest.mark.quick(every=2)
 @pytest.mark.parametrize("statement", NARROW, ids=range(len(NARROW)))
 def test_only_the_fields_that_are_used_are_read(one, statement):
     served = served_bytes(one, statement, ["t/", "u/", "wider/"])
@@ -234,7 +235,9 @@ def variants(one):
     ],
 )
 def test_the_path_of_a_variant_goes_ahead_of_a_cast_that_may_fail(variants, sql):
-    assert served_bytes(variants, sql, ["t/", "v.parquet"]) < BIG, operators(variants, sql)
+    # DuckDB itself casts too early.
+    theirs = re.sub(r"([\w.]+)::INT", r"TRY_CAST(\1 AS INT)", sql)
+    assert served_bytes(variants, (sql, theirs), ["t/", "v.parquet"]) < BIG, operators(variants, sql)
 
 
 def test_fields_pass_the_barrier_of_a_granted_view(tmp_path):
