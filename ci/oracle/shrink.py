@@ -41,7 +41,8 @@ def smaller_cases(case: Case) -> Iterator[tuple[object, Case]]:
     for name in sorted(set(TABLE_NAME.findall(case.statement.sql()))):
         table = case.tables[name]
         for at, id in enumerate(table.rows["id"].to_pylist()):
-            rows = pa.concat_tables([table.rows.slice(0, at), table.rows.slice(at + 1)])
+            # DuckDB takes no slices of nested columns.
+            rows = table.rows.filter(pa.array([other != at for other in range(len(table.rows))]))
             yield (name, id), dataclasses.replace(case, tables=case.tables | {name: dataclasses.replace(table, rows=rows)})
 
 
@@ -75,5 +76,6 @@ def describe(case: Case, verdict: Verdict) -> str:
         table = case.tables[name]
         fields = [field for field in table.rows.schema if field.name in words | {"id"}]
         columns = [f"{field.name}{'' if field.nullable else ' NOT NULL'} [{', '.join(map(str, table.rows[field.name].to_pylist()))}]" for field in fields]
-        lines.append(f"{name}, in files of {table.file_rows} rows and row groups of {table.row_group_rows}: {'; '.join(columns)}")
+        pages = f", with indexed pages of {table.page_rows}" if table.page_rows else ""
+        lines.append(f"{name}, in files of {table.file_rows} rows and row groups of {table.row_group_rows}{pages}: {'; '.join(columns)}")
     return "\n".join([*lines, verdict.detail]).strip()

@@ -77,9 +77,9 @@ def test_bounds_of_fields_in_iceberg(clients, store, url):
     # Java's writer of floats counts only the rows whose struct is there.
     files.append(writer.nested_file([row(30), {"id": 31, "s": None}], {"n": [30]}) | counts(3, value_counts=1, null_value_counts=0))
     writer.commit(*files)
-    check_opens_only(clients, store, writer, "s.t.n BETWEEN 11 AND 20", [11, 20], files[1:3], [clients.scan])
-    check_opens_only(clients, store, writer, "s.t.n IS NULL", [31], files[3:], [clients.scan])
-    check_opens_only(clients, store, writer, "s.other = -1", [1], files, [clients.scan])
+    check_opens_only(clients, store, writer, "s.t.n BETWEEN 11 AND 20", [11, 20], files[1:3], clients.over_flight)
+    check_opens_only(clients, store, writer, "s.t.n IS NULL", [31], files[3:], clients.over_flight)
+    check_opens_only(clients, store, writer, "s.other = -1", [1], files, clients.over_flight)
 
 
 @pytest.mark.parametrize("transform", ["n", "bucket[97](n)", "truncate[10](n)"])
@@ -90,7 +90,7 @@ def test_partitions_of_fields_prune_manifests(clients, store, url, transform):
     assert len({str(file["partition"]) for file in files}) == 3
     for file in files:
         writer.commit(file)
-    check_opens_only(clients, store, writer, "s.t.n = 10", [10], files[1:2], [clients.scan])
+    check_opens_only(clients, store, writer, "s.t.n = 10", [10], files[1:2], clients.over_flight)
     assert manifests_opened(store) == 1
 
 
@@ -132,9 +132,9 @@ def test_bounds_of_fields_in_delta(clients, store, url, prefix):
         statistics = {"numRecords": 2} | {key: stored({"s": {"t": {"n": value}}}) for key, value in stated.items()}
         files.append(writer.data_file(pa.Table.from_pylist(stored(rows))) | {"stats": json.dumps(statistics)})
     writer.write_commit({"metaData": writer.metadata}, *({"add": file} for file in files))
-    check_opens_only(clients, store, writer, "s.t.n BETWEEN 11 AND 20", [11, 20], files[1:], [clients.scan])
-    check_opens_only(clients, store, writer, "s.t.n IS NULL", [21], files[2:], [clients.scan])
-    check_opens_only(clients, store, writer, "l[1]['n'] = 10", [10], files, [clients.scan])
+    check_opens_only(clients, store, writer, "s.t.n BETWEEN 11 AND 20", [11, 20], files[1:], clients.over_flight)
+    check_opens_only(clients, store, writer, "s.t.n IS NULL", [21], files[2:], clients.over_flight)
+    check_opens_only(clients, store, writer, "l[1]['n'] = 10", [10], files, clients.over_flight)
 
 
 @pytest.mark.parametrize(("kind", "arrow_type"), [("float", pa.float32()), ("double", pa.float64())])

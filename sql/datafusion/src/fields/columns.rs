@@ -7,7 +7,7 @@ use arrow::datatypes::{DataType, FieldRef, Fields, Schema, SchemaRef};
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{Column, Result, ScalarValue};
 use datafusion::logical_expr::{Expr, ScalarUDF};
-use datafusion::physical_expr::expressions::{Column as PhysicalColumn, Literal};
+use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, Column as PhysicalColumn, Literal};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use flightcache_variant::{EXTRACT_FUNCTION, Extraction, is_variant};
 
@@ -44,6 +44,11 @@ impl FieldColumns {
         self.fields.iter().map(|(path, _)| path)
     }
 
+    /// `None` for a column of the table.
+    pub fn path_of(&self, column: usize) -> Option<&FieldPath> {
+        self.fields.get(column.checked_sub(self.table.fields().len())?).map(|(path, _)| path)
+    }
+
     /// The schema of the columns and the fields.
     pub fn schema(&self) -> SchemaRef {
         if self.fields.is_empty() {
@@ -76,9 +81,12 @@ impl FieldColumns {
     }
 
     /// An expression over the table with its accesses to fields as columns.
+    ///
+    /// A column is computed for all rows. So a cast that may fail stays as it is where a condition may keep rows from it.
     pub fn physical(&mut self, expr: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
+        let is_guarded = guards_a_cast(&expr, self.table.fields());
         expr.transform_down(|expr| {
-            Ok(match self.add_path(access_of(&expr, self.table.fields())) {
+            Ok(match self.add_path(access_of(&expr, self.table.fields()).filter(|path| !is_guarded || !path.may_fail())) {
                 Some((name, at)) => Transformed::yes(Arc::new(PhysicalColumn::new(&name, at)) as _),
                 None => Transformed::no(expr),
             })
@@ -88,10 +96,11 @@ impl FieldColumns {
 
     /// The same for a logical expression.
     pub fn logical(&mut self, expr: Expr) -> Result<Expr> {
+        let is_guarded = expr.exists(|expr| Ok(expr.short_circuits()))?;
         expr.transform_down(|expr| {
             let path = matches!(expr, Expr::ScalarFunction(_)).then(|| logical_path(&expr, self.table.fields())).flatten();
             let column = |(name, _)| Transformed::yes(Expr::Column(Column::new_unqualified(name)));
-            Ok(self.add_path(path).map_or(Transformed::no(expr), column))
+            Ok(self.add_path(path.filter(|path| !is_guarded || !path.may_fail())).map_or(Transformed::no(expr), column))
         })
         .data()
     }
@@ -106,6 +115,17 @@ pub fn access_of(expr: &Arc<dyn PhysicalExpr>, columns: &Fields) -> Option<Field
         None => access_of(whole, columns)?,
     };
     keys.iter().try_fold(path, |path, key| step(path, call.name(), key.downcast_ref::<Literal>()?.value(), columns))
+}
+
+/// Whether an expression has a variant's cast that may fail, and evaluates some operands only for some rows.
+pub(crate) fn guards_a_cast(expr: &Arc<dyn PhysicalExpr>, columns: &Fields) -> bool {
+    let is_lazy = |expr: &Arc<dyn PhysicalExpr>| {
+        Ok(expr.is::<CaseExpr>()
+            || expr.downcast_ref::<BinaryExpr>().is_some_and(|binary| binary.op().is_logic_operator())
+            || expr.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| call.fun().short_circuits()))
+    };
+    let may_fail = |expr: &Arc<dyn PhysicalExpr>| Ok(access_of(expr, columns).is_some_and(|path| path.may_fail()));
+    expr.exists(may_fail).unwrap_or(true) && expr.exists(is_lazy).unwrap_or(true)
 }
 
 fn logical_path(expr: &Expr, columns: &Fields) -> Option<FieldPath> {
@@ -123,7 +143,7 @@ fn whole_column(column: usize) -> FieldPath {
     FieldPath { column, steps: Vec::new(), extraction: None }
 }
 
-fn is_access(function: &ScalarUDF) -> bool {
+pub(super) fn is_access(function: &ScalarUDF) -> bool {
     match function.name() {
         // A user's function may have the same name.
         "get_field" => *built_in(function) == *datafusion::functions::core::get_field(),

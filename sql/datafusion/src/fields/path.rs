@@ -52,6 +52,11 @@ impl FieldPath {
         spellings.into_iter().map(joined).find(|name| Self::parse(columns, name).as_ref() == Some(self))
     }
 
+    /// Whether it is a cast of a variant, which fails for some values.
+    pub fn may_fail(&self) -> bool {
+        self.extraction.as_ref().is_some_and(Extraction::may_fail)
+    }
+
     /// The column that it is read as.
     pub fn field(&self, columns: &Fields, name: &str) -> Field {
         if let Some(extraction) = &self.extraction {

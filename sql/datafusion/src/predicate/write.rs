@@ -22,7 +22,7 @@ use super::{InBloom, OPERATORS, bloom, values};
 use crate::amended::{self, built_in};
 use crate::calendar;
 use crate::checked::{self, Operation};
-use crate::fields::access_of;
+use crate::fields::{access_of, guards_a_cast};
 use crate::markers::Marker;
 use crate::scalars::scalars_to_array;
 
@@ -177,7 +177,7 @@ impl<'a> Writer<'a> {
 
     /// What has the values of `expr`, of the same types but for how they are encoded.
     pub(crate) fn exact(&mut self, expr: &Arc<dyn PhysicalExpr>, depth: usize) -> Option<Expression> {
-        if depth >= MAX_DEPTH {
+        if depth >= MAX_DEPTH || depth == 0 && guards_a_cast(expr, self.table.fields()) {
             return None;
         }
         let deeper = depth + 1;

@@ -47,8 +47,8 @@ pub(crate) struct Conjunct {
 }
 
 impl Conjunct {
-    /// `expr` is simplified.
-    pub(super) fn new(binder: Binder<'_>, expr: Expr, is_hint: bool) -> Result<Self> {
+    /// `expr` is simplified. `may_fail` tells the columns that cannot be computed for all rows.
+    pub(super) fn new(binder: Binder<'_>, expr: Expr, is_hint: bool, may_fail: impl Fn(&usize) -> bool) -> Result<Self> {
         let invalid = |e: DataFusionError| of_expression(&e).error;
         let (columns, schema) = referenced_columns(&expr, binder.table)?;
         let physical = binder.planner.physical(expr.clone(), &schema).map_err(invalid)?;
@@ -58,7 +58,7 @@ impl Conjunct {
             return Err(Error::invalid(format!("it is of type {data_type}, not boolean")));
         }
         Ok(Self {
-            shape: Shape::of(&expr, &schema),
+            shape: if columns.iter().any(may_fail) { Shape::General } else { Shape::of(&expr, &schema) },
             is_open_ended: is_open_ended(&expr),
             expr: Opaque::new(expr),
             physical,

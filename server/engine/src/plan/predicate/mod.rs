@@ -31,7 +31,7 @@ use datafusion::physical_expr::utils::reassign_expr_columns;
 use datafusion::physical_expr::{PhysicalExpr, conjunction};
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr as SqlExpr};
 use flightcache_datafusion::error::{from_datafusion, sources};
-use flightcache_datafusion::fields::FieldColumns;
+use flightcache_datafusion::fields::{FieldColumns, FieldPath};
 use flightcache_datafusion::monotone::prunable;
 use flightcache_datafusion::predicate::key_set_of;
 use flightcache_piece::expand_mask;
@@ -95,7 +95,10 @@ impl Binder<'_> {
         let table = columns.schema();
         let mut simplified = |expr: Expr| {
             let simplified = Binder { table: &table, ..self }.simplified(expr)?;
-            columns.logical(simplified).map(split).map_err(|e| of_expression(&e).error)
+            split(simplified)
+                .into_iter()
+                .map(|expr| columns.logical(expr).map_err(|e| of_expression(&e).error))
+                .collect::<Result<Vec<_>>>()
         };
         let exact = exact.map(&mut simplified).transpose()?.unwrap_or_default();
         let mut simplified_hints = Vec::new();
@@ -107,7 +110,9 @@ impl Binder<'_> {
             .into_iter()
             .map(|expr| (expr, false))
             .chain(simplified_hints.into_iter().take(MAX_HINTS).map(|hint| (hint, true)));
-        let conjuncts = all.map(|(expr, is_hint)| Conjunct::new(Binder { table: &table, ..self }, expr, is_hint).map(Arc::new));
+        let may_fail = |column: &usize| columns.path_of(*column).is_some_and(FieldPath::may_fail);
+        let conjuncts =
+            all.map(|(expr, is_hint)| Conjunct::new(Binder { table: &table, ..self }, expr, is_hint, may_fail).map(Arc::new));
         Ok(Predicate::new(conjuncts.collect::<Result<_>>()?, table, depends_on_time))
     }
 
