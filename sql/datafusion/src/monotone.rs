@@ -2,6 +2,17 @@
 //!
 //! `DataFusion` applies almost any cast to the bounds of a column. A row group from 20:00 to 09:00 of the next day then seems to have no
 //! morning. Here a cast is trusted only if [`keeps_order`] lists it.
+//!
+//! It cannot prune by functions at all. `ranges.rs` turns their comparisons into ranges of their columns, which also travel in
+//! predicates. `parts.rs` prunes by the parts of times that have no such ranges.
+
+mod clock;
+mod functions;
+mod parts;
+mod ranges;
+mod step;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
@@ -12,6 +23,10 @@ use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, NegativeExpr, TryCastExpr, lit};
 
+#[doc(hidden)]
+pub use self::parts::{can_prune, prune};
+use self::ranges::RangeFinder;
+pub(crate) use self::ranges::implied_ranges;
 use crate::literals::is_utc;
 use crate::markers::Marker;
 
@@ -55,11 +70,18 @@ pub fn try_cast_keeps_order(from: &DataType, to: &DataType) -> bool {
     CastExpr::check_bigger_cast(to, from) || from.is_string() && to.is_string()
 }
 
-/// A filter for `DataFusion`'s pruning that is true wherever `filter` is. Conditions on expressions that may not keep order become `true`.
+/// A filter for `DataFusion`'s pruning that is true wherever `filter` is.
+///
+/// A comparison of a function such as `date_trunc` becomes ranges of its column. Conditions on expressions that may not keep
+/// order become `true`.
 pub fn prunable(filter: Expr, schema: &Schema) -> Expr {
+    let mut finder = RangeFinder::new(schema);
     let widened = filter.transform_down(|expr| {
         if expr.downcast_ref::<BinaryExpr>().is_some_and(|binary| matches!(binary.op(), Operator::And | Operator::Or)) {
             return Ok(Transformed::no(expr));
+        }
+        if let Some(ranges) = finder.ranges(&expr) {
+            return Ok(Transformed::new(ranges, true, TreeNodeRecursion::Jump));
         }
         let condition = expr.transform_up(|expr| Ok(without_canonical(expr)))?.data;
         let is_trusted = !condition.exists(|expr| may_change_order(expr, schema))?;

@@ -9,16 +9,16 @@ use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::stats::Precision;
 use datafusion::common::{Column, ColumnStatistics, ScalarValue, Statistics};
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_optimizer::pruning::build_pruning_predicate;
-use datafusion::physical_plan::metrics::Count;
+use datafusion::physical_optimizer::pruning::PruningPredicateBuilder;
 
-use crate::monotone::prunable;
+use crate::monotone::{can_prune, prunable, prune};
 use crate::scalars::scalars_to_array;
 
 /// Of each object, whether it may have rows that pass. Goes by what is exactly known alone.
 pub(crate) fn may_pass(filter: Arc<dyn PhysicalExpr>, schema: &SchemaRef, objects: &[Arc<Statistics>]) -> Vec<bool> {
-    let predicate = build_pruning_predicate(prunable(filter, schema), schema, &Count::new());
-    let kept = predicate.and_then(|predicate| predicate.prune(&ObjectStatistics { schema, objects }).ok());
+    let predicate = PruningPredicateBuilder::new().with_file_schema(Arc::clone(schema)).try_build(prunable(filter, schema));
+    let kept =
+        predicate.ok().filter(can_prune).and_then(|predicate| prune(&predicate, &ObjectStatistics { schema, objects }).ok());
     kept.unwrap_or_else(|| vec![true; objects.len()])
 }
 

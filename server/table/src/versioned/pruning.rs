@@ -10,6 +10,7 @@ use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::{Column, ScalarValue};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
+use flightcache_datafusion::monotone;
 
 /// What metadata says of a column's values in a manifest or a file. Bounds need not be values that occur.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -63,13 +64,13 @@ impl Pruner {
     /// `None` if ranges can rule nothing out.
     pub(super) fn new(filter: Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> Option<Self> {
         let predicate = PruningPredicateBuilder::new().with_file_schema(Arc::clone(schema)).try_build(filter).ok()?;
-        (!predicate.always_true() || !predicate.literal_guarantees().is_empty()).then_some(Self(predicate))
+        (monotone::can_prune(&predicate) || !predicate.literal_guarantees().is_empty()).then_some(Self(predicate))
     }
 
     /// The places of the containers that may have matching rows, ascending. Without a pruner, those are all.
     pub(crate) fn kept(pruner: Option<&Self>, containers: &dyn Containers) -> Vec<usize> {
         let may_match = pruner.filter(|_| containers.count() > 0).and_then(|Self(predicate)| {
-            predicate.prune(&RangeArrays { containers, schema: predicate.schema(), columns: RefCell::default() }).ok()
+            monotone::prune(predicate, &RangeArrays { containers, schema: predicate.schema(), columns: RefCell::default() }).ok()
         });
         (0..containers.count()).filter(|&at| may_match.as_ref().is_none_or(|may_match| may_match[at])).collect()
     }

@@ -22,6 +22,7 @@ use crate::amended::{self, built_in};
 use crate::calendar;
 use crate::checked::{self, Operation};
 use crate::markers::Marker;
+use crate::monotone::implied_ranges;
 use crate::scalars::scalars_to_array;
 
 /// Lists longer than this go as Bloom filters, where a wider filter will do: an eighth of the bytes of 64-bit integers or less.
@@ -319,7 +320,7 @@ impl<'a> Writer<'a> {
         }
         // It might fail for a row that the plan removes before it gets that far.
         if checked::may_fail(expr) && !expr.is::<CaseExpr>() {
-            return None;
+            return self.exact(&implied_ranges(expr, self.table)?, depth);
         }
         if let Some(list) = expr.downcast_ref::<InListExpr>()
             && !list.negated()
@@ -354,7 +355,7 @@ impl<'a> Writer<'a> {
             }
             return (!said.is_empty()).then(|| one_of(said));
         }
-        self.exact(expr, depth)
+        self.exact(expr, depth).or_else(|| self.exact(&implied_ranges(expr, self.table)?, depth))
     }
 }
 

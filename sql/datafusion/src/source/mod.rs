@@ -35,6 +35,7 @@ use crate::aggregate::PushedAggregate;
 use crate::cache::Cache;
 use crate::checked;
 use crate::join_keys::ScanFilter;
+use crate::monotone::implied_ranges;
 use crate::opener::Opener;
 use crate::order::ReadOrder;
 use crate::predicate::write_for;
@@ -267,6 +268,9 @@ impl FileSource for CachedSource {
                 PushedDown::Yes
             } else {
                 is_one_left = true;
+                // The cache can still prune by what the filter implies.
+                let ranges = implied_ranges(&filter, &self.table.schema);
+                source.exact.extend(ranges.filter(|ranges| !source.exact.contains(ranges) && source.can_say_too([ranges])));
                 PushedDown::No
             });
         }

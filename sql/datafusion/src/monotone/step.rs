@@ -1,0 +1,182 @@
+//! A function of one integer, date or timestamp that keeps or reverses order, and the search for the operands that give some
+//! results.
+//!
+//! The search evaluates the function itself, so it agrees with the rows about units, zones and rounding. It covers a *window* of
+//! operands in which nothing overflows. Any operand outside the window may give any result.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, Int64Array, RecordBatch};
+use arrow::compute::{DatePart, cast, date_part};
+use arrow::datatypes::{DataType, Field, Int32Type, Schema, SchemaRef};
+use datafusion::common::ScalarValue;
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::ScalarFunctionExpr;
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr_common::datum::apply_cmp;
+
+use super::Expr;
+use super::clock::{DAY_SECONDS, SECOND_NS, clock_change, counts, in_unit_of, is_named, named_zone};
+use super::functions::{constants, is_moment, with_operands};
+use crate::literals::nanos_of_unit;
+
+/// The window of times is from 1684 to 2255. Nanoseconds cover it, and its years have four digits.
+const WINDOW_NS: i128 = 9_000_000_000 * SECOND_NS;
+/// Operands that one round of a search evaluates.
+const PROBES: i128 = 16;
+/// January 28 to 31 plus a month are all on the same day, so their order is that of their times of day.
+const MONTH_END_SECONDS: i64 = 4 * DAY_SECONDS;
+
+/// Comparisons with constants, all of which hold.
+pub(super) type Tests = Vec<(Operator, ScalarValue)>;
+
+pub(super) struct Step {
+    /// Its only column is the operand.
+    schema: SchemaRef,
+    function: Expr,
+    /// The named zones whose clocks the function may read.
+    zones: BTreeSet<String>,
+    adds_months: bool,
+}
+
+impl Step {
+    /// The identity. `None` if the values of the type are not counted by integers.
+    pub(super) fn over(operand: &DataType) -> Option<Self> {
+        (operand.is_integer() || is_moment(operand)).then(|| {
+            let schema = Arc::new(Schema::new(vec![Field::new("operand", operand.clone(), true)]));
+            let zones = named_zone(operand).into_iter().map(str::to_owned).collect();
+            Self { schema, function: Arc::new(Column::new("operand", 0)), zones, adds_months: false }
+        })
+    }
+
+    /// Makes the function's result the operand of `outer`, whose other arguments are constants.
+    pub(super) fn compose(&mut self, outer: &Expr) -> Option<()> {
+        self.function = with_operands(outer, || Arc::clone(&self.function))?;
+        self.add_zone(named_zone(&self.function.data_type(&self.schema).ok()?));
+        let name = outer.downcast_ref::<ScalarFunctionExpr>().map(ScalarFunctionExpr::name);
+        if name == Some("cast_in_zone") {
+            self.add_zone(constants(outer).nth(1)?.try_as_str()?.filter(|zone| is_named(zone)));
+        }
+        let has_months = |constant: &ScalarValue| match constant {
+            ScalarValue::IntervalMonthDayNano(Some(interval)) => interval.months != 0,
+            other => matches!(other, ScalarValue::IntervalYearMonth(_)),
+        };
+        self.adds_months |=
+            name != Some("date_bin") && matches!(self.operand(), DataType::Timestamp(..)) && constants(outer).any(has_months);
+        Some(())
+    }
+
+    /// Tests of the operand, of which one passes wherever one of `alternatives` passes for the result. `None` if nothing can be
+    /// said.
+    pub(super) fn invert(&self, alternatives: &[Tests]) -> Option<Vec<Tests>> {
+        let window = self.window()?;
+        let (&first, &last) = (window.start(), window.end());
+        let mut ranges = vec![(i64::MIN, first + self.slack(first)?), (last - self.slack(last)?, i64::MAX)];
+        for tests in alternatives {
+            let mut range = (first, last);
+            for (operator, constant) in tests {
+                let found = self.search(&window, *operator, constant)?;
+                range = (range.0.max(found.0), range.1.min(found.1));
+            }
+            ranges.extend(Some(range).filter(|(low, high)| low <= high));
+        }
+        ranges.sort_unstable();
+        ranges.dedup_by(|next, before| {
+            let is_joined = next.0 <= before.1.saturating_add(1);
+            if is_joined {
+                before.1 = before.1.max(next.1);
+            }
+            is_joined
+        });
+        let tests = |&(low, high): &(i64, i64)| -> Option<Tests> {
+            let bounds = [(Operator::GtEq, low, i64::MIN), (Operator::LtEq, high, i64::MAX)];
+            let bounds = bounds.into_iter().filter(|(_, bound, open_end)| bound != open_end);
+            bounds.map(|(operator, bound, _)| Some((operator, ScalarValue::from(bound).cast_to(self.operand()).ok()?))).collect()
+        };
+        // A single range has all operands.
+        (ranges.len() > 1).then(|| ranges.iter().map(tests).collect())?
+    }
+
+    fn operand(&self) -> &DataType {
+        self.schema.field(0).data_type()
+    }
+
+    fn add_zone(&mut self, zone: Option<&str>) {
+        self.zones.extend(zone.map(str::to_owned));
+    }
+
+    fn operands(&self, counts: &[i64]) -> Option<ArrayRef> {
+        cast(&Int64Array::from(counts.to_vec()), self.operand()).ok()
+    }
+
+    /// `None` if the function fails or is NULL for any of these operands.
+    fn results(&self, counts: &[i64]) -> Option<ArrayRef> {
+        let batch = RecordBatch::try_new(Arc::clone(&self.schema), vec![self.operands(counts)?]).ok()?;
+        self.function.evaluate(&batch).ok()?.into_array(counts.len()).ok().filter(|results| results.logical_null_count() == 0)
+    }
+
+    /// Moves each end towards zero until the function has a value there.
+    fn window(&self) -> Option<RangeInclusive<i64>> {
+        let operand = self.operand();
+        let last = if is_moment(operand) {
+            (WINDOW_NS / nanos_of_unit(operand)) as i64
+        } else {
+            i64::MAX >> (64 - 8 * operand.primitive_width()?)
+        };
+        let inner = |end: i64| {
+            std::iter::successors(Some(end), |&end| (end != 0).then_some(end / 2)).find(|&end| self.results(&[end]).is_some())
+        };
+        Some(inner(if operand.is_unsigned_integer() { 0 } else { -last })?..=inner(last)?)
+    }
+
+    /// The first and the last operand whose result may pass a comparison by `<`, `<=`, `>` or `>=`. They are in reverse if none
+    /// does.
+    fn search(&self, window: &RangeInclusive<i64>, operator: Operator, constant: &ScalarValue) -> Option<(i64, i64)> {
+        let passes = |counts: &[i64]| -> Option<BooleanArray> {
+            let compared = apply_cmp(operator, &self.results(counts)?.into(), &constant.clone().into()).ok()?;
+            Some(compared.into_array(counts.len()).ok()?.as_boolean_opt()?.clone())
+        };
+        let (&first, &last) = (window.start(), window.end());
+        let ends = passes(&[first, last])?;
+        let last_passes = ends.value(1);
+        if ends.value(0) == last_passes {
+            return Some(if last_passes { (first, last) } else { (i64::MAX, i64::MIN) });
+        }
+        // The comparison has the result of `first` at `below`, and that of `last` at `above`.
+        let mut below = first;
+        let mut above = last;
+        while below + 1 < above {
+            let width = i128::from(above) - i128::from(below) - 2;
+            let probes: Vec<i64> = (0..PROBES).map(|at| (i128::from(below) + 1 + width * at / (PROBES - 1)) as i64).collect();
+            for (&probe, passes) in probes.iter().zip(passes(&probes)?.values()) {
+                if passes == last_passes {
+                    above = probe;
+                    break;
+                }
+                below = probe;
+            }
+        }
+        let slack = self.slack(above)?;
+        Some(if last_passes { (above - slack, last) } else { (first, below + slack) })
+    }
+
+    /// How far apart two operands near this one must be for their results to be in order. It is 0 unless clocks change or a month
+    /// ends.
+    fn slack(&self, count: i64) -> Option<i64> {
+        if self.zones.is_empty() && !self.adds_months || !is_moment(self.operand()) {
+            return Some(0);
+        }
+        let operand = self.operands(&[count])?;
+        let day = date_part(&operand, DatePart::Day).ok()?.as_primitive::<Int32Type>().value(0);
+        let mut slack =
+            if self.adds_months && !(2..=26).contains(&day) { in_unit_of(MONTH_END_SECONDS, self.operand())? } else { 0 };
+        for time in [operand, self.results(&[count])?].iter().filter(|time| is_moment(time.data_type())) {
+            for zone in &self.zones {
+                slack += clock_change(counts(time)?[0], time.data_type(), zone, self.operand())?;
+            }
+        }
+        Some(slack)
+    }
+}
