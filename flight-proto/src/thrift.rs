@@ -27,6 +27,56 @@ pub fn has_field(bytes: &[u8], id: u64) -> bool {
     std::iter::from_fn(&mut next_id).any(|found| found == id)
 }
 
+/// Calls `found` for each value at a path of field ids, with its places in the lists on the way, and with the value if it is an
+/// integer.
+///
+/// It stops where the bytes are malformed.
+#[doc(hidden)]
+pub fn find(mut bytes: &[u8], path: &[u64], found: &mut dyn FnMut(&[usize], Option<i64>)) {
+    descend(&mut bytes, STRUCT, path, &mut Vec::new(), found);
+}
+
+/// Moves past a value of type `kind`, as [`find`] says.
+fn descend(
+    rest: &mut &[u8],
+    kind: u8,
+    path: &[u64],
+    places: &mut Vec<usize>,
+    found: &mut dyn FnMut(&[usize], Option<i64>),
+) -> Option<()> {
+    match path.split_first() {
+        None => {
+            let zigzag = varint(&mut &**rest).filter(|_| VARINTS.contains(&kind));
+            found(places, zigzag.map(|zigzag| (zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed()));
+            skip(rest, kind, MAX_DEPTH)
+        }
+        Some(_) if LISTS.contains(&kind) && rest.first()? & 15 == STRUCT => {
+            let head = byte(rest)?;
+            let size = if head >> 4 == 15 { varint(rest)? } else { u64::from(head >> 4) };
+            for place in 0..usize::try_from(size).ok()? {
+                places.push(place);
+                descend(rest, STRUCT, path, places, found)?;
+                places.pop();
+            }
+            Some(())
+        }
+        Some((wanted, inner)) if kind == STRUCT => {
+            let mut id = 0;
+            while let head @ 1.. = byte(rest)? {
+                // An id is a difference to the last one, or else a zigzag number of its own.
+                id = if head >> 4 == 0 { varint(rest)? >> 1 } else { u64::from(head >> 4).saturating_add(id) };
+                match head & 15 {
+                    kind if BOOLEANS.contains(&kind) => {}
+                    kind if id == *wanted => descend(rest, kind, inner, places, found)?,
+                    kind => skip(rest, kind, MAX_DEPTH)?,
+                }
+            }
+            Some(())
+        }
+        Some(_) => skip(rest, kind, MAX_DEPTH),
+    }
+}
+
 const BOOLEANS: [u8; 2] = [1, 2];
 const BYTE: u8 = 3;
 const VARINTS: [u8; 3] = [4, 5, 6];
@@ -128,10 +178,21 @@ mod tests {
         assert!(!is_plausible(&[]));
     }
 
+    #[test]
+    fn values_are_found_through_lists() {
+        // Field 4 is a list of three structures. The first has -2 in field 1, the second only a field 2, and the third 5 in field
+        // 1.
+        let mut values = Vec::new();
+        let bytes = [0x49, 0x3c, 0x16, 3, 0, 0x26, 8, 0, 0x16, 10, 0, 0];
+        find(&bytes, &[4, 1], &mut |places, value| values.push((places.to_vec(), value)));
+        assert_eq!(values, [(vec![0], Some(-2)), (vec![2], Some(5))]);
+    }
+
     proptest! {
         #[test]
         fn any_bytes_are_judged(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             is_plausible(&bytes);
+            find(&bytes, &[4, 1, 3], &mut |_, _| {});
         }
     }
 }

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
-use arrow::array::{Array, ArrayRef, UInt64Array, new_null_array};
+use arrow::array::{Array, ArrayRef, BooleanArray, UInt64Array, new_null_array};
 use arrow::compute::concat;
 use flightcache_table::ColumnSource;
 use parquet::file::metadata::RowGroupMetaData;
@@ -82,9 +82,15 @@ impl<'a> Candidates<'a> {
         )
     }
 
-    /// Whether any file has a column of the table as a column of its own, not as a constant.
-    pub(super) fn is_stored(&self, column: usize) -> bool {
-        self.files.iter().any(|file| file.sources[column].file_column().is_some())
+    /// For each row group, whether a column of the table may have a NaN that its bounds leave out.
+    pub(super) fn may_hide_nan(&self, column: usize) -> BooleanArray {
+        let hides = self.files.iter().flat_map(|FileCandidates { footer, row_groups, sources, .. }| {
+            let floats = sources[column].file_column().filter(|&own| footer.schema.field(own).data_type().is_floating());
+            row_groups
+                .iter()
+                .map(move |&group| floats.is_some_and(|own| !footer.nan_free.contains(group, footer.leaves(own).start)))
+        });
+        hides.map(Some).collect()
     }
 
     /// Whether any file has a column of the table as floats.

@@ -18,6 +18,7 @@ use parquet::file::metadata::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::file_types::{Reading, retyped};
+use super::nan_counts::{NanFreeChunks, with_float_orders};
 use super::schema::{FileSchema, announced_schema};
 
 /// Metadata larger than this is refused.
@@ -43,6 +44,7 @@ pub struct Footer {
     pub(super) file_schema: Arc<FileSchema>,
     /// The first row of each row group, and behind the last one the number of rows.
     pub(super) starts: Vec<u64>,
+    pub(super) nan_free: NanFreeChunks,
     /// Another server told it, not the store.
     pub is_of_peer: bool,
 }
@@ -272,7 +274,9 @@ impl Footer {
             readings,
             is_encrypted: thrift::has_field(&own, ENCRYPTION_FIELD),
         });
-        Ok((Self { object: object.clone(), id, size, metadata, schema, file_schema, starts, is_of_peer: false }, own))
+        let nan_free = NanFreeChunks::read(&metadata, &own);
+        let metadata = with_float_orders(metadata, &own);
+        Ok((Self { object: object.clone(), id, size, metadata, schema, file_schema, starts, nan_free, is_of_peer: false }, own))
     }
 }
 

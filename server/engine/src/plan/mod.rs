@@ -16,6 +16,7 @@ mod describe;
 mod file_types;
 mod footer;
 mod footers;
+mod nan_counts;
 mod open_ended;
 mod packed;
 mod partition_filter;

@@ -13,6 +13,7 @@ use flightcache_table::FileHead;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataOptions, ParquetMetaDataReader};
 
 use super::footer::{Footer, MAX_METADATA_BYTES, panicked, parquet_error, repaired, row_group_starts};
+use super::nan_counts::{NanFreeChunks, with_float_orders};
 use super::schema::{FileSchema, SchemaInterner};
 use super::statistics;
 
@@ -52,14 +53,15 @@ impl FooterSummary {
         TracedRowGroup { url: self.object.url(), row_group, schema: &self.schema.arrow }
     }
 
-    /// The footer again, of metadata that was parsed anew.
-    fn with_metadata(&self, metadata: ParquetMetaData) -> Footer {
+    /// The footer again, of metadata that was parsed anew from the bytes `own`.
+    fn with_metadata(&self, metadata: ParquetMetaData, own: &[u8]) -> Footer {
         Footer {
             object: self.object.clone(),
             id: self.id.clone(),
             size: self.size,
             starts: row_group_starts(&metadata),
-            metadata,
+            nan_free: NanFreeChunks::read(&metadata, own),
+            metadata: with_float_orders(metadata, own),
             schema: Arc::clone(&self.schema.arrow),
             file_schema: Arc::clone(&self.schema),
             is_of_peer: self.is_of_peer,
@@ -144,7 +146,7 @@ impl PackedFooter {
             let options = ParquetMetaDataOptions::new().with_schema(Arc::clone(&this.schema.parquet));
             let metadata = ParquetMetaDataReader::decode_metadata_with_options(&own, Some(&options));
             let metadata = metadata.map_err(|e| parquet_error(this.object.url(), "footer", &e))?;
-            let footer = Arc::new(this.summary.with_metadata(repaired(metadata)));
+            let footer = Arc::new(this.summary.with_metadata(repaired(metadata), &own));
             *this.opened() = Arc::downgrade(&footer);
             Ok(footer)
         })

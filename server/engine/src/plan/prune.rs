@@ -4,12 +4,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, BooleanArray};
+use arrow::compute::nullif;
 use arrow::datatypes::SchemaRef;
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::{Column, ScalarValue};
 use datafusion::datasource::physical_plan::parquet::BloomFilterStatistics;
 use datafusion::physical_optimizer::pruning::PruningPredicate;
 use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_datafusion::monotone;
 use flightcache_piece::Integers;
 use flightcache_proto::{ErrorKind, Result};
 use flightcache_table::ColumnSource;
@@ -18,7 +20,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use super::bloom::BloomFilterCache;
 use super::candidates::{Candidates, FileCandidates};
 use super::footer::Footer;
-use super::predicate::{Predicate, Pruning, Shape};
+use super::predicate::{NanMatches, Predicate, Pruning, Shape};
 
 /// Row groups whose Bloom filters are read at a time.
 const ROW_GROUPS_AT_A_TIME: usize = 16;
@@ -32,9 +34,9 @@ pub(super) fn prune_by_statistics(files: &[FileCandidates<'_>], predicate: &Pred
     let mut keep = vec![true; candidates.count];
     if proven.iter().any(|&proven| predicate.unproven(proven).next().is_some()) {
         keep_those_with_keys(&candidates, predicate, &mut keep);
-        if let Some(Pruning { predicate, bounded, .. }) = predicate.pruning() {
-            let statistics = RowGroupStatistics { candidates: &candidates, schema: predicate.schema(), bounded };
-            for (keep, may_match) in keep.iter_mut().zip(predicate.prune(&statistics).unwrap_or_default()) {
+        if let Some(Pruning { predicate, nan_matches, .. }) = predicate.pruning() {
+            let statistics = RowGroupStatistics { candidates: &candidates, schema: predicate.schema(), nan_matches };
+            for (keep, may_match) in keep.iter_mut().zip(monotone::prune(predicate, &statistics).unwrap_or_default()) {
                 *keep &= may_match;
             }
         }
@@ -107,30 +109,27 @@ fn keep_those_with_keys(candidates: &Candidates<'_>, predicate: &Predicate, keep
 struct RowGroupStatistics<'a> {
     candidates: &'a Candidates<'a>,
     schema: &'a SchemaRef,
-    bounded: &'a HashSet<String>,
+    nan_matches: &'a NanMatches,
 }
 
 impl RowGroupStatistics<'_> {
-    fn bounds(&self, column: &Column) -> Option<(ArrayRef, ArrayRef)> {
+    /// The least or the greatest values. They are unknown where a NaN beyond them may match, as writers leave NaN out of
+    /// statistics.
+    fn bounds(&self, column: &Column, is_greatest: bool) -> Option<ArrayRef> {
         let at = self.schema.index_of(&column.name).ok()?;
-        // Writers leave NaN out of statistics; comparisons do not.
-        if self.schema.field(at).data_type().is_floating()
-            && self.candidates.is_stored(at)
-            && !self.bounded.contains(&column.name)
-        {
-            return None;
-        }
-        self.candidates.facts(at).bounds.clone()
+        let (least, greatest) = self.candidates.facts(at).bounds.clone()?;
+        let (bounds, beyond) = if is_greatest { (greatest, &self.nan_matches.above) } else { (least, &self.nan_matches.below) };
+        if beyond.contains(&column.name) { nullif(&bounds, &self.candidates.may_hide_nan(at)).ok() } else { Some(bounds) }
     }
 }
 
 impl PruningStatistics for RowGroupStatistics<'_> {
     fn min_values(&self, column: &Column) -> Option<ArrayRef> {
-        self.bounds(column).map(|(least, _)| least)
+        self.bounds(column, false)
     }
 
     fn max_values(&self, column: &Column) -> Option<ArrayRef> {
-        self.bounds(column).map(|(_, greatest)| greatest)
+        self.bounds(column, true)
     }
 
     fn num_containers(&self) -> usize {

@@ -41,7 +41,7 @@ pub(crate) use self::conjunct::Conjunct;
 use self::conjunct::referenced_columns;
 pub(crate) use self::planner::{Planner, on_deep_stack};
 use self::planner::{check_size, read_parts};
-pub(super) use self::pruning::Pruning;
+pub(super) use self::pruning::{NanMatches, Pruning};
 pub(crate) use self::shape::Shape;
 use super::open_ended::is_open_ended;
 use crate::guard;
@@ -220,7 +220,7 @@ impl Predicate {
 
     /// What rules out row groups by their statistics; `None` if nothing can.
     pub(super) fn pruning(&self) -> Option<&Pruning> {
-        self.pruning.get_or_init(|| on_stack(self.is_deep(), || Pruning::new(self.announced(), &self.table))).as_ref()
+        self.pruning.get_or_init(|| on_stack(self.is_deep(), || Pruning::new(self))).as_ref()
     }
 
     fn is_deep(&self) -> bool {

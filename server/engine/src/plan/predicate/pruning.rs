@@ -3,69 +3,132 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use arrow::datatypes::SchemaRef;
 use datafusion::common::ScalarValue;
+use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::expressions::{BinaryExpr, Column as ColumnExpr, InListExpr, Literal};
-use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
+use datafusion::physical_expr::expressions::{
+    BinaryExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, Literal, NotExpr,
+};
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
+use flightcache_datafusion::markers::Marker;
+use flightcache_datafusion::monotone::can_prune;
+
+use super::Predicate;
+
+type Expr = Arc<dyn PhysicalExpr>;
 
 /// `DataFusion`'s test of a filter against statistics. A predicate builds it once.
 pub(in crate::plan) struct Pruning {
     pub(in crate::plan) predicate: PruningPredicate,
-    /// Columns whose NaN values never match the filter, see [`bounded_columns`].
-    pub(in crate::plan) bounded: HashSet<String>,
+    pub(in crate::plan) nan_matches: NanMatches,
     /// Columns that Bloom filters are asked about.
     pub(in crate::plan) literal_columns: Vec<String>,
 }
 
+/// The columns of floats in which a NaN may match a filter, by where the filter sorts that NaN.
+///
+/// SQL makes floats canonical, so any NaN is above all numbers. A client's predicate may compare them as Arrow does, which puts a
+/// NaN with a sign bit below all numbers. So `a < 5` in SQL needs no NaN count, and neither does `a > 1 AND a < 5` anywhere.
+#[derive(Default)]
+pub(in crate::plan) struct NanMatches {
+    pub(in crate::plan) below: HashSet<String>,
+    pub(in crate::plan) above: HashSet<String>,
+}
+
 impl Pruning {
     /// `None` if statistics cannot rule anything out.
-    pub(super) fn new(filter: &Arc<dyn PhysicalExpr>, table: &SchemaRef) -> Option<Self> {
-        let predicate = PruningPredicateBuilder::new().with_file_schema(Arc::clone(table)).try_build(Arc::clone(filter)).ok()?;
+    pub(super) fn new(filter: &Predicate) -> Option<Self> {
+        let builder = PruningPredicateBuilder::new().with_file_schema(Arc::clone(&filter.table));
+        let predicate = builder.try_build(Arc::clone(filter.announced())).ok()?;
         let literal_columns = predicate.literal_columns();
-        (!predicate.always_true()).then(|| Self { predicate, bounded: bounded_columns(filter), literal_columns })
+        can_prune(&predicate).then(|| Self { predicate, nan_matches: NanMatches::of(filter), literal_columns })
     }
 }
 
-/// The columns that the filter bounds from below and from above, as in `a > 1 AND a < 5`.
-///
-/// Statistics leave NaN out, while comparisons order it before or after all numbers. So statistics of floats may only be used if NaN cannot
-/// match, which two bounds make sure of.
-fn bounded_columns(predicate: &Arc<dyn PhysicalExpr>) -> HashSet<String> {
-    let (mut below, mut above) = (HashSet::new(), HashSet::new());
-    for conjunct in split_conjunction(predicate) {
-        if let Some(list) = conjunct.downcast_ref::<InListExpr>()
-            && let Some(column) = list.expr().downcast_ref::<ColumnExpr>()
-            && !list.negated()
-            && list.list().iter().all(is_number)
-        {
-            below.insert(column.name().to_owned());
-            above.insert(column.name().to_owned());
+impl NanMatches {
+    fn of(filter: &Predicate) -> Self {
+        let mut canonical = HashSet::new();
+        let mut plain = HashSet::new();
+        for conjunct in &filter.conjuncts {
+            // The walk never fails.
+            let _ = conjunct.physical().apply(|expr| {
+                if let Some((Marker::Canonical, operand)) = Marker::of_physical(expr) {
+                    canonical.extend(collect_columns(operand).iter().map(|column| column.name().to_owned()));
+                }
+                plain.extend(expr.downcast_ref::<Column>().map(Column::name));
+                // Bounds are not asked about these.
+                let is_opaque = expr.is::<ScalarFunctionExpr>() || expr.is::<IsNullExpr>() || expr.is::<IsNotNullExpr>();
+                Ok(if is_opaque { TreeNodeRecursion::Jump } else { TreeNodeRecursion::Continue })
+            });
         }
-        let Some(comparison) = conjunct.downcast_ref::<BinaryExpr>() else { continue };
-        let (left, right) = (comparison.left(), comparison.right());
-        let (column, op) = match (left.downcast_ref::<ColumnExpr>(), right.downcast_ref::<ColumnExpr>()) {
-            (Some(column), None) if is_number(right) => (column, Some(*comparison.op())),
-            (None, Some(column)) if is_number(left) => (column, comparison.op().swap()),
-            _ => continue,
+        let mut matches = Self::default();
+        for &at in filter.columns.iter().filter(|&&at| filter.table.field(at).data_type().is_floating()) {
+            let column = filter.table.field(at).name();
+            let may_match = |is_negative| {
+                let mut conjuncts = filter.conjuncts.iter().filter(|conjunct| conjunct.columns().contains(&at));
+                !conjuncts.any(|conjunct| Nan { column, is_negative }.fails(conjunct.physical()))
+            };
+            if may_match(true) && plain.contains(column.as_str()) {
+                matches.below.insert(column.clone());
+            }
+            if may_match(false) || may_match(true) && canonical.contains(column) {
+                matches.above.insert(column.clone());
+            }
+        }
+        matches
+    }
+}
+
+/// Any NaN of one sign, in one column.
+#[derive(Clone, Copy)]
+struct Nan<'a> {
+    column: &'a str,
+    is_negative: bool,
+}
+
+impl Nan<'_> {
+    /// Whether a condition is known not to be true of a row with it.
+    fn fails(self, condition: &Expr) -> bool {
+        if let Some(list) = condition.downcast_ref::<InListExpr>() {
+            return !list.negated() && self.is_below_numbers(list.expr()).is_some() && list.list().iter().all(is_number);
+        }
+        if let Some(call) = condition.downcast_ref::<NotExpr>().and_then(|not| not.arg().downcast_ref::<ScalarFunctionExpr>()) {
+            return call.name() == "isnan" && call.args().iter().any(|argument| self.is_below_numbers(argument).is_some());
+        }
+        let Some(binary) = condition.downcast_ref::<BinaryExpr>() else { return false };
+        let (operand, operator) = match (binary.left(), *binary.op(), binary.right()) {
+            (left, Operator::And, right) => return self.fails(left) || self.fails(right),
+            (left, Operator::Or, right) => return self.fails(left) && self.fails(right),
+            (left, operator, right) if is_number(right) => (left, Some(operator)),
+            (left, operator, right) if is_number(left) => (right, operator.swap()),
+            _ => return false,
         };
-        if matches!(op, Some(Operator::Gt | Operator::GtEq | Operator::Eq)) {
-            below.insert(column.name().to_owned());
-        }
-        if matches!(op, Some(Operator::Lt | Operator::LtEq | Operator::Eq)) {
-            above.insert(column.name().to_owned());
+        matches!(
+            (operator, self.is_below_numbers(operand)),
+            (Some(Operator::Eq), Some(_))
+                | (Some(Operator::Gt | Operator::GtEq), Some(true))
+                | (Some(Operator::Lt | Operator::LtEq), Some(false))
+        )
+    }
+
+    /// Where an operand sorts for it. `None` unless the operand is its column, as some type of float.
+    fn is_below_numbers(self, operand: &Expr) -> Option<bool> {
+        match (Marker::of_physical(operand), operand.downcast_ref::<CastExpr>()) {
+            (Some((Marker::Canonical, inner)), _) => self.is_below_numbers(inner).map(|_| false),
+            (_, Some(cast)) if cast.cast_type().is_floating() => self.is_below_numbers(cast.expr()),
+            _ => (operand.downcast_ref::<Column>()?.name() == self.column).then_some(self.is_negative),
         }
     }
-    below.intersection(&above).cloned().collect()
 }
 
-/// Whether an expression is a number other than NaN and the infinities.
-fn is_number(expr: &Arc<dyn PhysicalExpr>) -> bool {
+/// Whether an expression is a constant float other than NaN.
+fn is_number(expr: &Expr) -> bool {
     match expr.downcast_ref::<Literal>().map(Literal::value) {
-        Some(ScalarValue::Float64(Some(value))) => value.is_finite(),
-        Some(ScalarValue::Float32(Some(value))) => value.is_finite(),
-        Some(ScalarValue::Float16(Some(value))) => value.is_finite(),
+        Some(ScalarValue::Float64(Some(value))) => !value.is_nan(),
+        Some(ScalarValue::Float32(Some(value))) => !value.is_nan(),
+        Some(ScalarValue::Float16(Some(value))) => !value.is_nan(),
         _ => false,
     }
 }
