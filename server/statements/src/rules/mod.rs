@@ -27,7 +27,7 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use flightcache_datafusion::barrier::RemoveBarriers;
 use flightcache_datafusion::checked::GuardArithmetic;
-use flightcache_datafusion::rules::{AggregatePushdown, EagerAggregation, UnorderPercentiles};
+use flightcache_datafusion::rules::{AggregatePushdown, EagerAggregation, SkipRowGroups, UnorderPercentiles};
 use flightcache_operators::{InsertCompactBatches, KeepTopRows};
 
 use self::build_sides::JoinPlanner;
@@ -53,6 +53,7 @@ pub(super) fn physical_rules(spills: bool) -> Vec<Arc<dyn PhysicalOptimizerRule 
     rules.insert(before_filters, Arc::new(UnorderPercentiles));
     rules.push(Arc::new(AggregatePushdown));
     rules.push(Arc::new(RemoveBarriers));
+    rules.push(Arc::new(SkipRowGroups));
     if spills {
         rules.push(Arc::new(FullSorts));
     }
@@ -99,7 +100,8 @@ pub(super) async fn optimize(plan: LogicalPlan, state: &SessionState) -> Result<
     }
 }
 
-async fn optimize_joins(
+/// Applies our rules to a plan that `DataFusion` has optimised.
+pub(super) async fn optimize_joins(
     plan: LogicalPlan,
     state: &SessionState,
     mut note: impl FnMut(&LogicalPlan, &str),

@@ -1,6 +1,7 @@
 //! The rules that have plans read through the cache.
 
 mod aggregates;
+mod offsets;
 mod reroute;
 
 use std::sync::Arc;
@@ -11,6 +12,8 @@ use datafusion::prelude::SessionConfig;
 
 pub(crate) use aggregates::is_total_cast;
 pub use aggregates::{AggregatePushdown, EagerAggregation, UnorderPercentiles};
+#[doc(hidden)]
+pub use offsets::SkipRowGroups;
 pub use reroute::Reroute;
 
 use crate::checked::GuardArithmetic;
