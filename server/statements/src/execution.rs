@@ -10,8 +10,8 @@ use arrow::datatypes::SchemaRef;
 use datafusion::common::DataFusionError;
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::execution::SendableRecordBatchStream;
-use datafusion::physical_plan::execute_stream;
 use datafusion::physical_plan::joins::HashJoinExec;
+use datafusion::physical_plan::{collect, execute_stream};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_engine::guard;
 use flightcache_engine::reuse::Reuse;
@@ -23,10 +23,11 @@ use flightcache_proto::{Error, ErrorKind};
 use futures::StreamExt as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
-use super::answers::AnswerCollector;
+use super::answers::{AnswerCollector, SubquerySource};
 use super::error::from_datafusion;
-use super::plan::PlannedStatement;
+use super::plan::{PhysicalPlan, PlannedStatement};
 use super::session::Sql;
 use super::stages::{ReadyPlan, analyze};
 use super::state::Spilling;
@@ -125,28 +126,69 @@ impl StatementRun {
         lost: &HashSet<String>,
     ) -> Result<()> {
         let failed = |error: DataFusionError| from_datafusion(&error);
-        let (key, physical) = planned.answer_key(sql, spilling).await.map_err(failed)?;
+        let (key, physical) = planned.answer_key(sql, spilling, SubquerySource::of_run(self, lost)).await.map_err(failed)?;
         let collector = match exempt_future(sql.look_up(key, &self.meter)).await {
             Reuse::Hit(answer) => return self.send_cached(planned, &answer).await,
             Reuse::Compute(publisher) => AnswerCollector::new(publisher, sql.engine.results().max_result_bytes()),
         };
         let physical = match physical {
             Some(physical) => physical,
-            None => planned.physical(sql, spilling).await.map_err(failed)?,
+            None => planned.physical(sql, spilling, SubquerySource::of_run(self, lost)).await.map_err(failed)?,
         };
         // Cancelled when this ends as well: operators have tasks of their own.
         let ended = self.guard.token();
         let _running = ended.clone().drop_guard();
-        let ReadyPlan { plan, context, nodes, is_analyzed } =
-            planned.ready(physical, sql, lost, &ended, self.began_at).await.map_err(failed)?;
-        self.nodes = nodes;
-        let has_hash_join = plan.exists(|plan| Ok(plan.is::<HashJoinExec>())).map_err(failed)?;
-        self.channel.has_hash_join.store(has_hash_join, Ordering::SeqCst);
+        let ReadyPlan { plan, context, is_analyzed, .. } =
+            self.ready(&planned, physical, sql, lost, &ended).await.map_err(failed)?;
         let schema = planned.schema();
         self.channel.begin(&schema, planned.names.urls())?;
         let batches =
             if is_analyzed { analyze(plan, context, &self.nodes, Arc::clone(&schema)) } else { execute_stream(plan, context) };
         self.stream(batches.map_err(failed)?, &schema, collector, sql).await
+    }
+
+    /// Runs a query of one row for the statement itself, and gives that row to `collector` too.
+    pub(super) async fn only_row(
+        &mut self,
+        planned: &PlannedStatement,
+        physical: PhysicalPlan,
+        collector: Option<AnswerCollector>,
+        sql: &Sql,
+        lost: &HashSet<String>,
+    ) -> Result<RecordBatch> {
+        let failed = |error: DataFusionError| from_datafusion(&error);
+        let ended = self.guard.token();
+        let _running = ended.clone().drop_guard();
+        let ReadyPlan { plan, context, nodes, .. } = self.ready(planned, physical, sql, lost, &ended).await.map_err(failed)?;
+        let batches = tokio::select! {
+            batches = collect(plan, context) => batches,
+            node = sql.engine.cluster().lost_node(&nodes) => return Err(node_lost(&node).into()),
+        };
+        self.check_running()?;
+        let row = batches.map_err(failed)?.into_iter().find(|batch| batch.num_rows() > 0);
+        let row = row.ok_or_else(|| Error::internal("the subqueries returned no row"))?;
+        self.nodes.clear();
+        if let Some(mut collector) = collector {
+            let is_small = collector.push(&row);
+            exempt(|| if is_small { collector.finish(!self.meter.snapshot().stale) } else { collector.give_up() });
+        }
+        Ok(row)
+    }
+
+    /// Readies operators, and notes what decides how the statement starts over if they fail.
+    async fn ready(
+        &mut self,
+        planned: &PlannedStatement,
+        physical: PhysicalPlan,
+        sql: &Sql,
+        lost: &HashSet<String>,
+        ended: &CancellationToken,
+    ) -> Result<ReadyPlan, DataFusionError> {
+        let ready = planned.ready(physical, sql, lost, ended, self.began_at).await?;
+        self.nodes.clone_from(&ready.nodes);
+        let has_hash_join = ready.plan.exists(|plan| Ok(plan.is::<HashJoinExec>()))?;
+        self.channel.has_hash_join.store(has_hash_join, Ordering::SeqCst);
+        Ok(ready)
     }
 
     async fn send_cached(&self, planned: PlannedStatement, answer: &[RecordBatch]) -> Result<()> {
@@ -177,9 +219,7 @@ impl StatementRun {
                     continue;
                 }
                 batch = batches.next() => batch,
-                node = &mut lost_node => {
-                    return Err(Error::new(ErrorKind::Unavailable, format!("node {node} is no longer on the slot map")).into());
-                }
+                node = &mut lost_node => return Err(node_lost(&node).into()),
             };
             self.check_running()?;
             let Some(batch) = batch else { break };
@@ -226,6 +266,10 @@ pub(super) fn slices(batch: RecordBatch) -> impl Iterator<Item = RecordBatch> {
     let bytes: usize = batch.columns().iter().map(|column| copied_bytes(column)).sum();
     let rows = (batch.num_rows() / bytes.div_ceil(SLICE_BYTES).max(1)).clamp(1, SLICE_ROWS);
     (0..batch.num_rows()).step_by(rows).map(move |start| batch.slice(start, rows.min(batch.num_rows() - start)))
+}
+
+fn node_lost(node: &str) -> Error {
+    Error::new(ErrorKind::Unavailable, format!("node {node} is no longer on the slot map"))
 }
 
 fn reader_left() -> Error {

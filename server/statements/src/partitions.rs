@@ -19,6 +19,7 @@ use flightcache_proto::{Error, ErrorKind, Part, Result, Slot};
 use futures::FutureExt as _;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::answers::SubquerySource;
 use super::error::from_datafusion;
 use super::handle::Handle;
 use super::plan::{PlannedStatement, StatementRequest};
@@ -155,7 +156,8 @@ impl PlannedStatement {
         if !are_alike || !self.only_scans()? {
             return Ok(Vec::new());
         }
-        let physical = self.physical(sql, Spilling::AsEstimated).await.map_err(|error| from_datafusion(&error))?;
+        let physical = self.physical(sql, Spilling::AsEstimated, SubquerySource::default()).await;
+        let physical = physical.map_err(|error| from_datafusion(&error))?;
         let mut scan = &physical.plan;
         while let [input] = scan.children()[..] {
             scan = input;

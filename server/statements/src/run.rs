@@ -24,6 +24,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
 
+use super::answers::SubquerySource;
 use super::error::{cancelled, is_between_nodes};
 use super::execution::{AnswerChannel, StatementRun};
 use super::granted;
@@ -167,7 +168,7 @@ impl RunRequest {
         let Some((handle, query)) = self.query().boxed().await? else { return Ok(WithoutTurn::Changed) };
         if sql.engine.results().is_on()
             && let Ok(planned) = sql.plan(&handle, &query, caller, meter).await
-            && let Ok((key, _)) = planned.answer_key(sql, Spilling::AsEstimated).await
+            && let Ok((key, _)) = planned.answer_key(sql, Spilling::AsEstimated, SubquerySource::default()).await
             && let Some(Reuse::Hit(answer)) = exempt(|| sql.look_up(key, meter).now_or_never())
         {
             channel.begin(&planned.schema(), planned.names.urls())?;

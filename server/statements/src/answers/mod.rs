@@ -5,10 +5,11 @@
 //!    and objects that it reads. A granted view adds the same of its own query.
 //! 3. On a miss it runs, and collects its batches while they are few (`collector.rs`). Statements with the same key wait for it.
 //!
-//! The answers are kept in the cache of `reuse/`.
+//! The answers are kept in the cache of `reuse/`. So are the values of subqueries that a key depends on (`subqueries.rs`).
 
 mod collector;
 mod key;
+mod subqueries;
 
 use std::hash::Hash as _;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use flightcache_engine::reuse::{Kept, Publisher, Reuse};
 
 pub(super) use self::collector::AnswerCollector;
 pub(super) use self::key::StatementKey;
+pub(super) use self::subqueries::SubquerySource;
 use super::plan::{PhysicalPlan, PlannedStatement};
 use super::session::Sql;
 use super::state::Spilling;
@@ -44,6 +46,7 @@ impl PlannedStatement {
         &self,
         sql: &Sql,
         spilling: Spilling,
+        source: SubquerySource<'_>,
     ) -> Result<(Option<AnswerKey>, Option<PhysicalPlan>), DataFusionError> {
         let mut options = Arc::clone(sql.states.base().config_options());
         if let Some(zone) = self.names.cache().caller().time_zone().map_err(to_datafusion)? {
@@ -56,9 +59,15 @@ impl PlannedStatement {
             return Ok((None, None));
         }
         self.names.cache().caller().plan_context().map_err(to_datafusion)?.hash(&mut key::KeyWriter(&mut bytes));
-        let physical = if self.names.has_all_objects() { None } else { Some(self.physical(sql, spilling).await?) };
-        let urls = self.names.identify(&mut key::KeyWriter(&mut bytes));
-        Ok((urls.map(|urls| AnswerKey { bytes, urls }), physical))
+        let source = SubquerySource { run: source.run, statement_key: Some(&bytes) };
+        let physical = if self.names.has_all_objects() { None } else { Some(self.physical(sql, spilling, source).await?) };
+        Ok((self.with_tables(bytes), physical))
+    }
+
+    /// Completes a key by what has been looked up of the statement's tables. `None` if an object has no version.
+    fn with_tables(&self, mut bytes: Vec<u8>) -> Option<AnswerKey> {
+        let urls = self.names.identify(&mut key::KeyWriter(&mut bytes))?;
+        Some(AnswerKey { bytes, urls })
     }
 }
 

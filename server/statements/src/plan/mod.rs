@@ -11,6 +11,7 @@
 
 mod analysed;
 mod cache;
+mod early_subqueries;
 mod physical;
 
 use std::sync::Arc;

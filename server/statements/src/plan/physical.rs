@@ -14,24 +14,32 @@ use flightcache_operators::sort_once;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::super::answers::SubquerySource;
 use super::super::joins::end_joins_with;
 use super::super::session::Sql;
 use super::super::stages::{ReadyPlan, with_our_algorithms};
 use super::super::state::Spilling;
 use super::super::{granted, rules, size, subqueries};
 use super::PlannedStatement;
+use super::early_subqueries::{EarlySubqueries, has_subquery};
 
-/// A statement's operators. Planning them has described the objects of all its scans, and read no rows.
+/// Subqueries that are nested deeper than this run with the rest of their statement.
+const MAX_SUBQUERY_ROUNDS: usize = 4;
+
+/// A statement's operators. Planning them has described the objects of all its scans, and read rows only for early subqueries.
 pub(crate) struct PhysicalPlan {
     pub(crate) plan: Arc<dyn ExecutionPlan>,
     state: SessionState,
     spilling: Spilling,
     /// Of `EXPLAIN`: the optimised plan that it explains.
     explained: Option<Arc<LogicalPlan>>,
+    /// Its rows go to the statement's reader.
+    is_streamed: bool,
 }
 
 impl PlannedStatement {
-    pub(crate) async fn physical(&self, sql: &Sql, spilling: Spilling) -> Result<PhysicalPlan> {
+    /// Plans its operators. `source` supplies the values of the subqueries that run first.
+    pub(crate) async fn physical(&self, sql: &Sql, spilling: Spilling, mut source: SubquerySource<'_>) -> Result<PhysicalPlan> {
         let mut plan = self.analysed.plan(&self.names)?;
         let nodes = if sql.stages.is_some() { sql.engine.slot_map().nodes().len().max(1) } else { 1 };
         let mut state = self.names.state(spilling, self.now, nodes).map_err(to_datafusion)?;
@@ -50,9 +58,35 @@ impl PlannedStatement {
                 size::check(&plan)?;
             }
         }
+        if matches!(plan, LogicalPlan::Explain(_)) || !has_subquery(&plan)? {
+            return Box::pin(self.operators(plan, false, state, sql, spilling)).await;
+        }
+        let optimise = |plan| state.optimizer().optimize(plan, &state, |_, _| {});
+        plan = optimise(plan)?;
+        for round in 0..MAX_SUBQUERY_ROUNDS {
+            let Some(subqueries) = EarlySubqueries::of(&plan)? else { break };
+            let query = Box::pin(self.operators(subqueries.query()?, true, state.clone(), sql, spilling)).await?;
+            let row = Box::pin(source.row(self, PhysicalPlan { is_streamed: false, ..query }, round, sql)).await?;
+            // The optimizer fails on a constant that cannot be cast, even if no row needs it. The subqueries then stay, and run
+            // again.
+            let Ok(replaced) = subqueries.replace(plan.clone(), &row, &state).and_then(optimise) else { break };
+            plan = replaced;
+        }
+        Box::pin(self.operators(plan, true, state, sql, spilling)).await
+    }
+
+    /// Plans the statement or its early subqueries. `is_optimised` says that `DataFusion`'s logical rules have been applied.
+    async fn operators(
+        &self,
+        plan: LogicalPlan,
+        is_optimised: bool,
+        mut state: SessionState,
+        sql: &Sql,
+        spilling: Spilling,
+    ) -> Result<PhysicalPlan> {
         // The results of scalar subqueries could not be sent to other nodes: where they can be joined instead, they are.
         let mut joined = None;
-        if sql.stages.is_some() && subqueries::can_be_joined(&plan)? {
+        if sql.stages.is_some() && has_subquery(&plan)? && subqueries::can_be_joined(&plan)? {
             state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = false;
             // That fails for one whose column has the name of another, and may leave others as they are.
             joined = match rules::optimize(plan.clone(), &state).await {
@@ -64,15 +98,18 @@ impl PlannedStatement {
         }
         let optimised = match joined {
             Some(optimised) => optimised,
+            None if is_optimised => rules::optimize_joins(plan, &state, |_, _| {}).await?,
             None => rules::optimize(plan, &state).await?,
         };
         let optimised = self.names.narrow_column_scans(optimised)?;
         let plan = state.query_planner().create_physical_plan(&optimised, &state).await?;
         let explained = match optimised {
-            LogicalPlan::Explain(explain) if explain.logical_optimization_succeeded && !has_granted_views => Some(explain.plan),
+            LogicalPlan::Explain(explain) if explain.logical_optimization_succeeded && self.names.granted().is_empty() => {
+                Some(explain.plan)
+            }
             _ => None,
         };
-        Ok(PhysicalPlan { plan, state, spilling, explained })
+        Ok(PhysicalPlan { plan, state, spilling, explained, is_streamed: true })
     }
 
     /// What is executed, and where: not on the nodes that are lost.
@@ -84,13 +121,13 @@ impl PlannedStatement {
         ended: &CancellationToken,
         began_at: Instant,
     ) -> Result<ReadyPlan> {
-        let PhysicalPlan { plan, state, spilling, explained } = physical;
+        let PhysicalPlan { plan, state, spilling, explained, is_streamed } = physical;
         let plan = match &self.partition {
             Some(partition) => partition.narrow(self, plan).map_err(to_datafusion)?,
             None => end_joins_with(ended, plan)?,
         };
         // A statement whose rows all come at its end can still start over when it meets an overwrite.
-        if plan.properties().emission_type != EmissionType::Final {
+        if is_streamed && plan.properties().emission_type != EmissionType::Final {
             for (scan, may_skip) in spread::requests(&*plan) {
                 self.names.cache_of(&scan.url).confirm(scan, may_skip, began_at).await.map_err(to_datafusion)?;
             }

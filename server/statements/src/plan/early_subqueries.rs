@@ -1,0 +1,180 @@
+//! Scalar subqueries that run before their statement's operators are planned, so that their values prune like constants.
+//!
+//! 1. The statement is optimised. That removes the subqueries which it never needs, and moves filters towards their scans.
+//! 2. The uncorrelated subqueries in the filters of scans become one query, `SELECT (…), (…)`. It runs on the statement's tables,
+//!    in its job.
+//! 3. The values replace the subqueries, and the statement is optimised again. If subqueries are nested, that repeats from the
+//!    inside out.
+//!
+//! Other subqueries stay in the plan, where they may share rows with the rest of it.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use datafusion::catalog::TableProvider;
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::{Result, ScalarValue, exec_err};
+use datafusion::datasource::cte_worktable::CteWorkTable;
+use datafusion::datasource::source_as_provider;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::expr::FieldMetadata;
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::simplify::SimplifyContext;
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Projection, Subquery};
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
+use flightcache_datafusion::CachedTable;
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+
+/// Subqueries of one query. It bounds the comparisons between them.
+const MAX_SUBQUERIES: usize = 64;
+/// The optimizer copies constants many times, and a plan has to fit a message.
+const MAX_VALUE_BYTES: usize = 64 << 10;
+
+/// Distinct subqueries, none of which has another one that should run early.
+pub(super) struct EarlySubqueries(Vec<Subquery>);
+
+/// Whether a plan has any subquery.
+pub(super) fn has_subquery(plan: &LogicalPlan) -> Result<bool> {
+    has_node(plan, &|node| Ok(matches!(node, LogicalPlan::Subquery(_))))
+}
+
+impl EarlySubqueries {
+    /// `None` if an optimised plan has none.
+    pub(super) fn of(plan: &LogicalPlan) -> Result<Option<Self>> {
+        let mut found: Vec<Subquery> = Vec::new();
+        plan.apply_with_subqueries_dyn(|node| {
+            for subquery in pruning_subqueries(node)? {
+                if found.len() < MAX_SUBQUERIES
+                    && !found.iter().any(|other| is_same(other, &subquery))
+                    && !has_node(&subquery.subquery, &|inner| Ok(!pruning_subqueries(inner)?.is_empty()))?
+                {
+                    found.push(subquery);
+                }
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        Ok((!found.is_empty()).then_some(Self(found)))
+    }
+
+    /// The query of one row, with a column for each subquery. It is optimised, as they are.
+    pub(super) fn query(&self) -> Result<LogicalPlan> {
+        let columns =
+            self.0.iter().enumerate().map(|(at, subquery)| Expr::ScalarSubquery(subquery.clone()).alias(format!("value{at}")));
+        Projection::try_new(columns.collect(), Arc::new(LogicalPlanBuilder::empty(true).build()?)).map(LogicalPlan::Projection)
+    }
+
+    /// The plan with the values of `row`, which [`Self::query`] has returned, wherever it has these subqueries.
+    pub(super) fn replace(&self, plan: LogicalPlan, row: &RecordBatch, state: &SessionState) -> Result<LogicalPlan> {
+        let values = self.0.iter().zip(row.columns()).map(|(subquery, values)| {
+            let field = subquery.subquery.schema().field(0);
+            let value = ScalarValue::try_from_array(values, 0)?.compacted().cast_to(field.data_type())?;
+            if value.size() > MAX_VALUE_BYTES {
+                return exec_err!("the value of a subquery is too long for a constant");
+            }
+            Ok(Expr::Literal(value, Some(FieldMetadata::from(&**field)).filter(|metadata| !metadata.is_empty())))
+        });
+        let values = values.collect::<Result<Vec<_>>>()?;
+        let simplifier =
+            ExprSimplifier::new(SimplifyContext::builder().with_config_options(Arc::clone(state.config_options())).build());
+        let replace = |expr: Expr| {
+            let mut has_value = false;
+            expr.transform_up_dyn(|expr| {
+                if let Expr::ScalarSubquery(subquery) = &expr
+                    && let Some(at) = self.0.iter().position(|other| is_same(other, subquery))
+                {
+                    has_value = true;
+                    return Ok(Transformed::yes(values[at].clone()));
+                }
+                // The corrections of comparisons have to see a constant before the optimizer drops a cast that it is compared
+                // with.
+                let folded = (has_value && has_only_literals(&expr)?).then(|| simplifier.simplify(expr.clone())).transpose()?;
+                Ok(folded.filter(|folded| folded.as_literal().is_some()).map_or(Transformed::no(expr), Transformed::yes))
+            })
+        };
+        let replaced = plan.transform_up_with_subqueries_dyn(|node| {
+            let names = NamePreserver::new(&node);
+            node.map_expressions_dyn(|expr| {
+                // The keys of a grouping set have no aliases that could keep their names.
+                if matches!(expr, Expr::GroupingSet(_)) {
+                    return Ok(Transformed::no(expr));
+                }
+                let name = names.save(&expr);
+                Ok(replace(expr)?.update_data(|expr| name.restore(expr)))
+            })
+        });
+        Ok(replaced?.data)
+    }
+}
+
+/// The subqueries that a node compares the rows of a scan with, and that can run by themselves.
+fn pruning_subqueries(node: &LogicalPlan) -> Result<Vec<Subquery>> {
+    let mut found = Vec::new();
+    let LogicalPlan::Filter(filter) = node else { return Ok(found) };
+    // The optimizer computes what a filter has twice in a projection below it.
+    let common = if let LogicalPlan::Projection(projection) = &*filter.input { &projection.expr[..] } else { &[] };
+    for expr in common.iter().chain([&filter.predicate]).filter(|_| may_reach_scan(&filter.input, false)) {
+        expr.apply_dyn(|expr| {
+            if let Expr::ScalarSubquery(subquery) = expr
+                && subquery.outer_ref_columns.is_empty()
+                && !subquery.subquery.schema().field(0).data_type().is_nested()
+                && !has_node(&subquery.subquery, &|inner| Ok(needs_its_statement(inner)))?
+            {
+                found.push(subquery.clone());
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+    }
+    Ok(found)
+}
+
+/// Whether a filter on a plan's rows may move into a scan once it compares with constants. Until then, a granted view's barrier
+/// stops it.
+fn may_reach_scan(plan: &LogicalPlan, is_below_barrier: bool) -> bool {
+    match plan {
+        LogicalPlan::TableScan(_) => provider(plan).is_some_and(|table| table.is::<CachedTable>()),
+        LogicalPlan::Filter(_) | LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Extension(_) => {
+            let is_below_barrier = is_below_barrier || matches!(plan, LogicalPlan::Extension(_));
+            plan.inputs().into_iter().any(|input| may_reach_scan(input, is_below_barrier))
+        }
+        LogicalPlan::Join(_) | LogicalPlan::Union(_) | LogicalPlan::Sort(_) => is_below_barrier,
+        _ => false,
+    }
+}
+
+/// Whether a node's rows come from another part of its statement: it reads a recursive query's last iteration, or a repeated
+/// plan.
+fn needs_its_statement(node: &LogicalPlan) -> bool {
+    provider(node).is_some_and(|table| table.is::<CteWorkTable>())
+        || matches!(node, LogicalPlan::Extension(extension) if extension.node.name() == "Repeated")
+}
+
+fn has_only_literals(expr: &Expr) -> Result<bool> {
+    let visit =
+        |operand: &Expr| Ok(if operand.as_literal().is_some() { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop });
+    let is_operation =
+        matches!(expr, Expr::BinaryExpr(_) | Expr::Cast(_) | Expr::TryCast(_) | Expr::Negative(_) | Expr::ScalarFunction(_));
+    Ok(is_operation && expr.apply_children_dyn(visit)? != TreeNodeRecursion::Stop)
+}
+
+fn has_node(plan: &LogicalPlan, is_it: &dyn Fn(&LogicalPlan) -> Result<bool>) -> Result<bool> {
+    let visit = |node: &LogicalPlan| Ok(if is_it(node)? { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
+    Ok(plan.apply_with_subqueries_dyn(visit)? == TreeNodeRecursion::Stop)
+}
+
+fn provider(node: &LogicalPlan) -> Option<Arc<dyn TableProvider>> {
+    if let LogicalPlan::TableScan(scan) = node { source_as_provider(&scan.source).ok() } else { None }
+}
+
+/// The equality of plans takes tables by their names, which table functions share.
+fn is_same(a: &Subquery, b: &Subquery) -> bool {
+    let providers = |subquery: &Subquery| {
+        let mut providers = Vec::new();
+        // The walk never fails.
+        let _ = subquery.subquery.apply_with_subqueries_dyn(|node| {
+            providers.extend(provider(node).map(|table| Arc::as_ptr(&table).cast::<()>()));
+            Ok(TreeNodeRecursion::Continue)
+        });
+        providers
+    };
+    a.subquery == b.subquery && providers(a) == providers(b)
+}
