@@ -51,6 +51,8 @@ STATEMENTS = [
     "SELECT count(*) FROM mine",
     "SELECT max(secret::INT) FROM masked",
     "SELECT sum(status::INT) FROM mine",
+    "SELECT id FROM mine WHERE id > (SELECT max(id) - 9 FROM mine) AND 1000 / amount > (SELECT min(code::INT) - 99 FROM mine)",
+    "SELECT count(*) FROM mine WHERE id > (SELECT max(secret::INT) FROM masked)",
     "SELECT count(*) FROM mine WHERE id = 1 AND (random()::TEXT || 'x')::INT > 0",
     "SELECT column_name, min, max, count FROM (SUMMARIZE mine)",
 ]
