@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
-use arrow::array::{Array, ArrayRef, UInt64Array, new_null_array};
+use arrow::array::{Array, ArrayRef, BooleanArray, UInt64Array, new_null_array};
 use arrow::compute::concat;
 use flightcache_table::ColumnSource;
 use parquet::file::metadata::RowGroupMetaData;
@@ -82,9 +82,15 @@ impl<'a> Candidates<'a> {
         )
     }
 
-    /// Whether any file has a column of the table as a column of its own, not as a constant.
-    pub(super) fn is_stored(&self, column: usize) -> bool {
-        self.files.iter().any(|file| file.sources[column].file_column().is_some())
+    /// For each row group, whether a column of the table may have a NaN that its bounds leave out.
+    pub(super) fn may_hide_nan(&self, column: usize) -> BooleanArray {
+        let hides = self.files.iter().flat_map(|FileCandidates { footer, row_groups, sources, .. }| {
+            // A variant may have shredded floats, whose NaN counts are not looked up.
+            let may_have_floats = |&own: &usize| footer.field(own).data_type().is_floating() || footer.flat_leaf(own).is_none();
+            let leaf = sources[column].file_column().filter(may_have_floats).map(|own| footer.flat_leaf(own));
+            row_groups.iter().map(move |&group| leaf.is_some_and(|leaf| !leaf.is_some_and(|leaf| footer.nan_free.contains(group, leaf))))
+        });
+        hides.map(Some).collect()
     }
 
     /// Whether any file has a column of the table as floats.

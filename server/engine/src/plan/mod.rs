@@ -17,6 +17,7 @@ mod file_types;
 mod footer;
 mod footers;
 mod indexes;
+mod nan_counts;
 mod open_ended;
 mod packed;
 mod page_index;

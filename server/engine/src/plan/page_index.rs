@@ -24,6 +24,7 @@ use parquet::schema::types::{SchemaDescriptor, Type};
 use super::Catalog;
 use super::candidates::FileCandidates;
 use super::footer::{Footer, row_group_starts};
+use super::nan_counts::NanFreeChunks;
 use super::predicate::Predicate;
 use super::prune::prune_by_statistics;
 use super::schema::FileSchema;
@@ -39,6 +40,7 @@ pub(crate) struct PageIndex {
     metadata: ParquetMetaData,
     pub(crate) offsets: OffsetIndexMetaData,
     rows: usize,
+    is_nan_free: bool,
 }
 
 impl Footer {
@@ -97,7 +99,7 @@ impl Catalog {
         let parse = |leaf: &usize| {
             let [bounds, offsets] = ranges_of(leaf).map(bytes_of);
             // The library may panic on bytes from outside.
-            let parse = || PageIndex::parse(footer, group, *leaf, bounds.unwrap_or_default(), offsets?);
+            let parse = || PageIndex::parse(footer, row_group, *leaf, bounds.unwrap_or_default(), offsets?);
             std::panic::catch_unwind(std::panic::AssertUnwindSafe(parse)).ok()?
         };
         Ok(leaves.iter().map(parse).collect())
@@ -105,7 +107,8 @@ impl Catalog {
 }
 
 impl PageIndex {
-    fn parse(footer: &Footer, group: &RowGroupMetaData, leaf: usize, bounds: &[u8], offsets: &[u8]) -> Option<Self> {
+    fn parse(footer: &Footer, row_group: u32, leaf: usize, bounds: &[u8], offsets: &[u8]) -> Option<Self> {
+        let group = footer.metadata.row_group(row_group as usize);
         let (file, chunk) = (footer.metadata.file_metadata(), group.column(leaf));
         // The leaf stays within an optional group: a required field is NULL where its struct is.
         let around = Type::group_type_builder("field").with_repetition(Repetition::OPTIONAL);
@@ -136,7 +139,7 @@ impl PageIndex {
             let follows = last_row.map_or(page.first_row_index == 0, |last| last < page.first_row_index);
             last_row = Some(Some(page.first_row_index).filter(|&row| follows && row < group.num_rows())?);
         }
-        (last_row.is_some() && end == start + length).then(|| Self { metadata, offsets, rows: group.num_rows() as usize })
+        (last_row.is_some() && end == start + length).then(|| Self { metadata, offsets, rows: group.num_rows() as usize, is_nan_free: footer.nan_free.contains(row_group, leaf) })
     }
 
     /// The rows and the bytes of each data page.
@@ -174,6 +177,7 @@ impl PageIndex {
             metadata,
             schema,
             file_schema: Arc::new(file_schema),
+            nan_free: NanFreeChunks::first(if self.is_nan_free { pages as u32 } else { 0 }),
             is_of_peer: false,
         };
         let source = if let ColumnSource::Converted(_, conversion) = source {

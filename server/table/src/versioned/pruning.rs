@@ -13,6 +13,7 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::Column as ColumnExpr;
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
 use flightcache_datafusion::fields::{FieldColumns, FieldPath};
+use flightcache_datafusion::monotone;
 
 /// What metadata says of a column's values in a manifest or a file. Bounds need not be values that occur.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -77,14 +78,14 @@ impl Pruner {
         });
         let filter = columns.physical(reassigned.ok()?.data).ok()?;
         let predicate = PruningPredicateBuilder::new().with_file_schema(columns.schema()).try_build(filter).ok()?;
-        (!predicate.always_true() || !predicate.literal_guarantees().is_empty())
+        (monotone::can_prune(&predicate) || !predicate.literal_guarantees().is_empty())
             .then(|| Self { predicate, table: Arc::clone(table) })
     }
 
     /// The places of the containers that may have matching rows, ascending. Without a pruner, those are all.
     pub(crate) fn kept(pruner: Option<&Self>, containers: &dyn Containers) -> Vec<usize> {
         let may_match = pruner.filter(|_| containers.count() > 0).and_then(|Self { predicate, table }| {
-            predicate.prune(&RangeArrays { containers, table, columns: RefCell::default() }).ok()
+            monotone::prune(predicate, &RangeArrays { containers, table, columns: RefCell::default() }).ok()
         });
         (0..containers.count()).filter(|&at| may_match.as_ref().is_none_or(|may_match| may_match[at])).collect()
     }
