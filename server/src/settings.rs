@@ -350,7 +350,7 @@ pub struct SourceSettings {
     /// Staleness bound, if not the general one.
     pub freshness: Option<Freshness>,
     /// The store's options by `object_store`'s names (`endpoint_url`, `region`, `access_key_id`, …), over the variables. Also, for any
-    /// store, `int96` (the unit of INT96 timestamps, `us` or `ns`) and `stale_if_error` (a duration).
+    /// store, `int96` (the unit of INT96 timestamps, `us` or `ns`), `stale_if_error` (a duration) and `full_schema`.
     pub options: BTreeMap<String, String>,
 }
 

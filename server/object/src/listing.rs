@@ -1,5 +1,10 @@
 //! The keys of a prefix or a glob, as its store lists them.
 
+mod ranges;
+mod splits;
+#[cfg(test)]
+mod tests;
+
 use std::sync::Arc;
 
 use flightcache_proto::{Result, Version};
@@ -20,6 +25,8 @@ use super::url::Cloud;
 pub const MAX_OBJECTS: usize = 100_000;
 /// Bytes that a text takes beside its own, about.
 const TEXT_OVERHEAD_BYTES: usize = 24;
+/// Keys in a full page of S3 or GCS.
+const PAGE_KEYS: usize = 1_000;
 
 /// The objects of a prefix or a glob, and when the store was asked for them.
 #[derive(Debug)]
@@ -59,6 +66,7 @@ impl ListedObject {
 impl Listing {
     pub fn new(pattern: &Pattern, mut objects: Vec<ListedObject>, asked_at: Instant) -> Self {
         objects.sort_by(|a, b| a.path.as_ref().cmp(b.path.as_ref()));
+        objects.dedup_by(|a, b| a.path == b.path);
         objects.shrink_to_fit();
         Self { source: Arc::clone(&pattern.source), objects, asked_at }
     }
@@ -95,25 +103,58 @@ impl Listing {
 
 /// All objects whose URLs start with a pattern's fixed beginning, each with its URL, in any order.
 pub fn list(pattern: &Pattern) -> impl Stream<Item = Result<(String, ListedObject)>> + Send {
+    let metas = metas_beginning(&pattern.source, key_beginning(pattern), None);
+    let metas = metas.map_err(|error| store_error(&pattern.url, "listing", &error));
+    metas.try_filter_map(move |meta| std::future::ready(Ok(listed(pattern, meta))))
+}
+
+/// Some objects of a listing, each with its URL.
+#[doc(hidden)]
+pub struct ListedBatch {
+    pub objects: Vec<(String, ListedObject)>,
+    /// All URLs up to this one have come. Empty if the store lists in no order.
+    pub passed: String,
+    /// No other batch follows. The last one need not know that.
+    pub is_last: bool,
+}
+
+/// The objects of [`list`], with several requests at a time where the store allows that. An object may come twice. An `earlier`
+/// listing of the pattern tells how to divide the work.
+#[doc(hidden)]
+pub fn list_in_parallel<'a>(pattern: &'a Pattern, earlier: Option<&Listing>) -> BoxStream<'a, Result<ListedBatch>> {
     let source = &pattern.source;
-    let beginning = &pattern.fixed_beginning()[source.base.len()..];
-    let metas = metas_beginning(source, beginning, None);
-    metas.map_err(|error| store_error(&pattern.url, "listing", &error)).try_filter_map(move |meta| {
-        let listed = meta.location.as_ref().starts_with(beginning).then(|| {
-            let url = [source.base.as_str(), meta.location.as_ref()].concat();
-            let version = Version::new(meta.e_tag.as_deref(), meta.version.as_deref());
-            (
-                url,
-                ListedObject {
-                    path: meta.location,
-                    version,
-                    size: meta.size,
-                    modified_ms: meta.last_modified.timestamp_millis(),
-                },
-            )
-        });
-        std::future::ready(Ok(listed))
-    })
+    // Directory buckets cannot start after a key, and not all of Azure's services can.
+    let Backend::Remote(Remote { cloud: Cloud::S3 | Cloud::Gcs, is_directory_bucket: false, pages, .. }) = &source.backend else {
+        let batch = |objects: Vec<_>| ListedBatch { is_last: objects.len() < PAGE_KEYS, objects, passed: String::new() };
+        return list(pattern).try_chunks(PAGE_KEYS).map_ok(batch).map_err(|error| error.1).boxed();
+    };
+    let earlier = earlier.map(Listing::listed).unwrap_or_default();
+    let rounds = ranges::rounds(&**pages, key_beginning(pattern), even_starts(earlier.len(), |at| earlier[at].key()));
+    let batches = rounds.map_ok(move |ranges::Round { objects, passed }| ListedBatch {
+        objects: objects.into_iter().filter_map(|meta| listed(pattern, meta)).collect(),
+        is_last: passed.is_none(),
+        passed: source.base.clone() + &passed.unwrap_or_default(),
+    });
+    batches.map_err(|error| store_error(&pattern.url, "listing", &error)).boxed()
+}
+
+/// The keys that cut `count` ascending keys into ranges of whole pages.
+fn even_starts<'a>(count: usize, key: impl Fn(usize) -> &'a str) -> Vec<String> {
+    let range_keys = PAGE_KEYS * count.div_ceil(PAGE_KEYS * ranges::MAX_RANGES).max(1);
+    (range_keys..count).step_by(range_keys).map(|first| key(first - 1).to_owned()).collect()
+}
+
+fn key_beginning(pattern: &Pattern) -> &str {
+    &pattern.fixed_beginning()[pattern.source.base.len()..]
+}
+
+/// An object with its URL, if that has the pattern's fixed beginning.
+fn listed(pattern: &Pattern, meta: ObjectMeta) -> Option<(String, ListedObject)> {
+    let url = [pattern.source.base.as_str(), meta.location.as_ref()].concat();
+    let version = Version::new(meta.e_tag.as_deref(), meta.version.as_deref());
+    let object =
+        ListedObject { path: meta.location, version, size: meta.size, modified_ms: meta.last_modified.timestamp_millis() };
+    url.starts_with(pattern.fixed_beginning()).then_some((url, object))
 }
 
 /// At least the objects whose keys have this beginning, and sort `after` a key.

@@ -14,6 +14,8 @@ use super::url::Cloud;
 pub const INT96_OPTION: &str = "int96";
 /// The option that says how long a source is served from the cache while its store is down.
 pub const STALE_IF_ERROR_OPTION: &str = "stale_if_error";
+/// The option that has the tables of a source take their schemas from all their files, whatever a request reads.
+pub const FULL_SCHEMA_OPTION: &str = "full_schema";
 /// The option that names a PEM file of further certificate authorities.
 pub(super) const CA_BUNDLE: &str = "ca_bundle";
 
@@ -23,7 +25,8 @@ pub struct SourceConfig<'a> {
     pub url: &'a str,
     /// Bound on staleness.
     pub freshness: Freshness,
-    /// Options by `object_store`'s names, over the cloud's variables; and `int96` and `stale_if_error`, for any store.
+    /// Options by `object_store`'s names, over the cloud's variables; and `int96`, `stale_if_error` and `full_schema`, for any
+    /// store.
     pub options: &'a BTreeMap<String, String>,
     /// Time that one request may go without a response.
     pub timeout: Duration,
@@ -66,7 +69,8 @@ impl<K: Copy + Eq + Hash + FromStr> Options<K> {
                 read.inherited.insert(key, value.clone());
             }
         }
-        for (name, value) in options.iter().filter(|(name, _)| ![INT96_OPTION, STALE_IF_ERROR_OPTION].contains(&name.as_str())) {
+        let of_any_store = [INT96_OPTION, STALE_IF_ERROR_OPTION, FULL_SCHEMA_OPTION];
+        for (name, value) in options.iter().filter(|(name, _)| !of_any_store.contains(&name.as_str())) {
             let lower = name.to_ascii_lowercase();
             let bare = lower.strip_prefix(&prefix.to_ascii_lowercase()).unwrap_or(&lower);
             if let Some(name) = extra.iter().chain([&CA_BUNDLE]).find(|name| **name == bare.trim_start_matches("storage_")) {

@@ -12,6 +12,7 @@ use super::source::{ObjectRef, Source};
 use super::url::{GLOB_CHARS, scope_of};
 
 /// A prefix or glob within a source.
+#[derive(Clone)]
 pub struct Pattern {
     pub(super) source: Arc<Source>,
     /// The canonical URL.
@@ -20,6 +21,7 @@ pub struct Pattern {
     glob: Option<Result<Glob>>,
 }
 
+#[derive(Clone)]
 struct Glob {
     /// Matches whole URLs, without a closing `/`.
     whole: GlobMatcher,
@@ -63,6 +65,12 @@ impl Pattern {
     /// The stated bound on staleness.
     pub fn freshness(&self) -> Freshness {
         self.source.freshness()
+    }
+
+    /// Whether its source has [`FULL_SCHEMA_OPTION`](super::FULL_SCHEMA_OPTION).
+    #[doc(hidden)]
+    pub fn has_full_schema(&self) -> bool {
+        self.source.has_full_schema
     }
 
     /// Whether an object with this URL could belong to it. No I/O.

@@ -1,4 +1,5 @@
-//! A source as the configuration file has it: a URL, or a table. There, `int96` and `stale_if_error` are keys of their own.
+//! A source as the configuration file has it: a URL, or a table. There, `int96`, `stale_if_error` and `full_schema` are keys of
+//! their own.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,10 +13,10 @@ use super::file_error::{MISPLACED, is_setting};
 use super::keys::{self, Scalar};
 use super::masks::is_secret_option;
 use super::{SourceSettings, values};
-use crate::object::{Freshness, INT96_OPTION, STALE_IF_ERROR_OPTION};
+use crate::object::{FULL_SCHEMA_OPTION, Freshness, INT96_OPTION, STALE_IF_ERROR_OPTION};
 
 /// The fields of [`SourceEntry`].
-const KEYS: &[&str] = &["url", "freshness", "stale_if_error", "int96", "options"];
+const KEYS: &[&str] = &["url", "freshness", "stale_if_error", "int96", "full_schema", "options"];
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -27,6 +28,8 @@ pub(super) struct SourceEntry {
     stale_if_error: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     int96: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    full_schema: Option<bool>,
     #[serde(default, deserialize_with = "options", skip_serializing_if = "BTreeMap::is_empty")]
     options: BTreeMap<String, String>,
 }
@@ -39,7 +42,8 @@ impl SourceSettings {
 }
 
 impl From<SourceEntry> for SourceSettings {
-    fn from(SourceEntry { url, freshness, stale_if_error, int96, mut options }: SourceEntry) -> Self {
+    fn from(SourceEntry { url, freshness, stale_if_error, int96, full_schema, mut options }: SourceEntry) -> Self {
+        options.extend(full_schema.map(|is_on| (FULL_SCHEMA_OPTION.to_owned(), is_on.to_string())));
         options.extend(int96.map(|unit| (INT96_OPTION.to_owned(), unit)));
         options.extend(stale_if_error.map(|window| (STALE_IF_ERROR_OPTION.to_owned(), window)));
         Self { url, freshness, options }
@@ -49,7 +53,10 @@ impl From<SourceEntry> for SourceSettings {
 impl From<SourceSettings> for SourceEntry {
     fn from(SourceSettings { url, freshness, mut options }: SourceSettings) -> Self {
         let stale_if_error = options.remove(STALE_IF_ERROR_OPTION);
-        Self { url, freshness, stale_if_error, int96: options.remove(INT96_OPTION), options }
+        // Any other value stays an option, for the source to refuse.
+        let full_schema = options.get(FULL_SCHEMA_OPTION).and_then(|text| text.parse().ok());
+        options.retain(|name, _| name != FULL_SCHEMA_OPTION || full_schema.is_none());
+        Self { url, freshness, stale_if_error, int96: options.remove(INT96_OPTION), full_schema, options }
     }
 }
 

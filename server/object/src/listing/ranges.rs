@@ -1,0 +1,171 @@
+//! Lists ranges of keys side by side, in a store that can start a listing after any key.
+//!
+//! 1. The first range starts at the beginning. An earlier listing may supply more ranges at once.
+//! 2. In each round, every open range requests its next page. A range that turns out long is split (`splits.rs`).
+//! 3. A range ends when it meets the first key of another range, or the end of the listing.
+//!
+//! Step 3 compares keys only for equality. So no key is lost in a store that sorts them in its own way, or ignores where a range
+//! starts. A key comes twice if a range starts among keys that were read already, or if its first key is deleted meanwhile.
+
+use std::collections::HashSet;
+
+use futures::Stream;
+use object_store::ObjectMeta;
+use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
+use object_store::path::Path;
+
+use super::splits::Outlook;
+
+/// Ranges that are open at a time.
+pub(super) const MAX_RANGES: usize = 32;
+/// With so many open ranges, no request is spent on finding more.
+const ENOUGH_RANGES: usize = 8;
+/// Nothing is split while more than one range for so many pages has been in vain.
+const PAGES_PER_WASTED_RANGE: usize = 4;
+
+/// The keys that one round has found.
+pub(super) struct Round {
+    pub(super) objects: Vec<ObjectMeta>,
+    /// All keys up to this one have been found. `None` after the last round.
+    pub(super) passed: Option<String>,
+}
+
+struct KeyRange {
+    /// The key after which it starts. The first range has none.
+    after: Option<String>,
+    /// It starts after a key, and has had no response yet.
+    is_new: bool,
+    page_token: Option<String>,
+    is_open: bool,
+    outlook: Outlook,
+}
+
+/// A page of a range, and the page of directories that was requested with it.
+type Response = (object_store::Result<PaginatedListResult>, Option<PaginatedListResult>);
+
+impl KeyRange {
+    fn new(after: Option<String>, outlook: Outlook) -> Self {
+        Self { is_new: after.is_some(), after, page_token: None, is_open: true, outlook }
+    }
+
+    async fn request(&self, store: &dyn PaginatedListStore, beginning: &str, may_survey: bool) -> Option<Response> {
+        if !self.is_open {
+            return None;
+        }
+        let list = async |prefix: &str, options| store.list_paginated((!prefix.is_empty()).then_some(prefix), options).await;
+        let offset = self.after.clone().filter(|_| self.page_token.is_none());
+        let page = list(beginning, PaginatedListOptions { offset, page_token: self.page_token.clone(), ..Default::default() });
+        let survey = async {
+            let (prefix, after) = self.outlook.survey().filter(|_| may_survey)?;
+            let options =
+                PaginatedListOptions { offset: Some(after.to_owned()), delimiter: Some("/".into()), ..Default::default() };
+            // The range can do without it.
+            list(prefix, options).await.ok()
+        };
+        Some(futures::join!(page, survey))
+    }
+}
+
+/// The library drops the slash of a directory's marker, so only the size tells that from an object of the same name.
+fn identity(meta: &ObjectMeta) -> (Path, u64) {
+    (meta.location.clone(), meta.size)
+}
+
+/// The objects whose keys have this beginning. A further range starts after each of `starts`, which are ascending. Dropping the
+/// stream cancels all requests.
+pub(super) fn rounds<'a>(
+    store: &'a dyn PaginatedListStore,
+    beginning: &'a str,
+    starts: Vec<String>,
+) -> impl Stream<Item = object_store::Result<Round>> + Send + 'a {
+    let starts = std::iter::once(None).chain(starts.into_iter().map(Some));
+    let ranges = starts.map(|after| KeyRange::new(after, Outlook::new(beginning))).collect();
+    let listing = RangeListing { ranges, firsts: HashSet::new(), pages: 0, wasted_ranges: 0 };
+    futures::stream::try_unfold(listing, move |mut listing| async move {
+        if listing.open_ranges() == 0 {
+            return Ok(None);
+        }
+        let may_survey = listing.may_split() && listing.open_ranges() < ENOUGH_RANGES;
+        let requests: Vec<_> = listing.ranges.iter().map(|range| range.request(store, beginning, may_survey)).collect();
+        let responses = futures::future::join_all(requests).await;
+        let objects = listing.take(responses)?;
+        listing.split();
+        let passed = listing.ranges.iter().find(|range| range.is_open).map(|range| range.outlook.last_key().to_owned());
+        Ok(Some((Round { objects, passed }, listing)))
+    })
+}
+
+struct RangeListing {
+    /// In the order of their keys.
+    ranges: Vec<KeyRange>,
+    /// The first object of each range but the first.
+    firsts: HashSet<(Path, u64)>,
+    pages: usize,
+    wasted_ranges: usize,
+}
+
+impl RangeListing {
+    fn open_ranges(&self) -> usize {
+        self.ranges.iter().filter(|range| range.is_open).count()
+    }
+
+    fn may_split(&self) -> bool {
+        self.wasted_ranges * PAGES_PER_WASTED_RANGE <= self.pages
+    }
+
+    /// Takes one response for each range. Returns the objects that no other range has.
+    fn take(&mut self, responses: Vec<Option<Response>>) -> object_store::Result<Vec<ObjectMeta>> {
+        let mut ranges: Vec<_> = std::mem::take(&mut self.ranges).into_iter().zip(responses).collect();
+        // Of two ranges with the same first key, the later one goes on.
+        ranges.reverse();
+        ranges.retain_mut(|(range, response)| {
+            let Some((page, _)) = response.as_ref().filter(|_| range.is_new) else { return true };
+            let first = page.as_ref().ok().and_then(|page| page.result.objects.first());
+            let first = first.filter(|first| Some(first.location.as_ref()) > range.after.as_deref());
+            if !first.is_some_and(|first| self.firsts.insert(identity(first))) {
+                self.wasted_ranges += 1;
+                range.is_open = false;
+            }
+            // Without a first key, nothing shows where it starts. The range before it goes on in its place.
+            first.is_some()
+        });
+        let mut found = Vec::new();
+        for (mut range, response) in ranges {
+            if let Some((page, survey)) = response.filter(|_| range.is_open) {
+                let PaginatedListResult { result, page_token } = page?;
+                let mut objects = result.objects;
+                let own = usize::from(std::mem::take(&mut range.is_new));
+                let end = (own..objects.len()).find(|&at| self.firsts.contains(&identity(&objects[at])));
+                objects.truncate(end.unwrap_or(objects.len()));
+                let last = objects.last().map(|meta| meta.location.as_ref());
+                let has_met_next = end.is_some() || self.ranges.last().is_some_and(|next| next.after.as_deref() == last);
+                range.page_token = page_token.filter(|token| !token.is_empty());
+                range.is_open = range.page_token.is_some() && !has_met_next;
+                range.outlook.note(&objects, survey);
+                self.pages += usize::from(!objects.is_empty());
+                found.append(&mut objects);
+            }
+            self.ranges.push(range);
+        }
+        while self.ranges.pop_if(|range| !range.is_open).is_some() {}
+        self.ranges.reverse();
+        Ok(found)
+    }
+
+    fn split(&mut self) {
+        let mut room = if self.may_split() { MAX_RANGES.saturating_sub(self.open_ranges()) } else { 0 };
+        let has_enough = self.open_ranges() >= ENOUGH_RANGES;
+        for at in (0..self.ranges.len()).rev() {
+            let end = self.ranges.get(at + 1).and_then(|next| next.after.clone());
+            let range = &mut self.ranges[at];
+            if range.is_open && room > 0 {
+                // Nothing tells where the keys end, so the listing guesses ahead in proportion to what it has found.
+                let guesses = if has_enough && end.is_some() { 0 } else { self.pages / 2 };
+                let parts = range.outlook.split(end.as_deref(), room, guesses);
+                room -= parts.len();
+                let parts = parts.into_iter().map(|outlook| KeyRange::new(Some(outlook.last_key().to_owned()), outlook));
+                self.ranges.splice(at + 1..=at, parts);
+            }
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Where to split a range of keys, so that each part has about four pages. A bad guess costs a request, and loses no key.
+//!
+//! Nothing is requested for a range until it has read three pages within one directory, so short listings cost nothing more.
+//! Then:
+//!
+//! - If its keys lie in subdirectories, a *survey* lists those with a delimiter. With 100 keys in each `day=…/`, every 37th day
+//!   starts a part.
+//! - Otherwise the names are read as numbers. After a page from `part-02000` to `part-02999`, a part starts at `part-06745`.
+
+use object_store::ObjectMeta;
+use object_store::list::PaginatedListResult;
+
+/// A part ends within its last page, whose rest is wasted. So it is somewhat shorter than four pages, in quarters of a page.
+const PART_QUARTERS: usize = 15;
+/// A range is long once it has read so many pages within one directory.
+const LONG_PAGES: usize = 3;
+/// With more directories than this in a page, a survey would not reach the next part.
+const MAX_DIRECTORIES_PER_PAGE: usize = 200;
+/// Names are read as numbers in the first of these that has their characters. Each is ascending.
+const ALPHABETS: [&[u8]; 5] = [
+    b"0123456789",
+    b"0123456789abcdef",
+    b"0123456789ABCDEF",
+    b"0123456789abcdefghijklmnopqrstuvwxyz",
+    b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz",
+];
+/// Digits of such a number up to the first one that changes within a page, and from there on. Together they fit 128 bits.
+const LEADING_DIGITS: usize = 12;
+const CHANGING_DIGITS: usize = 4;
+
+/// What a range knows of the keys ahead of it.
+#[derive(Clone, Default)]
+pub(super) struct Outlook {
+    /// Bytes that all keys of the listing begin with.
+    beginning_bytes: usize,
+    /// The last key that it has read, or else its start.
+    last: String,
+    /// The level of the known directories. 0 is the listing itself, and 1 its subdirectories.
+    level: usize,
+    /// The known directories after `last`, ascending, each with its closing slash.
+    directories: Vec<String>,
+    /// The survey has stopped before the last directory of its level.
+    has_more: bool,
+    /// Directories of that level that begin in one page, as a moving average in quarters.
+    quarters_per_page: usize,
+    /// Pages in a row in which none has begun.
+    long_pages: usize,
+    /// The last page has subdirectories that are worth a survey.
+    has_subdirectories: bool,
+    /// The names of the last page as numbers.
+    numbers: Option<Numbers>,
+}
+
+impl Outlook {
+    pub(super) fn new(beginning: &str) -> Self {
+        Self { beginning_bytes: beginning.len(), ..Self::default() }
+    }
+
+    pub(super) fn last_key(&self) -> &str {
+        &self.last
+    }
+
+    /// The prefix whose directories should be listed, and the key after which.
+    pub(super) fn survey(&self) -> Option<(&str, &str)> {
+        Some((self.directory(&self.last, self.surveyed_level()? - 1)?, &self.last))
+    }
+
+    fn surveyed_level(&self) -> Option<usize> {
+        if self.has_more {
+            return Some(self.level);
+        }
+        (self.long_pages >= LONG_PAGES && self.has_subdirectories).then_some(self.level + 1)
+    }
+
+    /// Takes a page of the range, and the response to [`Outlook::survey`].
+    pub(super) fn note(&mut self, page: &[ObjectMeta], survey: Option<PaginatedListResult>) {
+        let Some(last) = page.last() else { return };
+        if let Some((survey, level)) = survey.zip(self.surveyed_level()) {
+            self.directories.extend(survey.result.common_prefixes.iter().map(|directory| format!("{directory}/")));
+            self.directories.sort_unstable();
+            self.directories.dedup();
+            self.has_more = survey.page_token.is_some_and(|token| !token.is_empty()) && !survey.result.common_prefixes.is_empty();
+            self.level = level;
+            self.quarters_per_page = 4 * self.directories_in(page, level);
+        }
+        self.last = last.location.to_string();
+        self.directories.retain(|directory| *directory > self.last);
+        let begun = self.directories_in(page, self.level);
+        self.quarters_per_page = self.quarters_per_page.midpoint(4 * begun);
+        self.long_pages = if begun == 0 { self.long_pages + 1 } else { 0 };
+        self.has_subdirectories = self.directory(&self.last, self.level + 1).is_some()
+            && self.directories_in(page, self.level + 1) <= MAX_DIRECTORIES_PER_PAGE;
+        self.numbers = Numbers::of(page);
+    }
+
+    /// Splits off up to `room` parts that start before `end`. No more than `guesses` of them start at a number.
+    pub(super) fn split(&mut self, end: Option<&str>, room: usize, guesses: usize) -> Vec<Self> {
+        let is_before_end = |key: &String| end.is_none_or(|end| key.as_str() < end);
+        let known = self.directories.len();
+        self.directories.retain(is_before_end);
+        self.has_more &= self.directories.len() == known;
+        let step = (self.quarters_per_page * PART_QUARTERS / 16).max(self.directories.len().div_ceil(room)).max(1);
+        // The range itself goes on with its current directory. A last part of less than half a step is not worth its request.
+        let usable = &self.directories[..self.directories.len().saturating_sub(step / 2)];
+        let mut starts: Vec<String> = usable.iter().skip(step - 1).step_by(step).cloned().collect();
+        let is_by_number = starts.is_empty() && self.long_pages >= LONG_PAGES && !self.has_subdirectories;
+        if let Some(numbers) = self.numbers.as_ref().filter(|_| is_by_number) {
+            starts = numbers.starts().take(room.min(guesses)).take_while(is_before_end).collect();
+            starts.retain(|start| *start > self.last);
+        }
+        let mut parts = Vec::new();
+        for start in starts.into_iter().rev() {
+            let directories = self.directories.split_off(self.directories.partition_point(|directory| *directory < start));
+            let long_pages = if is_by_number && parts.is_empty() { LONG_PAGES } else { 0 };
+            let has_more = std::mem::take(&mut self.has_more);
+            self.long_pages = 0;
+            parts.push(Self { last: start, directories, has_more, long_pages, has_subdirectories: false, ..self.clone() });
+        }
+        parts.reverse();
+        parts
+    }
+
+    /// The directory of a level that a key lies in.
+    fn directory<'a>(&self, key: &'a str, level: usize) -> Option<&'a str> {
+        let (beginning, rest) = key.split_at_checked(self.beginning_bytes)?;
+        let Some(skipped) = level.checked_sub(1) else { return Some(beginning) };
+        rest.match_indices('/').nth(skipped).map(|(slash, _)| &key[..=beginning.len() + slash])
+    }
+
+    /// How many directories of a level begin within a page.
+    fn directories_in(&self, page: &[ObjectMeta], level: usize) -> usize {
+        let directories: Vec<_> = page.iter().filter_map(|meta| self.directory(meta.location.as_ref(), level)).collect();
+        directories.windows(2).filter(|pair| pair[0] != pair[1]).count()
+    }
+}
+
+/// The keys of a page, as a common prefix and a number.
+#[derive(Clone)]
+struct Numbers {
+    prefix: String,
+    alphabet: &'static [u8],
+    digits: u32,
+    first: u128,
+    last: u128,
+}
+
+impl Numbers {
+    fn of(page: &[ObjectMeta]) -> Option<Self> {
+        let first = page.first()?.location.as_ref().as_bytes();
+        let last = page.last()?.location.as_ref().as_bytes();
+        let changed = first.iter().zip(last).position(|(a, b)| a != b)?;
+        let changing = || {
+            let rests = page.iter().filter_map(|meta| meta.location.as_ref().as_bytes().get(changed..));
+            rests.flat_map(|rest| rest.iter().take(CHANGING_DIGITS).take_while(|byte| byte.is_ascii_alphanumeric()))
+        };
+        let alphabet = ALPHABETS.into_iter().find(|alphabet| changing().all(|byte| alphabet.contains(byte)))?;
+        let leading = last[..changed].iter().rev().take(LEADING_DIGITS).take_while(|byte| alphabet.contains(byte)).count();
+        let start = changed - leading;
+        let digits = leading + CHANGING_DIGITS;
+        // A number that ends early is filled with zeros, which keeps the order of the keys.
+        let number = |key: &[u8]| {
+            let values = key[start..].iter().map_while(|byte| alphabet.iter().position(|digit| digit == byte));
+            values.chain(std::iter::repeat(0)).take(digits).fold(0, |sum, value| sum * alphabet.len() as u128 + value as u128)
+        };
+        let prefix = str::from_utf8(&last[..start]).ok()?.to_owned();
+        Some(Self { prefix, alphabet, digits: digits as u32, first: number(first), last: number(last) })
+    }
+
+    /// Where further parts start, if the keys go on as in the page.
+    fn starts(&self) -> impl Iterator<Item = String> {
+        let radix = self.alphabet.len() as u128;
+        let step = self.last.saturating_sub(self.first) * PART_QUARTERS as u128 / 4;
+        let numbers = (1..).map(move |part| self.last + part * step);
+        numbers.take_while(move |number| step > 0 && *number < radix.pow(self.digits)).map(move |number| {
+            let digit = |place: u32| char::from(self.alphabet[(number / radix.pow(place) % radix) as usize]);
+            self.prefix.chars().chain((0..self.digits).rev().map(digit)).collect()
+        })
+    }
+}
