@@ -46,6 +46,9 @@ pub struct TableDefinition {
     /// An Iceberg table was moved or copied to the URL, and its metadata still names the old place.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_moved_paths: bool,
+    /// A directory takes its schema from all its files, whatever a request reads.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub full_schema: bool,
     /// The state that a plan is of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pinned: Option<Box<PinnedState>>,
@@ -171,6 +174,7 @@ impl TableDefinition {
             && self.timestamp.is_none()
             && self.pinned.is_none()
             && !self.allow_moved_paths
+            && !self.full_schema
     }
 
     /// The same table at the state that another definition asks for, if that asks for one.

@@ -32,6 +32,7 @@ mod view;
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use arrow::buffer::BooleanBuffer;
@@ -54,8 +55,8 @@ pub use self::definition::TableDefinition;
 pub use self::definition::column as declared_column;
 pub use self::deleted_rows::{DeletedRows, DeletedRowsSource};
 pub(crate) use self::directory::ListedVersions;
-use self::directory::{Directory, ListingCache};
-pub use self::directory::{FEW_FILES, FOOTERS_AT_A_TIME};
+use self::directory::{Directory, Ends, ListingCache};
+pub use self::directory::{FEW_FILES, FOOTERS_AT_A_TIME, PartialDirectory};
 pub use self::field_names::{by_name as places_by_name, position as column_position};
 pub use self::file_metadata::of_part as metadata_of_part;
 pub use self::mapping::{ColumnMapper, ColumnSource};
@@ -231,7 +232,7 @@ impl Tables {
         let definition = self.definition(table, caller)?;
         let (url, scope) = match self.catalogs.parse(definition.url()) {
             None => (definition.url().to_owned(), self.scope(caller)),
-            Some(name) => match self.catalogs.load_for(&name, caller, &ScanMeter::preliminary()).await? {
+            Some(name) => match self.catalogs.load_for(&name, caller, Instant::now(), &ScanMeter::preliminary()).await? {
                 (CatalogTable::Iceberg { location, .. } | CatalogTable::Delta { location }, _, scope) => (location, scope),
                 (CatalogTable::Parquet(declared), _, scope) => (declared.url().to_owned(), scope),
             },
@@ -288,7 +289,7 @@ impl Tables {
     pub async fn versions_since(&self, url: &str, since: Instant, meter: &Arc<ScanMeter>) -> Result<Option<ListedVersions>> {
         // The URL is that of a plan, whose caller's rights were checked.
         let UrlTarget::Many(pattern) = self.sources.resolve(url, &Caller::everybody())? else { return Ok(None) };
-        match self.listings.list(pattern.url().into(), pattern, Some(since), meter).await {
+        match self.listings.list(pattern.url().into(), pattern, since, Duration::ZERO, meter).await {
             Err(error) if error.kind == ErrorKind::NotFound => Err(Error::new(ErrorKind::Changed, error.message)),
             listing => Ok(Some(ListedVersions(listing?))),
         }
@@ -360,7 +361,7 @@ impl Table {
     /// Its state, with the files that a scan may need.
     pub async fn snapshot(&self, wanted: Wanted<'_>, footers: &dyn FooterReader) -> Result<Snapshot> {
         match &self.files {
-            TableFiles::Directory(directory) => directory.snapshot(&self.definition, wanted, footers).await,
+            TableFiles::Directory(directory) => directory.snapshot(&self.definition, wanted, Ends::Skipped, footers).await,
             TableFiles::Versioned(table) => table.snapshot(&self.definition, wanted).await,
         }
     }

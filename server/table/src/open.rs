@@ -58,9 +58,10 @@ impl Tables {
         }
         let Some(name) = self.catalogs.parse(definition.url()) else { return self.open_url(definition, caller, footers).await };
         let definition = definition.at(&name.to_string());
-        let mut arrived_at = Some(Instant::now());
+        let fresh_since = footers.arrived_at();
+        let mut arrived_at = Some(fresh_since);
         loop {
-            let (found, asked_at, scope) = self.catalogs.load_for(&name, caller, footers.meter()).await?;
+            let (found, asked_at, scope) = self.catalogs.load_for(&name, caller, fresh_since, footers.meter()).await?;
             let metadata = match &found {
                 CatalogTable::Iceberg { location, metadata_url } => Metadata::OfCatalog { location, url: metadata_url, asked_at },
                 CatalogTable::Delta { location } => Metadata::InDirectory { format: Format::Delta, location, is_listed: true },
@@ -192,7 +193,7 @@ impl Tables {
         if let Some(name) = name {
             let is_open = self.sources.source_of_directory(&pinned.location).is_ok() && caller.may_read(&pinned.location);
             if !is_open {
-                let (found, _, granted) = self.catalogs.load_for(&name, caller, footers.meter()).await?;
+                let (found, _, granted) = self.catalogs.load_for(&name, caller, footers.arrived_at(), footers.meter()).await?;
                 // Another table may lie below the one that is granted.
                 if matches!(found, CatalogTable::Iceberg { location, .. } | CatalogTable::Delta { location } if location == pinned.location)
                 {

@@ -1,6 +1,7 @@
 //! What is served during an outage of the store, on a paused clock. `ci/tests/test_outages.py` covers all doors and clusters.
 
 use std::fmt;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
 use arrow::datatypes::Int64Type;
@@ -46,6 +47,7 @@ enum Mode {
 struct Flaky {
     objects: Arc<InMemory>,
     mode: watch::Sender<Mode>,
+    listings: Arc<AtomicUsize>,
 }
 
 impl fmt::Display for Flaky {
@@ -74,6 +76,7 @@ impl ObjectStore for Flaky {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, object_store::Result<ObjectMeta>> {
+        self.listings.fetch_add(1, Ordering::Relaxed);
         let store = self.clone();
         let prefix = prefix.cloned();
         let listing = async move { store.admit(true).await.map(|()| store.objects.list(prefix.as_ref())) };
@@ -132,7 +135,7 @@ type Scanned = Result<(Vec<i64>, bool), ErrorKind>;
 impl Lake {
     /// All [`URLS`] are cached.
     async fn warm(freshness: Freshness, window: Duration, config: &EngineConfig) -> Self {
-        let store = Flaky { objects: Arc::default(), mode: watch::Sender::new(Mode::Up) };
+        let store = Flaky { objects: Arc::default(), mode: watch::Sender::new(Mode::Up), listings: Arc::default() };
         let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(store.clone()), freshness).unwrap();
         let sources = sources.with_stale_if_error(window);
         let cluster = Arc::new(Cluster::fixed(SlotMap::single(1, Node::default())));
@@ -204,6 +207,51 @@ async fn what_is_cached_is_served_until_the_window_ends() {
         lake.after_ttl(Mode::Up).await;
         lake.expect_all(&Ok((vec![1], false))).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_in_use_is_refreshed_while_requests_go_on() {
+    for url in [PREFIX, "s3://lake/t"] {
+        let lake = Lake::warm(Freshness::Ttl(TTL), Duration::ZERO, &EngineConfig::default()).await;
+        let listings = || lake.store.listings.swap(0, Ordering::Relaxed);
+        let is_listed = async || {
+            // The paused clock moves only once the refresh is done.
+            sleep(Duration::from_millis(1)).await;
+            listings() > 0
+        };
+        listings();
+        advance(TTL / 3).await;
+        assert!(lake.scan(url).await.is_ok() && !is_listed().await);
+        // A scan that waited for the store would never end.
+        for _ in 0..3 {
+            lake.store.mode.send_replace(Mode::Hangs);
+            advance(TTL * 3 / 5).await;
+            for _ in 0..2 {
+                assert_eq!(tokio::time::timeout(TTL, lake.scan(url)).await, Ok(Ok((vec![1], false))));
+            }
+            lake.store.mode.send_replace(Mode::Up);
+            sleep(Duration::from_millis(1)).await;
+            assert_eq!(listings(), 1);
+        }
+        advance(10 * TTL).await;
+        assert!(!is_listed().await, "an idle table is not listed");
+        lake.put("t/b.parquet", file(&[2])).await;
+        assert_eq!(lake.scan(url).await, Ok((vec![1, 2], false)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refresh_that_fails_extends_no_bound_and_is_not_repeated() {
+    let lake = Lake::warm(Freshness::Ttl(TTL), Duration::ZERO, &EngineConfig::default()).await;
+    lake.store.mode.send_replace(Mode::Refuses);
+    lake.store.listings.store(0, Ordering::Relaxed);
+    for _ in 0..4 {
+        sleep(TTL / 5).await;
+        assert_eq!(lake.scan(PREFIX).await, Ok((vec![1], false)));
+    }
+    sleep(TTL / 5).await;
+    assert_eq!(lake.store.listings.load(Ordering::Relaxed), 1);
+    assert_eq!(lake.scan(PREFIX).await, Err(ErrorKind::Unavailable));
 }
 
 #[tokio::test(start_paused = true)]

@@ -29,15 +29,11 @@ use tokio::time::Instant;
 
 pub use self::second_hand::{PeerFooter, PeerFooterFuture, PeerFooterQuery};
 use self::second_hand::{PeerFooterRead, confirmed_on_disk};
-use self::size_hint::SizeHint;
+use self::size_hint::{ObjectSize, SizeHint};
 use super::footer::{Footer, FooterRead};
 use super::packed::PackedFooter;
 use super::schema::SchemaInterner;
 
-/// First guess for the suffix read: the footers, page index included, of most files.
-const DEFAULT_HINT_BYTES: u64 = 64 << 10;
-/// The largest guess a remembered size may lead to.
-const MAX_HINT_BYTES: u64 = 4 << 20;
 /// Objects of which it is remembered when they were forgotten; for others it is the last time that any was.
 const MAX_FORGOTTEN: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
 /// Objects whose last confirmation is remembered beside their footers on disk.
@@ -126,7 +122,7 @@ struct FooterLoad {
     /// The footer that a put has written, which the store only has to confirm.
     written: Option<Arc<PackedFooter>>,
     peer_read: Option<PeerFooterRead>,
-    may_be_whole: bool,
+    size: ObjectSize,
     trusts_disk: bool,
     began_at: Instant,
     meter: Arc<ScanMeter>,
@@ -177,8 +173,20 @@ impl FooterCache {
         of_peers: impl Fn(PeerFooterQuery) -> PeerFooterFuture,
         meter: &Arc<ScanMeter>,
     ) -> Result<Arc<PackedFooter>> {
+        self.get_at(object, listed, None, Instant::now(), of_peers, meter).await
+    }
+
+    /// [`FooterCache::get`] for a request that arrived earlier. A listing may have stated the object's `size`.
+    pub(super) async fn get_at(
+        self: &Arc<Self>,
+        object: &ObjectRef,
+        listed: Option<(&Version, Instant)>,
+        size: Option<u64>,
+        arrived_at: Instant,
+        of_peers: impl Fn(PeerFooterQuery) -> PeerFooterFuture,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Arc<PackedFooter>> {
         let freshness = object.source().freshness();
-        let arrived_at = Instant::now();
         let revalidation = object.source().revalidation();
         let extended = revalidation.extend(freshness);
         let is_usable = |known: &ResidentFooter| {
@@ -192,7 +200,8 @@ impl FooterCache {
         };
         let peer_read = |forgotten_at| PeerFooterRead::new(extended, arrived_at, forgotten_at, listed, &of_peers);
         // Of a listing's many objects, none would be kept until its data is asked for.
-        let known = self.usable(object, is_usable, peer_read, listed.is_none(), meter).await?;
+        let size = size.map_or(if listed.is_none() { ObjectSize::MayBeSmall } else { ObjectSize::Unknown }, ObjectSize::Listed);
+        let known = self.usable(object, is_usable, peer_read, size, meter).await?;
         if extended == freshness || known.is_fresh(freshness, arrived_at, listed) {
             return Ok(Arc::clone(&known.footer));
         }
@@ -212,7 +221,7 @@ impl FooterCache {
     ) -> Result<Arc<PackedFooter>> {
         let arrived_at = Instant::now();
         let peer_read = |forgotten_at| PeerFooterRead::new(Freshness::Immutable, arrived_at, forgotten_at, None, &of_peers);
-        let known = self.usable(object, |_| true, peer_read, false, meter).await?;
+        let known = self.usable(object, |_| true, peer_read, size.map_or(ObjectSize::Unknown, ObjectSize::Listed), meter).await?;
         let mut footer = Arc::clone(&known.footer);
         let id = table.id & !1;
         let is_named = named.is_some() && footer.version().map(ToString::to_string).as_deref() == named;
@@ -247,7 +256,7 @@ impl FooterCache {
             known.compare_with(listed);
             known.confirm_by(listed) || known.confirmed_at() >= since
         };
-        Ok(Arc::clone(&self.usable(object, is_confirmed, |_| None, false, meter).await?.footer))
+        Ok(Arc::clone(&self.usable(object, is_confirmed, |_| None, ObjectSize::Unknown, meter).await?.footer))
     }
 
     /// The footer of a version, told by its display form, for who knows that it is fresh enough. If it is not known here, or `of_peers`,
@@ -267,7 +276,7 @@ impl FooterCache {
             let query = PeerFooterQuery { version: Some(version.to_owned()), since: forgotten_at };
             Some(PeerFooterRead { answer: of_peers(query.clone()), query, confirmed_at: None, is_immutable: false })
         };
-        Ok(Arc::clone(&self.usable(object, is_it, peer_read, false, meter).await?.footer))
+        Ok(Arc::clone(&self.usable(object, is_it, peer_read, ObjectSize::Unknown, meter).await?.footer))
     }
 
     /// The resident footer if it `is_usable`, or else the result of a read.
@@ -276,7 +285,7 @@ impl FooterCache {
         object: &ObjectRef,
         is_usable: impl Fn(&ResidentFooter) -> bool,
         peer_read: impl Fn(Option<Instant>) -> Option<PeerFooterRead>,
-        may_be_whole: bool,
+        size: ObjectSize,
         meter: &Arc<ScanMeter>,
     ) -> Result<Pinned<ResidentFooter>> {
         let abandoned = || Error::internal(format!("{}: reading its footer ended without a result", object.url()));
@@ -292,7 +301,7 @@ impl FooterCache {
                     let read = FooterLoad {
                         object: object.clone(),
                         peer_read: stale.is_none().then(|| peer_read(forgotten_at)).flatten(),
-                        may_be_whole: may_be_whole && stale.is_none(),
+                        size: if stale.is_some() && matches!(size, ObjectSize::MayBeSmall) { ObjectSize::Unknown } else { size },
                         // What was invalidated, or seen overwritten, is asked of the store, whatever is on disk.
                         trusts_disk: forgotten_at.is_none(),
                         began_at: Instant::now(),
@@ -348,7 +357,7 @@ impl FooterCache {
 
     /// A footer from the disk, from other servers or from the store; and the whole object, if that came with it.
     async fn find(&self, load: &mut FooterLoad) -> Result<(ConfirmedFooter, Option<Bytes>)> {
-        let FooterLoad { object, stale, written, peer_read, may_be_whole, trusts_disk, meter, .. } = load;
+        let FooterLoad { object, stale, written, peer_read, size, trusts_disk, meter, .. } = load;
         let known = stale.as_ref().map(|stale| Arc::clone(&stale.footer)).or(written.take());
         let on_disk = if known.is_none() { self.on_disk(object).await } else { None };
         if let Some(footer) = on_disk.clone().filter(|_| *trusts_disk)
@@ -364,7 +373,7 @@ impl FooterCache {
         }
         // One that another server told may have been forgotten because it is wrong: then the store has to tell it anew.
         let on_disk = on_disk.filter(|footer| *trusts_disk || !footer.is_of_peer);
-        self.read(object, known.or(on_disk), *may_be_whole, meter).await
+        self.read(object, known.or(on_disk), *size, meter).await
     }
 
     /// The footer that is on disk, of whichever version.
@@ -401,12 +410,11 @@ impl FooterCache {
         &self,
         object: &ObjectRef,
         known: Option<Arc<PackedFooter>>,
-        may_be_whole: bool,
+        size: ObjectSize,
         meter: &ScanMeter,
     ) -> Result<(ConfirmedFooter, Option<Bytes>)> {
-        let directory = object.url().rsplit_once('/').map_or("", |(directory, _)| directory).to_owned();
-        let hint = self.lock().hints.get(&directory).copied();
-        let hint_bytes = hint.map_or(DEFAULT_HINT_BYTES, |hint| hint.suffix_bytes(may_be_whole));
+        let directory = SizeHint::directory_of(object.url());
+        let hint_bytes = self.lock().hints.get(directory).copied().unwrap_or_default().suffix_bytes(size);
         let confirmed_at = Instant::now();
         let version = known.as_ref().and_then(|known| known.version());
         let read = Footer::read(object, version, hint_bytes, &self.limits, meter).await?;
@@ -423,15 +431,10 @@ impl FooterCache {
         if version.or(forgotten.as_ref()).is_some_and(|before| Some(before) != footer.version()) {
             self.report_overwritten(object.url(), footer.version());
         }
-        let mut tail_bytes = hint.map_or(DEFAULT_HINT_BYTES, |hint| hint.tail_bytes);
-        // What was read is the least that can be said of metadata that was covered at once.
-        if footer.tail_bytes() > hint_bytes {
-            tail_bytes = tail_bytes.max(footer.tail_bytes().next_multiple_of(4 << 10)).min(MAX_HINT_BYTES);
-        }
         let mut state = self.lock();
         // Other reads may have ended meanwhile, and each of them counts.
-        let hint = SizeHint::after(state.hints.peek(&directory).copied(), tail_bytes, footer.size);
-        state.hints.put(directory, hint);
+        let hint = state.hints.peek(directory).copied().unwrap_or_default().after(footer.tail_bytes(), footer.size);
+        state.hints.put(directory.to_owned(), hint);
         drop(state);
         Ok((ConfirmedFooter { footer, confirmed_at }, whole))
     }

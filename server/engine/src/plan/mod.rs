@@ -58,7 +58,7 @@ pub(crate) use self::predicate::{Conjunct, Shape, of_expression, on_deep_stack};
 use self::scan_plan::DescriptionCache;
 pub use self::scan_plan::ScanPlan;
 pub(crate) use self::scan_plan::{ColumnDecoder, MAX_SHARE_OBJECTS, ObjectPlan, RowGroupPlan, Unit, schema_hash, versions};
-pub use self::scan_plan::{OpenTable, Purpose, TableDescription, restart_on_change};
+pub use self::scan_plan::{FileFilter, NeededFiles, OpenTable, Purpose, TableDescription, restart_on_change};
 pub use self::schema::{FileSchema, announced_schema, sql_schema};
 pub use self::step_bound::StepBound;
 

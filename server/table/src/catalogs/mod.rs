@@ -152,7 +152,7 @@ impl Catalogs {
     /// A table, as fresh as the source of its location asks, and when the catalog was asked for it. From then on this server reads the
     /// location with the credentials that the catalog vends. A table that the caller may not read is as unknown as any other name.
     pub async fn load(&self, name: &CatalogTableName, caller: &Caller) -> Result<(CatalogTable, Instant)> {
-        self.load_for(name, caller, &ScanMeter::preliminary()).await.map(|(table, asked_at, _)| (table, asked_at))
+        self.load_for(name, caller, Instant::now(), &ScanMeter::preliminary()).await.map(|(table, asked_at, _)| (table, asked_at))
     }
 
     /// [`Catalogs::load`] for the request of `meter`, which learns if the table is stale.
@@ -160,6 +160,7 @@ impl Catalogs {
         &self,
         name: &CatalogTableName,
         caller: &Caller,
+        arrived_at: Instant,
         meter: &ScanMeter,
     ) -> Result<(CatalogTable, Instant, Scope)> {
         if name.parts().map(|part| part.len() + 1).sum::<usize>() > MAX_NAME_BYTES {
@@ -169,7 +170,7 @@ impl Catalogs {
         let unknown = || Error::new(ErrorKind::NotFound, format!("{}: no such table", shown()));
         let about_table = |error: Error| Error::new(error.kind, format!("{}: {error}", shown()));
         let catalog = self.named(&name.catalog).ok_or_else(unknown)?;
-        let loaded = catalog.load(name, meter).await;
+        let loaded = catalog.load(name, arrived_at, meter).await;
         let loaded = loaded.map_err(|error| about_table(Error::new(error.kind, format!("catalog {}: {error}", catalog.name))))?;
         let (Some(found), asked_at) = loaded else { return Err(unknown()) };
         // A directory's files are read by their URLs.
@@ -250,13 +251,19 @@ impl Catalog {
         reads_anywhere && self.sources.iter().all(|source| caller.may_read(source.root()))
     }
 
-    async fn load(self: &Arc<Self>, name: &CatalogTableName, meter: &ScanMeter) -> Result<(Loaded, Instant)> {
+    async fn load(
+        self: &Arc<Self>,
+        name: &CatalogTableName,
+        arrived_at: Instant,
+        meter: &ScanMeter,
+    ) -> Result<(Loaded, Instant)> {
         let latest = Arc::clone(self.tables().get_or_insert_ref(name, Arc::default));
-        let is_fresh = |loaded: &Loaded, age: Duration| loaded.as_ref().is_some_and(|found| age < found.ttl);
+        let waited = arrived_at.elapsed();
+        let is_fresh =
+            move |loaded: &Loaded, age: Duration| loaded.as_ref().is_some_and(|found| age < found.ttl.saturating_add(waited));
         if let Some(loaded) = latest.peek(is_fresh) {
             return Ok(loaded);
         }
-        let arrived_at = Instant::now();
         let revalidate = in_task(Arc::clone(&latest), is_fresh, Arc::clone(self).fetch(name.clone()).boxed()).boxed();
         let covered = || {
             let (found, asked_at) = latest.cached()?;

@@ -104,7 +104,7 @@ async fn a_table_outlasts_its_catalog_until_it_is_refused_invalidated_or_too_old
         tokio::time::advance(Duration::from_mins(1)).await;
         *memory.failure.lock().unwrap() = failure;
         let meter = ScanMeter::default();
-        let loaded = catalogs.load_for(&catalogs.parse(name).unwrap(), &Caller::everybody(), &meter).await;
+        let loaded = catalogs.load_for(&catalogs.parse(name).unwrap(), &Caller::everybody(), Instant::now(), &meter).await;
         loaded.map(|_| meter.snapshot().stale).map_err(|error| error.kind)
     };
     let down = Some(ErrorKind::Unavailable);

@@ -2,16 +2,17 @@
 //!
 //! The size of a listing is unknown until it ends. So listings in flight may take a small part of the memory, all together, and one that finds
 //! no room there fails.
+//!
+//! A listing that is used in the second half of its time to live is refreshed in the background (`lookup.rs`).
 
 use std::collections::HashSet;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arrow::datatypes::Field;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_object::{HiveColumns, ListedName, Listing, NameRange, ObjectRef, Pattern, fixed_beginning, list};
+use flightcache_object::{HiveColumns, ListedName, Listing, NameRange, ObjectRef, Pattern, fixed_beginning, list_in_parallel};
 use flightcache_proto::{Error, ErrorKind, Result, Version};
 use flightcache_tiers::memory::{Cache, Charge, LoadGroup, Lookup, Memory, Pinned};
 use futures::TryStreamExt as _;
@@ -26,7 +27,8 @@ use crate::versioned::Format;
 
 /// The part of capacity and reserve that listings in flight may take.
 const IN_FLIGHT_SHARE: u64 = 8;
-/// A listing of more keys than this is interrupted to look for a table's metadata, which may come after millions of data files.
+/// A listing that goes on after so many new keys is interrupted to look for a table's metadata, which may come after millions of
+/// data files.
 const PROBE_AFTER_KEYS: usize = 2_000;
 const PARTITIONS: usize = 4;
 
@@ -47,13 +49,19 @@ pub(crate) struct ListedFiles {
     pub(super) selections: Selections,
     /// See [`SortedKeys::format`].
     pub(super) format: Option<Format>,
+    /// Its source asks for the schema of all files.
+    pub(super) has_full_schema: bool,
     /// It is not fresh, whatever its age. It can still be served during an outage.
     is_expired: AtomicBool,
+    /// A request has begun to refresh it. If that fails, nobody tries again before the listing is stale.
+    is_refreshed: AtomicBool,
 }
 
 impl ListedFiles {
-    fn is_fresh(&self, now: Instant, ttl: Duration) -> bool {
-        now.duration_since(self.listing.asked_at) < ttl && !self.is_expired.load(Ordering::Relaxed)
+    /// Whether it will do for a request that arrived at this time.
+    fn is_fresh(&self, arrived_at: Instant, ttl: Duration) -> bool {
+        let asked_at = self.listing.asked_at;
+        asked_at >= arrived_at || arrived_at.duration_since(asked_at) < ttl && !self.is_expired.load(Ordering::Relaxed)
     }
 }
 
@@ -83,24 +91,21 @@ impl ListingCache {
         Self { resident: Cache::new(memory, PARTITIONS), in_flight_bytes: Arc::default() }
     }
 
-    /// The files of a pattern: as fresh as its source asks, or by a listing that was requested no earlier than `since`.
+    /// The files of a pattern, by a listing that was requested after the request arrived, or less than `ttl` before.
     pub(crate) async fn list(
         &self,
         key: Arc<str>,
         pattern: Pattern,
-        since: Option<Instant>,
+        arrived_at: Instant,
+        ttl: Duration,
         meter: &Arc<ScanMeter>,
     ) -> Result<Pinned<ListedFiles>> {
-        let arrived_at = Instant::now();
-        let ttl = pattern.freshness().listing_ttl();
-        let is_fresh = |files: &ListedFiles| match since {
-            Some(since) => files.listing.asked_at >= since,
-            None => files.listing.asked_at >= arrived_at || files.is_fresh(arrived_at, ttl),
-        };
+        let is_fresh = |files: &ListedFiles| files.is_fresh(arrived_at, ttl);
         let mut has_waited = false;
         loop {
             let group = LoadGroup::new();
-            let load = match self.resident.lookup_usable(&key, meter.number(), &group, is_fresh).0 {
+            let (found, earlier) = self.resident.lookup_usable(&key, meter.number(), &group, is_fresh);
+            let load = match found {
                 Lookup::Hit { entry, .. } => return Ok(entry),
                 Lookup::Wait { load, .. } => load,
                 Lookup::Lead(permit, load) => {
@@ -108,7 +113,7 @@ impl ListingCache {
                     let meter = Arc::clone(meter);
                     let listings = self.clone();
                     group.spawn(async move {
-                        match read(&pattern, growing, &meter).await {
+                        match read(&pattern, earlier, growing, &meter).await {
                             Ok(files) => {
                                 // A file has a byte in `is_not_parquet`, and a bit in each selection.
                                 let own_bytes = files.is_not_parquet.len() * (1 + REMEMBERED.get() / 8);
@@ -136,9 +141,16 @@ impl ListingCache {
         }
     }
 
-    /// Whether a listing of this URL is cached that is as fresh as its source asks.
-    pub(crate) fn is_fresh(&self, key: &Arc<str>, pattern_ttl: Duration) -> bool {
-        self.resident.peek(key).is_some_and(|files| files.is_fresh(Instant::now(), pattern_ttl))
+    /// Whether [`ListingCache::list`] would find a cached listing of this URL.
+    pub(super) fn is_fresh(&self, key: &Arc<str>, arrived_at: Instant, ttl: Duration) -> bool {
+        self.resident.peek(key).is_some_and(|files| files.is_fresh(arrived_at, ttl))
+    }
+
+    /// Whether the caller has to refresh a listing that is still fresh. That is so for its first use in the second half of its
+    /// time to live.
+    pub(super) fn claim_refresh(&self, key: &Arc<str>, ttl: Duration) -> bool {
+        let is_due = |files: &ListedFiles| (ttl / 2..ttl).contains(&files.listing.asked_at.elapsed());
+        self.resident.peek(key).is_some_and(|files| is_due(&files) && !files.is_refreshed.swap(true, Ordering::Relaxed))
     }
 
     /// Has the next request list a URL again, with or without its closing slash.
@@ -197,22 +209,32 @@ fn abandoned(url: &str) -> Error {
     Error::internal(format!("{url}: its listing ended without a result"))
 }
 
-async fn read(pattern: &Pattern, mut growing: GrowingListing, meter: &ScanMeter) -> Result<ListedFiles> {
+async fn read(
+    pattern: &Pattern,
+    earlier: Option<Pinned<ListedFiles>>,
+    mut growing: GrowingListing,
+    meter: &ScanMeter,
+) -> Result<ListedFiles> {
     let asked_at = Instant::now();
+    let mut batches = list_in_parallel(pattern, earlier.as_ref().map(|earlier| &earlier.listing));
+    let mut probe_after = Some(PROBE_AFTER_KEYS + earlier.map_or(0, |earlier| earlier.listing.object_count()));
     let sorted = async {
-        let mut keys = pin!(list(pattern));
         let mut sorter = KeySorter::new(pattern);
         let mut count = 0;
         while sorter.format != Some(Format::Delta)
-            && let Some((url, object)) = keys.try_next().await?
+            && let Some(batch) = batches.try_next().await?
         {
-            growing.grow(sorter.add(&url, object)?, pattern.url())?;
-            count += 1;
-            if count == PROBE_AFTER_KEYS {
-                sorter.format = sorter.format.max(probe(pattern, meter).await);
-                if sorter.format.is_some() {
-                    break;
+            count += batch.objects.len();
+            for (url, object) in batch.objects {
+                if sorter.format != Some(Format::Delta) {
+                    growing.grow(sorter.add(&url, object)?, pattern.url())?;
                 }
+            }
+            if probe_after.take_if(|keys| count >= *keys && !batch.is_last).is_some() {
+                sorter.format = sorter.format.max(probe(pattern, &batch.passed, meter).await);
+            }
+            if probe_after.is_none() && sorter.format.is_some() {
+                break;
             }
         }
         sorter.finish()
@@ -234,14 +256,21 @@ async fn read(pattern: &Pattern, mut growing: GrowingListing, meter: &ScanMeter)
         is_not_parquet: listing.listed().iter().map(|_| AtomicBool::new(false)).collect(),
         selections: Selections::new(),
         format,
+        has_full_schema: pattern.has_full_schema(),
         is_expired: AtomicBool::new(false),
+        is_refreshed: AtomicBool::new(false),
         listing,
     })
 }
 
-/// The format of the table that a prefix is, if it is one. If the store refuses to say, the whole listing will.
-async fn probe(pattern: &Pattern, meter: &ScanMeter) -> Option<Format> {
+/// The format of the table that a prefix is, if its keys after `passed` show one. If the store refuses to say, the whole listing
+/// will.
+async fn probe(pattern: &Pattern, passed: &str, meter: &ScanMeter) -> Option<Format> {
     let first = async |directory: &str, limit: usize| {
+        // `0` is the character after the slash.
+        if passed >= format!("{}{directory}0", pattern.url()).as_str() {
+            return Some(Vec::new());
+        }
         pattern.below(directory)?.list_names(NameRange { limit, ..NameRange::default() }, meter).await.ok()
     };
     if !first("_delta_log", 1).await?.is_empty() {
@@ -338,7 +367,7 @@ mod tests {
             let Ok(UrlTarget::Many(pattern)) = self.sources.resolve(url, &Caller::everybody()) else {
                 panic!("{url} is a prefix")
             };
-            self.listings.list(url.into(), pattern, None, &Arc::default()).await
+            self.listings.list(url.into(), pattern, Instant::now(), Duration::MAX, &Arc::default()).await
         }
     }
 

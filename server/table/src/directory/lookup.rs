@@ -1,11 +1,14 @@
 //! What a URL stands for: an object, or the files of a listing. During an outage of the store, what it stood for last.
+//!
+//! The first request that uses a listing in the second half of its time to live looks the URL up again, in the background. So no
+//! request waits for the listing of a table that is used more often than that time, and an idle table costs nothing.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use flightcache_base::caller::Caller;
 use flightcache_object::{Freshness, ObjectRef, Pattern, Revalidation, Subject, UrlTarget};
 use flightcache_proto::{ErrorKind, Result};
-use tokio::time::Instant;
 
 use super::Directory;
 use super::keys::has_parquet_extension;
@@ -21,6 +24,7 @@ pub(crate) enum Found {
 }
 
 /// How the store is asked about a URL.
+#[derive(Clone)]
 enum Lookup {
     Listing(Pattern),
     /// For the object at exactly that key. If there is none, for the glob or else the directory of that name.
@@ -45,11 +49,15 @@ impl Directory {
         let key = lookup.key();
         let (revalidation, freshness) = lookup.source();
         let ttl = freshness.listing_ttl();
-        if !revalidation.is_on() || tables.listings.is_fresh(&key, ttl) {
-            return lookup.find(key, &tables.listings, footers).await.map(Found::Directory);
+        let arrived_at = footers.arrived_at();
+        if tables.listings.claim_refresh(&key, ttl) {
+            // Nobody cancels it: it ends with the store's response or timeout. Its result matters only as it is cached.
+            tokio::spawn(lookup.clone().revalidate(Duration::ZERO, location, tables, footers));
+        }
+        if !revalidation.is_on() || tables.listings.is_fresh(&key, arrived_at, ttl) {
+            return lookup.find(key, ttl, &tables.listings, footers).await.map(Found::Directory);
         }
         let revalidation = Arc::clone(revalidation);
-        let arrived_at = Instant::now();
         let cached = || {
             tables.metadata.last_format_at(location).map(Found::StaleFormat).or_else(|| {
                 let files = tables.listings.cached(&key, footers.meter())?;
@@ -58,25 +66,9 @@ impl Directory {
             })
         };
         if cached().is_none() {
-            return lookup.find(key, &tables.listings, footers).await.map(Found::Directory);
+            return lookup.find(key, ttl, &tables.listings, footers).await.map(Found::Directory);
         }
-        let revalidate = {
-            let key = Arc::clone(&key);
-            let location = location.to_owned();
-            let listings = tables.listings.clone();
-            let metadata = Arc::clone(&tables.metadata);
-            let footers = footers.detached();
-            async move {
-                let found = lookup.find(Arc::clone(&key), &listings, &*footers).await;
-                if !matches!(&found, Err(error) if error.kind == ErrorKind::Unavailable) {
-                    metadata.invalidate_format_unless(&location, found.as_ref().ok().and_then(Self::format));
-                    if !matches!(found, Ok(Self::Listed(_))) {
-                        listings.invalidate(&key);
-                    }
-                }
-                found.map(Found::Directory)
-            }
-        };
+        let revalidate = lookup.revalidate(ttl, location, tables, footers);
         let subject = Subject::Listing(Arc::clone(&key));
         Box::pin(revalidation.serve(revalidation.store(), subject, revalidate, cached, footers.meter())).await
     }
@@ -98,13 +90,42 @@ impl Lookup {
         }
     }
 
-    async fn find(self, key: Arc<str>, listings: &ListingCache, footers: &dyn FooterReader) -> Result<Directory> {
+    /// [`Lookup::find`] as work that may outlast the request. It invalidates what the store no longer has.
+    fn revalidate(
+        self,
+        ttl: Duration,
+        location: &str,
+        tables: &Tables,
+        footers: &dyn FooterReader,
+    ) -> impl Future<Output = Result<Found>> + Send + use<> {
+        let key = self.key();
+        let location = location.to_owned();
+        let listings = tables.listings.clone();
+        let metadata = Arc::clone(&tables.metadata);
+        let footers = footers.detached();
+        async move {
+            let found = self.find(Arc::clone(&key), ttl, &listings, &*footers).await;
+            if !matches!(&found, Err(error) if error.kind == ErrorKind::Unavailable) {
+                metadata.invalidate_format_unless(&location, found.as_ref().ok().and_then(Directory::format));
+                if !matches!(found, Ok(Directory::Listed(_))) {
+                    listings.invalidate(&key);
+                }
+            }
+            found.map(Found::Directory)
+        }
+    }
+
+    /// Asks the store, unless a listing was requested less than `ttl` before the request arrived.
+    async fn find(self, key: Arc<str>, ttl: Duration, listings: &ListingCache, footers: &dyn FooterReader) -> Result<Directory> {
+        let arrived_at = footers.arrived_at();
         let (object, glob) = match self {
-            Self::Listing(pattern) => return listings.list(key, pattern, None, footers.meter()).await.map(Directory::Listed),
+            Self::Listing(pattern) => {
+                return listings.list(key, pattern, arrived_at, ttl, footers.meter()).await.map(Directory::Listed);
+            }
             Self::Object(object, glob) => (object, glob),
         };
         let mut not_found = None;
-        if !listings.is_fresh(&key, object.source().freshness().listing_ttl()) {
+        if !listings.is_fresh(&key, arrived_at, ttl) {
             let Err(error) = footers.head(&DataFile::new(object.clone()), false).await else {
                 return Ok(Directory::Object(object));
             };
@@ -118,7 +139,7 @@ impl Lookup {
             not_found = glob.is_none().then_some(error);
         }
         let pattern = glob.unwrap_or_else(|| object.as_directory());
-        match (listings.list(key, pattern, None, footers.meter()).await, not_found) {
+        match (listings.list(key, pattern, arrived_at, ttl, footers.meter()).await, not_found) {
             (Err(error), Some(not_found)) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Denied) => Err(not_found),
             (listed, _) => listed.map(Directory::Listed),
         }

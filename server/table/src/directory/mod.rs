@@ -4,10 +4,13 @@
 //! 2. If the columns are declared or named by the scan, its filter excludes files by their directories (`partitions.rs`).
 //! 3. The footers of the other files are read. A file that cannot be read stays in the snapshot, and fails the scans that need its rows.
 //! 4. The schema is the declared one, or else `schema.rs` merges it from the footers.
+//!
+//! SQL needs a schema before it knows its filters. `partial.rs` gives it one from the first and the last file.
 
 mod keys;
 mod listings;
 mod lookup;
+mod partial;
 mod partitions;
 mod schema;
 
@@ -28,6 +31,7 @@ use self::listings::ListedFiles;
 pub(crate) use self::listings::ListedVersions;
 pub(super) use self::listings::ListingCache;
 pub(super) use self::lookup::Found;
+pub use self::partial::PartialDirectory;
 use self::schema::{OpenedFile, declared_fields, merged};
 use super::definition::{Declaration, TableDefinition};
 use super::snapshot::{DataFile, FileHead, Snapshot};
@@ -42,6 +46,13 @@ pub const FOOTERS_AT_A_TIME: usize = 32;
 pub(super) enum Directory {
     Object(ObjectRef),
     Listed(Pinned<ListedFiles>),
+}
+
+/// Whether a snapshot's schema has the columns of the listing's first and last file, even if the scan needs neither.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ends {
+    Read,
+    Skipped,
 }
 
 /// A file of a listing, with its place there, and what its footer says.
@@ -94,7 +105,8 @@ impl Directory {
     pub(super) async fn snapshot(
         &self,
         definition: &TableDefinition,
-        wanted: Wanted<'_>,
+        mut wanted: Wanted<'_>,
+        ends: Ends,
         footers: &dyn FooterReader,
     ) -> Result<Snapshot> {
         let declaration = definition.declaration()?;
@@ -102,17 +114,30 @@ impl Directory {
             Self::Listed(listed) => listed,
             Self::Object(object) => return of_named(vec![DataFile::new(object.clone())], definition, declaration, footers).await,
         };
+        if (definition.full_schema || listed.has_full_schema) && !declaration.is_complete {
+            wanted = Wanted { names_columns: false, rows: None, ..wanted };
+        }
         let all = || BooleanBuffer::new_set(listed.listing.object_count());
         let filter = wanted.filter.filter(|_| !listed.partitions.is_empty());
         let may_match =
             |columns: &[Field]| filter.map_or_else(all, |filter| listed.selections.may_match(&listed.listing, columns, filter));
         let assumed = pruning_columns(&listed.partitions, &declaration);
         let prunes_first = filter.is_some() && (declaration.is_complete || wanted.names_columns);
-        let mut selected = if prunes_first { may_match(&assumed) } else { all() };
-        let mut read = read_files(listed, &selected, wanted.rows, footers).await?;
+        let mut selected = match wanted.rows {
+            Some(0) if ends == Ends::Read => !&all(),
+            _ if prunes_first => may_match(&assumed),
+            _ => all(),
+        };
+        let mut read = Vec::new();
+        if ends == Ends::Read {
+            read = partial::read_ends(listed, footers).await?;
+        }
+        // The last file counts among the few.
+        let least = FEW_FILES - usize::from(ends == Ends::Read);
+        add_files(&mut read, read_files(listed, &selected, wanted.rows, least, footers).await?);
         // Without any file, nothing would tell the types of the scan's columns.
         if !declaration.is_complete && read.iter().all(|(_, _, head)| head.is_err()) {
-            read.append(&mut read_until_one_opens(listed, &!&selected, footers).await?);
+            add_files(&mut read, read_until_one_opens(listed, &!&selected, footers).await?);
         }
         if filter.is_some() && (prunes_first || read.iter().any(|(_, _, head)| head.is_err())) {
             let columns = partitions::as_in_files(&assumed, &opened(&read), declaration.is_complete);
@@ -120,9 +145,7 @@ impl Directory {
                 selected = may_match(&columns);
             }
             if prunes_first && columns != assumed {
-                let for_schema = std::mem::take(&mut read);
-                read = read_files(listed, &selected, wanted.rows, footers).await?;
-                read.extend(for_schema.into_iter().filter(|(at, ..)| !selected.value(*at)));
+                add_files(&mut read, read_files(listed, &selected, wanted.rows, least, footers).await?);
             }
         }
         let opened = opened(&read);
@@ -208,17 +231,25 @@ fn opened(read: &[ReadFile]) -> Vec<OpenedFile> {
     read.iter().filter_map(|(_, file, head)| Some((file.clone(), Arc::clone(head.as_ref().ok()?)))).collect()
 }
 
-/// Reads the footers of the selected files. If any `rows` will do, stops once the files have as many.
+/// Keeps the files in the order of the listing, each once.
+fn add_files(read: &mut Vec<ReadFile>, mut more: Vec<ReadFile>) {
+    read.append(&mut more);
+    read.sort_by_key(|(at, ..)| *at);
+    read.dedup_by_key(|(at, ..)| *at);
+}
+
+/// Reads the footers of the selected files. If any `rows` will do, stops once at `least` so many files have as many.
 async fn read_files(
     listed: &ListedFiles,
     selected: &BooleanBuffer,
     rows: Option<u64>,
+    least: usize,
     footers: &dyn FooterReader,
 ) -> Result<Vec<ReadFile>> {
     let is_of_many = selected.count_set_bits() > FEW_FILES;
     let found_rows = AtomicU64::new(0);
     let is_needed =
-        |(count, _): &(usize, usize)| *count < FEW_FILES || rows.is_none_or(|rows| found_rows.load(Ordering::Relaxed) < rows);
+        |(count, _): &(usize, usize)| *count < least || rows.is_none_or(|rows| found_rows.load(Ordering::Relaxed) < rows);
     let needed = selected.set_indices().enumerate().take_while(is_needed);
     let mut reads = futures::stream::iter(needed)
         .map(|(_, at)| read_file(listed, at, is_of_many, footers))

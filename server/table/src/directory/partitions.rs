@@ -1,13 +1,14 @@
 //! Pruning by `key=value` directories, before any file is opened.
 
 use std::num::NonZeroUsize;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{Array as _, ArrayRef, RecordBatch, StringArray};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Schema};
-use flightcache_object::{Listing, hive_directories};
+use flightcache_object::{ListedObject, Listing, hive_directories};
 use lru::LruCache;
 
 use super::super::field_names::position;
@@ -42,28 +43,37 @@ impl Selections {
 }
 
 fn may_match(listing: &Listing, columns: &[Field], filter: &dyn PartitionFilter) -> FileMatches {
-    let files = listing.object_count();
-    let of_column = |column: &Field| {
-        let name = column.name().to_lowercase();
-        let value =
-            |at: usize| hive_directories(listing.path_in_source(at)).filter(|(other, _)| other.to_lowercase() == name).last();
-        // The outer `None` is a file without that directory, which may have the column itself.
-        (0..files).map(|at| value(at).map(|(_, text)| text)).collect::<Vec<Option<Option<String>>>>()
-    };
-    let texts: Vec<_> = columns.iter().map(of_column).collect();
-    let typed = columns.iter().zip(&texts).filter_map(|(field, texts)| {
-        let array: ArrayRef = Arc::new(texts.iter().map(|text| text.as_ref()?.as_deref()).collect::<StringArray>());
-        let values = cast(&array, field.data_type()).ok()?;
-        // A value that is not of the column's type fails the scan when its file is planned.
-        let unknown =
-            BooleanBuffer::collect_bool(files, |at| texts[at].as_ref().is_none_or(|text| text.is_some() && values.is_null(at)));
-        Some((field.clone(), (values, unknown)))
-    });
+    let directories = directories(listing);
+    let typed = columns.iter().filter_map(|field| Some((field.clone(), values_of(listing, &directories, field)?)));
     let (fields, (values, unknown)): (Vec<_>, (Vec<_>, Vec<_>)) = typed.unzip();
-    match RecordBatch::try_new(Arc::new(Schema::new(fields)), values) {
-        Ok(values) => filter.may_match(&values, &unknown),
-        Err(_) => FileMatches { files: BooleanBuffer::new_set(files), depends_on_time: false },
-    }
+    let Ok(values) = RecordBatch::try_new(Arc::new(Schema::new(fields)), values) else {
+        return FileMatches { files: BooleanBuffer::new_set(listing.object_count()), depends_on_time: false };
+    };
+    let matches = filter.may_match(&values, &unknown);
+    let files = directories.iter().zip(&matches.files).flat_map(|(files, may_match)| std::iter::repeat_n(may_match, files.len()));
+    FileMatches { files: files.collect(), ..matches }
+}
+
+/// The runs of a listing's files that lie in one directory, and so have the same partition values.
+pub(super) fn directories(listing: &Listing) -> Vec<Range<usize>> {
+    let directory = |object: &ListedObject| object.key().rfind('/').unwrap_or(0);
+    let runs = listing.listed().chunk_by(|a, b| a.key()[..directory(a)] == b.key()[..directory(b)]);
+    runs.scan(0, |start, run| Some(std::mem::replace(start, *start + run.len())..*start)).collect()
+}
+
+/// A partition column's value in each of the directories, and the directories in which it is not known without opening their
+/// files.
+pub(super) fn values_of(listing: &Listing, directories: &[Range<usize>], column: &Field) -> Option<(ArrayRef, BooleanBuffer)> {
+    let name = column.name().to_lowercase();
+    let value = |at: usize| hive_directories(listing.path_in_source(at)).filter(|(other, _)| other.to_lowercase() == name).last();
+    // The outer `None` is a file without that directory, which may have the column itself.
+    let texts: Vec<Option<Option<String>>> = directories.iter().map(|files| value(files.start).map(|(_, text)| text)).collect();
+    let array: ArrayRef = Arc::new(texts.iter().map(|text| text.as_ref()?.as_deref()).collect::<StringArray>());
+    let values = cast(&array, column.data_type()).ok()?;
+    // A value that is not of the column's type fails the scan when its file is planned.
+    let is_unknown = |at: usize| texts[at].as_ref().is_none_or(|text| text.is_some() && values.is_null(at));
+    let unknown = BooleanBuffer::collect_bool(texts.len(), is_unknown);
+    Some((values, unknown))
 }
 
 /// The partition columns that can still be pruned by, once it is known what some files have.

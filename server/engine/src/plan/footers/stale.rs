@@ -11,7 +11,7 @@ use flightcache_object::{ObjectRef, Subject};
 use flightcache_proto::{Error, ErrorKind, Result, Version};
 use tokio::time::Instant;
 
-use super::{FooterCache, FooterLoad, PeerFooterRead, ResidentFooter};
+use super::{FooterCache, FooterLoad, ObjectSize, PeerFooterRead, ResidentFooter};
 use crate::plan::packed::PackedFooter;
 
 impl ResidentFooter {
@@ -43,7 +43,7 @@ impl FooterCache {
             async move {
                 let freshness = object.source().freshness();
                 let is_fresh = |known: &ResidentFooter| known.is_fresh(freshness, arrived_at, None);
-                Ok(Arc::clone(&footers.usable(&object, is_fresh, |_| None, false, &meter).await?.footer))
+                Ok(Arc::clone(&footers.usable(&object, is_fresh, |_| None, ObjectSize::Unknown, &meter).await?.footer))
             }
         };
         let cached = || {

@@ -8,7 +8,7 @@ use flightcache_proto::{Error, ObjectId, Result, Version};
 use flightcache_tiers::memory::{LoadGroup, Lookup};
 use tokio::time::Instant;
 
-use super::{Footer, FooterCache, FooterLoad, PackedFooter, ResidentFooter};
+use super::{Footer, FooterCache, FooterLoad, ObjectSize, PackedFooter, ResidentFooter};
 
 impl FooterCache {
     /// Uses an object's cached footer. Returns whether that is of this version.
@@ -40,7 +40,7 @@ impl FooterCache {
                     stale: None,
                     written: Some(Arc::clone(&written)),
                     peer_read: None,
-                    may_be_whole: false,
+                    size: ObjectSize::Unknown,
                     trusts_disk: false,
                     began_at: Instant::now(),
                     meter: Arc::clone(meter),

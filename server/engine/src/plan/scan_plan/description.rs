@@ -141,8 +141,8 @@ impl TableDescription {
         (plan_bytes(&self.plan) + 64 * self.objects.len() + 2 * self.plan.ticket_schema().len()) as u64
     }
 
-    fn object(&self, url: &str) -> Option<&DescribedObject> {
-        self.positions.get(url).map(|&at| &*self.objects[at])
+    pub(super) fn object(&self, url: &str) -> Option<&Arc<DescribedObject>> {
+        self.positions.get(url).map(|&at| &self.objects[at])
     }
 
     fn position_of(&self, share: &ObjectShare) -> Option<usize> {
@@ -153,7 +153,7 @@ impl TableDescription {
     }
 }
 
-fn fingerprint(plan: &ScanPlan) -> Option<u128> {
+pub(super) fn fingerprint(plan: &ScanPlan) -> Option<u128> {
     let mut hasher = Xxh3Default::new();
     plan.ticket_schema().hash(&mut hasher);
     for object in &plan.objects {

@@ -1,33 +1,47 @@
-//! The last description of each table. Statements on a table that has not changed share it, and a new file is described alone.
+//! The last description of each table, and of each part of it that statements need. Statements on a table that has not changed
+//! share those, and a new file is described alone.
 //!
 //! A look-up takes an open table, whose rights and freshness were checked:
 //!
 //! 1. A directory that still has the listing and the footers of its description needs nothing more.
-//! 2. Otherwise its objects are planned, which revalidates their footers. If that finds the cached plan, the description holds.
-//! 3. Otherwise only the objects that no earlier description had are described.
+//! 2. Otherwise its objects are planned, which revalidates their footers. If that finds the same versions, the description holds.
+//! 3. Otherwise only the objects that no earlier description of the table had are described.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::TableSnapshot;
-use flightcache_proto::{Error, Result};
-use flightcache_tiers::memory::{Cache, Memory};
+use flightcache_proto::{Error, Result, ScanRequest, Ticket};
+use flightcache_tiers::memory::{Cache, CacheKey, Memory};
 use futures::TryStreamExt as _;
 use tokio::time::Instant;
 
 use super::super::Catalog;
 use super::super::describe::Described;
-use super::description::{DescribedObject, TableDescription};
-use super::{ObjectPlan, OpenTable, ScanPlan};
+use super::description::{DescribedObject, TableDescription, fingerprint};
+use super::{NeededFiles, ObjectPlan, OpenTable, ScanPlan};
 
 /// Descriptions take this part of the capacity at most.
 const CAPACITY_SHARE: u64 = 16;
 /// The parsed footers of one table take this part of that at most.
 const FOOTERS_SHARE: u64 = 2;
 
-/// By the text of a table's definition.
-pub(in super::super) struct DescriptionCache(Arc<Cache<Arc<str>, CachedDescription, Error>>);
+pub(in super::super) struct DescriptionCache(Arc<Cache<DescriptionKey, CachedDescription, Error>>);
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct DescriptionKey {
+    /// The text of the table's definition.
+    table: Arc<str>,
+    /// The hash of the needed files, if the description has only those.
+    part: Option<u64>,
+}
+
+impl CacheKey for DescriptionKey {
+    fn partition_hash(&self) -> u64 {
+        self.table.partition_hash()
+    }
+}
 
 struct CachedDescription {
     description: Arc<TableDescription>,
@@ -56,10 +70,20 @@ impl DescriptionCache {
         self.0.memory().capacity_bytes() / CAPACITY_SHARE
     }
 
+    /// The descriptions of a plan's table that have its columns, but for the one with this key.
+    fn others(&self, key: &DescriptionKey, plan: &ScanPlan) -> Vec<Arc<TableDescription>> {
+        let mut others = Vec::new();
+        self.0.for_each_resident(|other, cached| {
+            others.extend((other.table == key.table && other != key).then(|| Arc::clone(&cached.description)));
+        });
+        others.retain(|other| other.table_schema().fields() == plan.table.fields());
+        others
+    }
+
     /// Keeps a description if it fits, with those of the `earlier` objects that it lacks and that fit too.
     fn keep<'a>(
         &self,
-        key: &Arc<str>,
+        key: &DescriptionKey,
         description: &Arc<TableDescription>,
         earlier: impl Iterator<Item = &'a Arc<DescribedObject>>,
         listing: Option<(u64, Instant)>,
@@ -93,26 +117,66 @@ impl Catalog {
         what: Described,
         meter: &Arc<ScanMeter>,
     ) -> Result<Arc<TableDescription>> {
+        self.cached_description(open, what, None, meter).await
+    }
+
+    /// Describes a table as if it had only the files that a statement needs.
+    #[doc(hidden)]
+    pub async fn describe_needed(
+        self: &Arc<Self>,
+        open: &OpenTable,
+        needed: &NeededFiles,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Arc<TableDescription>> {
+        self.cached_description(open, Described::Objects(None), Some(needed).filter(|needed| **needed != NeededFiles::All), meter)
+            .await
+    }
+
+    async fn cached_description(
+        self: &Arc<Self>,
+        open: &OpenTable,
+        what: Described,
+        needed: Option<&NeededFiles>,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<Arc<TableDescription>> {
         let started = std::time::Instant::now();
-        let key: Arc<str> = open.table().definition().to_string().into();
+        let key =
+            DescriptionKey { table: open.table().definition().to_string().into(), part: needed.map(NeededFiles::keyed_hash) };
         let listing = open.table().versioned_listing().filter(|_| matches!(what, Described::Objects(None)));
         let cached = self.descriptions.0.get(&key, meter.number());
         let cached = cached.filter(|cached| {
             cached.description.plan.snapshot.is_for_older_nodes == open.footers.has_older_nodes
                 && cached.description.snapshot().versions() == (self.predicate_version(), self.aggregation_version())
         });
+        let count_plan = |plan: &ScanPlan| {
+            // Columns alone are no plan of a scan.
+            if needed != Some(&NeededFiles::NONE) {
+                self.count_plan(plan, started, meter);
+            }
+        };
+        let has_footers = |own: &TableDescription| own.plan.objects.iter().all(|object| object.footer.is_cached());
         if let Some(cached) = &cached
             && listing.is_some()
             && *cached.listing() == listing
-            && cached.description.plan.objects.iter().all(|object| object.footer.is_cached())
+            && has_footers(&cached.description)
         {
-            self.count_plan(&cached.description.plan, started, meter);
+            count_plan(&cached.description.plan);
             return Ok(Arc::clone(&cached.description));
         }
         let is_preview = matches!(what, Described::Objects(Some(_)));
-        let plan = self.plan_to_describe(open, what).await?;
-        self.count_plan(&plan, started, meter);
-        if let Some(cached) = cached.as_ref().filter(|cached| Arc::ptr_eq(&cached.description.plan, &plan)) {
+        let plan = match needed {
+            Some(needed) => {
+                let all = ScanRequest { limit: needed.rows(), ..ScanRequest::new(&*key.table) };
+                self.plan_needed(open, needed, &Ticket::Scan(all)).await?
+            }
+            None => self.plan_to_describe(open, what).await?,
+        };
+        count_plan(&plan);
+        // The plans of needed files are not cached.
+        let holds = |own: &TableDescription| {
+            Arc::ptr_eq(&own.plan, &plan) || needed.is_some() && has_footers(own) && own.fingerprint() == fingerprint(&plan)
+        };
+        if let Some(cached) = cached.as_ref().filter(|cached| holds(&cached.description)) {
             if listing.is_some() {
                 *cached.listing() = listing;
             }
@@ -120,7 +184,19 @@ impl Catalog {
         }
         let cached = cached.filter(|cached| cached.description.table_schema().fields() == plan.table.fields());
         let earlier = cached.as_ref().map(|cached| &cached.objects);
-        let description = Arc::new(self.describe_anew(plan, earlier, meter).await?);
+        let others = self.descriptions.others(&key, &plan);
+        let known = |object: &ObjectPlan| {
+            let url = object.footer.object.url();
+            let of_others = others.iter().filter_map(|other| other.object(url));
+            earlier
+                .and_then(|earlier| earlier.get(url))
+                .into_iter()
+                .chain(of_others)
+                .find(|known| known.describes(object))
+                .cloned()
+        };
+        let known = plan.objects.iter().map(known).collect();
+        let description = Arc::new(self.describe_anew(plan, known, meter).await?);
         // The few files of a preview would take the place of all.
         if !is_preview {
             let is_part = description.plan.predicate.is_some();
@@ -130,15 +206,13 @@ impl Catalog {
         Ok(description)
     }
 
+    /// `known` has an entry for each object of the plan.
     async fn describe_anew(
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,
-        earlier: Option<&HashMap<Arc<str>, Arc<DescribedObject>>>,
+        known: Vec<Option<Arc<DescribedObject>>>,
         meter: &Arc<ScanMeter>,
     ) -> Result<TableDescription> {
-        let known =
-            |object: &ObjectPlan| earlier?.get(object.footer.object.url()).filter(|known| known.describes(object)).cloned();
-        let known: Vec<_> = plan.objects.iter().map(known).collect();
         let unknown = plan.objects.iter().zip(&known).filter(|(_, known)| known.is_none());
         let new = Arc::new(plan.of_objects(unknown.map(|(object, _)| object.clone()).collect()));
 

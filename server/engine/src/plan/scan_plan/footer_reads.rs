@@ -45,6 +45,11 @@ impl FooterReads {
         }
     }
 
+    /// The same for a request that counts as having arrived earlier.
+    pub(super) fn since(self, arrived_at: Instant) -> Self {
+        Self { arrived_at, ..self }
+    }
+
     pub(super) fn of_share(catalog: &Arc<Catalog>, share: &Share, is_for_peer: bool, meter: &Arc<ScanMeter>) -> Self {
         let shares = share.objects.iter().map(|object| (object.url.clone(), object.clone())).collect();
         Self { shares, is_for_peer, ..Self::new(catalog, meter) }
@@ -72,7 +77,10 @@ impl FooterReads {
             (_, FileOrigin::Metadata { table, .. }) => {
                 catalog.footers.of_table_file(object, file.size, table, named, of_peers, meter).await
             }
-            _ => catalog.footers.get(object, file.listed.as_ref().map(|(version, at)| (version, *at)), of_peers, meter).await,
+            _ => {
+                let listed = file.listed.as_ref().map(|(version, at)| (version, *at));
+                catalog.footers.get_at(object, listed, file.size, self.arrived_at, of_peers, meter).await
+            }
         };
         let footer = match (footer, named) {
             // The ticket may be of a version that this server has not seen yet.

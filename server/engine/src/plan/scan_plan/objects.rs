@@ -10,6 +10,7 @@ use flightcache_object::UrlTarget;
 use flightcache_proto::{ErrorKind, ObjectShare, Result, ScanRequest};
 use flightcache_table::{DataFile, FEW_FILES, FOOTERS_AT_A_TIME, LeftOut, Table, Wanted};
 use futures::StreamExt as _;
+use tokio::time::Instant;
 
 use super::super::Catalog;
 use super::footer_reads::FooterReads;
@@ -89,7 +90,19 @@ pub(super) async fn with_footers(
 impl Catalog {
     /// Opens a table, as fresh as its source asks.
     pub async fn open_table(self: &Arc<Self>, table: &str, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<OpenTable> {
-        let footers = FooterReads::new(self, meter);
+        self.open_table_since(table, Instant::now(), caller, meter).await
+    }
+
+    /// Opens a table, as fresh as its source asks of a request that arrived at an earlier time.
+    #[doc(hidden)]
+    pub async fn open_table_since(
+        self: &Arc<Self>,
+        table: &str,
+        arrived_at: Instant,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<OpenTable> {
+        let footers = FooterReads::new(self, meter).since(arrived_at);
         Ok(OpenTable { table: self.tables.open(table, caller, &footers).await?, footers })
     }
 

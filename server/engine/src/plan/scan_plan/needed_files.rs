@@ -1,0 +1,137 @@
+//! The files of a directory that one statement needs. The statement sees a table of those files alone.
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::RecordBatch;
+use arrow::buffer::BooleanBuffer;
+use arrow::datatypes::{Field, SchemaRef};
+use datafusion::common::ScalarValue;
+use datafusion::physical_expr::PhysicalExpr;
+use flightcache_proto::{Result, ScanRequest, Ticket};
+use flightcache_table::{FileMatches, PartitionFilter, Wanted};
+
+use super::super::Catalog;
+use super::super::partition_filter::RequestFilter;
+use super::planning::Planning;
+use super::{OpenTable, Purpose, ScanPlan};
+
+/// Some files of a [`PartialDirectory`](flightcache_table::PartialDirectory).
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum NeededFiles {
+    /// The first ones, which have so many rows.
+    Rows(u64),
+    /// Those whose directories may match one of the filters.
+    Matching(BTreeSet<FileFilter>),
+    All,
+}
+
+/// A condition on partition columns. Its conjuncts on other columns are ignored.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum FileFilter {
+    Sql(String),
+    /// A `flightcache.v1.Predicate`.
+    Predicate(Vec<u8>),
+}
+
+impl NeededFiles {
+    /// The table has no files then, and the columns of its first and last one.
+    pub const NONE: Self = Self::Rows(0);
+
+    /// The files that two scans need together.
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Rows(0), other) | (other, Self::Rows(0)) => other,
+            (Self::Rows(a), Self::Rows(b)) => Self::Rows(a.max(b)),
+            (Self::Matching(a), Self::Matching(b)) => Self::Matching(a.into_iter().chain(b).collect()),
+            _ => Self::All,
+        }
+    }
+
+    pub fn weight_bytes(&self) -> usize {
+        let bytes = |filter: &FileFilter| match filter {
+            FileFilter::Sql(sql) => sql.len(),
+            FileFilter::Predicate(bytes) => bytes.len(),
+        };
+        if let Self::Matching(filters) = self { filters.iter().map(bytes).sum() } else { 0 }
+    }
+
+    /// Its key is secret, so no user can make a filter that is taken for another's.
+    pub(super) fn keyed_hash(&self) -> u64 {
+        static HASHES: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        HASHES.hash_one(self)
+    }
+
+    pub(super) fn rows(&self) -> Option<u64> {
+        if let Self::Rows(rows) = self { Some(*rows) } else { None }
+    }
+}
+
+/// Matches the files that one of a statement's filters may match.
+struct AnyFilter<'a> {
+    catalog: &'a Catalog,
+    filters: &'a BTreeSet<FileFilter>,
+    hash: u64,
+    asked_at_us: i64,
+}
+
+impl PartitionFilter for AnyFilter<'_> {
+    fn may_match(&self, values: &RecordBatch, unknown: &[BooleanBuffer]) -> FileMatches {
+        let mut any = FileMatches { files: BooleanBuffer::new_unset(values.num_rows()), depends_on_time: false };
+        for filter in self.filters {
+            let request = match filter.clone() {
+                FileFilter::Sql(sql) => ScanRequest { filter: Some(sql), ..ScanRequest::new("") },
+                FileFilter::Predicate(bytes) => ScanRequest { predicate: Some(bytes), ..ScanRequest::new("") },
+            };
+            let filter = RequestFilter { planner: &self.catalog.planner, request: &request, asked_at_us: self.asked_at_us };
+            let FileMatches { files, depends_on_time } = filter.may_match(values, unknown);
+            any = FileMatches { files: &any.files | &files, depends_on_time: any.depends_on_time || depends_on_time };
+        }
+        any
+    }
+
+    /// Only Iceberg and Delta tables ask for that.
+    fn bind(&self, _: &SchemaRef) -> Option<Arc<dyn PhysicalExpr>> {
+        None
+    }
+
+    fn hash(&self) -> u64 {
+        self.hash
+    }
+}
+
+impl OpenTable {
+    /// See [`PartialDirectory::extreme`](flightcache_table::PartialDirectory::extreme).
+    #[doc(hidden)]
+    pub async fn extreme(&self, column: &Field, is_greatest: bool) -> Result<Option<ScalarValue>> {
+        let Some(directory) = self.table.partial_directory() else { return Ok(None) };
+        directory.extreme(column, is_greatest, &self.footers).await
+    }
+}
+
+impl Catalog {
+    /// Plans a scan of the needed files of a table, for [`Purpose::Describe`].
+    #[doc(hidden)]
+    pub async fn plan_needed(self: &Arc<Self>, open: &OpenTable, needed: &NeededFiles, ticket: &Ticket) -> Result<Arc<ScanPlan>> {
+        let OpenTable { table, footers } = open;
+        let Some(directory) = table.partial_directory().filter(|_| *needed != NeededFiles::All) else {
+            return self.plan_table(open, ticket, Purpose::Describe).await;
+        };
+        let asked_at_us = chrono::Utc::now().timestamp_micros();
+        let filter = match needed {
+            NeededFiles::Matching(filters) => Some(AnyFilter { catalog: self, filters, hash: needed.keyed_hash(), asked_at_us }),
+            _ => None,
+        };
+        let wanted = Wanted { names_columns: true, rows: needed.rows(), filter: filter.as_ref().map(|filter| filter as _) };
+        // Without columns, the ticket is that of all descriptions of the table. Its place in the cache is for the one of all
+        // files.
+        let is_cached = ticket.request().columns.is_some();
+        let definition = Some(table.definition());
+        let planning = Planning { ticket, purpose: Purpose::Describe, definition, footers, asked_at_us, is_cached };
+        self.plan_snapshot(directory.snapshot(wanted, footers).await?, planning).await
+    }
+}
