@@ -306,7 +306,7 @@ def test_partitions_outside_the_window_are_not_opened_and_their_footers_stay_onc
     assert len(set(data_reads(store))) == 1
     doors = Doors(server, None)
     with doors.connection:
-        for footers in (2, 0):
+        for footers in (1, 0):
             doors.execute(f"SELECT max(amount % 10) FROM '{URL}' WHERE day >= current_date - 7")
             assert len(data_reads(store)) == footers
             after_a_turn(server)

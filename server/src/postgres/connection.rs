@@ -235,8 +235,9 @@ impl Connection {
             .ok_or_else(|| Failure::new("26000", format!("prepared statement \"{name:.100}\" does not exist")))
     }
 
-    /// Plans a statement without values. `None` for one that the engine does not run.
-    async fn plan(&mut self, text: &str, types: &[Option<Type>]) -> Result<Option<PreparedStatement>> {
+    /// Plans a statement without values, to learn its parameters or else `to_describe` its rows. `None` for one that the engine
+    /// does not run.
+    async fn plan(&mut self, text: &str, types: &[Option<Type>], to_describe: bool) -> Result<Option<PreparedStatement>> {
         let typed = |index: usize| {
             let name = format!("${}", index + 1);
             types[index].map_or_else(|| name.clone(), |of_type| script::typed(&name, of_type))
@@ -250,7 +251,12 @@ impl Connection {
         };
         let port = &self.registration.port;
         let caller = self.session.reader(&port.access)?;
-        Ok(Some(port.sql.prepare_caused(Handle::of(sql), false, &caller, &Arc::default()).await?))
+        let meter = Arc::default();
+        Ok(Some(if to_describe {
+            port.sql.prepare_caused(Handle::of(sql), false, &caller, &meter).await?
+        } else {
+            port.sql.prepare_ahead(Handle::of(sql), &caller, &meter).await?
+        }))
     }
 
     /// The type of each parameter. Those that are not stated get that of their place, or else text.
@@ -258,7 +264,7 @@ impl Connection {
         let Statement { text, types, .. } = self.statement(name)?;
         let (text, mut types) = (Arc::clone(text), types.clone());
         if types.contains(&None)
-            && let Some(planned) = self.plan(&text, &types).await?
+            && let Some(planned) = self.plan(&text, &types, false).await?
         {
             for field in planned.parameters.fields() {
                 let open = field.name().get(1..).and_then(|number| types.get_mut(number.parse::<usize>().ok()?.checked_sub(1)?));
@@ -280,7 +286,7 @@ impl Connection {
         let Statement { text, types, .. } = self.statement(name)?;
         let (text, types) = (Arc::clone(text), types.clone());
         let schema: Option<SchemaRef> = match Command::parse(&text)? {
-            Command::Query(_) => self.plan(&text, &types).await?.map(|planned| planned.schema),
+            Command::Query(_) => self.plan(&text, &types, true).await?.map(|planned| planned.schema),
             command => self.local_schema(&command)?,
         };
         self.writer.send(&ParameterDescription::new(parameters.into_iter().map(Type::oid).collect()))?;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use arrow::array::timezone::Tz;
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
-use arrow::datatypes::{DataType, Schema, SchemaRef};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use flightcache_postgres::values::{Column, Value};
 use flightcache_postgres::{Scalar, Type};
 use flightcache_proto::Error;
@@ -91,14 +92,14 @@ impl Rows {
     }
 
     /// The client decodes by the types that it was told for the statement. A parameter's value may have changed one, as NaN or NULL does.
+    /// So may the files that it chooses.
     pub(super) fn send_as(&mut self, described: &[Type], has_parameters: bool) -> Result<()> {
-        let holds = |((told, own), field): ((&Type, &Type), &Arc<arrow::datatypes::Field>)| {
-            let is_wider =
-                told.is_text() || own.is_number() && matches!(told.scalar, Scalar::Numeric | Scalar::Float8) && !told.is_array;
-            told == own || *field.data_type() == DataType::Null || has_parameters && is_wider
+        let holds = |((told, own), field): ((&Type, &Type), &Arc<Field>)| {
+            let may_fit = told.is_text() || own.is_number() && told.is_number();
+            told == own || *field.data_type() == DataType::Null || has_parameters && may_fit
         };
         if described.len() != self.types.len() || !described.iter().zip(&self.types).zip(self.schema.fields()).all(holds) {
-            return Err(Failure::new(NOT_SUPPORTED, "cached plan must not change result type"));
+            return Err(changed_type());
         }
         self.types = described.to_vec();
         Ok(())
@@ -201,8 +202,8 @@ impl Rows {
             self.source = Source::Ended;
         }
         let Some(batch) = batch else { return Ok(false) };
-        for (field, array) in self.schema.fields().iter().zip(batch.columns()) {
-            let column = Column::new(field, array, Some(self.zone))
+        for ((field, array), told) in self.schema.fields().iter().zip(batch.columns()).zip(&self.types) {
+            let column = Column::new(field, &narrowed(array, field, *told)?, Some(self.zone))
                 .map_err(|e| Error::invalid(format!("column {:?}: {e}", field.name())))?;
             let column = column.in_microseconds();
             if column.is_truncated && !std::mem::replace(&mut self.has_warned, true) {
@@ -217,6 +218,24 @@ impl Rows {
         self.left = 0..batch.num_rows();
         Ok(true)
     }
+}
+
+fn changed_type() -> Failure {
+    Failure::new(NOT_SUPPORTED, "cached plan must not change result type")
+}
+
+/// Numbers in the narrower type that the client was told, if that changes none of them.
+fn narrowed(array: &ArrayRef, field: &Field, told: Type) -> Result<ArrayRef> {
+    let narrow = match told.scalar {
+        _ if told.is_array || told == Type::of_field(field) || !array.data_type().is_numeric() => return Ok(Arc::clone(array)),
+        Scalar::Int2 => DataType::Int16,
+        Scalar::Int4 => DataType::Int32,
+        Scalar::Int8 => DataType::Int64,
+        Scalar::Float4 => DataType::Float32,
+        _ => return Ok(Arc::clone(array)),
+    };
+    let is_exact = |narrowed: &ArrayRef| cast(narrowed, array.data_type()).is_ok_and(|back| *back == **array);
+    cast(array, &narrow).ok().filter(is_exact).ok_or_else(changed_type)
 }
 
 struct Row<'a> {

@@ -9,6 +9,7 @@ use arrow::datatypes::SchemaRef;
 use chrono::{DateTime, Utc};
 use datafusion::catalog::information_schema::INFORMATION_SCHEMA;
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, TableProvider};
+use datafusion::common::config::ConfigOptions;
 use datafusion::common::{ResolvedTableReference, Result as PlanResult, TableReference};
 use datafusion::execution::SessionState;
 use flightcache_base::caller::Caller;
@@ -23,6 +24,7 @@ use flightcache_table::{NameKind, NamedDefinition, TableDefinition, TableRegistr
 use tokio::sync::OnceCell;
 
 use super::external_catalogs::ExternalCatalogs;
+use super::files::FileChoice;
 use super::granted::GrantedView;
 use super::information_schema::{InformationSchema, ListingScope};
 use super::local::LocalCache;
@@ -105,6 +107,19 @@ impl StatementSchema {
         }
     }
 
+    /// The same names with another choice of files. Nothing is resolved yet, but the tables that are open stay so.
+    pub(super) fn with_files(&self, choice: FileChoice) -> Self {
+        let Self { cache, tables, catalogs, system, states, given, .. } = self;
+        Self::new(
+            cache.with_files(choice),
+            Arc::clone(tables),
+            catalogs.clone(),
+            system.clone(),
+            Arc::clone(states),
+            given.clone(),
+        )
+    }
+
     /// The names within a view that this role owns. No handle supplies any. `None` if there is no such role.
     pub(super) fn of_owner(&self, role: &str) -> Option<Self> {
         let owner = self.cache.caller().as_owner(role)?;
@@ -154,6 +169,36 @@ impl StatementSchema {
         }
     }
 
+    /// The texts of all tables that a scan of this name may be of, on any search path, and also within granted views.
+    pub(super) fn texts_of(&self, name: &TableReference) -> BTreeSet<String> {
+        let is_named = |resolved: &ResolvedTableReference| name.resolved_eq(&resolved.clone().into());
+        let mut texts: BTreeSet<String> =
+            self.lock().by_name.iter().filter(|(resolved, _)| is_named(resolved)).map(|(_, table)| table.text.clone()).collect();
+        texts.extend(self.granted().iter().flat_map(|view| view.names.texts_of(name)));
+        texts
+    }
+
+    /// The definitions of all views that were opened, also within granted views.
+    pub(super) fn view_texts(&self) -> Vec<String> {
+        let mut texts: Vec<String> = self.views().into_values().map(|view| view.text).collect();
+        for view in self.granted() {
+            texts.push(view.query().to_owned());
+            texts.extend(view.names.view_texts());
+        }
+        texts
+    }
+
+    /// Writes what each name stands for.
+    pub(super) fn identify_names(&self, key: &mut impl Hasher) {
+        let names: Vec<_> = self.lock().by_name.iter().map(|(name, table)| (name.clone(), table.text.clone())).collect();
+        let views: Vec<_> = self.views().into_iter().map(|(name, view)| (name, view.text)).collect();
+        (names, views).hash(key);
+        for view in self.granted() {
+            view.query().hash(key);
+            view.names.identify_names(key);
+        }
+    }
+
     /// The names that were resolved, each with its table's schema.
     pub(super) fn schemas(&self) -> Vec<(ResolvedTableReference, SchemaRef)> {
         let opened = self.lock();
@@ -175,9 +220,7 @@ impl StatementSchema {
     /// Writes what each name stands for, and what was read of each table. Returns the URLs of the tables and their objects, or `None` if an
     /// object has no version.
     pub(super) fn identify(&self, key: &mut impl Hasher) -> Option<Vec<Arc<str>>> {
-        let names: Vec<_> = self.lock().by_name.iter().map(|(name, table)| (name.clone(), table.text.clone())).collect();
-        let views: Vec<_> = self.views().into_iter().map(|(name, view)| (name, view.text)).collect();
-        (names, views).hash(key);
+        self.identify_names(key);
         let mut urls = self.cache.identify(key)?;
         urls.extend(self.urls().into_iter().map(Arc::from));
         for view in self.granted() {
@@ -216,12 +259,17 @@ impl StatementSchema {
         Ok(state)
     }
 
+    /// The options of such a session.
+    pub(super) fn options(&self) -> Result<Arc<ConfigOptions>> {
+        let mut options = Arc::clone(self.states.base().config_options());
+        if let Some(zone) = self.cache.caller().time_zone()? {
+            Arc::make_mut(&mut options).execution.time_zone = Some(zone.to_string());
+        }
+        Ok(options)
+    }
+
     /// The view of a name in the registry. A statement sees one definition of a plain view.
     pub(super) fn view(&self, name: &str) -> PlanResult<Option<FoundView>> {
-        // A view may filter or aggregate, so the first rows of its tables do not answer it. The statement is planned again without a limit.
-        if self.cache.has_limit() {
-            return Ok(None);
-        }
         if let Some(known) = self.lock().views.get(name) {
             return Ok(Some(FoundView::Plain(known.clone())));
         }
@@ -441,6 +489,10 @@ impl CatalogProvider for LazyCatalog {
     }
 
     fn schema(&self, name: &str) -> Option<Arc<dyn SchemaProvider>> {
+        // These show the columns of whole tables.
+        if name == INFORMATION_SCHEMA || name == PG_CATALOG {
+            self.resolver.names().cache.files().ask_for_all();
+        }
         if name == INFORMATION_SCHEMA {
             return Some(Arc::clone(&self.information_schema) as Arc<dyn SchemaProvider>);
         }

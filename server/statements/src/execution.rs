@@ -25,8 +25,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::answers::AnswerCollector;
+use super::arrivals::Arrival;
 use super::error::from_datafusion;
-use super::plan::PlannedStatement;
+use super::plan::{Opening, PlannedStatement};
 use super::session::Sql;
 use super::stages::{ReadyPlan, analyze};
 use super::state::Spilling;
@@ -107,13 +108,21 @@ pub(super) struct StatementRun {
     guard: Arc<Guard>,
     /// The nodes that run it, if it is not this one alone.
     pub(super) nodes: Vec<String>,
+    pub(super) opening: Opening,
     began_at: Instant,
 }
 
 impl StatementRun {
-    pub(super) fn new(channel: Arc<AnswerChannel>, meter: Arc<ScanMeter>, guard: Arc<Guard>) -> Self {
+    pub(super) fn new(channel: Arc<AnswerChannel>, meter: Arc<ScanMeter>, guard: Arc<Guard>, arrival: Arrival) -> Self {
         channel.head().guard = Some(Arc::clone(&guard));
-        Self { channel, meter, guard, nodes: Vec::new(), began_at: Instant::now() }
+        Self {
+            channel,
+            meter,
+            guard,
+            nodes: Vec::new(),
+            opening: Opening::since(arrival.checked_since),
+            began_at: arrival.began_at,
+        }
     }
 
     /// Sends the whole answer.

@@ -19,13 +19,14 @@
 //! session: nothing is kept for a client ([`Handle`]) but, while an answer is read, how to cancel it (`statement_registry.rs`).
 
 mod answers;
-mod bare_limit;
+mod arrivals;
 mod caller_functions;
 mod catalog;
 mod error;
 mod execution;
 mod external_catalogs;
 mod file_metadata;
+mod files;
 mod full_sorts;
 mod function_names;
 mod granted;

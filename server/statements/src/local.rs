@@ -13,16 +13,19 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::error::{from_datafusion, labelled};
 use flightcache_datafusion::{Cache, SharedScanStats, TableSnapshot};
 use flightcache_engine::engine::Engine;
-use flightcache_engine::plan::{Described, OpenTable, Purpose, ScanPlan, TableDescription};
+use flightcache_engine::plan::{Described, FileFilter, NeededFiles, OpenTable, ScanPlan, TableDescription};
 use flightcache_engine::scan::{Batch, ReadAt};
 use flightcache_proto::action::{Bounds, TableInfo, TablePart};
 use flightcache_proto::cause::CausedError;
+use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, ScanStats, Share, Ticket};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 
+use super::files::{FileChoice, Need, OpenFiles};
 use super::table_lookups::TableLookups;
 
 /// Rows that operators are given at a time.
@@ -40,27 +43,43 @@ pub(super) struct LocalCache {
     meter: Arc<ScanMeter>,
     /// The lock guards map operations and comparisons of versions only.
     looked_up: Arc<Mutex<TableLookups>>,
-    /// Any so many rows of a table answer the statement.
-    limit: Option<u64>,
+    files: Arc<OpenFiles>,
+    /// When the statement arrived. Its tables are as fresh as their sources ask at that time.
+    arrived_at: Instant,
     /// The text that names the snapshot to read, if the statement has one table and must not read its newest.
     pinned: Option<Arc<str>>,
 }
 
 impl LocalCache {
     pub(super) fn new(engine: Arc<Engine>, caller: Caller, io: Handle, meter: Arc<ScanMeter>) -> Self {
-        Self { engine, caller, io, meter, looked_up: Arc::default(), limit: None, pinned: None }
+        Self {
+            engine,
+            caller,
+            io,
+            meter,
+            looked_up: Arc::default(),
+            files: Arc::default(),
+            arrived_at: Instant::now(),
+            pinned: None,
+        }
     }
 
-    pub(super) fn with_limit(self, limit: Option<u64>) -> Self {
-        Self { limit, ..self }
+    pub(super) fn since(self, arrived_at: Instant) -> Self {
+        Self { arrived_at, ..self }
+    }
+
+    /// The same open tables, of which nothing is described yet.
+    pub(super) fn with_files(&self, choice: FileChoice) -> Self {
+        let looked_up = Arc::new(Mutex::new(self.looked_up().only_open()));
+        Self { looked_up, files: Arc::new(OpenFiles::new(choice)), ..self.clone() }
     }
 
     pub(super) fn pinned_to(self, text: Option<String>) -> Self {
         Self { pinned: text.map(Arc::from), ..self }
     }
 
-    pub(super) fn has_limit(&self) -> bool {
-        self.limit.is_some()
+    pub(super) fn files(&self) -> &OpenFiles {
+        &self.files
     }
 
     pub(super) fn caller(&self) -> &Caller {
@@ -73,7 +92,7 @@ impl LocalCache {
 
     /// The cache for the same statement with other rights. It shares no look-ups, as those are not checked again.
     pub(super) fn for_caller(&self, caller: Caller) -> Self {
-        Self::new(Arc::clone(&self.engine), caller, self.io.clone(), Arc::clone(&self.meter))
+        Self { caller, looked_up: Arc::default(), pinned: None, ..self.clone() }
     }
 
     pub(super) fn has_opened(&self, url: &str) -> bool {
@@ -87,16 +106,18 @@ impl LocalCache {
     }
 
     /// Fails with `Changed` if a scan would find that out only after rows have left. See [`Engine::confirm`].
-    pub(super) async fn confirm(&self, scan: ScanRequest, may_skip: bool, since: tokio::time::Instant) -> Result<()> {
+    pub(super) async fn confirm(&self, scan: ScanRequest, may_skip: bool, since: Instant) -> Result<()> {
         self.at_io(async {
             let open = self.open(&scan.url).await?;
             if open.table().is_versioned() {
                 return Ok(());
             }
-            // What is wrong with the scan is for the scan itself to report.
-            let Ok(plan) = self.engine.catalog().plan_table(&open, &Ticket::Scan(scan), Purpose::Describe).await else {
-                return Ok(());
+            let needed = match self.files.need(&scan.url, &open) {
+                Need::Files(needed) => needed,
+                Need::PerScan => matching(scan.predicate.clone()),
             };
+            // What is wrong with the scan is for the scan itself to report.
+            let Ok(plan) = self.engine.catalog().plan_needed(&open, &needed, &Ticket::Scan(scan)).await else { return Ok(()) };
             if plan.row_groups().nth(1).is_none() {
                 Ok(())
             } else {
@@ -111,7 +132,7 @@ impl LocalCache {
         Some(self.looked_up().whole(url)?.table_schema().metadata().clone())
     }
 
-    /// Whether a table was described with all its objects.
+    /// Whether a table was described with all the objects that the statement needs.
     pub(super) fn has_all_objects(&self, url: &str) -> bool {
         self.looked_up().whole(url).is_some()
     }
@@ -123,7 +144,7 @@ impl LocalCache {
 
     /// Polls work in the current task, as a hop to another thread would cost more than most of it. The loads that it starts run at `io`.
     /// It is exempt from the statement's guard, since it changes caches that all requests share.
-    async fn at_io<T>(&self, work: impl Future<Output = T>) -> T {
+    pub(super) async fn at_io<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = Box::pin(work);
         std::future::poll_fn(|cx| {
             let _entered = self.io.enter();
@@ -137,7 +158,9 @@ impl LocalCache {
             return Ok(open);
         }
         let text = self.pinned.as_deref().unwrap_or(url);
-        let open = self.at_io(self.engine.catalog().open_table(text, &self.caller, &self.meter)).await?;
+        // A dataset is revalidated in memory, which costs nothing.
+        let arrived_at = if text.contains(SCRATCH_ROOT) { Instant::now() } else { self.arrived_at };
+        let open = self.at_io(self.engine.catalog().open_table_since(text, arrived_at, &self.caller, &self.meter)).await?;
         Ok(self.looked_up().add_open(url, open))
     }
 
@@ -146,18 +169,37 @@ impl LocalCache {
             return Ok(table.snapshot().clone());
         }
         let open = self.open(url).await?;
-        let what = Described::of(Some(part), self.limit, &open);
-        if matches!(what, Described::Schema) {
-            let info = self.info(&open, what).await?;
-            self.looked_up().add_schema(url, &info.schema);
-            return TableSnapshot::read(url, info).map_err(|error| Error::internal(error.strip_backtrace()));
-        }
-        let is_whole = matches!(what, Described::Objects(_));
         let catalog = self.engine.catalog();
-        let mut table = catalog.description(&open, what, &self.meter).await?;
-        // The statement was planned with the columns of all files, which the first files may lack or have in narrower types.
-        if is_whole && self.limit.is_some() && self.looked_up().has_other_columns(url, table.table_schema()) {
-            table = catalog.description(&open, Described::Objects(None), &self.meter).await?;
+        let unreadable = |error: DataFusionError| Error::internal(error.strip_backtrace());
+        let need = self.files.need(url, &open);
+        let definition = open.table().definition();
+        // A definition is opened by its schema, since it may declare columns. This one is described as its URL would be, if that
+        // works.
+        let is_like_url =
+            part == TablePart::Schema && definition.full_schema && !definition.is_declared() && !open.table().is_versioned();
+        let whole = if is_like_url { catalog.description(&open, Described::Objects(None), &self.meter).await.ok() } else { None };
+        let (table, is_whole) = match (&need, part) {
+            _ if let Some(whole) = whole => (whole, true),
+            (Need::Files(NeededFiles::All), part) => match Described::of(Some(part), None, &open) {
+                Described::Schema => {
+                    let info = self.info(&open, Described::Schema).await?;
+                    self.looked_up().add_schema(url, &info.schema);
+                    return TableSnapshot::read(url, info).map_err(unreadable);
+                }
+                what => (catalog.description(&open, what.clone(), &self.meter).await?, matches!(what, Described::Objects(_))),
+            },
+            (Need::Files(needed), _) => (catalog.describe_needed(&open, needed, &self.meter).await?, true),
+            (Need::PerScan, TablePart::Scan { predicate, .. }) => {
+                let table = catalog.describe_needed(&open, &matching(predicate), &self.meter).await?;
+                if self.looked_up().has_other_columns(url, table.table_schema()) {
+                    self.files.ask_for_all();
+                }
+                (table, false)
+            }
+            (Need::PerScan, _) => (catalog.describe_needed(&open, &NeededFiles::NONE, &self.meter).await?, false),
+        };
+        if let Some(table) = self.files.with_stand_ins(url, table.table_schema()).filter(|_| need != Need::ALL) {
+            return table.map_err(unreadable);
         }
         let added = self.looked_up().add_description(url, table, is_whole);
         let table = added.map_err(|object| {
@@ -197,6 +239,10 @@ impl LocalCache {
     fn looked_up(&self) -> MutexGuard<'_, TableLookups> {
         self.looked_up.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn matching(predicate: Option<Vec<u8>>) -> NeededFiles {
+    predicate.map_or(NeededFiles::All, |predicate| NeededFiles::Matching([FileFilter::Predicate(predicate)].into()))
 }
 
 impl std::fmt::Debug for LocalCache {

@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::error::from_datafusion;
 use super::handle::Handle;
-use super::plan::{PlannedStatement, StatementRequest};
+use super::plan::{Opening, PlannedStatement, StatementRequest};
 use super::session::Sql;
 use super::state::Spilling;
 
@@ -118,7 +118,8 @@ impl Sql {
         let planning = async move {
             let (sql, handle, caller, meter) = request;
             let StatementRequest::Query(query) = sql.read(&handle, &caller, &meter)? else { return Ok(Vec::new()) };
-            Ok(sql.plan(&handle, &query, &caller, &meter).await?.partitions(&sql, &handle, min_bytes).await?)
+            let opening = Opening::since(sql.arrivals.of_flight(&handle).checked_since);
+            Ok(sql.plan(&handle, &query, opening, &caller, &meter).await?.partitions(&sql, &handle, min_bytes).await?)
         };
         // What is wrong with the query is for its run to report.
         self.supervise_planning(handle, caller, meter, planning.boxed()).await.unwrap_or_default()

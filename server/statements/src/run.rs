@@ -24,12 +24,13 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
 
+use super::arrivals::Arrival;
 use super::error::{cancelled, is_between_nodes};
 use super::execution::{AnswerChannel, StatementRun};
 use super::granted;
 use super::handle::Handle;
 use super::long_values;
-use super::plan::{Query, StatementRequest};
+use super::plan::{Opening, Query, StatementRequest};
 use super::session::Sql;
 use super::state::Spilling;
 use super::statement::Statement;
@@ -66,6 +67,7 @@ pub(super) enum Started {
 struct RunRequest {
     sql: Arc<Sql>,
     handle: Handle,
+    arrival: Arrival,
     caller: Caller,
     meter: Arc<ScanMeter>,
     channel: Arc<AnswerChannel>,
@@ -121,7 +123,7 @@ impl RunRequest {
     async fn run_job(self: &Arc<Self>, spilling_runs: usize) -> Result<()> {
         let job = Arc::new(self.sql.supervisor.job(Purpose::Statement, &self.meter)?);
         let _shared = self.sql.stages.as_ref().map(|stages| stages.jobs().share(&job));
-        let run = StatementRun::new(Arc::clone(&self.channel), Arc::clone(&self.meter), Arc::clone(job.guard()));
+        let run = StatementRun::new(Arc::clone(&self.channel), Arc::clone(&self.meter), Arc::clone(job.guard()), self.arrival);
         run_on(&job, Arc::clone(self).run(run, spilling_runs).boxed()).await
     }
 
@@ -166,7 +168,7 @@ impl RunRequest {
         let Self { sql, caller, meter, channel, .. } = &*self;
         let Some((handle, query)) = self.query().boxed().await? else { return Ok(WithoutTurn::Changed) };
         if sql.engine.results().is_on()
-            && let Ok(planned) = sql.plan(&handle, &query, caller, meter).await
+            && let Ok(planned) = sql.plan(&handle, &query, Opening::since(self.arrival.checked_since), caller, meter).await
             && let Ok((key, _)) = planned.answer_key(sql, Spilling::AsEstimated).await
             && let Some(Reuse::Hit(answer)) = exempt(|| sql.look_up(key, meter).now_or_never())
         {
@@ -204,6 +206,7 @@ impl Sql {
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<Started> {
+        let arrival = self.arrivals.redeem(&handle);
         self.catch_up().await;
         let (schema_sender, mut schema) = oneshot::channel();
         let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
@@ -213,6 +216,7 @@ impl Sql {
         let request = Arc::new(RunRequest {
             sql: Arc::clone(self),
             handle,
+            arrival,
             caller: caller.clone(),
             meter: Arc::clone(meter),
             channel: Arc::clone(&channel),
@@ -291,13 +295,19 @@ impl Sql {
                 MAX_SPILLING_RUNS => Spilling::InFewPartitions,
                 _ => Spilling::All,
             };
-            let planned = self.plan(handle, query, caller, &run.meter).await?;
+            let planned = self.plan(handle, query, run.opening, caller, &run.meter).await?;
             let names = Arc::clone(&planned.names);
             planned.analysed.check_runnable(&names)?;
             let shown =
                 |error: CausedError| if names.granted().is_empty() { error } else { granted::errors::of_statement(error) };
             let ended = run.answer(planned, self, spilling, &lost).await;
             if ended.as_ref().is_err_and(|error| error.kind == ErrorKind::Changed) {
+                // The files that a subquery has chosen have other columns than the statement was planned with.
+                if names.cache().files().lacks_files() && !run.channel.has_sent() {
+                    run.opening.has_all_files = true;
+                    continue;
+                }
+                run.opening.arrived_at = tokio::time::Instant::now();
                 names.invalidate();
             }
             match ended {

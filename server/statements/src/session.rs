@@ -18,14 +18,16 @@ use flightcache_table::{TableRegistry, ViewDefinition};
 use futures::FutureExt as _;
 use http::{Request, Response};
 use tokio::runtime::Handle as IoHandle;
+use tokio::time::Instant;
 use uuid::Uuid;
 
+use super::arrivals::{Arrivals, Preparing};
 use super::catalog::{StatementSchema, by_schema, has_owner};
 use super::error::from_datafusion;
 use super::external_catalogs::ExternalCatalogs;
 use super::handle::Handle;
 use super::local::LocalCache;
-use super::plan::StatementRequest;
+use super::plan::{Opening, PlannedStatement, Query, StatementRequest, may_depend_on_files};
 use super::settings::{TIME_ZONE, set_option};
 use super::stages::Stages;
 use super::state::SessionStates;
@@ -48,6 +50,7 @@ pub struct Sql {
     pub(super) supervisor: Supervisor,
     pub(super) running: Arc<StatementRegistry>,
     pub(super) redeemed: RedeemedTickets,
+    pub(super) arrivals: Arrivals,
     pub(super) config: SqlConfig,
 }
 
@@ -91,6 +94,7 @@ impl Sql {
             io,
             running: Arc::default(),
             redeemed: RedeemedTickets::default(),
+            arrivals: Arrivals::default(),
             config,
         }))
     }
@@ -167,7 +171,7 @@ impl Sql {
         caller: &Caller,
     ) -> flightcache_proto::Result<SchemaRef> {
         let meter = Arc::default();
-        let resolver = NameResolver::new(Arc::new(self.names(&Handle::default(), None, caller, &meter)));
+        let resolver = NameResolver::new(Arc::new(self.names(&Handle::default(), caller, &meter)));
         let [catalog, schema, owned] = [catalog, schema, name].map(str::to_owned);
         // A view is planned, like any statement.
         let columns = async move {
@@ -215,18 +219,42 @@ impl Sql {
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<PreparedStatement> {
-        let prepared = self.prepare_unless_write(handle, to_run, caller, meter).await?;
-        if prepared.is_write { self.prepare_write(prepared, to_run, caller, meter).boxed().await } else { Ok(prepared) }
+        self.prepare_for(handle, if to_run { Preparing::Flight } else { Preparing::Description }, caller, meter).await
+    }
+
+    /// Prepares a statement whose runs check their tables themselves. Its types may be some seconds older than its sources'
+    /// freshness allows.
+    #[doc(hidden)]
+    pub async fn prepare_ahead(
+        self: &Arc<Self>,
+        handle: Handle,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<PreparedStatement> {
+        self.prepare_for(handle, Preparing::Ahead, caller, meter).await
+    }
+
+    async fn prepare_for(
+        self: &Arc<Self>,
+        handle: Handle,
+        preparing: Preparing,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<PreparedStatement> {
+        let prepared = self.prepare_unless_write(handle, preparing, caller, meter).await?;
+        if prepared.is_write { self.prepare_write(prepared, preparing, caller, meter).boxed().await } else { Ok(prepared) }
     }
 
     /// Of a write it only finds out that it is one.
     pub(super) async fn prepare_unless_write(
         self: &Arc<Self>,
         mut handle: Handle,
-        to_run: bool,
+        preparing: Preparing,
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<PreparedStatement> {
+        let arrived_at = Instant::now();
+        let to_run = preparing == Preparing::Flight;
         self.catch_up().await;
         // A name that was configured since the statement was prepared hides the created table that its handle carries.
         handle.tables.retain(|name, _| !self.tables.is_configured(name));
@@ -266,17 +294,12 @@ impl Sql {
                     });
                 }
             };
-            let mut planning = (&sql, &handle, &query, &caller, &meter);
-            let planned = restart::on_change(
-                &mut planning,
-                |(sql, handle, query, caller, meter)| sql.plan(handle, query, caller, meter).boxed(),
-                |_| true,
-            );
-            let planned = planned.await?;
+            let planned = sql.plan_to_prepare(&handle, &query, preparing.earlier_than(arrived_at), &caller, &meter).await?;
             if to_run {
                 planned.analysed.check_bound()?;
             }
             let handle = Handle { tables: planned.names.created(), id, ..handle };
+            flightcache_guard::exempt(|| sql.arrivals.note(&handle, preparing, arrived_at));
             Ok(PreparedStatement {
                 handle,
                 schema: planned.schema(),
@@ -287,10 +310,46 @@ impl Sql {
         self.supervise_planning(&listed, asker, &charged, prepared.boxed()).await
     }
 
-    pub(super) fn names(&self, handle: &Handle, limit: Option<u64>, caller: &Caller, meter: &Arc<ScanMeter>) -> StatementSchema {
+    /// Plans a query on the tables as they were at an `earlier` time if that works, and else as they are now.
+    async fn plan_to_prepare(
+        &self,
+        handle: &Handle,
+        query: &Query,
+        earlier: Option<Instant>,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<PlannedStatement> {
+        if let Some(earlier) = earlier {
+            match self.plan(handle, query, Opening::since(earlier), caller, meter).boxed().await {
+                // A refusal is not cached, so it is as new as can be.
+                Err(error) if error.kind == ErrorKind::Denied => return Err(error),
+                Err(error) if error.kind == ErrorKind::Changed || may_depend_on_files(&error) => {}
+                planned => return planned,
+            }
+        }
+        let mut planning = (self, handle, query, caller, meter);
+        let planned = restart::on_change(
+            &mut planning,
+            |(sql, handle, query, caller, meter)| sql.plan(handle, query, Opening::since(Instant::now()), caller, meter).boxed(),
+            |_| true,
+        );
+        planned.await
+    }
+
+    pub(super) fn names(&self, handle: &Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> StatementSchema {
+        self.names_since(handle, Instant::now(), caller, meter)
+    }
+
+    pub(super) fn names_since(
+        &self,
+        handle: &Handle,
+        arrived_at: Instant,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> StatementSchema {
         let cache = LocalCache::new(Arc::clone(&self.engine), caller.clone(), self.io.clone(), Arc::clone(meter));
         StatementSchema::new(
-            cache.with_limit(limit).pinned_to(handle.partition.as_ref().and_then(|partition| partition.pinned.clone())),
+            cache.since(arrived_at).pinned_to(handle.partition.as_ref().and_then(|partition| partition.pinned.clone())),
             Arc::clone(&self.tables),
             self.external_catalogs(caller),
             self.system(caller),

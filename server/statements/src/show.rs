@@ -147,7 +147,9 @@ fn create_table(name: &str, table: &TableDefinition, format: &str) -> Result<Str
     if !partitions.is_empty() {
         let _ = write!(statement, " PARTITIONED BY{}", in_parentheses(&partitions));
     }
-    let options = if table.allow_moved_paths { " OPTIONS (allow_moved_paths true)" } else { "" };
+    let options = [("allow_moved_paths", table.allow_moved_paths), ("full_schema", table.full_schema)];
+    let options: Vec<String> = options.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| format!("{name} true")).collect();
+    let options = if options.is_empty() { String::new() } else { format!(" OPTIONS{}", in_parentheses(&options)) };
     Ok(format!("{statement} LOCATION {location}{options}"))
 }
 

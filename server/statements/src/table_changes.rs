@@ -138,7 +138,7 @@ impl Sql {
             if let Some(scratch) = self.engine.scratch() {
                 flightcache_guard::exempt_future(scratch.caught_up()).await?;
             }
-            let names = self.names(&Handle::default(), None, caller, &Arc::default());
+            let names = self.names(&Handle::default(), caller, &Arc::default());
             match definition {
                 Definition::Table(text) => drop(names.open(text).await.map_err(|e| from_datafusion(&e))?),
                 Definition::View(_) if *if_not_exists && self.tables.get(name, caller).is_some() => return Ok(None),

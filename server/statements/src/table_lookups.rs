@@ -5,7 +5,6 @@ use std::hash::{Hash as _, Hasher};
 use std::sync::Arc;
 
 use arrow::datatypes::Schema;
-use flightcache_datafusion::schema;
 use flightcache_engine::plan::{OpenTable, ScanPlan, TableDescription};
 use flightcache_proto::{ScanRequest, Share};
 
@@ -18,7 +17,7 @@ const MAX_BOUND_PREDICATE_BYTES: usize = 256 << 10;
 #[derive(Default)]
 pub(super) struct TableLookups {
     open: HashMap<String, Arc<OpenTable>>,
-    /// The tables that were described with all their objects.
+    /// The tables that were described with all the objects that the statement needs.
     whole: HashMap<String, Arc<TableDescription>>,
     /// The schema and snapshot of tables that were described without objects, as tickets have them.
     schemas: BTreeMap<String, Vec<u8>>,
@@ -29,6 +28,11 @@ pub(super) struct TableLookups {
 }
 
 impl TableLookups {
+    /// The open tables alone.
+    pub(super) fn only_open(&self) -> Self {
+        Self { open: self.open.clone(), ..Self::default() }
+    }
+
     pub(super) fn open(&self, text: &str) -> Option<Arc<OpenTable>> {
         self.open.get(text).cloned()
     }
@@ -47,9 +51,9 @@ impl TableLookups {
         self.schemas.insert(text.to_owned(), schema.to_vec());
     }
 
-    /// Whether a table's schema was described before, with other columns than these.
+    /// Whether a table was described before, with other columns than these.
     pub(super) fn has_other_columns(&self, text: &str, now: &Schema) -> bool {
-        self.schemas.get(text).is_some_and(|before| !schema::read(before).is_ok_and(|before| before.fields == now.fields))
+        self.descriptions.iter().any(|(other, before)| other == text && before.table_schema().fields != now.fields)
     }
 
     /// Returns the description to use: of a whole table, the first one holds. Fails with the URL of an object that another table of the

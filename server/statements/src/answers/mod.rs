@@ -45,12 +45,10 @@ impl PlannedStatement {
         sql: &Sql,
         spilling: Spilling,
     ) -> Result<(Option<AnswerKey>, Option<PhysicalPlan>), DataFusionError> {
-        let mut options = Arc::clone(sql.states.base().config_options());
-        if let Some(zone) = self.names.cache().caller().time_zone().map_err(to_datafusion)? {
-            Arc::make_mut(&mut options).execution.time_zone = Some(zone.to_string());
-        }
+        let options = self.names.options().map_err(to_datafusion)?;
         let mut bytes = Vec::new();
         if self.partition.is_some()
+            || !sql.engine.results().is_on()
             || self.analysed.identify(&self.names, self.now, &options, &mut key::KeyWriter(&mut bytes)).is_none()
         {
             return Ok((None, None));

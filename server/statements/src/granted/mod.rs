@@ -13,6 +13,7 @@ pub(super) mod errors;
 mod grants;
 pub(super) mod scans;
 
+use std::collections::BTreeSet;
 use std::hash::{Hash as _, Hasher};
 use std::sync::Arc;
 
@@ -89,6 +90,15 @@ impl GrantedView {
             query.fields().iter().zip(columns).map(|(field, name)| field.as_ref().clone().with_name(name).with_nullable(true));
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         Ok(Self { name: name.clone(), definition, schema, analysed, names })
+    }
+
+    pub(super) fn query(&self) -> &str {
+        &self.definition.query
+    }
+
+    /// See [`AnalysedStatement::outer_names`].
+    pub(super) fn outer_names(&self) -> BTreeSet<String> {
+        self.analysed.outer_names(&self.names)
     }
 
     /// Writes what determines its rows, besides the tables that it reads. `None` if they may differ from run to run.

@@ -35,8 +35,7 @@ pub(super) fn default_scope() -> Scope {
 }
 
 pub(super) async fn table(names: &Arc<StatementSchema>, name: &str) -> PlanResult<Option<Arc<dyn TableProvider>>> {
-    // With a limit, tables would show only the columns of their first files. The statement is planned again without one.
-    let Some(table) = catalog::table(name).filter(|_| !names.cache().has_limit()) else { return Ok(None) };
+    let Some(table) = catalog::table(name) else { return Ok(None) };
     let listing = names.listing().await;
     Ok(Some(if table.relation_keys().is_empty() {
         Arc::new(MemTable::try_new(Arc::clone(&table.schema), vec![vec![table.rows(&listing)?]])?)

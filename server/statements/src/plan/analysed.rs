@@ -1,5 +1,6 @@
 //! A statement's logical plan, with settled names and types. It depends on the text, the parameters, the time zone and the schemas of its tables only.
 
+use std::collections::BTreeSet;
 use std::hash::{Hash as _, Hasher};
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ use super::super::granted::{self, GrantedView};
 use super::super::handle::Handle;
 use super::super::statement::refused_plan;
 use super::super::views::NameResolver;
-use super::super::{file_metadata, size};
+use super::super::{file_metadata, files, size};
 
 /// Estimated bytes of a plan's node or expression, and of each column of a node.
 const NODE_BYTES: usize = 512;
@@ -48,9 +49,11 @@ pub(crate) struct AnalysedStatement {
     /// One field a parameter, in order.
     pub(crate) parameters: SchemaRef,
     is_bound: bool,
-    /// `None` if its answer is never reused.
+    /// `None` if no two runs need have the same answer.
     key: Option<StatementKey>,
     caller_calls: CallerCalls,
+    /// The analyser turns subqueries into joins, so its plan no longer tells these.
+    outer_names: BTreeSet<String>,
 }
 
 impl AnalysedStatement {
@@ -58,6 +61,7 @@ impl AnalysedStatement {
         let failed = |error: DataFusionError| from_datafusion(&error);
         let headings = Headings::new(&parsed, &handle.sql);
         let plan = logical_plan(state, parsed, &handle.sql).await?;
+        let outer_names = files::outer_names(&plan).map_err(failed)?;
         let values = handle.values()?;
         let Bound { plan, parameters, inferred } = parameters::bind(plan, values.as_ref()).map_err(failed)?;
         let is_postgres = state.config_options().sql_parser.dialect == Dialect::PostgreSQL;
@@ -73,11 +77,11 @@ impl AnalysedStatement {
         };
         let fields = headings.apply(sql_schema(&answer_schema(&plan)).fields());
         let caller_calls = CallerCalls::of(&plan).map_err(failed)?;
-        Ok(Self { plan, tables: None, fields, parameters, is_bound, key: None, caller_calls })
+        Ok(Self { plan, tables: None, fields, parameters, is_bound, key: None, caller_calls, outer_names })
     }
 
     /// Takes the request's tables out of the plan, if it is a plain query of such tables. Then other requests can use it.
-    pub(super) fn shareable(self, handle: &Handle, names: &StatementSchema, is_reuse_on: bool) -> Result<Self, DataFusionError> {
+    pub(super) fn shareable(self, handle: &Handle, names: &StatementSchema) -> Result<Self, DataFusionError> {
         // `PostgreSQL`'s clients ask for the types of parameters before each run.
         let is_postgres = names.cache().caller().postgres().is_some();
         if !(self.is_bound || is_postgres)
@@ -90,7 +94,7 @@ impl AnalysedStatement {
             let is_table = provider(scan).is_some_and(|table| table.is::<CachedTable>() || table.is::<GrantedView>());
             Ok(is_table.then(|| Arc::new(LogicalTableSource::new(scan.source.schema())) as _))
         })?;
-        let key = if is_reuse_on && self.is_bound { StatementKey::new(handle, &plan)? } else { None };
+        let key = if self.is_bound { StatementKey::new(handle, &plan)? } else { None };
         Ok(Self { plan, tables: Some(names.schemas()), key, ..self })
     }
 
@@ -135,6 +139,11 @@ impl AnalysedStatement {
     ) -> Option<()> {
         (self.key.as_ref()?.at(now, options)?, self.caller_calls.values(names.cache().caller()).ok()?).hash(key);
         names.granted().iter().try_for_each(|view| view.identify(now, options, key))
+    }
+
+    /// The columns of outer queries that its subqueries refer to, also within granted views.
+    pub(crate) fn outer_names(&self, names: &StatementSchema) -> BTreeSet<String> {
+        names.granted().iter().flat_map(|view| view.outer_names()).chain(self.outer_names.iter().cloned()).collect()
     }
 
     /// The columns of its plan, under the names that a view gives them.

@@ -7,8 +7,10 @@ use lru::LruCache;
 use prost::Message as _;
 
 use super::super::catalog::UsedViews;
+use super::super::files::FileChoice;
 use super::super::handle::Handle;
 use super::AnalysedStatement;
+use super::analysis::Basis;
 
 /// Estimated bytes of all statements, and of one.
 const MAX_BYTES: usize = 8 << 20;
@@ -24,6 +26,9 @@ type Key = (String, Option<Vec<u8>>, String);
 pub(crate) struct CachedStatement {
     pub(super) analysed: Arc<AnalysedStatement>,
     pub(super) views: Arc<UsedViews>,
+    pub(super) files: FileChoice,
+    /// What the needs of `files` were derived from.
+    pub(super) basis: Option<Basis>,
 }
 
 /// The lock guards map operations only.
@@ -51,7 +56,10 @@ impl StatementCache {
         let Some(key) = key(handle, context) else { return };
         // The key of its answer has the text and the parameters too, less densely.
         let view_bytes: usize = statement.views.values().map(|view| view.text.len()).sum();
-        let bytes = statement.analysed.shared_bytes().map(|bytes| bytes + 8 * handle.encoded_len() + view_bytes);
+        let bytes = statement
+            .analysed
+            .shared_bytes()
+            .map(|bytes| bytes + 8 * handle.encoded_len() + view_bytes + statement.files.weight_bytes());
         let Some(bytes) = bytes.filter(|&bytes| bytes <= MAX_STATEMENT_BYTES) else { return };
         // Plans are dropped after the lock.
         let mut removed = Vec::new();

@@ -8,8 +8,10 @@
 //!
 //! A client's statement arrives two or three times: to be prepared, for its flight, and to be run. Its names are resolved each time, with
 //! their rights and freshness. It is analysed again only if a table has another schema, or a view another definition.
+//! `analysis.rs` also finds the files that it needs.
 
 mod analysed;
+mod analysis;
 mod cache;
 mod physical;
 
@@ -21,17 +23,18 @@ use chrono::{DateTime, SubsecRound as _, Utc};
 use datafusion::sql::parser::Statement as Parsed;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_proto::ErrorKind;
 use flightcache_proto::cause::Result;
 use flightcache_table::{ViewDefinition, metadata_of_part};
 
 pub(super) use self::analysed::{AnalysedStatement, logical_plan};
+use self::analysis::Analysis;
+pub(super) use self::analysis::may_depend_on_files;
 use self::cache::CachedStatement;
 pub(super) use self::cache::StatementCache;
 pub(super) use self::physical::PhysicalPlan;
-use super::bare_limit::bare_limit;
 use super::catalog::{StatementCatalogs, StatementSchema};
 use super::error::from_datafusion;
+use super::files::FileChoice;
 use super::handle::Handle;
 use super::information_schema::ListingScope;
 use super::partitions::Partition;
@@ -52,6 +55,21 @@ pub(super) enum Query {
     /// An earlier request had the same text and parameters.
     Analysed(CachedStatement),
     Show(Show),
+}
+
+/// How a request opens the tables of its statement.
+#[derive(Clone, Copy)]
+pub(super) struct Opening {
+    /// They are as fresh as their sources ask at this time.
+    pub(super) arrived_at: tokio::time::Instant,
+    /// Directories have all their files, whichever the statement needs.
+    pub(super) has_all_files: bool,
+}
+
+impl Opening {
+    pub(super) fn since(arrived_at: tokio::time::Instant) -> Self {
+        Self { arrived_at, has_all_files: false }
+    }
 }
 
 /// An analysed statement with the tables that one request has opened.
@@ -88,44 +106,26 @@ impl Sql {
         &self,
         handle: &Handle,
         query: &Query,
+        opening: Opening,
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<PlannedStatement> {
         let started = Instant::now();
         let context = caller.plan_context()?;
-        let grammar = Grammar::of(caller);
         // So `now()` can be stored in microseconds.
         let now = handle.partition.as_deref().map_or_else(|| Ok(Utc::now().trunc_subsecs(6)), Partition::now)?;
-        let open = |limit| Arc::new(self.names(handle, limit, caller, meter));
-        let planned = |analysed, names: Arc<StatementSchema>| {
-            names.urls().iter().for_each(|url| meter.reads(url));
-            meter.stage("plan statement", started, &[]);
-            PlannedStatement { analysed, names, now, partition: handle.partition.clone(), meter: Arc::clone(meter) }
-        };
-        let names = open(None);
-        let parsed = match query {
-            Query::Parsed(parsed) => Parsed::clone(parsed),
-            Query::Analysed(cached) if cached.holds_for(&NameResolver::new(Arc::clone(&names))).await? => {
-                return Ok(planned(Arc::clone(&cached.analysed), names));
-            }
-            Query::Analysed(_) => Statement::parse_query(&handle.sql, grammar)?,
+        let names = Arc::new(self.names_since(handle, opening.arrived_at, caller, meter));
+        let (analysed, names) = match query {
             Query::Show(show) => {
                 let handle = Handle::of(show::query(show, &names).await?);
-                let analysed =
-                    analyse(&handle, Statement::parse_query(&handle.sql, Grammar::Own)?, Grammar::Own, &names, now).await?;
-                return Ok(planned(Arc::new(analysed), names));
+                let parsed = Statement::parse_query(&handle.sql, Grammar::Own)?;
+                (Arc::new(analyse(&handle, parsed, Grammar::Own, &names, now).await?), names)
             }
+            _ => Analysis { handle, query, context, now, names }.run(opening.has_all_files).await?,
         };
-        if let Some(limit) = bare_limit(&handle.sql) {
-            let names = open(Some(limit));
-            match analyse(handle, parsed.clone(), grammar, &names, now).await {
-                // Later objects may have a column that the first ones lack, and no view is found with a limit.
-                Err(error) if error.kind == ErrorKind::NotFound => {}
-                analysed => return Ok(planned(Arc::new(analysed?), names)),
-            }
-        }
-        let analysed = analyse(handle, parsed, grammar, &names, now).await?;
-        Ok(planned(keep(analysed, handle, &context, &names, self.engine.results().is_on())?, names))
+        names.urls().iter().for_each(|url| meter.reads(url));
+        meter.stage("plan statement", started, &[]);
+        Ok(PlannedStatement { analysed, names, now, partition: handle.partition.clone(), meter: Arc::clone(meter) })
     }
 }
 
@@ -140,32 +140,26 @@ pub(super) async fn analyse_view(view: &ViewDefinition, resolver: NameResolver) 
         return Ok(cached.analysed);
     }
     let (state, parsed) = resolver.parse(view).await?;
-    keep(AnalysedStatement::new(&state, parsed, &handle).await?, &handle, &context, names, true)
-}
-
-/// Caches a statement, if other requests can use it.
-fn keep(
-    analysed: AnalysedStatement,
-    handle: &Handle,
-    context: &str,
-    names: &StatementSchema,
-    is_reuse_on: bool,
-) -> Result<Arc<AnalysedStatement>> {
-    let analysed = Arc::new(analysed.shareable(handle, names, is_reuse_on).map_err(|error| from_datafusion(&error))?);
-    // On a search path, a view may be hidden by one that only another caller sees.
-    if names.views().is_empty() || names.scope().is_default {
-        flightcache_guard::exempt(|| {
-            names.states.plans.keep(
-                handle,
-                context,
-                CachedStatement { analysed: Arc::clone(&analysed), views: Arc::new(names.views()) },
-            );
-        });
-    }
-    Ok(analysed)
+    let statement = CachedStatement::new(AnalysedStatement::new(&state, parsed, &handle).await?, &handle, names)?;
+    Ok(statement.keep(&handle, &context, names))
 }
 
 impl CachedStatement {
+    fn new(analysed: AnalysedStatement, handle: &Handle, names: &StatementSchema) -> Result<Self> {
+        let analysed = Arc::new(analysed.shareable(handle, names).map_err(|error| from_datafusion(&error))?);
+        Ok(Self { analysed, views: Arc::new(names.views()), files: FileChoice::default(), basis: None })
+    }
+
+    /// Caches it, if other requests can use it.
+    fn keep(self, handle: &Handle, context: &str, names: &StatementSchema) -> Arc<AnalysedStatement> {
+        let analysed = Arc::clone(&self.analysed);
+        // On a search path, a view may be hidden by one that only another caller sees.
+        if self.views.is_empty() || names.scope().is_default {
+            flightcache_guard::exempt(|| names.states.plans.keep(handle, context, self));
+        }
+        analysed
+    }
+
     /// Opens its tables for another request. Returns whether those and its views are as it was analysed with.
     async fn holds_for(&self, resolver: &NameResolver) -> Result<bool> {
         Ok(resolver.names().has_views(&self.views)

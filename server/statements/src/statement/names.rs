@@ -104,10 +104,6 @@ fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str) -> Result<Name
 pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
     let extras = [
         (!create.order_exprs.is_empty(), "WITH ORDER"),
-        (
-            create.options.iter().any(|(name, _)| !name.eq_ignore_ascii_case("allow_moved_paths")),
-            "OPTIONS other than allow_moved_paths: sources are declared in the server's settings",
-        ),
         (!create.constraints.is_empty(), "constraints"),
         (create.unbounded, "UNBOUNDED"),
         (!FORMATS.contains(&create.file_type.to_ascii_lowercase().as_str()), "another format than PARQUET, ICEBERG or DELTA"),
@@ -137,8 +133,17 @@ pub(super) fn create_table(create: CreateExternalTable) -> Result<NameChange> {
     let columns = create.columns.iter().map(|column| format!("{} {}", column.name, column.data_type)).collect();
     let mut table = TableDefinition::new(&url, columns, create.table_partition_cols)?;
     for (name, value) in &create.options {
+        let option = match name.to_ascii_lowercase().as_str() {
+            "allow_moved_paths" => &mut table.allow_moved_paths,
+            "full_schema" => &mut table.full_schema,
+            _ => {
+                let message = "CREATE EXTERNAL TABLE does not take OPTIONS other than allow_moved_paths and full_schema: \
+                               sources are declared in the server's settings";
+                return Err(Error::new(ErrorKind::Unsupported, message));
+            }
+        };
         let value = value.to_string().trim_matches('\'').to_ascii_lowercase().parse();
-        table.allow_moved_paths = value.map_err(|_| Error::invalid(format!("the option {name} has to be true or false")))?;
+        *option = value.map_err(|_| Error::invalid(format!("the option {name} has to be true or false")))?;
     }
     Ok(NameChange::Create {
         name,

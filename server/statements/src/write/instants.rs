@@ -23,7 +23,7 @@ use super::super::error::from_datafusion;
 use super::super::handle::Handle;
 use super::super::long_values;
 use super::super::parameters::Parameters;
-use super::super::plan::StatementRequest;
+use super::super::plan::{Opening, StatementRequest};
 use super::InnerQuery;
 
 impl InnerQuery {
@@ -55,7 +55,7 @@ impl InnerQuery {
             handle.sql = long_values::fold(handle.sql);
             let meter = Arc::default();
             let StatementRequest::Query(query) = sql.read(&handle, &caller, &meter)? else { return Ok(Vec::new()) };
-            let planned = sql.plan(&handle, &query, &caller, &meter).await?;
+            let planned = sql.plan(&handle, &query, Opening::since(tokio::time::Instant::now()), &caller, &meter).await?;
             let plan = planned.analysed.plan(&planned.names).map_err(|error| from_datafusion(&error))?;
             let fields = plan.schema().fields().iter();
             let types = fields.map(|field| {

@@ -38,6 +38,7 @@ pub(super) use self::redeemed::RedeemedTickets;
 pub use self::target::Destination;
 pub(super) use self::target::Target;
 use self::values::ValueRows;
+use super::arrivals::Preparing;
 use super::handle::Handle;
 use super::long_values;
 use super::parameters::Parameters;
@@ -134,13 +135,13 @@ impl Sql {
     pub(super) async fn prepare_write(
         self: &Arc<Self>,
         prepared: PreparedStatement,
-        to_run: bool,
+        preparing: Preparing,
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<PreparedStatement> {
         let PlannedWrite { rows, query, .. } = self.plan_write_caused(prepared.handle.clone(), caller, meter).await?;
         let mut parameters = match query {
-            Some(query) => self.prepare_unless_write(query.handle, to_run, caller, meter).await?.parameters,
+            Some(query) => self.prepare_unless_write(query.handle, preparing, caller, meter).await?.parameters,
             None => Arc::new(Schema::empty()),
         };
         if let Rows::Inserted(insert) = rows {

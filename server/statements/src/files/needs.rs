@@ -1,0 +1,174 @@
+//! The files that the scans of a statement need.
+//!
+//! The statement's own operators may be planned otherwise than the plan that is optimised here. That is safe: both plans have the
+//! same result on any table, and this one ignores the files that are left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use chrono::{DateTime, Utc};
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{DFSchema, Result};
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::expr_rewriter::unnormalize_col;
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, TableScan};
+use flightcache_datafusion::{predicate, to_datafusion};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_engine::plan::{FileFilter, NeededFiles};
+
+use super::super::catalog::StatementSchema;
+use super::super::plan::AnalysedStatement;
+use super::super::state::Spilling;
+use super::super::{granted, size};
+use super::{DirectoryId, Need, Needs, OpenDirectory, STAND_IN, extremes};
+
+/// Collects what the scans of one statement need.
+pub(super) struct NeedCollector<'a> {
+    pub(super) names: &'a StatementSchema,
+    state: SessionState,
+    directories: BTreeMap<DirectoryId, OpenDirectory>,
+    needs: Needs,
+}
+
+/// What a statement needs of each directory that `names` has opened. One without a scan tells only its columns, and so needs all
+/// files.
+pub(crate) async fn needs_of(analysed: &AnalysedStatement, names: &StatementSchema, now: DateTime<Utc>) -> Result<Needs> {
+    let state = names.state(Spilling::AsEstimated, now, 1).map_err(to_datafusion)?;
+    let mut plan = analysed.plan(names)?;
+    if let LogicalPlan::Explain(explain) = plan {
+        plan = state.analyzer().execute_and_check(LogicalPlan::clone(&explain.plan), state.config_options(), |_, _| {})?;
+    }
+    if !names.granted().is_empty() {
+        plan = granted::inline(plan)?;
+        size::check(&plan)?;
+    }
+    let mut collector = NeedCollector { names, state, directories: names.cache().files().directories(), needs: Needs::new() };
+    if analysed.check_bound().is_ok() {
+        let plan = extremes::fold(plan, &mut collector).await?;
+        let plan = collector.state.optimizer().optimize(plan, &collector.state, |_, _| {})?;
+        collector.add_scans(&plan)?;
+    } else {
+        collector.add_open_scans(&plan)?;
+    }
+    let NeedCollector { directories, mut needs, .. } = collector;
+    let need = |id: DirectoryId| needs.remove_entry(&id).unwrap_or((id, Need::ALL));
+    Ok(directories.into_keys().map(need).collect())
+}
+
+/// The columns of outer queries that a plan's subqueries refer to. A file that is not opened may have such a name, which would
+/// come first.
+pub(crate) fn outer_names(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    plan.apply_with_subqueries_dyn(|node| {
+        if let LogicalPlan::Subquery(subquery) = node {
+            for outer in &subquery.outer_ref_columns {
+                if let Expr::OuterReferenceColumn(_, column) = outer {
+                    names.insert(column.name.clone());
+                }
+            }
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(names)
+}
+
+impl NeedCollector<'_> {
+    /// The directories that a scan may be of. Its name may stand for several, within and outside of granted views.
+    pub(super) fn directories_of(&self, scan: &TableScan) -> Vec<(DirectoryId, OpenDirectory)> {
+        let texts = self.names.texts_of(&scan.table_name);
+        let named = self.directories.iter().filter(|(_, directory)| !directory.texts.is_disjoint(&texts));
+        named.map(|(id, directory)| (id.clone(), directory.clone())).collect()
+    }
+
+    pub(super) fn add(&mut self, id: DirectoryId, need: Need) {
+        let need = self.needs.remove(&id).unwrap_or(Need::NONE).union(need);
+        self.needs.insert(id, need);
+    }
+
+    /// The files that may match a condition on a scan's partition columns. `None` if no predicate can state it.
+    pub(super) fn matching(&self, scan: &TableScan, conjuncts: impl Iterator<Item = Expr>) -> Option<Need> {
+        let table = DFSchema::try_from(scan.source.schema()).ok()?;
+        let physical = conjuncts.filter_map(|conjunct| self.state.create_physical_expr(unnormalize_col(conjunct), &table).ok());
+        let predicate = predicate::write([], &physical.collect::<Vec<_>>(), table.as_arrow())??;
+        Some(Need::Files(NeededFiles::Matching([FileFilter::Predicate(predicate.to_bytes())].into())))
+    }
+
+    fn add_scans(&mut self, optimised: &LogicalPlan) -> Result<()> {
+        // A scan does not take the conditions with subqueries from the filter above it. That filter is visited first.
+        let mut above = Vec::new();
+        let visited = optimised.apply_with_subqueries_dyn(|node| {
+            match node {
+                LogicalPlan::Filter(filter) => {
+                    above.extend(
+                        split_conjunction(&filter.predicate).into_iter().map(|part| (Arc::as_ptr(&filter.input), part.clone())),
+                    );
+                }
+                LogicalPlan::TableScan(scan) => {
+                    let conditions: Vec<_> =
+                        above.extract_if(.., |(input, _)| std::ptr::eq(*input, node)).map(|(_, part)| part).collect();
+                    for (id, directory) in self.directories_of(scan) {
+                        let need = self.of_scan(scan, &conditions, &directory);
+                        self.add(id, need);
+                    }
+                }
+                _ => {}
+            }
+            Ok(TreeNodeRecursion::Continue)
+        });
+        visited.map(drop)
+    }
+
+    fn of_scan(&self, scan: &TableScan, above: &[Expr], directory: &OpenDirectory) -> Need {
+        if scan.projected_schema.fields().iter().any(|field| field.metadata().contains_key(STAND_IN)) {
+            return Need::ALL;
+        }
+        if let Some(rows) = scan.fetch.filter(|&rows| rows > 0 && scan.filters.is_empty()) {
+            return Need::Files(NeededFiles::Rows(rows as u64));
+        }
+        let has_subquery = |part: Expr| part.exists_dyn(|expr| Ok(matches!(expr, Expr::ScalarSubquery(_)))).unwrap_or(false);
+        let awaits_subquery = above.iter().filter_map(|part| on_partitions(part, directory)).any(has_subquery);
+        let matching = self.matching(scan, scan.filters.iter().filter_map(|filter| on_partitions(filter, directory)));
+        matching.unwrap_or(if awaits_subquery { Need::PerScan } else { Need::ALL })
+    }
+
+    /// Adds the scans of a statement whose parameters are open. It only tells its columns, which should be those of its runs.
+    fn add_open_scans(&mut self, analysed: &LogicalPlan) -> Result<()> {
+        let mut scans = Vec::new();
+        let mut conditions = Vec::new();
+        let mut takes_any_rows = matches!(analysed, LogicalPlan::Limit(_));
+        analysed.apply_with_subqueries_dyn(|node| {
+            match node {
+                LogicalPlan::TableScan(scan) => scans.extend(self.directories_of(scan)),
+                LogicalPlan::Filter(filter) => conditions.push(filter.predicate.clone()),
+                LogicalPlan::Join(join) => conditions.extend(join.filter.clone()),
+                _ => {}
+            }
+            takes_any_rows &= matches!(
+                node,
+                LogicalPlan::Limit(_) | LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::TableScan(_)
+            );
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        for (id, directory) in scans {
+            let is_filtered = conditions.iter().any(|condition| on_partitions(condition, &directory).is_some());
+            let files = if is_filtered || takes_any_rows { NeededFiles::Rows(takes_any_rows.into()) } else { NeededFiles::All };
+            self.add(id, Need::Files(files));
+        }
+        Ok(())
+    }
+}
+
+/// What a condition implies about partition columns alone. Of `day = 1 AND a > 0 OR day = 2`, that is `day = 1 OR day = 2`.
+fn on_partitions(condition: &Expr, directory: &OpenDirectory) -> Option<Expr> {
+    let columns = condition.column_refs();
+    if columns.iter().all(|column| directory.partitions.contains(&column.name.to_lowercase())) {
+        return (!columns.is_empty()).then(|| condition.clone());
+    }
+    let Expr::BinaryExpr(BinaryExpr { left, op, right }) = condition else { return None };
+    match op {
+        Operator::And => [left, right].into_iter().filter_map(|part| on_partitions(part, directory)).reduce(Expr::and),
+        Operator::Or => Some(on_partitions(left, directory)?.or(on_partitions(right, directory)?)),
+        _ => None,
+    }
+}
