@@ -88,7 +88,9 @@ impl<'a> Candidates<'a> {
             // A variant may have shredded floats, whose NaN counts are not looked up.
             let may_have_floats = |&own: &usize| footer.field(own).data_type().is_floating() || footer.flat_leaf(own).is_none();
             let leaf = sources[column].file_column().filter(may_have_floats).map(|own| footer.flat_leaf(own));
-            row_groups.iter().map(move |&group| leaf.is_some_and(|leaf| !leaf.is_some_and(|leaf| footer.nan_free.contains(group, leaf))))
+            row_groups
+                .iter()
+                .map(move |&group| leaf.is_some_and(|leaf| !leaf.is_some_and(|leaf| footer.nan_free.contains(group, leaf))))
         });
         hides.map(Some).collect()
     }

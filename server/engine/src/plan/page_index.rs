@@ -139,7 +139,12 @@ impl PageIndex {
             let follows = last_row.map_or(page.first_row_index == 0, |last| last < page.first_row_index);
             last_row = Some(Some(page.first_row_index).filter(|&row| follows && row < group.num_rows())?);
         }
-        (last_row.is_some() && end == start + length).then(|| Self { metadata, offsets, rows: group.num_rows() as usize, is_nan_free: footer.nan_free.contains(row_group, leaf) })
+        (last_row.is_some() && end == start + length).then(|| Self {
+            metadata,
+            offsets,
+            rows: group.num_rows() as usize,
+            is_nan_free: footer.nan_free.contains(row_group, leaf),
+        })
     }
 
     /// The rows and the bytes of each data page.
