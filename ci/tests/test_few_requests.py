@@ -237,6 +237,7 @@ def test_a_subquery_may_choose_files_of_other_types(store, doors):
         doors.server.client.get_flight_info(descriptor(text))
         assert opened_days(store) == ENDS
         assert by_adbc(doors, text) == by_adbc(doors, text) == [(2,)]
+        assert opened_days(store) == ENDS | {5} or changes
 
 
 def test_a_cached_statement_follows_its_names_and_listings(store, doors):

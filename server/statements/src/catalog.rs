@@ -169,13 +169,10 @@ impl StatementSchema {
         }
     }
 
-    /// The texts of all tables that a scan of this name may be of, on any search path, and also within granted views.
+    /// The texts of all tables that a scan of this name may be of, on any search path.
     pub(super) fn texts_of(&self, name: &TableReference) -> BTreeSet<String> {
         let is_named = |resolved: &ResolvedTableReference| name.resolved_eq(&resolved.clone().into());
-        let mut texts: BTreeSet<String> =
-            self.lock().by_name.iter().filter(|(resolved, _)| is_named(resolved)).map(|(_, table)| table.text.clone()).collect();
-        texts.extend(self.granted().iter().flat_map(|view| view.names.texts_of(name)));
-        texts
+        self.lock().by_name.iter().filter(|(resolved, _)| is_named(resolved)).map(|(_, table)| table.text.clone()).collect()
     }
 
     /// The definitions of all views that were opened, also within granted views.

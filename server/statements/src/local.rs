@@ -91,8 +91,10 @@ impl LocalCache {
     }
 
     /// The cache for the same statement with other rights. It shares no look-ups, as those are not checked again.
+    ///
+    /// It opens all files of its tables. Otherwise a granted view's types would tell of partitions whose rows it hides.
     pub(super) fn for_caller(&self, caller: Caller) -> Self {
-        Self { caller, looked_up: Arc::default(), pinned: None, ..self.clone() }
+        Self { caller, looked_up: Arc::default(), files: Arc::default(), pinned: None, ..self.clone() }
     }
 
     pub(super) fn has_opened(&self, url: &str) -> bool {

@@ -88,7 +88,7 @@ pub(super) struct OpenDirectory {
     need: Option<Need>,
 }
 
-/// A [`FileChoice`] as one request applies it, with the rights of its caller and of views' owners.
+/// A [`FileChoice`] as one request applies it to the tables of its caller. The default opens all files.
 #[derive(Default)]
 pub(super) struct OpenFiles {
     choice: FileChoice,

@@ -20,7 +20,6 @@ use flightcache_engine::plan::{FileFilter, NeededFiles};
 use super::super::catalog::StatementSchema;
 use super::super::plan::AnalysedStatement;
 use super::super::state::Spilling;
-use super::super::{granted, size};
 use super::{DirectoryId, Need, Needs, OpenDirectory, STAND_IN, extremes};
 
 /// Collects what the scans of one statement need.
@@ -38,10 +37,6 @@ pub(crate) async fn needs_of(analysed: &AnalysedStatement, names: &StatementSche
     let mut plan = analysed.plan(names)?;
     if let LogicalPlan::Explain(explain) = plan {
         plan = state.analyzer().execute_and_check(LogicalPlan::clone(&explain.plan), state.config_options(), |_, _| {})?;
-    }
-    if !names.granted().is_empty() {
-        plan = granted::inline(plan)?;
-        size::check(&plan)?;
     }
     let mut collector = NeedCollector { names, state, directories: names.cache().files().directories(), needs: Needs::new() };
     if analysed.check_bound().is_ok() {
@@ -74,7 +69,7 @@ pub(crate) fn outer_names(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
 }
 
 impl NeedCollector<'_> {
-    /// The directories that a scan may be of. Its name may stand for several, within and outside of granted views.
+    /// The directories that a scan may be of.
     pub(super) fn directories_of(&self, scan: &TableScan) -> Vec<(DirectoryId, OpenDirectory)> {
         let texts = self.names.texts_of(&scan.table_name);
         let named = self.directories.iter().filter(|(_, directory)| !directory.texts.is_disjoint(&texts));
