@@ -123,6 +123,14 @@ def test_fields_that_drift(lake):
     assert lake.scan("s3://lake/drift/", columns=["s.gone"], filter="s.n < 2").to_pydict() == {"s.gone": ["x"]}
 
 
+def test_a_field_that_a_list_lacks_reads_its_narrowest_leaf(lake):
+    lake.put("added/1.parquet", parquet({"l": [[{"blob": random.Random(at).randbytes(50_000), "path": "p"}] for at in range(50)]}))
+    lake.put("added/2.parquet", parquet({"l": [[{"blob": b"", "path": "q", "new": 1}]]}))
+    with lake.cost() as spent:
+        assert lake.scan("s3://lake/added/", columns=["l.new"]).column(0).to_pylist() == [[None]] * 50 + [[1]]
+    assert spent.bytes < 100_000
+
+
 def test_a_warm_rule_pins_fields(lake, url):
     with lake.cost() as spent:
         lake.server.act("warm_rules", {"follow": {"table": url, "columns": ["s.f"], "every": "1h", "pin": True}})

@@ -94,7 +94,7 @@ def test_actions(server, url, table):
     [described] = server.act("table", {"url": url})
     [of_object] = described["objects"]
     assert of_object["url"] == url and sum(rows for rows, _ in of_object["row_groups"]) == 1_000
-    assert described["predicate_version"] == 3 and not described["spans_objects"]
+    assert described["predicate_version"] == 4 and not described["spans_objects"]
     assert info["rows"] == 1_000 and [column["name"] for column in info["columns"]] == ["a", "s"]
     assert all(column["resident_chunks"] == 1 for column in info["columns"])
     flights = {f.descriptor.path[0].decode(): f for f in server.client.list_flights()}

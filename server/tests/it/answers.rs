@@ -127,7 +127,6 @@ async fn some_statements_leave_nothing() {
         "SELECT count(*) FROM information_schema.tables, 's3://lake/b/'",
         "EXPLAIN SELECT max(c0) FROM 's3://lake/a/'",
         "EXPLAIN ANALYZE SELECT max(c0) FROM 's3://lake/a/'",
-        "SELECT * FROM 's3://lake/a/' LIMIT 3",
     ] {
         for _ in 0..2 {
             text(&mut sql, statement).await;

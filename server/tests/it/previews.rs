@@ -87,9 +87,9 @@ async fn a_few_rows_take_their_pages_not_the_row_group() {
                 assert_eq!(first(limit).await, table.slice(0, limit as usize));
             }
             assert_eq!(cache.store.take_reads(), []);
-            // They are no part of what is said to be resident, and go with the others.
+            // Only columns that are little more than their first pages are said to be resident. Pages go with the others.
             let infos = cache.server.engine().info(URL, &Caller::everybody()).await.unwrap();
-            assert_eq!(infos.try_collect::<Vec<_>>().await.unwrap()[0].resident_bytes, 0);
+            assert!(infos.try_collect::<Vec<_>>().await.unwrap()[0].resident_bytes < read / 4);
             cache.client.evict(URL).await.unwrap();
             assert_eq!(cache.settled().await.resident_bytes, 0);
         }

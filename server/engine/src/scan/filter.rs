@@ -23,6 +23,7 @@ use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::DataType;
 use flightcache_base::telemetry::meter::add_time;
 use flightcache_piece::{Chunk, Selection};
+use flightcache_proto::Populate;
 use flightcache_proto::cause::Result;
 use flightcache_table::ColumnSource;
 
@@ -68,7 +69,7 @@ impl Scanner {
         let mut later = Vec::new();
         if let Some(rows) = self.rows_by_page_index(unit, conjuncts, group).await? {
             live = Some(live.map_or_else(|| rows.clone(), |live| &live & &rows));
-            if rows.count_set_bits() <= group.rows() / FEW_ROWS_SHARE {
+            if group.populate == Populate::Auto && rows.count_set_bits() <= group.rows() / FEW_ROWS_SHARE {
                 later = unit.object.file_columns(&unit.plan.output);
             }
         }

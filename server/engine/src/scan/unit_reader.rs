@@ -55,7 +55,7 @@ impl UnitReader {
     pub(super) fn begin(&self, unit: Unit, current: &mut CurrentRun) -> BegunUnit {
         let left = self.plan.row_groups_from(unit);
         if !current.as_ref().is_some_and(|(object, behind, _)| *object == unit.object && *behind < left.len()) {
-            let run = Run::starting(left, self.plan.predicate.is_some(), self.plan.request.limit.is_some());
+            let run = Run::starting(&self.plan, unit, self.scanner.store.peers().cluster().slot_map().nodes().len() > 1);
             *current = run.map(|run| (unit.object, left.len() - run.count(), Arc::new(run)));
         }
         let footer = &self.plan.objects[unit.object].footer;

@@ -10,15 +10,20 @@ use flightcache_tiers::memory::Reservation;
 use tokio::sync::OnceCell;
 
 use super::{RowGroupRef, Store};
-use crate::plan::RowGroupPlan;
+use crate::plan::{RowGroupPlan, ScanPlan, Unit};
 
 const MAX_RUN_BYTES: u64 = 4 << 20;
 /// A scan with a limit may need only its first rows.
 const MAX_LIMITED_RUN_BYTES: u64 = 512 << 10;
 /// A larger row group is worth a request of its own.
 const MAX_ROW_GROUP_BYTES: u64 = 512 << 10;
-/// For each row group, a run may read so many bytes that are not needed.
+/// A row group of no more bytes joins a run however little of it is needed.
+const TINY_BYTES: u64 = 16 << 10;
+/// Of a larger one, a run may read so many bytes that are not needed, and no more than so many times the needed ones.
 const MAX_UNNEEDED_BYTES: u64 = 64 << 10;
+const MAX_UNNEEDED_FACTOR: u64 = 8;
+/// In a cluster each owner reads a run for its own row groups. That is worth it only for so many tiny ones.
+const MIN_SHARED_ROW_GROUPS: usize = 16;
 
 /// Row groups of one object, in the order of their bytes.
 pub(crate) struct Run {
@@ -28,23 +33,30 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// The run that begins with the first of these row groups; `None` if that is read alone.
-    ///
-    /// With a filter it is not known which columns will be needed, so only tiny row groups are joined.
-    pub(crate) fn starting(row_groups: &[RowGroupPlan], has_filter: bool, has_limit: bool) -> Option<Self> {
+    /// The run that begins with a unit; `None` if that is read alone.
+    pub(crate) fn starting(plan: &ScanPlan, unit: Unit, is_cluster: bool) -> Option<Self> {
+        let row_groups = plan.row_groups_from(unit);
         let start = row_groups.first()?.bytes().start;
-        let max_bytes = if has_limit { MAX_LIMITED_RUN_BYTES } else { MAX_RUN_BYTES };
+        let max_bytes = if plan.request.limit.is_some() { MAX_LIMITED_RUN_BYTES } else { MAX_RUN_BYTES };
         let mut end = start;
         let joins = |group: &&RowGroupPlan| {
             let own = group.bytes();
             let before = std::mem::replace(&mut end, own.end);
-            let needed = if has_filter { 0 } else { group.compressed_bytes };
+            // With a filter, it is not known which of the planned columns will be needed.
+            let needed = if plan.predicate.is_some() { 0 } else { group.compressed_bytes };
+            let unneeded = group.compressed_bytes.saturating_mul(MAX_UNNEEDED_FACTOR).clamp(TINY_BYTES, MAX_UNNEEDED_BYTES);
+            let fits = |bytes: u64| bytes <= MAX_ROW_GROUP_BYTES.min(needed.saturating_add(unneeded));
             before <= own.start
                 && own.end - start <= max_bytes
-                && own.end - before <= MAX_ROW_GROUP_BYTES.min(needed.saturating_add(MAX_UNNEEDED_BYTES))
+                && if is_cluster {
+                    own.end - own.start <= TINY_BYTES && own.end - before <= MAX_ROW_GROUP_BYTES
+                } else {
+                    fits(own.end - before)
+                }
         };
         let row_groups: Vec<_> = row_groups.iter().take_while(joins).map(|group| (group.number, group.bytes())).collect();
-        (row_groups.len() > 1).then(|| Self { row_groups, bytes: OnceCell::new() })
+        (row_groups.len() >= if is_cluster { MIN_SHARED_ROW_GROUPS } else { 2 })
+            .then(|| Self { row_groups, bytes: OnceCell::new() })
     }
 
     /// The number of its row groups.

@@ -64,9 +64,9 @@ impl Conversion {
                 let (steps, inner) = inner.of_field(rest);
                 return ([&[*in_file], &steps[..]].concat(), inner);
             }
-            // In a list, any other field tells how many NULLs there are.
+            // In a list, any leaf tells how many NULLs there are.
             Step::Fields(_, sources) if matches!(&sources[at], FieldSource::Constant(value) if value.is_null()) => {
-                (vec![0], Step::Nulls)
+                (narrowest_leaf(&self.from).1, Step::Nulls)
             }
             Step::Items(items) => {
                 let (steps, inner) = items.of_field(steps);
@@ -99,4 +99,14 @@ impl Conversion {
         let loss = if *shredded == self.to { super::Loss::None } else { loss(shredded, &self.to, true)? };
         extraction.is_cast_of(shredded).then(|| Self { from: shredded.clone(), to: self.to.clone(), step: Step::Cast(loss) })
     }
+}
+
+/// The steps to the leaf of a struct that is likely to take the fewest bytes, with the rank of its type.
+fn narrowest_leaf(data_type: &DataType) -> (usize, Vec<usize>) {
+    let DataType::Struct(fields) = data_type else {
+        let is_short = data_type.is_string() || *data_type == DataType::Boolean;
+        return (data_type.primitive_width().unwrap_or(if is_short { 64 } else { usize::MAX }), Vec::new());
+    };
+    let leaves = fields.iter().map(|field| narrowest_leaf(field.data_type())).enumerate();
+    leaves.map(|(at, (rank, steps))| (rank, [vec![at], steps].concat())).min().unwrap_or_default()
 }

@@ -41,13 +41,15 @@ impl Scanner {
         let pageable = self.store.pageable(group, &unit.object.file_columns(&unit.plan.read_columns()));
         columns.sort_unstable();
         columns.dedup();
-        columns.retain(|&column| sources[column].file_column().is_some_and(|own| pageable.contains(&own)));
+        // The bounds of cached columns count too, or a repeated scan would need more pages than the first.
+        let of_filter: Vec<usize> = conjuncts.iter().flat_map(|conjunct| conjunct.columns()).copied().collect();
+        let of_filter = unit.object.file_columns(&of_filter);
         let of_column =
             |column: usize| conjuncts.iter().filter(|conjunct| conjunct.columns() == [column]).cloned().collect::<Vec<_>>();
         let is_worth_a_request = |&column: &usize| keeps_few(&of_column(column), &sources[column], group).unwrap_or(false);
-        let is_asked = !columns.is_empty()
+        let is_asked = of_filter.iter().any(|own| pageable.contains(own))
             && (self.catalog.has_page_index(footer)
-                || self.store.has_pages(group, &unit.object.file_columns(&columns))
+                || self.store.has_pages(group, &of_filter)
                 || columns.iter().any(is_worth_a_request));
         if !is_asked {
             return Ok(None);
