@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import json
 import urllib.request
-from datetime import date
+from datetime import date, datetime
 
 import adbc_driver_flightsql.dbapi as adbc
 import asyncpg
@@ -57,7 +57,7 @@ def store():
 def doors(request, store, tmp_path_factory):
     configuration = tmp_path_factory.mktemp("few") / "server.toml"
     configuration.write_text(CONFIGURATION)
-    with cluster(conftest, request.param, "--config", configuration, "--postgres", "127.0.0.1:0", env=store.env) as nodes:
+    with cluster(conftest, request.param, "--config", configuration, "--postgres", "127.0.0.1:0", "--scratch-capacity", "16MiB", env=store.env) as nodes:
         for node in nodes:
             wait_until_checked(node)
         doors = Doors(nodes[0], None)
@@ -145,6 +145,10 @@ STATEMENTS = {
     "latest": ("SELECT sum(id) FROM t WHERE day = (SELECT max(day) FROM t)", [(18,)], set()),
     "last two": ("SELECT sum(id) FROM t WHERE day > (SELECT max(day) - 2 FROM t)", [(34,)], {8}),
     "extremes": ("SELECT min(day), max(day) FROM t", [(date(2026, 1, 1), date(2026, 1, 9))], set()),
+    "wide arithmetic": (f"SELECT id * 2 - 1, avg(v) / 2, max(v)::double / 4 FROM t WHERE {FIFTH} GROUP BY 1", [(9, 25.0, 12.5)], {5}),
+    "text of a partition": (f"SELECT DISTINCT day::varchar || '!' FROM t WHERE {FIFTH}", [("2026-01-05!",)], {5}),
+    "keyword in a string": (f"SELECT sum(id) FROM t WHERE {FIFTH} AND 'natural' <> ''", [(10,)], {5}),
+    "filter and subquery": ("SELECT count(*) FROM t WHERE day > '2026-01-02' AND day = (SELECT max(d) FROM (VALUES (DATE '2026-01-05')) o(d))", [(2,)], {5}),
     "no partition filter": ("SELECT count(*) FROM t WHERE id = 5", [(2,)], DAYS),
 }
 
@@ -213,7 +217,7 @@ def test_types_come_from_the_same_files_whatever_is_cached(store, doors):
     assert doors.server.scan("s3://lake/full/", columns=["v"], filter=FIFTH).schema.types == [pa.int64()]
     # This client was told the type of the first and the last file.
     assert by_asyncpg(doors, "SELECT v FROM t WHERE day = $1", date(2026, 1, 4)) == [(40,)] * 2
-    with pytest.raises(asyncpg.FeatureNotSupportedError):
+    with pytest.raises(asyncpg.FeatureNotSupportedError, match="full_schema"):
         by_asyncpg(doors, "SELECT v FROM t WHERE day = $1", date(2026, 1, 3))
 
 
@@ -238,6 +242,62 @@ def test_a_subquery_may_choose_files_of_other_types(store, doors):
         assert opened_days(store) == ENDS
         assert by_adbc(doors, text) == by_adbc(doors, text) == [(2,)]
         assert opened_days(store) == ENDS | {5} or changes
+
+
+@pytest.mark.parametrize("door", [by_adbc, by_asyncpg])
+def test_a_subquery_may_choose_files_that_widen_the_result(store, doors, door):
+    bucket.put(store, "marks", {"a.parquet": by_pyarrow({"mark": [date(2026, 1, 5)]})})
+    put_days(store, day5={"v": [0.5]})
+    for column, rows in [("v", [(0.5,)] * 2), ("sum(v)", [(1.0,)]), ("max(v) + 1", [(1.5,)])]:
+        assert door(doors, f"SELECT {column} FROM t WHERE day = (SELECT mark FROM 's3://lake/marks/a.parquet')") == rows
+
+
+@pytest.mark.parametrize(
+    ("column", "value"),
+    [
+        ("id / 2", 2.5),
+        ("s.a / 2", 2.5),
+        ("(SELECT max(x) / 2 FROM (SELECT 0 AS x UNION ALL SELECT id FROM t WHERE day = '2026-01-05'))", 2.5),
+        ("v * v * v * v * v * v", 50**6),
+        ("id::varchar", "5.0"),
+        ("concat(id, '')", "5.0"),
+        ("typeof(v)", "BIGINT"),
+        ("at + INTERVAL '1 microsecond'", datetime(1970, 1, 1, microsecond=1)),
+    ],
+)
+def test_values_are_those_of_the_widest_types(store, doors, column, value):
+    days = {f"day{day}": {"at": pa.array([0], pa.timestamp("ms"))} for day in DAYS}
+    put_days(store, **days | {"day3": {"id": [0.5], "v": [2**40], "s": [{"a": 0.5}], "at": pa.array([0], pa.timestamp("us"))}})
+    assert by_adbc(doors, f"SELECT {column} FROM t WHERE {FIFTH}") == [(value,)] * 2
+
+
+def test_an_untyped_column_gets_its_type_from_all_files(store, doors):
+    put_days(store, day1={"n": pa.nulls(1)}, day3={"n": [2**40]}, day5={"n": pa.array([7], pa.int32())})
+    for day, value in [(5, 7), (3, 2**40), (1, None)]:
+        assert by_asyncpg(doors, "SELECT n FROM t WHERE day = $1", date(2026, 1, day)) == [(value,)] * 2
+
+
+def test_a_write_has_the_columns_of_all_files(store, doors):
+    put_days(store, day3={"v": [2**40], "old": ["x"]})
+    doors.execute(f"CREATE OR REPLACE TABLE written AS SELECT * FROM t WHERE {FIFTH} LIMIT 5")
+    schema = doors.execute("FROM written").schema
+    doors.execute("DROP TABLE written")
+    assert (schema.field("v").type, "old" in schema.names) == (pa.int64(), True)
+
+
+def test_the_first_page_of_many_files_is_in_their_order(store, doors):
+    bucket.put(store, "t", {f"{number:02}.parquet": by_pyarrow({"id": list(range(6 * number, 6 * number + 6))}) for number in range(80)})
+    pages = [by_adbc(doors, f"SELECT id FROM t LIMIT 160 OFFSET {offset}") for offset in (0, 160, 320)]
+    assert [row for page in pages for row in page] == [(number,) for number in range(480)]
+
+
+def test_calls_of_a_table_function_are_told_apart(store, doors):
+    put_days(store)
+    for name, rows in [("three", 3), ("seven", 7)]:
+        bucket.put(store, name, {"a.parquet": by_pyarrow({"id": list(range(rows))})})
+    for three, seven in [("range(3)", "range(7)"), ("read_parquet('s3://lake/three/')", "read_parquet('s3://lake/seven/')")]:
+        text = f"SELECT DISTINCT id FROM t WHERE id > (SELECT count(*) FROM {three}) AND id < (SELECT count(*) FROM {seven}) ORDER BY id"
+        assert by_adbc(doors, text) == [(4,), (5,), (6,)], three
 
 
 def test_a_cached_statement_follows_its_names_and_listings(store, doors):

@@ -221,7 +221,9 @@ impl Rows {
 }
 
 fn changed_type() -> Failure {
-    Failure::new(NOT_SUPPORTED, "cached plan must not change result type")
+    let message = "cached plan must not change result type: prepare the statement again, or set full_schema for a table whose \
+                   files differ in their types";
+    Failure::new(NOT_SUPPORTED, message)
 }
 
 /// Numbers in the narrower type that the client was told, if that changes none of them.

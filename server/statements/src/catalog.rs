@@ -175,12 +175,13 @@ impl StatementSchema {
         self.lock().by_name.iter().filter(|(resolved, _)| is_named(resolved)).map(|(_, table)| table.text.clone()).collect()
     }
 
-    /// The definitions of all views that were opened, also within granted views.
-    pub(super) fn view_texts(&self) -> Vec<String> {
-        let mut texts: Vec<String> = self.views().into_values().map(|view| view.text).collect();
+    /// The queries of all views that were opened, also within granted views.
+    pub(super) fn view_queries(&self) -> Vec<String> {
+        let mut texts: Vec<String> =
+            self.views().into_values().filter_map(|view| Some(ViewDefinition::parse(&view.text).ok()?.query)).collect();
         for view in self.granted() {
             texts.push(view.query().to_owned());
-            texts.extend(view.names.view_texts());
+            texts.extend(view.names.view_queries());
         }
         texts
     }

@@ -114,16 +114,15 @@ pub(super) struct StatementRun {
 }
 
 impl StatementRun {
-    pub(super) fn new(channel: Arc<AnswerChannel>, meter: Arc<ScanMeter>, guard: Arc<Guard>, arrival: Arrival) -> Self {
+    pub(super) fn new(
+        channel: Arc<AnswerChannel>,
+        meter: Arc<ScanMeter>,
+        guard: Arc<Guard>,
+        arrival: Arrival,
+        opening: Opening,
+    ) -> Self {
         channel.head().guard = Some(Arc::clone(&guard));
-        Self {
-            channel,
-            meter,
-            guard,
-            nodes: Vec::new(),
-            opening: Opening::since(arrival.checked_since),
-            began_at: arrival.began_at,
-        }
+        Self { channel, meter, guard, nodes: Vec::new(), opening, began_at: arrival.began_at }
     }
 
     /// Sends the whole answer.

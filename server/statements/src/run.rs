@@ -69,6 +69,7 @@ struct RunRequest {
     sql: Arc<Sql>,
     handle: Handle,
     arrival: Arrival,
+    opening: Opening,
     caller: Caller,
     meter: Arc<ScanMeter>,
     channel: Arc<AnswerChannel>,
@@ -124,7 +125,13 @@ impl RunRequest {
     async fn run_job(self: &Arc<Self>, spilling_runs: usize) -> Result<()> {
         let job = Arc::new(self.sql.supervisor.job(Purpose::Statement, &self.meter)?);
         let _shared = self.sql.stages.as_ref().map(|stages| stages.jobs().share(&job));
-        let run = StatementRun::new(Arc::clone(&self.channel), Arc::clone(&self.meter), Arc::clone(job.guard()), self.arrival);
+        let run = StatementRun::new(
+            Arc::clone(&self.channel),
+            Arc::clone(&self.meter),
+            Arc::clone(job.guard()),
+            self.arrival,
+            self.opening,
+        );
         run_on(&job, Arc::clone(self).run(run, spilling_runs).boxed()).await
     }
 
@@ -169,7 +176,7 @@ impl RunRequest {
         let Self { sql, caller, meter, channel, .. } = &*self;
         let Some((handle, query)) = self.query().boxed().await? else { return Ok(WithoutTurn::Changed) };
         if sql.engine.results().is_on()
-            && let Ok(planned) = sql.plan(&handle, &query, Opening::since(self.arrival.checked_since), caller, meter).await
+            && let Ok(planned) = sql.plan(&handle, &query, self.opening, caller, meter).await
             && let Ok((key, _)) = planned.answer_key(sql, Spilling::AsEstimated, SubquerySource::default()).await
             && let Some(Reuse::Hit(answer)) = exempt(|| sql.look_up(key, meter).now_or_never())
         {
@@ -195,15 +202,17 @@ impl Sql {
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<RunningStatement> {
-        match self.run_unless_write(handle, caller, meter).await? {
+        match self.run_unless_write(handle, false, caller, meter).await? {
             Started::Answer(answer) => Ok(answer),
             Started::Write(handle) => self.run_write(handle, caller, meter).boxed().await,
         }
     }
 
+    /// See [`Opening`] for `has_all_files`.
     pub(super) async fn run_unless_write(
         self: &Arc<Self>,
         handle: Handle,
+        has_all_files: bool,
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<Started> {
@@ -218,6 +227,7 @@ impl Sql {
             sql: Arc::clone(self),
             handle,
             arrival,
+            opening: Opening { arrived_at: arrival.checked_since, has_all_files },
             caller: caller.clone(),
             meter: Arc::clone(meter),
             channel: Arc::clone(&channel),

@@ -4,6 +4,7 @@
 //!
 //! 1. The statement is analysed with the columns of each directory's first and last file.
 //! 2. Its plan is optimised. The filters and limits of its scans tell which files it needs (`needs.rs`, `extremes.rs`).
+//!    It needs all if their types could change its values (`types.rs`).
 //! 3. The directories are opened with those files alone. If they bring other columns, the statement is analysed again.
 //!
 //! A statement that fails on the way, as for a name that these files lack, is analysed with all files. `plan/analysis.rs` runs
@@ -12,6 +13,7 @@
 mod extremes;
 mod needs;
 mod syntax;
+mod types;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,7 +26,8 @@ use flightcache_proto::action::TableInfo;
 use flightcache_table::{FEW_FILES, column_position};
 
 pub(super) use self::needs::{needs_of, outer_names};
-pub(super) use self::syntax::{Syntax, where_clauses};
+pub(super) use self::syntax::{Syntax, has_telling_word, where_clauses};
+pub(super) use self::types::TypeUses;
 
 /// The key of the metadata that marks a stand-in, and the name of the one that only `*` finds.
 pub(super) const STAND_IN: &str = "flightcache.other_columns";
@@ -36,8 +39,8 @@ pub(super) type DirectoryId = (String, u64);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Need {
     Files(NeededFiles),
-    /// A subquery decides that. Each scan describes its own files when the statement runs, and those have to bring no other
-    /// columns.
+    /// A subquery decides that. Each scan describes its own files when the statement runs, and it starts over with all files
+    /// if those bring other columns. So the types of its result must not depend on them.
     PerScan,
 }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use arrow::datatypes::{DataType, FieldRef};
 use chrono::{DateTime, Utc};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Result};
@@ -20,12 +21,14 @@ use flightcache_engine::plan::{FileFilter, NeededFiles};
 use super::super::catalog::StatementSchema;
 use super::super::plan::AnalysedStatement;
 use super::super::state::Spilling;
-use super::{DirectoryId, Need, Needs, OpenDirectory, STAND_IN, extremes};
+use super::types::has_leaf;
+use super::{DirectoryId, Need, Needs, OpenDirectory, STAND_IN, TypeUses, extremes};
 
 /// Collects what the scans of one statement need.
 pub(super) struct NeedCollector<'a> {
     pub(super) names: &'a StatementSchema,
     state: SessionState,
+    types: &'a TypeUses,
     directories: BTreeMap<DirectoryId, OpenDirectory>,
     needs: Needs,
 }
@@ -38,7 +41,14 @@ pub(crate) async fn needs_of(analysed: &AnalysedStatement, names: &StatementSche
     if let LogicalPlan::Explain(explain) = plan {
         plan = state.analyzer().execute_and_check(LogicalPlan::clone(&explain.plan), state.config_options(), |_, _| {})?;
     }
-    let mut collector = NeedCollector { names, state, directories: names.cache().files().directories(), needs: Needs::new() };
+    let mut collector = NeedCollector {
+        names,
+        state,
+        types: &analysed.type_uses,
+        directories: names.cache().files().directories(),
+        needs: Needs::new(),
+    };
+    collector.add_type_uses(&plan)?;
     if analysed.check_bound().is_ok() {
         let plan = extremes::fold(plan, &mut collector).await?;
         let plan = collector.state.optimizer().optimize(plan, &collector.state, |_, _| {})?;
@@ -89,6 +99,26 @@ impl NeedCollector<'_> {
         Some(Need::Files(NeededFiles::Matching([FileFilter::Predicate(predicate.to_bytes())].into())))
     }
 
+    /// Asks for all files where a wider type could change a value, or where the result has a column that these files leave untyped.
+    fn add_type_uses(&mut self, analysed: &LogicalPlan) -> Result<()> {
+        let TypeUses { by_values, by_result } = self.types;
+        let matters = |field: &FieldRef| {
+            by_values.contains(field.name()) && !field.data_type().is_string()
+                || by_result.contains(field.name()) && has_leaf(field.data_type(), &DataType::is_null)
+        };
+        let visited = analysed.apply_with_subqueries_dyn(|node| {
+            if let LogicalPlan::TableScan(scan) = node {
+                for (id, directory) in self.directories_of(scan) {
+                    if has_file_column(scan, &directory, &matters) {
+                        self.add(id, Need::ALL);
+                    }
+                }
+            }
+            Ok(TreeNodeRecursion::Continue)
+        });
+        visited.map(drop)
+    }
+
     fn add_scans(&mut self, optimised: &LogicalPlan) -> Result<()> {
         // A scan does not take the conditions with subqueries from the filter above it. That filter is visited first.
         let mut above = Vec::new();
@@ -123,8 +153,15 @@ impl NeedCollector<'_> {
         }
         let has_subquery = |part: Expr| part.exists_dyn(|expr| Ok(matches!(expr, Expr::ScalarSubquery(_)))).unwrap_or(false);
         let awaits_subquery = above.iter().filter_map(|part| on_partitions(part, directory)).any(has_subquery);
-        let matching = self.matching(scan, scan.filters.iter().filter_map(|filter| on_partitions(filter, directory)));
-        matching.unwrap_or(if awaits_subquery { Need::PerScan } else { Need::ALL })
+        // The result's columns are announced before the subquery runs.
+        let has_wildcard = self.names.cache().files().choice.syntax.is_none_or(|syntax| syntax.has_wildcard);
+        if awaits_subquery
+            && !has_wildcard
+            && !has_file_column(scan, directory, &|field| self.types.by_result.contains(field.name()))
+        {
+            return Need::PerScan;
+        }
+        self.matching(scan, scan.filters.iter().filter_map(|filter| on_partitions(filter, directory))).unwrap_or(Need::ALL)
     }
 
     /// Adds the scans of a statement whose parameters are open. It only tells its columns, which should be those of its runs.
@@ -152,6 +189,11 @@ impl NeedCollector<'_> {
         }
         Ok(())
     }
+}
+
+/// Whether a scan's table has such a column besides its partition columns.
+fn has_file_column(scan: &TableScan, directory: &OpenDirectory, is_it: &dyn Fn(&FieldRef) -> bool) -> bool {
+    scan.source.schema().fields().iter().any(|field| is_it(field) && !directory.partitions.contains(&field.name().to_lowercase()))
 }
 
 /// What a condition implies about partition columns alone. Of `day = 1 AND a > 0 OR day = 2`, that is `day = 1 OR day = 2`.

@@ -4,6 +4,8 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{Expr, LimitClause, Query, Select, SelectItem, SetExpr, Statement, Visitor};
+use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use flightcache_dialect::walk::{visit, visit_expressions_mut};
 
 /// Facts about a statement's outermost query.
@@ -36,6 +38,16 @@ impl Syntax {
         }
         Some(Self { has_limit, has_wildcard })
     }
+}
+
+/// Whether a query needs all files for a reason that its plan does not show. A natural join compares whichever columns its tables
+/// have in common, and the name of a type becomes a constant.
+pub(crate) fn has_telling_word(sql: &str) -> bool {
+    const WORDS: [&str; 4] = ["natural", "typeof", "pg_typeof", "arrow_typeof"];
+    let is_telling = |token: &Token| matches!(token, Token::Word(word) if WORDS.iter().any(|telling| word.value.eq_ignore_ascii_case(telling)));
+    let lower = sql.to_lowercase();
+    WORDS.iter().any(|word| lower.contains(word))
+        && Tokenizer::new(&GenericDialect {}, sql).tokenize().ok().is_none_or(|tokens| tokens.iter().any(is_telling))
 }
 
 /// The conjunction of all `WHERE` clauses, without the tables in its names. It is a guess at the files of a statement that cannot

@@ -14,7 +14,7 @@ use flightcache_proto::{Error, ErrorKind};
 
 use super::super::catalog::StatementSchema;
 use super::super::error::from_datafusion;
-use super::super::files::{FileChoice, Need, Needs, STAND_IN, Syntax, needs_of, where_clauses};
+use super::super::files::{FileChoice, Need, Needs, STAND_IN, Syntax, has_telling_word, needs_of, where_clauses};
 use super::super::handle::Handle;
 use super::super::statement::{Grammar, Statement};
 use super::super::views::NameResolver;
@@ -125,9 +125,7 @@ impl Analysis<'_> {
 
     /// What a statement needs of the directories of this round. `None` if its plan cannot tell.
     async fn needs(&self, statement: &CachedStatement, choice: &FileChoice, tries_stand_ins: bool) -> Result<Option<Needs>> {
-        // A natural join compares whichever columns its tables have in common. No plan shows that it was one.
-        let mut texts = self.names.view_texts().into_iter().chain([self.handle.sql.clone()]);
-        if texts.any(|text| text.to_lowercase().split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == "natural")) {
+        if self.names.view_queries().iter().chain([&self.handle.sql]).any(|sql| has_telling_word(sql)) {
             return Ok(None);
         }
         let mut stand_ins = statement.analysed.outer_names(&self.names);

@@ -55,7 +55,8 @@ impl InnerQuery {
             handle.sql = long_values::fold(handle.sql);
             let meter = Arc::default();
             let StatementRequest::Query(query) = sql.read(&handle, &caller, &meter)? else { return Ok(Vec::new()) };
-            let planned = sql.plan(&handle, &query, Opening::since(tokio::time::Instant::now()), &caller, &meter).await?;
+            let opening = Opening { arrived_at: tokio::time::Instant::now(), has_all_files: true };
+            let planned = sql.plan(&handle, &query, opening, &caller, &meter).await?;
             let plan = planned.analysed.plan(&planned.names).map_err(|error| from_datafusion(&error))?;
             let fields = plan.schema().fields().iter();
             let types = fields.map(|field| {

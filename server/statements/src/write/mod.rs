@@ -75,7 +75,8 @@ struct InnerQuery {
 impl InnerQuery {
     async fn run(&self, parameters: Option<Parameters>) -> Result<RunningStatement> {
         let handle = Handle { parameters, ..self.handle.clone() };
-        match self.sql.run_unless_write(handle, &self.caller, &self.meter).await? {
+        // What is written keeps its columns and types, so they are those of whole tables.
+        match self.sql.run_unless_write(handle, true, &self.caller, &self.meter).await? {
             Started::Answer(answer) => Ok(answer),
             Started::Write(_) => Err(Error::internal("a write within a write").into()),
         }

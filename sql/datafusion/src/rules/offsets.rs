@@ -32,8 +32,9 @@ use crate::spread::cached_scan;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// A limit without an offset is a first page if its rows are in at most so many files. Others are read by all partitions, in any
-/// order.
+/// A limit without an offset is a first page if it has fewer rows than this, or if they are in at most so many files. Others are
+/// read by all partitions, in any order.
+const MIN_UNORDERED_ROWS: usize = 1_000_000;
 const MAX_FIRST_PAGE_FILES: usize = 8;
 
 /// Has a scan below a limit read only the row groups with the limit's rows. It belongs after the rules that move anything into
@@ -87,8 +88,8 @@ fn narrowed(plan: &Plan) -> Result<Option<Plan>> {
         }
         below = below.children()[0];
     };
-    let Some(page) = Page::of(config, source, skip..end).filter(|page| skip > 0 || page.files.len() <= MAX_FIRST_PAGE_FILES)
-    else {
+    let is_page = |page: &Page| skip > 0 || end < MIN_UNORDERED_ROWS || page.files.len() <= MAX_FIRST_PAGE_FILES;
+    let Some(page) = Page::of(config, source, skip..end).filter(is_page) else {
         return Ok(None);
     };
     let statistics = Statistics { num_rows: Precision::Exact(page.rows.len()), ..config.statistics().to_inexact() };

@@ -1,0 +1,162 @@
+//! The columns whose types matter to a statement. A file that it does not open may have a wider type.
+//!
+//! Columns are followed by their bare names, through the plan as it is written. Two columns of one name count as one, which can
+//! only open more files.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::tree_node::TreeNodeRecursion::{Continue, Jump};
+use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
+use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+
+/// Functions whose text is the same for any type of number or time.
+const SAME_TEXT: [&str; 6] = ["get_field", "array_element", "to_char", "strftime", "dayname", "monthname"];
+
+/// Names of columns.
+pub(crate) struct TypeUses {
+    /// With another type of these, the statement may compute other values: `1 / 2` is not `1.0 / 2`.
+    pub(super) by_values: BTreeSet<String>,
+    /// With another type of these, its result may have other types.
+    pub(super) by_result: BTreeSet<String>,
+}
+
+impl TypeUses {
+    /// `plan` is not analysed yet, so its casts are the statement's own.
+    pub(crate) fn of(mut plan: &LogicalPlan) -> Result<Self> {
+        while let LogicalPlan::Explain(_) | LogicalPlan::Analyze(_) = plan {
+            plan = plan.inputs()[0];
+        }
+        // For each computed column, those that its type follows from.
+        let mut origins: HashMap<String, Vec<String>> = HashMap::new();
+        let mut operands = Vec::new();
+        plan.apply_with_subqueries_dyn(|node| {
+            let inputs = node.inputs();
+            let schema = if let [input] = inputs[..] { Arc::clone(input.schema()) } else { Arc::new(merge_schema(&inputs)) };
+            let fields = node.schema().fields();
+            let computed: Vec<&Expr> = match node {
+                LogicalPlan::Projection(projection) => projection.expr.iter().collect(),
+                LogicalPlan::Aggregate(all) => {
+                    grouping_set_to_exprlist(&all.group_expr)?.into_iter().chain(&all.aggr_expr).collect()
+                }
+                LogicalPlan::Window(window) => window.window_expr.iter().collect(),
+                LogicalPlan::Distinct(Distinct::On(on)) => on.select_expr.iter().collect(),
+                _ => Vec::new(),
+            };
+            for expr in computed {
+                add_origins(expr, &schema, origins.entry(expr.qualified_name().1).or_default())?;
+            }
+            let mut follows = |to: &str, from: &str| origins.entry(to.to_owned()).or_default().push(from.to_owned());
+            match node {
+                LogicalPlan::Union(_) | LogicalPlan::RecursiveQuery(_) | LogicalPlan::SubqueryAlias(_) => {
+                    let pairs = inputs.iter().flat_map(|input| fields.iter().zip(input.schema().fields()));
+                    pairs.filter(|(to, from)| to.name() != from.name()).for_each(|(to, from)| follows(to.name(), from.name()));
+                }
+                LogicalPlan::Unnest(unnest) => {
+                    let pairs = fields.iter().zip(&unnest.dependency_indices);
+                    pairs.for_each(|(to, &from)| follows(to.name(), schema.field(from).name()));
+                }
+                _ => {}
+            }
+            node.apply_expressions_dyn(|expr| {
+                expr.apply_dyn(|expr| {
+                    if shows_types(expr, &schema) {
+                        expr.apply_children_dyn(|operand| {
+                            if !operand.get_type(&schema).is_ok_and(|data_type| data_type.is_string()) {
+                                add_origins(operand, &schema, &mut operands)?;
+                            }
+                            Ok(Continue)
+                        })?;
+                    }
+                    Ok(Continue)
+                })
+            })
+        })?;
+        let with_origins = |mut names: Vec<String>| {
+            let mut found = BTreeSet::new();
+            while let Some(name) = names.pop() {
+                if found.insert(name.clone()) {
+                    names.extend(origins.get(&name).into_iter().flatten().cloned());
+                }
+            }
+            found
+        };
+        let result = plan.schema().fields().iter().filter(|field| !is_widest(field.data_type()));
+        Ok(Self {
+            by_values: with_origins(operands),
+            by_result: with_origins(result.map(|field| field.name().clone()).collect()),
+        })
+    }
+}
+
+/// Adds the columns that an expression's type follows from.
+fn add_origins(expr: &Expr, schema: &DFSchema, names: &mut Vec<String>) -> Result<()> {
+    let visited = expr.apply_dyn(|expr| {
+        match expr {
+            Expr::Alias(_) => return Ok(Continue),
+            Expr::Cast(_) | Expr::TryCast(_) => {}
+            Expr::AggregateFunction(call) if call.func.name() == "count" => {}
+            _ if expr.get_type(schema).is_ok_and(|data_type| is_widest(&data_type)) => {}
+            Expr::Column(column) | Expr::OuterReferenceColumn(_, column) => names.push(column.name.clone()),
+            Expr::ScalarSubquery(query) => {
+                names.extend(query.subquery.schema().fields().iter().map(|field| field.name().clone()));
+            }
+            Expr::WindowFunction(call) => {
+                call.params.args.iter().try_for_each(|argument| add_origins(argument, schema, names))?;
+            }
+            _ => return Ok(Continue),
+        }
+        Ok(Jump)
+    });
+    visited.map(drop)
+}
+
+/// Whether no other file can widen a type.
+fn is_widest(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Boolean | DataType::Float64)
+}
+
+/// Whether an operation may have another value if its operands have the same values in wider types.
+fn shows_types(expr: &Expr, schema: &DFSchema) -> bool {
+    use DataType::{Float16, Float32, Float64, Timestamp};
+    let result = |is_it: &dyn Fn(&DataType) -> bool| expr.get_type(schema).ok().is_none_or(|data_type| is_it(&data_type));
+    let is_narrow = |data_type: &DataType| {
+        matches!(data_type, Timestamp(TimeUnit::Second | TimeUnit::Millisecond, _))
+            || data_type.is_numeric() && data_type.primitive_width().is_some_and(|bytes| bytes < 8)
+    };
+    let prints = |operand: &Expr| {
+        let has_digits = |data_type: &DataType| data_type.is_numeric() || matches!(data_type, Timestamp(..));
+        operand.get_type(schema).is_ok_and(|data_type| has_leaf(&data_type, &has_digits))
+    };
+    match expr {
+        Expr::BinaryExpr(binary) => match binary.op {
+            Operator::Divide => result(&|data_type| *data_type != Float64),
+            Operator::StringConcat => result(&DataType::is_string),
+            Operator::Plus | Operator::Minus | Operator::Multiply | Operator::BitwiseShiftLeft => result(&is_narrow),
+            _ => false,
+        },
+        Expr::Negative(_) => result(&is_narrow),
+        Expr::Cast(cast) => result(&DataType::is_string) && prints(&cast.expr),
+        Expr::TryCast(cast) => result(&DataType::is_string) && prints(&cast.expr),
+        Expr::AggregateFunction(call) => call.func.name() == "string_agg" && call.params.args.iter().any(prints),
+        Expr::ScalarFunction(call) if call.name() == "abs" => result(&is_narrow),
+        Expr::ScalarFunction(call) if !SAME_TEXT.contains(&call.name()) => {
+            result(&|data_type| matches!(data_type, Float16 | Float32) || data_type.is_string() && call.args.iter().any(prints))
+        }
+        _ => false,
+    }
+}
+
+/// Whether a type is such, or has such a field or item.
+pub(super) fn has_leaf(data_type: &DataType, is_it: &dyn Fn(&DataType) -> bool) -> bool {
+    match data_type {
+        DataType::Struct(fields) => fields.iter().any(|field| has_leaf(field.data_type(), is_it)),
+        DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) | DataType::Map(item, _) => {
+            has_leaf(item.data_type(), is_it)
+        }
+        other => is_it(other),
+    }
+}
