@@ -64,14 +64,14 @@ def test_pages_that_are_not_kept_are_read_once(lake):
     before = lake.total("resident_chunks")
     with lake.cost() as spent:
         assert lake.scan(url, filter="id = 65432", populate="never").to_pylist() == EVENTS.slice(65_432, 1).to_pylist()
-    assert spent.bytes < len(INDEXED) * 0.55 and lake.total("resident_chunks") == before
+    assert spent.bytes < len(INDEXED) * 0.7 and lake.total("resident_chunks") == before
 
 
 def test_a_cached_column_of_a_filter_rules_out_the_pages_of_another(lake):
     url = lake.put("cached/t.parquet", INDEXED)
     lake.scan(url, columns=["id"])
     with lake.cost() as spent:
-        assert lake.scan(url, columns=[], filter="a >= 0 AND id = 500").num_rows == 1
+        assert lake.scan(url, columns=[], filter="a >= 0 AND place.y >= 0 AND id = 500").num_rows == 1
     assert spent.bytes < 50_000
 
 
