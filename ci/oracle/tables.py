@@ -73,6 +73,7 @@ def leaves(struct: dict[str, Any]) -> Iterator[tuple[str, str]]:
 
 def drawn(rng: random.Random, name: str, shape: Any) -> tuple[pa.Field, Callable[[], Any]]:
     """A field of a shape, and what draws its values. Each level has NULLs of its own."""
+    value: Callable[[], Any]
     if isinstance(shape, dict):
         fields = [drawn(rng, *field) for field in shape.items()]
         arrow_type, value = pa.struct([field for field, _ in fields]), lambda: {field.name: draw() for field, draw in fields}

@@ -95,7 +95,8 @@ def test_no_leaf_is_read_or_kept_twice(lake, url):
     with lake.free():
         assert lake.scan(url, columns=paths).to_pylist() == expected(paths)
         until(lambda: lake.total("chunks_encoded") >= encoded + 2 * ROWS // GROUP_ROWS, "the columns are encoded")
-        assert lake.scan(url, columns=paths, filter="s.inner.n > 2000").to_pylist() == expected(paths, lambda row: (at_path(row, ["s", "inner", "n"]) or 0) > 2_000)
+        found = lake.scan(url, columns=paths, filter="s.inner.n > 2000")
+        assert found.to_pylist() == expected(paths, lambda row: (at_path(row, ["s", "inner", "n"]) or 0) > 2_000)
 
 
 def test_a_column_with_a_dot_wins_over_a_path(lake):
@@ -150,7 +151,8 @@ def test_nodes_read_each_field_once():
         with lake.free():
             assert lake.nodes[1].scan(url, columns=paths, rows=[2_399, 2]).to_pylist() == [expected(paths)[at] for at in (2_399, 2)]
             total = lake.sql(f"SELECT s.inner.kind AS kind, sum(s.f) AS f FROM '{url}' WHERE s.inner.kind = 'kind 2' GROUP BY 1")
-            assert total.to_pylist() == [{"kind": "kind 2", "f": sum(row["s.f"] for row in expected(["s.f", "s.inner.kind"]) if row["s.inner.kind"] == "kind 2")}]
+            of_kind = expected(["s.f"], lambda row: at_path(row, ["s", "inner", "kind"]) == "kind 2")
+            assert total.to_pylist() == [{"kind": "kind 2", "f": sum(row["s.f"] for row in of_kind)}]
             # A share is read where it is redeemed, so a node that does not own it pulls the owner's chunks.
             info = lake.server.client.get_flight_info(pa.flight.FlightDescriptor.for_command(json.dumps({"url": url, "columns": paths})))
             for node in lake.nodes:

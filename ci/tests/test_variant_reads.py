@@ -9,7 +9,8 @@ GROUPS = 4
 ROWS = f"""SELECT i AS id, CASE
     WHEN i % 50 = 7 THEN NULL
     WHEN i = {GROUPS * 2_048 - 1} THEN {{'n': '5', 'user': {{'name': 'last'}}}}::VARIANT
-    ELSE {{'n': i, 'user': {{'name': 'user ' || i // 100, 'age': i % 90}}, 'pad': list_aggregate([sha256(i || '.' || part) FOR part IN range(8)], 'string_agg')}}::VARIANT
+    ELSE {{'n': i, 'user': {{'name': 'user ' || i // 100, 'age': i % 90}},
+          'pad': list_aggregate([sha256(i || '.' || part) FOR part IN range(8)], 'string_agg')}}::VARIANT
     END AS v FROM range({GROUPS * 2_048}) AS rows(i)"""
 SHREDDING = "STRUCT(n BIGINT, \"user\" STRUCT(name VARCHAR, age BIGINT), pad VARCHAR)"
 
