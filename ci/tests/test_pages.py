@@ -10,6 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 import pytest
+from conftest import seed
 from counted import parquet
 
 ROWS = 120_000
@@ -123,6 +124,32 @@ def test_a_damaged_index_counts_as_none(lake, fill):
     start, end = last.data_page_offset + last.total_compressed_size, len(INDEXED) - 8 - metadata.serialized_size
     url = lake.put(f"damaged/{fill.hex()}/t.parquet", INDEXED[:start] + fill * (end - start) + INDEXED[end:])
     assert lake.scan(url, filter="id = 65432").to_pylist() == EVENTS.slice(65_432, 1).to_pylist()
+
+
+@pytest.mark.parametrize("case", [0, *(pytest.param(case, marks=pytest.mark.slow) for case in range(1, 40))])
+def test_any_sequence_of_reads_has_the_written_rows(lake, case):
+    """Each read meets the pages, fields and chunks that the earlier ones left."""
+    rng = random.Random(seed(case))
+    options = {
+        "row_group_size": rng.choice([50_000, ROWS]), "max_rows_per_page": rng.choice([97, 2_000, 20_000]), "write_page_index": rng.random() < 0.8,
+        "use_dictionary": rng.random() < 0.5, "dictionary_pagesize_limit": 20_000, "compression": rng.choice(["none", "zstd"]),
+        "data_page_version": rng.choice(["1.0", "2.0"]), "write_batch_size": rng.choice([64, 1_024]),
+    }
+    url = lake.put(f"sequences/{case}/t.parquet", parquet(EVENTS, **options))
+    table = EVENTS.append_column("place.seq", pc.struct_field(EVENTS["place"], "seq")).append_column("place.y", pc.struct_field(EVENTS["place"], "y"))
+    for _ in range(25):
+        start, count = rng.choice([0, 49_990, 89_990, rng.randrange(ROWS)]), rng.choice([1, 20, 3_000])
+        rows = [rng.randrange(start, min(ROWS, start + count)) for _ in range(3)]
+        in_range = table.slice(start, count)
+        scan, wanted = rng.choice([
+            ({"rows": rows}, table.take(rows)),
+            ({"limit": count}, table.slice(0, count)),
+            ({"filter": f"id >= {start} AND id < {start + count} AND a < 0.5"}, in_range.filter(pc.less(in_range["a"], 0.5))),
+            ({"filter": f"place.seq >= {3 * start} AND place.seq < {3 * (start + count)}"}, in_range.filter(pc.is_valid(in_range["place.seq"]))),
+            ({"filter": f"id >= {start}", "limit": count}, in_range),
+        ])
+        columns = rng.sample(table.column_names, rng.randint(1, 5))
+        assert lake.scan(url, columns=columns, **scan).to_pydict() == wanted.select(columns).to_pydict(), (options, columns, scan)
 
 
 def test_tiny_row_groups_share_requests(lake):

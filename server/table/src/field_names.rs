@@ -30,9 +30,5 @@ pub fn by_name(table: &[FieldRef], file: &[FieldRef]) -> Vec<Option<usize>> {
 
 /// The one field of this name: of exactly this name, or else the only one of it in any letter case.
 pub fn position(fields: &[FieldRef], name: &str) -> Option<usize> {
-    fields.iter().position(|field| field.name() == name).or_else(|| {
-        let name = name.to_lowercase();
-        let mut alike = fields.iter().enumerate().filter(|(_, field)| field.name().to_lowercase() == name);
-        alike.next().filter(|_| alike.next().is_none()).map(|(at, _)| at)
-    })
+    flightcache_datafusion::fields::position(fields, name)
 }

@@ -19,5 +19,5 @@ pub use flightcache_variant::EXTRACT_FUNCTION;
 pub(crate) use self::columns::guards_a_cast;
 pub use self::columns::{FieldColumns, access_of};
 pub use self::items::{FIELD_OF_ITEMS, field_of_items};
-pub use self::path::{FieldPath, fields_within, stored_fields};
+pub use self::path::{FieldPath, fields_within, position, stored_fields};
 pub use self::pushdown::{FieldsPlanner, MergeFields, NumberParameters};

@@ -1,6 +1,6 @@
 //! The paths of fields, and their names.
 
-use arrow::datatypes::{DataType, Field, Fields};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use flightcache_piece::field_type;
 use flightcache_variant::{Extraction, is_variant};
 
@@ -110,7 +110,7 @@ fn quoted(text: &str) -> Option<(String, &str)> {
 }
 
 /// The field of exactly this name, or else the only one of it in any letter case.
-fn position(fields: &Fields, name: &str) -> Option<usize> {
+pub fn position(fields: &[FieldRef], name: &str) -> Option<usize> {
     fields.iter().position(|field| field.name() == name).or_else(|| {
         let name = name.to_lowercase();
         let mut alike = fields.iter().enumerate().filter(|(_, field)| field.name().to_lowercase() == name);
