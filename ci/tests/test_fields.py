@@ -141,6 +141,15 @@ def test_a_warm_rule_pins_fields(lake, url):
         assert lake.sql(f"SELECT count(s.f) AS n FROM '{url}'").to_pylist() == [{"n": sum(row["s.f"] is not None for row in expected(["s.f"]))}]
 
 
+def test_a_trace_names_the_column_of_a_field(tmp_path):
+    """Replays read columns by these names."""
+    with counted.lake("--record", tmp_path / "trace.jsonl", objects={"t.parquet": FILE}) as lake:
+        lake.scan("s3://lake/t.parquet", columns=["s.f", "s.inner.n"])
+        lake.server.stop()
+    lines = [json.loads(line) for line in (tmp_path / "trace.jsonl").read_text().splitlines()]
+    assert [line["columns"] for line in lines if "columns" in line] == [["s"]] * (ROWS // GROUP_ROWS)
+
+
 def test_nodes_read_each_field_once():
     paths = ["s.inner.kind", "points.x"]
     with counted.lake(nodes=2) as lake:

@@ -50,7 +50,7 @@ impl FooterSummary {
 
     /// A row group, as a trace names it.
     pub(crate) fn traced(&self, row_group: u32) -> TracedRowGroup<'_> {
-        TracedRowGroup { url: self.object.url(), row_group, schema: &self.schema.columns().schema }
+        TracedRowGroup { url: self.object.url(), row_group, schema: &self.schema.arrow }
     }
 
     /// The footer again, of metadata that was parsed anew from the bytes `own`.

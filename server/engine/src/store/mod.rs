@@ -203,7 +203,8 @@ impl RowGroupRef {
     fn looked_up(&self, columns: &[usize], resident: impl Iterator<Item = bool>) {
         let Some(record) = &self.record else { return };
         let found = columns.iter().zip(resident).map(|(&column, hit)| {
-            // A trace tells decoded sizes, whatever the form.
+            // A trace has root columns and their decoded sizes, whatever part of them is read, and in whichever form.
+            let column = self.footer.file_schema.root_of(column);
             ColumnLookup { column: column as u32, bytes: self.footer.decoded_bytes_estimate(self.row_group, column), hit }
         });
         record.looked_up(found);
