@@ -29,5 +29,6 @@ pub use self::schema::{
 pub use self::text::{json_texts, variants_as_json};
 pub use self::unshred::unshred;
 
-/// The function through which SQL takes a part of a variant. Its arguments are the variant, and an [`Extraction`] as a text literal.
+/// The function through which SQL takes a part of a variant. Its arguments are the variant, and an [`Extraction`] as a text
+/// literal.
 pub const EXTRACT_FUNCTION: &str = "_variant";

@@ -22,7 +22,8 @@ pub(super) struct ColumnFacts {
     pub(super) null_counts: Option<UInt64Array>,
 }
 
-/// The statistics of all row groups of one file, by column of the table, without fields. Each is read from the footer when it is first needed.
+/// The statistics of all row groups of one file, for each root column of the table. Each is read from the footer when it is first
+/// needed.
 pub(super) struct FileFacts(Box<[OnceLock<Box<ColumnFacts>>]>);
 
 impl FileFacts {

@@ -1,6 +1,7 @@
 //! The fields of a file's columns, which are fetched and cached apart from the rest of their column.
 //!
-//! A file's columns are numbered: first its root columns, then their fields, depth first. The numbers are part of the keys on disk.
+//! A file's columns are numbered: first its root columns, then their fields, depth first. The numbers are part of the keys on
+//! disk.
 //!
 //! ```text
 //!  0: id   1: bbox   2: points          3: bbox.xmin   4: bbox.xmax   5: points.x   6: points.y
@@ -156,8 +157,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Adds the shredded keys of an object within the variant that is the column `number`. `outer` has the object's own keys and column,
-    /// and the leaves of the metadata.
+    /// Adds the shredded keys of an object within the variant that is the column `number`. `outer` has the object's own keys and
+    /// column, and the leaves of the metadata.
     fn keys_within(&mut self, object: &Field, first_leaf: usize, outer: &FieldChunk, number: usize) {
         let Some((typed_at, typed, typed_leaves)) = part(object, TYPED_VALUE, first_leaf) else { return };
         let DataType::Struct(keys) = typed.data_type() else { return };

@@ -51,7 +51,7 @@ pub struct Footer {
     pub is_of_peer: bool,
 }
 
-/// What the first read of an object has brought beside its footer.
+/// The bytes that the suffix read of an object has brought beside its footer.
 pub(crate) enum ReadAlong {
     Object(Bytes),
     /// The page index, and where it begins.

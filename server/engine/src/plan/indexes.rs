@@ -1,4 +1,5 @@
-//! The bytes of Bloom filters and page indexes. They are read when a scan needs them, and cached. Concurrent requests share one read.
+//! The bytes of Bloom filters and page indexes. They are read when a scan needs them, and cached. Concurrent requests share one
+//! read.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What recent footers say of floats, and the Parquet library drops: NaN counts, and the column order `IEEE_754_TOTAL_ORDER`.
+//! Reads the NaN counts and the column order `IEEE_754_TOTAL_ORDER` from a footer. The Parquet library drops both.
 
 use flightcache_proto::thrift;
 use parquet::basic::{ColumnOrder, LogicalType, SortOrder, Type as PhysicalType};

@@ -156,7 +156,8 @@ impl PageIndex {
         })
     }
 
-    /// The rows of the pages that may match a predicate of one column, which comes from this leaf; `None` if the index has no bounds.
+    /// The rows of the pages that may match a predicate of one column, which comes from this leaf; `None` if the index has no
+    /// bounds.
     ///
     /// The pages become the row groups of a footer, so that their bounds are trusted and compared by the rules for row groups.
     pub(crate) fn may_match(&self, footer: &Footer, source: &ColumnSource, predicate: &Predicate) -> Option<BooleanBuffer> {

@@ -103,7 +103,7 @@ fn shredded_bounds(
     Some(ColumnBounds { least, greatest, is_least_exact: false, is_greatest_exact: false })
 }
 
-/// A column's least and greatest value in a row group, and whether that range is apart from the range of a neighbouring row group.
+/// Returns a column's bounds in a row group, and whether they are disjoint from those of a neighbouring row group.
 pub(crate) fn clustering(footer: &Footer, source: &ColumnSource, row_group: u32) -> Option<([ArrayRef; 2], bool)> {
     let own = usize::from(row_group > 0);
     let groups: Vec<_> = footer.metadata.row_groups().iter().skip(row_group as usize - own).take(own + 2).collect();

@@ -21,7 +21,7 @@ const AHEAD_SHARE: u64 = 8;
 /// The run of the unit that began last, with its object and the number of that object's planned row groups behind it.
 pub(super) type CurrentRun = Option<(usize, usize, Arc<Run>)>;
 
-/// What a unit gets in the order of the plan, before its task begins.
+/// A unit's line in the trace and its run. Both are assigned in the order of the plan, before its task begins.
 pub(super) struct BegunUnit {
     pub(super) record: Option<Arc<RowGroupRecord>>,
     run: Option<Arc<Run>>,

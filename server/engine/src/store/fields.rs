@@ -18,8 +18,8 @@ use super::{ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store};
 const MAX_DISK_SHARE: u64 = 4;
 
 impl Store {
-    /// The chunks of file columns `columns`, in that order. What is missing is loaded together, by one task that goes on as long as
-    /// anybody waits for any of it. What is resident waits for nothing.
+    /// The chunks of file columns `columns`, in that order. What is missing is loaded together, by one task that goes on as long
+    /// as anybody waits for any of it. What is resident waits for nothing.
     pub async fn chunks(self: &Arc<Self>, group: &RowGroupRef, columns: &[usize]) -> Result<Vec<PinnedChunk>> {
         if columns.iter().all(|&column| group.footer.field_chunk(column).is_none()) {
             return self.own_chunks(group, columns).await;

@@ -238,7 +238,7 @@ impl Store {
             return report(0);
         }
         let columns: Vec<usize> = left.iter().map(|permit| permit.key().file_column()).collect();
-        // What came with the footer or with other row groups tells nothing of the store.
+        // Bytes that came with the footer or with a run are no sample of the store's latency.
         let asks_store = !self.whole_objects.has(&group.footer) && group.run.is_none();
         let started = Instant::now();
         let hand_over = |column: usize, permit: ChunkPermit, chunk: Result<ParquetChunk>| {

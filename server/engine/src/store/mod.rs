@@ -3,8 +3,8 @@
 //! ```text
 //!  Store::chunks_of_rows --pages.rs: only some pages, where few rows are wanted
 //!       |
-//!  Store::chunks --fields.rs--> load.rs: memory | disk (on_disk.rs) | other servers (peers.rs) | the object store (runs.rs) --> Chunk
-//!                                 \--encode.rs: what a second request uses is encoded and written to disk, behind the answers
+//!  Store::chunks (fields.rs) --load.rs--> memory | disk (on_disk.rs) | other servers (peers.rs) | the object store (runs.rs)
+//!                               \--encode.rs: what a second request uses is encoded and written to disk, behind the answers
 //! ```
 
 mod chunk_set;
@@ -61,7 +61,8 @@ pub struct ChunkKey {
     pub object: Arc<ObjectId>,
     /// Row group.
     pub row_group: u32,
-    /// The column: a root, or a field that is numbered behind the roots. Its two highest bits are the column's [`Reading`], so a chunk is never taken for one of another type.
+    /// The column: a root, or a field that is numbered behind the roots. Its two highest bits are the column's [`Reading`], so a
+    /// chunk is never taken for one of another type.
     pub column: u32,
     /// Only some of its pages.
     pub is_preview: bool,

@@ -1,11 +1,13 @@
 //! Single pages of chunks, for a limit, a filter or a list of rows that needs a small part of them.
 //!
 //! 1. `needed.rs` finds the pages of the selected rows, and decides for each column between these and the whole chunk.
-//! 2. The pages that are missing are read together, and join those that were read before. So a column has one entry of pages in memory.
-//! 3. Once its pages have cost half of the chunk, the next miss loads the whole chunk, which replaces them. No pattern of reads costs more
-//!    than twice the chunk.
+//! 2. The pages that are missing are read together, and join those that were read before. So a column has one entry of pages in
+//!    memory.
+//! 3. Once its pages have cost half of the chunk, the next miss loads the whole chunk, which replaces them. No pattern of reads
+//!    costs more than twice the chunk.
 //!
-//! Pages stay Parquet, and go neither to the disk nor to other nodes. Loads follow the rules of `load.rs` for cancellation and errors.
+//! Pages stay Parquet, and go neither to the disk nor to other nodes. Loads follow the rules of `load.rs` for cancellation and
+//! errors.
 
 mod needed;
 
@@ -45,7 +47,8 @@ pub(super) struct PageHistory {
 type FoundPages = HashMap<usize, (Pinned<ResidentChunk>, bool)>;
 
 impl Store {
-    /// Chunks of file columns that have at least the selected rows. If pages are read, so are those of the columns that are needed `later`.
+    /// Chunks of file columns that have at least the selected rows. If pages are read, so are those of the columns that are
+    /// needed `later`.
     pub(crate) async fn chunks_of_rows(
         self: &Arc<Self>,
         group: &RowGroupRef,

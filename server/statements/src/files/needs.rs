@@ -99,7 +99,8 @@ impl NeedCollector<'_> {
         Some(Need::Files(NeededFiles::Matching([FileFilter::Predicate(predicate.to_bytes())].into())))
     }
 
-    /// Asks for all files where a wider type could change a value, or where the result has a column that these files leave untyped.
+    /// Asks for all files where a wider type could change a value, or where the result has a column that these files leave
+    /// untyped.
     fn add_type_uses(&mut self, analysed: &LogicalPlan) -> Result<()> {
         let TypeUses { by_values, by_result } = self.types;
         let matters = |field: &FieldRef| {

@@ -202,8 +202,8 @@ pub(crate) async fn logical_plan(state: &SessionState, parsed: Parsed, sql: &str
     Ok(plan)
 }
 
-/// Gives the calls of a table function names of their own, below aliases that keep the columns' names. The equality of plans takes
-/// tables by their names, so the optimizer would take `range(3)` for `range(7)`.
+/// Gives the calls of a table function names of their own, below aliases that keep the columns' names. The equality of plans
+/// takes tables by their names, so the optimizer would take `range(3)` for `range(7)`.
 fn with_distinct_calls(plan: LogicalPlan) -> Result<LogicalPlan, DataFusionError> {
     let mut calls: Vec<Arc<dyn TableSource>> = Vec::new();
     let renamed = plan.transform_up_with_subqueries_dyn(|node| match node {

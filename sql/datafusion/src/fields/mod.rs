@@ -1,4 +1,5 @@
-//! Fields as columns. A server takes the path of a field wherever it takes the name of a column, and reads only that field's leaves.
+//! Fields as columns. A server takes the path of a field wherever it takes the name of a column, and reads only that field's
+//! leaves.
 //!
 //! | expression | column | type |
 //! |---|---|---|

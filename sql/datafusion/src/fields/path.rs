@@ -34,8 +34,8 @@ fn innermost_item(field: &Field) -> &Field {
 impl FieldPath {
     /// The field that a name stands for; `None` if there is none, or if the name is a column's own.
     ///
-    /// Names are joined by dots, and match as those of columns do. Longer names are tried first, so a name with a dot wins over a path.
-    /// A name in double quotes is never split or joined: `"a"."b.c"`.
+    /// Names are joined by dots, and match as those of columns do. Longer names are tried first, so a name with a dot wins over a
+    /// path. A name in double quotes is never split or joined: `"a"."b.c"`.
     pub fn parse(columns: &Fields, name: &str) -> Option<Self> {
         let (mut steps, extraction) = find(columns, Some(name).filter(|name| name.len() <= MAX_NAME_BYTES)?, false)?;
         let column = steps.remove(0);

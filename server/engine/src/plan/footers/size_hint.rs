@@ -14,7 +14,7 @@ const MAX_WHOLE_BYTES: u64 = 2 << 20;
 /// After so many large objects in a row, a directory is no longer expected to hold small ones.
 const MAX_SMALL_LEAD: u8 = 6;
 
-/// What is known of an object before its footer is read.
+/// The size of an object, as far as it is known before its footer is read.
 #[derive(Clone, Copy)]
 pub(super) enum ObjectSize {
     /// A listing or a table's metadata states it.

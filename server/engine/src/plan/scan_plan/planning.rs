@@ -316,7 +316,8 @@ impl ScanPlan {
     }
 }
 
-/// The columns that a request names, as indexes into `columns`; all of the table if it names none. A path adds its field to `columns`.
+/// The columns that a request names, as indexes into `columns`; all of the table if it names none. A path adds its field to
+/// `columns`.
 fn output_columns(request: &ScanRequest, table: &Schema, columns: &mut FieldColumns) -> Result<Vec<usize>> {
     let Some(names) = &request.columns else { return Ok((0..table.fields().len()).collect()) };
     // A search for each of thousands of names would take longer than the scan. Of equal names, the first is inserted last.

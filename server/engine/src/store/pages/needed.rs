@@ -1,7 +1,7 @@
 //! Which pages the selected rows need, and whether reading these alone is worth it.
 //!
-//! The page index says where the rows are. Without one, only a chunk's first pages can be found, and their length is estimated by what
-//! writers do.
+//! The page index says where the rows are. Without one, only a chunk's first pages can be found, and their length is estimated by
+//! what writers do.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,7 +25,8 @@ const PAGE_BYTES: u64 = 1 << 20;
 const PAGE_SLACK_BYTES: u64 = 8 << 10;
 /// A page takes about so many bytes of an offset index.
 const LOCATION_BYTES: usize = 12;
-/// Whole chunks of a row group take one or two requests. Pages are joined to so many, if that reads no more than [`MAX_BRIDGED_BYTES`].
+/// Whole chunks of a row group take one or two requests. Pages are joined to this number of requests, if that reads no more than
+/// [`MAX_BRIDGED_BYTES`].
 const MAX_REQUESTS: usize = 3;
 const MAX_BRIDGED_BYTES: u64 = 5 << 20;
 
@@ -142,7 +143,8 @@ fn indexed_pages(chunk: &ColumnChunkMetaData, index: &PageIndex, rows: &Selectio
     dictionary.into_iter().chain(index.pages().filter(|(own, _)| rows.has_any(own.clone())).map(|(_, bytes)| bytes)).collect()
 }
 
-/// The beginning of a leaf that is estimated to have this share of its rows: its dictionary and first page, then steps that double.
+/// The beginning of a leaf that is estimated to have this share of its rows: its dictionary and first page, then steps that
+/// double.
 fn first_pages(chunk: &ColumnChunkMetaData, share: f64, growth: u64) -> Vec<Range<u64>> {
     let (start, length) = chunk.byte_range();
     let dictionary = chunk.data_page_offset().unsigned_abs().saturating_sub(start).min(length);
