@@ -54,7 +54,7 @@ pub struct Options {
     #[arg(long, value_name = "PLACE")]
     pub data: String,
     /// Traces by name, original (1m, 100m, parallel, serial, repeat) or generated ones (zipf, scan-mix, hot-scan, shift, rounds,
-    /// bursts; on the files that `generate` makes), or files of JSON Lines; all original ones if none is given.
+    /// bursts, loop, hot-loops; on the files that `generate` makes), or files of JSON Lines; all original ones if none is given.
     #[arg(long = "trace", value_name = "NAME|FILE", num_args = 1..)]
     pub traces: Vec<String>,
     /// Servers to start in this process, several numbers one after the other, as 1,3; or the locations of running ones, such as

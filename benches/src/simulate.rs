@@ -2,11 +2,10 @@
 //!
 //! ```text
 //! workloads (name or file) --Trace--> Lru | SegmentedLru (the server's own cache) | Belady --HitRates--> table, report
-//!                                  \--> TwoTiers (the same cache over SegmentedDisk, by DiskRule) -------/
+//!                                  \--> TwoTiers (the same cache over DiskModel, by DiskRule) -----------/
 //! ```
 
 mod disk;
-mod segmented_disk;
 mod segmented_lru;
 #[cfg(test)]
 mod tests;
@@ -33,7 +32,7 @@ const BELADY: &str = "Belady";
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     /// A known trace or a file of JSON Lines; repeatable. Without it all known ones: 1m, 100m, parallel, serial, repeat (the
-    /// original traces), zipf, scan-mix, hot-scan, shift, rounds, bursts (synthetic).
+    /// original traces), zipf, scan-mix, hot-scan, shift, rounds, bursts, loop, hot-loops (synthetic).
     #[arg(long = "trace", value_name = "NAME|FILE")]
     pub traces: Vec<String>,
     /// Capacities, in percent of all that a trace touches.

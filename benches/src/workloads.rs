@@ -28,6 +28,10 @@ struct Parameters {
     shifting: HotObjects,
     /// `rounds`: objects of each of the sets that follow each other, and how often each set is read.
     rounds: (u64, u64),
+    /// `loop`: how often one such set is read.
+    loop_rounds: u64,
+    /// `hot-loops`: objects of the hot set, objects of a table, and tables.
+    hot_loops: (u64, u64, u64),
     on_off: OnOff,
 }
 
@@ -47,6 +51,8 @@ const SIMULATED: Parameters = {
         hot_set: (HotObjects { objects: 500, exponent: 0.0, ..hot }, SequentialScans { share: 0.5, length: 2_000, ..scans }),
         shifting: HotObjects { objects: 2_000, ..hot },
         rounds: (500, 20),
+        loop_rounds: 20,
+        hot_loops: (100, 300, 10),
         on_off: OnOff { mean_on_s: 2.0, mean_off_s: 8.0 },
     }
 };
@@ -66,6 +72,8 @@ const FILES: Parameters = {
         ),
         shifting: HotObjects { objects: SET_FILES, ..hot },
         rounds: (SET_FILES, 8),
+        loop_rounds: 32,
+        hot_loops: (2, 2, 5),
         on_off: OnOff { mean_on_s: 2.0, mean_off_s: 8.0 },
     }
 };
@@ -82,7 +90,7 @@ struct Synthetic {
     generate: fn(&Parameters) -> flightcache_traces::Result<Trace>,
 }
 
-const SYNTHETIC: [Synthetic; 6] = [
+const SYNTHETIC: [Synthetic; 8] = [
     Synthetic {
         name: "zipf",
         about: ["4,000 objects of 16 MB by Zipf's law, exponent 1", "files 1 to 19 by Zipf's law, exponent 1"],
@@ -131,6 +139,25 @@ const SYNTHETIC: [Synthetic; 6] = [
             // In the mean as many a second as the others.
             let rate_per_s = of.load.rate_per_s * (mean_on_s + mean_off_s) / mean_on_s;
             bursts(RequestLoad { rate_per_s, ..of.load }, of.hot, of.on_off)
+        },
+    },
+    Synthetic {
+        name: "loop",
+        about: ["500 objects of 16 MB, read in 20 rounds", "files 1 to 4, read in 32 rounds"],
+        generate: |of| Ok(in_order(of, (0..of.loop_rounds).flat_map(|_| numbered("", 0..of.rounds.0)))),
+    },
+    Synthetic {
+        name: "hot-loops",
+        about: [
+            "100 objects of 16 MB read four times, then four of ten tables of 300 objects twice each, and so on",
+            "files 1 and 2 read four times, then four of five tables of 2 files twice each, and so on",
+        ],
+        generate: |of| {
+            let (hot, table, tables) = of.hot_loops;
+            let scans =
+                move |at: u64| (0..2).flat_map(move |_| numbered("scan-", at % tables * table..(at % tables + 1) * table));
+            let turn = |turn: u64| (0..4).flat_map(move |_| numbered("", 0..hot)).chain((4 * turn..4 * turn + 4).flat_map(scans));
+            Ok(in_order(of, (0..).flat_map(turn).take(of.load.requests as usize)))
         },
     },
 ];
@@ -218,12 +245,20 @@ fn known() -> Vec<&'static str> {
 /// A set of objects, read from the first to the last again and again.
 fn rounds(of: &Parameters) -> Trace {
     let (objects, rounds) = of.rounds;
+    in_order(of, (0..rounds).flat_map(|_| numbered("", 0..objects)))
+}
+
+/// Names of objects, which count from 1.
+fn numbered(prefix: &'static str, objects: std::ops::Range<u64>) -> impl Iterator<Item = String> {
+    objects.map(move |object| format!("{prefix}{}.parquet", object + 1))
+}
+
+/// One request for each name, at even intervals.
+fn in_order(of: &Parameters, names: impl Iterator<Item = String>) -> Trace {
     let gap_us = 1e6 / of.load.rate_per_s;
-    let access = |at: u64| {
-        let name = format!("{}.parquet", at % objects + 1);
-        Access::whole_object((at as f64 * gap_us) as u64, at, name, OBJECT_BYTES, OBJECT_ROWS)
-    };
-    Trace { accesses: (0..objects * rounds).map(access).collect() }
+    let access =
+        |(at, name): (u64, String)| Access::whole_object((at as f64 * gap_us) as u64, at, name, OBJECT_BYTES, OBJECT_ROWS);
+    Trace { accesses: (0..).zip(names).map(access).collect() }
 }
 
 /// The same with files that `generate` makes in place of the objects.

@@ -20,7 +20,7 @@ from programs import PROGRAMS
 from pyarrow import flight
 
 # No statement lists these tables, so a new one must be added here.
-SYSTEM_TABLES = ("usage", "cache", "statements")
+SYSTEM_TABLES = ("usage", "cache", "statements", "sizing")
 
 # Runs in a process of its own, which imports the package from the build.
 DESCRIBE_PACKAGE = """

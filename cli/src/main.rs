@@ -13,6 +13,7 @@ mod rows;
 mod rows_table;
 mod shell;
 mod show;
+mod sizing;
 mod statements;
 mod table;
 mod table_info;
@@ -155,7 +156,7 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Show the server's figures, and who uses which tables in the cluster.
+    /// Show the server's figures, the hit rates that other capacities would have, and who uses which tables in the cluster.
     Stats {
         /// Those of every server of the cluster.
         #[arg(long)]

@@ -14,6 +14,7 @@ const SHOWN: usize = 10;
 /// Adds to the figures that were `printed`. A server of an earlier release knows no usage.
 pub(crate) async fn print_after(printed: Result<()>, client: &Client) -> Result<()> {
     printed?;
+    crate::sizing::print(client).await?;
     let usage = match client.usage().await {
         Err(error) if error.kind == ErrorKind::InvalidRequest => return Ok(()),
         usage => usage?,

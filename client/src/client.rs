@@ -225,6 +225,11 @@ impl Client {
         Ok(usage)
     }
 
+    /// What the requests so far would have read from the store with a smaller or larger cache, over all nodes.
+    pub async fn sizing(&self) -> Result<action::Sizing> {
+        self.act_once(action::SIZING, &()).await
+    }
+
     /// Has a node of the cluster own no slots any more, by its id or the beginning of it. It stays reachable.
     pub async fn drain(&self, node: &str) -> Result<Node> {
         self.act_once(action::DRAIN, &DrainRequest { node: node.to_owned(), passed_on: false }).await

@@ -5,6 +5,7 @@ mod cluster;
 mod footer;
 mod info;
 mod peer;
+mod sizing;
 mod sources;
 mod statements;
 mod stats;
@@ -18,6 +19,7 @@ pub use self::cluster::{DrainRequest, SlotMapAnswer, SlotMapRequest};
 pub use self::footer::{FooterAnswerHead, FooterRequest, MAX_FOOTER_ANSWER_BYTES};
 pub use self::info::{ObjectInfo, RowGroupInfo};
 pub use self::peer::{CachedRequest, MAX_RENEWED, NamedTable, ObjectChunks, OverwrittenObject, RenewedRequest, TablesRequest};
+pub use self::sizing::{Sizing, SizingPoint, SizingTier};
 pub use self::sources::{SourcesInfo, SourcesRequest};
 pub use self::statements::{PassedOn, StatementInfo, StatementsRequest};
 pub use self::stats::Stats;
@@ -59,6 +61,8 @@ pub const STATEMENTS: &str = "flightcache.statements";
 pub const CANCEL_USER: &str = "flightcache.cancel_user";
 /// Nothing → parts of a [`Usage`].
 pub const USAGE: &str = "flightcache.usage";
+/// Nothing → [`Sizing`].
+pub const SIZING: &str = "flightcache.sizing";
 /// [`RenewedRequest`], of one server to the others → `null`.
 pub const RENEWED: &str = "flightcache.renewed";
 /// [`FooterRequest`], of one server to another → a [`FooterAnswerHead`], and then its bytes, in as many results as they need.
@@ -75,7 +79,14 @@ pub const WRITTEN: &str = "flightcache.written";
 /// From one server to another, about the shards and names of scratch datasets. Its messages are binary.
 pub const SCRATCH: &str = "flightcache.scratch";
 
-/// Every action with one line for `ListActions`.
+/// The actions that are not in [`ALL`], whose length is part of its released type.
+#[doc(hidden)]
+pub const MORE: &[(&str, &str)] = &[(
+    SIZING,
+    "The hit rate and the store's cost with a quarter to eight times the capacity, of all nodes. In: nothing. Out: JSON.",
+)];
+
+/// Actions with one line for `ListActions`.
 pub const ALL: [(&str, &str); 23] = [
     (STATS, "Server-wide figures. In: nothing. Out: JSON."),
     (

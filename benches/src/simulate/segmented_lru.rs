@@ -86,6 +86,11 @@ impl<'a> SegmentedLru<'a> {
         std::mem::take(&mut *self.evicted.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Whether an item is resident. Counts as no use.
+    pub fn contains(&self, key: ItemKey) -> bool {
+        self.cache.peek(&Item { key, slot: self.slots[key as usize] }).is_some()
+    }
+
     /// All that is resident.
     pub fn resident(&self) -> Vec<ItemKey> {
         let mut keys = Vec::new();

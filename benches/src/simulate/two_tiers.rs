@@ -1,20 +1,21 @@
 //! Memory and a disk below it: which rule of admission to the disk finds most, and what it writes for that.
 
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
-use flightcache_server::memory::DiskAdmission;
+use flightcache_tiers::sizing::DiskModel;
 use flightcache_traces::{ItemKey, Policy, Trace};
 
 use super::SegmentedLru;
-use super::segmented_disk::SegmentedDisk;
+
+/// The size of a segment on a large disk.
+const SEGMENT_BYTES: u64 = 64 << 20;
 
 /// What is written to disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskRule {
     /// Everything that is loaded.
     Loaded,
-    /// What is used again: by another request in memory, or loaded again within one disk capacity of loaded bytes.
+    /// What is used again: by another request in memory, or loaded again sooner than the coldest segment is used.
     Reused,
     /// The same, and others while writes are within a limit.
     ReusedOrSpare,
@@ -43,9 +44,8 @@ impl DiskRule {
 /// The server's memory and its rule, over a model of the disk.
 pub struct TwoTiers<'a> {
     memory: SegmentedLru<'a>,
-    disk: SegmentedDisk,
+    disk: DiskModel,
     rule: DiskRule,
-    admission: DiskAdmission,
     spare: SpareWrites,
     /// When each item is accessed, in their order.
     times: std::vec::IntoIter<Duration>,
@@ -60,9 +60,8 @@ impl<'a> TwoTiers<'a> {
         let times = trace.accesses.iter().flat_map(|access| access.columns.iter().map(|_| Duration::from_micros(access.at_us)));
         Self {
             memory,
-            disk: SegmentedDisk::new(disk_bytes),
+            disk: DiskModel::new(disk_bytes, SEGMENT_BYTES, 512 << 10),
             rule,
-            admission: DiskAdmission::new(disk_bytes),
             spare: SpareWrites::new(write_limit),
             times: times.collect::<Vec<_>>().into_iter(),
             sizes: Vec::new(),
@@ -81,7 +80,7 @@ impl<'a> TwoTiers<'a> {
         for key in self.memory.resident() {
             let bytes = self.sizes[key as usize];
             resident += bytes;
-            kept += if self.disk.contains(key) { bytes } else { 0 };
+            kept += if self.disk.contains(hashed(key)) { bytes } else { 0 };
         }
         kept as f64 / resident.max(1) as f64
     }
@@ -91,11 +90,14 @@ impl<'a> TwoTiers<'a> {
             DiskRule::Loaded => true,
             DiskRule::Reused => false,
             DiskRule::ReusedOrSpare => self.spare.is_left(now),
-            DiskRule::ReusedOrRoom => self.disk.has_room(bytes),
+            DiskRule::ReusedOrRoom => self.disk.has_room(),
             DiskRule::Evicted => return false,
         };
-        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
-        self.admission.on_load(hash, bytes, has_room)
+        self.disk.admits(hashed(key), bytes, has_room)
+    }
+
+    fn write(&mut self, key: ItemKey) {
+        self.disk.write(hashed(key), self.sizes[key as usize], |hash| self.memory.contains(hash as ItemKey));
     }
 }
 
@@ -106,24 +108,32 @@ impl Policy for TwoTiers<'_> {
             self.sizes.push(bytes);
         }
         let in_memory = self.memory.find_or_load(key, bytes, request);
-        let on_disk = self.disk.touch(key);
+        let on_disk = if in_memory.is_some() { self.disk.contains(hashed(key)) } else { self.disk.read(hashed(key)) };
         let is_written = match in_memory {
             _ if on_disk => false,
             Some(is_reused) => is_reused && self.rule != DiskRule::Evicted,
             None => self.admits(key, bytes, now),
         };
-        let mut written = if is_written { self.disk.write(key, bytes) } else { 0 };
+        let written_before = self.disk.written_bytes();
+        if is_written {
+            self.write(key);
+        }
         for evicted in self.memory.take_evicted() {
             if self.rule == DiskRule::Evicted {
-                written += self.disk.write(evicted, self.sizes[evicted as usize]);
+                self.write(evicted);
             }
         }
-        self.spare.take(written);
+        self.spare.take(self.disk.written_bytes() - written_before);
         if on_disk && in_memory.is_none() {
             self.disk_hit_bytes += bytes;
         }
         in_memory.is_some() || on_disk
     }
+}
+
+/// The model takes hashes. This one keeps the item in its lower half.
+fn hashed(key: ItemKey) -> u64 {
+    u64::from(key.wrapping_mul(0x9e37_79b9)) << 32 | u64::from(key)
 }
 
 /// A token bucket. It holds what may be written in a second, and less than nothing while more had to be written.

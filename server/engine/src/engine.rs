@@ -8,6 +8,7 @@ mod invalidate;
 mod outage_tests;
 mod removed_parts;
 mod residency;
+mod sizing;
 mod statistics;
 #[cfg(test)]
 mod tests;
@@ -115,6 +116,8 @@ pub struct Engine {
     slow_requests: Arc<SlowRequests>,
     ledger: Arc<Ledger>,
     started_at: std::time::Instant,
+    /// Its lock is taken before that of the sizing models, so that both start over together.
+    demand_before_resizing: std::sync::Mutex<sizing::Demand>,
 }
 
 impl Engine {
@@ -161,6 +164,7 @@ impl Engine {
             slow_requests,
             ledger,
             started_at,
+            demand_before_resizing: std::sync::Mutex::default(),
         }))
     }
 
@@ -318,6 +322,7 @@ impl Engine {
                     if engine.store.warm_at_owner(&group, &files).await.is_ok() {
                         return Ok(());
                     }
+                    engine.store.expect(&group, &files);
                     engine.store.chunks(&group, &files).await.map(drop).map_err(|error| engine.catalog.invalidate_after(error, &planned))
                 };
                 async move { AbortOnDropHandle::new(tokio::spawn(load)).await.unwrap_or_else(|panic| Err(task_panicked(&url, "warming", panic))) }
@@ -366,6 +371,7 @@ impl Engine {
         caller.audit(&format!("set capacity to {capacity_bytes} bytes"), "", 0, 0, "ok");
         self.store.memory().set_capacity(capacity_bytes);
         self.results.shrink_to_share();
+        self.restart_sizing();
         Ok(())
     }
 }

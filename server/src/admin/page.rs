@@ -17,7 +17,9 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use flightcache_proto::action::{StatementUsage, StatementsRequest, Stats, TableUsage, Totals, UsageRequest, WarmRuleStatus};
+use flightcache_proto::action::{
+    Sizing, StatementUsage, StatementsRequest, Stats, TableUsage, Totals, UsageRequest, WarmRuleStatus,
+};
 use flightcache_proto::text::HEADING_METADATA;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_variant::variants_as_json;
@@ -175,6 +177,7 @@ struct Figures<'a> {
     tables: Vec<String>,
     sources: Vec<SourceState>,
     warm: Vec<WarmRuleStatus>,
+    sizing: Sizing,
 }
 
 #[derive(Serialize)]
@@ -188,7 +191,9 @@ struct NodeShare {
 
 async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Caller>) -> Response {
     let engine = page.sql.engine();
-    let mut usage = match page.sql.usage(UsageRequest::default(), &caller).await {
+    let (usage, sizing) =
+        tokio::join!(page.sql.usage(UsageRequest::default(), &caller), page.sql.sizing(UsageRequest::default(), &caller));
+    let mut usage = match usage {
         Ok(usage) => usage,
         Err(error) => return refusal(&error),
     };
@@ -227,6 +232,7 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
         tables: page.sql.table_names(&caller),
         sources: sources::states(engine.catalog().sources(), &caller),
         warm,
+        sizing: sizing.unwrap_or_default(),
     })
 }
 

@@ -105,6 +105,10 @@ pub(super) async fn run(
             let request: Option<UsageRequest> = if body.is_empty() { None } else { parse(name, body)? };
             sql.usage(request.unwrap_or_default(), caller).await?.into_parts().iter().map(to_result).collect()
         }
+        action::SIZING => {
+            let request: Option<UsageRequest> = if body.is_empty() { None } else { parse(name, body)? };
+            vec![to_result(&sql.sizing(request.unwrap_or_default(), caller).await?)]
+        }
         action::RENEWED => vec![to_result(&engine.invalidate_overwritten(&parse(name, body)?, caller).await?)],
         action::CACHED => vec![to_result(&engine.has_cached(&parse(name, body)?, caller)?)],
         action::TABLES => sql.exchange_tables(&parse(name, body)?, caller).await?.iter().map(to_result).collect(),
@@ -131,7 +135,7 @@ pub(super) async fn run(
         _ => {
             return Err(Error::invalid(format!(
                 "unknown action {name:?}; there are {}",
-                action::ALL.map(|(name, _)| name).join(", ")
+                action::ALL.iter().chain(action::MORE).map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
             )));
         }
     };

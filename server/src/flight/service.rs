@@ -269,7 +269,7 @@ impl FlightService for FlightcacheService {
     }
 
     async fn list_actions(&self, _: Request<Empty>) -> TonicResult<TonicStream<ActionType>> {
-        let types = action::ALL.into_iter().chain(sql::ACTIONS);
+        let types = action::ALL.into_iter().chain(action::MORE.iter().copied()).chain(sql::ACTIONS);
         let types =
             types.map(|(name, description)| Ok(ActionType { r#type: name.to_owned(), description: description.to_owned() }));
         Ok(Response::new(futures::stream::iter(types).boxed()))

@@ -519,7 +519,9 @@ impl SchemaProvider for LazySchema {
             && self.schema == SYSTEM_SCHEMA
             && let Some(table) = self.resolver.names().system.table(name)?
         {
-            return Ok(Some(table));
+            // Earlier releases had no such table, so a user's may have its name.
+            let own = if name == "sizing" { self.resolver.table(&self.catalog, &self.schema, name).await? } else { None };
+            return Ok(own.or(Some(table)));
         }
         self.resolver.table(&self.catalog, &self.schema, name).await
     }

@@ -3,6 +3,8 @@
 
 pub mod disk;
 pub mod memory;
+#[doc(hidden)]
+pub mod sizing;
 
 /// The public path of this crate, for [`flightcache_base::log!`].
 const LOG_PATH: &str = "flightcache_server";

@@ -40,6 +40,13 @@ impl Ledger {
         self.lock().prices = (per_request, per_byte);
     }
 
+    /// What the store charges for so many requests and bytes, in dollars.
+    #[doc(hidden)]
+    pub fn cost(&self, requests: u64, bytes: u64) -> f64 {
+        let (per_request, per_byte) = self.lock().prices;
+        requests as f64 * per_request + bytes as f64 * per_byte
+    }
+
     fn add(&self, user: &Arc<str>, key: RowKey, totals: Totals) {
         let State { users, rows, .. } = &mut *self.lock();
         let user = if users.len() < MAX_USERS || users.contains_key(user) { Arc::clone(user) } else { OTHER_USERS.into() };

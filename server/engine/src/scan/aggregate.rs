@@ -108,7 +108,7 @@ impl Driver {
         let merger = Merger::new(Arc::clone(&aggregate.plan));
         let run = Arc::new(Run::new(reader, aggregate));
         Self {
-            queue: run.reader.plan.units().collect(),
+            queue: run.reader.cached_first(),
             running: VecDeque::new(),
             max_ahead: run.reader.max_ahead(),
             current_run: None,

@@ -1,5 +1,7 @@
 //! What all units of one run of a plan share: the request's number, its meter, and its record in the access trace.
 
+use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -18,10 +20,10 @@ const MAX_AHEAD: usize = 8;
 /// One scan reads ahead at most an eighth of the memory.
 const AHEAD_SHARE: u64 = 8;
 
-/// The run of the unit that began last, with its object and the number of that object's planned row groups behind it.
-pub(super) type CurrentRun = Option<(usize, usize, Arc<Run>)>;
+/// The run of the unit that began last, with its object and its places among that object's planned row groups, counted from the end.
+pub(super) type CurrentRun = Option<(usize, Range<usize>, Arc<Run>)>;
 
-/// A unit's line in the trace and its run. Both are assigned in the order of the plan, before its task begins.
+/// A unit's line in the trace and its run. Both are assigned in the order in which units are read, before its task begins.
 pub(super) struct BegunUnit {
     pub(super) record: Option<Arc<RowGroupRecord>>,
     run: Option<Arc<Run>>,
@@ -51,12 +53,33 @@ impl UnitReader {
         (ahead_bytes / mean_bytes.max(1)).clamp(1, MAX_AHEAD as u64) as usize
     }
 
-    /// Begins a unit's line in the access trace, and finds its run. Call it in the order of the plan.
+    /// The units for a reader to whom their order means nothing. Cached ones come first, before loading the others can evict them.
+    pub(super) fn cached_first(&self) -> VecDeque<Unit> {
+        let Self { scanner, plan, .. } = self;
+        let memory = scanner.store.memory();
+        let bytes = plan.row_groups().map(|group| group.compressed_bytes).fold(memory.usage().resident, u64::saturating_add);
+        if bytes <= memory.capacity_bytes() {
+            return plan.units().collect();
+        }
+        let columns = plan.read_columns();
+        let is_cached = |unit: &Unit| {
+            let object = &plan.objects[unit.object];
+            object
+                .file_columns(&columns)
+                .into_iter()
+                .all(|column| scanner.store.has_any_of(&object.footer, unit.row_group, column))
+        };
+        let (mut cached, others): (VecDeque<Unit>, VecDeque<Unit>) = plan.units().partition(is_cached);
+        cached.extend(others);
+        cached
+    }
+
+    /// Begins a unit's line in the access trace, and finds its run. Call it in the order of reading.
     pub(super) fn begin(&self, unit: Unit, current: &mut CurrentRun) -> BegunUnit {
         let left = self.plan.row_groups_from(unit);
-        if !current.as_ref().is_some_and(|(object, behind, _)| *object == unit.object && *behind < left.len()) {
+        if !current.as_ref().is_some_and(|(object, places, _)| *object == unit.object && places.contains(&left.len())) {
             let run = Run::starting(&self.plan, unit, self.scanner.store.peers().cluster().slot_map().nodes().len() > 1);
-            *current = run.map(|run| (unit.object, left.len() - run.count(), Arc::new(run)));
+            *current = run.map(|run| (unit.object, left.len() + 1 - run.count()..left.len() + 1, Arc::new(run)));
         }
         let footer = &self.plan.objects[unit.object].footer;
         let record = self.record.as_ref().map(|record| record.row_group(&footer.traced(unit.row_group)));

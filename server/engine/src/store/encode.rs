@@ -62,6 +62,10 @@ impl Store {
         entry: &Pinned<ResidentChunk>,
         file: &FileSchema,
     ) -> Option<JoinHandle<()>> {
+        let growth_bytes = entry.growth_bytes.load(Ordering::Relaxed);
+        if growth_bytes > 0 && !self.chunks.may_grow(key, growth_bytes) {
+            return None;
+        }
         if entry.is_settled.load(Ordering::Relaxed) || entry.is_settled.swap(true, Ordering::Relaxed) {
             return None;
         }
@@ -73,7 +77,7 @@ impl Store {
         // In this order: who forgets it removes it from memory before the count changes.
         let forget_count = Some(self.disk.forget_count()).filter(|_| self.is_in_memory(key, entry));
         let (store, key, entry) = (Arc::clone(self), key.clone(), Arc::downgrade(entry));
-        let data_type = file.field(key.file_column())?.data_type().clone();
+        let field = file.field(key.file_column())?.clone();
         let due = Instant::now() + MAX_DELAY;
         Some(tokio::spawn(async move {
             // Few at a time ask for cores, so that readers wait for few; the others hold no memory meanwhile.
@@ -81,7 +85,7 @@ impl Store {
             store.until_a_core_is_idle(due).await;
             let Some(entry) = entry.upgrade() else { return };
             let Chunk::Parquet(chunk) = &entry.chunk else { return };
-            match store.encode(&key, chunk.clone(), &data_type).await {
+            match store.encode(&key, chunk.clone(), field.data_type()).await {
                 Ok(EncodeOutcome::Pieces(pieces, reservation)) => {
                     let resident = entry.reshaped(Chunk::Pieces(pieces));
                     let weight = resident.weight_bytes();
@@ -89,7 +93,17 @@ impl Store {
                         store.write_to_disk(&key, &entry, WriteReason::Reused, forget_count);
                         return;
                     }
-                    let encoded = if store.is_in_memory(&key, &entry) {
+                    store.encoded_sizes.observe(field.name(), entry.weight_bytes(), weight);
+                    let is_resident = store.is_in_memory(&key, &entry);
+                    let growth_bytes = weight.saturating_sub(entry.weight_bytes());
+                    // A chunk of a loop would be decoded faster at the price of reading another from the store.
+                    if is_resident && !store.chunks.may_grow(&key, growth_bytes) {
+                        store.write_to_disk(&key, &entry, WriteReason::Reused, forget_count);
+                        entry.growth_bytes.store(growth_bytes, Ordering::Relaxed);
+                        entry.is_settled.store(false, Ordering::Relaxed);
+                        return;
+                    }
+                    let encoded = if is_resident {
                         store.chunks.replace(&key, &entry, resident, weight, Some(reservation))
                     } else {
                         // Evicted meanwhile. The disk may have room for it.

@@ -38,6 +38,7 @@ impl ResidentChunk {
             uses: AtomicU32::new(1),
             is_reused: AtomicBool::new(false),
             is_settled: AtomicBool::new(false),
+            growth_bytes: 0.into(),
             history: PageHistory::default(),
             _viewed: None,
         }
@@ -66,6 +67,9 @@ impl Store {
             return self.uncached(group, columns).await;
         };
         let keys: Vec<ChunkKey> = columns.iter().map(|&column| group.key(&object, column)).collect();
+        if group.populate == Populate::Auto {
+            self.sample(group, &keys);
+        }
         for lookups in 1..=MAX_LOOKUPS {
             let (found, has_joined) = self.look_up(group, &keys);
             if lookups == 1 {

@@ -17,13 +17,14 @@ mod pages;
 pub mod peers;
 mod pins;
 mod runs;
+mod sizing;
 mod tier_times;
 mod whole_objects;
 mod written;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use flightcache_base::eager_task;
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -36,6 +37,7 @@ use flightcache_piece::Chunk;
 use flightcache_proto::{Error, ErrorKind, ObjectId, Part, Populate, Result, Slot};
 use flightcache_tiers::disk::DiskCache;
 use flightcache_tiers::memory::{Cache, CacheKey, Entry, Memory, Pinned, ReserveError};
+use flightcache_tiers::sizing::Sizing;
 use tokio::sync::Semaphore;
 use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
@@ -46,6 +48,7 @@ use self::peers::PeerPool;
 pub(crate) use self::pins::Pin;
 use self::pins::PinCounts;
 pub(crate) use self::runs::Run;
+use self::sizing::EncodedSizes;
 use self::tier_times::TierTimes;
 use self::whole_objects::WholeObjects;
 pub(crate) use self::written::Tier;
@@ -103,6 +106,8 @@ pub(crate) struct ResidentChunk {
     is_reused: AtomicBool,
     /// It was taken up to be encoded and written to disk, and need not be again.
     is_settled: AtomicBool,
+    /// It is larger once encoded, and there was no room for that. It is tried again when it may grow by so many bytes.
+    growth_bytes: AtomicU64,
     history: PageHistory,
     /// The chunk whose memory it shares, if it is a view of a field.
     _viewed: Option<PinnedChunk>,
@@ -137,6 +142,8 @@ pub struct Store {
     disk: Arc<DiskCache>,
     tier_times: TierTimes,
     pins: PinCounts,
+    sizing: Sizing,
+    encoded_sizes: EncodedSizes,
     cluster: Arc<Cluster>,
     peers: Arc<PeerPool>,
     metrics: Arc<Metrics>,
@@ -256,6 +263,8 @@ impl Store {
             cores,
             cpu: Arc::new(Semaphore::new(4 * cores)),
             encoders: Semaphore::new((cores / 2).max(1)),
+            sizing: Sizing::new(memory, disk.capacity_bytes()),
+            encoded_sizes: EncodedSizes::default(),
             disk,
             tier_times: TierTimes::default(),
             pins: PinCounts::default(),

@@ -59,6 +59,14 @@ impl Store {
         Pin { store: Arc::clone(self), place: (key, tier) }
     }
 
+    /// Has the next load of these file columns admitted to memory, since somebody asks to warm them.
+    pub(crate) fn expect(&self, group: &RowGroupRef, columns: &[usize]) {
+        let Some(object) = &group.footer.id else { return };
+        for &column in columns {
+            self.chunks.expect(&group.key(object, column));
+        }
+    }
+
     /// Pins what is resident, or else uses it for a request. Returns whether that could be done.
     pub(crate) fn keep_in_memory(&self, key: &RecordKey, is_pinned: bool, request: u64) -> bool {
         match (chunk_key(key), is_pinned) {

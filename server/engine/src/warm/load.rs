@@ -71,6 +71,7 @@ impl Loader<'_> {
         let remote_bytes = remote.map(|(_, &column)| footer.compressed_bytes(row_group, column)).fold(0, u64::saturating_add);
         self.throttle.rate.take(remote_bytes.min(footer.size)).await;
         let group = RowGroupRef::new(footer, row_group, self.meter.number(), Arc::clone(self.meter));
+        store.expect(&group, &columns);
         let forget_count = store.disk().forget_count();
         let resident: Option<Vec<_>> = store.resident(&group, &columns).into_iter().collect();
         let chunks = match resident {

@@ -152,6 +152,29 @@ function showHits(samples) {
   byId("hits-summary").textContent = all ? `${count(all)} chunks in the last ${span}.` : `Nothing was read in the last ${span}.`;
 }
 
+/** For each tier, a bar of the hit rate at each capacity, above what the store would have been asked. */
+function showSizing({ points, missing_nodes }) {
+  const plots = ["memory", "disk"].flatMap((tier) => {
+    const bars = points.filter((point) => point.tier === tier && point.asked_bytes).map((point) => {
+      const percent = 100 * (1 - point.store_bytes / point.asked_bytes);
+      const bar = shape("svg", { viewBox: "0 0 1 100", preserveAspectRatio: "none", "aria-hidden": "true" });
+      bar.append(shape("rect", { x: 0, y: 100 - percent, width: 1, height: percent, class: tier }));
+      const item = make("li", "", { class: point.scale === 1 ? "real" : "" });
+      const scale = { 0.25: "¼ ×", 0.5: "½ ×", 1: "now" }[point.scale] ?? `${point.scale} ×`;
+      const costs = [bytes(point.store_bytes), dollars(point.store_cost)].map((text) => make("span", text, { class: "quiet" }));
+      item.append(make("strong", `${percent.toFixed(0)} %`), bar, make("span", scale), make("span", bytes(point.capacity_bytes)), ...costs);
+      return item;
+    });
+    if (!bars.length) return [];
+    const plot = make("figure", "", { id: `sizing-${tier}` });
+    plot.append(make("ol"), make("figcaption", `Capacity of ${tier}, then the bytes read from the store and their cost.`, { class: "quiet" }));
+    plot.firstChild.append(...bars);
+    return [plot];
+  });
+  byId("sizing").replaceChildren(...(plots.length ? plots : [make("p", "Nothing was read yet.", { class: "quiet" })]));
+  byId("sizing-missing").textContent = missing_nodes.length ? `No response from ${missing_nodes.map(shortNode).join(", ")}.` : "";
+}
+
 function showSources(sources) {
   const items = sources.map((source) => {
     const item = document.createElement("li");
@@ -259,6 +282,7 @@ function show(figures) {
   byId("server").textContent = `version ${stats.version}, up ${duration(stats.uptime_s * 1000)}, node ${shortNode(figures.node)}`;
   showTiles(figures);
   showHits(figures.history);
+  showSizing(figures.sizing);
   showSources(figures.sources);
   showDatasets(stats.scratch, figures.history.at(-1).at_ms);
   showWarmRules(figures.warm);

@@ -5,6 +5,7 @@
 //!    may not read are left out; for a manager they lose their table instead, so that each user's totals are whole. Only managers
 //!    see what requests on granted views have used.
 
+mod sizing;
 mod tables;
 
 use std::collections::BTreeMap;

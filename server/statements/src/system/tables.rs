@@ -1,4 +1,4 @@
-//! `system.usage`, `system.cache` and `system.statements`. Only a scan asks the nodes, so preparing a statement costs nothing.
+//! `system.usage`, `system.cache`, `system.statements` and `system.sizing`. Only a scan asks the nodes, so preparing a statement costs nothing.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use datafusion::logical_expr::{Expr, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use flightcache_datafusion::to_datafusion;
 use flightcache_macros::async_impl;
-use flightcache_proto::action::{Totals, Usage};
+use flightcache_proto::action::{Sizing, SizingPoint, Totals, Usage};
 use flightcache_proto::{Error, ErrorKind};
 
 use super::SystemView;
@@ -22,19 +22,31 @@ type Columns = Vec<(&'static str, ArrayRef)>;
 
 struct SystemTable {
     view: SystemView,
-    columns: fn(&Usage) -> Columns,
+    source: Source,
     schema: SchemaRef,
+}
+
+/// What the nodes are asked, and how that becomes columns.
+#[derive(Clone, Copy)]
+enum Source {
+    Usage(fn(&Usage) -> Columns),
+    Sizing,
 }
 
 impl SystemView {
     pub(crate) fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
-        let columns = match name {
-            "usage" => usage,
-            "cache" => cache,
-            "statements" => statements,
+        let source = match name {
+            "usage" => Source::Usage(usage),
+            "cache" => Source::Usage(cache),
+            "statements" => Source::Usage(statements),
+            "sizing" => Source::Sizing,
             _ => return Ok(None),
         };
-        Ok(Some(Arc::new(SystemTable { view: self.clone(), columns, schema: batch(columns(&Usage::default()))?.schema() })))
+        let empty = match source {
+            Source::Usage(columns) => columns(&Usage::default()),
+            Source::Sizing => sizing(&[]),
+        };
+        Ok(Some(Arc::new(SystemTable { view: self.clone(), source, schema: batch(empty)?.schema() })))
     }
 }
 
@@ -96,6 +108,21 @@ fn statements(Usage { statements, .. }: &Usage) -> Columns {
     ]
 }
 
+fn sizing(points: &[SizingPoint]) -> Columns {
+    let count = |value: fn(&SizingPoint) -> u64| -> ArrayRef {
+        Arc::new(Int64Array::from_iter_values(points.iter().map(|point| value(point).cast_signed())))
+    };
+    vec![
+        ("tier", texts(points, |point| Some(point.tier.as_str()))),
+        ("scale", reals(points, |point| Some(point.scale))),
+        ("capacity_bytes", count(|point| point.capacity_bytes)),
+        ("hit_rate", reals(points, SizingPoint::hit_rate)),
+        ("store_requests", count(|point| point.store_requests)),
+        ("store_bytes", count(|point| point.store_bytes)),
+        ("store_cost", reals(points, |point| Some(point.store_cost))),
+    ]
+}
+
 impl std::fmt::Debug for SystemTable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("SystemTable")
@@ -119,13 +146,20 @@ impl TableProvider for SystemTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let usage = self.view.usage().await.map_err(to_datafusion)?;
-        if let Some(node) = usage.missing_nodes.first() {
+        let (columns, missing_nodes) = match self.source {
+            Source::Usage(columns) => {
+                let usage = self.view.usage().await.map_err(to_datafusion)?;
+                (columns(&usage), usage.missing_nodes)
+            }
+            Source::Sizing => {
+                let Sizing { points, missing_nodes, .. } = self.view.sizing().await.map_err(to_datafusion)?;
+                (sizing(&points), missing_nodes)
+            }
+        };
+        if let Some(node) = missing_nodes.first() {
             let message = format!("node {node} did not respond, so rows would be missing: `flightcache stats` shows the rest");
             return Err(to_datafusion(Error::new(ErrorKind::Unavailable, message)));
         }
-        MemTable::try_new(self.schema(), vec![vec![batch((self.columns)(&usage))?]])?
-            .scan(state, projection, filters, limit)
-            .await
+        MemTable::try_new(self.schema(), vec![vec![batch(columns)?]])?.scan(state, projection, filters, limit).await
     }
 }

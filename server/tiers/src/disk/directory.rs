@@ -24,15 +24,16 @@ use super::health::Health;
 use super::index::{Index, Location};
 use super::segment::{self, Record};
 use super::tombstones::{self, ForgottenObjects, Tombstone, TombstoneFile};
+use super::uses::SegmentUses;
 use super::write_limit::WriteBudget;
 use super::writer::{Command, RecordParts, WriteRequest, Writer, WriterProgress};
 use super::{RecordKey, RecordPart};
-use crate::memory::Memory;
+use crate::memory::{DiskAdmission, Memory};
 
 /// Segments of a large directory.
 const MAX_SEGMENT_BYTES: u64 = 64 << 20;
 /// A directory holds at least so many segments.
-const MIN_SEGMENTS: u64 = 8;
+pub(crate) const MIN_SEGMENTS: u64 = 8;
 /// A segment counts for so much of a full one, however small it is.
 const SMALL_SEGMENTS: u64 = 16;
 /// A directory holds at least so many records of the largest size.
@@ -134,7 +135,8 @@ impl Directory {
         let after_forgotten = forgotten.end().div_ceil(1 << 32).min(u32::MAX.into()) as u32;
         let next_segment = segments.last().map_or(0, |(number, _)| number + 1).max(after_forgotten);
         let next_record = u64::from(next_segment) << 32;
-        let mut index = Index::new(next_record, segment_bytes / SMALL_SEGMENTS);
+        let mut index =
+            Index::new(next_record, segment_bytes / SMALL_SEGMENTS, SegmentUses::new(DiskAdmission::new(capacity_bytes)));
         let mut room = capacity_bytes.saturating_sub(segment_bytes);
         for &(number, bytes) in segments.iter().rev() {
             if bytes <= room {

@@ -7,6 +7,7 @@ use flightcache_proto::ObjectId;
 
 use super::segment::Record;
 use super::tombstones::Tombstone;
+use super::uses::SegmentUses;
 use super::{RecordKey, RecordPart};
 use crate::memory::Charge;
 
@@ -22,8 +23,8 @@ pub(super) struct Location {
     pub(super) position: u64,
     pub(super) bytes: u32,
     pub(super) checksum: u64,
-    /// Whether it was read since it was written.
-    pub(super) is_used: bool,
+    /// When it was read last, on the clock of [`SegmentUses`]; 0 if it was not.
+    pub(super) read_at: u64,
 }
 
 /// The records of one object, which are all of one version: the one that was written last.
@@ -58,6 +59,7 @@ pub(super) struct Index {
     /// Records of the one that is being written. They can be read as well, but not after a crash.
     open: RecordMap,
     segments: BTreeMap<u32, SegmentSummary>,
+    pub(super) uses: SegmentUses,
     /// Records that are to be written, by their numbers: they cannot be read yet.
     pending: HashMap<RecordKey, u64>,
     /// The number of the next record.
@@ -70,8 +72,8 @@ pub(super) struct Index {
 
 impl Index {
     /// Nothing is known yet. Records get numbers from `next_record` on.
-    pub(super) fn new(next_record: u64, min_segment_bytes: u64) -> Self {
-        Self { next_record, min_segment_bytes, ..Self::default() }
+    pub(super) fn new(next_record: u64, min_segment_bytes: u64, uses: SegmentUses) -> Self {
+        Self { uses, next_record, min_segment_bytes, ..Self::default() }
     }
 
     /// Bytes that the records of a segment take in memory.
@@ -99,6 +101,9 @@ impl Index {
     fn add_segment(&mut self, number: u32, mut segment: SegmentSummary) {
         segment.bytes = segment.bytes.max(self.min_segment_bytes);
         self.segment_bytes += segment.bytes;
+        if !self.segments.contains_key(&number) {
+            self.uses.add(number, segment.bytes, segment.charge.is_some());
+        }
         if let Some(replaced) = self.segments.insert(number, segment) {
             self.segment_bytes -= replaced.bytes;
         }
@@ -118,6 +123,7 @@ impl Index {
     }
 
     fn forget_segment(&mut self, segment: u32) {
+        self.uses.remove(segment);
         if let Some(removed) = self.segments.remove(&segment) {
             self.segment_bytes -= removed.bytes;
         }
@@ -136,7 +142,7 @@ impl Index {
     /// The same, and remembers that it is of use.
     pub(super) fn touch(&mut self, key: &RecordKey) -> Option<Location> {
         let location = self.open.get_mut(key).or_else(|| self.finished.get_mut(key))?;
-        location.is_used = true;
+        location.read_at = self.uses.read(location.segment, location.bytes.into());
         Some(*location)
     }
 
@@ -181,6 +187,9 @@ impl Index {
     pub(super) fn add_open(&mut self, record: &Record, segment: u32) {
         if self.is_expected(&record.key, record.number) {
             self.pending.remove(&record.key);
+            if let Some(old) = self.finished.get(&record.key) {
+                self.uses.supersede(old.segment, old.bytes.into());
+            }
             self.open.object_in(segment, &record.key.object).records.insert(record.key.part, Location::of(record, segment));
         }
     }
@@ -192,7 +201,9 @@ impl Index {
 
     /// Forgets all segments, whose files are gone.
     pub(super) fn clear(&mut self) {
-        *self = Self { pending: std::mem::take(&mut self.pending), ..Self::new(self.next_record, self.min_segment_bytes) };
+        let mut uses = std::mem::take(&mut self.uses);
+        self.segments.keys().for_each(|&number| uses.remove(number));
+        *self = Self { pending: std::mem::take(&mut self.pending), ..Self::new(self.next_record, self.min_segment_bytes, uses) };
     }
 
     /// Gives up the records of the open segment.
@@ -355,6 +366,6 @@ impl Location {
 
     fn of(record: &Record, segment: u32) -> Self {
         let Record { position, bytes, checksum, .. } = *record;
-        Self { segment, position, bytes: bytes as u32, checksum, is_used: false }
+        Self { segment, position, bytes: bytes as u32, checksum, read_at: 0 }
     }
 }

@@ -8,19 +8,19 @@
 //!
 //! - **Never wrong.** Records are found by object, version, row group and column, and checked as they are read. What is damaged, late or
 //!   fails is a miss.
-//! - **What is written.** Chunks that a second request used, or that were loaded again before as many bytes were loaded as the disk holds.
-//!   While a segment is free, everything that is loaded ([`DiskAdmission`]). All of that within the write limit (`write_limit.rs`), in which
-//!   what moves on is counted. Footers wait for no limit: without them, the chunks of their objects are no use.
+//! - **What is written.** Chunks that a second request used in memory. Also loaded chunks: all while a segment is free, and then those
+//!   whose previous load was later than the last use of the coldest segment (`uses.rs`). All of that is within the write limit
+//!   (`write_limit.rs`), which counts copies too. Footers wait for no limit: without them, the chunks of their objects are no use.
 //! - **When it is found.** As soon as it is written. After a crash, if its segment was finished, which takes half a minute at most (`writer.rs`).
-//! - **What goes.** The oldest segment, whole, once the disk is full or the index takes half of the memory. Of a full disk, records that were
-//!   read since they were written, or are in memory, move on (`writer.rs`).
-//! - **Pins.** Pinned records always move on. A segment that has too many of them for that stays, and the next oldest goes instead.
+//! - **What goes.** The coldest segment, whole, once the disk is full or the index takes half of the memory. Of a full disk, records
+//!   that were read lately, or are in memory, move on (`writer.rs`).
+//! - **Pins.** Pinned records always move on. A segment that has too many of them for that stays, and the next coldest goes instead.
 //! - **After a start** the indexes of all segments are read, the newest first, while requests are served. Segments that were not finished
 //!   are removed.
 //! - **Locks.** Each directory has one for its index, one for tombstones that are not written yet, and one for their file. None of them is held
 //!   across an await; the first two may be held together, in this order. Who forgets has a turn besides, which is held until it is on the device.
 //!
-//! Reading order: [`DiskCache`], `directory`, `directory_state`, `writer`, `segment`, `index`, `tombstones`, `health`, `write_limit`, `files`.
+//! Reading order: [`DiskCache`], `directory`, `directory_state`, `writer`, `segment`, `index`, `uses`, `tombstones`, `health`, `write_limit`, `files`.
 
 mod directory;
 mod directory_state;
@@ -31,12 +31,13 @@ mod segment;
 #[cfg(test)]
 mod tests;
 mod tombstones;
+mod uses;
 mod write_limit;
 mod writer;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use arrow::buffer::Buffer;
@@ -46,10 +47,12 @@ use tokio::runtime::Handle;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::directory::Directory;
+pub(crate) use self::directory::MIN_SEGMENTS;
 use self::files::Files;
+pub(crate) use self::uses::{MAX_SPARED, SegmentUses};
 use self::write_limit::WriteBudget;
 pub use self::write_limit::WriteLimit;
-use crate::memory::{DiskAdmission, Memory};
+use crate::memory::Memory;
 
 /// The directory within the one that is configured, which may be the root of a device.
 pub const DIRECTORY: &str = "flightcache";
@@ -124,7 +127,6 @@ pub struct DiskCache {
     missing: u64,
     capacity_bytes: u64,
     budget: Arc<WriteBudget>,
-    admission: Mutex<DiskAdmission>,
     /// How often anything was forgotten.
     forget_count: AtomicU64,
 }
@@ -151,8 +153,7 @@ impl DiskCache {
     }
 
     fn new(directories: Vec<Arc<Directory>>, capacity_bytes: u64, budget: Arc<WriteBudget>) -> Self {
-        let admission = Mutex::new(DiskAdmission::new(capacity_bytes));
-        Self { directories, missing: 0, capacity_bytes, budget, admission, forget_count: AtomicU64::new(0) }
+        Self { directories, missing: 0, capacity_bytes, budget, forget_count: AtomicU64::new(0) }
     }
 
     /// Whether there is any directory.
@@ -255,8 +256,8 @@ impl DiskCache {
         };
         let name = [xxh3_64(key.object.url.as_bytes()), key.object.footer, u64::from(row_group) << 32 | u64::from(column)];
         let hash = xxh3_64(&name.map(u64::to_le_bytes).concat());
-        let is_worth_it =
-            self.admission.lock().unwrap_or_else(PoisonError::into_inner).on_load(hash, bytes, directory.has_room());
+        let has_room = directory.has_room();
+        let is_worth_it = directory.index().uses.admits(hash, bytes, has_room);
         is_worth_it && self.budget.take(bytes)
     }
 

@@ -1,10 +1,10 @@
-//! The thread that writes the segments of a directory, one after the other, and removes the oldest.
+//! The thread that writes the segments of a directory, one after the other, and removes the coldest.
 //!
 //! 1. Records come through a queue, and are appended to the open segment. From then on they are found.
 //! 2. It is finished when it is full or half a minute old. From then on its records are found after a crash as well.
-//! 3. When a segment begins, there is room for it. If there will be none for the one after it, the oldest segments are to go: their records
-//!    that were read since they were written, or are in memory, are copied into the new segment first. Once that is finished, they are removed.
-//! 4. Pinned records are copied before those. A segment whose pinned records do not fit is passed over.
+//! 3. When a segment begins, there is room for it. If there will be none for the one after it, the coldest segments are to go:
+//!    their records that were read lately, or are in memory, are copied into the new segment first. Once that is finished, they are removed.
+//! 4. Pinned records are copied before those. A segment whose pinned records do not fit is spared, and so is one that is mostly in memory.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -20,10 +20,13 @@ use tokio::time::Instant;
 use super::directory_state::DirectoryState;
 use super::index::{Index, Location};
 use super::segment::{self, Record, SegmentWriter};
+use super::uses::MAX_SPARED;
 use super::{RecordKey, RecordPart};
 
 /// A segment is finished after this time, full or not: what it holds is lost in a crash before that.
 const MAX_AGE: Duration = Duration::from_secs(30);
+/// One new segment replaces at most so many small ones by copying. Others are removed as they are.
+const MAX_OUTGOING: usize = 1_024;
 /// How long to wait for a record while no segment is open.
 const LONG: Duration = Duration::from_hours(1);
 
@@ -192,15 +195,15 @@ impl Writer {
         self.open.as_mut().ok_or_else(|| io::Error::other("no segment is open"))
     }
 
-    /// Removes segments until there is room: those with the fewest pinned bytes, and of those the oldest. Fails if one cannot be removed.
+    /// Removes segments until there is room: those with the fewest pinned bytes, and of those the coldest. Fails if one cannot be removed.
     fn remove_until(&self, is_enough: impl Fn(&Index, u64) -> bool) -> io::Result<()> {
         loop {
             if is_enough(&self.directory.index(), self.directory.capacity_bytes) {
                 return Ok(());
             }
             let pinned = self.directory.pinned_bytes();
-            let oldest = self.directory.index().segments().min_by_key(|(number, _)| pinned.get(number));
-            let Some((number, _)) = oldest else { return Ok(()) };
+            let coldest = self.directory.index().uses.coldest_first().min_by_key(|(number, _)| pinned.get(number));
+            let Some((number, _)) = coldest else { return Ok(()) };
             let records = segment::read_index(&self.directory.files, number).ok();
             self.remove(number, records.as_deref())?;
         }
@@ -225,36 +228,47 @@ impl Writer {
     /// Copies what is of use out of the segments that are to make room for the next one. At most half of the new segment is for that,
     /// or three quarters for pinned records.
     fn copy_outgoing(&self, open: &mut OpenSegment, first_bytes: u64) -> io::Result<()> {
-        let segments: Vec<(u32, u64)> = self.directory.index().segments().collect();
-        let mut left = segments.iter().map(|(_, bytes)| bytes).sum::<u64>() + open.room + self.directory.segment_bytes;
+        let mut left = self.directory.index().segment_bytes() + open.room + self.directory.segment_bytes;
         if left <= self.directory.capacity_bytes {
             return Ok(());
         }
         let most = (open.room / 2).min(open.room.saturating_sub(first_bytes));
         let most_pinned = (open.room / 4 * 3).min(open.room.saturating_sub(first_bytes));
         let pinned = self.directory.pinned_bytes();
+        let segments: Vec<(u32, u64)> = self.directory.index().uses.coldest_first().take(pinned.len() + MAX_OUTGOING).collect();
+        let stale_at = self.directory.index().uses.stale_at();
+        let in_memory = |record: &Record| self.directory.in_use.get().is_some_and(|ask| ask(&record.key));
+        let mut spared = 0;
         for (number, bytes) in segments {
             if left <= self.directory.capacity_bytes {
                 break;
             }
             if pinned.get(&number).is_some_and(|bytes| open.segment.size() + bytes > most_pinned) {
+                self.directory.index().uses.spare(number);
+                continue;
+            }
+            let Ok(records) = segment::read_index(&self.directory.files, number) else {
+                self.remove(number, None)?;
+                left -= bytes;
+                continue;
+            };
+            let location_of = |record: &Record| {
+                let location = self.directory.index().get(&record.key);
+                location.filter(|location| (location.segment, location.position) == (number, record.position))
+            };
+            let resident = records.iter().filter(|record| location_of(record).is_some() && in_memory(record));
+            if spared < MAX_SPARED && resident.map(|record| record.bytes).sum::<u64>() > bytes / 2 {
+                spared += 1;
+                self.directory.index().uses.spare(number);
                 continue;
             }
             left -= bytes;
-            let Ok(records) = segment::read_index(&self.directory.files, number) else {
-                self.remove(number, None)?;
-                continue;
-            };
             // Pins first, then footers: without them, the chunks of their objects are no use.
             let mut ranked: Vec<_> = records.iter().map(|record| (self.directory.pins().contains(&record.key), record)).collect();
             ranked.sort_by_key(|(is_pinned, record)| (!is_pinned, record.key.part != RecordPart::Footer));
             for (is_pinned, record) in ranked {
-                let location = self.directory.index().get(&record.key);
-                let here = location.filter(|location| (location.segment, location.position) == (number, record.position));
-                let in_use = |location: &Location| {
-                    is_pinned || location.is_used || self.directory.in_use.get().is_some_and(|ask| ask(&record.key))
-                };
-                let Some(location) = here.filter(in_use) else { continue };
+                let in_use = |location: &Location| is_pinned || location.read_at > stale_at || in_memory(record);
+                let Some(location) = location_of(record).filter(in_use) else { continue };
                 if open.segment.size_with(&record.key, record.bytes) > if is_pinned { most_pinned } else { most } {
                     continue;
                 }

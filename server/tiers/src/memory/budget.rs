@@ -1,5 +1,6 @@
 //! The one byte budget.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
@@ -31,6 +32,8 @@ impl Usage {
 #[derive(Debug)]
 pub(super) struct Budget {
     state: Mutex<State>,
+    /// A copy of the capacity, which each use of an entry reads without the lock.
+    capacity: AtomicU64,
     /// Told whenever a reservation that had to wait may fit.
     pub(super) released: Notify,
 }
@@ -61,7 +64,7 @@ impl State {
 impl Budget {
     pub(super) fn new(capacity: u64, reserve: u64) -> Arc<Self> {
         let state = State { usage: Usage::default(), fixed: 0, pinned: 0, pin_share: 0.0, capacity, reserve };
-        Arc::new(Self { state: Mutex::new(state), released: Notify::new() })
+        Arc::new(Self { state: Mutex::new(state), capacity: AtomicU64::new(capacity), released: Notify::new() })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -75,7 +78,7 @@ impl Budget {
 
     /// Bound on resident bytes.
     pub(super) fn capacity(&self) -> u64 {
-        self.lock().capacity
+        self.capacity.load(Ordering::Relaxed)
     }
 
     /// Bound on the bytes of all entries.
@@ -135,7 +138,10 @@ impl Budget {
     }
 
     pub(super) fn set_capacity(&self, capacity: u64) {
-        self.lock().capacity = capacity;
+        let mut state = self.lock();
+        state.capacity = capacity;
+        self.capacity.store(capacity, Ordering::Relaxed);
+        drop(state);
         self.released.notify_waiters();
     }
 

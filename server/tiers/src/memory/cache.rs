@@ -9,7 +9,7 @@ use flightcache_proto::ObjectId;
 
 use super::entry::{Entry, Pinned};
 use super::evict::{Evict, Memory};
-use super::partition::{FoundEntry, OldestTicks, Partition, Place, Use};
+use super::partition::{FoundEntry, OldestTicks, Partition, Place, Victim, segment_of};
 use super::policy::{EvictionCandidates, Segment};
 use super::reserve::Reservation;
 use super::stats::{CacheStats, Counters};
@@ -98,7 +98,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         was_resident.then_some(entry)
     }
 
-    /// Removes entries whose key matches, forgets that there were others, and keeps loads of such keys that are under way from being
+    /// Removes entries whose key matches, and keeps loads of such keys that are under way from being
     /// inserted: who waits for one still gets its value, who comes later loads anew. Returns the number and bytes of removed entries.
     ///
     /// `matches` runs under a partition's lock and must not use the cache.
@@ -107,7 +107,6 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         for at in 0..self.partitions.len() {
             let removed: Vec<Pinned<V>> = self.with_partition_at(at, |partition| {
                 partition.in_flight.retain(|key, _| !matches(key));
-                partition.remove_ghosts(&matches);
                 let keys: Vec<K> = partition.entries().map(|(key, _)| key).filter(|key| matches(key)).cloned().collect();
                 let removed = keys.iter().filter_map(|key| partition.remove(key));
                 removed.inspect(|(entry, segment)| self.detach(entry, *segment)).map(|(entry, _)| entry).collect()
@@ -128,7 +127,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
 
     /// Finds and uses an entry of a locked partition.
     pub(super) fn touch(&self, partition: &mut Partition<K, V, E>, key: &K, request: u64) -> Option<FoundEntry<V>> {
-        let found = partition.touch(key, Use { request, tick: self.memory.tick() }, &*self.memory.policy)?;
+        let found = partition.touch(key, request, &self.memory)?;
         if found.is_newly_protected {
             // In this order, a concurrent reader of the sum never sees too little.
             self.add_to(Segment::Protected, found.entry.weight_bytes());
@@ -146,6 +145,22 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         removed.is_some()
     }
 
+    /// Has the next load of a key admitted, even if earlier ones were futile.
+    #[doc(hidden)]
+    pub fn expect(&self, key: &K) {
+        self.with_partition(key, |partition| partition.ghosts.forgive(key));
+    }
+
+    /// Whether a resident entry may take so many bytes more. Only one that is reused quickly may evict others for that.
+    #[doc(hidden)]
+    pub fn may_grow(&self, key: &K, bytes: u64) -> bool {
+        bytes == 0
+            || self.memory.usage().resident.saturating_add(bytes) <= self.memory.capacity_bytes()
+            || self.with_partition(key, |partition| {
+                partition.is_pinned(key) || partition.history(key).is_some_and(|uses| uses.heat > 0)
+            })
+    }
+
     /// Evicts one of its own entries, of those used once if there are any; whether there was one.
     pub fn evict_coldest(&self) -> bool {
         self.evict_from(Segment::Probation) || self.evict_from(Segment::Protected)
@@ -154,7 +169,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     /// Evicts its own entries until they leave `room_bytes` free of `share_bytes`. The policy chooses among them as if that share were the
     /// whole capacity.
     pub fn make_room_in_share(&self, share_bytes: u64, room_bytes: u64) {
-        let oldest = |segment: Segment| self.oldest_partition(segment).map(|(tick, _)| tick);
+        let oldest = |segment: Segment| self.coldest(segment).map(|victim| victim.tick);
         while self.resident_bytes().saturating_add(room_bytes) > share_bytes {
             let candidates = EvictionCandidates {
                 on_probation: oldest(Segment::Probation),
@@ -270,49 +285,35 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         result
     }
 
-    /// The partition whose entry of a segment was not used for longest, read without locks.
-    fn oldest_partition(&self, segment: Segment) -> Option<(u64, usize)> {
-        let ticks = self.partitions.iter().enumerate().map(|(at, (_, oldest))| (oldest.of(segment), at));
-        ticks.min().filter(|(tick, _)| *tick != u64::MAX)
+    /// Its entry of a segment that is evicted first, found without locks.
+    fn coldest(&self, segment: Segment) -> Option<Victim> {
+        self.partitions.iter().enumerate().flat_map(|(at, (_, oldest))| oldest.victims(segment, at)).min()
     }
 
-    /// The entry that goes if the memory takes a victim from `segment`: its tick, and the segment that it really is in.
-    fn candidate(&self, segment: Segment) -> Option<(u64, Segment)> {
-        let oldest = |segment: Segment| self.oldest_partition(segment).map(|(tick, _)| (tick, segment));
-        let is_sheltered =
-            self.shelter_divisor > 0 && self.bytes_in(Segment::Probation) <= self.memory.capacity_bytes() / self.shelter_divisor;
-        match (is_sheltered, segment) {
-            (true, Segment::Probation) => None,
-            (true, Segment::Protected) => Segment::ALL.into_iter().filter_map(oldest).min(),
-            (false, _) => oldest(segment),
-        }
-    }
-
-    /// Evicts the least recently used entry of a segment; whether there was one.
     fn evict_from(&self, segment: Segment) -> bool {
-        let Some((_, at)) = self.oldest_partition(segment) else { return false };
-        // Probation and ghosts together reach back as far as plain LRU would.
-        let ghost_bytes = self.memory.protected_bytes.load(Ordering::Acquire);
-        let admitted_bytes = self.memory.admitted_bytes.load(Ordering::Acquire);
-        let victim = self.with_partition_at(at, |partition| {
-            let entry = partition.evict(segment, admitted_bytes, ghost_bytes)?;
-            self.detach(&entry, Some(segment));
-            Some(entry)
-        });
-        let Some(entry) = victim else { return false };
-        self.counters.evictions.fetch_add(1, Ordering::Relaxed);
-        self.counters.evicted_bytes.fetch_add(entry.weight_bytes(), Ordering::Relaxed);
-        true
+        self.coldest(segment).is_some_and(|victim| self.evict(victim))
     }
 }
 
 impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Evict for Cache<K, V, E> {
-    fn oldest(&self, segment: Segment) -> Option<u64> {
-        self.candidate(segment).map(|(tick, _)| tick)
+    fn candidate(&self, segment: Segment) -> Option<Victim> {
+        let is_sheltered =
+            self.shelter_divisor > 0 && self.bytes_in(Segment::Probation) <= self.memory.capacity_bytes() / self.shelter_divisor;
+        match (is_sheltered, segment) {
+            (true, Segment::Probation) => None,
+            (true, Segment::Protected) => Segment::ALL.into_iter().filter_map(|segment| self.coldest(segment)).min(),
+            (false, _) => self.coldest(segment),
+        }
     }
 
-    fn evict(&self, segment: Segment) -> bool {
-        self.candidate(segment).is_some_and(|(_, segment)| self.evict_from(segment))
+    fn evict(&self, victim: Victim) -> bool {
+        let evicted = self.with_partition_at(victim.partition, |partition| {
+            partition.evict(victim.list, self.memory.now()).inspect(|entry| self.detach(entry, Some(segment_of(victim.list))))
+        });
+        let Some(entry) = evicted else { return false };
+        self.counters.evictions.fetch_add(1, Ordering::Relaxed);
+        self.counters.evicted_bytes.fetch_add(entry.weight_bytes(), Ordering::Relaxed);
+        true
     }
 
     fn unpin_any(&self) -> bool {

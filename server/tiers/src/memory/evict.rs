@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::budget::{Budget, Usage};
 use super::lease::{Lease, LeaseRegistry};
+use super::partition::Victim;
 use super::policy::{EvictionCandidates, Policy, Segment};
 
 /// How a memory is made.
@@ -23,11 +24,11 @@ pub struct MemoryConfig {
 
 /// A cache as the memory sees it.
 pub(super) trait Evict: Send + Sync {
-    /// When the entry of a segment that was not used for longest was used.
-    fn oldest(&self, segment: Segment) -> Option<u64>;
+    /// The entry that it would give up for a victim from a segment.
+    fn candidate(&self, segment: Segment) -> Option<Victim>;
 
-    /// Evicts it; whether there still was one.
-    fn evict(&self, segment: Segment) -> bool;
+    /// Evicts the entry that is in that place now. Returns whether there still was one.
+    fn evict(&self, victim: Victim) -> bool;
 
     /// Unpins one entry; whether there was one.
     fn unpin_any(&self) -> bool;
@@ -38,10 +39,8 @@ pub struct Memory {
     pub(super) budget: Arc<Budget>,
     pub(super) policy: Box<dyn Policy>,
     caches: RwLock<Vec<Weak<dyn Evict>>>,
-    /// Ticks once a use.
-    clock: AtomicU64,
-    /// Bytes of all entries ever added: the clock by which ghosts are forgotten, the same for all partitions.
-    pub(super) admitted_bytes: AtomicU64,
+    /// See `history.rs`.
+    pub(super) clock: AtomicU64,
     pub(super) protected_bytes: AtomicU64,
     pub(super) leases: LeaseRegistry,
     /// The queue for memory: first come, first served. The first waiter holds it across its awaits, until it has its
@@ -65,7 +64,6 @@ impl Memory {
             policy,
             caches: RwLock::default(),
             clock: AtomicU64::new(0),
-            admitted_bytes: AtomicU64::new(0),
             protected_bytes: AtomicU64::new(0),
             leases: LeaseRegistry::default(),
             turnstile: tokio::sync::Mutex::new(()),
@@ -79,8 +77,8 @@ impl Memory {
         caches.push(cache);
     }
 
-    pub(super) fn tick(&self) -> u64 {
-        self.clock.fetch_add(1, Ordering::Relaxed)
+    pub(crate) fn guarded_share(&self) -> Option<f64> {
+        self.policy.guarded_share()
     }
 
     /// Bytes in use.
@@ -125,25 +123,27 @@ impl Memory {
         self.caches.read().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade).collect()
     }
 
+    /// The entry of a segment that is evicted first, and its cache. Takes no partition's lock.
+    pub(super) fn coldest(&self, segment: Segment) -> Option<(Victim, Arc<dyn Evict>)> {
+        self.caches().into_iter().filter_map(|cache| Some((cache.candidate(segment)?, cache))).min_by_key(|(victim, _)| *victim)
+    }
+
     /// Evicts the entry that the policy chooses; whether there was one.
     pub(super) fn evict_one(&self) -> bool {
-        let caches = self.caches();
-        let oldest = |segment: Segment| {
-            caches.iter().filter_map(|cache| Some((cache.oldest(segment)?, cache))).min_by_key(|(tick, _)| *tick)
-        };
         // A partition can be emptied between reading its tick and locking it; then another is tried.
         loop {
-            let (on_probation, protected) = (oldest(Segment::Probation), oldest(Segment::Protected));
+            let [on_probation, protected] = Segment::ALL.map(|segment| self.coldest(segment));
             let candidates = EvictionCandidates {
-                on_probation: on_probation.as_ref().map(|(tick, _)| *tick),
-                protected: protected.as_ref().map(|(tick, _)| *tick),
+                on_probation: on_probation.as_ref().map(|(victim, _)| victim.tick),
+                protected: protected.as_ref().map(|(victim, _)| victim.tick),
                 protected_bytes: self.protected_bytes.load(Ordering::Acquire),
                 capacity_bytes: self.budget.unpinned_capacity(),
             };
             let Some(segment) = self.policy.victim(candidates) else { return false };
-            let victim = if segment == Segment::Protected { protected } else { on_probation };
-            let Some((_, cache)) = victim else { return false };
-            if cache.evict(segment) {
+            let Some((victim, cache)) = (if segment == Segment::Protected { protected } else { on_probation }) else {
+                return false;
+            };
+            if cache.evict(victim) {
                 return true;
             }
         }

@@ -8,7 +8,8 @@ use tokio::sync::oneshot;
 use super::cache::{Cache, CacheKey};
 use super::entry::{Entry, Pinned};
 use super::flight::{InFlightLoad, LoadGroup, LoadResult, SharedLoad};
-use super::partition::{Insertion, Partition, Use};
+use super::partition::Partition;
+use super::policy::Segment;
 use super::reserve::Reservation;
 
 /// What a look-up found.
@@ -152,32 +153,39 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         counted.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Ends the record for which `is_own` holds. Inserts the entry if the record still stands, wants it, and if it fits;
-    /// evicts for it first.
+    /// Ends the record for which `is_own` holds. Inserts the entry if the record still stands and wants it, and if it fits;
+    /// evicts for it first, unless that is futile.
     ///
     /// All of that is decided, charged and done under one hold of the partition's lock, which is left only to evict.
     fn admit(&self, key: &K, entry: &Pinned<V>, request: u64, is_own: impl Fn(&InFlightLoad<V, E>) -> bool) {
+        let bytes = entry.weight_bytes();
+        // The use is judged once, against the entries that are there before anything is evicted for it.
+        let mut judged = None;
         loop {
             let admission = self.with_partition(key, |partition| {
                 let record = partition.in_flight.get(key).filter(|record| is_own(record));
-                let may_fit = self.memory.budget.may_admit(entry.weight_bytes());
-                let wanted = record.is_some_and(InFlightLoad::populates) && may_fit;
-                if wanted && !entry.admit() {
+                let is_recorded = record.is_some();
+                let is_wanted = record.is_some_and(InFlightLoad::populates) && self.memory.budget.may_admit(bytes);
+                let judge = || self.memory.judge(partition.ghosts.take(key), None, request, bytes);
+                let used = is_wanted.then(|| *judged.get_or_insert_with(judge));
+                let is_admitted = is_wanted && entry.admit();
+                if !is_admitted && used.is_some_and(|used| !used.is_futile) {
                     return Admission::Full;
                 }
-                if record.is_some() {
+                if is_recorded {
                     partition.in_flight.remove(key);
                 }
-                if !wanted {
+                let Some(mut used) = used else { return Admission::Rejected };
+                if !is_admitted {
+                    partition.ghosts.put(key, used.history, partition.len(), self.memory.now());
                     return Admission::Rejected;
                 }
-                let bytes = entry.weight_bytes();
-                let admitted_bytes = self.memory.admitted_bytes.fetch_add(bytes, Ordering::AcqRel);
-                let used = Use { request, tick: self.memory.tick() };
-                let inserted = partition.insert(key.clone(), Arc::clone(entry), used, admitted_bytes, &*self.memory.policy);
-                let Insertion { replaced, segment, is_returned } = inserted;
+                // Others may have been used while the lock was left.
+                used.history.tick = self.memory.tick(0);
+                let segment = self.memory.policy.on_insert(used.is_deserving);
+                let replaced = partition.insert(key.clone(), Arc::clone(entry), used, segment);
                 self.add_to(segment, bytes);
-                self.counters.returned.fetch_add(u64::from(is_returned), Ordering::Relaxed);
+                self.counters.returned.fetch_add(u64::from(segment == Segment::Protected), Ordering::Relaxed);
                 Admission::Inserted(replaced.map(|(replaced, segment)| {
                     self.detach(&replaced, segment);
                     replaced

@@ -8,18 +8,16 @@
 //!                                 Memory: resident + in-flight + streaming bytes
 //! ```
 //!
-//! - **Order** (`policy.rs`). Segmented LRU (Karedla, Love, Wherry: *Caching Strategies to Improve Disk System Performance*, 1994). A new
-//!   entry is on probation; use by a second request protects it. Victims come from probation, as long as the protected hold
-//!   no more than a share of the capacity; beyond that the older of the two tails goes, as in plain LRU. So a scan, however
-//!   long, whose entries do not come back within a capacity of bytes, leaves that share of the protected: those used last.
-//!   A protected share of 0 makes it plain LRU.
-//! - **Ghosts.** Keys of evicted entries (as in 2Q; Johnson, Shasha, VLDB 1994). An evicted entry that another request asks
-//!   for before as many more bytes were admitted as were protected when it went, is protected as soon as it is loaded again.
-//!   Probation and ghosts together thus reach as far back as plain LRU of the same capacity: what that would find again and
-//!   again is missed once more, then found. Protected entries therefore need not age: what LRU could find displaces them,
-//!   and for anything else they need not go. Bytes admitted to all partitions are the clock.
-//! - **One budget.** Every use stamps an entry with a tick of one clock. A victim is taken from the partition whose oldest
-//!   tick is the smallest, which makes the order global, and lets a hot partition, or another cache, take space from a cold one. Ticks are
+//! - **Order** (`policy.rs`). Segmented LRU (Karedla, Love, Wherry: *Caching Strategies to Improve Disk System Performance*, 1994).
+//!   A new entry is on probation. Victims come from probation while the protected entries hold no more than a share of the capacity;
+//!   beyond that the older of the two tails goes. A protected share of 0 makes it plain LRU.
+//! - **Admission** (`admission.rs`). A key that a second request uses is protected if that share has room, or if its previous use
+//!   ranks above the last use of the coldest protected entry (as in LIRS; Jiang, Zhang, SIGMETRICS 2002). In a loop it never does, so
+//!   the same part of the loop stays. A key that was loaded twice without a hit does not displace entries on probation either.
+//! - **Heat and ghosts** (`history.rs`). Quick reuses raise a key's rank for a while, so a hot set outlasts tables that are scanned
+//!   twice. Evicted keys keep their history as ghosts.
+//! - **One budget.** Every use stamps an entry with a tick of one clock. A victim is taken from the partition whose coldest entry
+//!   ranks lowest, which makes the order global, and lets a hot partition, or another cache, take space from a cold one. Ticks are
 //!   read without locks: a victim may be younger than the globally oldest entry only by uses that happened between reading the
 //!   ticks and locking the partition. With one thread the order is exact.
 //! - **Shares.** A cache may keep itself within a share of the capacity ([`Cache::make_room_in_share`]), and may have a small shelter in
@@ -36,13 +34,15 @@
 //!   one leaves it is aborted. A permit that is dropped for whatever reason removes its record, and whoever still waits
 //!   learns that the load was abandoned.
 //!
-//! Reading order: `budget`, `entry`, `policy`, `flight`, `partition`, `cache`, `lookup`, `evict`, `pins`, `reserve`, `lease`, `stats`.
+//! Reading order: `budget`, `entry`, `policy`, `history`, `admission`, `flight`, `partition`, `cache`, `lookup`, `evict`, `pins`, `reserve`, `lease`, `stats`.
 
+mod admission;
 mod budget;
 mod cache;
 mod entry;
 mod evict;
 mod flight;
+mod history;
 mod lease;
 mod lookup;
 mod partition;

@@ -47,7 +47,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     /// Puts a pinned entry on probation.
     pub fn unpin(&self, key: &K) {
         let unpinned = self.with_partition(key, |partition| {
-            partition.unpin(key, self.memory.tick()).inspect(|&weight_bytes| self.add_to(Segment::Probation, weight_bytes))
+            partition.unpin(key, self.memory.tick(0)).inspect(|&weight_bytes| self.add_to(Segment::Probation, weight_bytes))
         });
         // After the partition has published it: a waiter that this wakes may evict it.
         if let Some(weight_bytes) = unpinned {

@@ -28,9 +28,9 @@ pub struct EvictionCandidates {
     pub capacity_bytes: u64,
 }
 
-/// Decides where entries go, and which goes first. Of a segment, that is the one that was not used for longest.
+/// Decides which segment an entry is in, and which segment has the next victim.
 pub trait Policy: Send + Sync + std::fmt::Debug {
-    /// Where a new entry goes. It `is_returned` if another request had used it and it was evicted not long ago.
+    /// Where a new entry goes. It `is_returned` if another request had used it and it has earned protection.
     fn on_insert(&self, is_returned: bool) -> Segment;
 
     /// Where an entry goes that another request uses again.
@@ -38,6 +38,12 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
 
     /// The segment that has the next victim; `None` if there is no entry.
     fn victim(&self, candidates: EvictionCandidates) -> Option<Segment>;
+
+    /// The share of the capacity beyond which a reused entry is protected only if it returns sooner than a protected one does.
+    /// Without one, every reuse counts, every loaded entry is admitted, and each segment is in the plain order of use.
+    fn guarded_share(&self) -> Option<f64> {
+        None
+    }
 }
 
 /// Segmented LRU: entries that were used again are safe from those that were not, up to a share of the capacity.
@@ -68,49 +74,60 @@ impl Policy for SegmentedLru {
             (Some(_), _) => Some(Segment::Probation),
         }
     }
+
+    fn guarded_share(&self) -> Option<f64> {
+        Some(self.protected_share).filter(|share| *share > 0.0)
+    }
 }
 
-/// Decides which loaded entries are written to disk: those that are loaded again, and any while the disk has room.
+/// Remembers when entries were loaded from the store, which decides whether they are written to disk.
 ///
-/// *Again* means: before as many bytes were loaded as the disk holds. A disk that keeps everything would have had it. Entries that another
-/// request uses in memory are written as well, and need no decision.
+/// Entries that another request uses in memory are written anyway.
 #[derive(Debug)]
 pub struct DiskAdmission {
-    /// What was loaded of late, by hash of the key. A load takes the place of an earlier one that had the same.
-    loads: Box<[RememberedLoad]>,
-    loaded_bytes: u64,
+    /// Recent loads by the hash of their key: 16 bits of the hash, then the time. A load overwrites an earlier one in its slot.
+    loads: Box<[u64]>,
+    /// Loads advance it by their part of the capacity, and other events by one.
+    clock: u64,
     capacity_bytes: u64,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct RememberedLoad {
-    /// Of the key's hash; 0 if there is none.
-    fingerprint: u32,
-    /// How much had been loaded before it, in 1,024ths of the disk's capacity.
-    at: u32,
-}
-
 impl DiskAdmission {
-    const STEPS: u32 = 1_024;
+    const CAPACITY_TICKS: u64 = 1 << 20;
+    const TIME_BITS: u32 = 48;
     /// One load is remembered for so many bytes of the disk. Chunks are larger, as a rule.
     const BYTES_PER_LOAD: u64 = 128 << 10;
-    const LOADS: RangeInclusive<u64> = 1 << 10..=1 << 24;
+    const LOADS: RangeInclusive<u64> = 1 << 13..=1 << 24;
 
     /// For a disk of this capacity. Takes 64 bytes of memory for each MiB of it, 128 MiB at most.
     pub fn new(capacity_bytes: u64) -> Self {
-        let loads = (capacity_bytes / Self::BYTES_PER_LOAD).clamp(*Self::LOADS.start(), *Self::LOADS.end());
-        Self { loads: vec![RememberedLoad::default(); loads as usize].into(), loaded_bytes: 0, capacity_bytes }
+        Self::remembering(capacity_bytes / Self::BYTES_PER_LOAD, capacity_bytes)
     }
 
-    /// Whether to write an entry that was loaded from the object store. The disk `has_room` if nothing is evicted for it.
+    pub(crate) fn remembering(loads: u64, capacity_bytes: u64) -> Self {
+        let loads = loads.clamp(*Self::LOADS.start(), *Self::LOADS.end());
+        Self { loads: vec![0; loads as usize].into(), clock: 0, capacity_bytes }
+    }
+
+    /// Notes a load. Returns whether the disk `has_room`, or the entry was loaded before within one capacity of loaded bytes.
     pub fn on_load(&mut self, key_hash: u64, bytes: u64, has_room: bool) -> bool {
-        let step_bytes = (self.capacity_bytes / u64::from(Self::STEPS)).max(1);
-        // Both wrap: only differences count.
-        let at = (self.loaded_bytes / step_bytes) as u32;
-        self.loaded_bytes = self.loaded_bytes.wrapping_add(bytes);
-        let load = RememberedLoad { fingerprint: (key_hash >> 32) as u32 | 1, at };
+        let loaded_at = self.note_load(key_hash, bytes);
+        has_room || loaded_at.is_some_and(|loaded_at| self.clock - loaded_at <= Self::CAPACITY_TICKS)
+    }
+
+    /// Notes a load. Returns the time of the entry's previous one, if that is remembered.
+    pub(crate) fn note_load(&mut self, key_hash: u64, bytes: u64) -> Option<u64> {
+        let share = bytes as f64 / self.capacity_bytes.max(1) as f64;
+        self.clock += ((share * Self::CAPACITY_TICKS as f64) as u64).clamp(1, Self::CAPACITY_TICKS);
+        let fingerprint = (key_hash >> Self::TIME_BITS | 1) << Self::TIME_BITS;
         let slot = (key_hash % self.loads.len() as u64) as usize;
-        let before = std::mem::replace(&mut self.loads[slot], load);
-        has_room || before.fingerprint == load.fingerprint && at.wrapping_sub(before.at) <= Self::STEPS
+        let before = std::mem::replace(&mut self.loads[slot], fingerprint ^ self.clock) ^ fingerprint;
+        (before <= self.clock).then_some(before)
+    }
+
+    /// The time of another event.
+    pub(crate) fn tick(&mut self) -> u64 {
+        self.clock += 1;
+        self.clock
     }
 }

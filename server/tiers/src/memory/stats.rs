@@ -28,12 +28,12 @@ counters!(
     joined,
     /// Entries added.
     inserts,
-    /// Loaded values that were not kept: too large, not wanted, or invalidated meanwhile.
+    /// Loaded values that were not kept: too large, not wanted, part of a loop, or invalidated meanwhile.
     rejected,
     /// Entries evicted for space.
     evictions,
     /// Their bytes.
     evicted_bytes,
-    /// Entries added that were protected at once, as they had been evicted not long before.
+    /// Entries added that were protected at once, as they returned sooner than protected entries did.
     returned
 );

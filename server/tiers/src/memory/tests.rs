@@ -2,7 +2,7 @@
 
 mod budget;
 mod disk_admission;
-mod ghosts;
+mod loops;
 mod model;
 mod pins;
 mod replace;

@@ -84,6 +84,7 @@ impl Store {
         }
         match kind {
             PeerRequestKind::Warm => {
+                self.expect(&group, &columns);
                 self.chunks(&group, &columns).await.map_err(|error| self.catalog.invalidate_after(error, &object.footer))?;
                 Ok(PeerAnswer { plan, group, columns, chunks: AnswerChunks::Nothing })
             }

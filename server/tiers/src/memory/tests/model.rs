@@ -1,8 +1,12 @@
-//! The cache against a naive segmented LRU with ghosts.
+//! The cache against a naive model of its rules.
+
+use std::collections::HashMap;
 
 use proptest::prelude::*;
 
 use super::{cache, get, resident};
+
+const CAPACITY_TICKS: u64 = 1 << 24;
 
 #[derive(Clone, Copy)]
 struct Entry {
@@ -10,21 +14,26 @@ struct Entry {
     weight: u64,
     request: u64,
     used_at: u64,
+    heat: u64,
+    loads: u64,
 }
 
-/// Least recently used first.
+impl Entry {
+    fn rank(&self) -> u64 {
+        self.used_at + self.heat * 4 * CAPACITY_TICKS
+    }
+}
+
 type Segment = Vec<Entry>;
 
 #[derive(Default)]
 struct Model {
     probation: Segment,
     protected: Segment,
-    /// `(key, last request, forgotten after as many admitted bytes)`.
-    ghosts: Vec<(u64, u64, u64)>,
+    ghosts: HashMap<u64, Entry>,
     capacity: u64,
     share: f64,
-    uses: u64,
-    admitted: u64,
+    clock: u64,
     returned: u64,
 }
 
@@ -32,46 +41,68 @@ fn bytes(segment: &Segment) -> u64 {
     segment.iter().map(|entry| entry.weight).sum()
 }
 
+fn take(segment: &mut Segment, key: u64) -> Option<Entry> {
+    segment.iter().position(|entry| entry.key == key).map(|at| segment.remove(at))
+}
+
 impl Model {
     fn get(&mut self, key: u64, request: u64, weight: u64) -> bool {
-        self.uses += 1;
-        let used_at = self.uses;
-        if let Some(at) = self.protected.iter().position(|entry| entry.key == key) {
-            let entry = self.protected.remove(at);
-            self.protected.push(Entry { request, used_at, ..entry });
-            return true;
+        let (protected, on_probation) = (take(&mut self.protected, key), take(&mut self.probation, key));
+        let found = protected.or(on_probation);
+        let weight = found.map_or(weight, |entry| entry.weight);
+        if weight > self.capacity {
+            return false;
         }
-        if let Some(at) = self.probation.iter().position(|entry| entry.key == key) {
-            let entry = self.probation.remove(at);
-            let segment = if entry.request != request && self.share > 0.0 { &mut self.protected } else { &mut self.probation };
-            segment.push(Entry { request, used_at, ..entry });
-            return true;
+        self.clock += ((weight as f64 / self.capacity.max(1) as f64 * CAPACITY_TICKS as f64) as u64).max(1);
+        let before = found.or_else(|| self.ghosts.remove(&key));
+        let mut entry = Entry {
+            request,
+            weight,
+            used_at: self.clock,
+            ..before.unwrap_or(Entry { key, weight, request, used_at: 0, heat: 0, loads: 1 })
+        };
+        let (mut is_protected, mut is_futile) = (protected.is_some(), false);
+        if let Some(before) = before.filter(|before| before.request != request && self.share > 0.0) {
+            let distance = self.clock - before.used_at;
+            entry.heat = match distance {
+                quick if quick <= CAPACITY_TICKS * 3 / 5 => (before.heat + 1).min(3),
+                slow => before.heat.saturating_sub(slow.div_ceil(4 * CAPACITY_TICKS)),
+            };
+            entry.loads = if found.is_some() { 0 } else { before.loads + 1 };
+            is_protected |= (bytes(&self.protected) + weight) as f64 <= self.capacity as f64 * self.share
+                || self
+                    .protected
+                    .iter()
+                    .map(Entry::rank)
+                    .min()
+                    .is_none_or(|rank| rank < Entry { heat: entry.heat.max(before.heat), ..before }.rank());
+            is_futile = !is_protected
+                && before.loads >= 2
+                && self.probation.first().is_some_and(|oldest| oldest.used_at >= before.used_at);
         }
-        if weight <= self.capacity {
+        if found.is_none() {
+            if is_futile && bytes(&self.probation) + bytes(&self.protected) + weight > self.capacity {
+                self.ghosts.insert(key, entry);
+                return false;
+            }
             self.evict_to(self.capacity - weight);
-            let ghost = self.ghosts.iter().position(|ghost| ghost.0 == key).map(|at| self.ghosts.remove(at));
-            let returns = ghost.is_some_and(|(_, last, until)| last != request && self.admitted <= until);
-            let segment = if returns { &mut self.protected } else { &mut self.probation };
-            segment.push(Entry { key, weight, request, used_at });
-            self.returned += u64::from(returns);
-            self.admitted += weight;
+            self.clock += 1;
+            entry.used_at = self.clock;
+            self.returned += u64::from(is_protected);
         }
-        false
+        if is_protected { &mut self.protected } else { &mut self.probation }.push(entry);
+        found.is_some()
     }
 
     fn evict_to(&mut self, bound: u64) {
         while bytes(&self.probation) + bytes(&self.protected) > bound {
-            let ghost_bytes = bytes(&self.protected);
-            let is_over = ghost_bytes > (self.capacity as f64 * self.share) as u64;
-            let from_protected = match (self.probation.first(), self.protected.first()) {
-                (Some(on_probation), Some(protected)) => is_over && protected.used_at < on_probation.used_at,
-                (on_probation, _) => on_probation.is_none(),
-            };
-            let victim = if from_protected { self.protected.remove(0) } else { self.probation.remove(0) };
-            if ghost_bytes > 0 {
-                self.ghosts.retain(|ghost| ghost.0 != victim.key);
-                self.ghosts.push((victim.key, victim.request, self.admitted + ghost_bytes));
-            }
+            let is_over = bytes(&self.protected) > (self.capacity as f64 * self.share) as u64;
+            let coldest = self.protected.iter().min_by_key(|entry| (entry.rank(), entry.used_at)).copied();
+            let protected =
+                coldest.filter(|coldest| self.probation.first().is_none_or(|oldest| is_over && coldest.used_at < oldest.used_at));
+            let victim =
+                protected.and_then(|entry| take(&mut self.protected, entry.key)).unwrap_or_else(|| self.probation.remove(0));
+            self.ghosts.insert(victim.key, victim);
         }
     }
 
@@ -83,7 +114,6 @@ impl Model {
     fn remove_if(&mut self, matches: impl Fn(u64) -> bool) {
         self.probation.retain(|entry| !matches(entry.key));
         self.protected.retain(|entry| !matches(entry.key));
-        self.ghosts.retain(|ghost| !matches(ghost.0));
     }
 
     fn resident(&self) -> Vec<u64> {

@@ -48,18 +48,6 @@ fn a_scan_of_any_length_spares_what_is_protected() {
 }
 
 #[test]
-fn scanning_a_table_larger_than_the_capacity_again_and_again_changes_nothing() {
-    let (cache, mut requests) = (cache(CAPACITY, 0, 4, 0.8), 0);
-    // The whole capacity is protected; what was used last fits the share.
-    hit_rate(&cache, (0..CAPACITY).chain(0..CAPACITY), &mut requests);
-    for _ in 0..10 {
-        assert!(hit_rate(&cache, 10_000..=10_000 + CAPACITY, &mut requests) < 0.001);
-    }
-    assert_eq!(cache.stats().returned, 0);
-    assert!(hit_rate(&cache, CAPACITY / 5..CAPACITY, &mut requests) > 0.999);
-}
-
-#[test]
 fn a_new_working_set_takes_a_round_longer() {
     for (percent, random) in [10, 30, 50, 90].into_iter().flat_map(|percent| [(percent, false), (percent, true)]) {
         let rates = [0.8, 0.5, 0.2, 0.0].map(|share| after_a_shift(share, CAPACITY * percent / 100, random));

@@ -1,0 +1,83 @@
+//! How much would be read from the store with a smaller or larger cache.
+
+use serde::{Deserialize, Serialize};
+
+/// Output of [`SIZING`](super::SIZING).
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Sizing {
+    /// The sums over all nodes: the memory's points first, each tier's by ascending size. A tier that no node has is left out.
+    pub points: Vec<SizingPoint>,
+    /// Nodes that did not respond.
+    pub missing_nodes: Vec<String>,
+}
+
+/// The tier whose capacity is varied. The other keeps its real one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum SizingTier {
+    /// `--capacity`.
+    #[default]
+    Memory,
+    /// `--disk-capacity`.
+    Disk,
+}
+
+impl SizingTier {
+    /// Its name in JSON and in `system.sizing`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Memory => "memory",
+            Self::Disk => "disk",
+        }
+    }
+}
+
+/// What the requests so far would have cost with one capacity. At the scale 1 that is what they did cost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SizingPoint {
+    /// The tier that has this capacity.
+    pub tier: SizingTier,
+    /// The capacity as a multiple of the real one.
+    pub scale: f64,
+    /// The capacity in bytes.
+    pub capacity_bytes: u64,
+    /// Bytes that would have been read from the store without a cache.
+    pub asked_bytes: u64,
+    /// Bytes read from the store.
+    pub store_bytes: u64,
+    /// Requests to the store.
+    pub store_requests: u64,
+    /// Their price, in dollars.
+    pub store_cost: f64,
+}
+
+impl SizingPoint {
+    /// The share of the bytes asked for that did not come from the store; `None` before the first request.
+    pub fn hit_rate(&self) -> Option<f64> {
+        (self.asked_bytes > 0).then(|| 1.0 - self.store_bytes as f64 / self.asked_bytes as f64)
+    }
+}
+
+impl Sizing {
+    /// Adds a node's points.
+    #[doc(hidden)]
+    pub fn add(&mut self, points: Vec<SizingPoint>) {
+        for point in points {
+            match self.points.iter_mut().find(|sum| sum.tier == point.tier && sum.scale.to_bits() == point.scale.to_bits()) {
+                Some(sum) => {
+                    sum.capacity_bytes = sum.capacity_bytes.saturating_add(point.capacity_bytes);
+                    sum.asked_bytes = sum.asked_bytes.saturating_add(point.asked_bytes);
+                    sum.store_bytes = sum.store_bytes.saturating_add(point.store_bytes);
+                    sum.store_requests = sum.store_requests.saturating_add(point.store_requests);
+                    sum.store_cost += point.store_cost;
+                }
+                None => self.points.push(point),
+            }
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Tells the models of other capacities which chunks are used, and how large they are once encoded.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use flightcache_tiers::sizing::{ChunkUse, Sizing};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::{ChunkKey, RowGroupRef, Store};
+
+const COLUMN_SLOTS: usize = 1_024;
+
+/// The bytes of chunks before and after they were encoded, by a hash of their column's name. A larger cache encodes chunks that this one
+/// never does, so their size has to be estimated.
+pub(super) struct EncodedSizes(Box<[[AtomicU64; 2]]>);
+
+impl Default for EncodedSizes {
+    fn default() -> Self {
+        Self((0..COLUMN_SLOTS).map(|_| Default::default()).collect())
+    }
+}
+
+impl EncodedSizes {
+    pub(super) fn observe(&self, column: &str, loaded_bytes: u64, encoded_bytes: u64) {
+        let [loaded, encoded] = self.of(column);
+        loaded.fetch_add(loaded_bytes, Ordering::Relaxed);
+        encoded.fetch_add(encoded_bytes, Ordering::Relaxed);
+    }
+
+    fn estimate(&self, column: &str, loaded_bytes: u64) -> u64 {
+        let [loaded, encoded] = self.of(column).each_ref().map(|sum| sum.load(Ordering::Relaxed) as f64 + 1.0);
+        (loaded_bytes as f64 * encoded / loaded) as u64
+    }
+
+    fn of(&self, column: &str) -> &[AtomicU64; 2] {
+        &self.0[xxh3_64(column.as_bytes()) as usize % COLUMN_SLOTS]
+    }
+}
+
+impl Store {
+    pub(crate) fn sizing(&self) -> &Sizing {
+        &self.sizing
+    }
+
+    /// Records a request's use of chunks of one row group. Pinned chunks are left out, since no capacity evicts them.
+    pub(super) fn sample(&self, group: &RowGroupRef, keys: &[ChunkKey]) {
+        let Some(ChunkKey { object, .. }) = keys.first() else { return };
+        let seed = xxh3_64_with_seed(object.url.as_bytes(), object.footer);
+        let capacity_bytes = self.memory.capacity_bytes();
+        let sampled = |key: &ChunkKey| {
+            let column = key.file_column();
+            let hash = xxh3_64_with_seed(&(u64::from(key.row_group) << 32 | u64::from(key.column)).to_le_bytes(), seed);
+            let loaded_bytes = group.weight_bytes(&[column]);
+            let store_bytes = group.footer.compressed_bytes(key.row_group, column);
+            let used = ChunkUse { hash, store_bytes, loaded_bytes, encoded_bytes: loaded_bytes };
+            let is_seen = used.is_sampled(capacity_bytes) && !self.chunks.residency(key).is_some_and(|(_, is_pinned)| is_pinned);
+            is_seen.then(|| ChunkUse {
+                encoded_bytes: self.encoded_sizes.estimate(group.footer.field(column).name(), loaded_bytes),
+                ..used
+            })
+        };
+        let uses: Vec<ChunkUse> = keys.iter().filter_map(sampled).collect();
+        if !uses.is_empty() {
+            let other_bytes = self.memory.usage().resident.saturating_sub(self.chunks.resident_bytes());
+            self.sizing.record(group.request, &uses, other_bytes);
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Whether a key that is used again may displace others: only if it returns sooner than they do.
+
+use std::sync::atomic::Ordering;
+
+use super::evict::Memory;
+use super::history::{CAPACITY_TICKS, History, rank};
+use super::policy::Segment;
+
+/// A key that was loaded so often without a hit is taken for part of a loop.
+const FUTILE_LOADS: u8 = 2;
+
+/// What one use makes of a key.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Use {
+    pub(super) history: History,
+    /// Another request used it last.
+    pub(super) is_reuse: bool,
+    /// It has earned a place among the protected entries.
+    pub(super) is_deserving: bool,
+    /// It should not even displace an entry on probation.
+    pub(super) is_futile: bool,
+}
+
+impl Memory {
+    /// The clock of uses.
+    pub(super) fn now(&self) -> u64 {
+        self.clock.load(Ordering::Relaxed)
+    }
+
+    /// Advances the clock by a use of so many bytes.
+    pub(super) fn tick(&self, weight_bytes: u64) -> u64 {
+        let share = weight_bytes as f64 / self.capacity_bytes().max(1) as f64;
+        let ticks = ((share * CAPACITY_TICKS as f64) as u64).clamp(1, CAPACITY_TICKS);
+        self.clock.fetch_add(ticks, Ordering::Relaxed).wrapping_add(ticks)
+    }
+
+    /// Judges a use of a key that is `resident` in a segment, or has just been loaded. It may be called under a partition's lock.
+    pub(super) fn judge(&self, before: Option<History>, resident: Option<Segment>, request: u64, weight_bytes: u64) -> Use {
+        let mut history = History::after(before, request, self.tick(weight_bytes), resident.is_some());
+        let share = self.policy.guarded_share();
+        history.heat *= u8::from(share.is_some());
+        let Some(before) = before.filter(|before| !before.is_of(request)) else {
+            return Use { history, is_reuse: false, is_deserving: false, is_futile: false };
+        };
+        let deserving = Use { history, is_reuse: true, is_deserving: true, is_futile: false };
+        let Some(share) = share else { return deserving };
+        let has_room = || {
+            let protected_bytes = self.protected_bytes.load(Ordering::Acquire).saturating_add(weight_bytes);
+            protected_bytes as f64 <= self.budget.unpinned_capacity() as f64 * share
+        };
+        let outranks = |segment: Segment, rank: u64| self.coldest(segment).is_none_or(|(victim, _)| victim.rank < rank);
+        let previous_rank = rank(before.tick, before.heat.max(history.heat));
+        if resident == Some(Segment::Protected) || has_room() || outranks(Segment::Protected, previous_rank) {
+            return deserving;
+        }
+        let is_futile = resident.is_none() && before.loads >= FUTILE_LOADS && !outranks(Segment::Probation, before.tick);
+        Use { is_deserving: false, is_futile, ..deserving }
+    }
+}

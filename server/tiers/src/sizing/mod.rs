@@ -1,0 +1,212 @@
+//! What caches of other sizes would have missed: small models of the real policies, run on a sample of the uses.
+//!
+//! 1. **Chunks are sampled by their hashes**, so a model sees all uses of a chunk or none (Waldspurger and others: *Cache Modeling
+//!    and Optimization using Miniature Simulations*, USENIX ATC 2017). A chunk of at least a *unit*, 1/2,048 of the capacity, is always
+//!    in the sample. One of a tenth of a unit has a chance of a tenth, and counts ten times. So the models' size is bounded.
+//! 2. **A model of memory** is a [`Cache`] without values. The models of the disk (`disk.rs`) lie below the one of the real capacity.
+//! 3. **Only differences are reported**: what each model missed beyond the model of the real size. The caller adds them to what the
+//!    store was really asked, so all that the models do not see is still counted once.
+//! 4. **The work is bounded.** The models take 50,000 uses in 20 seconds, and then rest. Their misses are extrapolated over the rest.
+//!
+//! One mutex guards the models. It is held for the chunks of one row group, never across an await, and no lock of the real cache is
+//! taken inside it.
+
+mod disk;
+#[cfg(test)]
+mod tests;
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+pub use self::disk::DiskModel;
+use crate::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory, MemoryConfig, SegmentedLru};
+
+/// The modelled sizes, as multiples of the real one.
+pub const SCALES: [f64; 6] = [0.25, 0.5, 1.0, 2.0, 4.0, 8.0];
+const REAL: usize = 2;
+const UNITS: u64 = 2_048;
+const USES_PER_PERIOD: u32 = 50_000;
+const PERIOD: Duration = Duration::from_secs(20);
+
+/// One request's use of a chunk.
+#[derive(Clone, Copy, Debug)]
+pub struct ChunkUse {
+    /// A hash of the chunk's key.
+    pub hash: u64,
+    /// What a miss reads from the store.
+    pub store_bytes: u64,
+    /// What it takes in memory as it is loaded.
+    pub loaded_bytes: u64,
+    /// What it takes once it is encoded.
+    pub encoded_bytes: u64,
+}
+
+impl ChunkUse {
+    /// Whether the models of a cache of this capacity see it.
+    pub fn is_sampled(&self, capacity_bytes: u64) -> bool {
+        self.scaled(capacity_bytes).is_some()
+    }
+
+    /// The use as it counts in the sample of a cache of this capacity, if it is in that.
+    fn scaled(self, capacity_bytes: u64) -> Option<Self> {
+        let factor = ((capacity_bytes / UNITS) as f64 / self.loaded_bytes.max(1) as f64).max(1.0);
+        let times = |bytes: u64| (bytes as f64 * factor) as u64;
+        (self.hash as f64 * factor <= u64::MAX as f64).then(|| Self {
+            // The models' tables need hashes whose high bits vary.
+            hash: self.hash.wrapping_mul(0x9e37_79b9_7f4a_7c15),
+            store_bytes: times(self.store_bytes),
+            loaded_bytes: times(self.loaded_bytes),
+            encoded_bytes: times(self.encoded_bytes),
+        })
+    }
+}
+
+/// For each of [`SCALES`], the bytes that the store would have been asked beyond those that it was. Negative: fewer.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct ExtraMisses {
+    /// With another capacity of the memory, and the real one of the disk.
+    pub memory: [f64; 6],
+    /// With another capacity of the disk, and the real one of the memory.
+    pub disk: [f64; 6],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Hashed(u64);
+
+impl CacheKey for Hashed {
+    fn partition_hash(&self) -> u64 {
+        0
+    }
+}
+
+/// Its values say whether a chunk has its final form.
+type MemoryModel = Arc<Cache<Hashed, bool, Infallible>>;
+
+/// The models of one node.
+pub struct Sizing {
+    state: Mutex<State>,
+}
+
+struct State {
+    capacity_bytes: u64,
+    disk_bytes: u64,
+    memories: [MemoryModel; 6],
+    /// A node without a disk has none.
+    disks: Vec<DiskModel>,
+    extra: ExtraMisses,
+    /// The bytes of all sampled uses, and of those that the models have taken.
+    offered_bytes: f64,
+    taken_bytes: f64,
+    period_began: Instant,
+    uses_in_period: u32,
+}
+
+impl Sizing {
+    /// Empty models around this memory and a disk of so many bytes, which may be 0.
+    pub fn new(memory: &Memory, disk_bytes: u64) -> Self {
+        Self { state: Mutex::new(State::new(memory, disk_bytes)) }
+    }
+
+    /// Starts over, after the memory's capacity has changed.
+    pub fn restart(&self, memory: &Memory) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        *state = State::new(memory, state.disk_bytes);
+    }
+
+    /// Runs the models on a request's uses. `other_bytes` of the real memory are taken by entries that the models do not see.
+    pub fn record(&self, request: u64, uses: &[ChunkUse], other_bytes: u64) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let capacity_bytes = state.capacity_bytes;
+        let bytes: f64 = uses.iter().filter_map(|used| used.scaled(capacity_bytes)).map(|used| used.store_bytes as f64).sum();
+        state.offered_bytes += bytes;
+        if state.uses_in_period >= USES_PER_PERIOD {
+            if state.period_began.elapsed() < PERIOD {
+                return;
+            }
+            (state.period_began, state.uses_in_period) = (Instant::now(), 0);
+        }
+        state.uses_in_period = state.uses_in_period.saturating_add(uses.len() as u32);
+        state.taken_bytes += bytes;
+        for (model, scale) in state.memories.iter().zip(SCALES) {
+            let all_bytes = (capacity_bytes as f64 * scale) as u64;
+            let left_bytes = all_bytes - other_bytes.min(all_bytes / 2);
+            if left_bytes.abs_diff(model.memory().capacity_bytes()) > all_bytes / UNITS {
+                model.memory().set_capacity(left_bytes);
+            }
+        }
+        for used in uses {
+            state.take(request, *used);
+        }
+    }
+
+    /// What the models have counted since they began.
+    pub fn extra_misses(&self) -> ExtraMisses {
+        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let whole = |extra: [f64; 6]| extra.map(|bytes| bytes * state.offered_bytes / state.taken_bytes.max(1.0));
+        ExtraMisses { memory: whole(state.extra.memory), disk: whole(state.extra.disk) }
+    }
+}
+
+impl State {
+    fn new(real: &Memory, disk_bytes: u64) -> Self {
+        let memory = |scale: f64| {
+            let policy = Box::new(SegmentedLru { protected_share: real.guarded_share().unwrap_or(0.0) });
+            let capacity_bytes = (real.capacity_bytes() as f64 * scale) as u64;
+            // Nothing is read, so only the capacity evicts.
+            let config = MemoryConfig { capacity_bytes, reserve_bytes: u64::MAX, reserve_timeout: Duration::ZERO, policy };
+            Cache::new(&Memory::new(config), 1)
+        };
+        let disk = |scale: f64| DiskModel::new((disk_bytes as f64 * scale) as u64, u64::MAX, disk_bytes / UNITS);
+        Self {
+            capacity_bytes: real.capacity_bytes(),
+            disk_bytes,
+            memories: SCALES.map(memory),
+            disks: SCALES.into_iter().filter(|_| disk_bytes > 0).map(disk).collect(),
+            extra: ExtraMisses::default(),
+            offered_bytes: 0.0,
+            taken_bytes: 0.0,
+            period_began: Instant::now(),
+            uses_in_period: 0,
+        }
+    }
+
+    fn take(&mut self, request: u64, used: ChunkUse) {
+        let Some(in_memory) = used.scaled(self.capacity_bytes) else { return };
+        let found = self.memories.each_ref().map(|model| find_or_load(model, request, in_memory));
+        // The sample of a larger disk is a part of the memory's.
+        let Some(used) = used.scaled(self.capacity_bytes.max(self.disk_bytes)) else { return };
+        let mut on_disk = [false; 6];
+        for (disk, is_there) in self.disks.iter_mut().zip(&mut on_disk) {
+            *is_there = if found[REAL].is_some() { disk.contains(used.hash) } else { disk.read(used.hash) };
+            if !*is_there && found[REAL].unwrap_or_else(|| disk.admits(used.hash, used.encoded_bytes, disk.has_room())) {
+                disk.write(used.hash, used.encoded_bytes, |hash| self.memories[REAL].peek(&Hashed(hash)).is_some());
+            }
+        }
+        let missed = |memory: usize, disk: usize| f64::from(found[memory].is_none() && !on_disk[disk]) * used.store_bytes as f64;
+        for at in 0..SCALES.len() {
+            self.extra.memory[at] += missed(at, REAL) - missed(REAL, REAL);
+            self.extra.disk[at] += missed(REAL, at) - missed(REAL, REAL);
+        }
+    }
+}
+
+/// Uses a chunk as the store does. If it was resident, returns whether another request had used it.
+fn find_or_load(model: &MemoryModel, request: u64, used: ChunkUse) -> Option<bool> {
+    let key = Hashed(used.hash);
+    match model.lookup(&key, request, true, &LoadGroup::new()) {
+        Lookup::Hit { entry, is_reused } => {
+            if is_reused && !**entry && model.may_grow(&key, used.encoded_bytes.saturating_sub(entry.weight_bytes())) {
+                model.replace(&key, &entry, true, used.encoded_bytes, None);
+            }
+            Some(is_reused)
+        }
+        Lookup::Lead(permit, _load) => {
+            permit.complete(false, used.loaded_bytes, None);
+            None
+        }
+        Lookup::Wait { .. } => None,
+    }
+}
