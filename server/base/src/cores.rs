@@ -6,7 +6,8 @@
 use std::num::NonZero;
 use std::sync::OnceLock;
 
-use tokio::runtime::Builder;
+use flightcache_guard::Guard;
+use tokio::runtime::{Builder, Handle, RuntimeFlavor};
 
 static LIMIT: OnceLock<NonZero<usize>> = OnceLock::new();
 
@@ -21,6 +22,13 @@ pub fn limit(cores: usize) {
 pub fn count() -> usize {
     let offered = std::thread::available_parallelism().map_or(2, NonZero::get);
     LIMIT.get().map_or(offered, |limit| limit.get().min(offered))
+}
+
+/// Runs long work where the caller cannot wait asynchronously. The runtime's other tasks move to another thread, unless this is a job's.
+#[doc(hidden)]
+pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
+    let has_workers = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if has_workers && Guard::current().is_none() { tokio::task::block_in_place(work) } else { work() }
 }
 
 /// A runtime with one worker thread for each core. Without a limit Tokio decides, and heeds `TOKIO_WORKER_THREADS`.

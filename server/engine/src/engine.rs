@@ -37,7 +37,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub use self::residency::{HotColumn, HotObject, Hottest};
 pub use self::statistics::TierCounts;
-use crate::plan::{Catalog, CatalogConfig, ObjectPlan, PackedFooter, Purpose, task_panicked};
+use crate::plan::{Catalog, CatalogConfig, ObjectPlan, PackedFooter, Purpose, ScanPlan, task_panicked};
 use crate::reuse::ResultCache;
 use crate::scan::Scanner;
 use crate::store::peers::{FooterAnswer, PeerAnswer, PeerPool, resident_footer};
@@ -269,19 +269,22 @@ impl Engine {
 
     /// Every object with resident chunks that the caller may read: its footer, if that is still resident, and bytes.
     pub fn resident_objects(&self, caller: &Caller) -> Vec<(Arc<PackedFooter>, u64)> {
-        let resident = self.resident();
+        let resident = self.store.uses();
         let footers = self.catalog.footers().resident().into_iter().filter(|footer| caller.may_read(footer.object.url()));
-        let bytes = |footer: &Arc<PackedFooter>| Some(resident.get(footer.id.as_ref()?)?.values().sum());
+        let bytes = |footer: &Arc<PackedFooter>| Some(resident.get(footer.id.as_ref()?)?.values().map(|(_, bytes)| bytes).sum());
         let mut objects: Vec<_> = footers.filter_map(|footer| bytes(&footer).map(|bytes| (footer, bytes))).collect();
         objects.sort_by(|(a, _), (b, _)| a.object.url().cmp(b.object.url()));
         objects
     }
 
-    fn resident(&self) -> HashMap<Arc<ObjectId>, ResidentChunks> {
-        let mut objects: HashMap<_, ResidentChunks> = HashMap::new();
+    /// The resident chunks of a plan's objects.
+    fn resident(&self, plan: &ScanPlan) -> HashMap<Arc<ObjectId>, ResidentChunks> {
+        let ids = plan.objects.iter().filter_map(|object| object.footer.id.clone());
+        let mut objects: HashMap<_, _> = ids.map(|id| (id, ResidentChunks::new())).collect();
         self.store.for_each_resident(|key, _, weight_bytes| {
-            let chunks = objects.entry(Arc::clone(&key.object)).or_default();
-            chunks.insert((key.row_group, key.file_column() as u32), weight_bytes);
+            if let Some(chunks) = objects.get_mut(&key.object) {
+                chunks.insert((key.row_group, key.file_column() as u32), weight_bytes);
+            }
         });
         objects
     }

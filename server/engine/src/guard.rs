@@ -9,12 +9,11 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use datafusion::common::runtime::{JoinSetTracer, set_join_set_tracer};
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_guard::{Guard, Job, Purpose, Stop, Threads, owner_limit_bytes, stuck_bytes};
+use flightcache_guard::{Job, Purpose, Stop, Threads, owner_limit_bytes, stuck_bytes};
 use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// The memory beyond `sql_memory` is at least this.
 const MIN_HEADROOM_BYTES: u64 = 512 << 20;
@@ -127,9 +126,7 @@ pub(crate) async fn offload<T: Send + 'static>(
 /// On a statement's thread that is part of the statement. Elsewhere it has a time limit, and the runtime's other tasks move to another thread.
 pub(crate) fn confine<T>(what: &str, bytes: usize, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let time = BINDING_TIME + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64);
-    let confined = || flightcache_guard::confine(time, work).map_err(|cause| stopped(what, cause))?;
-    let has_workers = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if has_workers && Guard::current().is_none() { tokio::task::block_in_place(confined) } else { confined() }
+    flightcache_base::cores::block_in_place(|| flightcache_guard::confine(time, work).map_err(|cause| stopped(what, cause))?)
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ impl Engine {
         let meter = Arc::new(ScanMeter::default());
         let plan = self.catalog.plan_for(Purpose::Show, &Ticket::Scan(ScanRequest::new(url)), caller, &meter).await?;
         let engine = Arc::clone(self);
-        let resident = self.resident();
+        let resident = self.resident(&plan);
         let mut table = self.summary(&plan, &resident, &meter).await?.map(Box::new);
         Ok(async_stream::try_stream! {
             let mut left_out = plan.snapshot.left_out.clone();

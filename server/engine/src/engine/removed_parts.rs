@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 
 use super::Engine;
 
-/// An eviction looks at all cached chunks, so parts are collected for this long between two.
+/// An eviction walks many cached chunks, so parts are collected for this long between two.
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl Engine {

@@ -4,7 +4,6 @@
 //! directory. Directories of partitions never count as tables.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::table_key;
@@ -80,12 +79,15 @@ impl Engine {
         KnownTables { named: self.table_names_by_url(caller).into_keys().collect(), read: read.collect() }
     }
 
-    /// The tables with resident chunks, as far as the caller may read those, the most used first. It looks at every chunk.
+    /// The tables with resident chunks, as far as the caller may read those, the most used first.
     pub fn resident_tables(&self, caller: &Caller) -> Vec<HotObject> {
         let known = self.known_tables(caller);
         let uses = self.store.uses();
-        let readable = uses.iter().filter(|((object, _), _)| caller.may_read(&object.url));
-        let tables = most_used(readable.map(|((object, _), figures)| (known.table_of(&object.url), *figures)));
+        let readable = uses.iter().filter(|(object, _)| caller.may_read(&object.url));
+        let tables = most_used(readable.flat_map(|(object, columns)| {
+            let table = known.table_of(&object.url);
+            columns.values().map(move |figures| (table, *figures))
+        }));
         tables.map(|(url, (uses, bytes))| HotObject { url: url.to_owned(), uses, bytes }).collect()
     }
 
@@ -93,15 +95,16 @@ impl Engine {
     pub fn hottest(&self, most: usize, caller: &Caller) -> Hottest {
         let known = self.known_tables(caller);
         let uses = self.store.uses();
-        let name = |url: &Arc<str>, column: u32| {
-            let footer = self.catalog.footers().resident_of(url);
-            let name = footer.and_then(|(footer, _)| Some(footer.schema.field(column as usize)?.name().clone()));
-            name.unwrap_or_else(|| format!("column {column}"))
-        };
-        let readable = uses.iter().filter(|((object, _), _)| caller.may_read(&object.url));
-        let columns: Vec<_> = readable
-            .map(|((object, column), figures)| ((known.table_of(&object.url), name(&object.url, *column)), *figures))
-            .collect();
+        let mut columns = HashMap::<_, (u64, u64)>::new();
+        for (object, of_object) in uses.iter().filter(|(object, _)| caller.may_read(&object.url)) {
+            let table = known.table_of(&object.url);
+            let footer = self.catalog.footers().resident_of(&object.url);
+            for (&column, (uses, bytes)) in of_object {
+                let name = footer.as_ref().and_then(|(footer, _)| Some(footer.schema.field(column as usize)?.name().clone()));
+                let sum = columns.entry((table, name.unwrap_or_else(|| format!("column {column}")))).or_default();
+                *sum = (sum.0 + uses, sum.1 + bytes);
+            }
+        }
         let tables = most_used(columns.iter().map(|((url, _), figures)| (*url, *figures))).take(most);
         let objects = tables.map(|(url, (uses, bytes))| HotObject { url: url.to_owned(), uses, bytes }).collect();
         let column = |((url, column), (uses, bytes)): ((&str, String), _)| HotColumn { url: url.to_owned(), column, uses, bytes };

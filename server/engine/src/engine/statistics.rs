@@ -1,7 +1,6 @@
 //! What the engine reports about itself: counts and gauges.
 
 use flightcache_cluster::scaling::{self, NodeCounts};
-use flightcache_piece::{Chunk, Piece};
 use flightcache_proto::action::Stats;
 use serde::Serialize;
 
@@ -31,17 +30,7 @@ impl Engine {
         let (memory, chunks) = (self.store.memory(), self.store.stats());
         let (usage, disk) = (memory.usage(), self.store.disk().usage());
         let (resident_footers, footer_bytes) = self.catalog.footers().usage();
-        let (mut count, mut encoded_bytes, mut parquet_bytes, mut arrow_bytes) = (0, 0, 0, 0);
-        self.store.for_each_resident(|_, chunk, weight_bytes| {
-            count += 1;
-            match chunk {
-                Chunk::Parquet(_) => parquet_bytes += weight_bytes,
-                Chunk::Pieces(pieces) if pieces.as_slice().iter().any(|piece| matches!(piece, Piece::Encoded(_))) => {
-                    encoded_bytes += weight_bytes;
-                }
-                Chunk::Pieces(_) => arrow_bytes += weight_bytes,
-            }
-        });
+        let forms = self.store.resident_forms();
         Stats {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             instruction_set: flightcache_piece::instruction_set().to_owned(),
@@ -51,10 +40,10 @@ impl Engine {
             resident_bytes: usage.resident,
             in_flight_bytes: usage.in_flight,
             streaming_bytes: usage.streaming,
-            resident_chunks: count,
-            resident_encoded_bytes: encoded_bytes,
-            resident_parquet_bytes: parquet_bytes,
-            resident_arrow_bytes: arrow_bytes,
+            resident_chunks: forms.chunks,
+            resident_encoded_bytes: forms.encoded_bytes,
+            resident_parquet_bytes: forms.parquet_bytes,
+            resident_arrow_bytes: forms.arrow_bytes,
             resident_footers,
             footer_bytes,
             chunks_hit: chunks.hits,

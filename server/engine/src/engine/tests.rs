@@ -329,3 +329,19 @@ async fn reused_chunks_that_the_disk_has_lost_are_written_again() {
     assert!(disk.has_or_expects(&tiers.record));
     assert!(disk.has_or_expects(&RecordKey { part: RecordPart::Footer, ..tiers.record.clone() }));
 }
+
+#[tokio::test]
+async fn an_overwrite_removes_all_row_groups_on_a_node_with_many_partitions() {
+    let store = InMemory::new();
+    for name in ["t.parquet", "u.parquet"] {
+        store.put(&Path::from(name), file_of_groups(400, 10)).await.unwrap();
+    }
+    let engine = engine_over(store, &EngineConfig { capacity_bytes: 512 << 30, ..EngineConfig::default() });
+    for url in [URL, "s3://lake/u.parquet"] {
+        engine.warm(ScanRequest::new(url), Caller::everybody(), Arc::default()).try_collect::<Vec<_>>().await.unwrap();
+    }
+    assert_eq!(engine.stats().resident_chunks, 80);
+    let objects = vec![flightcache_proto::action::OverwrittenObject { url: URL.to_owned(), version: None }];
+    engine.forget_overwritten(&flightcache_proto::action::RenewedRequest { objects }).await;
+    assert_eq!(engine.stats().resident_chunks, 40);
+}

@@ -22,7 +22,7 @@ use flightcache_proto::action::OverwrittenObject;
 use flightcache_proto::{Error, ObjectId, Result, Version};
 use flightcache_table::TableIdentity;
 use flightcache_tiers::disk::{DiskCache, RecordKey, RecordPart, WriteReason};
-use flightcache_tiers::memory::{Cache, LoadGroup, Lookup, Memory, Permit, Pinned};
+use flightcache_tiers::memory::{Cache, LoadGroup, Lookup, Memory, Permit, Pinned, Survey};
 use lru::LruCache;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -42,6 +42,8 @@ const MAX_CONFIRMED: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
 const MAX_OVERWRITTEN: usize = MAX_OBJECTS;
 
 const PARTITIONS: usize = 8;
+/// The partitions are made for footers that take the capacity divided by this.
+const SHARE_DIVISOR: u64 = 8;
 
 type FooterPermit = Permit<Arc<str>, ResidentFooter, Error>;
 
@@ -54,6 +56,7 @@ type ReadAlongSink = Box<dyn Fn(&Arc<ObjectId>, ReadAlong, u64) + Send + Sync>;
 /// is held while footers are invalidated or written to disk, so that an invalidated footer is not written. It is taken before a partition's lock.
 pub struct FooterCache {
     resident: Arc<Cache<Arc<str>, ResidentFooter, Error>>,
+    usage: Survey<(u64, u64)>,
     read_along: OnceLock<ReadAlongSink>,
     state: Mutex<State>,
     schemas: Arc<SchemaInterner>,
@@ -146,7 +149,8 @@ impl FooterCache {
         let confirmed = LruCache::sparse(MAX_CONFIRMED);
         let state = State { hints, forgotten: LruCache::new(MAX_FORGOTTEN), any_forgotten_at: None, confirmed };
         let footers = Self {
-            resident: Cache::new(memory, PARTITIONS),
+            resident: Cache::new(memory, memory.partitions(SHARE_DIVISOR, PARTITIONS)),
+            usage: Survey::default(),
             read_along: OnceLock::new(),
             state: Mutex::new(state),
             schemas: Arc::default(),
@@ -528,12 +532,14 @@ impl FooterCache {
 
     /// Number and bytes of resident footers.
     pub fn usage(&self) -> (u64, u64) {
-        let (mut count, mut bytes) = (0, 0);
-        self.resident.for_each_resident(|_, known| {
-            count += 1;
-            bytes += known.weight_bytes();
-        });
-        (count, bytes)
+        self.usage.get(&self.resident, || {
+            let (mut count, mut bytes) = (0, 0);
+            self.resident.for_each_resident(|_, known| {
+                count += 1;
+                bytes += known.weight_bytes();
+            });
+            (count, bytes)
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

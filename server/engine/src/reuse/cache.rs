@@ -101,7 +101,7 @@ impl ResultCache {
             published: metrics.results_published.with_label_values(&[kind.as_str()]),
             bypassed: metrics.results_bypassed.with_label_values(&[kind.as_str()]),
         });
-        let entries = Cache::sheltered(memory, PARTITIONS, SHELTER_DIVISOR);
+        let entries = Cache::sheltered(memory, memory.partitions(SHARE_DIVISOR, PARTITIONS), SHELTER_DIVISOR);
         Arc::new(Self { entries, is_on, admission: Mutex::default(), sightings: Sightings::new(), counters })
     }
 

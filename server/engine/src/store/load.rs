@@ -351,7 +351,7 @@ impl Store {
 
     /// Keys of resident chunks, hottest first.
     pub(crate) fn hottest_first(&self) -> Vec<ChunkKey> {
-        let mut keys = self.chunks.hottest_first();
+        let mut keys = self.chunks.walk(|| self.chunks.hottest_first());
         keys.retain(|key| !key.is_preview);
         keys
     }

@@ -16,14 +16,14 @@ mod on_disk;
 mod pages;
 pub mod peers;
 mod pins;
+mod resident;
 mod runs;
 mod tier_times;
 mod whole_objects;
 mod written;
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use flightcache_base::eager_task;
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -45,6 +45,7 @@ use self::pages::PageHistory;
 use self::peers::PeerPool;
 pub(crate) use self::pins::Pin;
 use self::pins::PinCounts;
+use self::resident::Surveys;
 pub(crate) use self::runs::Run;
 use self::tier_times::TierTimes;
 use self::whole_objects::WholeObjects;
@@ -53,6 +54,8 @@ use crate::plan::{Catalog, Footer, ReadAlong, Reading};
 
 /// What a resident chunk takes beside its data: keys, list links and headers, roughly.
 pub(crate) const CHUNK_OVERHEAD_BYTES: u64 = 512;
+/// The readers of one large object share so many locks.
+const PARTITIONS_PER_OBJECT: u32 = 16;
 
 /// One column or field of one row group of one object version, or some of its pages.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -87,10 +90,14 @@ impl ChunkKey {
 }
 
 impl CacheKey for ChunkKey {
-    /// All chunks of a row group lie in one partition.
+    /// All chunks of a row group lie in one partition, and those of an object in few: an invalidation walks only these.
     fn partition_hash(&self) -> u64 {
-        u64::from(Slot::of(&self.object.url, Part::RowGroup(self.row_group)).get())
+        partition_hash(&self.object.url, self.row_group)
     }
+}
+
+fn partition_hash(url: &str, row_group: u32) -> u64 {
+    u64::from(Slot::of(url, Part::Footer).get()) + u64::from(row_group % PARTITIONS_PER_OBJECT)
 }
 
 /// What rests in memory.
@@ -137,6 +144,7 @@ pub struct Store {
     disk: Arc<DiskCache>,
     tier_times: TierTimes,
     pins: PinCounts,
+    surveys: Surveys,
     cluster: Arc<Cluster>,
     peers: Arc<PeerPool>,
     metrics: Arc<Metrics>,
@@ -239,7 +247,7 @@ impl Store {
     ) -> Arc<Self> {
         let cores = flightcache_base::cores::count();
         flightcache_guard::set_cores(cores);
-        let chunks = Cache::new(memory, partitions);
+        let chunks = Cache::new(memory, memory.partitions(1, partitions));
         disk.keep_in_use(on_disk::is_resident(&chunks, catalog.footers()));
         let whole_objects = WholeObjects::new(memory);
         let (objects, indexes) = (whole_objects.clone(), catalog.indexes.clone());
@@ -259,6 +267,7 @@ impl Store {
             disk,
             tier_times: TierTimes::default(),
             pins: PinCounts::default(),
+            surveys: Surveys::default(),
             cluster: Arc::clone(peers.cluster()),
             peers,
             metrics,
@@ -334,7 +343,12 @@ impl Store {
     ) -> ((u64, u64), Result<()>) {
         self.whole_objects.invalidate_if(&matches);
         // Memory at once; and together with the disk, once all of that is known, what was on its way from one to the other.
-        let in_memory = || self.chunks.remove_if(|key| matches(&key.object));
+        let is_invalid = |key: &ChunkKey| matches(&key.object);
+        let hashes = |url| (0..PARTITIONS_PER_OBJECT).map(move |row_group| partition_hash(url, row_group));
+        let in_memory = || match urls {
+            Some(urls) => self.chunks.remove_among(urls.iter().copied().flat_map(hashes), is_invalid),
+            None => self.chunks.remove_if(is_invalid),
+        };
         let at_once = in_memory();
         let (later, forgotten) = self.disk.forget(urls, &matches, in_memory).await;
         ((at_once.0 + later.0, at_once.1 + later.1), forgotten)
@@ -347,19 +361,5 @@ impl Store {
                 visit(key, &entry.chunk, entry.weight_bytes());
             }
         });
-    }
-
-    /// Requests that used what is resident of each file column of an object, and its bytes.
-    pub(crate) fn uses(&self) -> HashMap<(Arc<ObjectId>, u32), (u64, u64)> {
-        let mut columns: HashMap<_, (u64, u64)> = HashMap::new();
-        self.chunks.for_each_resident(|key, entry: &Entry<ResidentChunk>| {
-            if key.is_preview {
-                return;
-            }
-            let (uses, bytes) = columns.entry((Arc::clone(&key.object), key.file_column() as u32)).or_default();
-            *uses += u64::from(entry.uses.load(Ordering::Relaxed));
-            *bytes += entry.weight_bytes();
-        });
-        columns
     }
 }

@@ -1,7 +1,7 @@
 //! The tier between memory and other servers: chunks on local disks, as they rested in memory.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use arrow::buffer::Buffer;
 use flightcache_piece::{Chunk, read_chunks, write_chunks};
 use flightcache_proto::Error;
-use flightcache_tiers::disk::{RecordKey, RecordPart, WriteReason};
-use flightcache_tiers::memory::{Pinned, Reservation};
+use flightcache_tiers::disk::{DiskCache, RecordKey, RecordPart, WriteReason};
+use flightcache_tiers::memory::{Pinned, Reservation, WALK_PAUSE_FACTOR};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
@@ -23,6 +23,28 @@ pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// With the half minute for which a segment stays open, a reused chunk survives a crash within a minute.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const BUSY_PAUSE: Duration = Duration::from_millis(20);
+
+/// The reused chunks that the disk lacks, and one of each other object, whose footer it may lack. The most used come first. Only as many
+/// count as take half of the disk: more would push each other out again and again.
+fn missing_on_disk(chunks: &ChunkCache, disk: &DiskCache) -> Vec<ChunkKey> {
+    let mut reused = Vec::new();
+    chunks.for_each_resident(|key, entry| {
+        if entry.is_reused.load(Ordering::Relaxed) {
+            reused.push((entry.uses.load(Ordering::Relaxed), entry.weight_bytes(), key.clone()));
+        }
+    });
+    reused.sort_by_key(|(uses, ..)| Reverse(*uses));
+    let mut bytes = 0;
+    let fitting = reused.into_iter().take_while(|(_, weight_bytes, _)| {
+        bytes += weight_bytes;
+        bytes <= disk.capacity_bytes() / 2
+    });
+    let mut objects = HashSet::new();
+    fitting
+        .map(|(.., key)| key)
+        .filter(|key| objects.insert(Arc::as_ptr(&key.object)) || !disk.has_or_expects(&key.to_record()))
+        .collect()
+}
 
 impl ChunkKey {
     pub(super) fn to_record(&self) -> RecordKey {
@@ -184,38 +206,34 @@ impl Store {
 
     /// Makes up for what the disk has refused or lost, for as long as it is polled: it may have been busy, full, or out of write tokens.
     pub async fn catch_up_disk(&self) {
+        let mut pause = CATCH_UP_INTERVAL;
         while self.disk.is_enabled() {
-            tokio::time::sleep(CATCH_UP_INTERVAL).await;
+            tokio::time::sleep(pause).await;
             self.disk.retry_tombstones().await;
-            // A disk may stay busy for ever. The next pass skips what this one has written.
-            let _late = tokio::time::timeout(CATCH_UP_INTERVAL, self.write_reused()).await;
+            pause = CATCH_UP_INTERVAL.max(self.write_reused().await * WALK_PAUSE_FACTOR);
         }
     }
 
-    /// Writes reused chunks that are not on disk, the most used first. Only as many count as take half of the disk: more would push each other out
-    /// again and again.
-    pub(crate) async fn write_reused(&self) {
-        let mut reused = Vec::new();
-        self.chunks.for_each_resident(|key, entry| {
-            if entry.is_reused.load(Ordering::Relaxed) {
-                reused.push((entry.uses.load(Ordering::Relaxed), key.clone()));
+    /// Writes reused chunks that are not on disk, and their footers. Returns how long it took to find them.
+    pub(crate) async fn write_reused(&self) -> Duration {
+        let started = Instant::now();
+        let (chunks, disk) = (Arc::clone(&self.chunks), Arc::clone(&self.disk));
+        let missing = tokio::task::spawn_blocking(move || missing_on_disk(&chunks, &disk)).await.unwrap_or_default();
+        let took = started.elapsed();
+        let write = async {
+            for key in missing {
+                tokio::task::consume_budget().await;
+                while self.disk.is_busy() {
+                    tokio::time::sleep(BUSY_PAUSE).await;
+                }
+                let Some(entry) = self.chunks.peek(&key) else { continue };
+                self.catalog.footers().write_reused(&key.object.url);
+                self.write_to_disk(&key, &entry, WriteReason::Reused, None);
             }
-        });
-        reused.sort_by_key(|(uses, _)| Reverse(*uses));
-        let mut bytes = 0;
-        for (_, key) in reused {
-            tokio::task::consume_budget().await;
-            while self.disk.is_busy() {
-                tokio::time::sleep(BUSY_PAUSE).await;
-            }
-            let Some(entry) = self.chunks.peek(&key) else { continue };
-            bytes += entry.weight_bytes();
-            if bytes > self.disk.capacity_bytes() / 2 {
-                return;
-            }
-            self.catalog.footers().write_reused(&key.object.url);
-            self.write_to_disk(&key, &entry, WriteReason::Reused, None);
-        }
+        };
+        // A disk may stay busy for ever. The next pass skips what this one has written.
+        let _late = tokio::time::timeout(CATCH_UP_INTERVAL.max(took * WALK_PAUSE_FACTOR), write).await;
+        took
     }
 
     /// Writes what is in memory and not on disk yet, the hottest first, for as long as it is polled.

@@ -34,9 +34,10 @@ mod tombstones;
 mod write_limit;
 mod writer;
 
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
 use arrow::buffer::Buffer;
@@ -127,6 +128,8 @@ pub struct DiskCache {
     admission: Mutex<DiskAdmission>,
     /// How often anything was forgotten.
     forget_count: AtomicU64,
+    /// The URLs of each invalidation in progress, or `None` if they are not known. Their records are not read meanwhile.
+    hidden: Mutex<Vec<Option<HashSet<String>>>>,
 }
 
 impl DiskCache {
@@ -152,7 +155,15 @@ impl DiskCache {
 
     fn new(directories: Vec<Arc<Directory>>, capacity_bytes: u64, budget: Arc<WriteBudget>) -> Self {
         let admission = Mutex::new(DiskAdmission::new(capacity_bytes));
-        Self { directories, missing: 0, capacity_bytes, budget, admission, forget_count: AtomicU64::new(0) }
+        Self {
+            directories,
+            missing: 0,
+            capacity_bytes,
+            budget,
+            admission,
+            forget_count: AtomicU64::new(0),
+            hidden: Mutex::default(),
+        }
     }
 
     /// Whether there is any directory.
@@ -182,6 +193,9 @@ impl DiskCache {
         parse: impl FnOnce(Buffer) -> Result<T> + Send + 'static,
     ) -> Option<T> {
         let directory = self.directories.iter().find(|directory| directory.find(key).is_some())?;
+        if self.hidden().iter().any(|urls| urls.as_ref().is_none_or(|urls| urls.contains(&*key.object.url))) {
+            return None;
+        }
         directory.read(key, parse).await
     }
 
@@ -276,21 +290,31 @@ impl DiskCache {
         (forgotten, known.into_iter().chain(written).chain([missing]).collect())
     }
 
-    /// Forgets what is known. Meanwhile nothing is found on disk and nothing accepted: nobody moves any of it between memory and disk.
+    /// Invalidates memory, and then the indexes. A walk over memory may take a second, so it runs under no lock of the disk's. Nothing
+    /// escapes between the two: the objects are not read from disk meanwhile, and what is written meanwhile is in the indexes.
     fn forget_known<T>(
         &self,
         urls: Option<&[&str]>,
         matches: &(dyn Fn(&ObjectId) -> bool + Send + Sync),
         in_memory: impl FnOnce() -> T,
     ) -> T {
-        let mut indexes: Vec<_> = self.directories.iter().map(|directory| (directory, directory.index())).collect();
+        let own = urls.map(|urls| urls.iter().map(|&url| url.to_owned()).collect());
+        self.hidden().push(own.clone());
         let forgotten = in_memory();
+        let mut indexes: Vec<_> = self.directories.iter().map(|directory| (directory, directory.index())).collect();
         // After memory: who sees the new number finds nothing there that was forgotten.
         self.forget_count.fetch_add(1, Ordering::Release);
         for (directory, index) in &mut indexes {
             directory.unwritten().extend(index.forget(urls, matches));
         }
+        let mut hidden = self.hidden();
+        hidden.iter().position(|urls| *urls == own).map(|at| hidden.swap_remove(at));
         forgotten
+    }
+
+    /// No other lock is taken under this one.
+    fn hidden(&self) -> MutexGuard<'_, Vec<Option<HashSet<String>>>> {
+        self.hidden.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Writes tombstones that could not be written before. Whoever asked for them was told of the failure then.

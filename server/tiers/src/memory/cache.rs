@@ -1,6 +1,7 @@
 //! A cache: partitions over shared memory.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -103,8 +104,19 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     ///
     /// `matches` runs under a partition's lock and must not use the cache.
     pub fn remove_if(&self, matches: impl Fn(&K) -> bool) -> (u64, u64) {
+        self.remove_among(0..self.partitions.len() as u64, matches)
+    }
+
+    /// As [`Cache::remove_if`], if all matching keys have one of these [partition hashes](CacheKey::partition_hash).
+    #[doc(hidden)]
+    pub fn remove_among(&self, hashes: impl Iterator<Item = u64>, matches: impl Fn(&K) -> bool) -> (u64, u64) {
+        let partitions: BTreeSet<usize> = hashes.map(|hash| (hash % self.partitions.len() as u64) as usize).collect();
+        self.walk(|| self.remove_from(partitions, matches))
+    }
+
+    fn remove_from(&self, partitions: BTreeSet<usize>, matches: impl Fn(&K) -> bool) -> (u64, u64) {
         let (mut count, mut bytes) = (0, 0);
-        for at in 0..self.partitions.len() {
+        for at in partitions {
             let removed: Vec<Pinned<V>> = self.with_partition_at(at, |partition| {
                 partition.in_flight.retain(|key, _| !matches(key));
                 partition.remove_ghosts(&matches);
@@ -180,9 +192,11 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     /// Calls `visit` with every resident entry, which counts as no use. It runs under a partition's lock and must neither use
     /// the cache nor wait.
     pub fn for_each_resident(&self, mut visit: impl FnMut(&K, &Entry<V>)) {
-        for at in 0..self.partitions.len() {
-            self.with_partition_at(at, |partition| partition.entries().for_each(|(key, entry)| visit(key, entry)));
-        }
+        self.walk(|| {
+            for at in 0..self.partitions.len() {
+                self.with_partition_at(at, |partition| partition.entries().for_each(|(key, entry)| visit(key, entry)));
+            }
+        });
     }
 
     /// Keys of all resident entries, hottest first: those used again before those used once, and of either those used last. Counts as

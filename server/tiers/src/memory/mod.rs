@@ -36,7 +36,7 @@
 //!   one leaves it is aborted. A permit that is dropped for whatever reason removes its record, and whoever still waits
 //!   learns that the load was abandoned.
 //!
-//! Reading order: `budget`, `entry`, `policy`, `flight`, `partition`, `cache`, `lookup`, `evict`, `pins`, `reserve`, `lease`, `stats`.
+//! Reading order: `budget`, `entry`, `policy`, `flight`, `partition`, `cache`, `lookup`, `evict`, `pins`, `reserve`, `lease`, `walks`, `stats`.
 
 mod budget;
 mod cache;
@@ -52,6 +52,7 @@ mod reserve;
 mod stats;
 #[cfg(test)]
 mod tests;
+mod walks;
 
 pub use budget::Usage;
 pub use cache::{Cache, CacheKey};
@@ -63,3 +64,5 @@ pub use lookup::{Lookup, Permit};
 pub use policy::{DiskAdmission, EvictionCandidates, Policy, Segment, SegmentedLru};
 pub use reserve::{Charge, Reservation, ReserveError};
 pub use stats::CacheStats;
+#[doc(hidden)]
+pub use walks::{Survey, WALK_PAUSE_FACTOR};

@@ -8,6 +8,7 @@ mod pins;
 mod replace;
 mod scan_resistance;
 mod single_flight;
+mod walks;
 
 use std::sync::Arc;
 use std::time::Duration;

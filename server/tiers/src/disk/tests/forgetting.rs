@@ -126,3 +126,27 @@ async fn half_a_tombstone_costs_no_record() {
     std::fs::write(directory.path().join(DIRECTORY).join(tombstones::NAME), r#"123 {"url":"s3:"#).unwrap();
     assert!(read(&*open(directory.path(), CAPACITY).await, &key(0, 0, 0)).await.is_some());
 }
+
+#[tokio::test]
+async fn the_disk_serves_other_objects_while_memory_is_invalidated() {
+    use futures::FutureExt as _;
+
+    let directory = TempDir::new().unwrap();
+    let cache = open(directory.path(), CAPACITY).await;
+    let [old, late, other] = [key(0, 0, 0), key(0, 0, 1), key(1, 0, 0)];
+    for key in [&old, &other] {
+        write(&cache, key, vec![1; 10], WriteReason::Reused);
+    }
+    cache.flush().await;
+    let in_memory = || {
+        assert_eq!(read(&cache, &old).now_or_never(), Some(None));
+        assert_ne!(read(&cache, &other).now_or_never(), Some(None));
+        assert!(write(&cache, &late, vec![1; 10], WriteReason::Reused));
+    };
+    cache.forget(Some(&[&old.object.url]), &|object| *object == *old.object, in_memory).await.1.unwrap();
+    cache.flush().await;
+    assert_eq!((read(&cache, &old).await, read(&cache, &late).await), (None, None));
+    write(&cache, &old, vec![2; 10], WriteReason::Reused);
+    cache.flush().await;
+    assert_eq!(read(&cache, &old).await, Some(vec![2; 10]));
+}
