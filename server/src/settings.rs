@@ -129,7 +129,8 @@ pub struct Settings {
     /// system offers.
     #[arg(long, env = "FLIGHTCACHE_CORES", value_name = "N")]
     pub cores: usize,
-    /// Partitions of the chunk cache, each with a lock of its own. There is at least one for each GiB of the capacity, up to 1,024.
+    /// Partitions of the chunk cache, each with a lock of its own. There is at least one for each GiB of the capacity, up to
+    /// 1,024.
     #[arg(long, env = "FLIGHTCACHE_PARTITIONS", value_name = "N")]
     pub partitions: usize,
     /// Share of the capacity that is kept from scans for chunks used more than once; 0 is plain LRU.

@@ -1,13 +1,14 @@
 //! Asks Linux for huge pages behind the newest large blocks.
 //!
-//! A page fault for each 4 KiB takes longer than what a load or a hash table then does with that memory. But each advised range splits a
-//! mapping in three, and Linux allows a process 65,530 mappings. A block needs the advice only until it is filled, and keeps its huge
-//! pages afterwards. So:
+//! A page fault for each 4 KiB takes longer than what a load or a hash table then does with that memory. But each advised range
+//! splits a mapping in three, and Linux allows a process 65,530 mappings. A block needs the advice only until it is filled, and
+//! keeps its huge pages afterwards. So:
 //!
 //! 1. jemalloc marks all of its mappings `MADV_NOHUGEPAGE` (`thp:never`).
-//! 2. A new block is advised, and noted in one of the few slots of the core that allocates it. Only the huge pages that lie wholly within
-//!    the block are advised, so nothing beyond the requested bytes becomes resident.
-//! 3. When the block is freed, or a newer one takes its slot, it is marked as in step 1 again. Its mapping then merges with its neighbours.
+//! 2. A new block is advised, and noted in one of the few slots of the core that allocates it. Only the huge pages that lie
+//!    wholly within the block are advised, so nothing beyond the requested bytes becomes resident.
+//! 3. When the block is freed, or a newer one takes its slot, it is marked as in step 1 again. Its mapping then merges with its
+//!    neighbours.
 
 use std::alloc::{GlobalAlloc, Layout};
 
@@ -49,7 +50,8 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for HugePages<A> {
 unsafe fn advise(block: *mut u8, bytes: usize) -> *mut u8 {
     #[cfg(target_os = "linux")]
     if let Some(pages) = linux::Pages::within(block, bytes) {
-        // Linux merges the parts of a mapping again only if it had a page fault before it was split: they then share its `anon_vma`.
+        // Linux merges the parts of a mapping again only if it had a page fault before it was split: they then share its
+        // `anon_vma`.
         unsafe { block.add(bytes - 1).write_volatile(0) };
         pages.advise();
     }
@@ -77,8 +79,8 @@ mod linux {
     const SLOTS_PER_CORE: usize = 8;
     const COUNT_BITS: u32 = 28;
 
-    /// The advised [`Pages`], or 0. Whoever takes a value out withdraws its advice. If that comes after its memory was allocated again, the
-    /// new block only misses its huge pages.
+    /// The advised [`Pages`], or 0. Whoever takes a value out withdraws its advice. If that comes after its memory was allocated
+    /// again, the new block only misses its huge pages.
     static SLOTS: [[AtomicU64; SLOTS_PER_CORE]; CORES] = [const { [const { AtomicU64::new(0) }; SLOTS_PER_CORE] }; CORES];
     static TURN: AtomicUsize = AtomicUsize::new(0);
 

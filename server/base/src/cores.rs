@@ -24,7 +24,8 @@ pub fn count() -> usize {
     LIMIT.get().map_or(offered, |limit| limit.get().min(offered))
 }
 
-/// Runs long work where the caller cannot wait asynchronously. The runtime's other tasks move to another thread, unless this is a job's.
+/// Runs long work where the caller cannot wait asynchronously. The runtime's other tasks move to another thread, unless this is a
+/// job's.
 #[doc(hidden)]
 pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     let has_workers = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);

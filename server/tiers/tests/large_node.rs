@@ -1,5 +1,5 @@
-//! Times a tenth of a node with 512 GiB of memory, 8 TB of disk and ten million chunks, without their values. docs/reference/limits.md has
-//! the command and the results.
+//! Times a tenth of a node with 512 GiB of memory, 8 TB of disk and ten million chunks, without their values.
+//! docs/reference/limits.md has the command and the results.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

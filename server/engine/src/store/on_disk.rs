@@ -24,8 +24,8 @@ pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The reused chunks that the disk lacks, and one of each other object, whose footer it may lack. The most used come first. Only as many
-/// count as take half of the disk: more would push each other out again and again.
+/// The reused chunks that the disk lacks, and one of each other object, whose footer it may lack. The most used come first. Only
+/// as many count as take half of the disk: more would push each other out again and again.
 fn missing_on_disk(chunks: &ChunkCache, disk: &DiskCache) -> Vec<ChunkKey> {
     let mut reused = Vec::new();
     chunks.for_each_resident(|key, entry| {

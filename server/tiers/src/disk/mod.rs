@@ -290,8 +290,9 @@ impl DiskCache {
         (forgotten, known.into_iter().chain(written).chain([missing]).collect())
     }
 
-    /// Invalidates memory, and then the indexes. A walk over memory may take a second, so it runs under no lock of the disk's. Nothing
-    /// escapes between the two: the objects are not read from disk meanwhile, and what is written meanwhile is in the indexes.
+    /// Invalidates memory, and then the indexes. A walk over memory may take a second, so it runs under no lock of the disk's.
+    /// Nothing escapes between the two: the objects are not read from disk meanwhile, and what is written meanwhile is in the
+    /// indexes.
     fn forget_known<T>(
         &self,
         urls: Option<&[&str]>,

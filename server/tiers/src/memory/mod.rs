@@ -36,7 +36,8 @@
 //!   one leaves it is aborted. A permit that is dropped for whatever reason removes its record, and whoever still waits
 //!   learns that the load was abandoned.
 //!
-//! Reading order: `budget`, `entry`, `policy`, `flight`, `partition`, `cache`, `lookup`, `evict`, `pins`, `reserve`, `lease`, `walks`, `stats`.
+//! Reading order: `budget`, `entry`, `policy`, `flight`, `partition`, `cache`, `lookup`, `evict`, `pins`, `reserve`, `lease`,
+//! `walks`, `stats`.
 
 mod budget;
 mod cache;

@@ -1,7 +1,7 @@
 //! Walks over the entries of a cache, which may be millions.
 //!
-//! A walk holds one partition's lock at a time, and a large cache has [more partitions](Memory::partitions). A long walk leaves the async
-//! threads. A [`Survey`] bounds the time that repeated walks take.
+//! A walk holds one partition's lock at a time, and a large cache has [more partitions](Memory::partitions). A long walk leaves
+//! the async threads. A [`Survey`] bounds the time that repeated walks take.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -19,7 +19,8 @@ const PARTITION_BYTES: u64 = 1 << 30;
 const MAX_PARTITIONS: u64 = 1_024;
 
 impl Memory {
-    /// The partitions for a cache that may fill the capacity divided by `share_divisor`: one for each GiB, and `at_least` so many.
+    /// The partitions for a cache that may fill the capacity divided by `share_divisor`: one for each GiB, and `at_least` so
+    /// many.
     #[doc(hidden)]
     pub fn partitions(&self, share_divisor: u64, at_least: usize) -> usize {
         at_least.max((self.capacity_bytes() / share_divisor / PARTITION_BYTES).min(MAX_PARTITIONS) as usize)
@@ -47,7 +48,8 @@ struct LastWalk<T> {
 }
 
 impl<T: Clone> Survey<T> {
-    /// The result of `walk`, or of an earlier one if the cache is large and the pause after it has not passed. No lock is held during a walk.
+    /// The result of `walk`, or of an earlier one if the cache is large and the pause after it has not passed. No lock is held
+    /// during a walk.
     pub fn get<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static>(
         &self,
         cache: &Cache<K, V, E>,
