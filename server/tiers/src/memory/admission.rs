@@ -48,7 +48,10 @@ impl Memory {
             let protected_bytes = self.protected_bytes.load(Ordering::Acquire).saturating_add(weight_bytes);
             protected_bytes as f64 <= self.budget.unpinned_capacity() as f64 * share
         };
-        let outranks = |segment: Segment, rank: u64| self.coldest(segment).is_none_or(|(victim, _)| victim.rank < rank);
+        // Reading ahead shuffles the uses of a loop a little. So the victim must have waited half as long again as this key.
+        let margin = history.tick.saturating_sub(before.tick) / 2;
+        let outranks =
+            |segment: Segment, rank: u64| self.coldest(segment).is_none_or(|(victim, _)| victim.rank.saturating_add(margin) < rank);
         let previous_rank = rank(before.tick, before.heat.max(history.heat));
         if resident == Some(Segment::Protected) || has_room() || outranks(Segment::Protected, previous_rank) {
             return deserving;

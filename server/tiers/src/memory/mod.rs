@@ -12,7 +12,7 @@
 //!   A new entry is on probation. Victims come from probation while the protected entries hold no more than a share of the capacity;
 //!   beyond that the older of the two tails goes. A protected share of 0 makes it plain LRU.
 //! - **Admission** (`admission.rs`). A key that a second request uses is protected if that share has room, or if its previous use
-//!   ranks above the last use of the coldest protected entry (as in LIRS; Jiang, Zhang, SIGMETRICS 2002). In a loop it never does, so
+//!   ranks well above the last use of the coldest protected entry (as in LIRS; Jiang, Zhang, SIGMETRICS 2002). In a loop it never does, so
 //!   the same part of the loop stays. A key that was loaded twice without a hit does not displace entries on probation either.
 //! - **Heat and ghosts** (`history.rs`). Quick reuses raise a key's rank for a while, so a hot set outlasts tables that are scanned
 //!   twice. Evicted keys keep their history as ghosts.
@@ -34,7 +34,8 @@
 //!   one leaves it is aborted. A permit that is dropped for whatever reason removes its record, and whoever still waits
 //!   learns that the load was abandoned.
 //!
-//! Reading order: `budget`, `entry`, `policy`, `history`, `admission`, `flight`, `partition`, `cache`, `lookup`, `evict`, `pins`, `reserve`, `lease`, `stats`.
+//! Reading order: `budget`, `entry`, `policy`, `history`, `admission`, `flight`, `partition`, `cache`, `lookup`, `evict`, `pins`,
+//! `reserve`, `lease`, `walks`, `stats`.
 
 mod admission;
 mod budget;
@@ -52,6 +53,7 @@ mod reserve;
 mod stats;
 #[cfg(test)]
 mod tests;
+mod walks;
 
 pub use budget::Usage;
 pub use cache::{Cache, CacheKey};
@@ -63,3 +65,5 @@ pub use lookup::{Lookup, Permit};
 pub use policy::{DiskAdmission, EvictionCandidates, Policy, Segment, SegmentedLru};
 pub use reserve::{Charge, Reservation, ReserveError};
 pub use stats::CacheStats;
+#[doc(hidden)]
+pub use walks::{Survey, WALK_PAUSE_FACTOR};

@@ -75,10 +75,10 @@ impl Model {
                     .iter()
                     .map(Entry::rank)
                     .min()
-                    .is_none_or(|rank| rank < Entry { heat: entry.heat.max(before.heat), ..before }.rank());
+                    .is_none_or(|rank| rank + distance / 2 < Entry { heat: entry.heat.max(before.heat), ..before }.rank());
             is_futile = !is_protected
                 && before.loads >= 2
-                && self.probation.first().is_some_and(|oldest| oldest.used_at >= before.used_at);
+                && self.probation.first().is_some_and(|oldest| oldest.used_at + distance / 2 >= before.used_at);
         }
         if found.is_none() {
             if is_futile && bytes(&self.probation) + bytes(&self.protected) + weight > self.capacity {
