@@ -62,10 +62,12 @@ def test_few_rows_cost_their_pages_once(lake, scan, rows, version):
 
 def test_pages_that_are_not_kept_are_read_once(lake):
     url = lake.put("never/t.parquet", INDEXED)
+    with lake.cost() as kept:
+        lake.scan(lake.put("auto/t.parquet", INDEXED), filter="id = 65432")
     before = lake.total("resident_chunks")
     with lake.cost() as spent:
         assert lake.scan(url, filter="id = 65432", populate="never").to_pylist() == EVENTS.slice(65_432, 1).to_pylist()
-    assert spent.bytes < len(INDEXED) * 0.7 and lake.total("resident_chunks") == before
+    assert spent.bytes <= kept.bytes < len(INDEXED) * 0.55 and lake.total("resident_chunks") == before
 
 
 def test_a_cached_column_of_a_filter_rules_out_the_pages_of_another(lake):

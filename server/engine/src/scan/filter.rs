@@ -19,11 +19,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use arrow::array::BooleanBufferBuilder;
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::DataType;
 use flightcache_base::telemetry::meter::add_time;
 use flightcache_piece::{Chunk, Selection};
-use flightcache_proto::Populate;
 use flightcache_proto::cause::Result;
 use flightcache_table::ColumnSource;
 
@@ -47,37 +47,70 @@ struct FilterColumn {
     chunk: Option<(PinnedChunk, DataType)>,
 }
 
+/// The rows of a row group that a filter was not evaluated on yet.
+pub(super) struct Unfiltered {
+    conjuncts: Vec<Arc<Conjunct>>,
+    pub(super) rows: Selection,
+    /// The file columns whose pages are read together with those of the filter.
+    later: Vec<usize>,
+}
+
 impl Scanner {
     /// The rows of a row group for which all conjuncts are true, among those that are `live`. Hints that remove few rows may be skipped.
     pub(super) async fn matching(
         &self,
         conjuncts: &[Arc<Conjunct>],
         unit: PlannedUnit<'_>,
-        mut live: Option<BooleanBuffer>,
+        live: Option<BooleanBuffer>,
         group: &RowGroupRef,
     ) -> Result<BooleanBuffer> {
-        let steps = order::steps(conjuncts, group.row_group);
-        if steps.is_empty() {
-            return Ok(live.unwrap_or_else(|| BooleanBuffer::new_set(group.rows())));
+        let mut rest = self.unfiltered(conjuncts, unit, live, group).await?;
+        let mut found = self.next_matching(&mut rest, unit, group).await?;
+        while !rest.rows.is_empty() {
+            found |= &self.next_matching(&mut rest, unit, group).await?;
+        }
+        Ok(found)
+    }
+
+    /// Begins a filter with the `live` rows that the page index leaves.
+    pub(super) async fn unfiltered(
+        &self,
+        conjuncts: &[Arc<Conjunct>],
+        unit: PlannedUnit<'_>,
+        mut live: Option<BooleanBuffer>,
+        group: &RowGroupRef,
+    ) -> Result<Unfiltered> {
+        // Where the index leaves few pages, some row of them is likely to match. So the answer's pages are read at once too.
+        let mut later = Vec::new();
+        if let Some(rows) = self.rows_by_page_index(unit, conjuncts, group).await? {
+            live = Some(live.map_or_else(|| rows.clone(), |live| &live & &rows));
+            if rows.count_set_bits() <= group.rows() / FEW_ROWS_SHARE {
+                later = unit.object.file_columns(&unit.plan.output);
+            }
+        }
+        let rows = live.map_or_else(|| Selection::all(group.rows()), Selection::matching);
+        Ok(Unfiltered { conjuncts: conjuncts.to_vec(), rows, later })
+    }
+
+    /// Takes as many rows off `rest` as memory has room for, usually all. Returns those that match, as a mask of the row group.
+    pub(super) async fn next_matching(
+        &self,
+        rest: &mut Unfiltered,
+        unit: PlannedUnit<'_>,
+        group: &RowGroupRef,
+    ) -> Result<BooleanBuffer> {
+        let steps = order::steps(&rest.conjuncts, group.row_group);
+        if steps.is_empty() || rest.rows.is_empty() {
+            return Ok(mask_of(&rest.rows.split_front(usize::MAX), group.rows()));
         }
         let mut read: Vec<usize> = steps.iter().flat_map(|step| step[0].columns()).copied().collect();
         read.sort_unstable();
         read.dedup();
         let sources = &unit.object.columns;
         let files: Vec<usize> = read.iter().filter_map(|&column| sources[column].file_column()).collect();
-        // Where the index leaves few pages, some row of them is likely to match. So the answer's pages are read at once too.
-        let mut later = Vec::new();
-        if let Some(rows) = self.rows_by_page_index(unit, conjuncts, group).await? {
-            live = Some(live.map_or_else(|| rows.clone(), |live| &live & &rows));
-            if group.populate == Populate::Auto && rows.count_set_bits() <= group.rows() / FEW_ROWS_SHARE {
-                later = unit.object.file_columns(&unit.plan.output);
-            }
-        }
-        let rows = live.clone().map_or_else(|| Selection::all(group.rows()), Selection::matching);
-        if rows.is_empty() {
-            return Ok(BooleanBuffer::new_unset(group.rows()));
-        }
-        let chunks = self.store.chunks_of_rows(group, &files, &later, &rows).await?;
+        let (chunks, rows) = self.store.chunks_of_rows(group, &files, &rest.later, &rest.rows).await?;
+        let window = rest.rows.split_front(rows);
+        let live = (rows < group.rows()).then(|| mask_of(&window, group.rows()));
         let is_open_ended = steps.iter().flatten().any(|conjunct| conjunct.is_open_ended());
         let is_quick = chunks.iter().map(|chunk| chunk.weight_bytes()).sum::<usize>() <= MAX_INLINE_BYTES
             || chunks.iter().all(|chunk| matches!(**chunk, Chunk::Pieces(_)))
@@ -115,6 +148,16 @@ impl Scanner {
                 .unwrap_or_else(|panic| Err(panicked(group.footer.object.url(), &what, panic).into()))
         }
     }
+}
+
+/// A selection as a mask of all `rows` of its row group.
+fn mask_of(selection: &Selection, rows: usize) -> BooleanBuffer {
+    let range = selection.range();
+    let mut mask = BooleanBufferBuilder::new(rows);
+    mask.append_n(range.start, false);
+    mask.append_buffer(&selection.mask().unwrap_or_else(|| BooleanBuffer::new_set(range.len())));
+    mask.append_n(rows - range.end, false);
+    mask.finish()
 }
 
 fn matching(

@@ -14,11 +14,12 @@ use std::sync::atomic::Ordering;
 
 use arrow::array::RecordBatch;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_piece::{Selection, copied_bytes};
+use flightcache_piece::copied_bytes;
 use flightcache_proto::Populate;
 use flightcache_proto::cause::Result;
 
 use super::reuse_keys::PlannedUnit;
+use super::selection::Selected;
 use super::{Scanner, record_batch};
 use crate::plan::ScanPlan;
 use crate::reuse::{Kept, Publisher, ResultCache, ResultKey, ResultKind, Reuse, compacted};
@@ -136,13 +137,13 @@ impl Scanner {
         object: usize,
         group: &RowGroupRef,
         publisher: &mut StatesPublisher,
-    ) -> Result<Selection> {
+    ) -> Result<Selected> {
         let unit = PlannedUnit::find(plan, object, group)?;
         let applies_hints = !publisher.ignores_hints();
         let conjuncts = unit.conjuncts().filter(|conjunct| applies_hints || !conjunct.is_hint()).cloned().collect();
         let selection = self.rows_matching(unit, conjuncts, group).await?;
         if let Step::Trial { selected_rows, .. } = &mut publisher.step {
-            *selected_rows = selection.len();
+            *selected_rows = selection.rows.len();
         }
         Ok(selection)
     }

@@ -1,7 +1,7 @@
 //! One row group of a scan.
 //!
 //! 1. `selection.rs` finds the rows that match and are not deleted. Without a match, nothing else is loaded.
-//! 2. The answer's columns are loaded.
+//! 2. The answer's columns are loaded. If they do not fit memory, that happens for a window of rows at a time.
 //! 3. If all rows are asked for and the client takes column chunks, the chunks are sent in the form in which they are cached.
 //! 4. Otherwise the selected rows are decoded, a batch at a time, and converted to the table's types.
 
@@ -23,7 +23,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::owners::OwnerRead;
 use super::piece_slices::{aligned_batch_rows, piece_slices};
-use super::{Batch, Delivery, Scanner, record_batch};
+use super::selection::Selected;
+use super::{Batch, Delivery, PlannedUnit, Scanner, record_batch};
 use crate::plan::{ScanPlan, panicked};
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
 
@@ -78,7 +79,9 @@ pub(super) struct RowGroupRows {
     /// An index into the plan's objects.
     object: usize,
     group: RowGroupRef,
-    rest: Selection,
+    rest: Selected,
+    /// How many of them the open readers have.
+    window_rows: usize,
     batch_rows: usize,
     takes_slices: bool,
     lease: Lease<DecodeState>,
@@ -102,7 +105,7 @@ impl RowGroupSets {
 
     /// So many rows were sent, as a set.
     pub(super) fn sent(&mut self, rows: usize) {
-        let _sent = self.rest.rest.split_front(rows);
+        let _sent = self.rest.rest.rows.split_front(rows);
     }
 
     /// The last set was not sent in full. Its rows and all later ones come as batches.
@@ -141,23 +144,36 @@ impl Scanner {
         let rows = group.rows();
         let sources = &plan.objects[object].columns;
         let mut rest = self.selected_rows(&plan, object, &group).await?;
-        if rest.is_empty() {
+        if rest.rows.is_empty() {
             return Ok(OpenRowGroup::NoMatch);
         }
         if let Some(limit) = plan.request.limit {
-            rest.truncate(usize::try_from(limit).unwrap_or(rows));
+            rest.rows.truncate(usize::try_from(limit).unwrap_or(rows));
         }
-        let is_whole = rest.len() == rows && plan.request.limit.is_none() && !plan.output.is_empty();
+        let is_whole = rest.rows.len() == rows && plan.request.limit.is_none() && !plan.output.is_empty();
         let as_chunk = |&column: &usize| match sources[column] {
             ColumnSource::File(column) if group.footer.may_send_chunks(column) => Some(column),
             _ => None,
         };
         let files: Option<Vec<usize>> = plan.output.iter().map(as_chunk).collect();
         let lease = self.store.memory().lease();
-        let mut rows = RowGroupRows { scanner: Arc::clone(&self), plan, object, group, rest, batch_rows: 1, takes_slices, lease };
+        let mut rows = RowGroupRows {
+            scanner: Arc::clone(&self),
+            plan,
+            object,
+            group,
+            rest,
+            window_rows: 0,
+            batch_rows: 1,
+            takes_slices,
+            lease,
+        };
         let mut looked_up = None;
-        if let Some(files) = files.filter(|_| max_set_bytes > 0 && is_whole) {
+        if let Some(files) =
+            files.filter(|files| max_set_bytes > 0 && is_whole && !self.store.needs_windows(&rows.group, files, 0))
+        {
             let chunks = Arc::new(self.store.chunks(&rows.group, &files).await?);
+            rows.group.keep_only(&[]);
             if is_faster_as_chunks(&chunks)
                 && chunks.iter().map(|chunk| chunk.row_bytes()).fold(1, u64::saturating_add) <= MAX_MEAN_ROW_BYTES
                 && let Some(sets) = rows.group.chunk_sets(&chunks, max_set_bytes)
@@ -184,10 +200,13 @@ impl RowGroupRows {
     /// Opens readers that begin with the next batch. `looked_up` has the chunks by file column; without it, they are loaded.
     async fn open(&mut self, looked_up: Option<HashMap<usize, PinnedChunk>>) -> Result<ColumnReaders> {
         let files = self.plan.objects[self.object].file_columns(&self.plan.output);
-        let chunks = match looked_up {
-            Some(mut chunks) => files.iter().filter_map(|column| chunks.remove(column)).collect(),
-            None => self.scanner.store.chunks_of_rows(&self.group, &files, &[], &self.rest).await?,
+        let (chunks, window_rows) = match looked_up {
+            Some(mut chunks) => (files.iter().filter_map(|column| chunks.remove(column)).collect(), self.rest.rows.len()),
+            None => self.scanner.store.chunks_of_rows(&self.group, &files, &[], &self.rest.rows).await?,
         };
+        self.group.keep_only(&[]);
+        self.window_rows = window_rows;
+        let window = self.rest.rows.clone().split_front(window_rows);
         let is_slow = chunks.iter().any(|chunk| matches!(**chunk, Chunk::Parquet(_)));
         let constants = self
             .sources()
@@ -196,12 +215,12 @@ impl RowGroupRows {
         let target = if is_slow { TARGET_DECODED_BYTES } else { TARGET_BATCH_BYTES };
         let steps = (target / row_bytes / STEP_ROWS).max(1) * STEP_ROWS;
         self.batch_rows = steps.min(MAX_BATCH_ROWS).min(MAX_STEP_BYTES / row_bytes).max(1) as usize;
-        if self.takes_slices && !is_slow && self.rest.mask().is_none() {
+        if self.takes_slices && !is_slow && self.rest.rows.mask().is_none() {
             self.batch_rows = aligned_batch_rows(chunks.iter().map(|chunk| &**chunk), self.batch_rows);
         }
         let open = |(&column, chunk): (&usize, &PinnedChunk)| {
             let data_type = self.group.footer.field(column).data_type();
-            let reader = ColumnReader::open(chunk, &self.rest, self.batch_rows, data_type);
+            let reader = ColumnReader::open(chunk, &window, self.batch_rows, data_type);
             Ok((column, reader.map_err(|error| self.group.column_error(column, &error))?))
         };
         let readers = files.iter().zip(&chunks).map(open).collect::<Result<Vec<_>>>()?;
@@ -212,13 +231,13 @@ impl RowGroupRows {
     }
 
     fn next_rows(&self) -> Selection {
-        let mut rest = self.rest.clone();
-        rest.split_front(self.batch_rows)
+        let mut rest = self.rest.rows.clone();
+        rest.split_front(self.batch_rows.min(self.window_rows))
     }
 
     /// Leases the readers until the next batch. If decoding takes long, it begins now.
     fn put(&self, columns: ColumnReaders) {
-        let between = if columns.is_slow && !self.rest.is_empty() {
+        let between = if columns.is_slow {
             let (store, group, next) = (Arc::clone(&self.scanner.store), self.group.clone(), self.next_rows());
             DecodeState::Decoding(AbortOnDropHandle::new(tokio::spawn(columns.decode(store, group, next))))
         } else {
@@ -228,8 +247,12 @@ impl RowGroupRows {
     }
 
     /// The next rows; `None` after the last.
-    pub(super) async fn next_batch(&mut self) -> Result<Option<Batch>> {
-        if self.rest.is_empty() {
+    pub(super) async fn next_batch(&mut self) -> Result<Option<Batch>, CausedError> {
+        if self.rest.rows.is_empty() && !self.rest.is_finished() {
+            let unit = PlannedUnit::find(&self.plan, self.object, &self.group)?;
+            self.scanner.select_more(&mut self.rest, unit, &self.group).await?;
+        }
+        if self.rest.rows.is_empty() {
             return Ok(None);
         }
         let decoded = match self.lease.take() {
@@ -241,14 +264,14 @@ impl RowGroupRows {
                 Some(arrays) => Ok((arrays, columns)),
                 None => self.read(columns).await,
             },
-            // The lease was taken away while the reader paused.
+            // The window has ended, or the lease was taken away while the reader paused.
             None => {
                 let columns = self.open(None).await?;
                 self.read(columns).await
             }
         };
         let (arrays, columns) = decoded?;
-        let rows = self.rest.split_front(arrays.first().map_or(self.batch_rows, |array| array.len())).len();
+        let rows = self.rest.rows.split_front(arrays.first().map_or(self.batch_rows, |array| array.len())).len();
         let read = |file: usize| {
             let at = columns.readers.binary_search_by_key(&file, |(column, _)| *column);
             Ok(Arc::clone(&arrays[at.map_err(|_| Error::internal("a column was not read"))?]))
@@ -256,7 +279,8 @@ impl RowGroupRows {
         let output = self.sources().map(|source| self.group.values(source, rows, read)).collect::<Result<Vec<_>>>()?;
         self.check_required(&output)?;
         let held: Arc<dyn Any + Send + Sync> = Arc::new(self.scanner.store.memory().charge(held_bytes(&output) as u64));
-        if !self.rest.is_empty() {
+        self.window_rows -= rows;
+        if self.window_rows > 0 {
             self.put(columns);
         }
         Ok(Some(Batch { rows: record_batch(&self.plan.schema, output, rows)?, held: Some(held) }))
@@ -308,12 +332,12 @@ impl RowGroupRows {
     fn whole_pieces(&self, columns: &ColumnReaders) -> Option<Vec<ArrayRef>> {
         let is_as_cached = self.takes_slices
             && self.plan.request.compression.is_none()
-            && self.rest.len() == self.rest.range().len()
+            && self.rest.rows.len() == self.rest.rows.range().len()
             && self.sources().all(|source| matches!(source, ColumnSource::File(_)));
         if !is_as_cached || columns.is_slow {
             return None;
         }
-        let rows = self.rest.clone().split_front(PIECE_ROWS - self.rest.range().start % PIECE_ROWS);
+        let rows = self.rest.rows.clone().split_front(PIECE_ROWS - self.rest.rows.range().start % PIECE_ROWS);
         self.slices(columns, &rows).into_iter().collect()
     }
 }

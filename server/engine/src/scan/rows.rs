@@ -29,7 +29,7 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use super::owners::{OwnerRead, by_owner};
 use super::{Batch, ReadAt, Scanner, record_batch as batch};
 use crate::plan::{Footer, ScanPlan, fixed_bytes, panicked};
-use crate::store::RowGroupRef;
+use crate::store::{PinnedChunk, RowGroupRef};
 
 /// Row groups that rows are picked from at a time.
 const ROW_GROUPS_AT_A_TIME: usize = 4;
@@ -379,10 +379,10 @@ impl Scanner {
             let populate = plan.request.populate;
             let group =
                 RowGroupRef { populate, record, ..RowGroupRef::new(Arc::clone(&footer), row_group, request, Arc::clone(meter)) };
-            picks.push(self.pick(Arc::clone(&object.columns), read.clone(), Arc::clone(&schema), group, offsets));
+            picks.push(self.pick(&object.columns, &read, &schema, group, offsets, &answer_bytes));
         }
-        let picks = futures::stream::iter(picks).buffered(ROW_GROUPS_AT_A_TIME).map(|rows| counted(rows.map_err(outdated)?));
-        let (mut picked, others) = futures::try_join!(picks.try_collect::<Vec<_>>(), try_join_all(others))?;
+        let picks = futures::stream::iter(picks).buffered(ROW_GROUPS_AT_A_TIME).map_err(outdated);
+        let (mut picked, others) = futures::try_join!(picks.try_concat(), try_join_all(others))?;
         picked.extend(others.into_iter().flatten());
         let all = if picked.len() == 1 { Ok(picked.swap_remove(0)) } else { concat_batches(&schema, &picked) };
         let all = all.map_err(|e| Error::internal(format!("{}: row read: {e}", plan.request.url)))?;
@@ -413,23 +413,47 @@ impl Scanner {
         Err(Error::new(ErrorKind::ResourceExhausted, message))
     }
 
-    /// Picks rows of one row group. `offsets` are ascending and distinct.
+    /// Picks rows of one row group, in a batch for each window. `offsets` are ascending and distinct.
     async fn pick(
         self: &Arc<Self>,
+        sources: &Arc<Vec<ColumnSource>>,
+        read: &[usize],
+        schema: &SchemaRef,
+        group: RowGroupRef,
+        mut offsets: Vec<u32>,
+        answer_bytes: &AtomicU64,
+    ) -> Result<Vec<RecordBatch>> {
+        group.meter.row_groups.fetch_add(1, Ordering::Relaxed);
+        let group = group.keeping(self.store.memory());
+        let files: Vec<usize> = read.iter().filter_map(|&column| sources[column].file_column()).collect();
+        let is_whole = self.store.pageable(&group, &files).is_empty() && !self.store.needs_windows(&group, &files, 0);
+        let mut picked = Vec::new();
+        while !offsets.is_empty() {
+            let (chunks, rows) = if is_whole {
+                (self.store.chunks(&group, &files).await?, offsets.len())
+            } else {
+                let rows = Selection::of_rows(offsets.iter().map(|&row| row as usize), group.rows());
+                self.store.chunks_of_rows(&group, &files, &[], &rows).await?
+            };
+            let window = offsets.drain(..rows).collect();
+            let rows =
+                self.pick_from(chunks, Arc::clone(sources), read.to_vec(), Arc::clone(schema), group.clone(), window).await?;
+            self.count_answer_bytes(group.footer.object.url(), answer_bytes, held_bytes(rows.columns()))?;
+            picked.push(rows);
+        }
+        Ok(picked)
+    }
+
+    /// Decodes rows of the chunks of those columns of `read` that are in the file.
+    async fn pick_from(
+        &self,
+        chunks: Vec<PinnedChunk>,
         sources: Arc<Vec<ColumnSource>>,
         read: Vec<usize>,
         schema: SchemaRef,
         group: RowGroupRef,
         offsets: Vec<u32>,
     ) -> Result<RecordBatch> {
-        group.meter.row_groups.fetch_add(1, Ordering::Relaxed);
-        let files: Vec<usize> = read.iter().filter_map(|&column| sources[column].file_column()).collect();
-        let chunks = if self.store.pageable(&group, &files).is_empty() {
-            self.store.chunks(&group, &files).await?
-        } else {
-            let rows = Selection::of_rows(offsets.iter().map(|&row| row as usize), group.rows());
-            self.store.chunks_of_rows(&group, &files, &[], &rows).await?
-        };
         let is_short = offsets.len() * read.len() <= MAX_INLINE_VALUES
             && chunks.iter().all(|chunk| matches!(**chunk, flightcache_piece::Chunk::Pieces(_)));
         let offsets = UInt32Array::from(offsets);

@@ -7,6 +7,7 @@
 //! | has only such conjuncts, and neither an aggregate nor a limit | at once: it is there anyway |
 //! | has others | when it is asked for again. It is extra work, since a selective hint would leave few rows to evaluate |
 //! | has an aggregate or a limit | when it is asked for again. A repeated aggregate finds its states, and needs no mask |
+//! | has a filter whose columns do not fit memory | never. Each window is filtered and then read, so shared columns are read once |
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,10 +19,24 @@ use flightcache_proto::cause::Result;
 use flightcache_proto::{Error, ErrorKind, Populate};
 
 use super::Scanner;
+use super::filter::Unfiltered;
 use super::reuse_keys::PlannedUnit;
 use crate::plan::{Conjunct, ScanPlan};
 use crate::reuse::{Kept, Mask, Publisher, ResultKind, Reuse};
 use crate::store::RowGroupRef;
+
+/// The rows of a row group that are left to read.
+pub(super) struct Selected {
+    pub(super) rows: Selection,
+    /// The rows behind them, if the filter is evaluated a window at a time.
+    unfiltered: Option<Unfiltered>,
+}
+
+impl Selected {
+    pub(super) fn is_finished(&self) -> bool {
+        self.rows.is_empty() && self.unfiltered.as_ref().is_none_or(|rest| rest.rows.is_empty())
+    }
+}
 
 impl<'a> PlannedUnit<'a> {
     /// The unit that `group` is, of the plan's object with this index.
@@ -38,7 +53,7 @@ impl<'a> PlannedUnit<'a> {
 
 impl Scanner {
     /// The rows of a row group that are not deleted and match the plan's filter. Counts the row group.
-    pub(super) async fn selected_rows(&self, plan: &ScanPlan, object: usize, group: &RowGroupRef) -> Result<Selection> {
+    pub(super) async fn selected_rows(&self, plan: &ScanPlan, object: usize, group: &RowGroupRef) -> Result<Selected> {
         let unit = PlannedUnit::find(plan, object, group)?;
         self.rows_matching(unit, unit.conjuncts().cloned().collect(), group).await
     }
@@ -49,14 +64,32 @@ impl Scanner {
         unit: PlannedUnit<'_>,
         conjuncts: Vec<Arc<Conjunct>>,
         group: &RowGroupRef,
-    ) -> Result<Selection> {
+    ) -> Result<Selected> {
         group.meter.row_groups.fetch_add(1, Ordering::Relaxed);
-        let mask = if conjuncts.is_empty() { unit.live() } else { Some(self.mask(unit, &conjuncts, group).await?) };
-        let selection = mask.map_or_else(|| Selection::all(group.rows()), Selection::matching);
-        if selection.is_empty() {
+        let columns: Vec<usize> = conjuncts.iter().flat_map(|conjunct| conjunct.columns()).copied().collect();
+        let mut selected = Selected { rows: Selection::all(0), unfiltered: None };
+        if self.store.needs_windows(group, &unit.object.file_columns(&columns), 0) {
+            selected.unfiltered = Some(self.unfiltered(&conjuncts, unit, unit.live(), group).await?);
+            self.select_more(&mut selected, unit, group).await?;
+        } else {
+            let mask = if conjuncts.is_empty() { unit.live() } else { Some(self.mask(unit, &conjuncts, group).await?) };
+            selected.rows = mask.map_or_else(|| Selection::all(group.rows()), Selection::matching);
+        }
+        if selected.rows.is_empty() {
             self.count_no_match(&group.meter);
         }
-        Ok(selection)
+        group.keep_only(&unit.object.file_columns(&unit.plan.output));
+        Ok(selected)
+    }
+
+    /// Filters further windows until a row is selected or none is left.
+    pub(super) async fn select_more(&self, selected: &mut Selected, unit: PlannedUnit<'_>, group: &RowGroupRef) -> Result<()> {
+        while selected.rows.is_empty()
+            && let Some(rest) = selected.unfiltered.as_mut().filter(|rest| !rest.rows.is_empty())
+        {
+            selected.rows = Selection::matching(self.next_matching(rest, unit, group).await?);
+        }
+        Ok(())
     }
 
     /// Whether a cached mask says that no row of a unit matches. If so, the unit is counted, and need not be opened.

@@ -121,8 +121,8 @@ impl Scanner {
                         continue;
                     }
                     let batch = match &mut opened {
-                        Ok(OpenRowGroup::Chunks(sets)) => sets.rest.next_batch().await.map_err(Into::into),
-                        Ok(OpenRowGroup::Rows(rows)) => rows.next_batch().await.map_err(Into::into),
+                        Ok(OpenRowGroup::Chunks(sets)) => sets.rest.next_batch().await,
+                        Ok(OpenRowGroup::Rows(rows)) => rows.next_batch().await,
                         Ok(OpenRowGroup::Elsewhere(read)) => read.next().await,
                         Ok(OpenRowGroup::NoMatch) => Ok(None),
                         Err(error) => Err(error.clone()),

@@ -67,7 +67,7 @@ impl UnitReader {
     pub(super) async fn open(&self, unit: Unit, BegunUnit { record, run }: BegunUnit) -> Result<RowGroupRef> {
         let footer = self.scanner.catalog.open(&self.plan.objects[unit.object].footer, &self.meter).await?;
         let group = RowGroupRef::new(footer, unit.row_group, self.request, Arc::clone(&self.meter));
-        Ok(RowGroupRef { populate: self.plan.request.populate, record, run, ..group })
+        Ok(RowGroupRef { populate: self.plan.request.populate, record, run, ..group.keeping(self.scanner.store.memory()) })
     }
 
     /// Invalidates what a unit's error shows to be outdated, and returns the error.

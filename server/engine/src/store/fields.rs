@@ -48,20 +48,24 @@ impl Store {
 
     /// The column, or the smallest one around it, that is in memory or else on disk.
     pub(super) fn cached_holder(&self, group: &RowGroupRef, column: usize) -> Option<usize> {
-        let object = group.footer.id.as_ref()?;
         let is_on_disk = |&outer: &usize| {
-            let bytes = self.disk.record_bytes(&group.key(object, outer).to_record());
+            let bytes = group.footer.id.as_ref().and_then(|object| self.disk.record_bytes(&group.key(object, outer).to_record()));
             bytes.is_some_and(|bytes| outer == column || bytes <= self.memory.capacity_bytes() / MAX_DISK_SHARE)
         };
-        let resident = group.footer.with_enclosing(column).find(|&outer| self.chunks.peek(&group.key(object, outer)).is_some());
+        let resident = group.footer.with_enclosing(column).find(|&outer| self.peek(group, outer, false).is_some());
         resident.or_else(|| group.footer.with_enclosing(column).find(is_on_disk))
+    }
+
+    /// Whether a column, or one around it, is in memory.
+    pub(super) fn is_at_hand(&self, group: &RowGroupRef, column: usize) -> bool {
+        group.footer.with_enclosing(column).any(|outer| self.peek(group, outer, false).is_some())
     }
 
     /// The fields of a column that are resident as Parquet, each with its pages.
     fn resident_fields(&self, group: &RowGroupRef, column: usize) -> Vec<(ChunkKey, ByteSegments)> {
         let resident = |field: usize| {
             let key = group.key(group.footer.id.as_ref()?, field);
-            let Chunk::Parquet(chunk) = &self.chunks.peek(&key)?.chunk else { return None };
+            let Chunk::Parquet(chunk) = &self.peek(group, field, false)?.chunk else { return None };
             Some((key, chunk.pages().clone()))
         };
         group.footer.enclosed(column).filter_map(resident).collect()

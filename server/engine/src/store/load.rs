@@ -15,7 +15,7 @@ use super::pages::PageHistory;
 use super::peers::PulledChunk;
 use super::{CHUNK_OVERHEAD_BYTES, ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store};
 
-/// So often a request looks for chunks while the loads that it joins find no memory. Then it reads them for itself.
+/// So often a request looks for chunks while memory is short. Then it reads them all for itself, with one reservation.
 const MAX_LOOKUPS: usize = 2;
 /// Another server waits so long for a load under way before it matters whether memory is short.
 const PEER_PATIENCE: Duration = Duration::from_secs(2);
@@ -40,6 +40,7 @@ impl ResidentChunk {
             is_settled: AtomicBool::new(false),
             history: PageHistory::default(),
             _viewed: None,
+            _blocks: Vec::new(),
         }
     }
 
@@ -60,29 +61,40 @@ impl Store {
         if !group.is_for_peer {
             self.cluster.touched(|| group.slot(), || group.decoded_bytes(columns));
         }
-        let Some(object) = group.footer.id.clone() else {
-            group.meter.chunks_missed.fetch_add(columns.len() as u64, Ordering::Relaxed);
-            group.looked_up(columns, std::iter::repeat(false));
-            return self.uncached(group, columns).await;
-        };
-        let keys: Vec<ChunkKey> = columns.iter().map(|&column| group.key(&object, column)).collect();
+        let group = &group.keeping(&self.memory);
         for lookups in 1..=MAX_LOOKUPS {
-            let (found, has_joined) = self.look_up(group, &keys);
-            if lookups == 1 {
-                self.count(group, columns, &found);
+            let missing: Vec<usize> =
+                columns.iter().copied().filter(|&column| group.kept_entry(column, false).is_none()).collect();
+            let loaded = if let Some(object) = &group.footer.id {
+                let keys: Vec<ChunkKey> = missing.iter().map(|&column| group.key(object, column)).collect();
+                let (found, has_joined) = self.look_up(group, &keys);
+                if lookups == 1 {
+                    self.count(group, &missing, &found);
+                }
+                let landed = self.landed(group, &keys, found);
+                let landed =
+                    if has_joined && group.is_for_peer { self.unless_memory_is_short(group, landed).await } else { landed.await };
+                match landed {
+                    // Who began the load may have been another server, which waits for no memory. Of all who joined it, one leads the next.
+                    Err(error) if has_joined && !group.is_for_peer && error.kind == ErrorKind::ResourceExhausted => continue,
+                    landed => landed?,
+                }
+            } else {
+                group.meter.chunks_missed.fetch_add(missing.len() as u64, Ordering::Relaxed);
+                group.looked_up(&missing, std::iter::repeat(false));
+                missing.iter().copied().zip(self.uncached(group, &missing).await?.into_iter().map(|chunk| chunk.0)).collect()
+            };
+            for (column, entry) in &loaded {
+                group.keep(*column, false, entry);
             }
-            let landed = self.landed(group, &keys, found);
-            let landed =
-                if has_joined && group.is_for_peer { self.unless_memory_is_short(group, landed).await } else { landed.await };
-            match landed {
-                Ok(Some(chunks)) => return Ok(chunks),
-                // Memory is so tight that they push each other out.
-                Ok(None) => break,
-                // Who began the load may have been another server, which waits for no memory. Of all who joined it, one leads the next.
-                Err(error) if has_joined && !group.is_for_peer && error.kind == ErrorKind::ResourceExhausted => {}
-                Err(error) => return Err(error),
+            // A chunk is lacking only if a request had to wait for memory, revoked the lease, and evicted the chunk.
+            let chunk =
+                |column: &usize| loaded.get(column).cloned().or_else(|| self.peek(group, *column, false)).map(PinnedChunk);
+            if let Some(chunks) = columns.iter().map(chunk).collect() {
+                return Ok(chunks);
             }
         }
+        group.keep_only(&[]);
         self.uncached(group, columns).await
     }
 
@@ -133,38 +145,30 @@ impl Store {
         }
     }
 
-    /// Waits for loads; `None` if what was resident went meanwhile.
-    ///
-    /// Who waits for memory holds none that others could wait for: what is resident is let go, and looked for again.
+    /// Waits for loads, and returns their chunks by file column. The resident chunks are kept meanwhile, as a lease.
     async fn landed(
         self: &Arc<Self>,
         group: &RowGroupRef,
         keys: &[ChunkKey],
-        mut found: Vec<FoundChunk>,
-    ) -> Result<Option<Vec<PinnedChunk>>> {
-        let is_waiting = found.iter().any(Result::is_err);
-        let mut let_go = vec![false; found.len()];
-        let mut chunks: Vec<Option<Pinned<ResidentChunk>>> = vec![None; found.len()];
+        found: Vec<FoundChunk>,
+    ) -> Result<HashMap<usize, Pinned<ResidentChunk>>> {
         let mut pending = Vec::new();
-        for (at, found) in found.drain(..).enumerate() {
+        for (key, found) in keys.iter().zip(found) {
             match found {
-                Ok(_) if is_waiting => let_go[at] = true,
-                Ok(entry) => chunks[at] = Some(entry),
-                Err(chunk) => pending.push((at, chunk)),
+                Ok(entry) => group.keep(key.file_column(), false, &entry),
+                Err(chunk) => pending.push((key, chunk)),
             }
         }
-        for (at, PendingChunk { load, is_reused }) in pending {
+        let mut loaded = HashMap::new();
+        for (key, PendingChunk { load, is_reused }) in pending {
             let abandoned = || group.error(ErrorKind::Internal, "the load ended without an answer");
             let entry = load.wait().await.map_err(|error| error.or_abandoned(abandoned))?;
-            if is_reused && !group.is_for_peer && self.is_in_memory(&keys[at], &entry) {
-                self.settle_later(&keys[at], &entry, group);
+            if is_reused && !group.is_for_peer && self.is_in_memory(key, &entry) {
+                self.settle_later(key, &entry, group);
             }
-            chunks[at] = Some(entry);
+            loaded.insert(key.file_column(), entry);
         }
-        for (at, _) in let_go.iter().enumerate().filter(|(_, let_go)| **let_go) {
-            chunks[at] = self.chunks.peek(&keys[at]);
-        }
-        Ok(chunks.into_iter().map(|chunk| chunk.map(PinnedChunk)).collect())
+        Ok(loaded)
     }
 
     fn count(&self, group: &RowGroupRef, columns: &[usize], found: &[FoundChunk]) {
@@ -273,7 +277,7 @@ impl Store {
             ReserveError::TooLarge { wanted, limit } => group.error(
                 ErrorKind::ResourceExhausted,
                 &format!(
-                    "its columns need {wanted} compressed bytes in memory, the bound is {limit}; name fewer columns or raise --capacity"
+                    "loading its columns whole needs {wanted} bytes, the bound is {limit}; name fewer columns or raise --capacity"
                 ),
             ),
             ReserveError::TimedOut { .. } => group.no_memory(&error),

@@ -1,7 +1,7 @@
 //! Column chunks: one call gives a row group's columns, from the first tier that has them. Knows neither plans nor filters.
 //!
 //! ```text
-//!  Store::chunks_of_rows --pages.rs: only some pages, where few rows are wanted
+//!  Store::chunks_of_rows --pages.rs: only some pages, where few rows are wanted; windows, where the columns do not fit
 //!       |
 //!  Store::chunks (fields.rs) --load.rs--> memory | disk (on_disk.rs) | other servers (peers.rs) | the object store (runs.rs)
 //!                               \--encode.rs: what a second request uses is encoded and written to disk, behind the answers
@@ -11,6 +11,7 @@ mod chunk_set;
 mod columns;
 mod encode;
 mod fields;
+mod kept;
 mod load;
 mod on_disk;
 mod pages;
@@ -41,7 +42,8 @@ use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::chunk_set::ChunkSet;
-use self::pages::PageHistory;
+use self::kept::Kept;
+use self::pages::{Block, PageHistory};
 use self::peers::PeerPool;
 pub(crate) use self::pins::Pin;
 use self::pins::PinCounts;
@@ -106,6 +108,8 @@ pub(crate) struct ResidentChunk {
     history: PageHistory,
     /// The chunk whose memory it shares, if it is a view of a field.
     _viewed: Option<PinnedChunk>,
+    /// The blocks whose memory it shares, if it is a window.
+    _blocks: Vec<Block>,
 }
 
 /// A chunk that stays in memory while this is held.
@@ -155,12 +159,15 @@ pub struct RowGroupRef {
     pub(crate) is_for_peer: bool,
     /// The neighbours that it is read from the store with.
     pub(crate) run: Option<Arc<Run>>,
+    /// What the request has loaded of it and still needs.
+    pub(crate) kept: Option<Arc<Kept>>,
 }
 
 impl RowGroupRef {
     /// A row group that is read alone, for a client, and is in no trace.
     pub(crate) fn new(footer: Arc<Footer>, row_group: u32, request: u64, meter: Arc<ScanMeter>) -> Self {
-        Self { footer, row_group, request, populate: Populate::Auto, meter, record: None, is_for_peer: false, run: None }
+        let populate = Populate::Auto;
+        Self { footer, row_group, request, populate, meter, record: None, is_for_peer: false, run: None, kept: None }
     }
 
     pub(crate) fn slot(&self) -> Slot {

@@ -5,11 +5,15 @@
 //!    memory.
 //! 3. Once its pages have cost half of the chunk, the next miss loads the whole chunk, which replaces them. No pattern of reads
 //!    costs more than twice the chunk.
+//! 4. Columns that do not fit memory are never loaded whole. `window.rs` streams their pages instead.
 //!
 //! Pages stay Parquet, and go neither to the disk nor to other nodes. Loads follow the rules of `load.rs` for cancellation and
 //! errors.
 
+mod header;
+mod leaf;
 mod needed;
+mod window;
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -17,15 +21,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use arrow::array::UInt32Array;
+use flightcache_base::eager_task;
 use flightcache_object::ByteSegments;
 use flightcache_piece::{Chunk, Selection};
 use flightcache_proto::{ErrorKind, Populate, Result};
 use flightcache_tiers::memory::{LoadGroup, Lookup, Pinned};
 
+pub(super) use self::leaf::LeafPages;
 use self::needed::{NeededPages, bridges, length};
+pub(super) use self::window::Block;
 use super::load::ChunkPermit;
 use super::{PinnedChunk, ResidentChunk, RowGroupRef, Store};
-use crate::plan::panicked;
+use crate::plan::{panicked, task_panicked};
 
 /// A read of pages counts as at least so many bytes, which take about as long as its request.
 const REQUEST_BYTES: u64 = 512 << 10;
@@ -33,6 +40,8 @@ const REQUEST_BYTES: u64 = 512 << 10;
 const MAX_WAITS: usize = 3;
 /// Where the first pages prove too few, so many times as many are read next.
 const GROWTH: u64 = 4;
+/// Columns above the capacity are loaded at once only if they leave this part of the memory to footers, plans and batches.
+const SPARE_SHARE: u64 = 8;
 
 /// What an entry of pages knows beside them.
 #[derive(Debug, Default)]
@@ -47,34 +56,61 @@ pub(super) struct PageHistory {
 type FoundPages = HashMap<usize, (Pinned<ResidentChunk>, bool)>;
 
 impl Store {
-    /// Chunks of file columns that have at least the selected rows. If pages are read, so are those of the columns that are
-    /// needed `later`.
+    /// Chunks of file columns, and the number of first selected rows that they have: all, unless the columns do not fit memory.
+    /// If pages are read, so are those of the columns that are needed `later`.
+    ///
+    /// Calls for the same row group share their bytes if it is [`RowGroupRef::keeping`].
     pub(crate) async fn chunks_of_rows(
         self: &Arc<Self>,
         group: &RowGroupRef,
         columns: &[usize],
         later: &[usize],
         rows: &Selection,
-    ) -> Result<Vec<PinnedChunk>> {
+    ) -> Result<(Vec<PinnedChunk>, usize)> {
         let mut growth = 1;
-        loop {
+        while !group.is_in_windows() {
             let needed = self.needed_pages(group, &[columns, later].concat(), rows, growth).await?;
-            if needed.is_empty() {
-                return self.chunks(group, columns).await;
-            }
             let is_paged = |column: &usize| needed.iter().any(|pages| pages.column == *column);
             let whole: Vec<usize> = columns.iter().copied().filter(|column| !is_paged(column)).collect();
+            if needed.is_empty() || self.needs_windows(group, &whole, needed.iter().map(|pages| length(&pages.ranges)).sum()) {
+                break;
+            }
             let (pages, chunks) = futures::try_join!(self.pages(group, &needed), self.chunks(group, &whole))?;
-            let Some(pages) = pages else { return self.chunks(group, columns).await };
+            let Some(pages) = pages else { break };
+            for (column, (entry, _)) in &pages {
+                group.keep(*column, true, entry);
+            }
             if !self.have_rows(group, &needed, &pages, rows).await? {
                 growth *= GROWTH;
                 continue;
             }
-            self.count_pages(group, columns, &pages);
+            self.count_pages(group, &group.uncounted(columns.to_vec()), &pages);
             let mut chunks = chunks.into_iter();
             let of_column = |column| pages.get(column).map(|(entry, _)| PinnedChunk(Arc::clone(entry))).or_else(|| chunks.next());
-            return Ok(columns.iter().filter_map(of_column).collect());
+            return Ok((columns.iter().filter_map(of_column).collect(), rows.len()));
         }
+        if group.is_in_windows() || self.needs_windows(group, columns, 0) {
+            // A caller that stops polling must not keep a place in the queues for memory and for the store.
+            let window = eager_task::spawn(Arc::clone(self).window(group.clone(), columns.to_vec(), rows.clone()));
+            return window.await.unwrap_or_else(|panic| Err(task_panicked(group.footer.object.url(), "reading pages", panic)));
+        }
+        Ok((self.chunks(group, columns).await?, rows.len()))
+    }
+
+    /// Whether these columns must not be loaded whole, beside so many bytes of pages.
+    pub(crate) fn needs_windows(&self, group: &RowGroupRef, columns: &[usize], pages_bytes: u64) -> bool {
+        let limit = self.memory.limit_bytes();
+        let max_bytes = self.memory.capacity_bytes().clamp(limit - limit / SPARE_SHARE, limit);
+        if group.weight_bytes(columns).saturating_add(pages_bytes) > max_bytes {
+            return pages_bytes > 0 || !columns.iter().all(|&column| self.is_at_hand(group, column));
+        }
+        // A chunk that the cache cannot admit would not replace its pages, so each further miss would read all of it.
+        let is_paged = |column: usize| self.has_pages(group, &[column]) && self.cached_holder(group, column).is_none();
+        columns.iter().any(|&column| self.exceeds_capacity(group, column) && is_paged(column))
+    }
+
+    fn exceeds_capacity(&self, group: &RowGroupRef, column: usize) -> bool {
+        group.weight_bytes(&[column]) > self.memory.capacity_bytes()
     }
 
     /// Entries that have the needed pages; `None` if other requests kept loading other pages of the same columns.
@@ -89,11 +125,16 @@ impl Store {
                     continue;
                 }
                 let key = group.key_of_pages(object, pages.column);
+                let kept = group.kept_entry(pages.column, true).filter(|entry| !self.is_in_memory(&key, entry));
+                if let Some(entry) = kept.clone().filter(|entry| pages.missing(Some(entry)).is_empty()) {
+                    found.insert(pages.column, (entry, false));
+                    continue;
+                }
                 match self.chunks.lookup_usable(&key, group.request, &load, |entry| pages.missing(Some(entry)).is_empty()) {
                     (Lookup::Hit { entry, is_reused }, _) => drop(found.insert(pages.column, (entry, is_reused))),
                     (Lookup::Wait { load, .. }, _) => pending.push((pages, load)),
                     (Lookup::Lead(permit, load), before) => {
-                        led.push((permit, pages.clone(), before));
+                        led.push((permit, pages.clone(), kept.or(before)));
                         pending.push((pages, load));
                     }
                 }
@@ -125,7 +166,7 @@ impl Store {
         let missing: Vec<Vec<Range<u64>>> =
             led.iter().map(|(_, pages, before)| pages.missing(before.as_ref().map(|entry| &***entry))).collect();
         let columns: Vec<usize> = led.iter().map(|(_, pages, _)| pages.column).collect();
-        let bridges = bridges(missing.concat(), group.fetched_bytes(&columns));
+        let bridges = bridges(missing.concat(), group.fetched_bytes(&columns).min(self.memory.limit_bytes() / SPARE_SHARE));
         let bridged_bytes = length(&bridges);
         let mut reservation = match self.memory.reserve(length(&missing.concat()) + bridged_bytes).await {
             Ok(reservation) => reservation,

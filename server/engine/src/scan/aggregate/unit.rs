@@ -24,7 +24,9 @@ use super::failed;
 use super::memory::{ResponseMemory, Share};
 use crate::plan::{Aggregate, Unit, on_deep_stack, panicked};
 use crate::reuse::Reuse;
+use crate::scan::PlannedUnit;
 use crate::scan::reused_states::StatesPublisher;
+use crate::scan::selection::Selected;
 use crate::scan::unit_reader::{BegunUnit, UnitReader};
 use crate::store::{PinnedChunk, RowGroupRef};
 
@@ -76,7 +78,7 @@ pub(super) enum Progress {
 pub(super) struct Rest {
     object: usize,
     group: RowGroupRef,
-    selection: Selection,
+    selection: Selected,
     lease: Lease<OpenChunks>,
 }
 
@@ -152,33 +154,49 @@ impl Run {
             None => scanner.selected_rows(plan, unit.object, &group).await?,
         };
         let publisher = publisher.filter(StatesPublisher::is_wanted);
-        if selection.is_empty() {
+        if selection.rows.is_empty() {
             if let Some(publisher) = publisher {
                 publisher.publish(&[]);
             }
             return Ok(Progress::Mergeable(Vec::new()));
         }
-        let chunks = self.open(unit.object, &group, selection.clone()).await?;
+        let chunks = self.open(unit.object, &group, &selection.rows).await?;
         if let Some(record) = &group.record {
-            record.rows(selection.len() as u64);
+            record.rows(selection.rows.len() as u64);
         }
         self.compute(unit.object, group, selection, chunks, publisher).await
     }
 
     pub(super) async fn resume(self: Arc<Self>, rest: Rest) -> Result<Progress> {
-        let Rest { object, group, selection, lease } = rest;
+        let Rest { object, group, mut selection, lease } = rest;
         let chunks = match lease.take() {
-            Some(chunks) => chunks,
-            None => self.open(object, &group, selection.clone()).await?,
+            Some(chunks) => Some(chunks),
+            None => self.open_next(object, &group, &mut selection).await?,
         };
+        let Some(chunks) = chunks else { return Ok(Progress::Mergeable(Vec::new())) };
         self.compute(object, group, selection, chunks, None).await
     }
 
-    async fn open(&self, object: usize, group: &RowGroupRef, selection: Selection) -> Result<OpenChunks> {
+    /// Opens the next rows that are left, if there are any.
+    async fn open_next(&self, object: usize, group: &RowGroupRef, selection: &mut Selected) -> Result<Option<OpenChunks>> {
+        let UnitReader { scanner, plan, .. } = &self.reader;
+        if selection.rows.is_empty() {
+            scanner.select_more(selection, PlannedUnit::find(plan, object, group)?, group).await?;
+            if let Some(record) = &group.record {
+                record.rows(selection.rows.len() as u64);
+            }
+        }
+        if selection.rows.is_empty() { Ok(None) } else { self.open(object, group, &selection.rows).await.map(Some) }
+    }
+
+    /// Opens the selected rows, or their first window if the columns do not fit memory.
+    async fn open(&self, object: usize, group: &RowGroupRef, selection: &Selection) -> Result<OpenChunks> {
         let UnitReader { scanner, plan, .. } = &self.reader;
         let object = &plan.objects[object];
         let files = object.file_columns(&plan.output);
-        let pinned = scanner.store.chunks_of_rows(group, &files, &[], &selection).await?;
+        let (pinned, rows) = scanner.store.chunks_of_rows(group, &files, &[], selection).await?;
+        group.keep_only(&[]);
+        let selection = selection.clone().split_front(rows);
         let of_file = |file: usize, conversion: Option<Conversion>| {
             let chunk = files.binary_search(&file).ok().and_then(|at| pinned.get(at));
             let chunk = chunk.ok_or_else(|| Error::internal("a column was not loaded"))?;
@@ -203,16 +221,17 @@ impl Run {
         Ok(OpenChunks { cursor, has_parquet: parquet_chunks > 0, _pinned: pinned })
     }
 
-    /// Aggregates the rows of `selection`, over which `chunks` are open, until they end or states have to be sent.
+    /// Aggregates the rows of `selection`, over the first of which `chunks` are open, until they end or states have to be sent.
     async fn compute(
         self: &Arc<Self>,
         object: usize,
         group: RowGroupRef,
-        mut selection: Selection,
-        chunks: OpenChunks,
+        mut selection: Selected,
+        mut chunks: OpenChunks,
         publisher: Option<StatesPublisher>,
     ) -> Result<Progress> {
-        let _computing = self.computing.acquire().await.map_err(|_| Error::internal("the aggregate is shut down"))?;
+        let acquire = async || self.computing.acquire().await.map_err(|_| Error::internal("the aggregate is shut down"));
+        let mut computing = acquire().await?;
         // Tasks start ahead, before the first row groups have shown how many states there are.
         let publisher = publisher.filter(|_| self.states_may_fit());
         let is_wanted = publisher.is_some();
@@ -221,13 +240,26 @@ impl Run {
             has_rows: false,
             memory: self.memory.share(),
         };
-        let table = if is_wanted { new() } else { self.take_idle().unwrap_or_else(new) };
-        let Work { mut table, chunks, .. } = self.advance(Work { table, chunks, is_wanted }, &group).await?;
-        table.aggregator.release_chunks();
+        let mut table = if is_wanted { new() } else { self.take_idle().unwrap_or_else(new) };
+        let unfinished = loop {
+            let rows = chunks.cursor.rows_left();
+            Work { table, chunks, .. } = self.advance(Work { table, chunks, is_wanted }, &group).await?;
+            table.aggregator.release_chunks();
+            let _aggregated = selection.rows.split_front(rows - chunks.cursor.rows_left());
+            if chunks.cursor.rows_left() > 0 || selection.is_finished() || table.is_full(is_wanted) {
+                break Some((chunks, computing));
+            }
+            // The next window may wait for memory.
+            drop((chunks, computing));
+            let Some(next) = self.open_next(object, &group, &mut selection).await? else { break None };
+            chunks = next;
+            computing = acquire().await?;
+        };
+        let (chunks, _computing) = unfinished.unzip();
         table.has_rows = true;
-        let rows_left = chunks.cursor.rows_left();
+        let is_finished = selection.is_finished();
         if let Some(publisher) = publisher {
-            if rows_left == 0 && table.aggregator.groups() <= publisher.max_rows() && !table.memory.is_too_large() {
+            if is_finished && table.aggregator.groups() <= publisher.max_rows() && !table.memory.is_too_large() {
                 self.excess_bypasses.fetch_sub(1, Ordering::Relaxed);
                 let states = vec![self.emit(&mut table)?];
                 publisher.publish(&states);
@@ -237,7 +269,7 @@ impl Run {
             self.excess_bypasses.fetch_add(if is_hopeless { MAX_EXCESS_BYPASSES } else { 1 }, Ordering::Relaxed);
             publisher.bypass();
         }
-        if rows_left == 0 && !table.has_to_emit(COMPLETE_GROUPS) {
+        if is_finished && !table.has_to_emit(COMPLETE_GROUPS) {
             let surplus = self.give_back(table).map(|mut table| self.emit(&mut table)).transpose()?;
             return Ok(Progress::Mergeable(surplus.into_iter().collect()));
         }
@@ -246,10 +278,11 @@ impl Run {
         memory.resize(held_bytes(states.columns()));
         // It is empty now, and remembers whether grouping pays.
         self.give_back(table);
-        let rest = (rows_left > 0).then(|| {
-            let _aggregated = selection.split_front(selection.len() - rows_left);
+        let rest = (!is_finished).then(|| {
             let lease = self.reader.scanner.store.memory().lease();
-            lease.put(chunks);
+            if let Some(chunks) = chunks.filter(|chunks| chunks.cursor.rows_left() > 0) {
+                lease.put(chunks);
+            }
             Box::new(Rest { object, group, selection, lease })
         });
         Ok(Progress::Emitted { states, memory, rest })
@@ -287,8 +320,7 @@ impl Run {
             loop {
                 table.aggregator.step(&mut chunks.cursor)?;
                 table.memory.resize(table.aggregator.weight_bytes());
-                let has_ended = chunks.cursor.rows_left() == 0
-                    || table.has_to_emit(if *is_wanted { usize::MAX } else { MAX_COMPLETE_GROUPS });
+                let has_ended = chunks.cursor.rows_left() == 0 || table.is_full(*is_wanted);
                 if has_ended || started.elapsed() >= time {
                     return Ok(has_ended);
                 }
@@ -315,6 +347,11 @@ impl Run {
 }
 
 impl Table {
+    /// Whether its states have to be sent before the row group ends.
+    fn is_full(&self, is_wanted: bool) -> bool {
+        self.has_to_emit(if is_wanted { usize::MAX } else { MAX_COMPLETE_GROUPS })
+    }
+
     fn has_to_emit(&self, complete_groups: usize) -> bool {
         self.memory.is_too_large() || (self.aggregator.are_groups_complete() && self.aggregator.groups() >= complete_groups)
     }

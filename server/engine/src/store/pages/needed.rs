@@ -19,6 +19,8 @@ use crate::store::{ResidentChunk, RowGroupRef, Store};
 
 /// Pages are read only where they are at most this part of their chunk.
 const MAX_SHARE: u64 = 2;
+/// Of a chunk above the capacity, they are also at most this part of the memory.
+const MAX_MEMORY_SHARE: u64 = 8;
 /// Writers end a page at about so many bytes before compression.
 const PAGE_BYTES: u64 = 1 << 20;
 /// A page may take so many bytes more: its header, and the value that filled it.
@@ -35,7 +37,7 @@ const MAX_BRIDGED_BYTES: u64 = 5 << 20;
 pub(super) struct NeededPages {
     pub(super) column: usize,
     /// Each is a page, a dictionary, or a step of [`first_pages`]. So two ranges of one column are equal or do not overlap.
-    ranges: Vec<Range<u64>>,
+    pub(super) ranges: Vec<Range<u64>>,
     /// The offset index of each leaf, if the file has them.
     pub(super) offsets: Option<Arc<[OffsetIndexMetaData]>>,
 }
@@ -60,8 +62,7 @@ impl Store {
 
     /// Whether pages of any of these columns are resident.
     pub(crate) fn has_pages(&self, group: &RowGroupRef, columns: &[usize]) -> bool {
-        let Some(object) = &group.footer.id else { return false };
-        columns.iter().any(|&column| self.chunks.peek(&group.key_of_pages(object, column)).is_some())
+        columns.iter().any(|&column| self.peek(group, column, true).is_some())
     }
 
     /// The pages of those columns that are not to be loaded whole. Without an index, `growth` multiplies the estimate.
@@ -74,7 +75,9 @@ impl Store {
     ) -> Result<Vec<NeededPages>> {
         let footer = &group.footer;
         let is_few = !rows.is_empty() && rows.len() as u64 <= group.rows() as u64 / MAX_SHARE;
-        let Some(object) = footer.id.as_ref().filter(|_| is_few) else { return Ok(Vec::new()) };
+        if !is_few {
+            return Ok(Vec::new());
+        }
         let mut columns = self.pageable(group, columns);
         let chunks = footer.metadata.row_group(group.row_group as usize).columns();
         if !columns.is_empty() && !self.catalog.has_page_index(footer) {
@@ -102,10 +105,13 @@ impl Store {
                     offsets: None,
                 }
             };
-            let entry = self.chunks.peek(&group.key_of_pages(object, column));
+            let entry = self.peek(group, column, true);
             let lacked = needed.missing(entry.as_ref().map(|entry| &***entry));
             let spent_bytes = entry.map_or(0, |entry| entry.history.spent_bytes.load(Ordering::Relaxed));
-            let max_bytes = footer.compressed_bytes(group.row_group, column) / MAX_SHARE;
+            let mut max_bytes = footer.compressed_bytes(group.row_group, column) / MAX_SHARE;
+            if self.exceeds_capacity(group, column) {
+                max_bytes = max_bytes.min(self.memory.limit_bytes() / MAX_MEMORY_SHARE);
+            }
             if length(&needed.ranges) > max_bytes {
                 continue;
             }

@@ -1,0 +1,92 @@
+//! What a request has loaded of one row group and still needs, whether or not the cache admits it.
+//!
+//! Example: `SELECT id, a WHERE id = 7`. The chunk of `id` stays here after the filter, while `a` is loaded.
+//!
+//! The bytes are a lease, so a request that waits holds nothing that another could wait for. What was revoked is loaded again.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use flightcache_tiers::memory::{Lease, Memory, Pinned};
+
+use super::pages::{Block, LeafPages};
+use super::{ResidentChunk, RowGroupRef, Store};
+
+/// Clones of a [`RowGroupRef`] share it. Its lock is never held across an await, and comes before the budget's.
+pub(crate) struct Kept(Mutex<KeptState>);
+
+pub(super) struct KeptState {
+    lease: Lease<KeptBytes>,
+    /// The file columns whose pages were counted as a hit or a miss.
+    counted: Vec<usize>,
+    /// The leaves that are read in windows. Once there is one, all reads of the row group go through windows.
+    pub(super) leaves: HashMap<usize, LeafPages>,
+}
+
+#[derive(Default)]
+pub(super) struct KeptBytes {
+    /// By row group, file column, and whether the entry has only some pages.
+    entries: HashMap<(u32, usize, bool), Pinned<ResidentChunk>>,
+    /// By leaf, in the order of the object.
+    pub(super) blocks: HashMap<usize, Vec<Block>>,
+}
+
+impl RowGroupRef {
+    /// The same row group, which keeps what is loaded for it until [`RowGroupRef::keep_only`] or its drop.
+    pub(crate) fn keeping(&self, memory: &Memory) -> Self {
+        let new = || KeptState { lease: memory.lease(), counted: Vec::new(), leaves: HashMap::new() };
+        Self { kept: self.kept.clone().or_else(|| Some(Arc::new(Kept(Mutex::new(new()))))), ..self.clone() }
+    }
+
+    pub(super) fn kept_state(&self) -> Option<MutexGuard<'_, KeptState>> {
+        Some(self.kept.as_ref()?.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Uses the kept bytes, which renews their lease.
+    pub(super) fn with_kept<T>(&self, work: impl FnOnce(&mut KeptBytes) -> T) -> Option<T> {
+        let state = self.kept_state()?;
+        let mut bytes = state.lease.take().unwrap_or_default();
+        let result = work(&mut bytes);
+        state.lease.put(bytes);
+        Some(result)
+    }
+
+    pub(super) fn keep(&self, column: usize, is_pages: bool, entry: &Pinned<ResidentChunk>) {
+        self.with_kept(|kept| kept.entries.insert((self.row_group, column, is_pages), Arc::clone(entry)));
+    }
+
+    pub(super) fn kept_entry(&self, column: usize, is_pages: bool) -> Option<Pinned<ResidentChunk>> {
+        self.with_kept(|kept| kept.entries.get(&(self.row_group, column, is_pages)).cloned())?
+    }
+
+    /// Releases the chunks that share no root with these file columns, unless further windows need them.
+    pub(crate) fn keep_only(&self, columns: &[usize]) {
+        let root = |column: usize| self.footer.file_schema.root_of(column);
+        if !self.is_in_windows() {
+            self.with_kept(|kept| kept.entries.retain(|(_, own, _), _| columns.iter().any(|&other| root(other) == root(*own))));
+        }
+    }
+
+    pub(super) fn is_in_windows(&self) -> bool {
+        self.kept_state().is_some_and(|state| !state.leaves.is_empty())
+    }
+
+    /// Those of these columns that no earlier call was given.
+    pub(super) fn uncounted(&self, mut columns: Vec<usize>) -> Vec<usize> {
+        if let Some(mut state) = self.kept_state() {
+            columns.retain(|column| !state.counted.contains(column));
+            state.counted.extend(&columns);
+        }
+        columns
+    }
+}
+
+impl Store {
+    /// A column's chunk, or its entry of pages, if the request keeps it or it is resident. Counts as no use.
+    pub(super) fn peek(&self, group: &RowGroupRef, column: usize, is_pages: bool) -> Option<Pinned<ResidentChunk>> {
+        group.kept_entry(column, is_pages).or_else(|| {
+            let object = group.footer.id.as_ref()?;
+            self.chunks.peek(&if is_pages { group.key_of_pages(object, column) } else { group.key(object, column) })
+        })
+    }
+}

@@ -1,0 +1,128 @@
+//! Where the pages of one leaf are, and which of them a window takes. Does no I/O.
+//!
+//! The offset index lists the pages. Without one, their headers are walked as the bytes stream by.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use flightcache_object::ByteSegments;
+use flightcache_piece::Selection;
+use flightcache_proto::Result;
+use parquet::file::metadata::ColumnChunkMetaData;
+
+use super::header::{Content, MAX_HEADER_BYTES, corrupt, parse_header, row_starts};
+use crate::plan::PageIndex;
+
+/// A data page.
+#[derive(Clone)]
+pub(super) struct Page {
+    /// The rows that have a value in it.
+    pub(super) rows: Range<usize>,
+    pub(super) bytes: Range<u64>,
+    /// Its first row began in the page before. Only lists in pages of version 1 do that, in files without an index.
+    pub(super) is_continuation: bool,
+}
+
+/// The known pages of a leaf, from the current window on.
+pub(in crate::store) struct LeafPages {
+    pub(super) chunk: ColumnChunkMetaData,
+    pub(super) dictionary: Range<u64>,
+    /// The pages before this row were dropped.
+    pub(super) first_row: usize,
+    pages: VecDeque<Page>,
+    /// The bytes whose headers were not walked yet.
+    unknown: Range<u64>,
+    /// The number of rows that begin before `unknown`.
+    known_rows: usize,
+    /// The walk needs the bytes up to here to go on.
+    awaited_end: u64,
+}
+
+/// One leaf's part of a window.
+pub(super) struct LeafWindow {
+    pub(super) pages: Vec<Page>,
+    /// The pages have all selected rows before this one.
+    pub(super) end_row: usize,
+    /// The bytes to hold, ascending: the dictionary, the pages, and what has to be walked to fill the window.
+    pub(super) ranges: Vec<Range<u64>>,
+}
+
+impl LeafPages {
+    pub(super) fn new(chunk: &ColumnChunkMetaData, index: Option<&PageIndex>) -> Self {
+        let (start, length) = chunk.byte_range();
+        let pages = index.into_iter().flat_map(PageIndex::pages);
+        let pages: VecDeque<Page> = pages.map(|(rows, bytes)| Page { rows, bytes, is_continuation: false }).collect();
+        Self {
+            chunk: chunk.clone(),
+            dictionary: start..pages.front().map_or(start, |page| page.bytes.start),
+            first_row: 0,
+            unknown: pages.back().map_or(start, |page| page.bytes.end)..start + length,
+            pages,
+            known_rows: 0,
+            awaited_end: 0,
+        }
+    }
+
+    /// Drops the pages before a row. Returns the first byte that is still needed, apart from the dictionary.
+    pub(super) fn advance_to(&mut self, row: usize) -> u64 {
+        self.first_row = row;
+        self.pages.drain(..self.pages.partition_point(|page| page.rows.end <= row));
+        self.pages.front().map_or(self.unknown.start, |page| page.bytes.start)
+    }
+
+    /// The pages of the first selected rows: about `share_bytes`, and at least those of one row.
+    pub(super) fn window(&self, rows: &Selection, share_bytes: u64) -> LeafWindow {
+        // The last row of a list may go on in the next page.
+        let open_rows = usize::from(self.chunk.column_descr().max_rep_level() > 0);
+        let mut end_row = if self.unknown.is_empty() { usize::MAX } else { self.known_rows.saturating_sub(open_rows) };
+        let mut pages = Vec::new();
+        let mut bytes = 0;
+        for page in self.pages.iter().filter(|page| rows.has_any(page.rows.clone())) {
+            if bytes >= share_bytes && page.rows.start > self.first_row {
+                end_row = page.rows.start;
+                break;
+            }
+            bytes += page.bytes.end - page.bytes.start;
+            pages.push(page.clone());
+        }
+        let Range { start, end } = self.unknown;
+        let walked_bytes = pages.first().map_or(0, |page| start - page.bytes.start);
+        let is_short = end_row <= self.first_row || walked_bytes < share_bytes / 2 && rows.has_any(end_row..usize::MAX);
+        let to_walk = is_short.then(|| start..end.min(self.awaited_end.max(start + share_bytes) + MAX_HEADER_BYTES));
+        let ranges = [self.dictionary.clone()].into_iter().chain(pages.iter().map(|page| page.bytes.clone())).chain(to_walk);
+        LeafWindow { ranges: ranges.collect(), pages, end_row }
+    }
+
+    /// Adds the pages whose headers are in `held`. CPU-bound for lists, whose rows are only found by decompressing the page.
+    pub(super) fn walk(&mut self, held: &ByteSegments) -> Result<()> {
+        while let Range { start, end } = self.unknown
+            && start < end
+            && let Some(header) = held.get(start..end.min(start + MAX_HEADER_BYTES))
+        {
+            let page = parse_header(&header).filter(|(_, length)| *length <= end - start);
+            let (content, length) = page.ok_or_else(|| corrupt("a page header is invalid"))?;
+            let bytes = start..start + length;
+            let (rows, is_continuation) = match content {
+                Content::Values(1..) if self.chunk.column_descr().max_rep_level() > 0 => {
+                    self.awaited_end = bytes.end;
+                    let Some(page) = held.get(bytes.clone()) else { break };
+                    row_starts(&self.chunk, page)?
+                }
+                Content::Values(rows) | Content::Rows(rows) => (rows, false),
+                Content::Dictionary if start == self.dictionary.start => {
+                    self.dictionary = bytes.clone();
+                    (0, false)
+                }
+                Content::Dictionary => return Err(corrupt("a dictionary is not the first page")),
+            };
+            let first = self.known_rows.checked_sub(usize::from(is_continuation));
+            let first = first.ok_or_else(|| corrupt("the first page begins within a row"))?;
+            self.known_rows = self.known_rows.saturating_add(rows);
+            self.unknown.start = bytes.end;
+            if first < self.known_rows {
+                self.pages.push_back(Page { rows: first..self.known_rows, bytes, is_continuation });
+            }
+        }
+        Ok(())
+    }
+}
