@@ -7,7 +7,7 @@
 //! | has only such conjuncts, and neither an aggregate nor a limit | at once: it is there anyway |
 //! | has others | when it is asked for again. It is extra work, since a selective hint would leave few rows to evaluate |
 //! | has an aggregate or a limit | when it is asked for again. A repeated aggregate finds its states, and needs no mask |
-//! | has a filter whose columns do not fit memory | never. Each window is filtered and then read, so shared columns are read once |
+//! | has a filter whose columns do not fit memory | never. Each window is filtered just before it is read |
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

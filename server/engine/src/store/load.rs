@@ -75,7 +75,8 @@ impl Store {
                 let landed =
                     if has_joined && group.is_for_peer { self.unless_memory_is_short(group, landed).await } else { landed.await };
                 match landed {
-                    // Who began the load may have been another server, which waits for no memory. Of all who joined it, one leads the next.
+                    // Who began the load may have been another server, which waits for no memory. Of all who joined it, one
+                    // leads the next.
                     Err(error) if has_joined && !group.is_for_peer && error.kind == ErrorKind::ResourceExhausted => continue,
                     landed => landed?,
                 }

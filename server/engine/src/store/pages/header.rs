@@ -116,8 +116,9 @@ mod tests {
         #[test]
         fn a_placeholder_has_its_rows(rows in 0..i32::MAX as usize, behind: Vec<u8>) {
             let header = placeholder(rows);
+            let bytes = header.len() as u64;
             let parsed = parse_header(&[&header[..], &behind].concat());
-            prop_assert!(matches!(parsed, Some((Content::Rows(found), length)) if found == rows && length == header.len() as u64));
+            prop_assert!(matches!(parsed, Some((Content::Rows(found), length)) if found == rows && length == bytes));
         }
 
         #[test]

@@ -134,8 +134,8 @@ impl Store {
         let limit = self.memory.limit_bytes();
         if held_bytes + bytes > limit {
             let cause = format!(
-                "one page of each column, with the dictionaries, needs {} bytes, and capacity and reserve are {limit}; name fewer \
-                 columns, write smaller pages or raise --capacity",
+                "one page of each column, with the dictionaries, needs {} bytes, and capacity and reserve are {limit}; \
+                 name fewer columns, write smaller pages or raise --capacity",
                 held_bytes + bytes
             );
             return Err(group.error(ErrorKind::ResourceExhausted, &cause));
