@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use flightcache_proto::Populate;
 use flightcache_tiers::sizing::{ChunkUse, Sizing};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -43,7 +44,7 @@ impl Store {
 
     /// Records a request's use of chunks of one row group. Pinned chunks are left out, since no capacity evicts them.
     pub(super) fn sample(&self, group: &RowGroupRef, keys: &[ChunkKey]) {
-        let Some(ChunkKey { object, .. }) = keys.first() else { return };
+        let Some(ChunkKey { object, .. }) = keys.first().filter(|_| group.populate == Populate::Auto) else { return };
         let seed = xxh3_64_with_seed(object.url.as_bytes(), object.footer);
         let capacity_bytes = self.memory.capacity_bytes();
         let sampled = |key: &ChunkKey| {
