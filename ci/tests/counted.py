@@ -18,7 +18,7 @@ def parquet(columns, **options):
 
 
 class Lake:
-    """`nodes` serve the bucket `store`. Reuse is off, so that each read needs its chunks."""
+    """`nodes` serve the bucket `store`. Reuse is off by default, so that each read needs its chunks."""
 
     def __init__(self, store, nodes):
         self.store, self.nodes, self.server = store, nodes, nodes[0]
@@ -48,8 +48,8 @@ class Lake:
 
 
 @contextlib.contextmanager
-def lake(*flags, nodes=1, objects=()):
-    flags = ("--source", "s3://lake/", "--freshness", "immutable", "--reuse", "off", *flags)
+def lake(*flags, nodes=1, objects=(), reuse="off"):
+    flags = ("--source", "s3://lake/", "--freshness", "immutable", "--reuse", reuse, *flags)
     with bucket() as store, cluster(conftest, nodes, *flags, env=store.env) as servers:
         store.objects.update(objects)
         yield Lake(store, servers)

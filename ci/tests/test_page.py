@@ -78,13 +78,13 @@ def test_it_shows_what_the_metrics_say(browser, page):
     told = metrics(server)
     count = lambda selector: int(re.search(r"[\d,]+$", text(browser, selector)).group().replace(",", ""))
     assert count("#store-requests") == told["flightcache_store_requests_total"]
-    assert count("#saved-requests") == told["flightcache_store_requests_saved_total"] == 12
+    assert count("#saved-requests") == told["flightcache_store_requests_saved_total"] == 3, "a scan reads the small row groups with one request"
     saved_bytes = told["flightcache_store_bytes_saved_total"]
     amount, unit = text(browser, "#saved-bytes").split()
     assert float(amount) * 1024 ** ["B", "KiB", "MiB"].index(unit) == pytest.approx(saved_bytes, rel=0.05) and saved_bytes > 0
-    assert text(browser, "#saved-cost") == f"${12 + saved_bytes:.2f}"
+    assert text(browser, "#saved-cost") == f"${3 + saved_bytes:.2f}"
     hits, misses = told["flightcache_chunk_hits_total"], told["flightcache_chunk_misses_total"]
-    assert text(browser, "#hit-rate") == f"{100 * hits / (hits + misses):.1f} %"
+    assert text(browser, "#hit-rate") == f"{100 * saved_bytes / (saved_bytes + told['flightcache_store_bytes_total']):.1f} %"
     assert count("#legend li:nth-child(1)") == hits and count("#legend li:nth-child(4)") == misses
     assert all(url in text(browser, place) for place in ["#hot-objects", "#hot-columns", "#slow"]), "names are text, not markup"
     assert browser.find_elements("css selector", "#hits rect")

@@ -415,7 +415,7 @@ async fn command(client: &Client, command: Command) -> Result<()> {
             if json { print_json(&objects) } else { show::info(&objects) }
         }
         Command::Stats { cluster: true, json } => {
-            let stats = client.cluster_stats().await?;
+            let stats = client.cluster_stats_with_savings().await?;
             if json {
                 print_json(&show::stats_by_node(&stats))
             } else {
@@ -423,7 +423,7 @@ async fn command(client: &Client, command: Command) -> Result<()> {
             }
         }
         Command::Stats { cluster: false, json } => {
-            let stats = client.stats().await?;
+            let stats = client.stats_with_savings().await?;
             if json { print_json(&stats) } else { usage::print_after(show::stats(&stats), client).await }
         }
         Command::Warm(args) => warm::run(client, *args).await,

@@ -1,7 +1,7 @@
 //! What servers tell of themselves, for people.
 
 use bytesize::ByteSize;
-use flightcache::action::{ObjectInfo, StatementInfo, Stats};
+use flightcache::action::{ObjectInfo, StatementInfo, Stats, WithSavings};
 use flightcache::text::printable;
 use flightcache::{Result, SlotMap};
 use flightcache_proto::{Node, SLOT_COUNT};
@@ -72,7 +72,7 @@ pub(crate) fn statements(statements: &[StatementInfo], are_ended: bool) -> Resul
     print_line(&rows.to_string())
 }
 
-pub(crate) fn stats(stats: &Stats) -> Result<()> {
+pub(crate) fn stats(stats: &WithSavings<Stats>) -> Result<()> {
     let mut rows = table(&["figure", "value"], 1);
     for (name, value) in figures(stats) {
         rows.add_row(vec![name.to_owned(), value]);
@@ -82,9 +82,11 @@ pub(crate) fn stats(stats: &Stats) -> Result<()> {
 }
 
 /// A column a server, and one of their sums.
-pub(crate) fn cluster_stats(nodes: &[(Node, Result<Stats>)]) -> Result<()> {
+pub(crate) fn cluster_stats(nodes: &[(Node, Result<WithSavings<Stats>>)]) -> Result<()> {
     let answered = || nodes.iter().filter_map(|(node, stats)| Some((node, stats.as_ref().ok()?)));
-    let all: Stats = answered().map(|(_, stats)| stats.clone()).sum();
+    let mut all: WithSavings<Stats> =
+        WithSavings { base: answered().map(|(_, stats)| stats.base.clone()).sum(), ..WithSavings::default() };
+    answered().for_each(|(_, stats)| all.add_savings(stats));
     let short = |node: &Node| node.id.chars().take(SHORT_ID_CHARS).collect::<String>();
     let header: Vec<String> =
         std::iter::once("figure".to_owned()).chain(answered().map(|(node, _)| short(node))).chain(["all".to_owned()]).collect();
@@ -107,22 +109,24 @@ pub(crate) fn cluster_stats(nodes: &[(Node, Result<Stats>)]) -> Result<()> {
 #[derive(Serialize)]
 pub(crate) struct NodeStats<'a> {
     node: &'a Node,
-    stats: Option<&'a Stats>,
+    stats: Option<&'a WithSavings<Stats>>,
     error: Option<String>,
 }
 
-pub(crate) fn stats_by_node(nodes: &[(Node, Result<Stats>)]) -> Vec<NodeStats<'_>> {
+pub(crate) fn stats_by_node(nodes: &[(Node, Result<WithSavings<Stats>>)]) -> Vec<NodeStats<'_>> {
     nodes
         .iter()
         .map(|(node, stats)| NodeStats { node, stats: stats.as_ref().ok(), error: stats.as_ref().err().map(ToString::to_string) })
         .collect()
 }
 
-fn figures(stats: &Stats) -> Vec<(&'static str, String)> {
+pub(crate) fn percent(share: Option<f64>) -> String {
+    share.map_or("–".to_owned(), |share| format!("{:.1} %", share * 100.0))
+}
+
+fn figures(stats: &WithSavings<Stats>) -> Vec<(&'static str, String)> {
     let bytes = |bytes: u64| ByteSize(bytes).to_string();
-    let looked_up = stats.chunks_hit + stats.chunks_missed;
-    let hit_rate =
-        if looked_up == 0 { "–".to_owned() } else { format!("{:.1} %", stats.chunks_hit as f64 * 100.0 / looked_up as f64) };
+    let saved = stats.saved_bytes.zip(stats.saved_requests);
     let results = match stats.result_capacity_bytes {
         0 => "off".to_owned(),
         capacity => format!("{} of {}", bytes(stats.result_bytes), bytes(capacity)),
@@ -142,7 +146,8 @@ fn figures(stats: &Stats) -> Vec<(&'static str, String)> {
         ("footers", format!("{} in {}", bytes(stats.footer_bytes), stats.resident_footers)),
         ("chunks hit", stats.chunks_hit.to_string()),
         ("chunks missed", format!("{} ({} joined a load)", stats.chunks_missed, stats.chunks_joined)),
-        ("hit rate", hit_rate),
+        ("hit rate", percent(stats.saved_share(stats.store_bytes))),
+        ("saved", saved.map_or("–".to_owned(), |(saved, requests)| format!("{} in {requests} requests", bytes(saved)))),
         ("chunks encoded", stats.chunks_encoded.to_string()),
         ("evictions", stats.evictions.to_string()),
         ("store requests", stats.store_requests.to_string()),

@@ -1,10 +1,11 @@
 //! Who uses what, as `stats` shows it.
 
 use bytesize::ByteSize;
-use flightcache::action::Totals;
+use flightcache::action::{Totals, WithSavings};
 use flightcache::text::printable;
 use flightcache::{Client, ErrorKind, Result};
 
+use crate::show::percent;
 use crate::table::table;
 use crate::terminal::print_line;
 
@@ -14,14 +15,14 @@ const SHOWN: usize = 10;
 /// Adds to the figures that were `printed`. A server of an earlier release knows no usage.
 pub(crate) async fn print_after(printed: Result<()>, client: &Client) -> Result<()> {
     printed?;
-    let usage = match client.usage().await {
+    let usage = match client.usage_report().await {
         Err(error) if error.kind == ErrorKind::InvalidRequest => return Ok(()),
         usage => usage?,
     };
     let users = usage.by_user().into_iter().map(|(user, totals)| (user, totals.statements, totals));
     list(["user", "statements"], "system.usage", users.collect())?;
     let tables =
-        usage.tables.iter().map(|table| (table.name.as_ref().unwrap_or(&table.url).clone(), table.totals.reads, table.totals));
+        usage.tables.iter().map(|table| (table.name.as_ref().unwrap_or(&table.url).clone(), table.totals.reads, table.totals()));
     list(["table", "reads"], "system.cache", tables.collect())?;
     usage
         .missing_nodes
@@ -29,7 +30,7 @@ pub(crate) async fn print_after(printed: Result<()>, client: &Client) -> Result<
         .try_for_each(|node| print_line(&printable(&format!("node {node} did not respond: its usage is missing"))))
 }
 
-fn list([what, counted]: [&str; 2], source: &str, all: Vec<(String, u64, Totals)>) -> Result<()> {
+fn list([what, counted]: [&str; 2], source: &str, all: Vec<(String, u64, WithSavings<Totals>)>) -> Result<()> {
     if all.is_empty() {
         return Ok(());
     }
@@ -43,7 +44,7 @@ fn list([what, counted]: [&str; 2], source: &str, all: Vec<(String, u64, Totals)
             ByteSize(totals.sent_bytes).to_string(),
             ByteSize(totals.store_bytes).to_string(),
             format!("${:.2}", totals.store_cost),
-            totals.hit_rate().map_or("–".to_owned(), |rate| format!("{:.1} %", rate * 100.0)),
+            percent(totals.saved_share(totals.store_bytes)),
             ByteSize(totals.resident_bytes).to_string(),
         ]);
     }

@@ -87,7 +87,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn within(&self, span: SpanContext) -> Self {
-        Self { context: CallContext { span: Some(span), user: None }, ..self.clone() }
+        Self { context: CallContext { span: Some(span), ..CallContext::default() }, ..self.clone() }
     }
 
     /// Schema, row groups, sizes and what is resident, by object. The first object of an Iceberg or Delta table has its snapshot.
@@ -162,6 +162,19 @@ impl Client {
 
     /// The figures of every server of the cluster, each asked itself.
     pub async fn cluster_stats(&self) -> Result<Vec<(Node, Result<Stats>)>> {
+        let nodes = self.cluster_stats_with_savings().await?;
+        Ok(nodes.into_iter().map(|(node, stats)| (node, stats.map(|stats| stats.base))).collect())
+    }
+
+    /// Like [`Client::stats`], with what the cache saved.
+    #[doc(hidden)]
+    pub async fn stats_with_savings(&self) -> Result<action::WithSavings<Stats>> {
+        self.act_once(action::STATS, &()).await
+    }
+
+    /// Like [`Client::cluster_stats`], with what the caches saved.
+    #[doc(hidden)]
+    pub async fn cluster_stats_with_savings(&self) -> Result<Vec<(Node, Result<action::WithSavings<Stats>>)>> {
         let map = self.slot_map().await?;
         let asked = map.nodes().to_vec().into_iter().map(|node| {
             let connection = self.routes.connection(&map, &node);
@@ -220,9 +233,13 @@ impl Client {
 
     /// Totals by user and by table, of all nodes: the caller's own, or all if they may manage.
     pub async fn usage(&self) -> Result<action::Usage> {
-        let mut usage = action::Usage::default();
-        usage.extend(self.act(action::USAGE, &()).await?);
-        Ok(usage)
+        Ok(self.usage_report().await?.without_savings())
+    }
+
+    /// Like [`Client::usage`], with what the cache saved.
+    #[doc(hidden)]
+    pub async fn usage_report(&self) -> Result<action::UsageReport> {
+        Ok(self.act(action::USAGE, &()).await?.into_iter().fold(action::UsageReport::default(), action::UsageReport::merged))
     }
 
     /// Has a node of the cluster own no slots any more, by its id or the beginning of it. It stays reachable.

@@ -1,10 +1,10 @@
 //! A server of a cluster, as the others ask it.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use arrow_flight::Action;
 use bytes::{Bytes, BytesMut};
-use flightcache_proto::action::{self, FooterAnswerHead, FooterRequest};
+use flightcache_proto::action::{self, FooterAnswerHead, FooterRequest, StoreReads};
 use flightcache_proto::cause::CausedError;
 use flightcache_proto::{Error, PeerRequestKind, Result, Slot, SlotMap, SpanContext, Ticket};
 use futures::{Stream, TryStreamExt as _};
@@ -117,6 +117,14 @@ impl OwnerReader {
     #[must_use]
     pub fn on_behalf_of(mut self, user: Option<&str>) -> Self {
         self.0.context.user = user.and_then(|user| user.parse().ok());
+        self
+    }
+
+    /// Keeps the largest demand that a response reports in `demand`. A [`Frame`] has no field for it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reporting_demand(mut self, demand: Arc<Mutex<StoreReads>>) -> Self {
+        self.0.context.demand = Some(demand);
         self
     }
 

@@ -5,6 +5,7 @@ mod cluster;
 mod footer;
 mod info;
 mod peer;
+mod savings;
 mod sources;
 mod statements;
 mod stats;
@@ -18,6 +19,8 @@ pub use self::cluster::{DrainRequest, SlotMapAnswer, SlotMapRequest};
 pub use self::footer::{FooterAnswerHead, FooterRequest, MAX_FOOTER_ANSWER_BYTES};
 pub use self::info::{ObjectInfo, RowGroupInfo};
 pub use self::peer::{CachedRequest, MAX_RENEWED, NamedTable, ObjectChunks, OverwrittenObject, RenewedRequest, TablesRequest};
+#[doc(hidden)]
+pub use self::savings::{NodeScanStats, StoreReads, UsageReport, WithSavings};
 pub use self::sources::{SourcesInfo, SourcesRequest};
 pub use self::statements::{PassedOn, StatementInfo, StatementsRequest};
 pub use self::stats::Stats;

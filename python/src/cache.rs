@@ -412,7 +412,7 @@ impl Cache {
 
     /// The server's figures.
     fn stats<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        objects(py, &self.home.wait(py, self.client(py)?.stats())?)
+        objects(py, &self.home.wait(py, self.client(py)?.stats_with_savings())?)
     }
 
     /// Forgets an object, a prefix or a glob.

@@ -103,7 +103,8 @@ pub fn footprint_bytes(trace: &Trace) -> u64 {
 struct Items {
     /// By access.
     keys: Vec<ItemKey>,
-    /// By item: the most that any access says, as decoding may say a little less or more each time.
+    /// By item: its size when it was last found resident, or more if a later access says so. Encoding changes the size of a
+    /// chunk.
     bytes: Vec<u64>,
 }
 
@@ -111,13 +112,14 @@ impl Items {
     fn of(trace: &Trace) -> Self {
         let (mut keys, mut bytes, mut known) = (Vec::new(), Vec::new(), HashMap::new());
         for access in &trace.accesses {
-            for (column, &size) in access.columns.iter().zip(&access.bytes) {
+            for (at, (column, &size)) in access.columns.iter().zip(&access.bytes).enumerate() {
                 let new = ItemKey::try_from(bytes.len()).expect("fewer than 2^32 items, as documented");
                 let key = *known.entry((&access.url, access.row_group, column)).or_insert(new);
                 if key == new {
                     bytes.push(size);
                 }
-                bytes[key as usize] = size.max(bytes[key as usize]);
+                let is_hit = access.hit.as_ref().is_some_and(|hit| hit.get(at) == Some(&true));
+                bytes[key as usize] = if is_hit { size } else { size.max(bytes[key as usize]) };
                 keys.push(key);
             }
         }

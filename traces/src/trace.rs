@@ -46,7 +46,8 @@ pub struct Access {
     /// The columns read.
     #[serde(with = "shared::list")]
     pub columns: ColumnNames,
-    /// Decoded bytes, by column; an estimate where nothing was decoded.
+    /// What each column takes in the cache: its weight if it is resident, or else as it is loaded. Older servers recorded decoded
+    /// bytes.
     pub bytes: Vec<u64>,
     /// Rows of the answer that come from here; 0 if it is not known.
     pub rows: u64,

@@ -39,6 +39,8 @@ pub(crate) struct AuthorizedChannel {
 /// What a call says of the request that it is a part of.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CallContext {
+    /// Takes what another node's responses would have read without a cache. The lock guards the value only.
+    pub(crate) demand: Option<std::sync::Arc<std::sync::Mutex<flightcache_proto::action::StoreReads>>>,
     pub(crate) span: Option<SpanContext>,
     /// Whom a server asks for.
     pub(crate) user: Option<HeaderValue>,

@@ -15,12 +15,13 @@ mod flat;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::buffer::Buffer;
 use arrow::datatypes::SchemaRef;
 use bytes::{BufMut as _, Bytes};
 use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS, MAX_SET_HEADER};
+use flightcache_proto::action::{NodeScanStats, StoreReads};
 use flightcache_proto::cause::{CAUSE_METADATA, Cause, CausedError};
 use flightcache_proto::chunks::ChunkSetPart;
 use flightcache_proto::route::{ANSWERS_HEADER, EPOCH_HEADER, PEER_HEADER, PeerRequestKind};
@@ -90,6 +91,8 @@ struct MessageStream {
     lane: Option<LaneGuard>,
     /// Other answers that the server sends, where it says so.
     beside: Option<u64>,
+    /// See [`CallContext::demand`].
+    demand: Option<Arc<Mutex<StoreReads>>>,
 }
 
 /// One message of an answer.
@@ -157,6 +160,7 @@ pub(crate) async fn get(
     if let Some(beside) = answer.messages.beside {
         connection.report_load(beside);
     }
+    answer.messages.demand.clone_from(&context.demand);
     Ok(answer)
 }
 
@@ -230,6 +234,7 @@ where
         is_status_known: status.is_some(),
         lane: None,
         cause: None,
+        demand: None,
         beside: head.headers.get(ANSWERS_HEADER).and_then(|answers| answers.to_str().ok()?.parse().ok()),
     };
     Ok(AnswerStream {
@@ -411,6 +416,7 @@ impl MessageStream {
         loop {
             let Some(body) = &mut self.body else { return Ok(StreamEvent::End(None)) };
             if let Some(message) = self.assembler.next()? {
+                self.note_demand(&message.app_metadata);
                 return Ok(StreamEvent::Message(message));
             }
             match body.frame().await {
@@ -423,6 +429,16 @@ impl MessageStream {
                 Some(Err(status)) => return Err(from_status(&status)),
                 None => return self.end(None).map(StreamEvent::End),
             }
+        }
+    }
+
+    /// Hedges and retries report the same demand again, so only the largest counts.
+    fn note_demand(&self, stats: &[u8]) {
+        if let Some(known) = &self.demand
+            && let Ok(NodeScanStats { demand: Some(demand), .. }) = serde_json::from_slice(stats)
+        {
+            let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+            *known = StoreReads { requests: known.requests.max(demand.requests), bytes: known.bytes.max(demand.bytes) };
         }
     }
 
@@ -444,6 +460,7 @@ impl MessageStream {
         }
         (self.body, self.lane) = (None, None);
         let stats = trailers.and_then(|trailers| trailers.get(SCAN_STATS_TRAILER));
+        stats.inspect(|stats| self.note_demand(stats.as_bytes()));
         let stats = stats.and_then(|stats| serde_json::from_slice(stats.as_bytes()).ok());
         Ok(stats.map(|stats| Frame { payload: Payload::Nothing, stats: Some(stats) }))
     }

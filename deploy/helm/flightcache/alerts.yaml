@@ -3,12 +3,12 @@
 groups:
   - name: flightcache
     rules:
-      # Chunks that needed no read from the object store, of all that were asked for. Those that joined a load under way count as neither.
+      # The share of the bytes asked for that did not come from the object store. Reused results count for the bytes that they stand for.
       - record: job:flightcache_hit_ratio:rate1h
         expr: |
-          sum by (namespace, job) (rate(flightcache_chunk_hits_total[1h]) + rate(flightcache_disk_chunks_total[1h]) + rate(flightcache_peer_chunks_total[1h]))
+          sum by (namespace, job) (rate(flightcache_store_bytes_saved_total[1h]))
             /
-          sum by (namespace, job) (rate(flightcache_chunk_hits_total[1h]) + rate(flightcache_chunk_misses_total[1h]) - rate(flightcache_chunk_joins_total[1h]))
+          sum by (namespace, job) (rate(flightcache_store_bytes_saved_total[1h]) + rate(flightcache_store_bytes_total[1h]))
 
       # A server that is down has no metrics of its own: its job is known by those that it, or another server, had in the last three days.
       - alert: FlightcacheServerDown

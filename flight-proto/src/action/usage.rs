@@ -94,7 +94,8 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// The share of chunks that did not come from the store. `None` if no chunk was needed.
+    /// The share of chunks that did not come from the store. `None` if no chunk was needed. The column `hit_rate` of
+    /// `system.usage` goes by bytes instead, and counts reused results.
     pub fn hit_rate(&self) -> Option<f64> {
         (self.chunks > 0).then(|| (self.chunks_cached as f64 / self.chunks as f64).min(1.0))
     }

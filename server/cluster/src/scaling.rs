@@ -29,8 +29,9 @@ const LOOKS: usize = 4;
 /// What a node counts, since its start but for what is said otherwise.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NodeCounts {
+    /// Bytes of chunks that were in memory, in their cached encoding, and Parquet bytes that reused results stood for.
     pub hit_bytes: u64,
-    /// Bytes of chunks that were not there, nor at another node.
+    /// Bytes of chunks that came from the store, as they were loaded into memory.
     pub miss_bytes: u64,
     pub evictions: u64,
     pub sent_bytes: u64,

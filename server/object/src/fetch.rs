@@ -14,6 +14,8 @@ use flightcache_proto::{Error, ErrorKind};
 use object_store::{GetOptions, GetResult, ObjectMeta, ObjectStoreExt as _};
 
 pub use self::ranges::read_bytes;
+#[doc(hidden)]
+pub use self::ranges::reads_of;
 pub use self::suffix::Suffix;
 use super::source::ObjectRef;
 use super::transport::{Failure, Progress, describe};

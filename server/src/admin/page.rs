@@ -17,7 +17,9 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use flightcache_proto::action::{StatementUsage, StatementsRequest, Stats, TableUsage, Totals, UsageRequest, WarmRuleStatus};
+use flightcache_proto::action::{
+    StatementUsage, StatementsRequest, Stats, TableUsage, Totals, UsageRequest, WarmRuleStatus, WithSavings,
+};
 use flightcache_proto::text::HEADING_METADATA;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_variant::variants_as_json;
@@ -166,8 +168,8 @@ struct Figures<'a> {
     prices: Prices,
     history: Vec<Sample>,
     statements: Vec<StatementUsage>,
-    users: Vec<(String, Totals)>,
-    table_usage: Vec<TableUsage>,
+    users: Vec<(String, WithSavings<Totals>)>,
+    table_usage: Vec<WithSavings<TableUsage>>,
     missing_nodes: Vec<String>,
     slow: Vec<SlowRequest>,
     hottest: Hottest,
@@ -188,7 +190,7 @@ struct NodeShare {
 
 async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Caller>) -> Response {
     let engine = page.sql.engine();
-    let mut usage = match page.sql.usage(UsageRequest::default(), &caller).await {
+    let mut usage = match page.sql.usage_report(UsageRequest::default(), &caller).await {
         Ok(usage) => usage,
         Err(error) => return refusal(&error),
     };

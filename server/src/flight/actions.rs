@@ -34,7 +34,7 @@ pub(super) async fn run(
 ) -> Result<BoxStream<'static, Result<ActionResult>>> {
     let engine = sql.engine();
     let results = match name {
-        action::STATS => vec![to_result(&engine.stats_for(caller))],
+        action::STATS => vec![to_result(&engine.with_savings(engine.stats_for(caller)))],
         action::DELETE => vec![to_result(&engine.delete(parse(name, body)?, caller).await?)],
         action::WRITTEN => raw_results(engine.answer_written(body, caller).await?),
         action::SCRATCH => raw_results(crate::scratch::answer_peer(engine.scratch(), body.clone(), caller).await?),
@@ -103,7 +103,7 @@ pub(super) async fn run(
         action::CANCEL_USER => vec![to_result(&sql.cancel_user(&parse::<CancelUserRequest>(name, body)?.user, caller).await?)],
         action::USAGE => {
             let request: Option<UsageRequest> = if body.is_empty() { None } else { parse(name, body)? };
-            sql.usage(request.unwrap_or_default(), caller).await?.into_parts().iter().map(to_result).collect()
+            sql.usage_report(request.unwrap_or_default(), caller).await?.into_parts().iter().map(to_result).collect()
         }
         action::RENEWED => vec![to_result(&engine.invalidate_overwritten(&parse(name, body)?, caller).await?)],
         action::CACHED => vec![to_result(&engine.has_cached(&parse(name, body)?, caller)?)],

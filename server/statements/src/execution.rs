@@ -178,7 +178,7 @@ impl StatementRun {
         self.nodes.clear();
         if let Some(mut collector) = collector {
             let is_small = collector.push(&row);
-            exempt(|| if is_small { collector.finish(!self.meter.snapshot().stale) } else { collector.give_up() });
+            exempt(|| if is_small { collector.finish(&self.meter) } else { collector.give_up() });
         }
         Ok(row)
     }
@@ -243,9 +243,9 @@ impl StatementRun {
                 self.send_all(earlier.into_iter().chain([rows])).await?;
             }
         }
-        // What was served during an outage was not confirmed by the store.
-        let unsent = exempt(|| collector.map(|collector| collector.finish(!self.meter.snapshot().stale)));
+        // Reads that a limit has cut short report their demand when they are dropped.
         drop(batches);
+        let unsent = exempt(|| collector.map(|collector| collector.finish(&self.meter)));
         self.send_all(unsent.into_iter().flatten()).await
     }
 

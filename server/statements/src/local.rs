@@ -86,7 +86,7 @@ impl LocalCache {
         &self.caller
     }
 
-    pub(super) fn meter(&self) -> &ScanMeter {
+    pub(super) fn meter(&self) -> &Arc<ScanMeter> {
         &self.meter
     }
 

@@ -24,7 +24,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
 
-use super::answers::SubquerySource;
+use super::answers::{CachedAnswer, SubquerySource};
 use super::arrivals::Arrival;
 use super::error::{cancelled, is_between_nodes};
 use super::execution::{AnswerChannel, StatementRun};
@@ -80,7 +80,7 @@ struct RunRequest {
 /// What became of a statement while it waited for its turn.
 enum WithoutTurn {
     Changed,
-    Cached(Kept<Vec<RecordBatch>>),
+    Cached(Kept<CachedAnswer>),
     HasToRun,
 }
 
@@ -221,6 +221,7 @@ impl Sql {
         let (schema_sender, mut schema) = oneshot::channel();
         let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
         meter.charge_to(self.engine.ledger(), caller, None);
+        meter.clear_demand();
         let known = self.running.register(&handle, caller, meter, Instant::now());
         let channel = Arc::new(AnswerChannel::new(schema_sender, sender));
         let request = Arc::new(RunRequest {

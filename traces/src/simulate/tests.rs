@@ -120,3 +120,14 @@ fn columns_of_row_groups_are_items() {
     assert_eq!(shares(rates), ["0.500", "0.429", "0.489"]);
     assert_eq!(shares(HitRates::default()), ["0.000"; 3]);
 }
+
+#[test]
+fn an_item_has_the_size_of_its_last_hit_unless_a_later_load_is_larger() {
+    let footprint = |sizes: &[(u64, bool)]| {
+        let access = |&(bytes, hit)| Access { hit: Some(vec![hit]), ..Access::whole_object(0, 0, "a", bytes, 0) };
+        footprint_bytes(&Trace { accesses: sizes.iter().map(access).collect() })
+    };
+    assert_eq!(footprint(&[(100, false), (100, true), (30, true)]), 30);
+    assert_eq!(footprint(&[(100, false), (300, true), (100, false)]), 300);
+    assert_eq!(footprint(&[(100, false), (30, true), (100, false)]), 100);
+}

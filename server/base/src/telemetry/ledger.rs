@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flightcache_guard::Share;
-use flightcache_proto::action::{Totals, UsageRow};
+use flightcache_proto::action::{StoreReads, Totals, UsageRow, WithSavings};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use crate::caller::{Caller, CallerKind, Weight};
@@ -28,7 +28,7 @@ type RowKey = (Option<Arc<str>>, bool);
 
 #[derive(Debug, Default)]
 struct State {
-    users: HashMap<Arc<str>, HashMap<RowKey, Totals>>,
+    users: HashMap<Arc<str>, HashMap<RowKey, WithSavings<Totals>>>,
     rows: usize,
     /// Dollars for a read of the store, and for a byte.
     prices: (f64, f64),
@@ -40,26 +40,35 @@ impl Ledger {
         self.lock().prices = (per_request, per_byte);
     }
 
-    fn add(&self, user: &Arc<str>, key: RowKey, totals: Totals) {
+    fn add(&self, user: &Arc<str>, key: RowKey, totals: WithSavings<Totals>) {
         let State { users, rows, .. } = &mut *self.lock();
         let user = if users.len() < MAX_USERS || users.contains_key(user) { Arc::clone(user) } else { OTHER_USERS.into() };
         let own = users.entry(user).or_default();
         let key = if *rows < MAX_ROWS || own.contains_key(&key) { key } else { (None, key.1) };
         *own.entry(key).or_insert_with(|| {
             *rows += 1;
-            Totals::default()
+            WithSavings::default()
         }) += totals;
     }
 
     /// Each row has a flag: whether it counts requests that read a granted view.
     pub fn rows(&self) -> Vec<(UsageRow, bool)> {
+        self.rows_with_savings().into_iter().map(|(row, is_concealed)| (row.base, is_concealed)).collect()
+    }
+
+    /// Like [`Ledger::rows`], with what the cache saved.
+    #[doc(hidden)]
+    pub fn rows_with_savings(&self) -> Vec<(WithSavings<UsageRow>, bool)> {
         let state = self.lock();
         let (per_request, per_byte) = state.prices;
         let rows = state.users.iter().flat_map(|(user, own)| own.iter().map(move |row| (user, row)));
         rows.map(|(user, ((url, is_concealed), totals))| {
             let store_cost = totals.store_requests as f64 * per_request + totals.store_bytes as f64 * per_byte;
             let url = url.as_deref().map(str::to_owned);
-            (UsageRow { user: user.to_string(), url, totals: Totals { store_cost, ..*totals } }, *is_concealed)
+            (
+                totals.map(|totals| UsageRow { user: user.to_string(), url, totals: Totals { store_cost, ..totals } }),
+                *is_concealed,
+            )
         })
         .collect()
     }
@@ -75,7 +84,7 @@ pub(super) struct Bill {
     pub(super) share: Share,
     ledger: Arc<Ledger>,
     /// Another node asks for its user. That node counts the statement or scan, and the bytes that the user gets.
-    is_forwarded: bool,
+    pub(super) is_forwarded: bool,
     /// The tables that the other node reads. Its requests name only objects.
     tables: Vec<Arc<str>>,
     /// The other node's request reads a granted view.
@@ -113,17 +122,18 @@ impl Bill {
     }
 
     /// Adds a request's figures to the ledger, divided between its tables.
-    pub(super) fn settle(&self, mut tables: Vec<Arc<str>>, is_concealed: bool, mut totals: Totals) {
+    pub(super) fn settle(&self, mut tables: Vec<Arc<str>>, is_concealed: bool, mut totals: Totals, saved: StoreReads) {
         if self.is_forwarded {
             totals = Totals { statements: 0, reads: 0, sent_bytes: 0, ..totals };
         }
-        if totals == Totals::default() {
+        if totals == Totals::default() && saved == StoreReads::default() {
             return;
         }
         tables.sort_unstable();
         let count = tables.len().max(1) as u64;
         for at in 0..count {
             let part = |sum: u64| sum / count + u64::from(at < sum % count);
+            let saved = StoreReads { requests: part(saved.requests), bytes: part(saved.bytes) };
             let part = Totals {
                 statements: part(totals.statements),
                 reads: if tables.is_empty() { 0 } else { totals.reads },
@@ -135,7 +145,7 @@ impl Bill {
                 chunks_cached: part(totals.chunks_cached),
                 ..Totals::default()
             };
-            self.ledger.add(&self.share.user, (tables.get(at as usize).cloned(), is_concealed), part);
+            self.ledger.add(&self.share.user, (tables.get(at as usize).cloned(), is_concealed), WithSavings::new(part, saved));
         }
     }
 }
@@ -164,7 +174,7 @@ mod tests {
             ledger.add(
                 &format!("user {}", at % 3_000).into(),
                 (Some(table), false),
-                Totals { statements: 1, ..Totals::default() },
+                WithSavings::new(Totals { statements: 1, ..Totals::default() }, StoreReads::default()),
             );
         }
         let rows = ledger.rows();

@@ -1,13 +1,17 @@
 //! What one request took: rows, chunks by tier, and time by stage. The meter also says whose request it is, for the scheduler and the ledger.
 
+mod demand;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use flightcache_guard::{Payer, Share, Threads, exempt};
-use flightcache_proto::action::Totals;
+use flightcache_proto::action::{StoreReads, Totals};
 use flightcache_proto::{Result, ScanStats, SpanContext};
 
+#[doc(hidden)]
+pub use self::demand::RequestDemand;
 use crate::caller::{Caller, Weight, literal_part};
 use crate::telemetry::ledger::{Bill, Ledger};
 use crate::telemetry::spans::RequestTrace;
@@ -36,6 +40,8 @@ struct Charges {
     added: Totals,
     /// Whether it is a statement, if it returned rows to a client.
     is_statement: Option<bool>,
+    demand: RequestDemand,
+    saved: StoreReads,
 }
 
 /// The figures of the ledger that a meter counts where the work is done.
@@ -342,7 +348,7 @@ impl AsRef<Share> for ScanMeter {
 impl Drop for ScanMeter {
     fn drop(&mut self) {
         let Some(bill) = self.bill() else { return };
-        let Charges { tables, added, is_statement } = std::mem::take(&mut *self.charges());
+        let Charges { tables, added, is_statement, saved, .. } = std::mem::take(&mut *self.charges());
         let stats = self.snapshot();
         let all = loads(&stats);
         let totals = Totals {
@@ -356,7 +362,7 @@ impl Drop for ScanMeter {
             chunks_cached: all.chunks_cached.saturating_sub(added.chunks_cached),
             ..Totals::default()
         };
-        exempt(|| bill.settle(tables, self.is_concealed(), totals));
+        exempt(|| bill.settle(tables, self.is_concealed(), totals, saved));
     }
 }
 

@@ -47,10 +47,10 @@ metrics! {
     counters {
         served_bytes: "flightcache_served_bytes_total", "Encoded bytes sent to clients";
         served_rows: "flightcache_served_rows_total", "Rows sent to clients";
-        hit_bytes: "flightcache_chunk_hit_bytes_total", "Bytes of chunks found in the cache";
-        miss_bytes: "flightcache_chunk_miss_bytes_total", "Decoded bytes of chunks that had to be read from the store";
-        saved_bytes: "flightcache_store_bytes_saved_total", "Parquet bytes of chunks that memory, disks or other servers had: they were not read from the store";
-        saved_requests: "flightcache_store_requests_saved_total", "Reads of row groups that memory, disks or other servers answered whole: each would have been a request to the store, or more";
+        hit_bytes: "flightcache_chunk_hit_bytes_total", "Bytes of chunks found in memory, in their cached encoding";
+        miss_bytes: "flightcache_chunk_miss_bytes_total", "Parquet bytes of chunks that had to be read from the store";
+        saved_bytes: "flightcache_store_bytes_saved_total", "Bytes that the store would have served without the cache: memory, disks, other servers or reused results had them";
+        saved_requests: "flightcache_store_requests_saved_total", "Requests that the store would have been sent for those bytes";
         store_requests: "flightcache_store_requests_total", "Reads sent to object stores, retries not counted";
         store_http_requests: "flightcache_store_http_requests_total", "HTTP requests sent to object stores, retries and listings counted";
         store_bytes: "flightcache_store_bytes_total", "Bytes read from object stores";

@@ -1,8 +1,11 @@
 //! What the engine reports about itself: counts and gauges.
 
+use std::sync::Arc;
+
+use flightcache_base::telemetry::meter::{RequestDemand, ScanMeter};
 use flightcache_cluster::scaling::{self, NodeCounts};
 use flightcache_piece::{Chunk, Piece};
-use flightcache_proto::action::Stats;
+use flightcache_proto::action::{Stats, StoreReads, WithSavings};
 use serde::Serialize;
 
 use super::Engine;
@@ -21,7 +24,7 @@ pub struct TierCounts {
     pub store: u64,
     /// Requests that the store was not sent, at least.
     pub saved_requests: u64,
-    /// Bytes that were not read from it, as they rest in the cache.
+    /// Bytes that were not read from it. Reused results count for both.
     pub saved_bytes: u64,
 }
 
@@ -88,6 +91,18 @@ impl Engine {
         }
     }
 
+    /// Adds what this node has saved to its statistics.
+    #[doc(hidden)]
+    pub fn with_savings(&self, stats: Stats) -> WithSavings<Stats> {
+        WithSavings::new(stats, StoreReads { requests: self.metrics.saved_requests.get(), bytes: self.metrics.saved_bytes.get() })
+    }
+
+    /// Counts the reads that a reused answer stands for, and records them in the access trace.
+    #[doc(hidden)]
+    pub fn count_reused_answer(&self, demand: &RequestDemand, meter: &Arc<ScanMeter>) {
+        self.store.count_answer(meter, self.scanner.next_request().1.as_ref(), demand);
+    }
+
     /// Where chunks came from. Cheap, whatever is resident.
     pub fn tier_counts(&self) -> TierCounts {
         let (chunks, metrics) = (self.store.stats(), &self.metrics);
@@ -106,7 +121,8 @@ impl Engine {
     pub fn counts(&self) -> NodeCounts {
         let memory = self.store.memory();
         NodeCounts {
-            hit_bytes: self.metrics.hit_bytes.get(),
+            // Results are in use as long as their tables are. Without them, a cluster that only reuses would seem idle.
+            hit_bytes: self.metrics.hit_bytes.get().saturating_add(self.store.reused_bytes()),
             miss_bytes: self.metrics.miss_bytes.get(),
             evictions: self.store.stats().evictions,
             sent_bytes: self.metrics.served_bytes.get(),

@@ -22,7 +22,7 @@ use super::reuse_keys::PlannedUnit;
 use super::{Scanner, record_batch};
 use crate::plan::ScanPlan;
 use crate::reuse::{Kept, Publisher, ResultCache, ResultKey, ResultKind, Reuse, compacted};
-use crate::store::RowGroupRef;
+use crate::store::{Demand, RowGroupRef, Tally};
 
 /// States are kept if there is at most one for so many rows of the row group: merging more takes about as long as computing them, …
 const ROWS_PER_STATE: usize = 8;
@@ -33,11 +33,14 @@ const HINTED_ROWS_PER_STATE: usize = 16;
 
 /// All states of one row group.
 type States = Vec<RecordBatch>;
+/// States, and what their computation asked for.
+type KeptStates = (States, Demand);
 
 /// Takes the states of one row group once they are complete. Dropping it publishes nothing.
 pub(super) struct StatesPublisher {
     step: Step,
     results: Arc<ResultCache>,
+    tally: Arc<Tally>,
     max_rows: usize,
 }
 
@@ -80,7 +83,11 @@ impl StatesPublisher {
                 let is_small = rows <= self.max_rows && bytes() <= self.results.max_result_bytes();
                 let copies: Option<(States, Vec<u64>)> = if is_small { states.iter().map(compacted).collect() } else { None };
                 match copies {
-                    Some((states, weights)) => publisher.publish(states, weights.iter().sum()),
+                    Some((states, weights)) => {
+                        let demand = self.tally.demand();
+                        let weight_bytes = weights.iter().sum::<u64>() + demand.weight_bytes();
+                        publisher.publish((states, demand), weight_bytes);
+                    }
                     None => publisher.bypass(),
                 }
             }
@@ -102,8 +109,14 @@ impl Scanner {
     }
 
     /// The states of a unit, if they are cached. Counts the row group then.
-    pub(super) fn cached_states(&self, unit: PlannedUnit<'_>, request: u64, meter: &ScanMeter) -> Option<States> {
-        self.reuse(unit, &self.results.get(&self.states_key(unit)?, request)?, meter)
+    pub(super) fn cached_states(
+        &self,
+        unit: PlannedUnit<'_>,
+        request: u64,
+        meter: &ScanMeter,
+    ) -> Option<(States, Kept<KeptStates>)> {
+        let kept = self.results.get(&self.states_key(unit)?, request)?;
+        Some((self.reuse(unit, &kept, meter)?, kept))
     }
 
     /// The states of a row group that another request has computed or is computing, or the publisher for the caller's own.
@@ -114,7 +127,14 @@ impl Scanner {
         group: &RowGroupRef,
     ) -> Reuse<States, StatesPublisher> {
         let max_rows = (group.rows() / ROWS_PER_STATE).max(FEW_STATES);
-        let compute = |step: Step| Reuse::Compute(StatesPublisher { step, results: Arc::clone(&self.results), max_rows });
+        let compute = |step: Step| {
+            Reuse::Compute(StatesPublisher {
+                step,
+                results: Arc::clone(&self.results),
+                tally: Arc::clone(&group.tally),
+                max_rows,
+            })
+        };
         let unit = PlannedUnit::find(plan, object, group).ok().filter(|_| group.populate == Populate::Auto);
         let Some((unit, key)) = unit.and_then(|unit| Some((unit, self.states_key(unit)?))) else {
             return compute(Step::Unwanted);
@@ -122,8 +142,12 @@ impl Scanner {
         if unit.has_hints() && !self.results.sightings().contains(&key) {
             return compute(Step::Trial { key, selected_rows: 0 });
         }
-        match self.results.look_up::<States>(&key, group.request).await {
-            Reuse::Hit(states) => self.reuse(unit, &states, &group.meter).map_or_else(|| compute(Step::Unwanted), Reuse::Hit),
+        match self.results.look_up::<KeptStates>(&key, group.request).await {
+            Reuse::Hit(kept) => {
+                let Some(states) = self.reuse(unit, &kept, &group.meter) else { return compute(Step::Unwanted) };
+                self.store.count_reuse(&group.tally, group.record.as_deref(), &kept.1);
+                Reuse::Hit(states)
+            }
             Reuse::Compute(publisher) if publisher.is_wanted() => compute(Step::Publish(publisher)),
             Reuse::Compute(_) => compute(Step::Unwanted),
         }
@@ -152,13 +176,13 @@ impl Scanner {
     }
 
     /// Cached states under the names of the unit's plan; `None` if the unit's hints promise to leave far fewer.
-    fn reuse(&self, unit: PlannedUnit<'_>, states: &Kept<States>, meter: &ScanMeter) -> Option<States> {
-        if unit.has_hints() && count_rows(states) > unit.row_group.rows as usize / HINTED_ROWS_PER_STATE {
+    fn reuse(&self, unit: PlannedUnit<'_>, states: &Kept<KeptStates>, meter: &ScanMeter) -> Option<States> {
+        if unit.has_hints() && count_rows(&states.0) > unit.row_group.rows as usize / HINTED_ROWS_PER_STATE {
             return None;
         }
         let renamed =
             |batch: &RecordBatch| record_batch(unit.plan.answer_schema(), batch.columns().to_vec(), batch.num_rows()).ok();
-        let batches = states.iter().map(renamed).collect::<Option<States>>()?;
+        let batches = states.0.iter().map(renamed).collect::<Option<States>>()?;
         meter.row_groups.fetch_add(1, Ordering::Relaxed);
         self.results.count_reuse(ResultKind::States, meter);
         if states.mark_reused() {

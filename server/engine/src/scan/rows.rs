@@ -29,7 +29,7 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use super::owners::{OwnerRead, by_owner};
 use super::{Batch, ReadAt, Scanner, record_batch as batch};
 use crate::plan::{Footer, ScanPlan, fixed_bytes, panicked};
-use crate::store::RowGroupRef;
+use crate::store::{RowGroupRef, WantedRows};
 
 /// Row groups that rows are picked from at a time.
 const ROW_GROUPS_AT_A_TIME: usize = 4;
@@ -425,7 +425,13 @@ impl Scanner {
         group.meter.row_groups.fetch_add(1, Ordering::Relaxed);
         let files: Vec<usize> = read.iter().filter_map(|&column| sources[column].file_column()).collect();
         let chunks = if self.store.pageable(&group, &files).is_empty() {
-            self.store.chunks(&group, &files).await?
+            let has_any = |rows: std::ops::Range<usize>| {
+                offsets
+                    .get(offsets.partition_point(|&row| (row as usize) < rows.start))
+                    .is_some_and(|&row| (row as usize) < rows.end)
+            };
+            let end = offsets.last().map_or(0, |&row| row as usize + 1);
+            self.store.chunks_for(&group, &files, &WantedRows { count: offsets.len(), end, has_any }).await?
         } else {
             let rows = Selection::of_rows(offsets.iter().map(|&row| row as usize), group.rows());
             self.store.chunks_of_rows(&group, &files, &[], &rows).await?

@@ -21,7 +21,10 @@ use super::Scanner;
 use super::reuse_keys::PlannedUnit;
 use crate::plan::{Conjunct, ScanPlan};
 use crate::reuse::{Kept, Mask, Publisher, ResultKind, Reuse};
-use crate::store::RowGroupRef;
+use crate::store::{Demand, RowGroupRef};
+
+/// A mask, and what its computation asked for.
+type KeptMask = (Mask, Demand);
 
 impl<'a> PlannedUnit<'a> {
     /// The unit that `group` is, of the plan's object with this index.
@@ -59,16 +62,14 @@ impl Scanner {
         Ok(selection)
     }
 
-    /// Whether a cached mask says that no row of a unit matches. If so, the unit is counted, and need not be opened.
-    pub(super) fn skips(&self, unit: PlannedUnit<'_>, request: u64, meter: &ScanMeter) -> bool {
-        let key = self.results.is_on().then(|| unit.mask_key()).flatten();
-        let Some(mask) = key.and_then(|key| self.results.get::<Mask>(&key, request)).filter(|mask| mask.is_empty()) else {
-            return false;
-        };
+    /// The cached mask of a unit, if it says that no row matches. The unit is counted then, and need not be opened.
+    pub(super) fn empty_mask(&self, unit: PlannedUnit<'_>, request: u64, meter: &ScanMeter) -> Option<Kept<KeptMask>> {
+        let key = self.results.is_on().then(|| unit.mask_key()).flatten()?;
+        let mask = self.results.get::<KeptMask>(&key, request).filter(|mask| mask.0.is_empty())?;
         self.count_mask(unit, &mask, meter);
         meter.row_groups.fetch_add(1, Ordering::Relaxed);
         self.count_no_match(meter);
-        true
+        Some(mask)
     }
 
     async fn mask(&self, unit: PlannedUnit<'_>, conjuncts: &[Arc<Conjunct>], group: &RowGroupRef) -> Result<BooleanBuffer> {
@@ -78,14 +79,15 @@ impl Scanner {
         let (keyed, others): (Vec<_>, Vec<_>) = conjuncts.iter().cloned().partition(|conjunct| conjunct.canonical().is_some());
         let is_kept_at_once = others.is_empty() && unit.plan.aggregate.is_none() && unit.plan.request.limit.is_none();
         let found = if group.populate == Populate::Auto && (is_kept_at_once || self.results.sightings().note(&key)) {
-            self.results.look_up::<Mask>(&key, group.request).await
+            self.results.look_up::<KeptMask>(&key, group.request).await
         } else {
             self.results.get(&key, group.request).map_or(Reuse::Compute(Publisher::unwanted()), Reuse::Hit)
         };
         let publisher = match found {
             Reuse::Hit(mask) => {
                 self.count_mask(unit, &mask, &group.meter);
-                let bits = mask.bits(group.rows());
+                self.store.count_reuse(&group.tally, group.record.as_deref(), &mask.1);
+                let bits = mask.0.bits(group.rows());
                 // Loading the hints' columns may wait for memory.
                 drop(mask);
                 return self.narrowed(bits, &others, unit, group).await;
@@ -96,8 +98,9 @@ impl Scanner {
         match self.matching(&keyed, unit, unit.live(), group).await {
             Ok(bits) => {
                 let mask = Mask::of(&bits);
-                let weight_bytes = mask.weight_bytes();
-                publisher.publish(mask, weight_bytes);
+                let demand = group.tally.demand();
+                let weight_bytes = mask.weight_bytes() + demand.weight_bytes();
+                publisher.publish((mask, demand), weight_bytes);
                 self.narrowed(bits, &others, unit, group).await
             }
             // A conjunct may fail on rows that the others rule out. Then the scan succeeds without reuse, and so it must with it.
@@ -123,7 +126,7 @@ impl Scanner {
         self.matching(conjuncts, unit, Some(bits), group).await
     }
 
-    fn count_mask(&self, unit: PlannedUnit<'_>, mask: &Kept<Mask>, meter: &ScanMeter) {
+    fn count_mask(&self, unit: PlannedUnit<'_>, mask: &Kept<KeptMask>, meter: &ScanMeter) {
         self.results.count_reuse(ResultKind::Mask, meter);
         if mask.mark_reused() {
             self.settle_inputs(unit, &[]);

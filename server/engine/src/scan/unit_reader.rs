@@ -11,7 +11,7 @@ use flightcache_proto::cause::CausedError;
 use super::Scanner;
 use super::reuse_keys::PlannedUnit;
 use crate::plan::{ScanPlan, Unit};
-use crate::store::{RowGroupRef, Run};
+use crate::store::{Demand, RowGroupRef, Run, Tally};
 
 /// Units that one scan opens ahead of its reader.
 const MAX_AHEAD: usize = 8;
@@ -58,9 +58,11 @@ impl UnitReader {
             let run = Run::starting(&self.plan, unit, self.scanner.store.peers().cluster().slot_map().nodes().len() > 1);
             *current = run.map(|run| (unit.object, left.len() - run.count(), Arc::new(run)));
         }
-        let footer = &self.plan.objects[unit.object].footer;
-        let record = self.record.as_ref().map(|record| record.row_group(&footer.traced(unit.row_group)));
-        BegunUnit { record, run: current.as_ref().map(|(.., run)| Arc::clone(run)) }
+        BegunUnit { record: self.line(unit), run: current.as_ref().map(|(.., run)| Arc::clone(run)) }
+    }
+
+    fn line(&self, unit: Unit) -> Option<Arc<RowGroupRecord>> {
+        self.record.as_ref().map(|record| record.row_group(&self.plan.objects[unit.object].footer.traced(unit.row_group)))
     }
 
     /// Opens the footer of a unit. Loads no chunk.
@@ -82,12 +84,20 @@ impl UnitReader {
 
     /// The states of a unit, if they are cached. Needs neither its footer nor a task.
     pub(super) fn cached_states(&self, unit: Unit) -> Option<Vec<RecordBatch>> {
-        self.scanner.cached_states(self.planned(unit), self.request, &self.meter)
+        let (states, kept) = self.scanner.cached_states(self.planned(unit), self.request, &self.meter)?;
+        self.count_unopened(unit, &kept.1);
+        Some(states)
     }
 
     /// Whether a unit is known to have no matching row. Needs neither its footer nor a task.
     pub(super) fn skips(&self, unit: Unit) -> bool {
-        self.scanner.skips(self.planned(unit), self.request, &self.meter)
+        let mask = self.scanner.empty_mask(self.planned(unit), self.request, &self.meter);
+        mask.inspect(|mask| self.count_unopened(unit, &mask.1)).is_some()
+    }
+
+    /// Counts the reads that a reused result has saved a unit.
+    fn count_unopened(&self, unit: Unit, demand: &Demand) {
+        self.scanner.store.count_reuse(&Tally::new(&self.meter), self.line(unit).as_deref(), demand);
     }
 
     fn planned(&self, unit: Unit) -> PlannedUnit<'_> {

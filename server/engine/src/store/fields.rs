@@ -12,7 +12,7 @@ use flightcache_object::ByteSegments;
 use flightcache_piece::{Chunk, Piece, field_values};
 use flightcache_proto::{Error, Result};
 
-use super::{ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store};
+use super::{ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store, WantedRows};
 
 /// A column on disk is read for one of its fields only if it takes no more than this part of the memory.
 const MAX_DISK_SHARE: u64 = 4;
@@ -21,6 +21,24 @@ impl Store {
     /// The chunks of file columns `columns`, in that order. What is missing is loaded together, by one task that goes on as long
     /// as anybody waits for any of it. What is resident waits for nothing.
     pub async fn chunks(self: &Arc<Self>, group: &RowGroupRef, columns: &[usize]) -> Result<Vec<PinnedChunk>> {
+        let chunks = self.chunks_or_views(group, columns).await?;
+        self.count_demand(group, columns, group.ranges(columns));
+        Ok(chunks)
+    }
+
+    /// Like [`Store::chunks`], for a reader of some rows. It has saved only the pages that these need.
+    pub(crate) async fn chunks_for(
+        self: &Arc<Self>,
+        group: &RowGroupRef,
+        columns: &[usize],
+        rows: &WantedRows<impl Fn(std::ops::Range<usize>) -> bool>,
+    ) -> Result<Vec<PinnedChunk>> {
+        let chunks = self.chunks_or_views(group, columns).await?;
+        self.count_demand(group, columns, rows.ranges(group, columns));
+        Ok(chunks)
+    }
+
+    async fn chunks_or_views(self: &Arc<Self>, group: &RowGroupRef, columns: &[usize]) -> Result<Vec<PinnedChunk>> {
         if columns.iter().all(|&column| group.footer.field_chunk(column).is_none()) {
             return self.own_chunks(group, columns).await;
         }

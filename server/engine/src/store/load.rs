@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use flightcache_object::ByteSegments;
+use flightcache_object::{ByteSegments, reads_of};
 use flightcache_piece::{Chunk, ParquetChunk};
 use flightcache_proto::{Error, ErrorKind, Populate, Result};
 use flightcache_tiers::disk::WriteReason;
@@ -178,20 +178,7 @@ impl Store {
                 Err(_) => drop(group.meter.chunks_missed.fetch_add(1, Ordering::Relaxed)),
             }
         }
-        // The server that asks for another one counts what it saves.
-        if !found.is_empty() && !group.is_for_peer && found.iter().all(Result::is_ok) {
-            self.metrics.saved_requests.inc();
-        }
-        self.count_saved(group, columns.iter().zip(found).filter(|(_, found)| found.is_ok()).map(|(&column, _)| column));
         group.looked_up(columns, found.iter().map(Result::is_ok));
-    }
-
-    /// Counts columns that need not be read from the store.
-    pub(super) fn count_saved(&self, group: &RowGroupRef, columns: impl IntoIterator<Item = usize>) {
-        if !group.is_for_peer {
-            let bytes = columns.into_iter().map(|column| group.footer.compressed_bytes(group.row_group, column));
-            self.metrics.saved_bytes.inc_by(bytes.fold(0, u64::saturating_add));
-        }
     }
 
     /// The task of one load: reserve, get, hand over.
@@ -220,7 +207,6 @@ impl Store {
         };
         let columns: Vec<usize> = permits.iter().map(|permit| permit.key().file_column()).collect();
         let mut pulled = self.pulled(&group, &columns, reservation.split(0)).await;
-        self.count_saved(&group, pulled.keys().copied());
         let mut left = Vec::new();
         for permit in permits {
             match pulled.remove(&permit.key().file_column()) {
@@ -234,7 +220,6 @@ impl Store {
             }
         }
         if left.is_empty() {
-            self.metrics.saved_requests.inc();
             return report(0);
         }
         let columns: Vec<usize> = left.iter().map(|permit| permit.key().file_column()).collect();
@@ -293,6 +278,7 @@ impl Store {
             done(column, with, pages.and_then(|pages| chunk(pages).map_err(|error| group.column_error(column, &error))));
         };
         let numbers: Vec<usize> = columns.iter().map(|(column, _)| *column).collect();
+        group.tally.fetched(reads_of(&group.ranges(&numbers)));
         let whole = self.whole_objects.take(footer).map(ByteSegments::whole);
         let at_hand = if whole.is_some() { Ok(whole.as_ref()) } else { self.bytes_of_run(group, &numbers).await };
         let mut waiting = Vec::new();

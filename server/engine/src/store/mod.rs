@@ -6,6 +6,8 @@
 //!  Store::chunks (fields.rs) --load.rs--> memory | disk (on_disk.rs) | other servers (peers.rs) | the object store (runs.rs)
 //!                               \--encode.rs: what a second request uses is encoded and written to disk, behind the answers
 //! ```
+//!
+//! `savings.rs` counts what the store would have served without a cache, and `traced.rs` gives access traces their sizes.
 
 mod chunk_set;
 mod columns;
@@ -17,13 +19,15 @@ mod pages;
 pub mod peers;
 mod pins;
 mod runs;
+mod savings;
 mod tier_times;
+mod traced;
 mod whole_objects;
 mod written;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use flightcache_base::eager_task;
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -42,10 +46,12 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub use self::chunk_set::ChunkSet;
 use self::pages::PageHistory;
+pub(crate) use self::pages::WantedRows;
 use self::peers::PeerPool;
 pub(crate) use self::pins::Pin;
 use self::pins::PinCounts;
 pub(crate) use self::runs::Run;
+pub(crate) use self::savings::{Demand, Tally};
 use self::tier_times::TierTimes;
 use self::whole_objects::WholeObjects;
 pub(crate) use self::written::Tier;
@@ -140,6 +146,7 @@ pub struct Store {
     cluster: Arc<Cluster>,
     peers: Arc<PeerPool>,
     metrics: Arc<Metrics>,
+    reused_bytes: AtomicU64,
 }
 
 /// A row group of an object version, and for whom it is read.
@@ -155,12 +162,14 @@ pub struct RowGroupRef {
     pub(crate) is_for_peer: bool,
     /// The neighbours that it is read from the store with.
     pub(crate) run: Option<Arc<Run>>,
+    pub(crate) tally: Arc<Tally>,
 }
 
 impl RowGroupRef {
     /// A row group that is read alone, for a client, and is in no trace.
     pub(crate) fn new(footer: Arc<Footer>, row_group: u32, request: u64, meter: Arc<ScanMeter>) -> Self {
-        Self { footer, row_group, request, populate: Populate::Auto, meter, record: None, is_for_peer: false, run: None }
+        let tally = Arc::new(Tally::new(&meter));
+        Self { footer, row_group, request, populate: Populate::Auto, meter, record: None, is_for_peer: false, run: None, tally }
     }
 
     pub(crate) fn slot(&self) -> Slot {
@@ -204,9 +213,9 @@ impl RowGroupRef {
     fn looked_up(&self, columns: &[usize], resident: impl Iterator<Item = bool>) {
         let Some(record) = &self.record else { return };
         let found = columns.iter().zip(resident).map(|(&column, hit)| {
-            // A trace has root columns and their decoded sizes, whatever part of them is read, and in whichever form.
-            let column = self.footer.file_schema.root_of(column);
-            ColumnLookup { column: column as u32, bytes: self.footer.decoded_bytes_estimate(self.row_group, column), hit }
+            // Once the chunk is there, `traced.rs` replaces this size.
+            let bytes = self.footer.compressed_bytes(self.row_group, column).saturating_add(CHUNK_OVERHEAD_BYTES);
+            ColumnLookup { column: self.footer.file_schema.root_of(column) as u32, bytes, hit }
         });
         record.looked_up(found);
     }
@@ -262,6 +271,7 @@ impl Store {
             cluster: Arc::clone(peers.cluster()),
             peers,
             metrics,
+            reused_bytes: AtomicU64::new(0),
         });
         catalog.decode_columns_by(columns::decoder(Arc::downgrade(&store)));
         store

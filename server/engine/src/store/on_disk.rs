@@ -117,7 +117,6 @@ impl Store {
         };
         let chunk = self.disk.read(&key.to_record(), parse).await?;
         self.metrics.disk_chunks.inc();
-        self.count_saved(group, [key.file_column()]);
         group.meter.chunks_from_disk.fetch_add(1, Ordering::Relaxed);
         Some(chunk)
     }

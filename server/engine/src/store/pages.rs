@@ -9,6 +9,7 @@
 //! Pages stay Parquet, and go neither to the disk nor to other nodes. Loads follow the rules of `load.rs` for cancellation and
 //! errors.
 
+mod estimate;
 mod needed;
 
 use std::collections::HashMap;
@@ -17,11 +18,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use arrow::array::UInt32Array;
-use flightcache_object::ByteSegments;
+use flightcache_object::{ByteSegments, reads_of};
 use flightcache_piece::{Chunk, Selection};
 use flightcache_proto::{ErrorKind, Populate, Result};
 use flightcache_tiers::memory::{LoadGroup, Lookup, Pinned};
 
+pub(crate) use self::estimate::WantedRows;
 use self::needed::{NeededPages, bridges, length};
 use super::load::ChunkPermit;
 use super::{PinnedChunk, ResidentChunk, RowGroupRef, Store};
@@ -56,21 +58,22 @@ impl Store {
         later: &[usize],
         rows: &Selection,
     ) -> Result<Vec<PinnedChunk>> {
+        let wanted = WantedRows { count: rows.len(), end: rows.end(), has_any: |range| rows.has_any(range) };
         let mut growth = 1;
         loop {
             let needed = self.needed_pages(group, &[columns, later].concat(), rows, growth).await?;
             if needed.is_empty() {
-                return self.chunks(group, columns).await;
+                return self.chunks_for(group, columns, &wanted).await;
             }
             let is_paged = |column: &usize| needed.iter().any(|pages| pages.column == *column);
             let whole: Vec<usize> = columns.iter().copied().filter(|column| !is_paged(column)).collect();
-            let (pages, chunks) = futures::try_join!(self.pages(group, &needed), self.chunks(group, &whole))?;
-            let Some(pages) = pages else { return self.chunks(group, columns).await };
+            let (pages, chunks) = futures::try_join!(self.pages(group, &needed), self.chunks_for(group, &whole, &wanted))?;
+            let Some(pages) = pages else { return self.chunks_for(group, columns, &wanted).await };
             if !self.have_rows(group, &needed, &pages, rows).await? {
                 growth *= GROWTH;
                 continue;
             }
-            self.count_pages(group, columns, &pages);
+            self.count_pages(group, columns, &needed, &pages);
             let mut chunks = chunks.into_iter();
             let of_column = |column| pages.get(column).map(|(entry, _)| PinnedChunk(Arc::clone(entry))).or_else(|| chunks.next());
             return Ok(columns.iter().filter_map(of_column).collect());
@@ -127,6 +130,7 @@ impl Store {
         let columns: Vec<usize> = led.iter().map(|(_, pages, _)| pages.column).collect();
         let bridges = bridges(missing.concat(), group.fetched_bytes(&columns));
         let bridged_bytes = length(&bridges);
+        group.tally.fetched(reads_of(&[missing.concat(), bridges.clone()].concat()));
         let mut reservation = match self.memory.reserve(length(&missing.concat()) + bridged_bytes).await {
             Ok(reservation) => reservation,
             Err(error) => return led.into_iter().rev().for_each(|(permit, ..)| permit.fail(group.no_memory(&error))),
@@ -179,7 +183,7 @@ impl Store {
         Ok(true)
     }
 
-    fn count_pages(&self, group: &RowGroupRef, columns: &[usize], found: &FoundPages) {
+    fn count_pages(&self, group: &RowGroupRef, columns: &[usize], needed: &[NeededPages], found: &FoundPages) {
         let (columns, found): (Vec<usize>, Vec<_>) =
             columns.iter().filter_map(|column| Some((*column, found.get(column)?))).unzip();
         for (entry, is_hit) in &found {
@@ -187,10 +191,10 @@ impl Store {
             count.fetch_add(1, Ordering::Relaxed);
             self.metrics.hit_bytes.inc_by(if *is_hit { entry.weight_bytes() } else { 0 });
         }
-        if !found.is_empty() && found.iter().all(|(_, is_hit)| *is_hit) {
-            self.metrics.saved_requests.inc();
-        }
         group.looked_up(&columns, found.iter().map(|(_, is_hit)| *is_hit));
+        let (paged, ranges): (Vec<usize>, Vec<_>) = needed.iter().map(|pages| (pages.column, pages.missing(None))).unzip();
+        let bridges = bridges(ranges.concat(), group.fetched_bytes(&paged));
+        self.count_demand(group, &columns, [ranges.concat(), bridges].concat());
     }
 }
 

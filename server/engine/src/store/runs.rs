@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use flightcache_object::ByteSegments;
 use flightcache_proto::Result;
+use flightcache_proto::action::StoreReads;
 use flightcache_tiers::memory::Reservation;
 use tokio::sync::OnceCell;
 
@@ -62,6 +63,25 @@ impl Run {
     /// The number of its row groups.
     pub(crate) fn count(&self) -> usize {
         self.row_groups.len()
+    }
+
+    /// A row group's share of reading the whole run. The first one has the request, and the others have the gaps before them.
+    pub(super) fn share_of(&self, row_group: u32) -> Option<StoreReads> {
+        let at = self.position(row_group)?;
+        let own = &self.row_groups[at].1;
+        let start = at.checked_sub(1).map_or(own.start, |before| self.row_groups[before].1.end);
+        Some(StoreReads { requests: u64::from(at == 0), bytes: own.end - start })
+    }
+
+    /// Whether the store was asked for a row group's bytes.
+    pub(super) fn has_read(&self, row_group: u32) -> bool {
+        let Some(Some((bytes, _))) = self.bytes.get() else { return false };
+        self.position(row_group).is_some_and(|at| bytes.get(self.row_groups[at].1.clone()).is_some())
+    }
+
+    /// Writers number row groups in the order of their bytes.
+    fn position(&self, row_group: u32) -> Option<usize> {
+        self.row_groups.binary_search_by_key(&row_group, |(number, _)| *number).ok()
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::BytesMut;
 use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_proto::action::StoreReads;
 use flightcache_proto::{ByteSegments, Error, ErrorKind, Result, Version};
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::{GetOptions, GetRange, GetResult, GetResultPayload};
@@ -93,7 +94,16 @@ fn coalesce(ranges: &[Range<u64>], max_request_bytes: u64) -> Vec<Range<u64>> {
 
 /// Bytes that reading `ranges` brings: the ranges, and the gaps that are read along.
 pub fn read_bytes(ranges: &[Range<u64>]) -> u64 {
-    coalesce(ranges, u64::MAX).iter().map(|read| read.end - read.start).fold(0, u64::saturating_add)
+    reads_of(ranges).bytes
+}
+
+/// The fewest requests that read `ranges`, and their bytes.
+pub fn reads_of(ranges: &[Range<u64>]) -> StoreReads {
+    let reads = coalesce(ranges, u64::MAX);
+    StoreReads {
+        requests: reads.len() as u64,
+        bytes: reads.iter().map(|read| read.end - read.start).fold(0, u64::saturating_add),
+    }
 }
 
 impl ObjectRef {

@@ -78,14 +78,17 @@ function table(place, heads, rows, none) {
   if (focused) (byId(focused) ?? place).focus({ preventScroll: true });
 }
 
+/** The share of the bytes asked for that did not come from the store. Older nodes report no savings. */
+function hitRate(saved, read) {
+  return saved !== null && saved + read ? `${((saved / (saved + read)) * 100).toFixed(1)} %` : "–";
+}
+
 function showTiles({ tiers, stats, prices }) {
-  const cached = tiers.memory + tiers.disk + tiers.servers;
-  const all = cached + tiers.store;
   const cost = (tiers.saved_requests / 1e6) * prices.million_requests + (tiers.saved_bytes / 1e9) * prices.gigabyte;
   const tiles = [
-    ["hit-rate", all ? `${((cached / all) * 100).toFixed(1)} %` : "–", "of chunks came from a cache"],
+    ["hit-rate", hitRate(tiers.saved_bytes, stats.store_bytes), "of the bytes asked for came from the cache"],
     ["saved-bytes", bytes(tiers.saved_bytes), "not read from the store"],
-    ["saved-requests", count(tiers.saved_requests), "reads that needed no request"],
+    ["saved-requests", count(tiers.saved_requests), "requests not sent to the store"],
     ["saved-cost", dollars(cost), "they would have cost"],
     ["store-requests", count(stats.store_requests), "requests to the store"],
     ["resident", `${bytes(stats.resident_bytes)} of ${bytes(stats.capacity_bytes)}`, "memory used"],
@@ -208,7 +211,7 @@ function showUsage({ users, table_usage, missing_nodes }) {
   const heads = ["processor", "sent", "from store", "cost", "hit rate", "resident"];
   const cells = (totals) => [
     duration(totals.cpu_us / 1000), bytes(totals.sent_bytes), bytes(totals.store_bytes), dollars(totals.store_cost),
-    totals.chunks ? `${(Math.min(1, totals.chunks_cached / totals.chunks) * 100).toFixed(1)} %` : "–", bytes(totals.resident_bytes),
+    hitRate(totals.saved_bytes, totals.store_bytes), bytes(totals.resident_bytes),
   ].map((number) => ({ number }));
   table(byId("users"), ["user", "statements", "reads", ...heads], users.map(([user, totals]) => [{ long: user }, totals.statements, totals.reads, ...cells(totals)]), "None yet.");
   table(byId("table-usage"), ["table", "reads", ...heads], table_usage.map((used) => [{ long: used.name ?? used.url }, used.reads, ...cells(used)]), "None yet.");

@@ -4,7 +4,10 @@
 //! not taken yet waits here.
 
 use arrow::array::RecordBatch;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_engine::reuse::{Publisher, compacted};
+
+use super::CachedAnswer;
 
 /// Larger answers are not kept, whatever the capacity.
 const MAX_ANSWER_BYTES: u64 = 1 << 20;
@@ -45,11 +48,14 @@ impl AnswerCollector {
         self.sent += 1;
     }
 
-    /// The answer is complete, and is published if it `may_be_kept`. Returns the batches that the reader has not got.
-    pub(crate) fn finish(self, may_be_kept: bool) -> Vec<RecordBatch> {
+    /// The answer is complete, and is published unless it is stale. Returns the batches that the reader has not got.
+    pub(crate) fn finish(self, meter: &ScanMeter) -> Vec<RecordBatch> {
         let unsent = self.batches[self.sent..].to_vec();
-        if may_be_kept {
-            self.publisher.publish(self.batches, self.bytes);
+        // What was served during an outage was not confirmed by the store.
+        if !meter.snapshot().stale {
+            let demand = meter.demand();
+            let weight_bytes = self.bytes + demand.weight_bytes();
+            self.publisher.publish(CachedAnswer { batches: self.batches, demand }, weight_bytes);
         }
         unsent
     }

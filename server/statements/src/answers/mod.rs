@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use datafusion::common::DataFusionError;
-use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::telemetry::meter::{RequestDemand, ScanMeter};
 use flightcache_datafusion::to_datafusion;
 use flightcache_engine::reuse::{Kept, Publisher, Reuse};
 
@@ -27,8 +27,22 @@ use super::plan::{PhysicalPlan, PlannedStatement};
 use super::session::Sql;
 use super::state::Spilling;
 
+/// The batches of an answer, and what its request asked for until it was complete.
+pub(super) struct CachedAnswer {
+    batches: Vec<RecordBatch>,
+    demand: RequestDemand,
+}
+
+impl std::ops::Deref for CachedAnswer {
+    type Target = [RecordBatch];
+
+    fn deref(&self) -> &[RecordBatch] {
+        &self.batches
+    }
+}
+
 /// A cached answer, or the right to publish it.
-pub(super) type AnswerLookup = Reuse<Kept<Vec<RecordBatch>>, Publisher>;
+pub(super) type AnswerLookup = Reuse<Kept<CachedAnswer>, Publisher>;
 
 /// Everything that determines an answer.
 pub(super) struct AnswerKey {
@@ -71,10 +85,12 @@ impl PlannedStatement {
 
 impl Sql {
     /// Waits if another statement is computing the same answer.
-    pub(super) async fn look_up(&self, key: Option<AnswerKey>, meter: &ScanMeter) -> AnswerLookup {
-        match key {
-            Some(AnswerKey { bytes, urls }) => self.engine.results().answer(&bytes, urls, meter).await,
-            None => Reuse::Compute(Publisher::unwanted()),
+    pub(super) async fn look_up(&self, key: Option<AnswerKey>, meter: &Arc<ScanMeter>) -> AnswerLookup {
+        let Some(AnswerKey { bytes, urls }) = key else { return Reuse::Compute(Publisher::unwanted()) };
+        let found: AnswerLookup = self.engine.results().answer(&bytes, urls, meter).await;
+        if let Reuse::Hit(answer) = &found {
+            self.engine.count_reused_answer(&answer.demand, meter);
         }
+        found
     }
 }

@@ -22,6 +22,7 @@ use flightcache_datafusion::to_datafusion;
 use flightcache_engine::engine::Engine;
 use flightcache_guard::{Guard, exempt};
 use flightcache_macros::async_impl;
+use flightcache_proto::action::NodeScanStats;
 use flightcache_proto::route::USER_HEADER;
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
 use flightcache_proto::{Error, ErrorKind, NodeState, Result, SlotMap};
@@ -80,8 +81,11 @@ impl NodeChannels {
             response.map(|body| {
                 tonic::body::Body::new(body.map_frame(move |frame| {
                     let told = frame.trailers_ref().and_then(|trailers| trailers.get(SCAN_STATS_TRAILER));
-                    if let Some(stats) = told.and_then(|stats| serde_json::from_slice(stats.as_bytes()).ok()) {
+                    if let Some(NodeScanStats { stats, demand }) =
+                        told.and_then(|stats| serde_json::from_slice(stats.as_bytes()).ok())
+                    {
                         meter.add(&stats);
+                        meter.add_demand(demand.unwrap_or_default(), None);
                     }
                     engine.metrics().stage_bytes.inc_by(frame.data_ref().map_or(0, bytes::Bytes::len) as u64);
                     frame

@@ -337,7 +337,7 @@ impl Stages {
                 tonic::body::Body::new(body.map_frame(move |mut frame| {
                     let _held = &running;
                     if let Some(trailers) = frame.trailers_mut() {
-                        tell(&meter.snapshot(), trailers);
+                        tell(&meter, trailers);
                     }
                     frame
                 }))
@@ -348,9 +348,10 @@ impl Stages {
 }
 
 /// Tells whoever called what was read.
-fn tell(stats: &ScanStats, trailers: &mut HeaderMap) {
-    let value = serde_json::to_vec(stats).ok().and_then(|json| HeaderValue::from_bytes(&json).ok());
-    if let Some(value) = value.filter(|_| *stats != ScanStats::default()) {
+fn tell(meter: &ScanMeter, trailers: &mut HeaderMap) {
+    let stats = meter.snapshot();
+    let value = serde_json::to_vec(&meter.with_demand(stats)).ok().and_then(|json| HeaderValue::from_bytes(&json).ok());
+    if let Some(value) = value.filter(|_| stats != ScanStats::default()) {
         trailers.insert(SCAN_STATS_TRAILER, value);
     }
 }

@@ -11,7 +11,7 @@ use datafusion::logical_expr::{Expr, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use flightcache_datafusion::to_datafusion;
 use flightcache_macros::async_impl;
-use flightcache_proto::action::{Totals, Usage};
+use flightcache_proto::action::{TableUsage, Totals, UsageReport, UsageRow, WithSavings};
 use flightcache_proto::{Error, ErrorKind};
 
 use super::SystemView;
@@ -22,7 +22,7 @@ type Columns = Vec<(&'static str, ArrayRef)>;
 
 struct SystemTable {
     view: SystemView,
-    columns: fn(&Usage) -> Columns,
+    columns: fn(&UsageReport) -> Columns,
     schema: SchemaRef,
 }
 
@@ -34,7 +34,7 @@ impl SystemView {
             "statements" => statements,
             _ => return Ok(None),
         };
-        Ok(Some(Arc::new(SystemTable { view: self.clone(), columns, schema: batch(columns(&Usage::default()))?.schema() })))
+        Ok(Some(Arc::new(SystemTable { view: self.clone(), columns, schema: batch(columns(&UsageReport::default()))?.schema() })))
     }
 }
 
@@ -50,8 +50,8 @@ fn reals<T>(rows: &[T], value: impl Fn(&T) -> Option<f64>) -> ArrayRef {
     Arc::new(rows.iter().map(value).collect::<Float64Array>())
 }
 
-fn figures(totals: &[Totals]) -> Columns {
-    let count = |value: fn(&Totals) -> u64| -> ArrayRef {
+fn figures(totals: &[WithSavings<Totals>]) -> Columns {
+    let count = |value: fn(&WithSavings<Totals>) -> u64| -> ArrayRef {
         Arc::new(Int64Array::from_iter_values(totals.iter().map(|totals| value(totals).cast_signed())))
     };
     vec![
@@ -64,28 +64,30 @@ fn figures(totals: &[Totals]) -> Columns {
         ("store_cost", reals(totals, |totals| Some(totals.store_cost))),
         ("chunks", count(|totals| totals.chunks)),
         ("chunks_cached", count(|totals| totals.chunks_cached)),
-        ("hit_rate", reals(totals, Totals::hit_rate)),
+        ("hit_rate", reals(totals, |totals| totals.saved_share(totals.store_bytes))),
         ("resident_bytes", count(|totals| totals.resident_bytes)),
+        ("saved_bytes", count(|totals| totals.saved_bytes.unwrap_or(0))),
+        ("saved_requests", count(|totals| totals.saved_requests.unwrap_or(0))),
     ]
 }
 
-fn usage(Usage { rows, tables, .. }: &Usage) -> Columns {
+fn usage(UsageReport { rows, tables, .. }: &UsageReport) -> Columns {
     let names: HashMap<_, _> = tables.iter().map(|table| (&table.url, table.name.as_deref())).collect();
     let keys = vec![
         ("user_name", texts(rows, |row| Some(&row.user))),
         ("table_name", texts(rows, |row| *names.get(row.url.as_ref()?)?)),
         ("url", texts(rows, |row| row.url.as_deref())),
     ];
-    [keys, figures(&rows.iter().map(|row| row.totals).collect::<Vec<_>>())].concat()
+    [keys, figures(&rows.iter().map(WithSavings::<UsageRow>::totals).collect::<Vec<_>>())].concat()
 }
 
-fn cache(Usage { tables, .. }: &Usage) -> Columns {
+fn cache(UsageReport { tables, .. }: &UsageReport) -> Columns {
     let keys =
         vec![("table_name", texts(tables, |table| table.name.as_deref())), ("url", texts(tables, |table| Some(&table.url)))];
-    [keys, figures(&tables.iter().map(|table| table.totals).collect::<Vec<_>>())].concat()
+    [keys, figures(&tables.iter().map(WithSavings::<TableUsage>::totals).collect::<Vec<_>>())].concat()
 }
 
-fn statements(Usage { statements, .. }: &Usage) -> Columns {
+fn statements(UsageReport { statements, .. }: &UsageReport) -> Columns {
     vec![
         ("id", texts(statements, |running| Some(&running.statement.id))),
         ("node", texts(statements, |running| Some(&running.statement.node))),

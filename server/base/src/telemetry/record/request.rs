@@ -38,7 +38,7 @@ pub(super) struct TraceLine {
     pub(super) url: String,
     pub(super) row_group: u32,
     pub(super) schema: SchemaRef,
-    /// By file column: decoded bytes, and whether it was resident.
+    /// By file column: bytes in the cache, and whether it was resident.
     pub(super) columns: BTreeMap<u32, (u64, bool)>,
     pub(super) rows: u64,
     /// Whether anything of it was looked up: otherwise it is no line.
@@ -152,6 +152,17 @@ impl RowGroupRecord {
             line.is_looked_up = true;
             for ColumnLookup { column, bytes, hit } in columns {
                 line.columns.entry(column).or_insert((bytes, hit));
+            }
+        });
+    }
+
+    /// Sets what columns take in the cache. Those that were looked up keep whether they were found then.
+    #[doc(hidden)]
+    pub fn weighed(&self, columns: Vec<ColumnLookup>) {
+        self.update(|line| {
+            line.is_looked_up = true;
+            for ColumnLookup { column, bytes, hit } in columns {
+                line.columns.entry(column).or_insert((bytes, hit)).0 = bytes;
             }
         });
     }

@@ -18,13 +18,13 @@ use crate::plan::{MIN_PAGED_BYTES, PageIndex};
 use crate::store::{ResidentChunk, RowGroupRef, Store};
 
 /// Pages are read only where they are at most this part of their chunk.
-const MAX_SHARE: u64 = 2;
+pub(super) const MAX_SHARE: u64 = 2;
 /// Writers end a page at about so many bytes before compression.
 const PAGE_BYTES: u64 = 1 << 20;
 /// A page may take so many bytes more: its header, and the value that filled it.
 const PAGE_SLACK_BYTES: u64 = 8 << 10;
 /// A page takes about so many bytes of an offset index.
-const LOCATION_BYTES: usize = 12;
+pub(super) const LOCATION_BYTES: usize = 12;
 /// Whole chunks of a row group take one or two requests. Pages are joined to this number of requests, if that reads no more than
 /// [`MAX_BRIDGED_BYTES`].
 const MAX_REQUESTS: usize = 3;
@@ -145,7 +145,7 @@ fn indexed_pages(chunk: &ColumnChunkMetaData, index: &PageIndex, rows: &Selectio
 
 /// The beginning of a leaf that is estimated to have this share of its rows: its dictionary and first page, then steps that
 /// double.
-fn first_pages(chunk: &ColumnChunkMetaData, share: f64, growth: u64) -> Vec<Range<u64>> {
+pub(super) fn first_pages(chunk: &ColumnChunkMetaData, share: f64, growth: u64) -> Vec<Range<u64>> {
     let (start, length) = chunk.byte_range();
     let dictionary = chunk.data_page_offset().unsigned_abs().saturating_sub(start).min(length);
     let page = PAGE_BYTES.saturating_mul(length) / chunk.uncompressed_size().unsigned_abs().max(length).max(1) + PAGE_SLACK_BYTES;

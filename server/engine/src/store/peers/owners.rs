@@ -2,7 +2,7 @@
 //!
 //! The owners are asked as the client library asks them: another one where one fails, and on from where an answer broke off.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
@@ -10,6 +10,7 @@ use flightcache::peer::OwnerReader;
 use flightcache::receive::{Frame, HeldBytes, Payload, ReceiveMemory, SETS_AHEAD};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_piece::held_bytes;
+use flightcache_proto::action::StoreReads;
 use flightcache_proto::cause::Result;
 use flightcache_proto::{Error, ErrorKind, ScanStats, Slot, Ticket};
 use flightcache_tiers::memory::{Charge, Memory};
@@ -38,11 +39,14 @@ pub(crate) struct OwnerAnswer {
 struct CountedStats {
     meter: Arc<ScanMeter>,
     told: ScanStats,
+    /// The lock guards the value only.
+    demand: Arc<Mutex<StoreReads>>,
 }
 
 impl Drop for CountedStats {
     fn drop(&mut self) {
         self.meter.add(&self.told);
+        self.meter.add_demand(*self.demand.lock().unwrap_or_else(PoisonError::into_inner), None);
     }
 }
 
@@ -61,9 +65,10 @@ impl PeerPool {
         ahead: Option<OwnedSemaphorePermit>,
         meter: &Arc<ScanMeter>,
     ) -> Result<OwnerAnswer> {
-        let frames =
-            self.owner_reader()?.on_behalf_of(meter.user_header().as_deref()).read_caused(ticket, slot, meter.span()).boxed();
-        let counted = CountedStats { meter: Arc::clone(meter), told: ScanStats::default() };
+        let counted = CountedStats { meter: Arc::clone(meter), told: ScanStats::default(), demand: Arc::default() };
+        let reader =
+            self.owner_reader()?.on_behalf_of(meter.user_header().as_deref()).reporting_demand(Arc::clone(&counted.demand));
+        let frames = reader.read_caused(ticket, slot, meter.span()).boxed();
         let mut answer = OwnerAnswer { frames, schema: Arc::clone(schema), first: None, counted, _ahead: ahead };
         let charged = |rows: RecordBatch| {
             let bytes = held_bytes(rows.columns()) as u64;

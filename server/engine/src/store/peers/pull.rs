@@ -10,9 +10,10 @@ use arrow::datatypes::{DataType, Field, Schema};
 use flightcache::receive::PeerPayload;
 use flightcache_datafusion::fields::FieldPath;
 use flightcache_piece::{Chunk, Piece, PieceList, read_chunks};
+use flightcache_proto::action::StoreReads;
 use flightcache_proto::chunks::{ChunkSetPart, MAX_SET_BYTES};
 use flightcache_proto::{
-    Error, ErrorKind, Node, ObjectShare, PeerRequestKind, Populate, Result, ScanRequest, Share, SlotMap, Ticket,
+    Error, ErrorKind, Node, ObjectShare, PeerRequestKind, Populate, Result, ScanRequest, ScanStats, Share, SlotMap, Ticket,
 };
 use flightcache_tiers::memory::Reservation;
 use futures::FutureExt as _;
@@ -113,10 +114,12 @@ impl PeerPool {
         let mut answer =
             timeout_at(first, peer.chunks(ticket.encode().into(), kind)).await.map_err(|_| stalled("no answer"))??;
         let mut received = ReceivedChunks::new(group, columns, transit);
+        let mut stats = ScanStats::default();
         loop {
             let deadline = if received.has_begun() { Instant::now() + STALL } else { first };
             let frame = timeout_at(deadline, answer.next()).await.map_err(|_| stalled("its answer does not go on"))??;
             let Some(frame) = frame else { break };
+            stats = frame.stats.unwrap_or(stats);
             withdrawal.received(frame.bytes);
             self.metrics.peer_bytes.inc_by(frame.bytes);
             let pushed = match frame.payload {
@@ -127,6 +130,8 @@ impl PeerPool {
             pushed.map_err(|error| Error { message: format!("node {}: {}", node.id, error.message), ..error })?;
         }
         drop(answer);
+        // What the other node has just read from the store for this request was not saved.
+        group.tally.fetched(StoreReads { requests: stats.store_requests, bytes: stats.store_bytes });
         received.finish()
     }
 }

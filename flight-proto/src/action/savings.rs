@@ -1,0 +1,155 @@
+//! What the cache saved. Released types cannot gain fields, so these wrap them. Their JSON is that of the released type, with
+//! more keys.
+
+use std::collections::BTreeMap;
+use std::ops::{AddAssign, Deref};
+
+use serde::{Deserialize, Serialize};
+
+use super::{StatementUsage, TableUsage, Totals, Usage, UsageRow};
+use crate::ScanStats;
+
+/// Requests to an object store, and their bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreReads {
+    pub requests: u64,
+    pub bytes: u64,
+}
+
+impl StoreReads {
+    #[must_use]
+    pub fn saturating_sub(self, other: Self) -> Self {
+        Self { requests: self.requests.saturating_sub(other.requests), bytes: self.bytes.saturating_sub(other.bytes) }
+    }
+}
+
+impl AddAssign for StoreReads {
+    fn add_assign(&mut self, other: Self) {
+        *self = Self { requests: self.requests.saturating_add(other.requests), bytes: self.bytes.saturating_add(other.bytes) };
+    }
+}
+
+/// The statistics that a node sends to another node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeScanStats {
+    #[serde(flatten)]
+    pub stats: ScanStats,
+    /// What the request would have read without a cache. Clients get none, and older nodes send none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub demand: Option<StoreReads>,
+}
+
+/// Statistics, and the reads of the store that the cache saved. Older servers report no savings.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct WithSavings<T> {
+    #[serde(flatten)]
+    pub base: T,
+    pub saved_bytes: Option<u64>,
+    pub saved_requests: Option<u64>,
+}
+
+impl<T> WithSavings<T> {
+    pub fn new(base: T, saved: StoreReads) -> Self {
+        Self { base, saved_bytes: Some(saved.bytes), saved_requests: Some(saved.requests) }
+    }
+
+    pub fn map<U>(self, change: impl FnOnce(T) -> U) -> WithSavings<U> {
+        WithSavings { base: change(self.base), saved_bytes: self.saved_bytes, saved_requests: self.saved_requests }
+    }
+
+    pub fn add_savings<U>(&mut self, other: &WithSavings<U>) {
+        let sum = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).reduce(u64::saturating_add);
+        self.saved_bytes = sum(self.saved_bytes, other.saved_bytes);
+        self.saved_requests = sum(self.saved_requests, other.saved_requests);
+    }
+
+    /// The share of the bytes asked for that did not come from the store, given those that did. `None` if nothing was asked for.
+    pub fn saved_share(&self, store_bytes: u64) -> Option<f64> {
+        let saved = self.saved_bytes.filter(|&saved| saved > 0 || store_bytes > 0)? as f64;
+        Some(saved / (saved + store_bytes as f64))
+    }
+}
+
+impl<T> Deref for WithSavings<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.base
+    }
+}
+
+impl<T: AddAssign> AddAssign for WithSavings<T> {
+    fn add_assign(&mut self, other: Self) {
+        self.add_savings(&other);
+        self.base += other.base;
+    }
+}
+
+/// A [`Usage`] whose rows have their savings.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UsageReport {
+    pub rows: Vec<WithSavings<UsageRow>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub concealed_rows: Vec<WithSavings<UsageRow>>,
+    pub tables: Vec<WithSavings<TableUsage>>,
+    pub statements: Vec<StatementUsage>,
+    pub missing_nodes: Vec<String>,
+}
+
+impl WithSavings<UsageRow> {
+    pub fn totals(&self) -> WithSavings<Totals> {
+        WithSavings { base: self.totals, saved_bytes: self.saved_bytes, saved_requests: self.saved_requests }
+    }
+}
+
+impl WithSavings<TableUsage> {
+    pub fn totals(&self) -> WithSavings<Totals> {
+        WithSavings { base: self.totals, saved_bytes: self.saved_bytes, saved_requests: self.saved_requests }
+    }
+}
+
+impl UsageReport {
+    /// See [`Usage::by_user`].
+    pub fn by_user(&self) -> Vec<(String, WithSavings<Totals>)> {
+        let mut users = BTreeMap::<String, WithSavings<Totals>>::new();
+        for row in &self.rows {
+            *users.entry(row.user.clone()).or_default() += row.totals();
+        }
+        let mut users: Vec<_> = users.into_iter().collect();
+        users.sort_by_key(|(_, totals)| std::cmp::Reverse(totals.cpu_us));
+        users
+    }
+
+    /// See [`Usage::into_parts`].
+    pub fn into_parts(self) -> Vec<Self> {
+        const ROWS: usize = 256;
+        let rows = self.rows.chunks(ROWS).map(|rows| Self { rows: rows.to_vec(), ..Self::default() });
+        let concealed = self.concealed_rows.chunks(ROWS).map(|rows| Self { concealed_rows: rows.to_vec(), ..Self::default() });
+        let tables = self.tables.chunks(ROWS).map(|tables| Self { tables: tables.to_vec(), ..Self::default() });
+        let statements = self.statements.chunks(ROWS).map(|some| Self { statements: some.to_vec(), ..Self::default() });
+        let last = Self { missing_nodes: self.missing_nodes, ..Self::default() };
+        rows.chain(concealed).chain(tables).chain(statements).chain([last]).collect()
+    }
+
+    /// Adds a part, or another node's report.
+    #[must_use]
+    pub fn merged(mut self, part: Self) -> Self {
+        self.rows.extend(part.rows);
+        self.concealed_rows.extend(part.concealed_rows);
+        self.tables.extend(part.tables);
+        self.statements.extend(part.statements);
+        self.missing_nodes.extend(part.missing_nodes);
+        self
+    }
+
+    pub fn without_savings(self) -> Usage {
+        Usage {
+            rows: self.rows.into_iter().map(|row| row.base).collect(),
+            concealed_rows: self.concealed_rows.into_iter().map(|row| row.base).collect(),
+            tables: self.tables.into_iter().map(|table| table.base).collect(),
+            statements: self.statements,
+            missing_nodes: self.missing_nodes,
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! What a request would have read from the store without a cache, and how much of that the cache saved.
+//!
+//! The *demand* adds up in the meter of the whole request, over its parts and over other nodes, so that an answer can remember
+//! it. *Savings* stay in the meter that counts them, and reach the ledger from there. So no sum over meters or nodes has them
+//! twice.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flightcache_guard::exempt;
+use flightcache_proto::ScanStats;
+use flightcache_proto::action::{NodeScanStats, StoreReads};
+
+use super::ScanMeter;
+
+/// A request remembers so many reads for the access trace.
+const MAX_TRACED: usize = 1 << 16;
+
+/// What a request has asked for so far.
+#[derive(Clone, Debug, Default)]
+pub struct RequestDemand {
+    /// `None` stands for reads whose table is not known here, such as those of a stage on another node.
+    by_table: BTreeMap<Option<Arc<str>>, StoreReads>,
+    /// The reads on this node, while a trace is recorded. Only the engine knows their type.
+    traced: Vec<Arc<dyn Any + Send + Sync>>,
+}
+
+impl RequestDemand {
+    fn total(&self) -> StoreReads {
+        let mut total = StoreReads::default();
+        self.by_table.values().for_each(|reads| total += *reads);
+        total
+    }
+
+    /// About the memory that it takes.
+    pub fn weight_bytes(&self) -> u64 {
+        (self.by_table.len() * 64 + self.traced.len() * 128) as u64
+    }
+}
+
+#[doc(hidden)]
+impl ScanMeter {
+    fn of_request(&self) -> &Self {
+        self.whole.as_deref().map_or(self, Self::of_request)
+    }
+
+    /// Adds to the request's demand.
+    pub fn add_demand(&self, reads: StoreReads, traced: impl IntoIterator<Item = Arc<dyn Any + Send + Sync>>) {
+        exempt(|| {
+            let table = self.whole.as_ref().and_then(|_| self.charges().tables.first().cloned());
+            let demand = &mut self.of_request().charges().demand;
+            *demand.by_table.entry(table).or_default() += reads;
+            demand.traced.extend(traced.into_iter().take(MAX_TRACED - demand.traced.len()));
+        });
+    }
+
+    /// The demand of the whole request.
+    pub fn demand(&self) -> RequestDemand {
+        exempt(|| self.of_request().charges().demand.clone())
+    }
+
+    /// Begins a statement. Its answer must not stand for the reads of earlier statements of the same request.
+    pub fn clear_demand(&self) {
+        exempt(|| self.charges().demand = RequestDemand::default());
+    }
+
+    /// Counts reads that were saved.
+    pub fn add_saved(&self, reads: StoreReads) {
+        self.charges().saved += reads;
+    }
+
+    /// Raises the request's demand to that of a reused answer, and counts the difference as saved. Returns the difference.
+    ///
+    /// An answer remembers the demand of its whole request until then. So a subquery counts once, although its value and the
+    /// answer both stand for it, and however often either is looked up.
+    pub fn raise_demand(self: &Arc<Self>, answer: &RequestDemand) -> (StoreReads, Vec<Arc<dyn Any + Send + Sync>>) {
+        let own = self.demand();
+        let saved = answer.total().saturating_sub(own.total());
+        let mut left = saved;
+        for (table, reads) in &answer.by_table {
+            let lacking = reads.saturating_sub(own.by_table.get(table).copied().unwrap_or_default());
+            let reads = StoreReads { requests: lacking.requests.min(left.requests), bytes: lacking.bytes.min(left.bytes) };
+            left = left.saturating_sub(reads);
+            // A part charges its own table when it is dropped.
+            let part = table.as_ref().map(|table| (self.part(), table)).inspect(|(part, table)| part.reads(table));
+            let meter = part.as_ref().map_or(&**self, |(part, _)| part);
+            meter.add_demand(reads, None);
+            meter.add_saved(reads);
+        }
+        let traced = answer.traced.get(own.traced.len()..).unwrap_or_default().to_vec();
+        self.add_demand(StoreReads::default(), traced.iter().cloned());
+        (saved, traced)
+    }
+
+    /// Statistics for the caller. Only another node gets the demand.
+    pub fn with_demand(&self, stats: ScanStats) -> NodeScanStats {
+        let is_for_node = self.bill().is_some_and(|bill| bill.is_forwarded);
+        NodeScanStats { stats, demand: is_for_node.then(|| self.charges().demand.total()) }
+    }
+}

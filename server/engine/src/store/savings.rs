@@ -1,0 +1,157 @@
+//! What reads would have cost without a cache. This is the only place that counts savings.
+//!
+//! 1. Each read of a row group adds the requests and bytes that the store would have served to the row group's [`Demand`]. Bytes
+//!    that it has asked for before cost nothing. So a filter's column counts once if it is returned too.
+//! 2. Loads that the request itself leads report what they take from the store.
+//! 3. When the row group is finished, the difference was saved: by memory, a disk, another node, or another request's load.
+//!
+//! A mask or state keeps the demand of its computation, and its reuse adds that in step 1. An answer keeps that of its whole
+//! request. Footers and indexes are no part of any demand.
+
+use std::cmp::Reverse;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use flightcache_base::telemetry::meter::{RequestDemand, ScanMeter};
+use flightcache_base::telemetry::metrics::Metrics;
+use flightcache_base::telemetry::record::{RequestRecord, RowGroupRecord};
+use flightcache_object::reads_of;
+use flightcache_proto::action::StoreReads;
+
+use super::traced::TracedRead;
+use super::{RowGroupRef, Run, Store};
+
+/// What was asked of one row group.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Demand {
+    reads: StoreReads,
+    /// Ascending. None lies within another.
+    ranges: Vec<Range<u64>>,
+    /// `reads` is the row group's share of a run, which brings all of its columns.
+    is_of_run: bool,
+    /// Empty unless a trace is recorded.
+    traced: Vec<Arc<TracedRead>>,
+}
+
+impl Demand {
+    pub(crate) fn weight_bytes(&self) -> u64 {
+        (size_of::<Self>() + size_of_val(&*self.ranges)) as u64 + self.traced.iter().map(|read| read.weight_bytes()).sum::<u64>()
+    }
+
+    fn covers(&self, range: &Range<u64>) -> bool {
+        self.ranges[..self.ranges.partition_point(|own| own.start <= range.start)].last().is_some_and(|own| range.end <= own.end)
+    }
+}
+
+/// The demand and the loads of one row group in one request. Its last holder counts the savings, also if the request was
+/// cancelled.
+pub(crate) struct Tally {
+    meter: Arc<ScanMeter>,
+    /// The lock is never held across an await. The meter's lock is taken inside it.
+    state: Mutex<TallyState>,
+}
+
+#[derive(Default)]
+struct TallyState {
+    demand: Demand,
+    fetched: StoreReads,
+    /// The run may be read for another row group, with the bytes of this one.
+    run: Option<(Arc<Run>, u32)>,
+    /// Set with the first demand.
+    metrics: Option<Arc<Metrics>>,
+}
+
+impl Tally {
+    pub(crate) fn new(meter: &Arc<ScanMeter>) -> Self {
+        Self { meter: Arc::clone(meter), state: Mutex::default() }
+    }
+
+    /// The demand so far, for a result to keep.
+    pub(crate) fn demand(&self) -> Demand {
+        self.lock().demand.clone()
+    }
+
+    /// Notes reads that the store serves for this row group, here or through another node.
+    pub(super) fn fetched(&self, reads: StoreReads) {
+        self.lock().fetched += reads;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, TallyState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn add(&self, state: &mut TallyState, more: &Demand, metrics: &Arc<Metrics>) {
+        let demand = &mut state.demand;
+        demand.reads += more.reads;
+        demand.is_of_run |= more.is_of_run;
+        demand.traced.extend_from_slice(&more.traced);
+        demand.ranges.extend_from_slice(&more.ranges);
+        demand.ranges.sort_unstable_by_key(|range| (range.start, Reverse(range.end)));
+        demand.ranges.dedup_by(|later, earlier| later.end <= earlier.end);
+        state.metrics.get_or_insert_with(|| Arc::clone(metrics));
+        self.meter.add_demand(more.reads, more.traced.iter().map(|read| Arc::clone(read) as _));
+    }
+}
+
+impl Drop for Tally {
+    fn drop(&mut self) {
+        let TallyState { demand, fetched, run, metrics } = &*self.lock();
+        let is_read_with_run = run.as_ref().is_some_and(|(run, row_group)| run.has_read(*row_group));
+        if let Some(metrics) = metrics.as_ref().filter(|_| !is_read_with_run && (!demand.is_of_run || fetched.bytes == 0)) {
+            let saved = demand.reads.saturating_sub(*fetched);
+            self.meter.add_saved(saved);
+            count_saved(metrics, saved);
+        }
+    }
+}
+
+fn count_saved(metrics: &Metrics, saved: StoreReads) {
+    metrics.saved_bytes.inc_by(saved.bytes);
+    metrics.saved_requests.inc_by(saved.requests);
+}
+
+impl Store {
+    /// Counts a read of file columns that has succeeded. Without a cache it would have taken `ranges`.
+    pub(super) fn count_demand(&self, group: &RowGroupRef, columns: &[usize], mut ranges: Vec<Range<u64>>) {
+        // The node that asks counts what it saves.
+        if group.is_for_peer {
+            return;
+        }
+        let traced = self.trace_read(group, columns, &ranges).into_iter().collect();
+        let mut state = group.tally.lock();
+        ranges.retain(|range| !state.demand.covers(range));
+        state.run = group.run.clone().map(|run| (run, group.row_group));
+        let share = group.run.as_ref().and_then(|run| run.share_of(group.row_group)).filter(|_| !ranges.is_empty());
+        let reads = match share {
+            _ if state.demand.is_of_run => StoreReads::default(),
+            Some(share) => share.saturating_sub(state.demand.reads),
+            None => reads_of(&ranges),
+        };
+        group.tally.add(&mut state, &Demand { reads, ranges, is_of_run: share.is_some(), traced }, &self.metrics);
+    }
+
+    /// Counts the reads that a reused mask or state stands for.
+    pub(crate) fn count_reuse(&self, tally: &Tally, record: Option<&RowGroupRecord>, demand: &Demand) {
+        tally.add(&mut tally.lock(), demand, &self.metrics);
+        self.reused_bytes.fetch_add(demand.reads.bytes, Ordering::Relaxed);
+        if let Some(record) = record {
+            demand.traced.iter().for_each(|read| self.trace(record, read));
+        }
+    }
+
+    /// Counts the reads that a reused answer stands for, on all nodes.
+    pub(crate) fn count_answer(&self, meter: &Arc<ScanMeter>, record: Option<&Arc<RequestRecord>>, demand: &RequestDemand) {
+        let (saved, traced) = meter.raise_demand(demand);
+        count_saved(&self.metrics, saved);
+        self.reused_bytes.fetch_add(saved.bytes, Ordering::Relaxed);
+        if let Some(record) = record {
+            self.trace_all(record, traced.iter().filter_map(|read| read.downcast_ref()));
+        }
+    }
+
+    /// Parquet bytes that reused results have stood for.
+    pub(crate) fn reused_bytes(&self) -> u64 {
+        self.reused_bytes.load(Ordering::Relaxed)
+    }
+}
