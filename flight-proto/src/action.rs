@@ -5,6 +5,7 @@ mod cluster;
 mod footer;
 mod info;
 mod peer;
+mod savings;
 mod sizing;
 mod sources;
 mod statements;
@@ -19,6 +20,8 @@ pub use self::cluster::{DrainRequest, SlotMapAnswer, SlotMapRequest};
 pub use self::footer::{FooterAnswerHead, FooterRequest, MAX_FOOTER_ANSWER_BYTES};
 pub use self::info::{ObjectInfo, RowGroupInfo};
 pub use self::peer::{CachedRequest, MAX_RENEWED, NamedTable, ObjectChunks, OverwrittenObject, RenewedRequest, TablesRequest};
+#[doc(hidden)]
+pub use self::savings::{NodeScanStats, StoreReads, UsageReport, WithSavings};
 pub use self::sizing::{Sizing, SizingPoint, SizingTier};
 pub use self::sources::{SourcesInfo, SourcesRequest};
 pub use self::statements::{PassedOn, StatementInfo, StatementsRequest};

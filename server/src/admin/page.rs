@@ -18,7 +18,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use flightcache_proto::action::{
-    Sizing, StatementUsage, StatementsRequest, Stats, TableUsage, Totals, UsageRequest, WarmRuleStatus,
+    Sizing, StatementUsage, StatementsRequest, Stats, TableUsage, Totals, UsageRequest, WarmRuleStatus, WithSavings,
 };
 use flightcache_proto::text::HEADING_METADATA;
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -168,8 +168,8 @@ struct Figures<'a> {
     prices: Prices,
     history: Vec<Sample>,
     statements: Vec<StatementUsage>,
-    users: Vec<(String, Totals)>,
-    table_usage: Vec<TableUsage>,
+    users: Vec<(String, WithSavings<Totals>)>,
+    table_usage: Vec<WithSavings<TableUsage>>,
     missing_nodes: Vec<String>,
     slow: Vec<SlowRequest>,
     hottest: Hottest,
@@ -192,7 +192,7 @@ struct NodeShare {
 async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Caller>) -> Response {
     let engine = page.sql.engine();
     let (usage, sizing) =
-        tokio::join!(page.sql.usage(UsageRequest::default(), &caller), page.sql.sizing(UsageRequest::default(), &caller));
+        tokio::join!(page.sql.usage_report(UsageRequest::default(), &caller), page.sql.sizing(UsageRequest::default(), &caller));
     let mut usage = match usage {
         Ok(usage) => usage,
         Err(error) => return refusal(&error),

@@ -29,7 +29,7 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use super::owners::{OwnerRead, by_owner};
 use super::{Batch, ReadAt, Scanner, record_batch as batch};
 use crate::plan::{Footer, ScanPlan, fixed_bytes, panicked};
-use crate::store::{PinnedChunk, RowGroupRef};
+use crate::store::{PinnedChunk, RowGroupRef, WantedRows};
 
 /// Row groups that rows are picked from at a time.
 const ROW_GROUPS_AT_A_TIME: usize = 4;
@@ -430,7 +430,12 @@ impl Scanner {
         let mut picked = Vec::new();
         while !offsets.is_empty() {
             let (chunks, rows) = if is_whole {
-                (self.store.chunks(&group, &files).await?, offsets.len())
+                let has_any = |rows: std::ops::Range<usize>| {
+                    let first = offsets.partition_point(|&row| (row as usize) < rows.start);
+                    offsets.get(first).is_some_and(|&row| (row as usize) < rows.end)
+                };
+                let wanted = WantedRows { count: offsets.len(), end: offsets.last().map_or(0, |&row| row as usize + 1), has_any };
+                (self.store.chunks_for(&group, &files, &wanted).await?, offsets.len())
             } else {
                 let rows = Selection::of_rows(offsets.iter().map(|&row| row as usize), group.rows());
                 self.store.chunks_of_rows(&group, &files, &[], &rows).await?

@@ -10,6 +10,7 @@
 //! Pages stay Parquet, and go neither to the disk nor to other nodes. Loads follow the rules of `load.rs` for cancellation and
 //! errors.
 
+mod estimate;
 mod header;
 mod leaf;
 mod needed;
@@ -22,11 +23,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use arrow::array::UInt32Array;
 use flightcache_base::eager_task;
-use flightcache_object::ByteSegments;
+use flightcache_object::{ByteSegments, reads_of};
 use flightcache_piece::{Chunk, Selection};
 use flightcache_proto::{ErrorKind, Populate, Result};
 use flightcache_tiers::memory::{LoadGroup, Lookup, Pinned};
 
+pub(crate) use self::estimate::WantedRows;
 pub(super) use self::leaf::LeafPages;
 use self::needed::{NeededPages, bridges, length};
 pub(super) use self::window::Block;
@@ -67,6 +69,7 @@ impl Store {
         later: &[usize],
         rows: &Selection,
     ) -> Result<(Vec<PinnedChunk>, usize)> {
+        let wanted = WantedRows { count: rows.len(), end: rows.end(), has_any: |range| rows.has_any(range) };
         let mut growth = 1;
         while !group.is_in_windows() {
             let needed = self.needed_pages(group, &[columns, later].concat(), rows, growth).await?;
@@ -75,7 +78,7 @@ impl Store {
             if needed.is_empty() || self.needs_windows(group, &whole, needed.iter().map(|pages| length(&pages.ranges)).sum()) {
                 break;
             }
-            let (pages, chunks) = futures::try_join!(self.pages(group, &needed), self.chunks(group, &whole))?;
+            let (pages, chunks) = futures::try_join!(self.pages(group, &needed), self.chunks_for(group, &whole, &wanted))?;
             let Some(pages) = pages else { break };
             for (column, (entry, _)) in &pages {
                 group.keep(*column, true, entry);
@@ -84,7 +87,7 @@ impl Store {
                 growth *= GROWTH;
                 continue;
             }
-            self.count_pages(group, &group.uncounted(columns.to_vec()), &pages);
+            self.count_pages(group, &group.uncounted(columns.to_vec()), &needed, &pages);
             let mut chunks = chunks.into_iter();
             let of_column = |column| pages.get(column).map(|(entry, _)| PinnedChunk(Arc::clone(entry))).or_else(|| chunks.next());
             return Ok((columns.iter().filter_map(of_column).collect(), rows.len()));
@@ -94,7 +97,7 @@ impl Store {
             let window = eager_task::spawn(Arc::clone(self).window(group.clone(), columns.to_vec(), rows.clone()));
             return window.await.unwrap_or_else(|panic| Err(task_panicked(group.footer.object.url(), "reading pages", panic)));
         }
-        Ok((self.chunks(group, columns).await?, rows.len()))
+        Ok((self.chunks_for(group, columns, &wanted).await?, rows.len()))
     }
 
     /// Whether these columns must not be loaded whole, beside so many bytes of pages.
@@ -168,6 +171,7 @@ impl Store {
         let columns: Vec<usize> = led.iter().map(|(_, pages, _)| pages.column).collect();
         let bridges = bridges(missing.concat(), group.fetched_bytes(&columns).min(self.memory.limit_bytes() / SPARE_SHARE));
         let bridged_bytes = length(&bridges);
+        group.tally.fetched(reads_of(&[missing.concat(), bridges.clone()].concat()));
         let mut reservation = match self.memory.reserve(length(&missing.concat()) + bridged_bytes).await {
             Ok(reservation) => reservation,
             Err(error) => return led.into_iter().rev().for_each(|(permit, ..)| permit.fail(group.no_memory(&error))),
@@ -220,7 +224,7 @@ impl Store {
         Ok(true)
     }
 
-    fn count_pages(&self, group: &RowGroupRef, columns: &[usize], found: &FoundPages) {
+    fn count_pages(&self, group: &RowGroupRef, columns: &[usize], needed: &[NeededPages], found: &FoundPages) {
         let (columns, found): (Vec<usize>, Vec<_>) =
             columns.iter().filter_map(|column| Some((*column, found.get(column)?))).unzip();
         for (entry, is_hit) in &found {
@@ -228,10 +232,10 @@ impl Store {
             count.fetch_add(1, Ordering::Relaxed);
             self.metrics.hit_bytes.inc_by(if *is_hit { entry.weight_bytes() } else { 0 });
         }
-        if !found.is_empty() && found.iter().all(|(_, is_hit)| *is_hit) {
-            self.metrics.saved_requests.inc();
-        }
         group.looked_up(&columns, found.iter().map(|(_, is_hit)| *is_hit));
+        let (paged, ranges): (Vec<usize>, Vec<_>) = needed.iter().map(|pages| (pages.column, pages.missing(None))).unzip();
+        let bridges = bridges(ranges.concat(), group.fetched_bytes(&paged));
+        self.count_demand(group, &columns, [ranges.concat(), bridges].concat());
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use flightcache_object::ByteSegments;
+use flightcache_object::{ByteSegments, reads_of};
 use flightcache_piece::{Chunk, ParquetChunk, Selection};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_tiers::memory::Reservation;
@@ -145,6 +145,10 @@ impl Store {
         let mut blocks = group.take_blocks();
         if blocks.is_empty() && held_bytes > 0 {
             return Ok(blocks);
+        }
+        for (_, ranges) in &missing {
+            group.tally.fetched(reads_of(ranges));
+            self.count_demand(group, &[], ranges.clone());
         }
         // Reading the leaves together would read the gaps between them too, again for each window.
         let read = |(number, ranges): (usize, Vec<Range<u64>>)| async move {
