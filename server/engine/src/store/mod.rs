@@ -29,7 +29,7 @@ mod whole_objects;
 mod written;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
 use flightcache_base::eager_task;
 use flightcache_base::telemetry::meter::ScanMeter;
