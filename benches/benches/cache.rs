@@ -1,10 +1,11 @@
-//! Cache look-ups and inserts under threads: one partition against sixteen.
+//! Cache look-ups and inserts under threads: one partition against sixteen. Also the models of the sizing curve.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use flightcache_server::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory, MemoryConfig, SegmentedLru};
+use flightcache_tiers::sizing::{ChunkUse, Sizing};
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Key(u64);
@@ -65,5 +66,20 @@ fn threads(criterion: &mut Criterion) {
     }
 }
 
-criterion_group!(benches, threads);
+/// As many uses as the models take in one period, of 1 MiB chunks that fill four times the memory and half of the disk.
+fn sizing(criterion: &mut Criterion) {
+    let memory = cache(1 << 30, 1);
+    criterion.bench_function("sizing/50,000 uses", |b| {
+        b.iter(|| {
+            let sizing = Sizing::new(memory.memory(), 8 << 30);
+            for request in 0..50_000_u64 {
+                let hash = (request * request % 8_191).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+                let used = ChunkUse { hash, store_bytes: 1 << 20, loaded_bytes: 1 << 20, encoded_bytes: 1 << 20 };
+                sizing.record(request, &[used], 0);
+            }
+        });
+    });
+}
+
+criterion_group!(benches, threads, sizing);
 criterion_main!(benches);

@@ -44,6 +44,26 @@ def test_a_loop_hits_what_fits_from_its_third_round(read, times):
     assert min(rates[2:]) >= 0.85 / times, rates
 
 
+@pytest.mark.parametrize("read", ["filter", "statement"])
+def test_a_loop_over_small_compressed_files_keeps_their_footers(read):
+    def file(seed):
+        values = np.random.default_rng(seed).integers(0, 10**6, (3, 40_000))
+        return parquet({"a": values[0] / 7, "b": values[1], "s": [f"page/{value % 5000}" for value in values[2]]}, compression="zstd", row_group_size=20_000)
+
+    objects = {f"t/{at:02}.parquet": file(at) for at in range(18)}
+    size = sum(map(len, objects.values()))
+    with lake("--capacity", f"{size * 2 // 3}B", objects=objects, reuse="on") as cache:
+        rates = []
+        for at in range(6):
+            with cache.cost() as spent:
+                if read == "statement":
+                    cache.sql(f"SELECT max(a + {at}), max(b), max(s) FROM 's3://lake/t/' WHERE b % 7 <> {at}")
+                for key in objects if read == "filter" else []:
+                    cache.scan(url=f"s3://lake/{key}", filter="b % 100 = 3")
+            rates.append(1 - spent.bytes / size)
+    assert rates[0] > -0.05 and min(rates[2:]) >= 0.85 / 1.5, rates
+
+
 def test_an_aggregate_begins_with_the_cached_row_groups():
     data = large_groups(24)
     with lake("--capacity", "16MiB", objects={"t.parquet": data}) as cache:
@@ -77,7 +97,7 @@ def test_a_loop_hits_what_fits_the_disk(tmp_path, times):
     data = large_groups(64 * times)
     with lake("--capacity", "8MiB", "--disk", str(tmp_path), "--disk-capacity", "64MiB", objects={"t.parquet": data}) as cache:
         rates = [1 - missed(cache, "scan", "s3://lake/t.parquet") / len(data) for _ in range(6)]
-    assert min(rates[3:]) >= 0.75 / times, rates
+    assert min(rates[2:]) >= 0.85 / times, rates
 
 
 def skewed(urls):

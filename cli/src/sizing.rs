@@ -13,6 +13,9 @@ pub(crate) async fn print(client: &Client) -> Result<()> {
         Err(error) if error.kind == ErrorKind::InvalidRequest => return Ok(()),
         sizing => sizing?,
     };
+    if sizing.points.iter().any(|point| point.asked_bytes > 0) {
+        print_line("With other capacities, the requests since each node started or was resized would have had:")?;
+    }
     for points in sizing.points.chunk_by(|a, b| a.tier == b.tier).filter(|points| points[0].asked_bytes > 0) {
         let heading = format!("{} of all nodes", points[0].tier.as_str());
         let mut rows = table(&[&heading, "capacity", "hit rate", "from store", "requests", "cost"], 1);
@@ -23,7 +26,7 @@ pub(crate) async fn print(client: &Client) -> Result<()> {
                 format!("{:.1} %", point.hit_rate().unwrap_or(0.0) * 100.0),
                 ByteSize(point.store_bytes).to_string(),
                 point.store_requests.to_string(),
-                format!("${:.2}", point.store_cost),
+                format!("${:.*}", if points[0].store_cost < 1.0 { 4 } else { 2 }, point.store_cost),
             ]);
         }
         print_line(&rows.to_string())?;

@@ -7,9 +7,6 @@ use flightcache_traces::{ItemKey, Policy, Trace};
 
 use super::SegmentedLru;
 
-/// The size of a segment on a large disk.
-const SEGMENT_BYTES: u64 = 64 << 20;
-
 /// What is written to disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskRule {
@@ -60,7 +57,7 @@ impl<'a> TwoTiers<'a> {
         let times = trace.accesses.iter().flat_map(|access| access.columns.iter().map(|_| Duration::from_micros(access.at_us)));
         Self {
             memory,
-            disk: DiskModel::new(disk_bytes, SEGMENT_BYTES, 512 << 10),
+            disk: DiskModel::new(disk_bytes, 512 << 10),
             rule,
             spare: SpareWrites::new(write_limit),
             times: times.collect::<Vec<_>>().into_iter(),

@@ -149,7 +149,7 @@ impl FooterCache {
         let confirmed = LruCache::sparse(MAX_CONFIRMED);
         let state = State { hints, forgotten: LruCache::new(MAX_FORGOTTEN), any_forgotten_at: None, confirmed };
         let footers = Self {
-            resident: Cache::new(memory, memory.partitions(SHARE_DIVISOR, PARTITIONS)),
+            resident: Cache::of_metadata(memory, memory.partitions(SHARE_DIVISOR, PARTITIONS)),
             usage: Survey::default(),
             read_along: OnceLock::new(),
             state: Mutex::new(state),

@@ -50,7 +50,7 @@ impl Footer {
 
 impl IndexCache {
     pub(super) fn new(memory: &Arc<Memory>, limits: FetchLimits) -> Self {
-        Self { resident: Cache::new(memory, 4), limits }
+        Self { resident: Cache::of_metadata(memory, 4), limits }
     }
 
     pub(super) fn invalidate_if(&self, matches: impl Fn(&ObjectId) -> bool) {

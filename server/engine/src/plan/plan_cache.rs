@@ -54,7 +54,7 @@ impl Drop for CachedPlan {
 
 impl PlanCache {
     pub(super) fn new(memory: &Arc<Memory>) -> Self {
-        Self { resident: Cache::new(memory, 4), hashes: RandomState::new(), total_bytes: Arc::default() }
+        Self { resident: Cache::of_metadata(memory, 4), hashes: RandomState::new(), total_bytes: Arc::default() }
     }
 
     /// The plan of a ticket, if it was made on this snapshot and these footers.

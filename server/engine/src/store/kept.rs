@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use flightcache_tiers::memory::{Lease, Memory, Pinned};
 
 use super::pages::{Block, LeafPages};
+use super::whole_objects::WholeObject;
 use super::{ResidentChunk, RowGroupRef, Store};
 
 /// Clones of a [`RowGroupRef`] share it. Its lock is never held across an await, and comes before the budget's.
@@ -27,6 +28,8 @@ pub(super) struct KeptState {
 pub(super) struct KeptBytes {
     /// By row group, file column, and whether the entry has only some pages.
     entries: HashMap<(u32, usize, bool), Pinned<ResidentChunk>>,
+    /// A small object that came with its footer.
+    pub(super) whole_object: Option<Pinned<WholeObject>>,
     /// By leaf, in the order of the object.
     pub(super) blocks: HashMap<usize, Vec<Block>>,
 }

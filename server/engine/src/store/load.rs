@@ -286,7 +286,7 @@ impl Store {
         };
         let numbers: Vec<usize> = columns.iter().map(|(column, _)| *column).collect();
         group.tally.fetched(reads_of(&group.ranges(&numbers)));
-        let whole = self.whole_objects.take(footer).map(ByteSegments::whole);
+        let whole = self.whole_objects.take(group).map(ByteSegments::whole);
         let at_hand = if whole.is_some() { Ok(whole.as_ref()) } else { self.bytes_of_run(group, &numbers).await };
         let mut waiting = Vec::new();
         for (column, with) in columns {

@@ -88,7 +88,7 @@ pub(crate) struct ListingCache {
 
 impl ListingCache {
     pub(crate) fn new(memory: &Arc<Memory>) -> Self {
-        Self { resident: Cache::new(memory, PARTITIONS), in_flight_bytes: Arc::default() }
+        Self { resident: Cache::of_metadata(memory, PARTITIONS), in_flight_bytes: Arc::default() }
     }
 
     /// The files of a pattern, by a listing that was requested after the request arrived, or less than `ttl` before.

@@ -88,7 +88,7 @@ impl<T: TableState + 'static> Cached<T> {
 
 impl MetadataCache {
     pub(crate) fn new(memory: &Arc<Memory>) -> Self {
-        Self { resident: Cache::new(memory, PARTITIONS), known: Mutex::new(LruCache::new(MAX_KNOWN)) }
+        Self { resident: Cache::of_metadata(memory, PARTITIONS), known: Mutex::new(LruCache::new(MAX_KNOWN)) }
     }
 
     pub(super) fn memory(&self) -> &Arc<Memory> {

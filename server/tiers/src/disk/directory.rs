@@ -31,9 +31,9 @@ use super::{RecordKey, RecordPart};
 use crate::memory::{DiskAdmission, Memory};
 
 /// Segments of a large directory.
-const MAX_SEGMENT_BYTES: u64 = 64 << 20;
+pub(crate) const MAX_SEGMENT_BYTES: u64 = 64 << 20;
 /// A directory holds at least so many segments.
-pub(crate) const MIN_SEGMENTS: u64 = 8;
+pub(crate) const MIN_SEGMENTS: u64 = 32;
 /// A segment counts for so much of a full one, however small it is.
 const SMALL_SEGMENTS: u64 = 16;
 /// A directory holds at least so many records of the largest size.

@@ -48,7 +48,7 @@ use tokio::runtime::Handle;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::directory::Directory;
-pub(crate) use self::directory::MIN_SEGMENTS;
+pub(crate) use self::directory::{MAX_SEGMENT_BYTES, MIN_SEGMENTS};
 use self::files::Files;
 pub(crate) use self::uses::{MAX_SPARED, SegmentUses};
 use self::write_limit::WriteBudget;

@@ -488,7 +488,7 @@ async fn a_full_disk_takes_what_is_loaded_again() {
         cache.flush().await;
         loaded += 1;
     }
-    assert!((12..16).contains(&loaded), "{loaded} records fill it");
+    assert!((12..=16).contains(&loaded), "{loaded} records fill it");
     assert!(load(loaded) && !load(loaded + 1));
 }
 

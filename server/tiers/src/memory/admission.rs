@@ -33,25 +33,36 @@ impl Memory {
         let ticks = ((share * CAPACITY_TICKS as f64) as u64).clamp(1, CAPACITY_TICKS);
         self.clock.fetch_add(ticks, Ordering::Relaxed).wrapping_add(ticks)
     }
+}
 
+/// Judges the uses of one cache.
+#[derive(Clone, Copy)]
+pub(super) struct Judge<'a> {
+    pub(super) memory: &'a Memory,
+    /// Every reuse earns protection.
+    pub(super) is_lenient: bool,
+}
+
+impl Judge<'_> {
     /// Judges a use of a key that is `resident` in a segment, or has just been loaded. It may be called under a partition's lock.
-    pub(super) fn judge(&self, before: Option<History>, resident: Option<Segment>, request: u64, weight_bytes: u64) -> Use {
-        let mut history = History::after(before, request, self.tick(weight_bytes), resident.is_some());
-        let share = self.policy.guarded_share();
+    pub(super) fn judge(self, before: Option<History>, resident: Option<Segment>, request: u64, weight_bytes: u64) -> Use {
+        let Self { memory, is_lenient } = self;
+        let mut history = History::after(before, request, memory.tick(weight_bytes), resident.is_some());
+        let share = memory.policy.guarded_share();
         history.heat *= u8::from(share.is_some());
         let Some(before) = before.filter(|before| !before.is_of(request)) else {
             return Use { history, is_reuse: false, is_deserving: false, is_futile: false };
         };
         let deserving = Use { history, is_reuse: true, is_deserving: true, is_futile: false };
-        let Some(share) = share else { return deserving };
+        let Some(share) = share.filter(|_| !is_lenient) else { return deserving };
         let has_room = || {
-            let protected_bytes = self.protected_bytes.load(Ordering::Acquire).saturating_add(weight_bytes);
-            protected_bytes as f64 <= self.budget.unpinned_capacity() as f64 * share
+            let protected_bytes = memory.protected_bytes.load(Ordering::Acquire).saturating_add(weight_bytes);
+            protected_bytes as f64 <= memory.budget.unpinned_capacity() as f64 * share
         };
         // Reading ahead shuffles the uses of a loop a little. So the victim must have waited half as long again as this key.
         let margin = history.tick.saturating_sub(before.tick) / 2;
         let outranks = |segment: Segment, rank: u64| {
-            self.coldest(segment).is_none_or(|(victim, _)| victim.rank.saturating_add(margin) < rank)
+            memory.coldest(segment).is_none_or(|(victim, _)| victim.rank.saturating_add(margin) < rank)
         };
         let previous_rank = rank(before.tick, before.heat.max(history.heat));
         if resident == Some(Segment::Protected) || has_room() || outranks(Segment::Protected, previous_rank) {

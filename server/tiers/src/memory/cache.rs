@@ -8,12 +8,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use flightcache_proto::ObjectId;
 
+use super::admission::Judge;
 use super::entry::{Entry, Pinned};
 use super::evict::{Evict, Memory};
+use super::history::{MAX_HEAT, rank};
 use super::partition::{FoundEntry, OldestTicks, Partition, Place, Victim, segment_of};
 use super::policy::{EvictionCandidates, Segment};
 use super::reserve::Reservation;
 use super::stats::{CacheStats, Counters};
+
+const METADATA_SHELTER_DIVISOR: u64 = 128;
+/// The protected entries of a sheltered cache are favoured while they take no more than the capacity divided by this.
+const FAVOURED_DIVISOR: u64 = 8;
 
 /// What can be a key.
 pub trait CacheKey: Clone + Eq + Hash + Send + Sync + 'static {
@@ -41,8 +47,15 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         Self::sheltered(memory, partitions, 0)
     }
 
-    /// An empty cache of entries that are small for what they cost to make. While its entries on probation take no more than the capacity
-    /// divided by `shelter_divisor`, other caches can evict them only as they evict protected ones.
+    /// An empty cache of metadata, which is small for what it costs to load. See [`Cache::sheltered`].
+    #[doc(hidden)]
+    pub fn of_metadata(memory: &Arc<Memory>, partitions: usize) -> Arc<Self> {
+        Self::sheltered(memory, partitions, METADATA_SHELTER_DIVISOR)
+    }
+
+    /// An empty cache of entries that are small for what they cost to make. Any reuse protects them, and up to an eighth of the
+    /// capacity they outrank the hottest entries of other caches. So do those on probation, while these take no more than the
+    /// capacity divided by `shelter_divisor`.
     pub fn sheltered(memory: &Arc<Memory>, partitions: usize, shelter_divisor: u64) -> Arc<Self> {
         let partitions = (0..partitions.max(1)).map(|_| (Mutex::new(Partition::new()), OldestTicks::default())).collect();
         let cache = Arc::new(Self {
@@ -139,7 +152,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
 
     /// Finds and uses an entry of a locked partition.
     pub(super) fn touch(&self, partition: &mut Partition<K, V, E>, key: &K, request: u64) -> Option<FoundEntry<V>> {
-        let found = partition.touch(key, request, &self.memory)?;
+        let found = partition.touch(key, request, self.judge())?;
         if found.is_newly_protected {
             // In this order, a concurrent reader of the sum never sees too little.
             self.add_to(Segment::Protected, found.entry.weight_bytes());
@@ -163,14 +176,16 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         self.with_partition(key, |partition| partition.ghosts.forgive(key));
     }
 
-    /// Whether a resident entry may take so many bytes more. Only one that is reused quickly may evict others for that.
+    /// Whether a resident entry may take so many bytes more. In a cache that is nearly full, only a hot or pinned one may.
     #[doc(hidden)]
     pub fn may_grow(&self, key: &K, bytes: u64) -> bool {
-        bytes == 0
-            || self.memory.usage().resident.saturating_add(bytes) <= self.memory.capacity_bytes()
-            || self.with_partition(key, |partition| {
-                partition.is_pinned(key) || partition.history(key).is_some_and(|uses| uses.heat > 0)
-            })
+        let capacity_bytes = self.memory.capacity_bytes();
+        // The gap that each eviction leaves is no free room: filling it again and again would push out ever more entries.
+        let has_room = self.memory.usage().resident.saturating_add(bytes) <= capacity_bytes - capacity_bytes / 16;
+        let is_hot = |partition: &mut Partition<K, V, E>| {
+            partition.is_pinned(key) || partition.history(key).is_some_and(|uses| uses.heat > 0)
+        };
+        bytes == 0 || has_room || self.with_partition(key, is_hot)
     }
 
     /// Evicts one of its own entries, of those used once if there are any; whether there was one.
@@ -279,6 +294,15 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         }
     }
 
+    fn is_sheltered(&self) -> bool {
+        self.shelter_divisor > 0
+    }
+
+    /// The rules that its uses are judged by.
+    pub(super) fn judge(&self) -> Judge<'_> {
+        Judge { memory: &self.memory, is_lenient: self.is_sheltered() }
+    }
+
     fn bytes_in(&self, segment: Segment) -> u64 {
         self.bytes[segment as usize].load(Ordering::Acquire)
     }
@@ -311,13 +335,19 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
 
 impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Evict for Cache<K, V, E> {
     fn candidate(&self, segment: Segment) -> Option<Victim> {
-        let is_sheltered =
-            self.shelter_divisor > 0 && self.bytes_in(Segment::Probation) <= self.memory.capacity_bytes() / self.shelter_divisor;
-        match (is_sheltered, segment) {
-            (true, Segment::Probation) => None,
-            (true, Segment::Protected) => Segment::ALL.into_iter().filter_map(|segment| self.coldest(segment)).min(),
-            (false, _) => self.coldest(segment),
+        if !self.is_sheltered() {
+            return self.coldest(segment);
         }
+        let is_within = |segment: Segment, divisor: u64| self.bytes_in(segment) <= self.memory.capacity_bytes() / divisor;
+        let favoured = |victim: Victim| Victim { rank: rank(victim.rank, MAX_HEAT + 1), ..victim };
+        let on_probation = self.coldest(Segment::Probation);
+        let is_sheltering = is_within(Segment::Probation, self.shelter_divisor);
+        if segment == Segment::Probation {
+            return on_probation.filter(|_| !is_sheltering);
+        }
+        let is_favoured = is_within(Segment::Protected, FAVOURED_DIVISOR);
+        let protected = self.coldest(segment).map(|victim| if is_favoured { favoured(victim) } else { victim });
+        protected.into_iter().chain(on_probation.filter(|_| is_sheltering).map(favoured)).min()
     }
 
     fn evict(&self, victim: Victim) -> bool {

@@ -46,7 +46,7 @@ impl History {
         let heat = if distance <= QUICK_TICKS {
             MAX_HEAT.min(before.heat + 1)
         } else {
-            u64::from(before.heat).saturating_sub(distance.div_ceil(HEAT_TICKS)) as u8
+            u64::from(before.heat).saturating_sub(distance / HEAT_TICKS) as u8
         };
         Self { heat, loads: before.loads.saturating_add(1) * loads, ..first }
     }

@@ -105,7 +105,10 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     /// Adds what somebody got without a permit, in the place of what there was. It stays if it fits.
     pub fn put(self: &Arc<Self>, key: &K, request: u64, value: V, weight_bytes: u64) -> Pinned<V> {
         let (permit, _, record) = Permit::new(self, key.clone(), request, true, &LoadGroup::new());
-        self.with_partition(key, |partition| partition.in_flight.insert(key.clone(), record));
+        self.with_partition(key, |partition| {
+            partition.ghosts.forgive(key);
+            partition.in_flight.insert(key.clone(), record)
+        });
         permit.complete(value, weight_bytes, None)
     }
 
@@ -166,7 +169,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
                 let record = partition.in_flight.get(key).filter(|record| is_own(record));
                 let is_recorded = record.is_some();
                 let is_wanted = record.is_some_and(InFlightLoad::populates) && self.memory.budget.may_admit(bytes);
-                let judge = || self.memory.judge(partition.ghosts.take(key), None, request, bytes);
+                let judge = || self.judge().judge(partition.ghosts.take(key), None, request, bytes);
                 let used = is_wanted.then(|| *judged.get_or_insert_with(judge));
                 let is_admitted = is_wanted && entry.admit();
                 if !is_admitted && used.is_some_and(|used| !used.is_futile) {

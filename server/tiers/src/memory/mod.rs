@@ -21,7 +21,7 @@
 //!   read without locks: a victim may be younger than the globally oldest entry only by uses that happened between reading the
 //!   ticks and locking the partition. With one thread the order is exact.
 //! - **Shares.** A cache may keep itself within a share of the capacity ([`Cache::make_room_in_share`]), and may have a small shelter in
-//!   which its entries outlast a scan though they were used only once ([`Cache::sheltered`]).
+//!   which its entries outlast scans and loops ([`Cache::sheltered`]). Results and metadata have one.
 //! - **Pins** (`pins.rs`). A pinned entry is in neither segment, so it is never a victim. Pins take a share of the capacity at most, and the
 //!   policy divides the rest. They yield to a smaller capacity, and to a reservation that could never fit beside them.
 //! - **Waiting for memory.** What fits is granted at once, whoever waits. Who waits holds no entries, so that none waits for

@@ -7,9 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use lru::LruCache;
 
-use super::admission::Use;
+use super::admission::{Judge, Use};
 use super::entry::{Entry, Pinned};
-use super::evict::Memory;
 use super::flight::InFlightLoad;
 use super::history::{Ghosts, History, MAX_HEAT, rank};
 use super::policy::Segment;
@@ -67,11 +66,11 @@ struct CachedEntry<V> {
 
 impl<V> CachedEntry<V> {
     /// Records a use. Returns the segment that the entry belongs in now.
-    fn record(&mut self, segment: Segment, request: u64, memory: &Memory) -> (Segment, FoundEntry<V>) {
-        let used = memory.judge(Some(self.history), Some(segment), request, self.entry.weight_bytes());
+    fn record(&mut self, segment: Segment, request: u64, judge: Judge<'_>) -> (Segment, FoundEntry<V>) {
+        let used = judge.judge(Some(self.history), Some(segment), request, self.entry.weight_bytes());
         self.history = used.history;
         self.is_reused |= used.is_reuse;
-        let to = if used.is_deserving { memory.policy.on_reuse(segment) } else { segment };
+        let to = if used.is_deserving { judge.memory.policy.on_reuse(segment) } else { segment };
         let is_newly_protected = to != segment && to == Segment::Protected;
         (to, FoundEntry { entry: Arc::clone(&self.entry), is_reused: self.is_reused, is_newly_protected })
     }
@@ -100,10 +99,10 @@ impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
     }
 
     /// Finds and uses an entry.
-    pub(super) fn touch(&mut self, key: &K, request: u64, memory: &Memory) -> Option<FoundEntry<V>> {
+    pub(super) fn touch(&mut self, key: &K, request: u64, judge: Judge<'_>) -> Option<FoundEntry<V>> {
         for list in 0..LISTS {
             let Some(cached) = self.lists[list].get_mut(key) else { continue };
-            let (segment, found) = cached.record(segment_of(list), request, memory);
+            let (segment, found) = cached.record(segment_of(list), request, judge);
             let to = list_of(segment, cached.history);
             if to != list
                 && let Some((key, cached)) = self.lists[list].pop_entry(key)
@@ -112,7 +111,7 @@ impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
             }
             return Some(found);
         }
-        Some(self.pinned.get_mut(key)?.record(Segment::Protected, request, memory).1)
+        Some(self.pinned.get_mut(key)?.record(Segment::Protected, request, judge).1)
     }
 
     fn get(&self, key: &K) -> Option<&CachedEntry<V>> {

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use crate::disk::{MAX_SPARED, MIN_SEGMENTS, SegmentUses};
+use crate::disk::{MAX_SEGMENT_BYTES, MAX_SPARED, MIN_SEGMENTS, SegmentUses};
 use crate::memory::DiskAdmission;
 
 #[derive(Clone, Copy, Debug)]
@@ -28,11 +28,11 @@ pub struct DiskModel {
 }
 
 impl DiskModel {
-    /// An empty disk, whose segments have up to `max_segment_bytes`, for records of at least about `record_bytes`.
-    pub fn new(capacity_bytes: u64, max_segment_bytes: u64, record_bytes: u64) -> Self {
+    /// An empty disk for records of at least about `record_bytes`.
+    pub fn new(capacity_bytes: u64, record_bytes: u64) -> Self {
         Self {
             capacity_bytes,
-            segment_bytes: max_segment_bytes.min(capacity_bytes / MIN_SEGMENTS),
+            segment_bytes: MAX_SEGMENT_BYTES.max(record_bytes).min(capacity_bytes / MIN_SEGMENTS),
             used_bytes: 0,
             written_bytes: 0,
             uses: SegmentUses::new(DiskAdmission::remembering(4 * (capacity_bytes / record_bytes.max(1)), capacity_bytes)),

@@ -6,7 +6,7 @@
 //! 2. **A model of memory** is a [`Cache`] without values. The models of the disk (`disk.rs`) lie below the one of the real capacity.
 //! 3. **Only differences are reported**: what each model missed beyond the model of the real size. The caller adds them to what the
 //!    store was really asked, so all that the models do not see is still counted once.
-//! 4. **The work is bounded.** The models take 50,000 uses in 20 seconds, and then rest. Their misses are extrapolated over the rest.
+//! 4. **The work is bounded.** The models take 50,000 uses in 40 seconds, and then rest. Their misses are extrapolated over the rest.
 //!
 //! One mutex guards the models. It is held for the chunks of one row group, never across an await, and no lock of the real cache is
 //! taken inside it.
@@ -29,7 +29,7 @@ pub const SCALES: [f64; 6] = [0.25, 0.5, 1.0, 2.0, 4.0, 8.0];
 const REAL: usize = 2;
 const UNITS: u64 = 2_048;
 const USES_PER_PERIOD: u32 = 50_000;
-const PERIOD: Duration = Duration::from_secs(20);
+const PERIOD: Duration = Duration::from_secs(40);
 
 /// One request's use of a chunk.
 #[derive(Clone, Copy, Debug)]
@@ -159,7 +159,7 @@ impl State {
             let config = MemoryConfig { capacity_bytes, reserve_bytes: u64::MAX, reserve_timeout: Duration::ZERO, policy };
             Cache::new(&Memory::new(config), 1)
         };
-        let disk = |scale: f64| DiskModel::new((disk_bytes as f64 * scale) as u64, u64::MAX, disk_bytes / UNITS);
+        let disk = |scale: f64| DiskModel::new((disk_bytes as f64 * scale) as u64, disk_bytes / UNITS);
         Self {
             capacity_bytes: real.capacity_bytes(),
             disk_bytes,

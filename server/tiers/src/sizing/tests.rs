@@ -67,7 +67,7 @@ async fn a_loop_misses_what_neither_tier_holds() {
 #[test]
 fn a_disk_keeps_one_part_of_a_loop_and_adopts_another() {
     for keys in [352, 480, 960] {
-        let mut disk = DiskModel::new(320, u64::MAX, 1);
+        let mut disk = DiskModel::new(320, 1);
         let mut round = |first: u64| {
             let hits = (first..first + keys).map(|key| chunk(key, 1).hash).filter(|&key| {
                 let is_hit = disk.read(key);

@@ -59,7 +59,7 @@ impl CachedDescription {
 
 impl DescriptionCache {
     pub(in super::super) fn new(memory: &Arc<Memory>) -> Self {
-        Self(Cache::new(memory, 4))
+        Self(Cache::of_metadata(memory, 4))
     }
 
     pub(in super::super) fn clear(&self) {

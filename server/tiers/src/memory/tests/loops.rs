@@ -63,8 +63,12 @@ fn a_hot_set_outlasts_tables_that_are_scanned_twice_and_a_loop() {
     }
     assert_eq!(reader.rounds(0..25, 1), 25);
     reader.rounds(0..25, 3);
-    assert_eq!(reader.rounds(20_000..20_150, 7), 75);
-    assert_eq!(reader.rounds(0..25, 1), 25);
+    assert_eq!(reader.rounds(20_000..20_150, 4), 75);
+    // It need not be used quickly again.
+    for _ in 0..6 {
+        assert_eq!(reader.rounds(0..25, 1), 25);
+        reader.rounds(20_000..20_150, 2);
+    }
 }
 
 #[test]
@@ -72,7 +76,7 @@ fn a_hot_set_that_is_not_used_any_more_goes() {
     let mut reader = Reader::new(100, 4);
     reader.rounds(0..50, 10);
     // Three degrees of heat last for twelve capacities.
-    assert_eq!(reader.rounds(1_000..1_200, 9), 100);
+    assert_eq!(reader.rounds(1_000..1_200, 12), 100);
 }
 
 #[test]
@@ -113,7 +117,7 @@ fn beyond_their_share_the_protected_leave_in_the_order_of_use() {
 fn only_a_hot_entry_may_grow_in_a_full_cache() {
     let mut reader = Reader::new(100, 1);
     reader.rounds(0..90, 2);
-    assert!(reader.cache.may_grow(&Key(0), 10) && !reader.cache.may_grow(&Key(0), 11));
+    assert!(reader.cache.may_grow(&Key(0), 4) && !reader.cache.may_grow(&Key(0), 5));
     reader.rounds(0..1, 2);
     assert!(reader.cache.may_grow(&Key(0), 11));
 }

@@ -66,7 +66,7 @@ impl Model {
             let distance = self.clock - before.used_at;
             entry.heat = match distance {
                 quick if quick <= CAPACITY_TICKS * 3 / 5 => (before.heat + 1).min(3),
-                slow => before.heat.saturating_sub(slow.div_ceil(4 * CAPACITY_TICKS)),
+                slow => before.heat.saturating_sub(slow / (4 * CAPACITY_TICKS)),
             };
             entry.loads = if found.is_some() { 0 } else { before.loads + 1 };
             is_protected |= (bytes(&self.protected) + weight) as f64 <= self.capacity as f64 * self.share
