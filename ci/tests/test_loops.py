@@ -52,21 +52,22 @@ def test_a_loop_over_small_compressed_files_keeps_their_footers(read):
 
     objects = {f"t/{at:02}.parquet": file(at) for at in range(18)}
     size = sum(map(len, objects.values()))
-    with lake("--capacity", f"{size * 2 // 3}B", objects=objects, reuse="on") as cache:
-        rates = []
+    with lake("--capacity", f"{size * 2 // 3}B", "--cores", "1", objects=objects, reuse="on") as cache:
+        costs = []
         for at in range(6):
             with cache.cost() as spent:
                 if read == "statement":
                     cache.sql(f"SELECT max(a + {at}), max(b), max(s) FROM 's3://lake/t/' WHERE b % 7 <> {at}")
                 for key in objects if read == "filter" else []:
                     cache.scan(url=f"s3://lake/{key}", filter="b % 100 = 3")
-            rates.append(1 - spent.bytes / size)
-    assert rates[0] > -0.05 and min(rates[2:]) >= 0.85 / 1.5, rates
+            costs.append(spent.bytes)
+    # A statement reads its filter's column along again, since it lies between the others.
+    assert costs[0] < size * (1.5 if read == "statement" else 1.05) and max(costs[2:]) <= costs[0] * (1 - 0.85 / 1.5), costs
 
 
 def test_an_aggregate_begins_with_the_cached_row_groups():
     data = large_groups(24)
-    with lake("--capacity", "16MiB", objects={"t.parquet": data}) as cache:
+    with lake("--capacity", "16MiB", "--cores", "1", objects={"t.parquet": data}) as cache:
         # This leaves the last row groups, which a scan in order would evict before it reaches them.
         cache.scan(url="s3://lake/t.parquet")
         assert missed(cache, "aggregate", "s3://lake/t.parquet") < 0.6 * len(data)

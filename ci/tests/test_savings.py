@@ -118,9 +118,11 @@ def test_refreshes_save_what_the_first_read_cost(lake, panel):
     assert served == (0, 0)
     # The first read of pages takes the page index too.
     index_requests = int(panel in ("limit", "rows"))
-    assert REFRESHES * (requests - index_requests) <= saved_requests <= REFRESHES * requests
+    is_relayed = panel in ("tiny", "tiny filtered") and len(lake.nodes) > 1
+    # Relayed row groups count a request each. Depending on the slots, the first read takes fewer.
+    assert REFRESHES * (requests - index_requests) <= saved_requests <= REFRESHES * (200 if is_relayed else requests)
     # A node that relays a scan reads other nodes' tiny row groups along with its own. Those bytes do not count as saved.
-    least = 0.4 if panel in ("tiny", "tiny filtered") and len(lake.nodes) > 1 else 0.95
+    least = 0.4 if is_relayed else 0.95
     assert least * REFRESHES * size <= saved_bytes <= REFRESHES * size
 
 

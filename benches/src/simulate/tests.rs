@@ -139,7 +139,8 @@ fn it_stays_near_lru_and_gains_where_scans_are() {
         ("scan-mix", [6.5, 2.0]),
         ("hot-scan", [1.0, 10.0]),
         ("shift", [2.0, -1.0]),
-        ("rounds", [0.0, -3.0]),
+        ("rounds", [15.0, -3.0]),
+        ("loop", [4.0, 35.0]),
     ] {
         let above = above_lru(name, &[5.0, 40.0]);
         assert!(above.iter().zip(at_least).all(|(above, least)| *above >= least), "{name}: {above:?}");
@@ -194,7 +195,7 @@ fn each_rule_lets_onto_the_disk_what_it_says() {
     let slots = SegmentedLru::slots(&trace);
     // The memory is too small to find anything.
     let run = |rule, disk_bytes| {
-        let mut tiers = TwoTiers::new(&trace, SegmentedLru::new(2, 0.8, 16, &slots), disk_bytes, rule, 10);
+        let mut tiers = TwoTiers::new(&trace, SegmentedLru::new(2, 0.0, 16, &slots), disk_bytes, rule, 10);
         let hits = simulate(&trace, &mut tiers).item_hits;
         (hits, (tiers.written_per_hit() * hits as f64).round(), tiers.share_kept())
     };
@@ -224,7 +225,7 @@ fn what_is_used_in_memory_is_on_disk_after_a_crash() {
 
 #[test]
 fn a_disk_has_a_line_for_each_pair_of_capacities() {
-    let options = parse(&["--disk-capacity", "50%,1MiB", "--disk-write-limit", "10B"]).unwrap();
+    let options = parse(&["--disk-capacity", "50%,1MiB", "--protected-share", "0", "--disk-write-limit", "10B"]).unwrap();
     assert_eq!(options.disk_capacity, [DiskCapacity::Footprint(50.0), DiskCapacity::Bytes(ByteSize::mib(1))]);
     let simulation = disk::measure("t".to_owned(), &four_rounds(), &[10.0, 20.0], &options);
     let capacities: Vec<_> = simulation.with_disk.iter().map(|point| (point.memory_bytes, point.disk_bytes)).collect();

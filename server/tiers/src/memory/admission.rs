@@ -6,8 +6,8 @@ use super::evict::Memory;
 use super::history::{CAPACITY_TICKS, History, rank};
 use super::policy::Segment;
 
-/// A key that was loaded so often without a hit is taken for part of a loop.
-const FUTILE_LOADS: u8 = 2;
+/// A key that was used so often without a quick reuse is taken for part of a loop.
+const LOOP_USES: u8 = 2;
 
 /// What one use makes of a key.
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +47,7 @@ impl Judge<'_> {
     /// Judges a use of a key that is `resident` in a segment, or has just been loaded. It may be called under a partition's lock.
     pub(super) fn judge(self, before: Option<History>, resident: Option<Segment>, request: u64, weight_bytes: u64) -> Use {
         let Self { memory, is_lenient } = self;
-        let mut history = History::after(before, request, memory.tick(weight_bytes), resident.is_some());
+        let mut history = History::after(before, request, memory.tick(weight_bytes));
         let share = memory.policy.guarded_share();
         history.heat *= u8::from(share.is_some());
         let Some(before) = before.filter(|before| !before.is_of(request)) else {
@@ -68,7 +68,7 @@ impl Judge<'_> {
         if resident == Some(Segment::Protected) || has_room() || outranks(Segment::Protected, previous_rank) {
             return deserving;
         }
-        let is_futile = resident.is_none() && before.loads >= FUTILE_LOADS && !outranks(Segment::Probation, before.tick);
+        let is_futile = resident.is_none() && before.slow_uses >= LOOP_USES && !outranks(Segment::Probation, before.tick);
         Use { is_deserving: false, is_futile, ..deserving }
     }
 }

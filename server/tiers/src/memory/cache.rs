@@ -183,7 +183,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         // The gap that each eviction leaves is no free room: filling it again and again would push out ever more entries.
         let has_room = self.memory.usage().resident.saturating_add(bytes) <= capacity_bytes - capacity_bytes / 16;
         let is_hot = |partition: &mut Partition<K, V, E>| {
-            partition.is_pinned(key) || partition.history(key).is_some_and(|uses| uses.heat > 0)
+            partition.is_pinned(key) || partition.history(key).is_some_and(|uses| uses.heat > 1)
         };
         bytes == 0 || has_room || self.with_partition(key, is_hot)
     }

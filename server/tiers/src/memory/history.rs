@@ -29,26 +29,24 @@ pub(super) struct History {
     /// A fingerprint of the request that used it last.
     request: u16,
     pub(super) heat: u8,
-    /// How often it was loaded since its last hit.
-    pub(super) loads: u8,
+    /// Its uses since the last quick one.
+    pub(super) slow_uses: u8,
 }
 
 impl History {
     /// The history after one more use. Further uses by one request are no reuse.
-    pub(super) fn after(before: Option<Self>, request: u64, tick: u64, is_hit: bool) -> Self {
-        let loads = u8::from(!is_hit);
-        let first = Self { tick, request: fingerprint_of_request(request), heat: 0, loads };
+    pub(super) fn after(before: Option<Self>, request: u64, tick: u64) -> Self {
+        let first = Self { tick, request: fingerprint_of_request(request), heat: 0, slow_uses: 1 };
         let Some(before) = before else { return first };
         let distance = tick.saturating_sub(before.tick);
         if before.is_of(request) {
             return Self { tick, ..before };
         }
-        let heat = if distance <= QUICK_TICKS {
-            MAX_HEAT.min(before.heat + 1)
-        } else {
-            u64::from(before.heat).saturating_sub(distance / HEAT_TICKS) as u8
-        };
-        Self { heat, loads: before.loads.saturating_add(1) * loads, ..first }
+        if distance <= QUICK_TICKS {
+            return Self { heat: MAX_HEAT.min(before.heat + 1), slow_uses: 0, ..first };
+        }
+        let heat = u64::from(before.heat).saturating_sub(distance / HEAT_TICKS) as u8;
+        Self { heat, slow_uses: before.slow_uses.saturating_add(1), ..first }
     }
 
     /// Whether the last use was this request's.
@@ -82,9 +80,9 @@ impl Ghosts {
         if self.0.is_empty() { None } else { self.0.remove(&fingerprint(key)) }
     }
 
-    /// Resets the count of a key's loads without a hit.
+    /// Resets the count of a key's slow uses.
     pub(super) fn forgive(&mut self, key: &impl Hash) {
-        self.0.entry(fingerprint(key)).and_modify(|ghost| ghost.loads = 0);
+        self.0.entry(fingerprint(key)).and_modify(|ghost| ghost.slow_uses = 0);
     }
 
     /// Remembers a key. If that makes too many for a partition of so many `entries`, about half of them are dropped.
@@ -117,7 +115,7 @@ mod tests {
     fn ghosts_are_bounded_and_some_are_old() {
         let mut ghosts = Ghosts::default();
         for key in 0..30_000_u64 {
-            ghosts.put(&key, History::after(None, key, key, false), 1_000, key);
+            ghosts.put(&key, History::after(None, key, key), 1_000, key);
             assert!(ghosts.0.len() <= 6_000);
         }
         let mut known = |keys: std::ops::Range<u64>| keys.filter(|key| ghosts.take(key).is_some()).count();

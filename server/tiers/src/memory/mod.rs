@@ -13,7 +13,7 @@
 //!   beyond that the older of the two tails goes. A protected share of 0 makes it plain LRU.
 //! - **Admission** (`admission.rs`). A key that a second request uses is protected if that share has room, or if its previous use
 //!   ranks well above the last use of the coldest protected entry (as in LIRS; Jiang, Zhang, SIGMETRICS 2002). In a loop it never does, so
-//!   the same part of the loop stays. A key that was loaded twice without a hit does not displace entries on probation either.
+//!   the same part of the loop stays. A key that was used twice without a quick reuse does not displace entries on probation either.
 //! - **Heat and ghosts** (`history.rs`). Quick reuses raise a key's rank for a while, so a hot set outlasts tables that are scanned
 //!   twice. Evicted keys keep their history as ghosts.
 //! - **One budget.** Every use stamps an entry with a tick of one clock. A victim is taken from the partition whose coldest entry

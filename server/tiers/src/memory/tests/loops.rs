@@ -46,6 +46,17 @@ fn a_loop_of_more_keys_than_ghosts_still_fills_the_protected_share() {
 }
 
 #[test]
+fn an_entry_that_passes_through_a_loop_displaces_no_more_than_one() {
+    let mut reader = Reader::new(100, 4);
+    reader.rounds(0..150, 3);
+    for key in 1_000..1_010 {
+        reader.rounds(key..key + 1, 1);
+        reader.cache.remove(&Key(key));
+        assert!(reader.rounds(0..150, 1) >= 99);
+    }
+}
+
+#[test]
 fn a_loop_takes_back_what_a_scan_has_displaced() {
     let mut reader = Reader::new(100, 4);
     reader.rounds(0..150, 4);
@@ -63,7 +74,7 @@ fn a_hot_set_outlasts_tables_that_are_scanned_twice_and_a_loop() {
     }
     assert_eq!(reader.rounds(0..25, 1), 25);
     reader.rounds(0..25, 3);
-    assert_eq!(reader.rounds(20_000..20_150, 4), 75);
+    assert_eq!(reader.rounds(20_000..20_150, 6), 75);
     // It need not be used quickly again.
     for _ in 0..6 {
         assert_eq!(reader.rounds(0..25, 1), 25);
@@ -118,6 +129,6 @@ fn only_a_hot_entry_may_grow_in_a_full_cache() {
     let mut reader = Reader::new(100, 1);
     reader.rounds(0..90, 2);
     assert!(reader.cache.may_grow(&Key(0), 4) && !reader.cache.may_grow(&Key(0), 5));
-    reader.rounds(0..1, 2);
+    reader.rounds(0..1, 3);
     assert!(reader.cache.may_grow(&Key(0), 11));
 }

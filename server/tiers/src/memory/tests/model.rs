@@ -15,7 +15,7 @@ struct Entry {
     request: u64,
     used_at: u64,
     heat: u64,
-    loads: u64,
+    slow_uses: u64,
 }
 
 impl Entry {
@@ -59,7 +59,7 @@ impl Model {
             request,
             weight,
             used_at: self.clock,
-            ..before.unwrap_or(Entry { key, weight, request, used_at: 0, heat: 0, loads: 1 })
+            ..before.unwrap_or(Entry { key, weight, request, used_at: 0, heat: 0, slow_uses: 1 })
         };
         let (mut is_protected, mut is_futile) = (protected.is_some(), false);
         if let Some(before) = before.filter(|before| before.request != request && self.share > 0.0) {
@@ -68,7 +68,7 @@ impl Model {
                 quick if quick <= CAPACITY_TICKS * 3 / 5 => (before.heat + 1).min(3),
                 slow => before.heat.saturating_sub(slow / (4 * CAPACITY_TICKS)),
             };
-            entry.loads = if found.is_some() { 0 } else { before.loads + 1 };
+            entry.slow_uses = if distance <= CAPACITY_TICKS * 3 / 5 { 0 } else { before.slow_uses + 1 };
             is_protected |= (bytes(&self.protected) + weight) as f64 <= self.capacity as f64 * self.share
                 || self
                     .protected
@@ -77,7 +77,7 @@ impl Model {
                     .min()
                     .is_none_or(|rank| rank + distance / 2 < Entry { heat: entry.heat.max(before.heat), ..before }.rank());
             is_futile = !is_protected
-                && before.loads >= 2
+                && before.slow_uses >= 2
                 && self.probation.first().is_some_and(|oldest| oldest.used_at + distance / 2 >= before.used_at);
         }
         if found.is_none() {
