@@ -13,12 +13,14 @@ from adbc_driver_flightsql.dbapi import Error as SqlError
 from aws.iam import Iam
 from aws.mock import Mock, Refusal, as_json
 from aws.s3 import S3, Bucket, is_listing
+from clouds import emulators
 from doors import cluster
 from formats.clients import serving
 from formats.iceberg import Iceberg
 from formats.reference import Reference
 from pyarrow import flight
 from test_access import User
+from test_stores import source
 from writers import by_pyarrow
 
 GENERATED = "63a8e430--table-s3"
@@ -121,6 +123,46 @@ def test_each_configuration_lists_and_reads(clients, catalog):
     clients.expect_ids(Reference(f"{catalog}.sales.orders"), [1, 3])
     assert clients.get(Reference(f"{catalog}.sales.orders")).num_rows == 2
     assert (catalog, "hr", "salaries") in {row[:3] for row in clients.sql("SHOW TABLES")}
+
+
+class BigLake(Catalogs):
+    """In its vending mode. Each load vends a new token, in the table's `config` or as a storage credential."""
+
+    def __init__(self, tables, gcs, prefix):
+        super().__init__(None, {False: tables})
+        self.gcs, self.prefix = gcs, prefix
+
+    def respond(self, request):
+        if "vended-credentials" not in request.headers.get("x-iceberg-access-delegation", "") and not request.path.endswith("/config"):
+            raise Refusal(400, "IllegalArgumentException", "This catalog vends credentials, so the request must ask for them")
+        return super().respond(request)
+
+    def load(self, base, table, is_delegated):
+        token = f"vended-{len(self.gcs.tokens)}"
+        self.gcs.tokens.add(token)
+        config = {"gcs.oauth2.token": token, "gcs.oauth2.token-expires-at": "4102444800000"}
+        vended = {"storage-credentials": [{"prefix": self.prefix, "config": config}]} if self.prefix else {"config": config}
+        return as_json(200, {"metadata-location": table.metadata_urls[-1], "metadata": table.metadata, **vended})
+
+
+@pytest.mark.parametrize("prefix", [None, "gs", "gs://lake/orders"])
+@pytest.mark.quick("gs://")
+def test_tokens_that_are_vended_for_gcs_read_their_table_only(tmp_path, prefix):
+    written = types.SimpleNamespace(objects={})
+    orders = Iceberg(written, "gs://lake/orders", {"id": "long"})
+    orders.append({"id": [1, 2, 3]})
+    (tmp_path / "token").write_text("secret")
+    with emulators.moto() as moto, emulators.Gcs(moto()) as gcs, BigLake({("sales", "orders"): orders}, gcs, prefix) as catalog:
+        for key, data in {**written.objects, "other.parquet": by_pyarrow(pa.table({"id": [9]}))}.items():
+            gcs.put(key.rpartition("lake/")[2], data)
+        (tmp_path / "server.toml").write_text(
+            source("gs://lake/", {"base_url": gcs.endpoint, "skip_signature": "true"})
+            + f'[[catalog]]\nname = "big"\nkind = "iceberg-rest"\nuri = "{catalog.url}/iceberg"\ntoken_file = "{tmp_path}/token"\n'
+        )
+        with serving(1, "--config", tmp_path / "server.toml", env={}) as clients:
+            assert ("big", "sales", "orders") in {row[:3] for row in clients.sql("SHOW TABLES")}
+            clients.expect_ids(Reference("big.sales.orders"), [1, 2, 3])
+            clients.expect_refusal(Reference("gs://lake/other.parquet"), "PERMISSION_DENIED")
 
 
 def test_a_catalog_is_a_database_of_the_postgres_port(lake, tmp_path):

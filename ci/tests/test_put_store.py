@@ -430,12 +430,33 @@ def test_a_bucket_with_object_lock_gets_checksums(out, mib):
     def lock(request):
         if request.method == "PUT" and request.headers["Content-MD5"] != base64.b64encode(hashlib.md5(request.body).digest()).decode():
             return xml_error(400, "InvalidRequest", "Content-MD5 OR x-amz-checksum- HTTP header is required for requests with Object Lock parameters")
+        if request.headers["Content-MD5"] and "content-md5" not in request.headers["Authorization"]:
+            return xml_error(403, "AccessDenied", "A header of the request is not signed")
         return None
 
     out.store.intercept = lock
     with cluster(conftest, 1, "--source", f"{out.store.root}/", "--writable", out / "", env=out.store.env) as [node]:
         put(node, out / "t", noise(mib))
     assert out.read("t") == noise(mib)
+
+
+@on(AZURE)
+def test_a_store_without_blob_batch_gets_single_deletes(node, out):
+    """OneLake refuses batches so."""
+    names = ["t/a", "t/k=1 %/ü", "t/denied", "u"]
+    for name in names:
+        put(node, out / name, ids(1))
+
+    def one_lake(request):
+        if request.query.get("comp") == "batch":
+            return Response(400, b'{"error":{"code":"BadRequest","message":"The request names no item"}}')
+        return xml_error(403, "AuthorizationPermissionMismatch", "Denied") if request.method == "DELETE" and request.path.endswith("denied") else None
+
+    out.store.intercept = one_lake
+    assert delete(node, out / "t/a")["objects"] == delete(node, out / "t/k=1 %", recursive=True)["objects"] == 1
+    with pytest.raises(Denied):
+        delete(node, out / "t/denied")
+    assert out.names() == names[2:]
 
 
 @on("s3")

@@ -11,7 +11,7 @@ from doors import cluster
 from formats.delta import Delta
 from formats.iceberg import Iceberg
 from formats.store import recording_bucket
-from guarded import descriptor
+from guarded import descriptor, field
 from putting import metric
 from pyarrow import flight
 from writers import by_pyarrow
@@ -145,6 +145,31 @@ def test_running_partitions_are_listed_and_cancelled_as_one(nodes, name):
     for reader in readers:
         with pytest.raises(flight.FlightCancelledError):
             list(reader)
+
+
+def test_cancelling_a_flight_stops_its_partitions_on_all_nodes(nodes, name):
+    info = plan(nodes[0], f"SELECT repeat('x', 100000) || id AS wide FROM 's3://lake/{name}/'")
+    readers = [node.client.do_get(endpoint.ticket) for node, endpoint in zip(nodes[1:], info.endpoints[1:], strict=True)]
+    for reader in readers:
+        reader.read_chunk()
+    list(nodes[0].client.do_action(flight.Action("CancelFlightInfo", field(1, info.serialize()))))
+    for reader in readers:
+        with pytest.raises(flight.FlightCancelledError):
+            list(reader)
+
+
+def test_a_driver_may_poll_for_partitions_and_ask_for_a_schema_without_values(nodes, name):
+    with adbc.connect(nodes[0].uri, autocommit=True) as connection, connection.cursor() as cursor, connection.cursor() as reader:
+        statement = cursor.adbc_statement
+        statement.set_sql_query(f"SELECT id FROM 's3://lake/{name}/' WHERE id < $1")
+        statement.prepare()
+        assert pa.schema(statement.execute_schema()).names == ["id"]
+        statement.set_options(**{"adbc.statement.exec.incremental": "true"})
+        statement.set_sql_query(f"SELECT count(*) FROM 's3://lake/{name}/'")
+        [partition], _, _ = statement.execute_partitions()
+        assert statement.execute_partitions()[0] == []
+        reader.adbc_read_partition(partition)
+        assert reader.fetchall() == [(2 * ROWS,)]
 
 
 @pytest.mark.parametrize("kind", [Delta, Iceberg])

@@ -85,7 +85,7 @@ class Iam:
             raise Refusal(400, "ExpiredToken", "The token has expired.", **{"Token-0": token})
         if service not in services:
             raise Refusal(400, "AuthorizationHeaderMalformed", f"The service '{service}' is wrong.")
-        if not {name for name in request.headers if name.startswith("x-amz-") or name == "host"} <= set(signed.split(";")):
+        if not {name for name in request.headers if name.startswith("x-amz-") or name in ("host", "content-md5")} <= set(signed.split(";")):
             raise Refusal(403, "AccessDenied", "Some headers are not signed.")
         canonical = canonical_request(request, signed)
         scope = [day, region, service, "aws4_request"]

@@ -12,6 +12,7 @@ use super::options::SourceConfig;
 use super::status::Health;
 use super::transport::Transport;
 use super::url::Cloud;
+use super::vended::Vend;
 use super::{azure, gcs};
 
 /// What a kind of store offers beyond [`ObjectStore`].
@@ -26,8 +27,9 @@ pub(super) enum Backend {
 pub(super) struct Remote {
     pub(super) cloud: Cloud,
     pub(super) pages: Arc<dyn PaginatedListStore>,
-    /// Takes the credentials that a catalog vends.
     pub(super) s3: Option<Arc<S3Store>>,
+    /// Takes the credentials that a catalog vends.
+    pub(super) vended: Option<Arc<dyn Vend>>,
     /// Whether it is a directory bucket of S3, which lists whole directories only, in no order.
     pub(super) is_directory_bucket: bool,
 }
@@ -50,15 +52,16 @@ pub(super) fn open(source: &SourceConfig<'_>, metrics: &Metrics) -> Result<OpenS
         Cloud::S3 => {
             let (store, transport) = aws::open(source, bucket, metrics)?;
             let store = Arc::new(store);
-            remote(cloud, bucket, Arc::clone(&store), Some(store), &transport)
+            remote(cloud, bucket, Arc::clone(&store), Some(Arc::clone(&store)), Some(store), &transport)
         }
         Cloud::Gcs => {
             let (store, transport) = gcs::open(source, bucket, metrics)?;
-            remote(cloud, bucket, Arc::new(store), None, &transport)
+            let store = Arc::new(store);
+            remote(cloud, bucket, Arc::clone(&store), None, Some(store), &transport)
         }
         Cloud::Azure => {
             let (store, transport) = azure::open(source, bucket, metrics)?;
-            remote(cloud, bucket, Arc::new(store), None, &transport)
+            remote(cloud, bucket, Arc::new(store), None, None, &transport)
         }
     })
 }
@@ -68,9 +71,10 @@ fn remote<S: ObjectStore + PaginatedListStore>(
     bucket: &str,
     store: Arc<S>,
     s3: Option<Arc<S3Store>>,
+    vended: Option<Arc<dyn Vend>>,
     transport: &Transport,
 ) -> OpenStore {
     let is_directory_bucket = cloud == Cloud::S3 && aws::is_directory_bucket(bucket);
-    let backend = Backend::Remote(Remote { cloud, pages: Arc::clone(&store) as _, s3, is_directory_bucket });
+    let backend = Backend::Remote(Remote { cloud, pages: Arc::clone(&store) as _, s3, vended, is_directory_bucket });
     OpenStore { store, backend, health: Health::new(Some(transport.admission())) }
 }

@@ -1,12 +1,15 @@
 //! Google Cloud Storage, by `object_store`.
 
+mod store;
+
 use std::sync::Arc;
 
 use flightcache_base::telemetry::metrics::Metrics;
 use object_store::StaticCredentialProvider;
-use object_store::gcp::{GcpCredential, GoogleCloudStorage, GoogleCloudStorageBuilder, GoogleConfigKey as Key};
+use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder, GoogleConfigKey as Key};
 use object_store::{ClientConfigKey, RetryConfig};
 
+use self::store::GcsStore;
 use super::options::{Options, SourceConfig, check_endpoint, variables};
 use super::transport::{BoundedCredentials, TokenService, Transport, describe};
 use super::url::Cloud;
@@ -16,11 +19,7 @@ const CREDENTIALS: [Key; 4] = [Key::ServiceAccount, Key::ServiceAccountKey, Key:
 const GCLOUD_CREDENTIALS: &str = ".config/gcloud/application_default_credentials.json";
 
 /// Makes no request.
-pub(super) fn open(
-    source: &SourceConfig<'_>,
-    bucket: &str,
-    metrics: &Metrics,
-) -> Result<(GoogleCloudStorage, Transport), String> {
+pub(super) fn open(source: &SourceConfig<'_>, bucket: &str, metrics: &Metrics) -> Result<(GcsStore, Transport), String> {
     let variables = variables();
     let mut options = Options::<Key>::read(Cloud::Gcs, source.options, &[], &variables)?;
     if let Some(path) = variables.get("SERVICE_ACCOUNT").filter(|_| options.inherited(Key::ServiceAccountKey).is_none()) {
@@ -49,7 +48,7 @@ pub(super) fn open(
         let is_configured = has_gcloud || CREDENTIALS[..3].iter().any(|key| options.get(*key).is_some());
         builder.with_credentials(Arc::new(BoundedCredentials::new(issuer.credentials(), Cloud::Gcs, is_configured)))
     };
-    let store = builder.with_retry(transport.resumption()).with_http_connector(transport.clone()).build();
+    let store = GcsStore::new(builder.with_retry(transport.resumption()).with_http_connector(transport.clone()));
     Ok((store.map_err(|error| credentials_error(&error))?, transport))
 }
 

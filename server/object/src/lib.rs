@@ -30,6 +30,7 @@ mod status;
 mod transport;
 mod upload;
 mod url;
+mod vended;
 mod whole;
 
 pub use flightcache_proto::ByteSegments;

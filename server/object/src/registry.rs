@@ -226,13 +226,13 @@ impl SourceRegistry {
     }
 
     /// Reads the objects below a directory with a catalog's credentials from now on, through all clones of this registry. The directory has
-    /// to lie in a source. Stores other than S3 keep their own credentials.
+    /// to lie in a source. Stores other than S3 and GCS keep their own credentials.
     pub fn vend(&self, directory: &str, credentials: &ExpiringKeys, renewer: &Renewer) -> Result<()> {
         let around = self.source_of_directory(directory)?;
         let within =
             self.sources.iter().filter(|source| source.root.len() > directory.len() && source.root.starts_with(directory));
         for source in within.chain([around]) {
-            if let Backend::Remote(Remote { s3: Some(store), .. }) = &source.backend {
+            if let Backend::Remote(Remote { vended: Some(store), .. }) = &source.backend {
                 store.vend(&directory[source.base.len()..], credentials, Arc::clone(renewer));
             }
         }

@@ -275,8 +275,10 @@ impl FlightService for FlightcacheService {
         Ok(Response::new(futures::stream::iter(types).boxed()))
     }
 
-    async fn poll_flight_info(&self, _: Request<FlightDescriptor>) -> TonicResult<PollInfo> {
-        unsupported("PollFlightInfo")
+    /// Planning is all that precedes a flight's endpoints, so the first poll is complete.
+    async fn poll_flight_info(&self, request: Request<FlightDescriptor>) -> TonicResult<PollInfo> {
+        let info = self.get_flight_info(request).await?;
+        Ok(info.map(|info| PollInfo { info: Some(info), progress: Some(1.0), ..PollInfo::default() }))
     }
 
     /// Returns the bearer that clients send from then on: the secret itself, or a short bearer for a long one.

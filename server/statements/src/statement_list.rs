@@ -91,6 +91,24 @@ impl Sql {
         Ok((statements, silent))
     }
 
+    /// Stops the results of a flight's tickets on all nodes, if they are the caller's or the caller may manage. Returns whether there
+    /// were any.
+    #[doc(hidden)]
+    pub async fn cancel_everywhere(&self, handles: &[Handle], caller: &Caller) -> Result<bool> {
+        // A flight's tickets share one id. Others are looked for only here, which bounds the calls to other nodes.
+        let Some(first) = handles.first() else { return Ok(false) };
+        let others = handles.iter().filter(|handle| handle.flight_id() != first.flight_id());
+        let has_stopped = others.filter(|handle| self.cancel(handle, caller)).count() > 0;
+        let Ok(id) = uuid::Uuid::from_slice(first.flight_id()) else { return Ok(has_stopped) };
+        let whose = (!caller.may_manage()).then(|| caller.name().to_owned());
+        match self.statements_everywhere(Some(id.to_string()), whose).await? {
+            (ended, Some(node)) if ended.is_empty() || handles.len() > 1 => {
+                Err(Error::new(ErrorKind::Unavailable, format!("node {node} did not respond, and may still run the statement")))
+            }
+            (ended, _) => Ok(has_stopped || !ended.is_empty()),
+        }
+    }
+
     /// Stops the answers that are being read of a handle, which have to be the caller's own unless he may manage. Returns whether there
     /// are any, here.
     pub fn cancel(&self, handle: &Handle, caller: &Caller) -> bool {

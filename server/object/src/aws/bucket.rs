@@ -15,7 +15,7 @@ pub(super) const DEFAULT_REGION: &str = "us-east-1";
 /// What all clients of a source share, whatever their credentials.
 pub(super) struct Bucket {
     template: AmazonS3Builder,
-    transport: Transport,
+    pub(super) transport: Transport,
     is_express: bool,
     pub(super) has_endpoint: bool,
     /// All parts of an upload but the last need one size.

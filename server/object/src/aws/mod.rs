@@ -26,6 +26,7 @@ use object_store::aws::AwsCredentialProvider;
 
 use self::bucket::Bucket;
 pub(super) use self::express::is_directory_bucket;
+pub(crate) use self::renewal::RenewedKeys;
 pub use self::renewal::{ExpiringKeys, Renewer, are_well_formed, fits_a_header};
 use self::settings::AwsSettings;
 pub(super) use self::store::S3Store;

@@ -1,4 +1,4 @@
-//! AWS credentials that are renewed before they expire: a source's own, and those that a catalog vends.
+//! Credentials that are renewed before they expire: a source's own for AWS, and those that a catalog vends.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,6 +25,7 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(30);
 /// The least time between two renewals, if they fail or bring credentials that have expired by this host's clock.
 pub(super) const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 
+/// Keys for S3, or a token for GCS in `keys.token`.
 #[derive(Clone)]
 pub struct ExpiringKeys {
     pub keys: Arc<AwsCredential>,
@@ -45,7 +46,7 @@ pub fn fits_a_header(text: &str) -> bool {
 
 /// Clones share the credentials and their renewal.
 #[derive(Clone)]
-pub(super) struct RenewedKeys(Arc<Shared>);
+pub(crate) struct RenewedKeys(Arc<Shared>);
 
 struct Shared {
     renewer: Renewer,
@@ -81,7 +82,7 @@ impl State {
 
 impl RenewedKeys {
     /// Without `first`, the first use gets them.
-    pub(super) fn new(first: Option<ExpiringKeys>, renewer: Renewer) -> Self {
+    pub(crate) fn new(first: Option<ExpiringKeys>, renewer: Renewer) -> Self {
         let now = Instant::now();
         let mut state = State { keys: None, renew_at: now, usable_until: now, failure: None, refused_at: None };
         if let Some(first) = first {
@@ -100,12 +101,12 @@ impl RenewedKeys {
     }
 
     /// The latest credentials, which may have expired. No I/O.
-    pub(super) fn latest(&self) -> Option<Arc<AwsCredential>> {
+    pub(crate) fn latest(&self) -> Option<Arc<AwsCredential>> {
         self.state().keys.clone()
     }
 
     /// Valid credentials. They are renewed in the background while they last, and waited for after that.
-    pub(super) async fn current(&self) -> Result<Option<Arc<AwsCredential>>> {
+    pub(crate) async fn current(&self) -> Result<Option<Arc<AwsCredential>>> {
         let mut state = self.state().clone();
         let now = Instant::now();
         if now < state.usable_until {

@@ -1,16 +1,11 @@
 //! A bucket that is read with the credentials that a catalog vends for a table's directory, and otherwise with the source's own.
-//!
-//! The store chooses credentials for each request, by the longest prefix of the key. So they also serve the footers, listings and plans that
-//! were cached before the catalog was asked. Nothing but credentials comes from a catalog: endpoint, region and limits are the source's.
 
 use std::fmt;
-use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
-use lru::LruCache;
 use object_store::aws::AmazonS3;
 use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
 use object_store::path::Path;
@@ -21,29 +16,21 @@ use object_store::{
 
 use super::bucket::{Bucket, Client};
 use super::renewal::{ExpiringKeys, RenewedKeys, Renewer};
-use crate::transport::{Failure, describe};
-
-/// Prefixes of one source that have credentials. The least recently used one loses them, until its table is loaded again.
-const MAX_PREFIXES: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
+use crate::transport::describe;
+use crate::vended::{Vend, VendedClients, prefix_of};
 
 #[derive(Clone)]
 pub(crate) struct S3Store {
     own: Arc<Client>,
-    /// By key prefix, which is empty or ends in `/`. The lock guards map operations only.
-    vended: Arc<Mutex<LruCache<String, Arc<Client>>>>,
+    vended: VendedClients<Arc<Client>>,
 }
 
 impl S3Store {
     pub(super) fn new(bucket: Bucket, keys: RenewedKeys) -> Result<Self, String> {
+        bucket.transport.sign_checksums_with(keys.clone());
         let own = Arc::new(Client::new(Arc::new(bucket), keys, false));
         own.in_region().map_err(|error| describe(&error))?;
-        Ok(Self { own, vended: Arc::new(Mutex::new(LruCache::sparse(MAX_PREFIXES))) })
-    }
-
-    /// Reads the keys below a prefix with these credentials from now on.
-    pub(crate) fn vend(&self, prefix: &str, credentials: &ExpiringKeys, renewer: Renewer) {
-        let client = Client::new(self.own.bucket(), RenewedKeys::new(Some(credentials.clone()), renewer), true);
-        self.vended.lock().unwrap_or_else(PoisonError::into_inner).put(prefix.to_owned(), Arc::new(client));
+        Ok(Self { own, vended: VendedClients::new() })
     }
 
     /// False if the source's options say that its store has no conditional writes.
@@ -60,24 +47,8 @@ impl S3Store {
         self.own.bucket().needs_equal_parts
     }
 
-    fn longest_prefix(&self, key: &str) -> Option<Arc<Client>> {
-        let mut vended = self.vended.lock().unwrap_or_else(PoisonError::into_inner);
-        if vended.is_empty() {
-            return None;
-        }
-        let mut prefixes = key.rmatch_indices('/').map(|(slash, _)| &key[..=slash]).chain([""]);
-        prefixes.find_map(|prefix| vended.get(prefix).filter(|found| found.keys.latest().is_some()).cloned())
-    }
-
     async fn client_for(&self, key: &str) -> object_store::Result<Arc<Client>> {
-        let Some(vended) = self.longest_prefix(key) else { return Ok(Arc::clone(&self.own)) };
-        match vended.keys.current().await {
-            Ok(Some(_)) => Ok(vended),
-            Ok(None) => Ok(Arc::clone(&self.own)),
-            Err(error) => {
-                Err(Failure::new(error.kind, format!("the vended credentials expired, and could not be renewed: {error}")).into())
-            }
-        }
+        Ok(self.vended.client_for(key).await?.unwrap_or_else(|| Arc::clone(&self.own)))
     }
 
     fn own(&self) -> object_store::Result<AmazonS3> {
@@ -85,8 +56,11 @@ impl S3Store {
     }
 }
 
-fn prefix_of(directory: Option<&Path>) -> String {
-    directory.map(|directory| format!("{directory}/")).unwrap_or_default()
+impl Vend for S3Store {
+    fn vend(&self, prefix: &str, credentials: &ExpiringKeys, renewer: Renewer) {
+        let keys = RenewedKeys::new(Some(credentials.clone()), renewer);
+        self.vended.put(prefix, keys.clone(), Arc::new(Client::new(self.own.bucket(), keys, true)));
+    }
 }
 
 impl fmt::Debug for S3Store {
@@ -168,6 +142,7 @@ impl ObjectStore for S3Store {
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;
+    use std::sync::Mutex;
     use std::time::{Duration, SystemTime};
 
     use flightcache_base::telemetry::metrics::Metrics;

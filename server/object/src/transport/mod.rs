@@ -12,6 +12,7 @@
 
 mod admission;
 pub mod api;
+mod blob_batch;
 mod client;
 mod failure;
 mod progress;
@@ -23,8 +24,8 @@ mod tests;
 mod token_service;
 mod write;
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -48,6 +49,7 @@ pub(super) use self::token_service::{BoundedCredentials, CREDENTIALS_TIMEOUT, To
 pub(super) use self::write::complete_if_absent;
 use super::options::ClientSettings;
 use super::url::Cloud;
+use crate::aws::RenewedKeys;
 
 /// The defaults of `--store-timeout` and `--store-retries`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -102,6 +104,8 @@ struct Shared {
     throttled: IntCounter,
     /// The store has refused an upload without a checksum, as a bucket with Object Lock does.
     needs_checksums: AtomicBool,
+    /// The keys that sign uploads to S3.
+    upload_keys: OnceLock<RenewedKeys>,
 }
 
 impl Transport {
@@ -128,7 +132,13 @@ impl Transport {
             retried: metrics.store_retries.clone(),
             throttled: metrics.store_throttled.clone(),
             needs_checksums: AtomicBool::new(false),
+            upload_keys: OnceLock::new(),
         }))
+    }
+
+    /// Sets the keys that sign an upload again once it has been given a checksum.
+    pub(super) fn sign_checksums_with(&self, keys: RenewedKeys) {
+        self.0.upload_keys.get_or_init(|| keys);
     }
 
     pub(super) fn admission(&self) -> Arc<Admission> {

@@ -8,16 +8,19 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use flightcache_proto::ErrorKind;
-use http::header::IF_NONE_MATCH;
+use http::header::{AUTHORIZATION, IF_NONE_MATCH};
 use http::{HeaderValue, Method, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use md5::{Digest as _, Md5};
+use object_store::aws::AwsAuthorizer;
 use object_store::client::{HttpError, HttpRequest, HttpResponse};
 use tokio::time::{Instant, timeout};
 
+use super::blob_batch::is_batch;
 use super::failure::xml_field;
 use super::retry::with_retries;
 use super::{Failure, Progress, RetryPolicy, Secrets, Shared, response};
+use crate::aws::RenewedKeys;
 
 /// An attempt's timeout is extended by the time that its body takes at this rate.
 const SLOWEST_BYTES_PER_SECOND: u64 = 256 << 10;
@@ -38,6 +41,9 @@ pub(crate) async fn complete_if_absent<T>(completion: impl Future<Output = T>) -
 impl Shared {
     /// Uploads get a checksum once the store has asked for one: it costs time, and directory buckets refuse it.
     pub(super) async fn send_write(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
+        if is_batch(&request) {
+            return self.send_batch(request).await;
+        }
         if request.method() != Method::PUT {
             return self.send_with_retries(request).await;
         }
@@ -47,10 +53,25 @@ impl Shared {
                 result => return result,
             }
         }
-        self.send_with_retries(with_checksum(request).await).await
+        self.send_with_retries(self.signed_again(with_checksum(request).await)).await
     }
 
-    async fn send_with_retries(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
+    /// AWS refuses a `Content-MD5` that the signature does not cover. Region, service and the body's digest stay those of the
+    /// first signature.
+    fn signed_again(&self, mut request: HttpRequest) -> HttpRequest {
+        let text = |name: &str| Some(request.headers().get(name)?.to_str().ok()?.to_owned());
+        let authorization = text(AUTHORIZATION.as_str()).unwrap_or_default();
+        let mut scope = authorization.split(',').next().unwrap_or_default().rsplit('/').skip(1);
+        let keys = self.upload_keys.get().and_then(RenewedKeys::latest);
+        let Some(((service, region), keys)) = scope.next().zip(scope.next()).zip(keys) else { return request };
+        let hex = text("x-amz-content-sha256").unwrap_or_default();
+        let digest: Option<Vec<u8>> = (0..32).map(|at| u8::from_str_radix(hex.get(2 * at..2 * at + 2)?, 16).ok()).collect();
+        request.headers_mut().remove("x-amz-security-token");
+        AwsAuthorizer::new(&keys, service, region).with_sign_payload(digest.is_some()).authorize(&mut request, digest.as_deref());
+        request
+    }
+
+    pub(super) async fn send_with_retries(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
         let mut policy = self.policy;
         if is_completion(&request) {
             policy = RetryPolicy { body_idle: COMPLETION_TIMEOUT, deadline: COMPLETION_TIMEOUT, ..policy };
@@ -129,7 +150,6 @@ fn asks_for_checksum(failure: &Failure) -> bool {
     failure.status == Some(StatusCode::BAD_REQUEST) && (message.contains("contentmd5") || message.contains("xamzchecksum"))
 }
 
-/// The signature need not cover `Content-MD5`.
 async fn with_checksum(mut request: HttpRequest) -> HttpRequest {
     let mut body = request.body().clone();
     let mut digest = Md5::new();

@@ -25,7 +25,7 @@ pub(in super::super) const ACTIONS: [(&str, &str); 9] = [
     ("BeginTransaction", "Flight SQL: taken for the sake of drivers; there are no transactions"),
     ("EndTransaction", "Flight SQL: a rollback fails if names or rows were changed, for that stays"),
     ("CancelQuery", "Flight SQL: the older name of CancelFlightInfo"),
-    ("CancelFlightInfo", "Flight: stops the answers of a SQL statement that are being read of this server"),
+    ("CancelFlightInfo", "Flight: stops the results of a SQL statement that are being read, on all nodes"),
     ("SetSessionOptions", "Flight: sets the session's time zone; of other options it takes the values that hold anyway"),
     ("GetSessionOptions", "Flight: the catalog, the schema and the time zone"),
     ("CloseSession", "Flight: ends the session, and deletes its cookie"),
@@ -52,8 +52,8 @@ pub(in super::super) async fn run(
             vec![begun.as_any().encode_to_vec()]
         }),
         "EndTransaction" => end_transaction(body, caller).map(|()| Vec::new()),
-        "CancelQuery" => cancel_query(sql, body, caller).map(|result| vec![result]),
-        "CancelFlightInfo" => cancel_flight_info(sql, body, caller).map(|result| vec![result]),
+        "CancelQuery" => cancel_query(sql, body, caller).await.map(|result| vec![result]),
+        "CancelFlightInfo" => cancel_flight_info(sql, body, caller).await.map(|result| vec![result]),
         "SetSessionOptions" => session_options::set(body, caller).map(|result| vec![result]),
         "GetSessionOptions" => session_options::get(caller).map(|result| vec![result]),
         "CloseSession" => Ok(vec![session_options::close(caller)]),
@@ -88,32 +88,33 @@ fn end_transaction(body: &[u8], caller: &Caller) -> Result<()> {
     Ok(())
 }
 
-fn cancel_query(sql: &Sql, body: &[u8], caller: &Caller) -> Result<Vec<u8>> {
+async fn cancel_query(sql: &Sql, body: &[u8], caller: &Caller) -> Result<Vec<u8>> {
     let request: ActionCancelQueryRequest = unpack("CancelQuery", body)?;
     let info = FlightInfo::decode(request.info).map_err(|e| Error::invalid(format!("CancelQuery: not a flight: {e}")))?;
-    cancel(sql, &info, caller)?;
+    cancel(sql, &info, caller).await?;
     Ok(ActionCancelQueryResult { result: CancelStatus::Cancelled as i32 }.as_any().encode_to_vec())
 }
 
-fn cancel_flight_info(sql: &Sql, body: &[u8], caller: &Caller) -> Result<Vec<u8>> {
+async fn cancel_flight_info(sql: &Sql, body: &[u8], caller: &Caller) -> Result<Vec<u8>> {
     let request = CancelFlightInfoRequest::decode(body)
         .map_err(|e| Error::invalid(format!("CancelFlightInfo: its body cannot be read: {e}")))?;
     let info = request.info.ok_or_else(|| Error::invalid("CancelFlightInfo: there is no flight"))?;
-    cancel(sql, &info, caller)?;
+    cancel(sql, &info, caller).await?;
     Ok(CancelFlightInfoResult { status: CancelStatus::Cancelled as i32 }.encode_to_vec())
 }
 
-/// Stops what is being read of a flight. What is not known is *not found*, as `Flight.proto` asks for: it may have ended, may not
-/// have begun, or be another server's.
-fn cancel(sql: &Sql, info: &FlightInfo, caller: &Caller) -> Result<()> {
+/// Stops what is being read of a flight. What is not known is *not found*, as `Flight.proto` asks for: it may have ended, or may
+/// not have begun.
+async fn cancel(sql: &Sql, info: &FlightInfo, caller: &Caller) -> Result<()> {
     let tickets = info.endpoint.iter().filter_map(|endpoint| endpoint.ticket.as_ref());
-    let mut has_stopped = false;
+    let mut handles = Vec::new();
     for ticket in tickets.filter(|ticket| is_flight_sql(&ticket.ticket)) {
         if let Command::TicketStatementQuery(statement) = command(&ticket.ticket)? {
-            has_stopped |= sql.cancel(&Handle::parse(&statement.statement_handle)?, caller);
+            handles.push(Handle::parse(&statement.statement_handle)?);
         }
     }
-    if has_stopped { Ok(()) } else { Err(Error::new(ErrorKind::NotFound, "no answer of this flight is being read here")) }
+    let has_stopped = sql.cancel_everywhere(&handles, caller).await?;
+    if has_stopped { Ok(()) } else { Err(Error::new(ErrorKind::NotFound, "no answer of this flight is being read")) }
 }
 
 fn unpack<M: ProstMessageExt>(name: &str, body: &[u8]) -> Result<M> {

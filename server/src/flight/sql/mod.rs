@@ -98,7 +98,7 @@ pub(super) async fn info(
     meter: &Arc<ScanMeter>,
 ) -> Result<FlightInfo> {
     let types = accepted.types;
-    let (schema, handle, is_write) = plan(sql, &descriptor.cmd, types, caller, meter).await?;
+    let (schema, handle, is_write) = plan(sql, &descriptor.cmd, types, true, caller, meter).await?;
     // A `SET` that came without a session may find one when it is run: this response offers a cookie.
     let session = (caller.session().is_some() || is_write || !schema.fields().is_empty()).then(|| {
         let time_zone = caller.time_zone().ok().flatten().as_deref().unwrap_or_default().to_owned();
@@ -146,7 +146,7 @@ pub(super) async fn schema(
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<SchemaResult> {
-    let (schema, ..) = plan(sql, &descriptor.cmd, types, caller, meter).await?;
+    let (schema, ..) = plan(sql, &descriptor.cmd, types, false, caller, meter).await?;
     Ok(SchemaResult { schema: encapsulated_schema(&schema)? })
 }
 
@@ -155,6 +155,7 @@ async fn plan(
     sql: &Arc<Sql>,
     bytes: &Bytes,
     types: Types,
+    needs_values: bool,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<(Arc<Schema>, Option<Handle>, bool)> {
@@ -167,7 +168,7 @@ async fn plan(
         Command::CommandPreparedStatementQuery(prepared) => Handle::parse(&prepared.prepared_statement_handle)?,
         other => return Err(unsupported(other)),
     };
-    let PreparedStatement { handle, schema, is_write, .. } = sql.prepare(handle, true, caller, meter).await?;
+    let PreparedStatement { handle, schema, is_write, .. } = sql.prepare(handle, needs_values, caller, meter).await?;
     Ok((types.schema(&schema), Some(Handle { has_driver_types: types == Types::OfDrivers, ..handle }), is_write))
 }
 

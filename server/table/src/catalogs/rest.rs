@@ -1,6 +1,7 @@
 //! A client of Iceberg's REST catalog API: `getConfig`, `listNamespaces`, `listTables` and `loadTable`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -42,6 +43,8 @@ pub(super) struct RestCatalog {
     bearer: Option<Bearer>,
     signer: Option<Signer>,
     config: Latest<Arc<ServerConfig>>,
+    /// The catalog has refused a request that asked for no credentials, and taken it with that header.
+    needs_delegation: AtomicBool,
 }
 
 /// The settings after the server's defaults and overrides.
@@ -88,12 +91,31 @@ impl RestCatalog {
             bearer: Bearer::new(settings, &uri)?,
             signer: settings.is_signed().then(|| Signer::new(settings, service)).transpose()?,
             config: Latest::default(),
+            needs_delegation: AtomicBool::new(false),
             uri,
         })
     }
 
-    /// If the catalog rejects the token, the request is sent once more with a new one.
+    /// `BigLake` in its vending mode refuses any request that asks for no credentials, and other catalogs refuse those that do. So a
+    /// request that needs none asks for them only after a refusal.
     async fn get<T: DeserializeOwned + Send + 'static>(&self, url: &str, wants_credentials: bool) -> Result<T, Failure> {
+        let asks = wants_credentials || self.needs_delegation.load(Ordering::Relaxed);
+        match self.send(url, asks).await {
+            Err(refusal)
+                if !wants_credentials
+                    && refusal.kind == ErrorKind::InvalidRequest
+                    && self.settings.vended_credentials != Some(false) =>
+            {
+                let response = self.send(url, !asks).await.map_err(|_| refusal)?;
+                self.needs_delegation.store(!asks, Ordering::Relaxed);
+                Ok(response)
+            }
+            response => response,
+        }
+    }
+
+    /// If the catalog rejects the token, the request is sent once more with a new one.
+    async fn send<T: DeserializeOwned + Send + 'static>(&self, url: &str, wants_credentials: bool) -> Result<T, Failure> {
         let url = url.parse().map_err(|e| Error::invalid(format!("the request's URL: {e}")))?;
         let mut request = api::get(&url, self.headers.clone())?;
         if wants_credentials {

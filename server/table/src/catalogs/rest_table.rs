@@ -60,18 +60,19 @@ impl LoadedTable {
         within.into_iter().take(MAX_DIRECTORIES).collect()
     }
 
-    /// The S3 credentials with the longest prefix of a directory, or else those of `config`.
+    /// The credentials with the longest prefix of a directory, or else those of `config`.
     pub(super) fn credentials_for(&self, directory: &str) -> Result<Option<ExpiringKeys>> {
         let stated = self.storage_credentials.iter().flatten().filter_map(|StorageCredential { prefix, config }| {
             // A prefix may be a scheme alone, which is no URL.
             let prefix = match prefix.trim_end_matches([':', '/']) {
                 "s3" | "s3a" | "s3n" => "s3".to_owned(),
+                "gs" | "gcs" => "gs".to_owned(),
                 _ => url_of(prefix),
             };
-            directory.starts_with(&prefix).then_some((prefix.len(), credentials_in(config)?))
+            directory.starts_with(&prefix).then_some((prefix.len(), credentials_in(config, directory)?))
         });
         let longest = stated.max_by_key(|(prefix_bytes, _)| *prefix_bytes).map(|(_, credentials)| credentials);
-        match longest.or_else(|| credentials_in(&self.config)) {
+        match longest.or_else(|| credentials_in(&self.config, directory)) {
             Some(credentials) if !are_well_formed(&credentials.keys) => {
                 Err(Error::new(ErrorKind::Corrupt, "the catalog vends credentials with a character that HTTP does not allow"))
             }
@@ -80,13 +81,16 @@ impl LoadedTable {
     }
 }
 
-fn credentials_in(config: &Properties) -> Option<ExpiringKeys> {
-    let keys = AwsCredential {
-        key_id: config.get("s3.access-key-id")?,
-        secret_key: config.get("s3.secret-access-key")?,
-        token: config.get("s3.session-token"),
+fn credentials_in(config: &Properties, directory: &str) -> Option<ExpiringKeys> {
+    let (keys, expiry) = if directory.starts_with("gs://") {
+        let token = Some(config.get("gcs.oauth2.token")?);
+        (AwsCredential { key_id: "token".to_owned(), secret_key: String::new(), token }, "gcs.oauth2.token-expires-at")
+    } else {
+        let key_id = config.get("s3.access-key-id")?;
+        let secret_key = config.get("s3.secret-access-key")?;
+        (AwsCredential { key_id, secret_key, token: config.get("s3.session-token") }, "s3.session-token-expires-at-ms")
     };
-    let expires_ms = config.get("s3.session-token-expires-at-ms").and_then(|ms| ms.parse().ok());
+    let expires_ms = config.get(expiry).and_then(|ms| ms.parse().ok());
     let expires_at = expires_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
     Some(ExpiringKeys { keys: Arc::new(keys), expires_at })
 }

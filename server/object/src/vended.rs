@@ -1,0 +1,60 @@
+//! The clients that read with credentials which a catalog vends for a table's directory.
+//!
+//! A store chooses one for each request, by the longest prefix of the key. So they also serve the footers, listings and plans that were
+//! cached before the catalog was asked. Nothing but credentials comes from a catalog: endpoint, region and limits are the source's.
+
+use std::num::NonZeroUsize;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use lru::LruCache;
+use object_store::path::Path;
+
+use crate::aws::{ExpiringKeys, RenewedKeys, Renewer};
+use crate::transport::Failure;
+
+/// Prefixes of one source that have credentials. The least recently used one loses them, until its table is loaded again.
+const MAX_PREFIXES: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
+
+/// A store that takes vended credentials.
+pub(crate) trait Vend: Send + Sync {
+    /// Reads the keys below a prefix with these credentials from now on.
+    fn vend(&self, prefix: &str, credentials: &ExpiringKeys, renewer: Renewer);
+}
+
+/// Clients by key prefix, which is empty or ends in `/`. Clones share them. The lock guards map operations only.
+#[derive(Clone)]
+pub(crate) struct VendedClients<C>(Arc<Mutex<LruCache<String, (RenewedKeys, C)>>>);
+
+impl<C: Clone> VendedClients<C> {
+    pub(crate) fn new() -> Self {
+        Self(Arc::new(Mutex::new(LruCache::sparse(MAX_PREFIXES))))
+    }
+
+    pub(crate) fn put(&self, prefix: &str, keys: RenewedKeys, client: C) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).put(prefix.to_owned(), (keys, client));
+    }
+
+    /// The client of a key, with valid credentials; `None` if the source's own apply.
+    pub(crate) async fn client_for(&self, key: &str) -> object_store::Result<Option<C>> {
+        let Some((keys, client)) = self.longest_prefix(key) else { return Ok(None) };
+        match keys.current().await {
+            Ok(current) => Ok(current.map(|_| client)),
+            Err(error) => {
+                Err(Failure::new(error.kind, format!("the vended credentials expired, and could not be renewed: {error}")).into())
+            }
+        }
+    }
+
+    fn longest_prefix(&self, key: &str) -> Option<(RenewedKeys, C)> {
+        let mut vended = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if vended.is_empty() {
+            return None;
+        }
+        let mut prefixes = key.rmatch_indices('/').map(|(slash, _)| &key[..=slash]).chain([""]);
+        prefixes.find_map(|prefix| vended.get(prefix).filter(|(keys, _)| keys.latest().is_some()).cloned())
+    }
+}
+
+pub(crate) fn prefix_of(directory: Option<&Path>) -> String {
+    directory.map(|directory| format!("{directory}/")).unwrap_or_default()
+}
