@@ -242,8 +242,7 @@ impl TableRegistry {
                 }
                 _ => {}
             }
-            records.write(name, Some(text));
-            Ok(())
+            records.define(name, text)
         };
         self.change(Origin::Statement, create).await
     }
@@ -257,7 +256,7 @@ impl TableRegistry {
             self.datasets.url(name).filter(|url| caller.may_read(url) && kind == NameKind::View).map(|_| NameKind::Table);
         let remove = |records: &mut Records| {
             match records.text(name).map(NameKind::of).or(of_dataset) {
-                Some(known) if known == kind => records.write(name, None),
+                Some(known) if known == kind => records.undefine(name),
                 Some(known) => {
                     return Err(Error::invalid(format!("{name:?} is a {known}, not a {kind}: write DROP {}", known.keyword())));
                 }

@@ -54,9 +54,13 @@ impl Grants {
         Self { version: GRANTS_VERSION, owner, readers }
     }
 
+    pub(crate) fn is_readable(&self) -> bool {
+        self.version == GRANTS_VERSION
+    }
+
     /// Whether the caller has the owner's role, or a reader's.
     pub fn include(&self, caller: &Caller) -> bool {
-        self.version == GRANTS_VERSION && caller.role_names().any(|role| role == self.owner || self.readers.contains(role))
+        self.is_readable() && caller.role_names().any(|role| role == self.owner || self.readers.contains(role))
     }
 }
 

@@ -1,4 +1,4 @@
-//! `GRANT`, `REVOKE` and `ALTER VIEW … OWNER TO`. They change the view's record, which replicates like any other.
+//! `GRANT`, `REVOKE` and `ALTER VIEW … OWNER TO`. They change the view's ledger of grants, in which revocations win.
 
 use std::collections::BTreeSet;
 
@@ -27,6 +27,7 @@ impl Sql {
             let message = "none of your roles may read all tables of the view: name its owner with ALTER VIEW … OWNER TO role";
             caller.role_names().find(may_read).map(str::to_owned).ok_or_else(|| Error::invalid(message))
         };
+        let revoked = if let GrantChange::Revoke(roles) = &change { roles.clone() } else { Vec::new() };
         let changed = |grants: Option<Grants>| -> Result<Option<Grants>> {
             let (mut owner, mut readers) = grants.map_or((None, BTreeSet::new()), |grants| (Some(grants.owner), grants.readers));
             match change {
@@ -41,7 +42,7 @@ impl Sql {
             }
             Ok(owner.map(|owner| Grants::new(owner, readers)))
         };
-        let text = self.tables.change_grants(&view.name, changed).await?;
+        let text = self.tables.change_grants_revoking(&view.name, &revoked, changed).await?;
         flightcache_base::log!(info, name, "change the grants of a view");
         caller.audit(&format!("change the grants of view {}", view.name), &text, 0, 0, "ok");
         Ok(())

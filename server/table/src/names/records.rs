@@ -8,7 +8,13 @@
 //!
 //! For example, `t` is created at time 5, node B stops, and `t` is dropped at 7. Later node A evicts that tombstone, and its horizon is 7. When B
 //! returns, A ignores B's record of `t`, and B removes it.
+//!
+//! Grants are the exception: their records are joined (`grants.rs`).
 
+mod grants;
+mod ledger;
+#[cfg(test)]
+mod model;
 mod warm_rules;
 
 use std::collections::{BTreeMap, HashSet};
@@ -18,13 +24,19 @@ use flightcache_proto::action::NamedTable;
 use flightcache_proto::{Error, Result};
 use serde::{Deserialize, Serialize};
 
+use self::grants::{Run, is_ledger, unmarked};
 use super::super::definition::MAX_DEFINITION_BYTES;
+use super::super::view::ViewDefinition;
 
 /// The most tables that statements may create.
 pub(super) const MAX_CREATED: usize = 1_000;
 /// The most tables after merging those of nodes that did not see each other.
 pub(super) const MAX_REPLICATED: usize = 4 * MAX_CREATED;
 pub(super) const MAX_TOMBSTONES: usize = 10_000;
+/// Each view has one, and some dropped views.
+const MAX_LEDGERS: usize = 2 * MAX_REPLICATED;
+/// A change of a view is at least this much later than the view, so it wins over as many concurrent corrections of its grants.
+const VIEW_STEP_MS: u64 = 100;
 /// Times are below this, so JSON numbers hold them exactly.
 const MAX_AT: u64 = 1 << 53;
 /// Longer names are refused.
@@ -44,11 +56,16 @@ pub(super) struct Records {
     by_name: BTreeMap<String, Record>,
     /// Records that are no tombstones.
     count: usize,
+    /// The ledgers among them.
+    ledgers: usize,
     /// `None` until the first merge. A node that has never met another lacks the others' tables without having dropped them.
     horizon: Option<u64>,
     /// The latest time of any record.
     latest: u64,
     version: u64,
+    run: Run,
+    #[cfg(test)]
+    clock_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -72,7 +89,8 @@ impl Records {
     }
 
     pub(super) fn text(&self, name: &str) -> Option<&str> {
-        self.by_name.get(name).filter(|_| !warm_rules::is_rule(name))?.text.as_deref()
+        let text = self.by_name.get(name).filter(|_| is_table(name))?.text.as_deref()?;
+        Some(unmarked(text).unwrap_or(text))
     }
 
     /// All names, also those of tombstones.
@@ -80,9 +98,9 @@ impl Records {
         self.by_name.keys()
     }
 
-    /// Names and definitions, without tombstones and warm rules.
+    /// Names and definitions, without tombstones, warm rules and ledgers.
     pub(super) fn tables(&self) -> impl Iterator<Item = (&String, &String)> {
-        self.live().filter(|(name, _)| !warm_rules::is_rule(name))
+        self.live().filter(|(name, _)| is_table(name))
     }
 
     fn live(&self) -> impl Iterator<Item = (&String, &String)> {
@@ -90,7 +108,7 @@ impl Records {
     }
 
     pub(super) fn count(&self) -> usize {
-        self.count
+        self.count - self.ledgers
     }
 
     /// Rises with each change.
@@ -100,8 +118,17 @@ impl Records {
 
     /// Creates or drops a table, later than all that is known, whatever the clock says.
     pub(super) fn write(&mut self, name: &str, text: Option<&str>) {
-        self.set(name, text, now_ms().max(self.latest + 1).min(MAX_AT - 1));
+        let view = self.by_name.get(name).filter(|known| known.text.as_deref().is_some_and(ViewDefinition::is_view));
+        let earliest = view.map_or(0, |view| view.at + VIEW_STEP_MS);
+        self.set(name, text, self.next_at().max(earliest).min(MAX_AT - 1));
         self.evict_tombstones();
+    }
+
+    fn next_at(&self) -> u64 {
+        let now = now_ms();
+        #[cfg(test)]
+        let now = self.clock_ms.unwrap_or(now);
+        now.max(self.latest + 1).min(MAX_AT - 1)
     }
 
     /// Applies the records that are later than the known ones. If one is invalid, none is applied.
@@ -109,18 +136,25 @@ impl Records {
         check(tables)?;
         // Tombstones come first, since they make room.
         let tombstones = tables.iter().filter(|table| table.url.is_none());
-        for NamedTable { name, url, at } in tombstones.chain(tables.iter().filter(|table| table.url.is_some())) {
+        let mut taken = Vec::new();
+        for table in tombstones.chain(tables.iter().filter(|table| table.url.is_some())) {
+            let joined = self.joined(table);
+            let NamedTable { name, url, at } = joined.as_ref().unwrap_or(table);
+            let was_marked = self.by_name.get(name).is_some_and(|known| known.text.as_deref().and_then(unmarked).is_some());
             let is_later = match self.by_name.get(name) {
                 Some(known) => (known.at, &known.text) < (*at, url),
                 None => !is_before(*at, self.horizon),
             };
             let is_one_more = url.is_some() && self.by_name.get(name).is_none_or(|known| known.text.is_none());
-            if is_later && is_one_more && self.count >= MAX_REPLICATED {
+            let is_full = if is_ledger(name) { self.ledgers >= MAX_LEDGERS } else { self.count() >= MAX_REPLICATED };
+            if is_later && is_one_more && is_full {
                 flightcache_base::log!(warn, name, "a table that was made on another server finds no room here");
             } else if is_later {
                 self.set(name, url.as_deref(), *at);
             }
+            taken.push((table, is_later && was_marked));
         }
+        self.settle_taken(&taken);
         self.evict_tombstones();
         Ok(())
     }
@@ -145,7 +179,13 @@ impl Records {
             is_kept
         });
         self.count = self.live().count();
-        self.version += u64::from(self.by_name.len() < before);
+        self.ledgers = self.live().filter(|(name, _)| is_ledger(name)).count();
+        if self.by_name.len() < before {
+            self.version += 1;
+            for name in self.tables().map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+                self.settle(&name);
+            }
+        }
         self.raise_horizon(horizon);
         Ok(())
     }
@@ -168,7 +208,11 @@ impl Records {
         self.version += 1;
         self.count += usize::from(text.is_some());
         let before = self.by_name.insert(name.to_owned(), Record { text: text.map(str::to_owned), at, version: self.version });
-        self.count -= usize::from(before.is_some_and(|before| before.text.is_some()));
+        let was_live = usize::from(before.is_some_and(|before| before.text.is_some()));
+        self.count -= was_live;
+        if is_ledger(name) {
+            self.ledgers = self.ledgers + usize::from(text.is_some()) - was_live;
+        }
     }
 
     fn evict_tombstones(&mut self) {
@@ -196,13 +240,17 @@ impl Records {
     }
 }
 
+fn is_table(record: &str) -> bool {
+    !warm_rules::is_rule(record) && !is_ledger(record)
+}
+
 /// Whether a tombstone for a record of this time may have been evicted. A horizon of 0 says that none was.
 fn is_before(at: u64, horizon: Option<u64>) -> bool {
     horizon.is_some_and(|horizon| horizon > 0 && at <= horizon)
 }
 
 fn check(tables: &[NamedTable]) -> Result<()> {
-    let most = MAX_REPLICATED + MAX_TOMBSTONES;
+    let most = MAX_REPLICATED + MAX_LEDGERS + MAX_TOMBSTONES;
     if tables.len() > most {
         return Err(Error::invalid(format!("{} names of tables; at most {most}", tables.len())));
     }

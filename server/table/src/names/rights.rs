@@ -88,15 +88,24 @@ impl TableRegistry {
         name: &str,
         changed: impl FnOnce(Option<Grants>) -> Result<Option<Grants>>,
     ) -> Result<String> {
+        self.change_grants_revoking(name, &[], changed).await
+    }
+
+    /// As [`Self::change_grants`]. The roles in `revoked` also lose the grants that this node has yet to hear of.
+    #[doc(hidden)]
+    pub async fn change_grants_revoking(
+        self: &Arc<Self>,
+        name: &str,
+        revoked: &[String],
+        changed: impl FnOnce(Option<Grants>) -> Result<Option<Grants>>,
+    ) -> Result<String> {
         let mut text = String::new();
         self.change(Origin::Statement, |records| {
             let known = records.text(name).ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no view {name:?}")))?;
             let mut view = ViewDefinition::parse(known)?;
             view.grants = changed(view.grants)?;
             text = view.to_text()?;
-            // Also if nothing has changed here: a REVOKE has to win over a GRANT that this node has yet to hear of.
-            records.write(name, Some(&text));
-            Ok(())
+            records.set_grants(name, view.grants.as_ref(), revoked)
         })
         .await?;
         Ok(text)

@@ -154,7 +154,7 @@ async fn what_other_nodes_send_is_bounded() {
     tables.take(&dropped).await.unwrap();
     tables.take(&tombstones(3)).await.unwrap();
     assert_eq!((names(&tables).len(), tables.since(0).len()), (0, MAX_TOMBSTONES));
-    assert_eq!(tables.take(&[many, tombstones(3)].concat()).await.unwrap_err().kind, ErrorKind::InvalidRequest);
+    assert_eq!(tables.take(&[many, tombstones(3), tombstones(3)].concat()).await.unwrap_err().kind, ErrorKind::InvalidRequest);
 }
 
 #[test]

@@ -1,0 +1,220 @@
+//! Keeps each view's [`Ledger`] in a record `grants://NAME`, which no table can be. Nodes join these records, and do not choose
+//! the later one. A released node stores them, passes them on, and shows them to nobody.
+//!
+//! The ledger decides. A view's own record has a copy of the result, for look-ups and for released nodes. A copy that differs is
+//! corrected in a record that is 1 ms later, so that a grant does not undo a concurrent change of the query.
+//!
+//! A view's text ends with [`MARK`] if a node with ledgers wrote it. Released nodes refuse unknown fields, but accept white
+//! space, and omit it from what they write. So a text without the mark is [adopted](Ledger::adopt). That also migrates the data
+//! directories of releases.
+
+use std::collections::{BTreeSet, HashSet};
+use std::hash::{BuildHasher as _, RandomState};
+
+use flightcache_proto::action::NamedTable;
+use flightcache_proto::{Error, ErrorKind, Result};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::super::super::definition::MAX_DEFINITION_BYTES;
+use super::super::super::view::{Grants, ViewDefinition};
+use super::ledger::{Kind, Ledger, Tag};
+use super::{MAX_AT, MAX_NAME_BYTES, Records};
+
+const PREFIX: &str = "grants://";
+const MARK: char = '\n';
+/// The ledgers of dropped views that are kept. Released nodes count them as tables.
+pub(super) const MAX_DROPPED: usize = 128;
+
+/// Tells this run's tags from all others. It is not stored, because a data directory may be copied or restored.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Run(pub(super) u64);
+
+impl Default for Run {
+    fn default() -> Self {
+        Self((RandomState::new().hash_one(()) % MAX_AT) | 1)
+    }
+}
+
+pub(super) fn is_ledger(record: &str) -> bool {
+    record.starts_with(PREFIX)
+}
+
+/// A name that is too long with the prefix ends with its hash.
+fn ledger_name(view: &str) -> String {
+    let name = format!("{PREFIX}{view}");
+    if name.len() < MAX_NAME_BYTES {
+        return name;
+    }
+    format!("{}://{:032x}", &name[..name.floor_char_boundary(MAX_NAME_BYTES - 35)], xxh3_128(view.as_bytes()))
+}
+
+/// A view's text without its mark. `None` for any other text.
+pub(super) fn unmarked(text: &str) -> Option<&str> {
+    text.strip_suffix(MARK).filter(|text| ViewDefinition::is_view(text))
+}
+
+fn marked(view: &ViewDefinition) -> Result<String> {
+    let text = format!("{}{MARK}", view.to_text()?);
+    if text.len() > MAX_DEFINITION_BYTES {
+        return Err(Error::invalid(format!("a view's definition of {} bytes; at most {MAX_DEFINITION_BYTES}", text.len())));
+    }
+    Ok(text)
+}
+
+impl Records {
+    /// Creates or replaces a table or a view. A view keeps its grants, and a new one inherits none.
+    pub(in super::super) fn define(&mut self, name: &str, text: &str) -> Result<()> {
+        if !ViewDefinition::is_view(text) {
+            self.write(name, Some(text));
+            return Ok(());
+        }
+        let view = ViewDefinition::parse(text)?;
+        let ledger = self.ledger(name);
+        // A writer may change a view of its schema that has no owner. That query must not get a concurrent owner's rights.
+        if (self.text(name).is_none() && ledger.has_grants()) || (name.contains('/') && ledger.grants().is_none()) {
+            self.revoke_all(name, Kind::Rewrite);
+        }
+        self.write(name, Some(&marked(&view)?));
+        if view.grants == self.ledger(name).grants() { Ok(()) } else { self.set_grants(name, view.grants.as_ref(), &[]) }
+    }
+
+    /// Drops a table, or a view with all its grants, also those that this node has yet to hear of.
+    pub(in super::super) fn undefine(&mut self, name: &str) {
+        let is_view = self.text(name).is_some_and(ViewDefinition::is_view);
+        self.write(name, None);
+        if is_view {
+            self.revoke_all(name, Kind::Drop);
+            self.settle(name);
+            self.expire_ledgers();
+        }
+    }
+
+    /// Records how `wanted` differs from a view's grants, and a revocation for each role in `revoked`.
+    pub(in super::super) fn set_grants(&mut self, name: &str, wanted: Option<&Grants>, revoked: &[String]) -> Result<()> {
+        let (mut ledger, tag) = self.ledger_to_change(name);
+        let known = ledger.grants();
+        let none = BTreeSet::new();
+        let before = known.as_ref().map_or(&none, |grants| &grants.readers);
+        let after = wanted.map_or(&none, |grants| &grants.readers);
+        before.difference(after).chain(revoked).for_each(|role| ledger.revoke(tag, Kind::Reader, role));
+        after.difference(before).for_each(|role| ledger.grant(tag, Kind::Reader, role));
+        match (&known, wanted) {
+            (Some(known), Some(wanted)) if known.owner == wanted.owner => {}
+            (None, Some(wanted)) if !after.is_empty() => ledger.grant(tag, Kind::DefaultOwner, &wanted.owner),
+            (_, Some(wanted)) => ledger.grant(tag, Kind::Owner, &wanted.owner),
+            (Some(known), None) => ledger.revoke(tag, Kind::Owner, &known.owner),
+            (None, None) => {}
+        }
+        if !after.is_subset(before) && ledger.is_full() {
+            let message = format!("view {name:?} has too many grants: revoke some, or grant it to a role that its readers share");
+            return Err(Error::new(ErrorKind::ResourceExhausted, message));
+        }
+        self.write(&ledger_name(name), Some(&ledger.bounded_text()));
+        self.settle(name);
+        Ok(())
+    }
+
+    /// Joins another node's ledger with the known one. Returns the record to apply, which is later than both if it is news to
+    /// that node. `None` for other records, and for a ledger that is older than its tombstone.
+    pub(super) fn joined(&self, record: &NamedTable) -> Option<NamedTable> {
+        let known = self.by_name.get(&record.name).filter(|known| is_ledger(&record.name) && known.text != record.url)?;
+        let theirs = Ledger::parse(record.url.as_ref()?).filter(|_| known.text.is_some() || known.at < record.at)?;
+        let url = Some(self.ledger(&theirs.of).join(&theirs).bounded_text());
+        let at = (known.at + u64::from(url != known.text)).max(record.at + u64::from(url != record.url));
+        Some(NamedTable { name: record.name.clone(), url, at: at.min(MAX_AT - 1) })
+    }
+
+    /// Brings ledgers and copies into agreement, after records were taken. Each has a flag: whether it replaced a marked view.
+    pub(super) fn settle_taken(&mut self, taken: &[(&NamedTable, bool)]) {
+        let mut views = BTreeSet::new();
+        for (record, is_current) in taken {
+            if is_ledger(&record.name) {
+                let of = record.url.as_deref().and_then(Ledger::parse).map(|ledger| ledger.of);
+                views.insert(of.unwrap_or_else(|| record.name[PREFIX.len()..].to_owned()));
+            } else {
+                self.adopt(&record.name, record.url.as_deref(), record.at, *is_current);
+                views.insert(record.name.clone());
+            }
+        }
+        for view in views {
+            self.settle(&view);
+        }
+    }
+
+    /// Corrects the copy of the grants in a view's record.
+    pub(super) fn settle(&mut self, name: &str) {
+        let Some(record) = self.by_name.get(name).cloned() else { return };
+        self.adopt(name, record.text.as_deref(), record.at, false);
+        let Some(mut view) = self.text(name).and_then(|text| ViewDefinition::parse(text).ok()) else { return };
+        let grants = self.ledger(name).grants();
+        if view.grants != grants {
+            view.grants = grants;
+            // Grants that do not fit the record let nobody read.
+            if marked(&view).is_err() {
+                view.grants = None;
+            }
+            let text = marked(&view).ok();
+            if text != record.text {
+                self.set(name, text.as_deref(), (record.at + 1).min(MAX_AT - 1));
+            }
+        }
+    }
+
+    /// A tombstone or a table counts as a view without grants.
+    fn adopt(&mut self, name: &str, text: Option<&str>, at: u64, is_current: bool) {
+        let grants = match text.filter(|text| ViewDefinition::is_view(text)) {
+            Some(text) if unmarked(text).is_some() => return,
+            Some(text) => ViewDefinition::parse(text).ok().and_then(|view| view.grants).filter(Grants::is_readable),
+            None => None,
+        };
+        let record = ledger_name(name);
+        let known = self.by_name.get(&record).and_then(|known| known.text.clone());
+        // A record that has lost against a later one starts no ledger: the later one says what is granted.
+        if known.is_none() && (grants.is_none() || self.by_name.get(name).is_none_or(|current| current.at != at)) {
+            return;
+        }
+        let mut ledger = self.ledger(name);
+        let before = ledger.clone();
+        ledger.adopt(grants.as_ref(), at, is_current);
+        if let Some(text) = (ledger != before).then(|| ledger.bounded_text()).filter(|text| known.as_ref() != Some(text)) {
+            self.set(&record, Some(&text), self.next_at());
+        }
+    }
+
+    /// An expired ledger has seen all that is older than its tombstone.
+    fn ledger(&self, view: &str) -> Ledger {
+        let record = self.by_name.get(&ledger_name(view));
+        let parsed = record.and_then(|record| Ledger::parse(record.text.as_ref()?)).filter(|ledger| ledger.of == view);
+        parsed.unwrap_or_else(|| Ledger::new(view, record.map_or(0, |record| record.at)))
+    }
+
+    fn ledger_to_change(&self, view: &str) -> (Ledger, Tag) {
+        let mut ledger = self.ledger(view);
+        // The tombstone of an earlier ledger may have been evicted.
+        if !self.by_name.contains_key(&ledger_name(view)) {
+            ledger.floor = self.horizon.unwrap_or_default();
+        }
+        (ledger, Tag { at: self.next_at(), run: self.run.0 })
+    }
+
+    fn revoke_all(&mut self, name: &str, kind: Kind) {
+        let (mut ledger, tag) = self.ledger_to_change(name);
+        ledger.revoke(tag, kind, "");
+        self.write(&ledger_name(name), Some(&ledger.bounded_text()));
+    }
+
+    /// Turns the oldest ledgers of dropped views into tombstones.
+    fn expire_ledgers(&mut self) {
+        let in_use: HashSet<String> =
+            self.tables().filter(|(_, text)| ViewDefinition::is_view(text)).map(|(name, _)| ledger_name(name)).collect();
+        let unused = self.live().filter(|(name, _)| is_ledger(name) && !in_use.contains(*name));
+        // A ledger with grants may have arrived ahead of its view.
+        let dropped = unused.filter(|(_, text)| Ledger::parse(text).is_some_and(|ledger| !ledger.has_grants()));
+        let mut dropped: Vec<(u64, String)> = dropped.map(|(name, _)| (self.by_name[name].at, name.clone())).collect();
+        dropped.sort_unstable();
+        for (at, name) in dropped.iter().rev().skip(MAX_DROPPED) {
+            self.set(name, None, (at + 1).min(MAX_AT - 1));
+        }
+        self.evict_tombstones();
+    }
+}
