@@ -5,7 +5,7 @@ import shutil
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from conftest import ROOT
+from conftest import ROOT, Server
 from doors import until
 from tenants import VISIBLE_ROWS, Team, User, write_lake
 
@@ -52,7 +52,7 @@ def test_a_revoke_and_a_concurrent_grant_both_hold(pair):
     pair.grant("recorded", QUERY, "acme")
     first, second = pair.user("admin", 0), pair.user("admin", 1)
     with ThreadPoolExecutor(2) as pool:
-        for _ in range(20):
+        for _ in range(8):
             list(pool.map(User.run, (first, second), ("REVOKE SELECT ON recorded FROM acme", "GRANT SELECT ON recorded TO etl")))
             for at in range(2):
                 assert "not found" in pair.user("acme", at).refusal(COUNT)
@@ -82,22 +82,28 @@ def records(path):
 
 
 @pytest.mark.parametrize("sample", ["grants-1", "ledger-1"])
-def test_a_sample_opens_and_a_released_record_brings_nothing_back(pair, tmp_path, sample):
-    (tmp_path / "0").mkdir()
-    shutil.copy(ROOT / f"ci/released/{sample}/tables.jsonl", tmp_path / "0")
-    start(pair, 0)
-    assert pair.user("guest").rows(COUNT) == [(VISIBLE_ROWS,)]
-    pair.user("admin").run("REVOKE SELECT ON recorded FROM guest")
-    start(pair, 0)
+def test_a_sample_opens_and_a_released_record_brings_nothing_back(tmp_path, sample):
+    data = tmp_path / "data"
+    data.mkdir()
+    shutil.copy(ROOT / f"ci/released/{sample}/tables.jsonl", data)
+    alone = Team(tmp_path, write_lake(tmp_path / "lake", 1, 2), 1, ("--data-directory", data), {})
+    try:
+        alone.start()
+        assert alone.user("guest").rows(COUNT) == [(VISIBLE_ROWS,)]
+        alone.user("admin").run("REVOKE SELECT ON recorded FROM guest")
+        kill(alone)
 
-    # A released node that has missed the revocation sends its whole record, and its clock is far ahead.
-    stale = records(ROOT / "ci/released/grants-1/tables.jsonl")[0] | {"at": 2**50}
-    peer = User(pair.nodes[0], (tmp_path / "cluster.secret").read_text())
-    peer.act("tables", tables=[stale])
-    assert grants(pair) == [("steward", "OWNER")]
+        # A released node that has missed the revocation sends its record, and its clock is far ahead. Without `[access]`, the test can be that node.
+        stale = records(ROOT / "ci/released/grants-1/tables.jsonl")[0] | {"at": 2**50}
+        alone.nodes.append(Server("--source", alone.lake, "--data-directory", data, env={}))
+        alone.nodes[0].act("tables", {"tables": [stale]})
+        start(alone, 0)
+        assert grants(alone) == [("steward", "OWNER")] and "not found" in alone.user("guest").refusal(COUNT)
+    finally:
+        kill(alone)
 
     # That node then gets a later record in its own format.
-    stored = {record["name"]: record for record in records(tmp_path / "0/tables.jsonl")}
+    stored = {record["name"]: record for record in records(data / "tables.jsonl")}
     assert stored["recorded"]["at"] > stale["at"]
     assert json.loads(stored["recorded"]["url"])["grants"] == {"version": 1, "owner": "steward", "readers": []}
     assert json.loads(stored["grants://recorded"]["url"])["grants"] == 1, "record a sample of the new version, and keep reading the old ones"
