@@ -74,6 +74,7 @@ pub struct Server {
     _identity: Option<Identity>,
     spans: Option<SpanExporter>,
     drain: Duration,
+    drain_delay: Duration,
 }
 
 impl Server {
@@ -264,6 +265,7 @@ impl Server {
             _identity: identity,
             spans,
             drain: settings.drain,
+            drain_delay: settings.drain_delay_or_default(),
         })
     }
 
@@ -317,12 +319,15 @@ impl Server {
     pub async fn shutdown(self) -> bool {
         self.readiness.withdraw().await;
         let deadline = tokio::time::Instant::now() + self.drain;
+        let delay = tokio::time::sleep(self.drain_delay);
         let before = self.engine.slot_map();
         self.engine.cluster().hand_over().await;
         // Others take over while this node still answers: shards first, as no store has them. The rest of the time is for requests in flight.
         let chunks_deadline = tokio::time::Instant::now() + self.drain / 2;
         hand_over_shards(&self.engine, deadline - self.drain / 4).await;
         let _ = tokio::time::timeout_at(chunks_deadline, self.engine.hand_over(&before)).await;
+        // Load balancers send requests until they have seen that this server is not ready.
+        delay.await;
         // Fails only when both ports have stopped already.
         let _ = self.stop.send(true);
         let (flight, admin) = (self.flight.abort_handle(), self.admin.abort_handle());

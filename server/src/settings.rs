@@ -57,6 +57,7 @@ use crate::table::CatalogSettings;
 
 /// Where gossip is, unless it is said.
 const GOSSIP_PORT: u16 = 50_053;
+const DRAIN_DELAY: Duration = Duration::from_secs(5);
 /// Stands for no limit, and can still be added to an `Instant`.
 const NO_SQL_TIMEOUT: Duration = Duration::from_hours(24 * 365 * 10);
 
@@ -212,6 +213,11 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_DRAIN", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub drain: Duration,
+    /// How much of that time the ports stay open after /readyz fails, for load balancers to notice [default: 5s, at most half of
+    /// the drain; 0s if all ports are on loopback addresses].
+    #[arg(long, env = "FLIGHTCACHE_DRAIN_DELAY", value_name = "DURATION", value_parser = values::duration)]
+    #[serde(with = "keys::duration")]
+    pub drain_delay: Option<Duration>,
     /// Write an access trace to this file, which must be new or empty.
     #[arg(long, env = "FLIGHTCACHE_RECORD", value_name = "FILE")]
     pub record: Option<PathBuf>,
@@ -414,6 +420,7 @@ impl Default for Settings {
             sql_spill: ByteSize::gib(8),
             sql_spill_directory: None,
             drain: Duration::from_secs(30),
+            drain_delay: None,
             record: None,
             otlp: None,
             otlp_headers: None,
@@ -455,6 +462,13 @@ impl Settings {
     /// [`Settings::reserve`], or its default.
     pub fn reserve_bytes(&self) -> u64 {
         self.reserve.map_or((self.capacity.as_u64() / 4).max(256 << 20), |reserve| reserve.as_u64())
+    }
+
+    /// [`Settings::drain_delay`], or its default. No load balancer reaches a loopback address.
+    pub(crate) fn drain_delay_or_default(&self) -> Duration {
+        let is_local = [self.listen, self.admin].into_iter().chain(self.postgres).all(|addr| addr.ip().is_loopback());
+        let default = if is_local { Duration::ZERO } else { DRAIN_DELAY.min(self.drain / 2) };
+        self.drain_delay.unwrap_or(default).min(self.drain)
     }
 
     /// What the engine is made by.

@@ -23,7 +23,7 @@ const SIZES: [&str; 13] = [
     "scratch_repair_rate",
     "warm_rate",
 ];
-const DURATIONS: [&str; 11] = [
+const DURATIONS: [&str; 12] = [
     "freshness",
     "stale_if_error",
     "handshake_timeout",
@@ -32,6 +32,7 @@ const DURATIONS: [&str; 11] = [
     "memory_wait",
     "sql_timeout",
     "drain",
+    "drain_delay",
     "scratch_ttl",
     "scratch_max_ttl",
     "scratch_repair_delay",
