@@ -81,13 +81,19 @@ pub const DELETE: &str = "flightcache.delete";
 pub const WRITTEN: &str = "flightcache.written";
 /// From one server to another, about the shards and names of scratch datasets. Its messages are binary.
 pub const SCRATCH: &str = "flightcache.scratch";
+/// From one server to another: lists, cancels or ends connections of its `PostgreSQL` port.
+#[doc(hidden)]
+pub const CONNECTIONS: &str = "flightcache.connections";
 
 /// The actions that are not in [`ALL`], whose length is part of its released type.
 #[doc(hidden)]
-pub const MORE: &[(&str, &str)] = &[(
-    SIZING,
-    "The hit rate and the store's cost with a quarter to eight times the capacity, of all nodes. In: nothing. Out: JSON.",
-)];
+pub const MORE: &[(&str, &str)] = &[
+    (CONNECTIONS, "Between servers: the connections of the PostgreSQL port, to list, cancel or end them."),
+    (
+        SIZING,
+        "The hit rate and the store's cost with a quarter to eight times the capacity, of all nodes. In: nothing. Out: JSON.",
+    ),
+];
 
 /// Actions with one line for `ListActions`.
 pub const ALL: [(&str, &str); 23] = [

@@ -21,6 +21,7 @@ use tokio_util::either::Either;
 
 use super::Access;
 use super::tls::{ClientCertificate, Port};
+use crate::connections::KeepAliveListener;
 
 const MAX_HANDSHAKES: usize = 1_024;
 
@@ -55,7 +56,7 @@ impl ConnectionInfo {
 
 /// Accepts TCP connections, within TLS if there is a certificate.
 pub struct SecureListener {
-    tcp: TcpListener,
+    tcp: KeepAliveListener,
     access: Arc<Access>,
     port: Port,
     handshake_timeout: Duration,
@@ -67,7 +68,14 @@ pub struct SecureListener {
 impl SecureListener {
     /// Connections of `tcp`, by the certificate that `access` has when they come.
     pub fn new(tcp: TcpListener, access: Arc<Access>, port: Port, handshake_timeout: Duration) -> Self {
-        Self { tcp, access, port, handshake_timeout, handshakes: JoinSet::new(), oldest: VecDeque::new() }
+        Self {
+            tcp: KeepAliveListener::new(tcp),
+            access,
+            port,
+            handshake_timeout,
+            handshakes: JoinSet::new(),
+            oldest: VecDeque::new(),
+        }
     }
 
     fn shake_hands(&mut self, acceptor: TlsAcceptor, stream: TcpStream, address: SocketAddr) {
@@ -109,8 +117,6 @@ impl Listener for SecureListener {
                     }
                 }
                 (stream, address) = Listener::accept(&mut self.tcp) => {
-                    // Without it a small answer waits 40 ms.
-                    let _ = stream.set_nodelay(true);
                     match self.access.tls_acceptor(self.port) {
                         Some(acceptor) => self.shake_hands(acceptor, stream, address),
                         None => return (Either::Left(stream), ConnectionInfo::plain(address)),

@@ -24,6 +24,9 @@ use crate::store::peers::FooterAnswer;
 use crate::telemetry::log::excerpt;
 use crate::telemetry::meter::ScanMeter;
 
+/// Keeps a result well below the size of a message that a peer takes.
+const CONNECTIONS_IN_RESULT: usize = 64;
+
 /// Answers one action. What planning and loading take for it is counted by `meter`.
 pub(super) async fn run(
     sql: &Sql,
@@ -101,6 +104,9 @@ pub(super) async fn run(
             vec![to_result(&statements)]
         }
         action::CANCEL_USER => vec![to_result(&sql.cancel_user(&parse::<CancelUserRequest>(name, body)?.user, caller).await?)],
+        action::CONNECTIONS => {
+            sql.connections(&parse(name, body)?, caller)?.chunks(CONNECTIONS_IN_RESULT).map(|some| to_result(&some)).collect()
+        }
         action::USAGE => {
             let request: Option<UsageRequest> = if body.is_empty() { None } else { parse(name, body)? };
             sql.usage_report(request.unwrap_or_default(), caller).await?.into_parts().iter().map(to_result).collect()

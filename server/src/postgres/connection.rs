@@ -21,12 +21,12 @@ use super::Registration;
 use super::command::Command;
 use super::execute::Portal;
 use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, PROTOCOL_VIOLATION, Result, SYNTAX_ERROR};
+use super::lifetime::Lifetime;
 use super::rows::{self, Formats};
 use super::script;
 use super::session::Session;
 use super::settings::{REPORTED, Settings};
 use super::wire::{Reader, Writer, not_utf8};
-use crate::connections::stop_requested;
 use crate::flight::{RequestBudget, RequestBytes};
 use crate::sql::{Handle, MAX_SQL_BYTES, PreparedStatement};
 
@@ -45,6 +45,7 @@ pub(super) struct Connection {
     pub(super) statements: HashMap<String, Statement>,
     /// Cursors too. A portal is taken out while it runs, so a cancellation or an error drops it.
     pub(super) portals: HashMap<String, Portal>,
+    pub(super) lifetime: Lifetime,
     /// The settings that the client was last told.
     reported: Option<Settings>,
 }
@@ -60,11 +61,26 @@ pub(super) struct Statement {
 
 impl Connection {
     pub(super) fn new(registration: Registration, session: Session, writer: Writer, budget: Arc<RequestBudget>) -> Self {
-        Self { registration, session, writer, budget, statements: HashMap::new(), portals: HashMap::new(), reported: None }
+        Self {
+            registration,
+            session,
+            writer,
+            budget,
+            statements: HashMap::new(),
+            portals: HashMap::new(),
+            lifetime: Lifetime::new(),
+            reported: None,
+        }
     }
 
     pub(super) async fn serve(mut self: Box<Self>, mut reader: Reader) {
-        if let Err(failure) = self.converse(&mut reader).await {
+        let interrupted = self.interrupted();
+        let ended = tokio::select! {
+            biased;
+            failure = interrupted => Err(failure),
+            ended = self.converse(&mut reader) => ended,
+        };
+        if let Err(failure) = ended {
             tracing::debug!(cause = failure.message, "a connection to the PostgreSQL port ended");
             let Self { writer, .. } = { *self };
             writer.close(&failure).boxed().await;
@@ -73,10 +89,10 @@ impl Connection {
     }
 
     async fn converse(&mut self, reader: &mut Reader) -> Result<()> {
-        let Registration { port, process_id, secret, cancelled } = &self.registration;
-        let (port, cancelled) = (Arc::clone(port), Arc::clone(cancelled));
+        let port = Arc::clone(&self.registration.port);
+        let open = Arc::clone(&self.registration.open);
         self.writer.send(&Authentication::Ok)?;
-        self.writer.send(&BackendKeyData::new(*process_id, SecretKey::I32(*secret)))?;
+        self.writer.send(&BackendKeyData::new(open.process_id, SecretKey::I32(open.secret)))?;
         self.ready().await?;
         // After an error, the extended protocol ignores all up to `Sync`.
         let mut is_skipping = false;
@@ -84,9 +100,7 @@ impl Connection {
         loop {
             let (request, readable) = tokio::select! {
                 biased;
-                () = stop_requested(port.stopped.clone()), if is_idle => {
-                    return Err(Failure::new("57P01", "terminating connection, as the server stops").fatal());
-                }
+                failure = self.idled_out(), if is_idle => return Err(failure),
                 request = reader.next() => request?,
                 () = tokio::time::sleep(port.bounds.reader_timeout), if self.portals.values().any(Portal::is_running) => {
                     self.portals.values_mut().for_each(Portal::time_out);
@@ -101,7 +115,7 @@ impl Connection {
                 request => {
                     let handled = tokio::select! {
                         biased;
-                        () = cancelled.notified() => Err(Failure::new(CANCELLED, "canceling statement due to user request")),
+                        () = open.cancelled.notified() => Err(Failure::new(CANCELLED, "canceling statement due to user request")),
                         handled = AssertUnwindSafe(self.handle(request, readable).boxed()).catch_unwind() => {
                             handled.unwrap_or_else(|_| Err(Failure::new("XX000", "the connection panicked; the server's log says why").fatal()))
                         }
@@ -131,6 +145,7 @@ impl Connection {
         if self.session.status == TransactionStatus::Idle {
             self.end_transaction(true)?;
         }
+        self.set_idle();
         let settings = &self.session.settings;
         if self.reported.as_ref() != Some(settings) {
             for name in
@@ -159,6 +174,7 @@ impl Connection {
             Request::Execute(execute) => {
                 let name = execute.name.unwrap_or_default();
                 let mut portal = self.take_portal(&name)?;
+                self.set_active(portal.text());
                 self.execute(&mut portal, u64::try_from(execute.max_rows).ok().filter(|rows| *rows > 0), false).await?;
                 self.portals.insert(name, portal);
                 Ok(())
@@ -186,6 +202,7 @@ impl Connection {
             return self.writer.send(&EmptyQueryResponse::new());
         }
         for sql in statements {
+            self.set_active(sql);
             let mut portal = Portal::new(sql.into(), Command::parse(sql)?, RequestBytes::new(&self.budget));
             self.execute(&mut portal, None, true).await?;
             if self.writer.is_full() {
@@ -196,6 +213,7 @@ impl Connection {
     }
 
     fn parse(&mut self, Parse { name, query, type_oids, .. }: Parse) -> Result<()> {
+        self.set_active(&query);
         let name = name.unwrap_or_default();
         if name.is_empty() {
             self.statements.remove("");
@@ -303,6 +321,8 @@ impl Connection {
             self.portals.remove("");
         }
         let name = bind.statement_name.unwrap_or_default();
+        let text = Arc::clone(&self.statement(&name)?.text);
+        self.set_active(&text);
         let types = self.parameter_types(&name).await?;
         if bind.parameters.len() != types.len() {
             let message =

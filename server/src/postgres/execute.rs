@@ -51,6 +51,10 @@ impl Portal {
         }
     }
 
+    pub(super) fn text(&self) -> &str {
+        &self.text
+    }
+
     pub(super) fn is_running(&self) -> bool {
         self.rows.as_ref().is_some_and(Rows::is_running)
     }
@@ -85,6 +89,7 @@ impl Connection {
 
     pub(super) fn end_transaction(&mut self, is_commit: bool) -> Result<()> {
         self.portals.retain(|_, portal| portal.is_held && (!std::mem::take(&mut portal.is_new) || is_commit));
+        self.stop_timing_transaction();
         self.session.end(is_commit)
     }
 

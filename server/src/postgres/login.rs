@@ -38,8 +38,6 @@ pub(super) async fn log_in(
     stream: TcpStream,
     address: SocketAddr,
 ) -> Option<(Box<Connection>, Reader)> {
-    // Without it a small response waits 40 ms.
-    let _ = stream.set_nodelay(true);
     let mut stream: SecureStream = Either::Left(stream);
     let mut client = ConnectionInfo::plain(address);
     let mut requests = 0;
@@ -51,8 +49,9 @@ pub(super) async fn log_in(
         let words: Vec<i32> = packet.as_chunks().0.iter().take(5).map(|word| i32::from_be_bytes(*word)).collect();
         requests += 1;
         match (&words[1..], port.access.tls_acceptor(Port::Postgres), stream) {
-            (&[code, process_id, secret], ..) if code as u32 == CANCEL_REQUEST => {
-                port.cancel(process_id, secret);
+            (&[code, process_id, secret], _, _stream) if code as u32 == CANCEL_REQUEST => {
+                // The client takes the end of this connection to mean that its request has arrived.
+                port.cancel(process_id, secret).await;
                 return None;
             }
             (&[code], Some(acceptor), Either::Left(mut plain)) if code as u32 == TLS_REQUEST => {
@@ -122,7 +121,6 @@ async fn admit(
         send(stream, &NegotiateProtocolVersion::new(Startup::PROTOCOL_VERSION_3_0, extensions)).await?;
     }
     let caller = authenticate(port, stream, client).await?;
-    let registration = port.register()?;
     let user = parameters.remove("user").unwrap_or_default();
     let asked = parameters.remove("database").filter(|name| !name.is_empty()).unwrap_or_else(|| CATALOG.to_owned());
     let mut databases = std::iter::once(CATALOG.to_owned()).chain(port.sql.external_catalogs(&caller).names());
@@ -130,7 +128,8 @@ async fn admit(
         Failure::new("3D000", format!("database \"{asked}\" does not exist: connect to {CATALOG}, or to a catalog by its name"))
     })?;
     let user = if port.access.is_open() { &user } else { caller.name() };
-    let settings = Settings::at_login(user, registration.process_id, parameters)?;
+    let registration = port.register(&caller, &database, user)?;
+    let settings = Settings::at_login(user, registration.open.process_id, parameters)?;
     Ok((Session::new(caller, database, settings), registration))
 }
 

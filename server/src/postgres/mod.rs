@@ -3,7 +3,7 @@
 //! ```text
 //!  TCP --login.rs--> wire.rs: messages --connection.rs--> script.rs, command.rs --execute.rs--> crate::sql --rows.rs, copy.rs--> wire.rs
 //!                                                                                    |
-//!                                                                        session.rs, settings.rs
+//!                                                                        session.rs, settings.rs, lifetime.rs
 //! ```
 //!
 //! Each connection is one task. Dropping it, or the handling of a message, drops the statement that runs, which stops its work.
@@ -13,6 +13,7 @@ mod connection;
 mod copy;
 mod execute;
 mod failure;
+mod lifetime;
 mod login;
 mod rows;
 mod script;
@@ -20,22 +21,25 @@ mod session;
 mod settings;
 mod wire;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use futures::FutureExt as _;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use self::failure::{Failure, Result};
-use crate::access::Access;
-use crate::connections::{serve_connections, stop_requested};
+use crate::access::{Access, Caller};
+use crate::connections::{KeepAliveListener, serve_connections, stop_requested};
 use crate::flight::{PortBounds, RequestBudget};
-use crate::sql::Sql;
+use crate::sql::{OpenConnection, Sql};
 
 /// Connections that have not logged in yet. The next one ends the oldest, so silent ones keep nobody out.
 const MAX_LOGINS: usize = 1_024;
+/// Cancel requests that are handled at a time. They need no login, and may cost a request to another node.
+/// Further ones wait, and count as logins.
+const MAX_CANCELS: usize = 16;
 
 pub(crate) struct PostgresPort {
     sql: Arc<Sql>,
@@ -43,24 +47,15 @@ pub(crate) struct PostgresPort {
     bounds: PortBounds,
     request_budget: Arc<RequestBudget>,
     stopped: watch::Receiver<bool>,
-    /// The lock guards map and queue operations only.
-    connections: Mutex<Connections>,
-}
-
-#[derive(Default)]
-struct Connections {
-    /// The oldest first, and some that have ended.
-    logging_in: VecDeque<Weak<Notify>>,
-    /// By process id: the secret of a cancel request, and what that notifies.
-    open: HashMap<i32, (i32, Arc<Notify>)>,
+    /// The oldest first, and some that have ended. The lock guards queue operations only.
+    logging_in: Mutex<VecDeque<Weak<Notify>>>,
+    cancels: Semaphore,
 }
 
 /// A connection's place among the open ones, until it is dropped.
 struct Registration {
     port: Arc<PostgresPort>,
-    process_id: i32,
-    secret: i32,
-    cancelled: Arc<Notify>,
+    open: Arc<OpenConnection>,
 }
 
 impl PostgresPort {
@@ -71,13 +66,22 @@ impl PostgresPort {
         request_budget: Arc<RequestBudget>,
         stopped: watch::Receiver<bool>,
     ) -> Arc<Self> {
-        Arc::new(Self { sql, access, bounds, request_budget, stopped, connections: Mutex::default() })
+        Arc::new(Self {
+            sql,
+            access,
+            bounds,
+            request_budget,
+            stopped,
+            logging_in: Mutex::default(),
+            cancels: Semaphore::new(MAX_CANCELS),
+        })
     }
 
     /// Serves connections until the server stops, and then until their statements have ended.
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
         // Beyond the open connections there is room to refuse others, and for cancel requests.
         let most = self.bounds.connections.saturating_add(2 * MAX_LOGINS);
+        let listener = KeepAliveListener::new(listener);
         serve_connections(listener, most, self.stopped.clone(), |stream, address| Arc::clone(&self).connection(stream, address))
             .await;
     }
@@ -98,7 +102,7 @@ impl PostgresPort {
 
     fn begin_login(&self) -> Arc<Notify> {
         let displaced = Arc::new(Notify::new());
-        let logging_in = &mut self.lock().logging_in;
+        let mut logging_in = self.logging_in.lock().unwrap_or_else(PoisonError::into_inner);
         logging_in.retain(|login| login.strong_count() > 0);
         if logging_in.len() >= MAX_LOGINS
             && let Some(oldest) = logging_in.pop_front().and_then(|oldest| oldest.upgrade())
@@ -109,34 +113,25 @@ impl PostgresPort {
         displaced
     }
 
-    fn register(self: &Arc<Self>) -> Result<Registration> {
-        let open = &mut self.lock().open;
-        if open.len() >= self.bounds.connections {
-            return Err(Failure::new("53300", format!("too many clients: the server takes {} connections", open.len())));
-        }
-        let process_id =
-            std::iter::repeat_with(|| rand::random_range(1..i32::MAX)).find(|id| !open.contains_key(id)).unwrap_or(0);
-        let registration = Registration { port: Arc::clone(self), process_id, secret: rand::random(), cancelled: Arc::default() };
-        open.insert(process_id, (registration.secret, Arc::clone(&registration.cancelled)));
+    fn register(self: &Arc<Self>, caller: &Caller, database: &str, user: &str) -> Result<Registration> {
+        let limit = self.bounds.connections;
+        let open = self.sql.open_connection(caller, database, user, limit);
+        let open =
+            open.ok_or_else(|| Failure::new("53300", format!("too many clients: the server takes {limit} connections")))?;
         self.sql.engine().metrics().connections.inc();
-        Ok(registration)
+        Ok(Registration { port: Arc::clone(self), open })
     }
 
-    /// Stops what a connection is doing. Its next message is not affected.
-    fn cancel(&self, process_id: i32, secret: i32) {
-        if let Some((_, cancelled)) = self.lock().open.get(&process_id).filter(|(known, _)| *known == secret) {
-            cancelled.notify_waiters();
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Connections> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Stops what a connection of any node is doing. Its next message is not affected.
+    async fn cancel(&self, process_id: i32, secret: i32) {
+        let _permit = self.cancels.acquire().await;
+        self.sql.cancel_backend(process_id, secret).await;
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.port.lock().open.remove(&self.process_id);
+        self.port.sql.close_connection(&self.open);
         self.port.sql.engine().metrics().connections.dec();
     }
 }

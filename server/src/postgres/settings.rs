@@ -14,6 +14,9 @@ pub(super) const SEARCH_PATH: &str = "search_path";
 pub(super) const READ_ONLY: &str = "transaction_read_only";
 pub(super) const DEFAULT_READ_ONLY: &str = "default_transaction_read_only";
 const TIMEOUT: &str = "statement_timeout";
+pub(super) const IDLE_SESSION_TIMEOUT: &str = "idle_session_timeout";
+pub(super) const IDLE_IN_TRANSACTION_TIMEOUT: &str = "idle_in_transaction_session_timeout";
+pub(super) const TRANSACTION_TIMEOUT: &str = "transaction_timeout";
 pub(super) const ONE_ISOLATION_LEVEL: &str =
     "only READ COMMITTED is supported: each statement reads its own snapshot. Use VERSION AS OF to read one state twice";
 
@@ -47,10 +50,13 @@ enum Takes {
     Time,
 }
 
-const SETTINGS: [(&str, &str, Takes); 30] = [
+const SETTINGS: [(&str, &str, Takes); 33] = [
     (TIME_ZONE, "UTC", Takes::Zone),
     (SEARCH_PATH, "\"$user\", public", Takes::Anything),
     (TIMEOUT, "0", Takes::Time),
+    (IDLE_SESSION_TIMEOUT, "0", Takes::Time),
+    (IDLE_IN_TRANSACTION_TIMEOUT, "0", Takes::Time),
+    (TRANSACTION_TIMEOUT, "0", Takes::Time),
     (READ_ONLY, "off", Takes::Boolean),
     (DEFAULT_READ_ONLY, "off", Takes::Boolean),
     ("application_name", "", Takes::Anything),
@@ -83,9 +89,9 @@ const SETTINGS: [(&str, &str, Takes); 30] = [
 ];
 
 /// The beginnings of the names that tune a `PostgreSQL` server, or what this one lacks.
-const WITHOUT_EFFECT: &str = "enable_ geqo jit_ log_ tcp_ idle_ max_parallel_ lock_timeout work_mem maintenance_work_mem temp_buffers \
+const WITHOUT_EFFECT: &str = "enable_ geqo jit_ log_ tcp_ max_parallel_ lock_timeout work_mem maintenance_work_mem temp_buffers \
     plan_cache_mode random_page_cost effective_cache_size cursor_tuple_fraction join_collapse_limit from_collapse_limit synchronous_commit \
-    synchronize_seqscans row_security check_function_bodies escape_string_warning lc_messages lc_monetary xmloption transaction_timeout";
+    synchronize_seqscans row_security check_function_bodies escape_string_warning lc_messages lc_monetary xmloption";
 
 type Values = BTreeMap<String, String>;
 
@@ -186,7 +192,12 @@ impl Settings {
     }
 
     pub(super) fn timeout(&self) -> Option<Duration> {
-        time(self.get(TIMEOUT)).filter(|timeout| !timeout.is_zero())
+        self.limit(TIMEOUT)
+    }
+
+    /// The value of a timeout, unless it is off. One of a century is off too, so that it can be added to the clock.
+    pub(super) fn limit(&self, name: &str) -> Option<Duration> {
+        time(self.get(name)).filter(|timeout| !timeout.is_zero() && *timeout < Duration::from_hours(100 * 365 * 24))
     }
 }
 

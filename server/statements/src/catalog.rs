@@ -51,7 +51,7 @@ pub(super) struct StatementSchema {
     cache: LocalCache,
     tables: Arc<TableRegistry>,
     catalogs: ExternalCatalogs,
-    system: SystemView,
+    pub(super) system: SystemView,
     pub(super) states: Arc<SessionStates>,
     /// What the statement reads with the rights of each role that owns a granted view. The lock guards map operations only.
     owners: Arc<Mutex<HashMap<String, LocalCache>>>,
@@ -512,6 +512,14 @@ impl SchemaProvider for LazySchema {
     }
 
     async fn table(&self, name: &str) -> PlanResult<Option<Arc<dyn TableProvider>>> {
+        // The dialect does not qualify this name, since a user's table may have it.
+        if name == "pg_stat_activity"
+            && (self.schema == PG_CATALOG || self.resolver.names().cache().caller().postgres().is_some())
+        {
+            let own =
+                if self.schema == PG_CATALOG { None } else { self.resolver.table(&self.catalog, &self.schema, name).await? };
+            return own.map_or_else(|| self.resolver.names().system.pg_stat_activity(), |own| Ok(Some(own)));
+        }
         if self.catalog == CATALOG && self.schema == PG_CATALOG {
             return super::pg_catalog::table(self.resolver.names(), name).await;
         }

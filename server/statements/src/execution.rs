@@ -82,6 +82,11 @@ impl AnswerChannel {
         Ok(())
     }
 
+    /// Whether the next batch has to wait for the reader.
+    pub(super) fn is_full(&self) -> bool {
+        self.sender.capacity() == 0
+    }
+
     /// Once a job is stopped, false means that it never will.
     pub(super) fn has_sent(&self) -> bool {
         self.has_sent.load(Ordering::SeqCst)

@@ -17,11 +17,13 @@
 //!
 //! Rows are written by `write/`. Names may be made and dropped (`table/names.rs`), which all servers are told of (`replicate_tables.rs`, `learn_tables.rs`). A request brings its statement and its caller's
 //! session: nothing is kept for a client ([`Handle`]) but, while an answer is read, how to cancel it (`statement_registry.rs`).
+//! The `PostgreSQL` port lists its connections in `connection_registry.rs`.
 
 mod answers;
 mod arrivals;
 mod caller_functions;
 mod catalog;
+mod connection_registry;
 mod error;
 mod execution;
 mod external_catalogs;
@@ -31,6 +33,7 @@ mod full_sorts;
 mod function_names;
 mod granted;
 mod handle;
+mod idle_readers;
 mod information_schema;
 mod joins;
 mod learn_tables;
@@ -72,6 +75,8 @@ use std::time::Duration;
 
 pub use flightcache_table::{MAX_NAME_BYTES, name_in_schema};
 
+#[doc(hidden)]
+pub use connection_registry::{ConnectionActivity, ConnectionsRequest, OpenConnection};
 pub use external_catalogs::TableNames;
 pub use handle::Handle;
 pub use parameters::Parameters;

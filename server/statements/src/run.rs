@@ -30,6 +30,7 @@ use super::error::{cancelled, is_between_nodes};
 use super::execution::{AnswerChannel, StatementRun};
 use super::granted;
 use super::handle::Handle;
+use super::idle_readers::ReaderPace;
 use super::long_values;
 use super::plan::{Opening, Query, StatementRequest};
 use super::session::Sql;
@@ -73,6 +74,7 @@ struct RunRequest {
     caller: Caller,
     meter: Arc<ScanMeter>,
     channel: Arc<AnswerChannel>,
+    pace: Arc<ReaderPace>,
     /// The statement has turned out to be a write, which runs outside its jobs.
     is_write: AtomicBool,
 }
@@ -90,7 +92,7 @@ impl RunRequest {
         let supervisor = &self.sql.supervisor;
         let Self { caller, meter, .. } = &**self;
         let mut turn = Box::pin(supervisor.turn(Purpose::Statement, caller, meter));
-        let _turn = match futures::poll!(&mut turn) {
+        let turn = match futures::poll!(&mut turn) {
             Poll::Ready(turn) => turn?,
             // A change and a cached answer need no turn. While that is found out, the statement keeps its place in the queue.
             Poll::Pending => {
@@ -110,6 +112,14 @@ impl RunRequest {
                 }
             }
         };
+        tokio::select! {
+            biased;
+            ended = self.run_jobs() => ended,
+            never = self.pace.hold(turn, &self.channel, supervisor, caller, meter) => match never {},
+        }
+    }
+
+    async fn run_jobs(self: &Arc<Self>) -> Result<()> {
         match self.run_job(0).await {
             // A hash join copies its build side without declaring that. No other excess is cured by spilling.
             Err(error) if error.cause == Some(Cause::JobMemory) && !self.channel.has_sent() && self.channel.has_hash_join() => {
@@ -224,6 +234,7 @@ impl Sql {
         meter.clear_demand();
         let known = self.running.register(&handle, caller, meter, Instant::now());
         let channel = Arc::new(AnswerChannel::new(schema_sender, sender));
+        let pace = Arc::new(ReaderPace::default());
         let request = Arc::new(RunRequest {
             sql: Arc::clone(self),
             handle,
@@ -232,6 +243,7 @@ impl Sql {
             caller: caller.clone(),
             meter: Arc::clone(meter),
             channel: Arc::clone(&channel),
+            pace: Arc::clone(&pace),
             is_write: AtomicBool::new(false),
         });
         let cancellation = known.token();
@@ -256,7 +268,7 @@ impl Sql {
                 let batch = tokio::select! {
                     biased;
                     () = known.cancelled() => Err(cancelled()),
-                    batch = batches.recv() => Ok(batch),
+                    batch = pace.before_read().then(|()| batches.recv()) => Ok(batch),
                     () = &mut supervisor => Ok(batches.try_recv().ok()),
                 };
                 let Some(batch) = batch? else { break };

@@ -23,6 +23,7 @@ use uuid::Uuid;
 
 use super::arrivals::{Arrivals, Preparing};
 use super::catalog::{StatementSchema, by_schema, has_owner};
+use super::connection_registry::ConnectionRegistry;
 use super::error::from_datafusion;
 use super::external_catalogs::ExternalCatalogs;
 use super::handle::Handle;
@@ -49,6 +50,7 @@ pub struct Sql {
     pub(super) io: IoHandle,
     pub(super) supervisor: Supervisor,
     pub(super) running: Arc<StatementRegistry>,
+    pub(super) connections: Arc<ConnectionRegistry>,
     pub(super) redeemed: RedeemedTickets,
     pub(super) arrivals: Arrivals,
     pub(super) config: SqlConfig,
@@ -93,6 +95,7 @@ impl Sql {
             stages,
             io,
             running: Arc::default(),
+            connections: Arc::default(),
             redeemed: RedeemedTickets::default(),
             arrivals: Arrivals::default(),
             config,

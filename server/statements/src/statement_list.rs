@@ -6,6 +6,7 @@ use flightcache_base::caller::Caller;
 use flightcache_proto::action::{self, PassedOn, StatementInfo, StatementUsage, StatementsRequest};
 use flightcache_proto::{Error, ErrorKind, Result};
 
+use super::connection_registry::Signal;
 use super::handle::Handle;
 use super::session::Sql;
 use super::system::PATIENCE;
@@ -14,7 +15,7 @@ use super::system::PATIENCE;
 const ALL_STATEMENTS: &str = "*";
 
 impl Sql {
-    /// What runs on all nodes, as far as the caller may see it; or the one that was ended.
+    /// What runs on all nodes, as far as the caller may see it; or the statement or connection that was ended.
     pub async fn statements(&self, request: StatementsRequest, caller: &Caller) -> Result<Vec<StatementInfo>> {
         let whose = match &request.passed_on {
             Some(passed_on) => {
@@ -44,8 +45,24 @@ impl Sql {
                 let message = || format!("statement {begin:?} has just ended by itself, or its node does not answer");
                 if ended.is_empty() { Err(Error::new(ErrorKind::NotFound, message())) } else { Ok(ended) }
             }
-            (None, _) => Err(Error::new(ErrorKind::NotFound, format!("no statement {begin:?} is under way"))),
+            (None, _) => self.end_connection(&begin, caller).await,
             (Some(_), more) => Err(Error::invalid(format!("the ids of {} statements begin with {begin:?}", more + 1))),
+        }
+    }
+
+    /// Ends the connection of the `PostgreSQL` port whose id begins so.
+    async fn end_connection(&self, begin: &str, caller: &Caller) -> Result<Vec<StatementInfo>> {
+        let system = self.system(caller);
+        let (mut meant, _) = system.visible_connections().await?;
+        meant.retain(|open| open.id.starts_with(begin));
+        if meant.len() > 1 {
+            return Err(Error::invalid(format!("the ids of {} connections begin with {begin:?}", meant.len())));
+        }
+        match meant.pop() {
+            Some(open) if system.signal(open.process_id, Some(open.id.clone()), Signal::Terminate).await? => {
+                Ok(vec![StatementInfo { id: open.id, node: open.node, caller: open.caller, sql: open.sql, running_ms: 0 }])
+            }
+            _ => Err(Error::new(ErrorKind::NotFound, format!("no statement {begin:?} is under way"))),
         }
     }
 

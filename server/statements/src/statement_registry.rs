@@ -98,6 +98,18 @@ impl StatementRegistry {
         wanted
     }
 
+    /// The ids of the statements of the `PostgreSQL` port, by the process ids of their connections.
+    pub(super) fn ids_by_process(&self) -> HashMap<i32, Vec<String>> {
+        let mut ids = HashMap::<_, Vec<_>>::new();
+        for (id, running) in self.lock().iter() {
+            let process_id = running.caller.postgres().and_then(|session| session.settings.get("flightcache.backend_pid"));
+            if let (Some(Ok(process_id)), Ok(id)) = (process_id.map(|text| text.parse()), Uuid::from_slice(id)) {
+                ids.entry(process_id).or_default().push(id.to_string());
+            }
+        }
+        ids
+    }
+
     /// Cancels the answers of an id, if they are the caller's to cancel. Returns whether there were such.
     pub(super) fn cancel(&self, id: &[u8], caller: &Caller) -> bool {
         let running = self.lock();

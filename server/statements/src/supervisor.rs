@@ -25,6 +25,8 @@ use super::session::Sql;
 
 /// A user with so many stopped statements that still compute gets no further one.
 const MAX_STUCK_STATEMENTS: usize = 64;
+/// So many statements, or `sql_statements` if that is more, may wait for idle readers without a turn.
+const MIN_PAUSED_STATEMENTS: usize = 32;
 /// Planning is listed once it has taken this long. A client's statement is planned once or twice before it runs, and would come and go.
 const LISTED_AFTER: Duration = Duration::from_millis(200);
 
@@ -34,6 +36,8 @@ pub(super) struct Supervisor {
     running: Arc<FairQueue>,
     /// For statements that are only planned.
     planning: Arc<FairQueue>,
+    /// For statements whose readers are idle.
+    paused: Arc<FairQueue>,
     _allowance: Allowance,
 }
 
@@ -48,6 +52,7 @@ impl Supervisor {
             metrics: Arc::clone(engine.metrics()),
             running: FairQueue::new(config.statements, 1),
             planning: FairQueue::new(config.statements, 1),
+            paused: FairQueue::new(config.statements.max(MIN_PAUSED_STATEMENTS), 1),
             _allowance: Allowance::new(guard::limit_bytes(config.memory_bytes, cache_bytes, memory_limit_bytes()) as usize),
         }
     }
@@ -64,6 +69,16 @@ impl Supervisor {
             };
             Error::new(ErrorKind::ResourceExhausted, format!("{full}, and none ended within {wait:?}: try again later")).into()
         })
+    }
+
+    /// Waits for a place among the statements whose readers are idle.
+    pub(super) async fn pause(&self, meter: &ScanMeter) -> FairPermit {
+        self.paused.acquire(meter.as_ref(), None).await
+    }
+
+    /// Waits until a paused statement may go on. Only its timeout limits that, since a refusal would lose a half-read result.
+    pub(super) async fn resume(&self, caller: &Caller, meter: &ScanMeter) -> FairPermit {
+        self.running.acquire(meter.as_ref(), caller.limits().statements).await
     }
 
     fn timeout(&self, caller: &Caller) -> Duration {

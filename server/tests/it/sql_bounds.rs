@@ -215,20 +215,19 @@ async fn so_many_statements_run_at_a_time() {
     let memory_wait = std::time::Duration::from_secs(2);
     // A reused answer would need no turn.
     let lake = Lake::with(Settings { sql_statements: 1, memory_wait, reuse: false, ..settings() }).await;
-    lake.cache.store.put("wide.parquet", file(0, 400_000, 20_000, 8)).await;
     let mut client = lake.client();
-    let info = client.execute("SELECT * FROM 's3://lake/wide.parquet'".to_owned(), None).await.unwrap();
-    let mut stream = client.do_get(info.endpoint[0].ticket.clone().unwrap()).await.unwrap();
-    assert!(stream.try_next().await.unwrap().is_some());
+    // It has to compute, as a statement that waits for its reader gives up its turn.
+    let endless = "SELECT max(value % 7) FROM generate_series(1, 1000000000000)";
+    let info = client.execute(endless.to_owned(), None).await.unwrap();
+    let stream = client.do_get(info.endpoint[0].ticket.clone().unwrap()).await.unwrap();
     let count = "SELECT count(*) FROM 's3://lake/zones.parquet'";
     assert_kind(&ask(&mut lake.client(), count).await.unwrap_err(), ErrorKind::ResourceExhausted, count);
     drop(stream);
     assert_eq!(ask(&mut lake.client(), count).await.unwrap()[0].num_rows(), 1, "the next runs once there is room");
 
     // One that is cancelled makes room as well, though its reader is there and reads nothing.
-    let info = client.execute("SELECT * FROM 's3://lake/wide.parquet'".to_owned(), None).await.unwrap();
-    let mut stream = client.do_get(info.endpoint[0].ticket.clone().unwrap()).await.unwrap();
-    assert!(stream.try_next().await.unwrap().is_some());
+    let info = client.execute(endless.to_owned(), None).await.unwrap();
+    let stream = client.do_get(info.endpoint[0].ticket.clone().unwrap()).await.unwrap();
     let cancel = CancelFlightInfoRequest { info: Some(info) }.encode_to_vec();
     act(&mut flight(&lake), "CancelFlightInfo", cancel).await.unwrap();
     assert_eq!(ask(&mut lake.client(), count).await.unwrap()[0].num_rows(), 1);

@@ -22,6 +22,7 @@ use flightcache_table::ViewDefinition;
 use self::columns::ColumnsTable;
 use super::catalog::StatementSchema;
 use super::error::from_datafusion;
+use super::system::SIGNAL_BACKEND;
 use super::{CATALOG, SCHEMA};
 
 const CURRENT_SETTING: &str = "current_setting";
@@ -58,6 +59,7 @@ impl StatementSchema {
     /// Has a copy of a session plan `sql` in `PostgreSQL`'s dialect.
     pub(super) async fn use_postgres(&self, state: &mut SessionState, scope: Scope, sql: &str) -> Result<()> {
         let mut functions = self.cache().caller().postgres().map_or_else(Vec::new, |session| setting_functions(session).into());
+        functions.extend(self.cache().caller().postgres().map(|_| self.system.signal_function()));
         if Listing::is_asked_by(sql) {
             functions.push(self.listing().await.lookup());
         }
@@ -70,9 +72,8 @@ impl StatementSchema {
         if self.cache().caller().postgres().is_none() && !self.listing.initialized() {
             return Ok(false);
         }
-        let is_private = |expr: &Expr| {
-            Ok(matches!(expr, Expr::ScalarFunction(call) if [LOOKUP, CURRENT_SETTING, SET_CONFIG].contains(&call.name())))
-        };
+        let private = [LOOKUP, CURRENT_SETTING, SET_CONFIG, SIGNAL_BACKEND];
+        let is_private = |expr: &Expr| Ok(matches!(expr, Expr::ScalarFunction(call) if private.contains(&call.name())));
         let found = plan.apply_with_subqueries(|node| {
             node.apply_expressions(|expr| {
                 Ok(if expr.exists(is_private)? { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })

@@ -5,6 +5,8 @@
 //!    may not read are left out; for a manager they lose their table instead, so that each user's totals are whole. Only managers
 //!    see what requests on granted views have used.
 
+mod activity;
+mod connections;
 mod sizing;
 mod tables;
 
@@ -19,7 +21,9 @@ use flightcache_proto::{Error, Result};
 use tokio::runtime::Handle as IoHandle;
 use tokio_util::task::AbortOnDropHandle;
 
+pub(super) use self::connections::SIGNAL_BACKEND;
 pub(super) use self::tables::SYSTEM_SCHEMA;
+use super::connection_registry::ConnectionRegistry;
 use super::session::Sql;
 use super::statement_registry::StatementRegistry;
 
@@ -33,6 +37,7 @@ const MAX_RESIDENT_TABLES: usize = 10_000;
 pub(super) struct SystemView {
     engine: Arc<Engine>,
     running: Arc<StatementRegistry>,
+    connections: Arc<ConnectionRegistry>,
     io: IoHandle,
     caller: Caller,
 }
@@ -40,7 +45,8 @@ pub(super) struct SystemView {
 impl Sql {
     pub(super) fn system(&self, caller: &Caller) -> SystemView {
         let running = Arc::clone(&self.running);
-        SystemView { engine: Arc::clone(&self.engine), running, io: self.io.clone(), caller: caller.clone() }
+        let connections = Arc::clone(&self.connections);
+        SystemView { engine: Arc::clone(&self.engine), running, connections, io: self.io.clone(), caller: caller.clone() }
     }
 
     /// What the caller may see of the whole cluster; or for another node, all of this one.

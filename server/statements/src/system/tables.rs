@@ -1,5 +1,5 @@
-//! `system.usage`, `system.cache`, `system.statements` and `system.sizing`. Only a scan asks the nodes, so preparing a
-//! statement costs nothing.
+//! `system.usage`, `system.cache`, `system.statements`, `system.sizing` and `pg_stat_activity`. Only a scan asks the nodes,
+//! so preparing a statement costs nothing.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use flightcache_macros::async_impl;
 use flightcache_proto::action::{Sizing, SizingPoint, TableUsage, Totals, UsageReport, UsageRow, WithSavings};
 use flightcache_proto::{Error, ErrorKind};
 
-use super::SystemView;
+use super::{SystemView, activity};
 
 pub(crate) const SYSTEM_SCHEMA: &str = "system";
 
-type Columns = Vec<(&'static str, ArrayRef)>;
+pub(super) type Columns = Vec<(&'static str, ArrayRef)>;
 
 struct SystemTable {
     view: SystemView,
@@ -32,6 +32,8 @@ struct SystemTable {
 enum Source {
     Usage(fn(&UsageReport) -> Columns),
     Sizing,
+    Statements,
+    Connections,
 }
 
 impl SystemView {
@@ -39,13 +41,23 @@ impl SystemView {
         let source = match name {
             "usage" => Source::Usage(usage),
             "cache" => Source::Usage(cache),
-            "statements" => Source::Usage(statements),
+            "statements" => Source::Statements,
             "sizing" => Source::Sizing,
             _ => return Ok(None),
         };
+        self.table_of(source)
+    }
+
+    pub(crate) fn pg_stat_activity(&self) -> Result<Option<Arc<dyn TableProvider>>> {
+        self.table_of(Source::Connections)
+    }
+
+    fn table_of(&self, source: Source) -> Result<Option<Arc<dyn TableProvider>>> {
         let empty = match source {
             Source::Usage(columns) => columns(&UsageReport::default()),
             Source::Sizing => sizing(&[]),
+            Source::Statements => activity::statements(&[], &[]),
+            Source::Connections => activity::pg_stat_activity(&[]),
         };
         Ok(Some(Arc::new(SystemTable { view: self.clone(), source, schema: batch(empty)?.schema() })))
     }
@@ -55,11 +67,11 @@ fn batch(columns: Columns) -> Result<RecordBatch> {
     Ok(RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, values)| (name, values, true)))?)
 }
 
-fn texts<'a, T>(rows: &'a [T], value: impl Fn(&'a T) -> Option<&'a str>) -> ArrayRef {
+pub(super) fn texts<'a, T>(rows: &'a [T], value: impl Fn(&'a T) -> Option<&'a str>) -> ArrayRef {
     Arc::new(rows.iter().map(value).collect::<StringArray>())
 }
 
-fn reals<T>(rows: &[T], value: impl Fn(&T) -> Option<f64>) -> ArrayRef {
+pub(super) fn reals<T>(rows: &[T], value: impl Fn(&T) -> Option<f64>) -> ArrayRef {
     Arc::new(rows.iter().map(value).collect::<Float64Array>())
 }
 
@@ -98,17 +110,6 @@ fn cache(UsageReport { tables, .. }: &UsageReport) -> Columns {
     let keys =
         vec![("table_name", texts(tables, |table| table.name.as_deref())), ("url", texts(tables, |table| Some(&table.url)))];
     [keys, figures(&tables.iter().map(WithSavings::<TableUsage>::totals).collect::<Vec<_>>())].concat()
-}
-
-fn statements(UsageReport { statements, .. }: &UsageReport) -> Columns {
-    vec![
-        ("id", texts(statements, |running| Some(&running.statement.id))),
-        ("node", texts(statements, |running| Some(&running.statement.node))),
-        ("user_name", texts(statements, |running| Some(&running.user))),
-        ("running_seconds", reals(statements, |running| Some(running.statement.running_ms as f64 / 1e3))),
-        ("cpu_seconds", reals(statements, |running| Some(running.cpu_us as f64 / 1e6))),
-        ("statement", texts(statements, |running| Some(&running.statement.sql))),
-    ]
 }
 
 fn sizing(points: &[SizingPoint]) -> Columns {
@@ -153,6 +154,15 @@ impl TableProvider for SystemTable {
             Source::Usage(columns) => {
                 let usage = self.view.usage().await.map_err(to_datafusion)?;
                 (columns(&usage), usage.missing_nodes)
+            }
+            Source::Statements => {
+                let both = tokio::try_join!(self.view.usage(), self.view.visible_connections());
+                let (usage, (connections, missing_nodes)) = both.map_err(to_datafusion)?;
+                (activity::statements(&usage.statements, &connections), [usage.missing_nodes, missing_nodes].concat())
+            }
+            Source::Connections => {
+                let (connections, missing_nodes) = self.view.visible_connections().await.map_err(to_datafusion)?;
+                (activity::pg_stat_activity(&connections), missing_nodes)
             }
             Source::Sizing => {
                 let Sizing { points, missing_nodes, .. } = self.view.sizing().await.map_err(to_datafusion)?;

@@ -45,7 +45,8 @@ pub struct Relation {
 }
 
 /// FNV-1a, within the positive 32-bit integers that some clients read an OID as.
-pub(super) fn oid_of(name: &str) -> u32 {
+#[doc(hidden)]
+pub fn oid_of(name: &str) -> u32 {
     let hash = name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
     FIRST_OID + hash % (1 << 30)
 }

@@ -14,7 +14,7 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::Result;
 
-pub use self::listing::{LOOKUP, Listing, Relation};
+pub use self::listing::{LOOKUP, Listing, Relation, oid_of};
 
 pub const PG_CATALOG: &str = "pg_catalog";
 pub(crate) const INFORMATION_SCHEMA: &str = "information_schema";

@@ -1,0 +1,122 @@
+//! When the server ends a connection: at a timeout of its settings, at someone's request, or in a drain.
+
+use std::future::pending;
+use std::time::Duration;
+
+use pgwire::messages::response::TransactionStatus;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::connection::Connection;
+use super::execute::Portal;
+use super::failure::Failure;
+use super::settings::{IDLE_IN_TRANSACTION_TIMEOUT, IDLE_SESSION_TIMEOUT, TRANSACTION_TIMEOUT};
+use crate::connections::stop_requested;
+
+/// In a drain, a connection that reads a cursor may pause for so long.
+const DRAIN_PAUSE: Duration = Duration::from_secs(10);
+
+pub(super) struct Lifetime {
+    /// Of `transaction_timeout`.
+    deadline: watch::Sender<Option<Instant>>,
+    /// When the client was last told that the connection is ready.
+    idle_since: Instant,
+    /// A cursor is open, or its client has yet to close it and end its transaction.
+    is_reading: bool,
+}
+
+impl Lifetime {
+    pub(super) fn new() -> Self {
+        Self { deadline: watch::Sender::default(), idle_since: Instant::now(), is_reading: false }
+    }
+}
+
+impl Connection {
+    /// Completes when the connection must end, whatever it is doing.
+    pub(super) fn interrupted(&self) -> impl Future<Output = Failure> + use<> {
+        let terminated = self.registration.open.terminated.clone();
+        let mut deadlines = self.lifetime.deadline.subscribe();
+        async move {
+            loop {
+                let deadline = *deadlines.borrow_and_update();
+                tokio::select! {
+                    biased;
+                    () = terminated.cancelled() => return ending("57P01", "administrator command"),
+                    Ok(()) = deadlines.changed() => {}
+                    () = reached(deadline) => return ending("25P04", "transaction timeout"),
+                }
+            }
+        }
+    }
+
+    /// Completes when a connection that waits for its next query must end.
+    pub(super) fn idled_out(&self) -> impl Future<Output = Failure> + use<> {
+        let (setting, code, cause) = match self.session.status {
+            TransactionStatus::Idle => (IDLE_SESSION_TIMEOUT, "57P05", "idle-session timeout"),
+            _ => (IDLE_IN_TRANSACTION_TIMEOUT, "25P03", "idle-in-transaction timeout"),
+        };
+        let Lifetime { idle_since, is_reading, .. } = self.lifetime;
+        let deadline = self.session.settings.limit(setting).map(|limit| idle_since + limit);
+        let stopped = self.registration.port.stopped.clone();
+        let drained = async move {
+            stop_requested(stopped).await;
+            if is_reading {
+                sleep(DRAIN_PAUSE.saturating_sub(idle_since.elapsed())).await;
+            }
+        };
+        async move {
+            tokio::select! {
+                () = drained => Failure::new("57P01", "terminating connection, as the server stops").fatal(),
+                () = reached(deadline) => ending(code, cause),
+            }
+        }
+    }
+
+    /// Records the start of a statement, which begins a transaction if there is none.
+    pub(super) fn set_active(&self, sql: &str) {
+        self.registration.open.set_active(sql);
+        self.time_transaction();
+    }
+
+    /// Records that the client is about to be told that the connection is ready.
+    pub(super) fn set_idle(&mut self) {
+        let status = self.session.status;
+        let state = match status {
+            TransactionStatus::Idle => "idle",
+            TransactionStatus::Transaction => "idle in transaction",
+            TransactionStatus::Error => "idle in transaction (aborted)",
+        };
+        self.registration.open.set_idle(state, self.session.settings.get("application_name"));
+        if status != TransactionStatus::Idle {
+            self.time_transaction();
+        }
+        let has_more = status == TransactionStatus::Transaction || !self.portals.is_empty();
+        self.lifetime.is_reading = self.portals.values().any(Portal::is_running) || self.lifetime.is_reading && has_more;
+        self.lifetime.idle_since = Instant::now();
+    }
+
+    pub(super) fn stop_timing_transaction(&self) {
+        self.registration.open.end_transaction();
+        self.lifetime.deadline.send_if_modified(|deadline| deadline.take().is_some());
+    }
+
+    /// A limit that is set within a transaction counts from then.
+    fn time_transaction(&self) {
+        let limit = self.session.settings.limit(TRANSACTION_TIMEOUT);
+        self.lifetime.deadline.send_if_modified(|deadline| {
+            let new = limit.map(|limit| deadline.unwrap_or(Instant::now() + limit));
+            std::mem::replace(deadline, new) != new
+        });
+    }
+}
+
+async fn reached(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => pending().await,
+    }
+}
+
+fn ending(code: &'static str, cause: &str) -> Failure {
+    Failure::new(code, format!("terminating connection due to {cause}")).fatal()
+}
