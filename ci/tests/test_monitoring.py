@@ -131,6 +131,13 @@ def test_outages_and_failed_reloads_have_an_alert_and_a_panel(metric):
     assert any(f"flightcache_{metric}" in target["expr"] for panel in PANELS for target in panel.get("targets", []))
 
 
+@pytest.mark.parametrize(("name", "metrics"), [("Failing", {"failing"}), ("Behind", {"behind_seconds", "interval_seconds", "failing"})])
+def test_each_warm_rule_has_alerts_of_its_own(name, metrics):
+    [alert] = [alert for alert in ALERTS if alert["alert"] == f"FlightcacheWarmRule{name}"]
+    assert set(re.findall(r"flightcache_warm_(\w+)", alert["expr"])) == metrics
+    assert labels_of(alert["expr"]) == {"namespace", "job", "rule"}
+
+
 def test_the_page_lists_the_alerts():
     listed = re.findall(r"^\| `(\w+)` \|.*\| (\w+) \| (\w+) \|$", README, re.M)
     assert listed == [(alert["alert"].removeprefix("Flightcache"), alert["for"], alert["labels"]["severity"]) for alert in ALERTS]

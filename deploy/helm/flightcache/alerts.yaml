@@ -144,6 +144,30 @@ groups:
             If it does not, the data is new to the cache: servers began anew without their disks, or tables were rewritten. Then it passes by itself,
             unless a job rewrites them all the time.
 
+      - alert: FlightcacheWarmRuleFailing
+        expr: max by (namespace, job, rule) (flightcache_warm_failing) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Flightcache {{ $labels.job }}: the warm rule {{ $labels.rule }} fails'
+          description: >-
+            Its table cannot be listed or loaded, so new files are not cached before their first reader. `flightcache warm --list` shows the
+            error. Check that the table and the rule's columns still exist, and that the store and the disks work.
+
+      # A rule that keeps up is behind by one interval, and by the time that a turn takes. A failing rule has the alert above.
+      - alert: FlightcacheWarmRuleBehind
+        expr: |
+          max by (namespace, job, rule) (flightcache_warm_behind_seconds > 2 * flightcache_warm_interval_seconds + 300)
+            unless
+          max by (namespace, job, rule) (flightcache_warm_failing) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Flightcache {{ $labels.job }}: the warm rule {{ $labels.rule }} is {{ $value | humanizeDuration }} behind'
+          description: >-
+            Files arrive faster than they are loaded, so readers of new files wait for the store. `flightcache warm --list` shows what is still
+            to load. Raise `warm_rate`, narrow the rule's columns or filter, or add nodes.
+
       # A directory that fails is tried again after 10 minutes at most, and counts as on until it fails again.
       - alert: FlightcacheDiskOff
         expr: max_over_time(flightcache_disk_directories_off[15m]) > 0

@@ -137,6 +137,7 @@ metrics! {
         scratch_datasets["health"]: "flightcache_scratch_datasets", "Scratch datasets of the whole cluster as this node sees them, by health";
         warm_bytes["rule", "kind"]: "flightcache_warm_bytes", "This node's part of a warm rule's table: wanted, resident, pinned, on disk, pending, and unfit for lack of room";
         warm_behind_seconds["rule"]: "flightcache_warm_behind_seconds", "The age of the newest listing of a warm rule's table that this node has loaded";
+        warm_interval_seconds["rule"]: "flightcache_warm_interval_seconds", "The time between two listings of a warm rule's table, which is its `every`";
         warm_failing["rule"]: "flightcache_warm_failing", "1 while a warm rule's table cannot be listed, or this node cannot load its part";
         cluster_nodes["state"]: "flightcache_cluster_nodes", "Nodes that this node sees, by state";
     }

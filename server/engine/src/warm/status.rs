@@ -154,13 +154,13 @@ impl Warmer {
         let metrics = self.store.metrics();
         metrics.pinned_bytes.set(self.store.memory().pinned_bytes() as i64);
         metrics.pin_capacity_bytes.set(self.store.memory().pin_capacity_bytes() as i64);
-        for gauges in [&metrics.warm_bytes, &metrics.warm_behind_seconds, &metrics.warm_failing] {
+        for gauges in [&metrics.warm_bytes, &metrics.warm_behind_seconds, &metrics.warm_interval_seconds, &metrics.warm_failing] {
             gauges.reset();
         }
         let mut unnamed = 0;
         for (name, figures) in &rules {
             let Some(holding) = self.holding(name) else { continue };
-            let table = holding.turn().rule.table;
+            let WarmRule { table, every, .. } = holding.turn().rule;
             let is_hidden = !is_open && (*name == table || name.starts_with(&format!("{table}#")) || name.contains('/'));
             unnamed += u32::from(is_hidden);
             let label = if is_hidden { format!("unnamed-{unnamed}") } else { name.clone() };
@@ -177,6 +177,7 @@ impl Warmer {
             }
             let behind = figures.behind_ms.map_or_else(|| holding.age(), Duration::from_millis);
             metrics.warm_behind_seconds.with_label_values(&[&label]).set(behind.as_secs() as i64);
+            metrics.warm_interval_seconds.with_label_values(&[&label]).set(every.as_secs() as i64);
             metrics.warm_failing.with_label_values(&[&label]).set(i64::from(figures.error.is_some()));
         }
     }
