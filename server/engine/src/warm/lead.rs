@@ -85,6 +85,15 @@ impl Warmer {
         true
     }
 
+    /// The turn with the newest listing that another node has of a rule's table.
+    async fn last_turn_elsewhere(&self, rule: &WarmRule) -> Option<Turn> {
+        let body = PeerMessage::LastTurn(rule.name.clone()).body();
+        let responses = self.store.peers().act_on_all(action::WARMING, &body, STALL).await;
+        let turns =
+            responses.into_iter().filter_map(|(_, response)| serde_json::from_slice::<Turn>(response.ok()?.first()?).ok());
+        turns.filter(|turn| turn.listing.is_some() && turn.rule.table == rule.table).min_by_key(|turn| turn.age_ms)
+    }
+
     /// Lists the table if that is `due`, and sends the last result to all nodes. Returns whether all have it.
     async fn take_turn(&self, rule: &WarmRule, is_configured: bool, due: &mut Instant) -> bool {
         // It may be an earlier leader's.
@@ -106,8 +115,14 @@ impl Warmer {
                         flightcache_base::log!(warn, rule = rule.name, %error, "a warm rule's table cannot be listed");
                     }
                     *due = Instant::now() + rule.every.min(RETRY);
-                    // An outage leaves the pins. A table that is gone has no files.
-                    turn.listing.take_if(|_| matches!(error.kind, ErrorKind::NotFound | ErrorKind::InvalidRequest));
+                    // An outage leaves the pins, also if this node has started during it. A table that is gone has no files.
+                    if matches!(error.kind, ErrorKind::NotFound | ErrorKind::InvalidRequest) {
+                        turn.listing = None;
+                    } else if turn.listing.is_none()
+                        && let Some(last) = self.last_turn_elsewhere(rule).await
+                    {
+                        turn = Turn { listing: last.listing, age_ms: last.age_ms, ..turn };
+                    }
                     turn.error = Some(error.message);
                 }
             }

@@ -10,7 +10,7 @@ use flightcache_proto::{Error, ErrorKind, ObjectId, ObjectShare, Result, Share, 
 use super::listing::{Listing, Turn};
 use super::placement::Item;
 use super::{Throttle, Warmer, caller};
-use crate::plan::{MAX_SHARE_OBJECTS, PackedFooter};
+use crate::plan::{MAX_SHARE_OBJECTS, PackedFooter, PeerFooterSource as _};
 use crate::store::{ChunkKey, RowGroupRef, Tier};
 
 /// How often a load looks whether readers still wait for memory.
@@ -86,7 +86,7 @@ impl Loader<'_> {
         Ok(self.keep(item))
     }
 
-    /// A footer from memory, the disk, the leader or the store.
+    /// A footer from memory, the disk, another node or the store.
     async fn footer(&self, id: &Arc<ObjectId>) -> Result<Arc<PackedFooter>> {
         let Warmer { catalog, store, .. } = self.warmer;
         let resident = || catalog.footers().resident_of(&id.url).map(|(footer, _)| footer);
@@ -96,8 +96,15 @@ impl Loader<'_> {
         }
         let footer = match catalog.sources().object(&id.url, &caller()) {
             Ok(object) => {
-                let of_leader = |query| store.peers().footer_of_node(&self.turn.leader, &id.url, query);
-                Some(catalog.footers().of_version(&object, &id.version.to_string(), of_leader, self.meter).await?)
+                let of_peers = |query| {
+                    if self.turn.leader == self.warmer.cluster().node_id() {
+                        // A leader lacks the footers of a listing that it has adopted.
+                        Arc::clone(store.peers()).footer(Arc::clone(&id.url), 0, query, None)
+                    } else {
+                        store.peers().footer_of_node(&self.turn.leader, &id.url, query)
+                    }
+                };
+                Some(catalog.footers().of_version(&object, &id.version.to_string(), of_peers, self.meter).await?)
             }
             // A catalog's table may lie outside the sources.
             Err(_) if self.listing.share.is_some() => {

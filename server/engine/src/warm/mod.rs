@@ -83,6 +83,8 @@ enum PeerMessage {
     Release(String),
     /// Asks for the node's figures, by rule.
     Figures,
+    /// Asks for the last turn that the node has of the rule of this name.
+    LastTurn(String),
 }
 
 /// The warm rules of a node, and its part of their tables.
@@ -180,6 +182,10 @@ impl Warmer {
             PeerMessage::Knows(name) => return Ok(self.rule(&name).is_some().into()),
             PeerMessage::Figures => {
                 return serde_json::to_value(self.local_figures().await).map_err(|e| Error::internal(e.to_string()));
+            }
+            PeerMessage::LastTurn(name) => {
+                let turn = self.holding(&name).map(|holding| holding.turn());
+                return serde_json::to_value(turn).map_err(|e| Error::internal(e.to_string()));
             }
             PeerMessage::Hold(turn) => self.hold(Turn { rule: turn.rule.checked()?, ..*turn })?,
             PeerMessage::Release(name) => self.release(&name),
