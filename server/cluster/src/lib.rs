@@ -202,6 +202,28 @@ impl Cluster {
         self.status.own_profile.send_modify(|own| *own = own.as_ref().map(|own| Arc::new(own.reloaded(settings, roles))));
     }
 
+    /// Publishes whether a source's store has responded since this node started.
+    #[doc(hidden)]
+    pub fn set_reached(&self, root: &str, is_reached: bool) {
+        self.status.own_profile.send_modify(|own| {
+            if let Some(own) = own {
+                Arc::make_mut(own).set_reached(root, is_reached);
+            }
+        });
+    }
+
+    /// Whether a source's store has responded to another node, which may therefore have its tables cached.
+    #[doc(hidden)]
+    pub fn is_reached_elsewhere(&self, root: &str) -> bool {
+        // A joining node may not have published its unreached sources yet.
+        let has_joined = |node: &&Node| node.id != self.id && node.state != NodeState::Joining;
+        self.slot_map()
+            .nodes()
+            .iter()
+            .filter(has_joined)
+            .any(|node| self.profile(&node.id).is_some_and(|other| other.has_reached(root)))
+    }
+
     /// Whether a URL that lies in no source of this node may lie in one of another's.
     pub fn is_source_elsewhere(&self, url: &str) -> bool {
         let profiles = self.status.profiles.borrow();
@@ -220,7 +242,7 @@ impl Cluster {
         profiles.get(&self.id).is_some_and(|own| profiles.values().any(|profile| profile.version != own.version))
     }
 
-    /// Whether a node has all sources of this one, as far as is known.
+    /// Whether a node has all sources of this one, as far as is known, and has reached the stores that this one has.
     pub fn has_own_sources(&self, node: &str) -> bool {
         let profiles = self.status.profiles.borrow();
         profiles.get(&self.id).zip(profiles.get(node)).is_none_or(|(own, other)| other.has_sources_of(own))

@@ -271,12 +271,16 @@ impl ThisNode {
             return;
         }
         let own = self.me.profile.as_ref().unwrap_or(&self.config.profile);
-        let is_own_known = self.status.profiles.borrow().get(&self.me.uuid.to_string()) == Some(own);
+        let is_known = |node: &str, profile: &Profile| {
+            let known = self.status.profiles.borrow();
+            known.get(node).is_some_and(|known| known.key() == profile.key() && known.differences(profile).is_empty())
+        };
+        let is_own_known = is_known(&self.me.uuid.to_string(), own);
         let mut differing = 0;
         for (node, profile) in &profiles {
             let differences = own.differences(profile);
             differing += i64::from(!differences.is_empty());
-            if is_own_known && self.status.profiles.borrow().get(node) == Some(profile) {
+            if is_own_known && is_known(node, profile) {
                 continue;
             }
             let mut others = view.members().iter().filter(|member| member.uuid != self.me.uuid);

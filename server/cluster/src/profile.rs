@@ -1,17 +1,19 @@
 //! What a node tells the others of itself beside its place in the slot map.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq as _;
 use uuid::Uuid;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 /// The version of a node that has stated none.
 const NO_PLANS: &str = concat!(env!("CARGO_PKG_VERSION"), "+plans.none");
 /// Bytes of settings that are told one by one: gossip passes on what fits a datagram. Of the others a digest is told.
 const MAX_SETTINGS_BYTES: usize = 8 << 10;
+/// A profile names at most this many unreached sources, for the same reason.
+const MAX_UNREACHED: usize = 256;
 /// Names of settings that are sources: this, and the source's root without its last `/`.
 pub(crate) const SOURCE_PREFIX: &str = "source ";
 /// A digest of the names of those sources that are not told one by one.
@@ -35,6 +37,9 @@ pub struct Profile {
     /// wherever there are roles, and logs do not show it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     roles: Option<String>,
+    /// The sources whose store has not responded since the node started, by [`source_id`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    unreached: BTreeSet<u32>,
 }
 
 /// What two nodes say differently.
@@ -62,7 +67,7 @@ impl Profile {
         settings.extend(sources.map(|digest| (OTHER_SOURCES.to_owned(), digest)));
         let others = digest(others.iter().flat_map(|(name, value)| [name, value]));
         settings.extend(others.map(|digest| (OTHER_SETTINGS.to_owned(), digest)));
-        Self { version: NO_PLANS.to_owned(), settings, key: Uuid::new_v4().to_string(), roles: None }
+        Self { version: NO_PLANS.to_owned(), settings, key: Uuid::new_v4().to_string(), roles: None, unreached: BTreeSet::new() }
     }
 
     /// Sets the version that two nodes must share to run parts of each other's SQL plans.
@@ -78,7 +83,20 @@ impl Profile {
 
     /// The profile after a reload. It keeps its key, which running statements use.
     pub(super) fn reloaded(&self, settings: Vec<(String, String)>, roles: Option<String>) -> Self {
-        Self { version: self.version.clone(), settings: Self::new(settings).settings, key: self.key.clone(), roles }
+        Self { settings: Self::new(settings).settings, roles, ..self.clone() }
+    }
+
+    pub(super) fn set_reached(&mut self, root: &str, is_reached: bool) {
+        if is_reached {
+            self.unreached.remove(&source_id(root));
+        } else if self.unreached.len() < MAX_UNREACHED {
+            self.unreached.insert(source_id(root));
+        }
+    }
+
+    /// Whether the node has the source with this root, and its store has responded there.
+    pub(super) fn has_reached(&self, root: &str) -> bool {
+        self.may_have_source(root) && self.unreached.len() < MAX_UNREACHED && !self.unreached.contains(&source_id(root))
     }
 
     /// What to show to the node.
@@ -102,10 +120,12 @@ impl Profile {
         self.settings.contains_key(&source_setting(root)) || self.settings.contains_key(OTHER_SOURCES)
     }
 
-    /// Whether the node has all sources of another one, as far as is known.
+    /// Whether the node has all sources of another one, as far as is known, and has reached those that the other has.
     pub(crate) fn has_sources_of(&self, other: &Self) -> bool {
         let mut names = other.settings.keys().filter(|name| name.starts_with(SOURCE_PREFIX));
-        names.all(|name| self.settings.contains_key(name)) && self.has_unnamed_sources_of(other)
+        names.all(|name| self.settings.contains_key(name))
+            && self.has_unnamed_sources_of(other)
+            && self.unreached.is_subset(&other.unreached)
     }
 
     /// The same of those that are not told by name.
@@ -139,6 +159,11 @@ impl Profile {
 /// The name of the setting for the source with this root.
 pub fn source_setting(root: &str) -> String {
     format!("{SOURCE_PREFIX}{}", root.strip_suffix('/').unwrap_or(root))
+}
+
+/// A short name of a source for gossip.
+fn source_id(root: &str) -> u32 {
+    xxh3_64(root.as_bytes()) as u32
 }
 
 /// The same for the same texts, and none for none.

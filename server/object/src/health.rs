@@ -14,7 +14,7 @@ use super::listing::metas_beginning;
 use super::registry::SourceRegistry;
 use super::source::Source;
 use super::status::SourceStatus;
-use super::transport::Progress;
+use super::transport::{Contact, Progress};
 
 /// Between two listings of a source that fails.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -29,6 +29,28 @@ impl Source {
         match self.health.admission.as_ref().and_then(|admission| admission.outage()) {
             Some(failure) => SourceStatus::Failing(Error::new(failure.kind, format!("{}: {failure}", self.root))),
             None => self.health.status().clone(),
+        }
+    }
+
+    /// Whether the store has responded since the server started. One that is not reached by HTTP always counts as reached.
+    #[doc(hidden)]
+    pub fn is_reached(&self) -> bool {
+        self.health.admission.as_ref().is_none_or(|admission| admission.contact() == Contact::Reached)
+    }
+
+    /// Returns once the store [is reached](Self::is_reached).
+    #[doc(hidden)]
+    pub async fn reached(&self) {
+        if let Some(admission) = &self.health.admission {
+            admission.until(Contact::Reached).await;
+        }
+    }
+
+    /// Has reads fail at once, waiting ones too, until the store is reached. Only [`Source::check`] then asks it.
+    #[doc(hidden)]
+    pub fn set_failing_fast(&self, is_on: bool) {
+        if let Some(admission) = &self.health.admission {
+            admission.set_contact(if is_on { Contact::FailingFast } else { Contact::Unreached });
         }
     }
 

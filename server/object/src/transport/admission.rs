@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::failure::Failure;
@@ -35,8 +35,19 @@ pub(crate) struct Admission {
     /// Never held across an await.
     state: Mutex<State>,
     changed: Notify,
+    contact: watch::Sender<Contact>,
     /// How long a request may go without progress.
     deadline: Duration,
+}
+
+/// Whether the store has responded since the server started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Contact {
+    Unreached,
+    /// The store is unreached, and only checks are sent to it.
+    FailingFast,
+    /// This state is final.
+    Reached,
 }
 
 #[derive(Debug, Default)]
@@ -88,7 +99,20 @@ pub(super) struct Ticket {
 
 impl Admission {
     pub(super) fn new(deadline: Duration) -> Self {
-        Self { state: Mutex::default(), changed: Notify::new(), deadline }
+        Self { state: Mutex::default(), changed: Notify::new(), contact: watch::Sender::new(Contact::Unreached), deadline }
+    }
+
+    pub(crate) fn contact(&self) -> Contact {
+        *self.contact.borrow()
+    }
+
+    pub(crate) fn set_contact(&self, new: Contact) {
+        self.contact.send_if_modified(|contact| *contact != Contact::Reached && std::mem::replace(contact, new) != new);
+    }
+
+    pub(crate) async fn until(&self, contact: Contact) {
+        // The sender lives as long as this does.
+        let _ = self.contact.subscribe().wait_for(|now| *now == contact).await;
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -202,6 +226,7 @@ impl Ticket {
 
     /// The store has responded, with data or with a refusal that a retry would not change.
     pub(super) fn responded(self) {
+        self.admission.set_contact(Contact::Reached);
         let mut state = self.admission.state();
         state.responses += 1;
         state.failures_in_a_row = 0;

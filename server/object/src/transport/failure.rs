@@ -103,6 +103,11 @@ impl Failure {
         Self { is_transient: true, ..Self::new(ErrorKind::Unavailable, message) }
     }
 
+    pub(super) fn never_reached(cloud: Cloud) -> Self {
+        let message = format!("{cloud} has been unavailable since this node started; other nodes may have the data cached");
+        Self { is_transient: true, ..Self::new(ErrorKind::Unavailable, message) }
+    }
+
     pub(super) fn plain_http(cloud: Cloud) -> Self {
         let variable = cloud.variable_prefix();
         let message = format!(

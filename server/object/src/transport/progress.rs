@@ -75,6 +75,11 @@ impl Progress {
         self.state().bounds.map_or(of_source, |(retries, _)| retries.min(of_source))
     }
 
+    /// Whether this is a check of the source, which alone has bounds of its own.
+    pub(super) fn is_check(&self) -> bool {
+        self.state().bounds.is_some()
+    }
+
     pub(super) fn count_attempt(&self) {
         self.state().attempts += 1;
     }
