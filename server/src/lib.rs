@@ -25,6 +25,7 @@ mod scratch;
 pub mod server;
 pub mod settings;
 mod span_export;
+mod unreached;
 
 pub use flightcache_base::telemetry;
 pub use flightcache_cluster as cluster;

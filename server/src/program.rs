@@ -74,17 +74,17 @@ pub fn run(flags: &Flags) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return fail(&error.to_string(), 1),
     };
-    let code = runtime.block_on(serve(&settings, &lines));
+    let code = runtime.block_on(serve(flags, &settings, &lines));
     // Decoders that are still at it have nobody left to work for.
     runtime.shutdown_background();
     lines.flush();
     code
 }
 
-async fn serve(settings: &Settings, lines: &LogWriter) -> ExitCode {
+async fn serve(flags: &Flags, settings: &Settings, lines: &LogWriter) -> ExitCode {
     let Ok(mut signals) = Signals::listen() else { return fail("signals cannot be handled", 1) };
     let server = tokio::select! {
-        server = Server::start(settings) => match server {
+        server = Server::start_from(settings, Some(flags.clone())) => match server {
             Ok(server) => server,
             Err(error) => return fail(&error.message, 1),
         },

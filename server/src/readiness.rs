@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow_flight::flight_service_server::FlightServiceServer;
+use futures::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::server::NamedService;
@@ -12,11 +13,13 @@ use tonic_health::server::HealthReporter;
 
 use crate::flight::FlightcacheService;
 use crate::sql::Sql;
+use crate::unreached::UnreachedSources;
 
-/// A server is ready from when it knows its cluster's tables and datasets until it shuts down.
+/// A server is ready from when it knows its cluster's tables and datasets until it shuts down, except while other nodes can
+/// serve what it cannot (`unreached.rs`).
 pub(crate) struct Readiness {
     probes: Probes,
-    /// Cancelled when the server has become ready.
+    /// Cancelled when the server has started: it is ready, or waits only for its stores.
     became_ready: CancellationToken,
     /// `None` for a server alone.
     learning: Option<AbortOnDropHandle<()>>,
@@ -41,7 +44,9 @@ impl Probes {
 
 impl Readiness {
     /// A server alone is ready when this returns. A node of a cluster learns the tables of the others first, in the background.
-    pub(crate) async fn start(sql: Arc<Sql>, health: HealthReporter) -> Self {
+    ///
+    /// Unless the server `checks_sources`, an unread source says nothing about its store.
+    pub(crate) async fn start(sql: Arc<Sql>, health: HealthReporter, checks_sources: bool) -> Self {
         let probes = Probes { flag: Arc::default(), health };
         let became_ready = CancellationToken::new();
         let is_alone = sql.engine().cluster().gossip_addr().is_none();
@@ -53,6 +58,8 @@ impl Readiness {
             became_ready.cancel();
             return Self { probes, became_ready, learning: None };
         }
+        let unreached = UnreachedSources::new(sql.engine(), checks_sources);
+        let publishing = unreached.publish();
         let learning = {
             let probes = probes.clone();
             let became_ready = became_ready.clone();
@@ -62,10 +69,11 @@ impl Readiness {
                     scratch.join();
                     scratch.catch_up().await;
                 }
-                probes.report(true).await;
-                became_ready.cancel();
+                let report = |is_ready| probes.report(is_ready).map(|()| became_ready.cancel());
+                unreached.follow(report).await;
             }
         };
+        let learning = futures::future::join(learning, publishing).map(drop);
         Self { probes, became_ready, learning: Some(AbortOnDropHandle::new(tokio::spawn(learning))) }
     }
 
@@ -74,7 +82,7 @@ impl Readiness {
         Arc::clone(&self.probes.flag)
     }
 
-    /// Returns once the server is ready.
+    /// Returns once the server is ready, or waits only for its stores.
     pub(crate) fn wait(&self) -> impl Future<Output = ()> + use<> {
         self.became_ready.clone().cancelled_owned()
     }

@@ -1,7 +1,10 @@
 //! Reloads the configuration of a running server, and publishes the result in the metrics and in the cluster's profile.
 //!
-//! `[access]` and its files are polled, so that a revoked token ends without a signal. `[tables]` and `[[warm]]` are not: a poll could read a half-written
-//! file, which would be valid and have no tables. They wait for SIGHUP, or for the atomic swap of a link by which Kubernetes replaces a file.
+//! A reload reads and validates the whole file as the start does, and an error anywhere in it changes nothing. The files that the last valid
+//! `[access]` names are followed even then, so that a leaked cluster secret or an expiring certificate can always be replaced.
+//!
+//! A poll applies `[access]`, so that a revoked token ends without a signal. It does not apply `[tables]` and `[[warm]]`: a half-written file
+//! may be valid and have no tables. They wait for SIGHUP, or for the atomic swap of a link by which Kubernetes replaces a file.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,7 +12,7 @@ use std::sync::Arc;
 use flightcache_proto::{Error, Result};
 
 use crate::access::{Access, LastFailure, Trigger, Triggers};
-use crate::settings::{Settings, tables_in, warm_rules_in};
+use crate::settings::{Flags, Settings, settings_in};
 use crate::sql::Sql;
 
 /// Lists the settings that nodes compare.
@@ -18,6 +21,8 @@ type SharedSettings = fn(&Settings) -> Vec<(String, String)>;
 pub(crate) struct Reloader {
     /// The settings of the start, with the current tables.
     settings: Settings,
+    /// The command line. None if the server was started from settings alone.
+    flags: Option<Flags>,
     access: Arc<Access>,
     sql: Arc<Sql>,
     shared_settings: SharedSettings,
@@ -27,9 +32,15 @@ pub(crate) struct Reloader {
 
 impl Reloader {
     /// Listens for SIGHUP and sets the gauges before the server says that it is ready.
-    pub(crate) fn new(settings: &Settings, access: Arc<Access>, sql: Arc<Sql>, shared_settings: SharedSettings) -> Self {
+    pub(crate) fn new(
+        settings: &Settings,
+        flags: Option<Flags>,
+        access: Arc<Access>,
+        sql: Arc<Sql>,
+        shared_settings: SharedSettings,
+    ) -> Self {
         let triggers = (settings.file.is_some() || !access.is_open()).then(Triggers::listen);
-        let reloader = Self { settings: settings.clone(), access, sql, shared_settings, triggers };
+        let reloader = Self { settings: settings.clone(), flags, access, sql, shared_settings, triggers };
         reloader.publish();
         reloader
     }
@@ -42,34 +53,38 @@ impl Reloader {
     }
 
     async fn follow(&mut self, mut triggers: Triggers) {
-        let mut access_failure = LastFailure::default();
-        let mut tables_failure = LastFailure::default();
+        let mut failure = LastFailure::default();
         // None at first, so that the first poll covers a swap during the start.
         let mut known_target = None;
-        // After a failure the file is polled, so that fixing it clears the gauge. That lasts until the next signal or swap, since a poll may
-        // have read a half-written file.
+        // After a signal or swap has failed, polls apply all sections, so that fixing the file is enough. That lasts until the next signal or
+        // swap, since a poll may have read a half-written file.
         let mut is_retrying = false;
         loop {
             let trigger = triggers.next().await;
             if trigger == Trigger::Hangup {
                 tracing::info!("reloading [access], [tables] and [[warm]]; other settings need a restart");
             }
-            let mut has_changed = self.access.reload(trigger, &mut access_failure).await;
             let target = self.link_target().await;
             let is_swapped = target.is_some() && target != known_target;
             known_target = target;
             let is_asked = trigger == Trigger::Hangup || is_swapped;
-            if is_asked || is_retrying {
-                let reloaded = self.reload_tables().await;
-                has_changed |= reloaded == Ok(true);
-                is_retrying = reloaded.is_err() || !is_asked;
-                tables_failure.record("[tables]", trigger, reloaded.err());
+            let with_tables = is_asked || is_retrying;
+            if !with_tables && self.access.is_open() {
+                continue;
             }
+            let reloaded = self.reload(with_tables).await;
+            let has_changed = match reloaded {
+                Ok(has_changed) => has_changed,
+                Err(_) => self.access.replace(None).await == Ok(true),
+            };
             if has_changed {
                 self.publish();
             }
-            let is_failing = access_failure.is_failing() || tables_failure.is_failing();
-            self.sql.engine().metrics().config_reload_failed.set(i64::from(is_failing));
+            if is_asked {
+                is_retrying = reloaded.is_err();
+            }
+            failure.record("the configuration", trigger, reloaded.err());
+            self.sql.engine().metrics().config_reload_failed.set(i64::from(failure.is_failing()));
         }
     }
 
@@ -80,21 +95,32 @@ impl Reloader {
         tokio::task::spawn_blocking(resolve).await.ok()?
     }
 
-    /// Reloads the tables and their warm rules, both or neither. Returns whether the tables changed.
-    async fn reload_tables(&mut self) -> Result<bool> {
-        let Some(file) = self.settings.file.clone() else { return Ok(false) };
-        // A pipe is empty when it is read again.
-        let read = move || -> Result<_> {
+    /// The settings that a start would have now. None without a file that can be read again: a pipe is empty the second time.
+    async fn read(&self) -> Result<Option<Settings>> {
+        let Some(file) = self.settings.file.clone() else { return Ok(None) };
+        let flags = self.flags.clone();
+        let read = move || {
             if file.metadata().is_ok_and(|file| !file.is_file()) {
                 return Ok(None);
             }
-            Ok(Some((tables_in(&file)?, warm_rules_in(&file)?)))
+            flags.map_or_else(|| settings_in(&file), |flags| flags.settings()).map(Some)
         };
-        let read = tokio::task::spawn_blocking(read).await.map_err(|e| Error::internal(format!("tables: {e}")))?;
-        let Some((tables, rules)) = read? else { return Ok(false) };
-        let has_changed = self.sql.set_configured_tables(tables.clone());
-        self.settings.tables = tables;
-        self.sql.engine().warmer().configure(&rules);
+        tokio::task::spawn_blocking(read).await.map_err(|e| Error::internal(format!("settings: {e}")))?
+    }
+
+    /// Applies all or nothing. Returns whether anything changed that [`Self::publish`] shows.
+    async fn reload(&mut self, with_tables: bool) -> Result<bool> {
+        let Some(new) = self.read().await? else { return self.access.replace(None).await };
+        if new.access.is_some() != self.settings.access.is_some() {
+            return Err(Error::invalid("settings: adding or removing [access] needs a restart"));
+        }
+        // This is the last step that may fail.
+        let mut has_changed = self.access.replace(new.access).await?;
+        if with_tables {
+            has_changed |= self.sql.set_configured_tables(new.tables.clone());
+            self.settings.tables = new.tables;
+            self.sql.engine().warmer().configure(&new.warm);
+        }
         Ok(has_changed)
     }
 

@@ -32,7 +32,7 @@ use crate::postgres::PostgresPort;
 use crate::readiness::Readiness;
 use crate::reload::Reloader;
 use crate::scratch::ClusterHost;
-use crate::settings::{Settings, host_of};
+use crate::settings::{Flags, Settings, host_of};
 use crate::span_export::SpanExporter;
 use crate::sql::{PLAN_VERSION, Sql};
 use crate::telemetry::metrics::Metrics;
@@ -79,9 +79,14 @@ pub struct Server {
 impl Server {
     /// Starts a server over the sources of its settings.
     pub async fn start(settings: &Settings) -> Result<Self> {
+        Self::start_from(settings, None).await
+    }
+
+    /// [`Server::start`] with the command line that the settings come from, which each reload evaluates again.
+    pub(crate) async fn start_from(settings: &Settings, flags: Option<Flags>) -> Result<Self> {
         let metrics = Arc::new(Metrics::new().map_err(|e| Error::internal(e.to_string()))?);
         let sources = open_sources(settings, &metrics)?;
-        let server = Self::start_with(settings, sources, metrics).await?;
+        let server = Self::launch(settings, flags, sources, metrics, true).await?;
         // In the background, and bounded in time: a store that is down keeps no server from starting.
         tokio::spawn(server.engine.catalog().sources().clone().warn_of_failing());
         Ok(server)
@@ -89,6 +94,16 @@ impl Server {
 
     /// Starts a server over given sources, whatever its settings say of them.
     pub async fn start_with(settings: &Settings, sources: SourceRegistry, metrics: Arc<Metrics>) -> Result<Self> {
+        Self::launch(settings, None, sources, metrics, false).await
+    }
+
+    async fn launch(
+        settings: &Settings,
+        flags: Option<Flags>,
+        sources: SourceRegistry,
+        metrics: Arc<Metrics>,
+        checks_sources: bool,
+    ) -> Result<Self> {
         let flight_listener = listen(settings.listen).await?;
         let admin_listener = listen(settings.admin).await?;
         let local_addr = |listener: &TcpListener| listener.local_addr().map_err(|e| Error::internal(e.to_string()));
@@ -162,7 +177,7 @@ impl Server {
         engine.warmer().configure(&settings.warm);
 
         let (health, health_service) = tonic_health::server::health_reporter();
-        let readiness = Readiness::start(Arc::clone(&sql), health).await;
+        let readiness = Readiness::start(Arc::clone(&sql), health, checks_sources).await;
         let reflection = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
@@ -243,7 +258,7 @@ impl Server {
         let warming =
             AbortOnDropHandle::new(tokio::spawn(Arc::clone(engine.warmer()).run(settings.warm_limits(), readiness.wait())));
         // Rights are revoked whatever becomes of the rest.
-        let reloader = Reloader::new(settings, Arc::clone(&access), Arc::clone(&sql), shared_settings);
+        let reloader = Reloader::new(settings, flags, Arc::clone(&access), Arc::clone(&sql), shared_settings);
         let revocation = AbortOnDropHandle::new(tokio::spawn(reloader.run()));
         Ok(Self {
             flight_addr,

@@ -44,7 +44,7 @@ use serde::{Deserialize, Serialize};
 pub use self::access::AccessSettings;
 pub(crate) use self::access::DIGEST_PREFIX;
 pub(crate) use self::access::limits_of;
-pub(crate) use self::file::{access_in, tables_in, warm_rules_in};
+pub(crate) use self::file::settings_in;
 pub use self::flags::Flags;
 use self::masks::MASK;
 pub use self::prices::Prices;

@@ -42,7 +42,7 @@ pub use self::credentials::{bearer_of, digest_of};
 use self::identity::Identity;
 pub use self::listener::{ConnectionInfo, SecureListener, SecureStream};
 pub(crate) use self::reload::{LastFailure, Trigger, Triggers};
-use self::rules::Rules;
+use self::rules::{Rules, section_of};
 pub use self::tls::{ClientCertificate, Port};
 pub use crate::settings::AccessSettings;
 
@@ -232,7 +232,8 @@ impl Access {
         let mut triggers = Triggers::listen();
         let mut failure = LastFailure::default();
         loop {
-            self.reload(triggers.next().await, &mut failure).await;
+            let trigger = triggers.next().await;
+            failure.record("access control", trigger, self.read_again().await.err());
         }
     }
 
@@ -243,23 +244,20 @@ impl Access {
         }
     }
 
-    /// Reloads the section and its files, and records the outcome. Returns whether anything changed.
-    pub(crate) async fn reload(&self, trigger: Trigger, failure: &mut LastFailure) -> bool {
-        let reloaded = self.read_again().await;
-        let has_changed = reloaded == Ok(true);
-        if has_changed {
-            tracing::info!("access control has changed");
-        }
-        failure.record("access control", trigger, reloaded.err());
-        has_changed
-    }
-
     /// Returns whether anything changed.
     async fn read_again(&self) -> Result<bool> {
-        let (Some(rules), config) = (&self.rules, self.config.clone()) else { return Ok(false) };
+        let config = self.config.clone();
+        self.replace(blocking(move || config.as_deref().map(section_of).transpose()).await?).await
+    }
+
+    /// Applies a new section, or else reads the files of the present one again. An error changes nothing. Returns whether anything changed.
+    pub(crate) async fn replace(&self, section: Option<AccessSettings>) -> Result<bool> {
+        let Some(rules) = &self.rules else { return Ok(false) };
         let before = Arc::clone(&rules.borrow());
-        let changed = blocking(move || before.read_again(config.as_deref())).await?;
-        Ok(changed.map(|changed| rules.send_replace(Arc::new(changed))).is_some())
+        let Some(changed) = blocking(move || before.read_again(section)).await? else { return Ok(false) };
+        rules.send_replace(Arc::new(changed));
+        tracing::info!("access control has changed");
+        Ok(true)
     }
 
     async fn count_refusals(&self) {

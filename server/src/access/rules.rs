@@ -17,8 +17,7 @@ use super::identity::Identity;
 use super::jwt::Issuer;
 use super::tls::TlsAcceptors;
 use super::unix_time;
-use crate::settings::AccessSettings;
-use crate::settings::access_in;
+use crate::settings::{AccessSettings, settings_in};
 
 /// The section, and the contents of the files that it names.
 #[derive(PartialEq)]
@@ -60,10 +59,10 @@ impl Rules {
         Self::new(AccessFiles::read(settings)?, None)
     }
 
-    /// Reads everything again. None if nothing changed.
-    pub(super) fn read_again(&self, config: Option<&Path>) -> Result<Option<Self>> {
+    /// Reads the files of a new section, or else of the present one. None if nothing changed.
+    pub(super) fn read_again(&self, section: Option<AccessSettings>) -> Result<Option<Self>> {
         let before = &self.files.settings;
-        let settings = config.map_or_else(|| Ok(before.clone()), section_of)?;
+        let settings = section.unwrap_or_else(|| before.clone());
         settings.check()?;
         let is_other = |one: Option<_>, other: Option<_>| one.is_some() != other.is_some();
         if is_other(settings.certificate.as_ref(), before.certificate.as_ref())
@@ -160,5 +159,5 @@ impl Rules {
 }
 
 pub(super) fn section_of(config: &Path) -> Result<AccessSettings> {
-    access_in(config)?.ok_or_else(|| Error::invalid(format!("{}: there is no [access] any more", config.display())))
+    settings_in(config)?.access.ok_or_else(|| Error::invalid(format!("{}: there is no [access] any more", config.display())))
 }

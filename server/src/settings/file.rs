@@ -1,16 +1,13 @@
-//! Reads the configuration file: all of it at the start, and single sections when it is reloaded. All of this blocks.
+//! Reads the configuration file, at the start and for each reload. All of this blocks.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
-use flightcache_proto::action::WarmRule;
 use flightcache_proto::{Error, Result};
 use serde::Deserialize as _;
 
-use super::access::AccessSettings;
 use super::document::Node;
 use super::file_error::FileError;
 use super::paths::BaseDirectory;
@@ -64,38 +61,13 @@ impl<'a> ConfigFile<'a> {
         let Some(sources) = self.root.get_mut("source") else { return Ok(()) };
         sources.replace_urls(&|url| self.base.source_url(url)).map_err(|error| error.under("source"))
     }
-
-    fn section<T>(&self, name: &str, read: impl Fn(&Node) -> Result<T, FileError>) -> Result<Option<T>> {
-        let section = self.root.get(name).map(|node| read(node).map_err(|error| error.at(node.line).under(name)));
-        section.transpose().map_err(|error| failed(self.path, error))
-    }
 }
 
-/// The `[tables]` of a configuration file, checked as at the start.
-pub(crate) fn tables_in(file: &Path) -> Result<BTreeMap<String, String>> {
-    let mut config = ConfigFile::read(file)?;
-    tables::resolve_urls(&mut config.root, &config.base).map_err(|error| failed(file, error))?;
-    let found = config.section("tables", |node| tables::deserialize(node))?.unwrap_or_default();
-    tables::check(&found)?;
-    Ok(found)
-}
-
-/// The `[[warm]]` of a configuration file, checked as at the start.
-pub(crate) fn warm_rules_in(file: &Path) -> Result<Vec<WarmRule>> {
-    let config = ConfigFile::read(file)?;
-    let mut rules = config.section("warm", |node| warm::deserialize(node))?.unwrap_or_default();
-    warm::resolve_urls(&mut rules, &config.base);
-    Ok(rules)
-}
-
-/// The `[access]` of a configuration file, if it has that section, with its paths resolved as at the start.
-pub(crate) fn access_in(file: &Path) -> Result<Option<AccessSettings>> {
-    let config = ConfigFile::read(file)?;
-    let mut access = config.section("access", |node| AccessSettings::deserialize(node))?;
-    if let Some(access) = &mut access {
-        config.base.resolve_access(access);
-    }
-    Ok(access)
+/// The settings of a file alone, for a server whose command line is not known. They may be incomplete, so only the tables are checked.
+pub(crate) fn settings_in(file: &Path) -> Result<Settings> {
+    let settings = ConfigFile::read(file)?.settings()?;
+    tables::check(&settings.tables)?;
+    Ok(settings)
 }
 
 fn failed(path: &Path, cause: impl Display) -> Error {

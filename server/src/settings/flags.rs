@@ -13,7 +13,7 @@ use super::warnings::{self, Written};
 use super::{Settings, SourceSettings, host_of};
 
 /// Command line of `flightcache-server`.
-#[derive(Debug, Parser)]
+#[derive(Clone, Debug, Parser)]
 #[command(
     name = "flightcache-server",
     version,
@@ -31,7 +31,7 @@ pub struct Flags {
 }
 
 /// The settings that flags and variables name. They are applied to those of the file.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct GivenSettings(ArgMatches);
 
 impl Args for GivenSettings {

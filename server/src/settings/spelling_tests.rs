@@ -184,11 +184,10 @@ fn paths_are_found_beside_the_file_at_the_start_and_on_reload() {
     assert_eq!(tables, ["s3://lake/capacity/", "Prod.sales.orders", &format!("{data}trips/"), &format!("{data}*.parquet")]);
 
     let config = base.join("flightcache.toml");
-    assert_eq!(access_in(&config).unwrap(), Some(access));
-    assert_eq!(tables_in(&config).unwrap(), loaded.tables);
+    let reloaded = settings_in(&config).unwrap();
+    assert_eq!((reloaded.access, reloaded.tables), (Some(access), loaded.tables));
     std::fs::write(&config, "[tables]\ncapacity = '4GiB'").unwrap();
-    assert_eq!(access_in(&config).unwrap(), None);
-    assert!(tables_in(&config).unwrap_err().message.contains("line 2: tables.capacity: \"4GiB\" is no URL"));
+    assert!(settings_in(&config).unwrap_err().message.contains("line 2: tables.capacity: \"4GiB\" is no URL"));
 }
 
 #[test]
