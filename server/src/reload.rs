@@ -1,10 +1,12 @@
 //! Reloads the configuration of a running server, and publishes the result in the metrics and in the cluster's profile.
 //!
-//! A reload reads and validates the whole file as the start does, and an error anywhere in it changes nothing. The files that the last valid
-//! `[access]` names are followed even then, so that a leaked cluster secret or an expiring certificate can always be replaced.
+//! A reload reads and validates the whole file as the start does, and an error anywhere in it changes nothing. The files that the
+//! last valid `[access]` names are followed even then, so that a leaked cluster secret or an expiring certificate can always be
+//! replaced.
 //!
-//! A poll applies `[access]`, so that a revoked token ends without a signal. It does not apply `[tables]` and `[[warm]]`: a half-written file
-//! may be valid and have no tables. They wait for SIGHUP, or for the atomic swap of a link by which Kubernetes replaces a file.
+//! A poll applies `[access]`, so that a revoked token ends without a signal. It does not apply `[tables]` and `[[warm]]`: a
+//! half-written file may be valid and have no tables. They wait for SIGHUP, or for the atomic swap of a link by which Kubernetes
+//! replaces a file.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -56,8 +58,8 @@ impl Reloader {
         let mut failure = LastFailure::default();
         // None at first, so that the first poll covers a swap during the start.
         let mut known_target = None;
-        // After a signal or swap has failed, polls apply all sections, so that fixing the file is enough. That lasts until the next signal or
-        // swap, since a poll may have read a half-written file.
+        // After a signal or swap has failed, polls apply all sections, so that fixing the file is enough. That lasts until the
+        // next signal or swap, since a poll may have read a half-written file.
         let mut is_retrying = false;
         loop {
             let trigger = triggers.next().await;

@@ -2,13 +2,14 @@
 //!
 //! Those have listings and table metadata, which nodes do not share. The new node would wait for the store with every request.
 //!
-//! 1. Each node publishes the sources whose store has not responded since its start. A node that has reached one of them gives this node
-//!    no tasks of statements, and sends it no plain Flight clients.
-//! 2. A node *lags* on such a source while another node has reached it. Its reads of that store fail at once, so shares go on to the next
-//!    node of their slot. It checks the store in the background.
+//! 1. Each node publishes the sources whose store has not responded since its start. A node that has reached one of them gives
+//!    this node no tasks of statements, and sends it no plain Flight clients.
+//! 2. A node *lags* on such a source while another node has reached it. Its reads of that store fail at once, so shares go on to
+//!    the next node of their slot. It checks the store in the background.
 //! 3. A lagging node is not ready, unless it can read another source.
 //!
-//! If no node has reached a store, none lags, so a cluster that starts during an outage is ready. The store's first response ends all this.
+//! If no node has reached a store, none lags, so a cluster that starts during an outage is ready. The store's first response ends
+//! all this.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +57,8 @@ impl UnreachedSources {
     pub(crate) async fn follow<F: Future<Output = ()>>(&self, report: impl Fn(bool) -> F) {
         let mut was_lagging = false;
         while !self.sources.iter().all(|source| source.is_reached()) {
-            // The store may have just returned, so a node lags only after a check of its own. A slow check runs on, or it could never succeed.
+            // The store may have just returned, so a node lags only after a check of its own. A slow check runs on, or it could
+            // never succeed.
             let suspects = self.sources.iter().filter(|source| !source.is_reached());
             let suspects: Vec<_> = suspects.filter(|source| self.cluster.is_reached_elsewhere(source.root())).collect();
             let checks = join_all(suspects.iter().map(|source| source.check())).map(drop).shared();

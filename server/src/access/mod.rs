@@ -250,7 +250,8 @@ impl Access {
         self.replace(blocking(move || config.as_deref().map(section_of).transpose()).await?).await
     }
 
-    /// Applies a new section, or else reads the files of the present one again. An error changes nothing. Returns whether anything changed.
+    /// Applies a new section, or else reads the files of the present one again. An error changes nothing. Returns whether
+    /// anything changed.
     pub(crate) async fn replace(&self, section: Option<AccessSettings>) -> Result<bool> {
         let Some(rules) = &self.rules else { return Ok(false) };
         let before = Arc::clone(&rules.borrow());

@@ -63,7 +63,8 @@ impl<'a> ConfigFile<'a> {
     }
 }
 
-/// The settings of a file alone, for a server whose command line is not known. They may be incomplete, so only the tables are checked.
+/// The settings of a file alone, for a server whose command line is not known. They may be incomplete, so only the tables are
+/// checked.
 pub(crate) fn settings_in(file: &Path) -> Result<Settings> {
     let settings = ConfigFile::read(file)?.settings()?;
     tables::check(&settings.tables)?;
