@@ -169,6 +169,5 @@ def test_each_write_and_refusal_is_audited(guarded, root, tmp_path):
         ("put", url, 0, 0, False),
         ("refused", other, 0, 0, False),
         ("refused", other, 0, 0, False),
-        ("delete", other, 0, 0, False),
         ("delete", url, 0, size, True),
     ]

@@ -13,12 +13,12 @@ use arrow::json::writer::{LineDelimited, WriterBuilder};
 use arrow::record_batch::RecordBatchWriter;
 use flightcache::text::HEADING_METADATA;
 use flightcache::{Error, Result};
+use flightcache_server::formulas::FormulaGuard;
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 
-use crate::formulas::FormulaGuard;
 use crate::parquet_types;
 use crate::rows::Rows;
 use crate::terminal::print_note;

@@ -3,7 +3,6 @@
 mod commands;
 mod datasets;
 mod formats;
-mod formulas;
 mod input;
 mod list;
 mod output;

@@ -192,7 +192,8 @@ impl Server {
         let spans = settings.otlp.as_ref().map(export).transpose()?;
         let queue = spans.as_ref().map(|spans| Arc::clone(spans.queue()));
         let port = FlightPort::new(Arc::clone(&sql), Arc::clone(&access), routes, stopped.clone(), bounds, queue);
-        let postgres = PostgresPort::new(Arc::clone(&sql), Arc::clone(&access), bounds, port.request_budget(), stopped.clone());
+        let requests = port.requests();
+        let postgres = PostgresPort::new(port.requests(), bounds, port.request_budget(), stopped.clone());
         let postgres = OptionFuture::from(postgres_listener.map(|listener| postgres.serve(listener)));
         let secure = |listener, port| SecureListener::new(listener, Arc::clone(&access), port, settings.handshake_timeout);
         let flight_listener = secure(flight_listener, Port::Flight);
@@ -212,8 +213,7 @@ impl Server {
             is_loopback: admin_addr.ip().is_loopback(),
             prices: settings.prices,
         };
-        let admin = Admin::new(admin, Arc::clone(&sql), Arc::clone(&access), readiness.flag())
-            .with_reader_timeout(settings.reader_timeout);
+        let admin = Admin::with_requests(admin, requests, readiness.flag()).with_reader_timeout(settings.reader_timeout);
         let admin_listener = secure(admin_listener, Port::Admin);
         let admin = admin.serve(admin_listener, stopped.clone());
         let (flight, admin) = (tokio::spawn(flight), tokio::spawn(admin));

@@ -169,10 +169,12 @@ impl Access {
         if shared.is_empty() { &self.own_secret } else { shared }
     }
 
-    /// The same caller by the rights of now. Unauthenticated once they have none: revoked, or expired.
+    /// The same caller by the rights of now. Unauthenticated once they have none: revoked, or expired. That is audited.
     pub fn renew(&self, caller: &Caller) -> Result<Caller> {
         match self.rules() {
-            Some(rules) => rules.admit(Identity::of(caller).clone(), caller.address()),
+            Some(rules) => rules
+                .admit(Identity::of(caller).clone(), caller.address())
+                .inspect_err(|error| caller.audit_refusal("", &error.message)),
             None => Ok(caller.clone()),
         }
     }

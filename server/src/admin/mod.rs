@@ -28,6 +28,7 @@ use self::page::Page;
 use crate::access::{Access, ConnectionInfo, SecureListener, SecureStream};
 use crate::connections::{serve_connections, stop_requested};
 use crate::engine::Engine;
+use crate::request::Requests;
 pub use crate::settings::Prices;
 use crate::sql::Sql;
 
@@ -96,10 +97,16 @@ impl Deadline {
 impl Admin {
     /// Routes over a server; `ready` is false until the data port listens and again while it drains.
     pub fn new(config: AdminConfig, sql: Arc<Sql>, access: Arc<Access>, ready: Arc<AtomicBool>) -> Self {
+        Self::with_requests(config, Arc::new(Requests { sql, access, spans: None }), ready)
+    }
+
+    pub(crate) fn with_requests(config: AdminConfig, requests: Arc<Requests>, ready: Arc<AtomicBool>) -> Self {
+        let sql = Arc::clone(&requests.sql);
+        let access = Arc::clone(&requests.access);
         let engine = Arc::clone(sql.engine());
         let AdminConfig { timeout, max_connections, host, is_loopback, prices } = config;
         engine.ledger().set_prices(prices.million_requests / 1e6, prices.gigabyte / 1e9);
-        let page = Arc::new(Page { sql, access, history: History::default(), prices, host });
+        let page = Arc::new(Page { requests, sql, access, history: History::default(), prices, host });
         Self { engine, ready, page, is_loopback, timeout, reader_timeout: timeout, max_connections }
     }
 

@@ -31,6 +31,7 @@ use super::sources::{self, SourceState};
 use super::{Deadline, Prices};
 use crate::access::{Access, Caller, ConnectionInfo};
 use crate::engine::{Hottest, TierCounts};
+use crate::request::{self, Requests};
 use crate::sql::{Handle, Sql};
 use crate::telemetry::slow_requests::SlowRequest;
 
@@ -65,6 +66,7 @@ const MAX_CELL_CHARS: usize = 1_000;
 const MAX_ANSWER_BYTES: usize = 4 << 20;
 
 pub(super) struct Page {
+    pub(super) requests: Arc<Requests>,
     pub(super) sql: Arc<Sql>,
     pub(super) access: Arc<Access>,
     pub(super) history: History,
@@ -281,20 +283,20 @@ async fn sql(
     body: Bytes,
 ) -> Response {
     if !headers.contains_key(PAGE_HEADER) {
-        return super::sql::respond(&page.sql, caller, deadline, &headers, &body).await;
+        return super::sql::respond(&page.requests, caller, deadline, &headers, &body).await;
     }
     deadline.extend(page.sql.timeout());
-    let answer = async { answer(&page.sql, parse::<SqlRequest>(&body)?.statement, &caller).await }.await;
+    let answer = async { answer(page.requests.begin(caller, Some(&headers)), parse::<SqlRequest>(&body)?.statement).await }.await;
     // To take the answer.
     deadline.reset();
     answer.map_or_else(|error| refusal(&error), |answer| json(&answer))
 }
 
 /// The first rows of a statement's answer.
-async fn answer(sql: &Arc<Sql>, text: String, caller: &Caller) -> Result<SqlAnswer> {
+async fn answer(request: request::Request, text: String) -> Result<SqlAnswer> {
     let started = Instant::now();
     let mut stream =
-        crate::response::Response::start(sql, Handle::of(text.trim_end_matches([';', ' ', '\n'])), &text, caller).await?;
+        request::Response::new(request, "http", &text).start(Handle::of(text.trim_end_matches([';', ' ', '\n']))).await?;
     let column = |field: &Arc<arrow::datatypes::Field>| AnswerColumn {
         name: field.name().clone(),
         heading: field.metadata().get(HEADING_METADATA).cloned(),

@@ -10,7 +10,7 @@ use flightcache_proto::action::{
     SourcesRequest, StatementsRequest, TableRequest, UrlRequest, UsageRequest, WarmRulesRequest,
 };
 use flightcache_proto::listing::ListRequest;
-use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
+use flightcache_proto::{Error, Result, ScanRequest};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use serde::Serialize;
@@ -124,7 +124,7 @@ pub(super) async fn run(
         action::WARMING => vec![to_result(&engine.warmer().answer_peer(body, caller).await?)],
         action::WARM => {
             let request = ScanRequest::parse(body)?;
-            describe(&request, meter);
+            describe(name, &request, caller, meter);
             engine.catalog().tables().check(&request.url, caller).await?;
             caller.audit(name, &request.url, 0, 0, "ok");
             return Ok(engine
@@ -158,11 +158,11 @@ fn sources(sql: &Sql, body: &[u8], caller: &Caller) -> BoxStream<'static, Result
     futures::stream::once(result).boxed()
 }
 
-/// Writes what became of a question about a URL. Refusals have been written where they were made.
+/// Writes what became of a question about a URL. The request itself writes the line of a failure.
 pub(super) fn audited<T>(caller: &Caller, what: &str, url: &str, answer: Result<T>) -> Result<T> {
     match &answer {
-        Err(error) if error.kind == ErrorKind::Denied => {}
-        answer => caller.audit(what, url, 0, 0, answer.as_ref().err().map_or("ok", |error| error.kind.as_str())),
+        Ok(_) => caller.audit(what, url, 0, 0, "ok"),
+        Err(_) => caller.asks(what, url),
     }
     answer
 }

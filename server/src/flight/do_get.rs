@@ -26,11 +26,11 @@ use super::message::{Frame, MemoryGuard, Message};
 use super::reader_timeouts::ReaderTimeouts;
 use super::request_memory::{CountedBody, RequestBytes, parsed_bytes};
 use super::response::{AnyBody, response_of};
-use super::status::count_failure;
 use super::{sql, view_scans};
 use crate::access::Caller;
 use crate::catalog::{Purpose, ScanPlan};
 use crate::engine::Engine;
+use crate::request::Request;
 use crate::scan::{AnswerPart, Batch, ReadAt};
 use crate::sql::Sql;
 use crate::telemetry::answer_report::{AnswerReport, Question};
@@ -42,16 +42,17 @@ const MAX_TICKET_BYTES: usize = 16 << 20;
 /// Compressed messages that wait for the connection.
 const MESSAGES_AHEAD: usize = 2;
 
-/// Answers a gRPC request for `DoGet`. What that takes is counted by `meter`.
+/// Answers a gRPC request for `DoGet`.
 pub(super) async fn respond(
     engine: &Arc<Engine>,
     sql: &Arc<Sql>,
     request: http::Request<CountedBody>,
-    caller: &Caller,
+    ours: Request,
     bytes: &RequestBytes,
     readers: &Arc<ReaderTimeouts>,
-    meter: Arc<ScanMeter>,
 ) -> http::Response<AnyBody> {
+    let caller = &ours.caller;
+    let meter = Arc::clone(&ours.meter);
     let (max_set_bytes, epoch, peer_request) =
         (max_set_bytes(request.headers()), epoch(request.headers()), peer_request(request.headers()));
     let opened = async {
@@ -61,7 +62,7 @@ pub(super) async fn respond(
         }
         let ticket = Ticket::parse(&ticket)?;
         bytes.grow(parsed_bytes(ticket.request()))?;
-        describe(ticket.request(), &meter);
+        describe("scan", ticket.request(), caller, &meter);
         if let Some(url) = sql.owned_view(&ticket.request().url, caller) {
             let request = ScanRequest { url, ..ticket.request().clone() };
             return Ok(view_scans::open(sql, &request, caller, &meter).boxed().await?.err_into().boxed());
@@ -82,9 +83,9 @@ pub(super) async fn respond(
     };
     let opened = std::panic::AssertUnwindSafe(opened).catch_unwind().await;
     let messages = match opened.unwrap_or_else(|_| Err(Error::internal("planning panicked; the server's log says why"))) {
-        Ok(messages) => messages,
+        Ok(messages) => ours.watch(messages),
         Err(error) => {
-            count_failure(engine.metrics(), "do_get", &error);
+            ours.fail("do_get", &error);
             futures::stream::iter([Err(error.into())]).boxed()
         }
     };
@@ -95,8 +96,9 @@ pub(super) async fn respond(
     response
 }
 
-/// Has a scan's span say what the log says of the scan.
-pub(super) fn describe(request: &ScanRequest, meter: &ScanMeter) {
+/// Tells a scan's span and the audit log what is asked.
+pub(super) fn describe(what: &str, request: &ScanRequest, caller: &Caller, meter: &ScanMeter) {
+    caller.asks(what, &request.url);
     meter.describe("flightcache.url", &request.url);
     if let Some(filter) = &request.filter {
         meter.describe("flightcache.filter", filter);

@@ -15,7 +15,8 @@ use super::message::Message;
 use super::put::{PutCall, no_schema};
 use super::response::{AnyBody, response_of};
 use super::sql;
-use super::status::{count_failure, status};
+use super::status::status;
+use crate::request::count_failure;
 
 impl PutCall {
     /// An error is sent at once, even if the client is still sending.
@@ -47,6 +48,7 @@ impl PutCall {
         let request = request_of(&descriptor)?;
         let engine = Arc::clone(self.sql.engine());
         let caller = self.caller.clone();
+        caller.asks("put", &request.url);
         engine.writer().check(&request.url, &caller)?;
         self.meter.describe("flightcache.url", &request.url);
         let schema = self.schema().await?.ok_or_else(no_schema)?;

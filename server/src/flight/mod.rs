@@ -25,7 +25,6 @@ mod port;
 mod put;
 mod reader_timeouts;
 mod request_memory;
-mod request_span;
 mod response;
 mod service;
 mod session_cookie;

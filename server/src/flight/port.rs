@@ -35,16 +35,15 @@ use super::message::Message;
 use super::put::{PutBudget, PutCall, PutMessages};
 use super::reader_timeouts::ReaderTimeouts;
 use super::request_memory::{CountedBody, RequestBudget, RequestBytes};
-use super::request_span::RequestSpan;
 use super::response::AnyBody;
 use super::session_cookie::{SessionCookie, SupersededCookies};
-use super::status::status;
+use super::status::{error_of, status};
 use super::write_buffer::BufferedStream;
 use crate::access::{Access, Caller, ConnectionInfo};
 use crate::connections::{serve_connections, stop_requested};
 use crate::engine::Engine;
+use crate::request::{Request as OurRequest, RequestSpan, Requests};
 use crate::sql::{self, Sql};
-use crate::telemetry::meter::ScanMeter;
 use crate::telemetry::spans::SpanQueue;
 
 const DO_GET_PATH: &str = "/arrow.flight.protocol.FlightService/DoGet";
@@ -73,8 +72,7 @@ const STREAM_BYTES: usize = 1 << 10;
 #[derive(Clone)]
 pub struct FlightPort {
     engine: Arc<Engine>,
-    sql: Arc<Sql>,
-    access: Arc<Access>,
+    requests: Arc<Requests>,
     routes: Routes,
     client: Arc<ConnectionInfo>,
     /// The client was let in by a request that is not open to everybody.
@@ -87,8 +85,6 @@ pub struct FlightPort {
     put_budget: PutBudget,
     readers: Arc<ReaderTimeouts>,
     superseded: Arc<SupersededCookies>,
-    /// None if no spans are exported.
-    spans: Option<Arc<SpanQueue>>,
 }
 
 /// Bounds on what clients may have the server keep for them.
@@ -152,8 +148,7 @@ impl FlightPort {
     ) -> Self {
         Self {
             engine: Arc::clone(sql.engine()),
-            sql,
-            access,
+            requests: Arc::new(Requests { sql, access, spans }),
             routes,
             client: Arc::default(),
             is_admitted: Arc::default(),
@@ -164,13 +159,17 @@ impl FlightPort {
             put_budget: PutBudget::new(bounds.request_memory),
             readers: ReaderTimeouts::new(bounds.reader_timeout),
             superseded: Arc::default(),
-            spans,
         }
     }
 
     /// That of the server, for its other ports.
     pub(crate) fn request_budget(&self) -> Arc<RequestBudget> {
         Arc::clone(&self.request_budget)
+    }
+
+    /// What the server's other ports begin their requests with.
+    pub(crate) fn requests(&self) -> Arc<Requests> {
+        Arc::clone(&self.requests)
     }
 
     #[must_use]
@@ -204,7 +203,7 @@ impl FlightPort {
             if is_health {
                 return Ok(Caller::nobody());
             }
-            let caller = self.access.authenticate(request.headers(), &self.client).await?;
+            let caller = self.requests.access.authenticate(request.headers(), &self.client).await?;
             self.is_admitted.store(true, Ordering::Relaxed);
             Ok(caller)
         };
@@ -212,19 +211,24 @@ impl FlightPort {
         match admitted {
             Ok(caller) => {
                 // Probes are no requests of anybody.
-                let spans = self.spans.as_ref().filter(|_| !is_health);
-                let meter = Arc::new(ScanMeter::within(spans.map(|spans| spans.begin(request.headers()))));
+                let mut ours = self.requests.begin(caller, (!is_health).then(|| request.headers()));
                 let forwarded = request.headers().get(USER_HEADER).and_then(|user| user.to_str().ok());
-                meter.charge_to(self.engine.ledger(), &caller, forwarded);
-                *span = RequestSpan::new(&meter, request.uri().path());
-                let cookie = SessionCookie::read(&request, &caller, &self.superseded);
-                let (caller, cookie) = match cookie {
-                    Some(cookie) => {
-                        (cookie.caller(), Some((cookie, Arc::clone(&self.superseded), self.engine.slot_map().nodes().len() > 1)))
-                    }
-                    None => (caller, None),
-                };
-                let mut response = self.route(request, caller, bytes, meter).await;
+                ours.meter.charge_to(self.engine.ledger(), &ours.caller, forwarded);
+                *span = RequestSpan::new(&ours.meter, request.uri().path());
+                let cookie = SessionCookie::read(&request, &ours.caller, &self.superseded).map(|cookie| {
+                    ours.caller = cookie.caller();
+                    (cookie, Arc::clone(&self.superseded), self.engine.slot_map().nodes().len() > 1)
+                });
+                let routed = pin!(self.route(request, ours.clone(), bytes));
+                // A probe has no credentials to renew.
+                let routed = if is_health { Ok(routed.await) } else { ours.during(routed).await };
+                let mut response = routed.unwrap_or_else(|revoked| {
+                    ours.fail("any", &revoked);
+                    status(&revoked).into_http::<tonic::body::Body>().map(any)
+                });
+                if let Some(error) = error_of(response.headers()) {
+                    ours.audit_failure(&error);
+                }
                 match cookie.map(|(cookie, superseded, is_cluster)| cookie.write(response.headers_mut(), &superseded, is_cluster))
                 {
                     Some(Err(error)) => status(&error).into_http::<tonic::body::Body>().map(any),
@@ -238,42 +242,37 @@ impl FlightPort {
         }
     }
 
-    /// What answering takes is counted by `meter`.
-    async fn route(
-        mut self,
-        mut request: Request<Incoming>,
-        caller: Caller,
-        bytes: &Arc<RequestBytes>,
-        meter: Arc<ScanMeter>,
-    ) -> Response<AnyBody> {
+    async fn route(mut self, mut request: Request<Incoming>, ours: OurRequest, bytes: &Arc<RequestBytes>) -> Response<AnyBody> {
+        let Requests { sql, access, .. } = &*self.requests;
         let is_post = request.method() == http::Method::POST;
         if is_post && request.uri().path() == DO_EXCHANGE_PATH {
             // It counts what it keeps: its body may go on for as long as the connection.
             let (budget, readers) = (&self.request_budget, &self.readers);
-            return exchange::respond(&self.engine, request, (self.access, caller), self.stopped, budget, readers, meter);
+            return exchange::respond(&self.engine, request, ours, self.stopped, budget, readers);
         }
         if is_post && request.uri().path() == DO_PUT_PATH {
             let messages = PutMessages::new(request.into_body(), Arc::clone(bytes), self.put_budget, self.bounds.reader_timeout);
-            return PutCall { sql: self.sql, access: self.access, caller, meter, messages }.respond().boxed().await;
+            let OurRequest { caller, meter, .. } = ours.clone();
+            return PutCall { sql: Arc::clone(sql), request: ours, caller, meter, messages }.respond().boxed().await;
         }
         if request.uri().path().starts_with(sql::TASKS_PATH) {
-            request.extensions_mut().insert(meter);
+            request.extensions_mut().insert(ours.meter);
             // Plans of other nodes, which bound them, and keep them for as long as a statement runs.
-            return self.sql.answer_node(request, &caller).await.unwrap_or_else(|error| status(&error).into_http()).map(any);
+            return sql.answer_node(request, &ours.caller).await.unwrap_or_else(|error| status(&error).into_http()).map(any);
         }
         let mut request = request.map(|body| CountedBody::new(body, Arc::clone(bytes)));
         if is_post && request.uri().path() == DO_GET_PATH {
-            return do_get::respond(&self.engine, &self.sql, request, &caller, bytes, &self.readers, meter).await;
+            return do_get::respond(&self.engine, sql, request, ours, bytes, &self.readers).await;
         }
         if request.uri().path() == HANDSHAKE_PATH {
-            request.extensions_mut().insert(Arc::clone(&self.access));
+            request.extensions_mut().insert(Arc::clone(access));
         }
         if self.is_local {
             request.extensions_mut().insert(LocalClient);
         }
         request.extensions_mut().insert(Arc::clone(bytes));
-        request.extensions_mut().insert(caller);
-        request.extensions_mut().insert(meter);
+        request.extensions_mut().insert(ours.caller);
+        request.extensions_mut().insert(ours.meter);
         let response = self.routes.call(request).unwrap_or_else(|never: Infallible| match never {}).await;
         response.map(any)
     }
@@ -364,7 +363,7 @@ where
 {
     let stopped = port.stopped.clone();
     let handshake_timeout = port.bounds.handshake_timeout;
-    let is_admitted = Arc::new(AtomicBool::new(port.access.is_open()));
+    let is_admitted = Arc::new(AtomicBool::new(port.requests.access.is_open()));
     let port = FlightPort {
         request_budget: port.request_budget.connection(),
         put_budget: port.put_budget.connection(),

@@ -21,11 +21,12 @@ use super::do_get::describe;
 use super::encode::encapsulated_schema;
 use super::port::LocalClient;
 use super::request_memory::{RequestBytes, parsed_bytes};
-use super::status::{count_failure, status};
+use super::status::status;
 use super::{sql, view_scans};
 use crate::access::{Access, Caller, bearer_of};
 use crate::catalog::PackedFooter;
 use crate::engine::Engine;
+use crate::request::count_failure;
 use crate::sql::Sql;
 use crate::telemetry::log::excerpt;
 use crate::telemetry::meter::ScanMeter;
@@ -76,7 +77,7 @@ impl FlightcacheService {
         }
         let started = Instant::now();
         let request = scan_of(&descriptor, bytes)?;
-        describe(&request, meter);
+        describe("describe", &request, caller, meter);
         if let Some(url) = self.sql.owned_view(&request.url, caller) {
             return Box::pin(view_scans::info(&self.sql, descriptor, ScanRequest { url, ..request }, caller, meter)).await;
         }
@@ -126,7 +127,7 @@ impl FlightcacheService {
             return sql::schema(&self.sql, descriptor, types, caller, meter).await;
         }
         let request = scan_of(descriptor, bytes)?;
-        describe(&request, meter);
+        describe("describe", &request, caller, meter);
         if let Some(url) = self.sql.owned_view(&request.url, caller) {
             let scan = ScanRequest { url, ..request };
             return Ok(SchemaResult { schema: Box::pin(view_scans::schema(&self.sql, &scan, caller, meter)).await? });
@@ -256,6 +257,7 @@ impl FlightService for FlightcacheService {
         let (caller, meter) = (self.count("do_action", caller(&request))?, meter(&request));
         let Action { r#type, body } = request.into_inner();
         meter.describe("flightcache.action", &r#type);
+        caller.asks(&r#type, "");
         let results = match sql::run(&self.sql, &r#type, &body, &caller, &meter).await {
             None => view_scans::act(&self.sql, &r#type, &body, &caller, &meter).await,
             results => results,

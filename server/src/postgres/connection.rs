@@ -249,14 +249,8 @@ impl Connection {
         else {
             return Ok(None);
         };
-        let port = &self.registration.port;
-        let caller = self.session.reader(&port.access)?;
-        let meter = Arc::default();
-        Ok(Some(if to_describe {
-            port.sql.prepare_caused(Handle::of(sql), false, &caller, &meter).await?
-        } else {
-            port.sql.prepare_ahead(Handle::of(sql), &caller, &meter).await?
-        }))
+        let caller = self.session.reader(&self.registration.port.access)?;
+        Ok(Some(self.response(caller, text).plan(Handle::of(sql), to_describe).await?))
     }
 
     /// The type of each parameter. Those that are not stated get that of their place, or else text.

@@ -13,8 +13,9 @@ use super::connection::{Connection, ENTRY_BYTES};
 use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, Result};
 use super::rows::{self, Formats, Rows};
 use super::settings::READ_ONLY;
+use crate::access::Caller;
 use crate::flight::RequestBytes;
-use crate::response::{self, Response};
+use crate::request::Response;
 use crate::sql::Handle;
 
 /// Portals and cursors of one connection.
@@ -119,10 +120,14 @@ impl Connection {
         Rows::of_texts(vec![("name", names), ("setting", values), ("description", vec![""; all.len()])])
     }
 
+    /// Begins the request of a statement that logs show as `text`.
+    pub(super) fn response(&self, caller: Caller, text: &str) -> Response {
+        Response::new(self.registration.port.requests.begin(caller, Some(&http::HeaderMap::new())), "postgres", text)
+    }
+
     async fn start_query(&mut self, sql: &str, text: &str) -> Result<Rows> {
-        let port = &self.registration.port;
-        let caller = self.session.reader(&port.access)?;
-        let response = Response::start(&port.sql, Handle::of(sql), text, &caller).await?;
+        let caller = self.session.reader(&self.registration.port.access)?;
+        let response = self.response(caller.clone(), text).start(Handle::of(sql)).await?;
         Rows::new(response, caller.time_zone()?.as_deref().unwrap_or("UTC"))
     }
 
@@ -180,11 +185,12 @@ impl Connection {
         // Nothing runs twice.
         let tag = match std::mem::replace(&mut portal.command, Command::Empty) {
             Command::Change(sql, tag) => {
-                let port = &self.registration.port;
-                let caller = self.session.writer(&port.access)?;
-                let count = response::change(&port.sql, Handle::of(sql), &portal.text, &caller).await?;
+                let caller = self.session.writer(&self.registration.port.access)?;
+                let mut response = self.response(caller, &portal.text).start(Handle::of(sql)).await?;
+                while response.next().await?.is_some() {}
                 self.session.record_change();
-                tag.replace("{}", &count.to_string())
+                rows::warn(&response, &mut 0, &mut self.writer)?;
+                tag.replace("{}", &response.rows().to_string())
             }
             Command::Copy(sql, format) => {
                 format!("COPY {}", self.start_query(&sql, &portal.text).await?.copy(&format, &mut self.writer).await?)

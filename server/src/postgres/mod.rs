@@ -32,12 +32,14 @@ use self::failure::{Failure, Result};
 use crate::access::Access;
 use crate::connections::{serve_connections, stop_requested};
 use crate::flight::{PortBounds, RequestBudget};
+use crate::request::Requests;
 use crate::sql::Sql;
 
 /// Connections that have not logged in yet. The next one ends the oldest, so silent ones keep nobody out.
 const MAX_LOGINS: usize = 1_024;
 
 pub(crate) struct PostgresPort {
+    requests: Arc<Requests>,
     sql: Arc<Sql>,
     access: Arc<Access>,
     bounds: PortBounds,
@@ -65,13 +67,14 @@ struct Registration {
 
 impl PostgresPort {
     pub(crate) fn new(
-        sql: Arc<Sql>,
-        access: Arc<Access>,
+        requests: Arc<Requests>,
         bounds: PortBounds,
         request_budget: Arc<RequestBudget>,
         stopped: watch::Receiver<bool>,
     ) -> Arc<Self> {
-        Arc::new(Self { sql, access, bounds, request_budget, stopped, connections: Mutex::default() })
+        let sql = Arc::clone(&requests.sql);
+        let access = Arc::clone(&requests.access);
+        Arc::new(Self { requests, sql, access, bounds, request_budget, stopped, connections: Mutex::default() })
     }
 
     /// Serves connections until the server stops, and then until their statements have ended.

@@ -16,7 +16,7 @@ use pgwire::messages::data::{FieldDescription, RowDescription};
 use super::copy::{BINARY_HEADER, CopyFormat};
 use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, NOT_SUPPORTED, PROTOCOL_VIOLATION, Result};
 use super::wire::Writer;
-use crate::response::Response;
+use crate::request::Response;
 
 /// The format of each column, as `Bind` states it: none for text, or one for all.
 #[derive(Clone, Debug, Default)]
@@ -65,6 +65,8 @@ pub(super) struct Rows {
     /// Those of the columns' rows that are not sent yet.
     left: std::ops::Range<usize>,
     has_warned: bool,
+    /// How many of the response's warnings were sent.
+    warnings_sent: usize,
 }
 
 enum Source {
@@ -88,7 +90,16 @@ impl Rows {
     fn of(schema: SchemaRef, source: Source, zone: &str) -> Result<Self> {
         check_width(&schema)?;
         let zone = zone.parse().map_err(|_| Error::internal(format!("no time zone {zone}")))?;
-        Ok(Self { types: types(&schema), schema, zone, source, columns: Vec::new(), left: 0..0, has_warned: false })
+        Ok(Self {
+            types: types(&schema),
+            schema,
+            zone,
+            source,
+            columns: Vec::new(),
+            left: 0..0,
+            has_warned: false,
+            warnings_sent: 0,
+        })
     }
 
     /// The client decodes by the types that it was told for the statement. A parameter's value may have changed one, as NaN or NULL does.
@@ -167,6 +178,9 @@ impl Rows {
     ) -> Result<u64> {
         let mut count = 0;
         while count < limit && (!self.left.is_empty() || self.read_batch(writer).await?) {
+            if let Source::Running(response) = &mut self.source {
+                response.check()?;
+            }
             let before = count;
             let mut bytes = 0;
             while count < limit
@@ -191,7 +205,11 @@ impl Rows {
     async fn read_batch(&mut self, writer: &mut Writer) -> Result<bool> {
         self.columns.clear();
         let batch = match &mut self.source {
-            Source::Running(response) => response.next().await?,
+            Source::Running(response) => {
+                let batch = response.next().await?;
+                warn(response, &mut self.warnings_sent, writer)?;
+                batch
+            }
             Source::Batch(batch) => Some(batch.clone()),
             Source::Ended => None,
             Source::TimedOut => {
@@ -218,6 +236,12 @@ impl Rows {
         self.left = 0..batch.num_rows();
         Ok(true)
     }
+}
+
+/// Sends the warnings after the first `sent` as notices.
+pub(super) fn warn(response: &Response, sent: &mut usize, writer: &mut Writer) -> Result<()> {
+    let warnings = response.warnings();
+    warnings.iter().skip(std::mem::replace(sent, warnings.len())).try_for_each(|warning| writer.warn("01000", warning.message))
 }
 
 fn changed_type() -> Failure {

@@ -12,7 +12,7 @@ use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, 
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::{ResolvedTableReference, Result as PlanResult, TableReference};
 use datafusion::execution::SessionState;
-use flightcache_base::caller::Caller;
+use flightcache_base::caller::{Caller, Need};
 use flightcache_datafusion::identifiers::KeywordsAreCalls;
 use flightcache_datafusion::{CachedTable, time_travel, to_datafusion};
 use flightcache_macros::async_impl;
@@ -272,6 +272,10 @@ impl StatementSchema {
             return Ok(Some(FoundView::Plain(known.clone())));
         }
         let Some(mut view) = self.named(name)?.filter(|named| ViewDefinition::is_view(&named.text)) else { return Ok(None) };
+        // A view that came with the statement may be unknown to this node.
+        if !self.given.contains_key(name) || self.tables.get(name, self.cache.caller()).is_some() {
+            self.cache.caller().needs(|| Need::View(view.name.clone()));
+        }
         if !self.may_read_tables_of(&view) {
             return Ok(Some(FoundView::Granted(view)));
         }
@@ -397,7 +401,11 @@ impl StatementSchema {
             return Ok((!ViewDefinition::is_view(name)).then(|| named(name, false)));
         }
         match self.given.get(name) {
-            Some(text) => Ok(self.may_use_given(text).then(|| named(text, true))),
+            Some(text) if self.may_use_given(text) => Ok(Some(named(text, true))),
+            Some(_) => {
+                self.cache.caller().misses(name);
+                Ok(None)
+            }
             None => self.tables.find(name, self.cache.caller()).map_err(to_datafusion),
         }
     }

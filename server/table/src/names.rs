@@ -141,6 +141,14 @@ impl TableRegistry {
 
     /// What exactly this name stands for, if the caller may see it.
     pub fn get(&self, name: &str, caller: &Caller) -> Option<NamedDefinition> {
+        let named = self.visible(name, caller);
+        if named.is_none() {
+            caller.misses(name);
+        }
+        named
+    }
+
+    fn visible(&self, name: &str, caller: &Caller) -> Option<NamedDefinition> {
         let (text, is_created) = match (self.configured().get(name), self.created().text(name)) {
             (Some(text), _) => (text.clone(), false),
             (None, Some(text)) => (text.to_owned(), true),

@@ -36,7 +36,7 @@ pub struct Limits {
 impl Caller {
     /// Each limit is the greatest that one of the caller's roles states.
     pub fn limits(&self) -> Limits {
-        self.0.roles.iter().fold(Limits::default(), |all, role| Limits {
+        self.rights.roles.iter().fold(Limits::default(), |all, role| Limits {
             statements: all.statements.max(role.limits.statements),
             memory_bytes: all.memory_bytes.max(role.limits.memory_bytes),
             timeout: all.timeout.max(role.limits.timeout),
@@ -53,7 +53,7 @@ impl Caller {
 
     /// The share of a new request.
     pub fn share(&self) -> Share {
-        let weight = self.0.roles.iter().filter_map(|role| Some(role.weight?.0)).reduce(f64::max);
+        let weight = self.rights.roles.iter().filter_map(|role| Some(role.weight?.0)).reduce(f64::max);
         Share::new(self.user(), weight.unwrap_or(1.0), self.limits().memory_bytes)
     }
 

@@ -28,15 +28,15 @@ impl Caller {
     /// The caller as one who has logged in to a server with these roles.
     #[must_use]
     pub fn logged_in(self, all_roles: Arc<[Arc<Role>]>, claims: Option<Box<dyn LoginClaims>>) -> Self {
-        let login = Arc::new(Login { all_roles, rights: Arc::clone(&self.0), claims });
-        Self(self.0, self.1, self.2, Some(login), self.4)
+        let login = Arc::new(Login { all_roles, rights: Arc::clone(&self.rights), claims });
+        Self { login: Some(login), ..self }
     }
 
     /// This caller while it reads a view with the rights of that view's owner. It keeps its name, session and login. `None` if no role has
     /// this name.
     pub fn as_owner(&self, role: &str) -> Option<Self> {
         let roles: Vec<_> = self.all_roles().iter().filter(|known| !role.is_empty() && known.name == role).cloned().collect();
-        (!roles.is_empty()).then(|| self.with_rights(CallerKind::Client, roles))
+        (!roles.is_empty()).then(|| Self { owner: Some(role.into()), ..self.with_rights(CallerKind::Client, roles) })
     }
 
     /// This caller with all rights, for the server's own look-ups of names.
@@ -47,19 +47,19 @@ impl Caller {
 
     /// The roles whose rights apply: within a view, that of its owner.
     pub fn role_names(&self) -> impl Iterator<Item = &str> {
-        self.0.roles.iter().map(|role| role.name.as_str()).filter(|name| !name.is_empty())
+        self.rights.roles.iter().map(|role| role.name.as_str()).filter(|name| !name.is_empty())
     }
 
     /// The roles that the credentials match, also within a view. `None` where nobody is asked who they are.
     pub fn login_roles(&self) -> Option<Vec<&str>> {
-        let rights = self.3.as_ref().map_or(&self.0, |login| &login.rights);
+        let rights = self.login.as_ref().map_or(&self.rights, |login| &login.rights);
         let names = rights.roles.iter().map(|role| role.name.as_str()).filter(|name| !name.is_empty());
         (rights.kind != CallerKind::Everybody).then(|| names.collect())
     }
 
     /// The values of a claim of the login. None unless it was by a JSON Web Token.
     pub fn claim(&self, name: &str) -> Result<Vec<String>> {
-        self.3.as_ref().and_then(|login| login.claims.as_ref()).map_or(Ok(Vec::new()), |claims| claims.values(name))
+        self.login.as_ref().and_then(|login| login.claims.as_ref()).map_or(Ok(Vec::new()), |claims| claims.values(name))
     }
 
     /// The schemas that roles make, whoever asks: `write = ["scratch://etl/"]` makes `etl`. Some may come twice.
@@ -79,16 +79,10 @@ impl Caller {
     }
 
     fn all_roles(&self) -> &[Arc<Role>] {
-        self.3.as_ref().map_or(&[], |login| &login.all_roles)
+        self.login.as_ref().map_or(&[], |login| &login.all_roles)
     }
 
     fn with_rights(&self, kind: CallerKind, roles: Vec<Arc<Role>>) -> Self {
-        Self(
-            Self::new(kind, self.name().to_owned(), self.address(), roles, ()).0,
-            self.1.clone(),
-            self.2.clone(),
-            self.3.clone(),
-            self.4,
-        )
+        Self { rights: Self::new(kind, self.name().to_owned(), self.address(), roles, ()).rights, ..self.clone() }
     }
 }

@@ -5,11 +5,12 @@ mod login;
 mod prefix;
 mod role;
 mod session;
+mod trail;
 mod transaction;
 
 use std::any::Any;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -21,16 +22,32 @@ use self::prefix::covers;
 pub use self::prefix::{canonical_prefix, literal_part};
 pub use self::role::Role;
 pub use self::session::{PostgresSession, Session, SessionState};
+#[doc(hidden)]
+pub use self::trail::{Need, Trail};
 pub use self::transaction::{Transaction, Transactions};
 
 /// The target of the audit log's lines.
 pub const AUDIT_TARGET: &str = "audit";
+/// The outcome in the audit line that precedes a response's rows.
+#[doc(hidden)]
+pub const STARTED: &str = "started";
 /// Characters of a statement or of URLs that the audit log shows: far more than anybody writes by hand.
 const MAX_AUDITED_CHARS: usize = 64 << 10;
 
 /// Who asks, what they may, and when their request began. Whatever leads to rows or names takes one. Cheap to clone.
 #[derive(Clone)]
-pub struct Caller(Arc<CallerRights>, Option<Arc<Transactions>>, Option<Arc<Session>>, Option<Arc<Login>>, Instant);
+pub struct Caller {
+    rights: Arc<CallerRights>,
+    /// The transactions of the request's connection.
+    transactions: Option<Arc<Transactions>>,
+    session: Option<Arc<Session>>,
+    login: Option<Arc<Login>>,
+    /// The role whose rights apply within a granted view.
+    owner: Option<Arc<str>>,
+    /// The lock guards the trail only.
+    trail: Option<Arc<Mutex<Trail>>>,
+    arrived_at: Instant,
+}
 
 struct CallerRights {
     kind: CallerKind,
@@ -54,29 +71,31 @@ pub enum CallerKind {
 
 impl Caller {
     pub fn new(kind: CallerKind, name: String, address: &str, roles: Vec<Arc<Role>>, proof: impl Any + Send + Sync) -> Self {
-        Self(
-            Arc::new(CallerRights { kind, proof: Box::new(proof), name, address: address.to_owned(), roles }),
-            None,
-            None,
-            None,
-            Instant::now(),
-        )
+        Self {
+            rights: Arc::new(CallerRights { kind, proof: Box::new(proof), name, address: address.to_owned(), roles }),
+            transactions: None,
+            session: None,
+            login: None,
+            owner: None,
+            trail: None,
+            arrived_at: Instant::now(),
+        }
     }
 
     /// The caller of a request that came over a connection with these transactions.
     #[must_use]
     pub fn on(self, connection: &Arc<Transactions>) -> Self {
-        Self(self.0, Some(Arc::clone(connection)), self.2, self.3, Instant::now())
+        Self { transactions: Some(Arc::clone(connection)), arrived_at: Instant::now(), ..self }
     }
 
     /// The caller of a request that belongs to a session.
     #[must_use]
     pub fn in_session(self, session: Arc<Session>) -> Self {
-        Self(self.0, self.1, Some(session), self.3, Instant::now())
+        Self { session: Some(session), arrived_at: Instant::now(), ..self }
     }
 
     pub fn session(&self) -> Option<&Session> {
-        self.2.as_deref()
+        self.session.as_deref()
     }
 
     /// The session's `TimeZone`, if it is set. Fails if the session was lost.
@@ -96,7 +115,7 @@ impl Caller {
 
     /// The caller's state on the request's connection.
     pub fn transaction(&self) -> Transaction<'_> {
-        Transaction { connection: self.1.as_deref(), user: self.name() }
+        Transaction { connection: self.transactions.as_deref(), user: self.name() }
     }
 
     /// Whoever asks a server that asks nobody who they are. May everything.
@@ -119,30 +138,32 @@ impl Caller {
     #[must_use]
     pub fn reading(&self, location: &str) -> Self {
         let role = Arc::new(Role { read: vec![location.to_owned()], ..Role::default() });
-        Self::new(self.kind(), self.name().to_owned(), self.address(), self.0.roles.iter().cloned().chain([role]).collect(), ())
+        let roles = self.rights.roles.iter().cloned().chain([role]).collect();
+        let reader = Self::new(self.kind(), self.name().to_owned(), self.address(), roles, ());
+        Self { owner: self.owner.clone(), trail: self.trail.clone(), ..reader }
     }
 
     /// The entries of their roles' `tables`.
     pub fn granted_tables(&self) -> impl Iterator<Item = &String> {
-        self.0.roles.iter().flat_map(|role| &role.tables)
+        self.rights.roles.iter().flat_map(|role| &role.tables)
     }
 
     /// Name for the audit log, such as `token:etl`.
     pub fn name(&self) -> &str {
-        &self.0.name
+        &self.rights.name
     }
 
     pub fn address(&self) -> &str {
-        &self.0.address
+        &self.rights.address
     }
 
     pub fn kind(&self) -> CallerKind {
-        self.0.kind
+        self.rights.kind
     }
 
     /// The proof that [`Caller::new`] was given, if it is of this type.
     pub fn proof<T: Any>(&self) -> Option<&T> {
-        self.0.proof.downcast_ref()
+        self.rights.proof.downcast_ref()
     }
 
     /// Whether they may read all that a URL stands for: an object, a prefix (ends in `/`), or a glob.
@@ -154,12 +175,16 @@ impl Caller {
 
     /// Denied if they may not read all of a URL, in the same words whether or not there is such an object.
     pub fn check_read(&self, url: &str) -> Result<()> {
-        if self.may_read(url) { Ok(()) } else { Err(self.denied(url, &format!("{url}: you may not read this"))) }
+        if !self.may_read(url) {
+            return Err(self.denied(url, &format!("{url}: you may not read this")));
+        }
+        self.needs_url(url);
+        Ok(())
     }
 
     /// Whether the caller may write and delete all that a canonical URL stands for. Servers may not: their requests are not audited.
     pub fn may_write(&self, url: &str) -> bool {
-        let mut writable = self.0.roles.iter().flat_map(|role| &role.write);
+        let mut writable = self.rights.roles.iter().flat_map(|role| &role.write);
         self.is_everybody() || literal_part(url).is_some_and(|part| writable.any(|allowed| covers(allowed, part)))
     }
 
@@ -185,7 +210,7 @@ impl Caller {
 
     /// Whether they may evict, resize and drain. Servers pass on what somebody did who may.
     pub fn may_manage(&self) -> bool {
-        self.is_everybody() || self.is_server() || self.0.roles.iter().any(|role| role.manage)
+        self.is_everybody() || self.is_server() || self.rights.roles.iter().any(|role| role.manage)
     }
 
     pub fn check_manage(&self) -> Result<()> {
@@ -203,7 +228,7 @@ impl Caller {
 
     /// Whether this is a server of the cluster. Never so where nobody is asked who they are.
     pub fn is_server(&self) -> bool {
-        self.0.kind == CallerKind::Server
+        self.rights.kind == CallerKind::Server
     }
 
     pub fn check_server(&self) -> Result<()> {
@@ -215,32 +240,48 @@ impl Caller {
 
     /// Whether this is the same caller, whatever they may by now.
     pub fn is_same(&self, other: &Self) -> bool {
-        self.0.name == other.0.name
+        self.rights.name == other.rights.name
     }
 
     /// Writes a line of the audit log: what they did or read, and what came of it. None where nobody is asked who they are, nor of what
     /// servers ask of each other: the one that a user speaks to has written it.
     pub fn audit(&self, what: &str, urls: &str, rows: u64, bytes: u64, outcome: &str) {
-        if !self.is_everybody() && !self.is_server() {
+        let is_repeated = self.trail(|trail| {
+            trail.has_failure_line |= outcome != "ok" && outcome != STARTED;
+            trail.refusal.is_some() && outcome == ErrorKind::Denied.as_str() && rows == 0 && bytes == 0
+        });
+        if !self.is_everybody() && !self.is_server() && is_repeated != Some(true) {
             let (who, from) = (self.name(), self.address());
-            let duration_us = self.4.elapsed().as_micros() as u64;
+            let duration_us = self.arrived_at.elapsed().as_micros() as u64;
             tracing::info!(target: AUDIT_TARGET, who, from, what = shortened(what), urls = shortened(urls), rows, bytes, duration_us, outcome);
         }
     }
 
     /// Every refusal is audited where it is made.
     pub fn denied(&self, url: &str, message: &str) -> Error {
-        self.audit("refused", url, 0, 0, message);
+        self.audit_refusal(url, message);
         Error::new(ErrorKind::Denied, message)
+    }
+
+    /// Writes the audit line of a denial, with what the request asks for. A request that is planned again does not repeat it.
+    #[doc(hidden)]
+    pub fn audit_refusal(&self, url: &str, why: &str) {
+        let what = self.trail(|trail| {
+            let is_new = trail.refusal.replace(why.to_owned()).is_none_or(|last| last != why);
+            is_new.then(|| format!("refused {}", trail.what))
+        });
+        if let Some(what) = what.unwrap_or_else(|| Some("refused".to_owned())) {
+            self.audit(what.trim_end(), url, 0, 0, why);
+        }
     }
 
     /// The URLs of their roles.
     fn allowed(&self) -> impl Iterator<Item = &String> {
-        self.0.roles.iter().flat_map(|role| &role.read)
+        self.rights.roles.iter().flat_map(|role| &role.read)
     }
 
     fn is_everybody(&self) -> bool {
-        self.0.kind == CallerKind::Everybody
+        self.rights.kind == CallerKind::Everybody
     }
 }
 
@@ -250,7 +291,7 @@ fn shortened(text: &str) -> &str {
 
 impl fmt::Debug for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Caller").field(&self.0.name).finish()
+        f.debug_tuple("Caller").field(&self.rights.name).finish()
     }
 }
 

@@ -42,9 +42,12 @@ impl AnswerReport {
         started_at: Instant,
     ) -> Self {
         meter.responds(matches!(question, Question::Statement { .. }));
-        match question {
+        match &question {
             Question::Scan { .. } => metrics.active_scans.inc(),
-            Question::Statement { .. } => metrics.active_statements.inc(),
+            Question::Statement { text, urls } => {
+                caller.asks(text, &urls.join(" "));
+                metrics.active_statements.inc();
+            }
         }
         Self {
             question,
@@ -67,7 +70,8 @@ impl Drop for AnswerReport {
     fn drop(&mut self) {
         let stats = self.meter.snapshot();
         let elapsed = self.started_at.elapsed();
-        let status = self.outcome.map_or("ok", ErrorKind::as_str);
+        let revocation = self.caller.trail(|trail| trail.revocation).flatten();
+        let status = self.outcome.map_or("ok", |kind| revocation.unwrap_or(kind).as_str());
         let metrics = &self.metrics;
         let (active, seconds, method) = match &self.question {
             Question::Scan { .. } => (&metrics.active_scans, &metrics.scan_seconds, "do_get"),

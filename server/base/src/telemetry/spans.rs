@@ -122,16 +122,19 @@ impl RequestTrace {
     }
 
     /// Adds the request's own span, which ends now. `path` is the method's: `/arrow.flight.protocol.FlightService/DoGet`. `code` is the status
-    /// of gRPC, and `status` how the log calls it.
+    /// of gRPC, and `status` how the log calls it. A path without a slash names another door than Flight.
     pub fn end(&self, path: &str, code: u64, status: &str, stats: &ScanStats) {
-        let (service, method) = path.rsplit_once('/').unwrap_or_default();
-        let mut attributes = vec![
-            KeyValue::text("rpc.system", "grpc"),
-            KeyValue::text("rpc.service", excerpt(service.trim_start_matches('/'))),
-            KeyValue::text("rpc.method", excerpt(method)),
-            KeyValue::number("rpc.grpc.status_code", code),
-            KeyValue::text("flightcache.status", status),
-        ];
+        let rpc = path.rsplit_once('/');
+        let method = rpc.map_or(path, |(_, method)| method);
+        let mut attributes = rpc.map_or_else(Vec::new, |(service, _)| {
+            vec![
+                KeyValue::text("rpc.system", "grpc"),
+                KeyValue::text("rpc.service", excerpt(service.trim_start_matches('/'))),
+                KeyValue::text("rpc.method", excerpt(method)),
+                KeyValue::number("rpc.grpc.status_code", code),
+            ]
+        });
+        attributes.push(KeyValue::text("flightcache.status", status));
         attributes.append(&mut self.described());
         let left_out = self.stages.load(Ordering::Relaxed).saturating_sub(MAX_STAGES) as u64;
         let all = figures(stats).into_iter().chain([("flightcache.stages_left_out", left_out)]);

@@ -214,10 +214,7 @@ impl Writer {
             let flag = if is_scratch { "--scratch-capacity" } else { "--writable" };
             return Err(Error::new(ErrorKind::Unsupported, format!("this server is read only; {flag} turns writing on")));
         }
-        let denied = |message: &str| {
-            caller.audit("refused", url, 0, 0, message);
-            Error::new(ErrorKind::Denied, message)
-        };
+        let denied = |message: &str| caller.denied(url, message);
         let sources = self.catalog.sources();
         if is_scratch {
             let off = || denied("scratch datasets are off on this server; --scratch-capacity turns them on");

@@ -83,12 +83,15 @@ impl Encoder {
     /// Encodes some rows, or the end. Returns whether there is more.
     pub(super) async fn fill(&mut self) -> Result<bool> {
         let running = &mut self.running;
+        running.response.check()?;
         if std::mem::take(&mut self.has_sent_batch) {
             running.batch = running.limit.of(running.response.next()).await?;
         }
         let Some(batch) = running.batch.take() else {
             if self.format == Format::Json {
-                self.out.extend(format!("],\"row_count\":{}}}\n", running.response.rows()).bytes());
+                let warnings = running.response.warnings();
+                let warnings = if warnings.is_empty() { String::new() } else { format!(",\"warnings\":{}", json!(warnings)) };
+                self.out.extend(format!("],\"row_count\":{}{warnings}}}\n", running.response.rows()).bytes());
             }
             return self.arrow.as_mut().map_or(Ok(()), StreamWriter::finish).map(|()| false).map_err(failed);
         };
@@ -119,7 +122,12 @@ impl Encoder {
         for (prefix, value) in self.prefixes.iter().zip(values) {
             self.out.extend_from_slice(prefix.as_bytes());
             if self.format == Format::Csv {
-                write_cell(value, &mut self.out);
+                match (value, &mut self.running.guard) {
+                    (Value::Text(text) | Value::Json(text), Some(guard)) => {
+                        write_cell(Value::Text(&guard.text(text)), &mut self.out);
+                    }
+                    (value, _) => write_cell(value, &mut self.out),
+                }
             } else {
                 value.write_json(Numbers::Quoted, &mut self.out);
             }

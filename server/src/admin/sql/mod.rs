@@ -11,7 +11,7 @@ use std::time::Duration;
 use arrow::array::{ArrayRef, RecordBatch};
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::response::{IntoResponse as _, Response as HttpResponse};
+use axum::response::{AppendHeaders, IntoResponse as _, Response as HttpResponse};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::binary::type_union_resolution;
 use flightcache_base::caller::{Session, SessionState};
@@ -25,12 +25,15 @@ use self::encoder::Encoder;
 use super::Deadline;
 use super::page::{parse, refusal};
 use crate::access::Caller;
-use crate::response::Response;
-use crate::sql::{Handle, Parameters, Sql, canonical_time_zone};
+use crate::formulas::FormulaGuard;
+use crate::request::{Requests, Response};
+use crate::sql::{Handle, Parameters, canonical_time_zone};
 
 /// A body of this type is the statement itself.
 const SQL_TYPE: &str = "application/sql";
 const JSON_TYPE: &str = "application/json";
+/// It has the code of a warning that is known by the first rows.
+const WARNING_HEADER: &str = "flightcache-warning";
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -44,6 +47,9 @@ struct Request {
     #[serde(default)]
     timeout: Json,
     time_zone: Option<String>,
+    /// CSV gets text as it is, even if a spreadsheet would run it.
+    #[serde(default)]
+    exact_csv: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -92,7 +98,7 @@ fn format(headers: &HeaderMap) -> Option<Format> {
 }
 
 pub(super) async fn respond(
-    sql: &Arc<Sql>,
+    requests: &Arc<Requests>,
     caller: Caller,
     deadline: Deadline,
     headers: &HeaderMap,
@@ -102,17 +108,19 @@ pub(super) async fn respond(
         let names = TYPES.map(|(name, _)| name)[..4].join(", ");
         return (StatusCode::NOT_ACCEPTABLE, refusal(&Error::invalid(format!("Accept names none of {names}")))).into_response();
     };
-    deadline.extend(sql.timeout());
-    let started = start(sql, caller, headers, body).await;
+    let timeout = requests.sql.timeout();
+    deadline.extend(timeout);
+    let started = start(requests, caller, headers, body).await;
     deadline.reset();
-    let mut encoder = match started {
-        Ok(running) => Encoder::new(format, running),
+    let running = match started {
+        Ok(running) => running,
         Err(error) if error.cause == Some(Cause::Timeout) => {
             return (StatusCode::GATEWAY_TIMEOUT, refusal(&error)).into_response();
         }
         Err(error) => return refusal(&error),
     };
-    let timeout = sql.timeout();
+    let warnings: Vec<_> = running.response.warnings().iter().map(|warning| (WARNING_HEADER, warning.code)).collect();
+    let mut encoder = Encoder::new(format, running);
     let chunks = async_stream::stream! {
         let mut has_more = encoder.begin().map(|()| true);
         while has_more == Ok(true) {
@@ -132,11 +140,12 @@ pub(super) async fn respond(
     };
     let name = TYPES.iter().find(|(_, known)| *known == format).map_or(JSON_TYPE, |(name, _)| name);
     let name = if format == Format::Csv { "text/csv; charset=utf-8; header=present" } else { name };
-    ([(header::CONTENT_TYPE, name)], Body::from_stream(chunks)).into_response()
+    ([(header::CONTENT_TYPE, name)], AppendHeaders(warnings), Body::from_stream(chunks)).into_response()
 }
 
 /// Runs a request's statement up to its first batch.
-async fn start(sql: &Arc<Sql>, mut caller: Caller, headers: &HeaderMap, body: &[u8]) -> Result<Running, CausedError> {
+async fn start(requests: &Arc<Requests>, mut caller: Caller, headers: &HeaderMap, body: &[u8]) -> Result<Running, CausedError> {
+    let sql = &requests.sql;
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let request = if content_type(headers) == JSON_TYPE || body.trim_ascii_start().starts_with(b"{") {
         check_digits(body)?;
@@ -161,9 +170,10 @@ async fn start(sql: &Arc<Sql>, mut caller: Caller, headers: &HeaderMap, body: &[
     if let Some(parameters) = parameters(&request.parameters)? {
         handle = handle.bind(parameters)?;
     }
-    let mut response = limit.of(Response::start(sql, handle, &request.statement, &caller)).await?;
+    let response = Response::new(requests.begin(caller, Some(headers)), "http", &request.statement);
+    let mut response = limit.of(response.start(handle)).await?;
     let batch = limit.of(response.next()).await?;
-    Ok(Running { response, limit, batch })
+    Ok(Running { response, limit, batch, guard: (!request.exact_csv).then(FormulaGuard::default) })
 }
 
 /// Refuses a number that neither a 64-bit integer nor a double holds.
@@ -238,4 +248,5 @@ struct Running {
     limit: TimeLimit,
     /// The rows that come next. `None` at the end.
     batch: Option<RecordBatch>,
+    guard: Option<FormulaGuard>,
 }

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use arrow_flight::FlightData;
+use flightcache_base::caller::STARTED;
 use flightcache_proto::exchange::{ExchangeFormat, ExchangeRequests, MAX_TEMPLATES, RowReads, TaggedTicket};
 use flightcache_proto::{Error, ErrorKind, Result, Ticket};
 
 use super::super::request_memory::parsed_bytes;
-use super::Exchange;
 use super::row_reads::Template;
 use super::scans::ScanSource;
+use super::{AUDITED_AS, Exchange};
 
 /// URLs that one line of the audit log names.
 const MAX_AUDITED_URLS: usize = 64;
@@ -29,7 +30,7 @@ impl Exchange {
         if data.app_metadata.is_empty() {
             return Ok(());
         }
-        self.caller = self.access.renew(&self.caller)?;
+        self.request = self.request.next(AUDITED_AS)?;
         let requests = ExchangeRequests::parse(format, &data.app_metadata)?;
         requests.check_count()?;
         let ExchangeRequests { open, rows, scans, cancel, close } = requests;
@@ -85,7 +86,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// Notes a URL for the audit log. A line is written whenever there are enough.
+    /// Audits a new URL before its rows leave. A line with the totals follows whenever there are enough URLs.
     fn note_url(&mut self, url: &str) {
         if self.urls.contains(url) {
             return;
@@ -93,6 +94,7 @@ impl Exchange {
         if self.urls.len() == MAX_AUDITED_URLS {
             self.audit("goes on");
         }
+        self.request.caller.audit(AUDITED_AS, url, 0, 0, STARTED);
         self.urls.insert(url.to_owned());
     }
 }

@@ -39,10 +39,9 @@ use super::message::{MemoryGuard, Message};
 use super::reader_timeouts::ReaderTimeouts;
 use super::request_memory::{RequestBudget, RequestBytes};
 use super::response::{AnyBody, response_of};
-use super::status::count_failure;
-use crate::access::{Access, Caller};
 use crate::connections::stop_requested;
 use crate::engine::Engine;
+use crate::request::{Request, count_failure};
 use crate::telemetry::meter::ScanMeter;
 
 /// No message is read while so many requests are not answered, …
@@ -60,12 +59,14 @@ const MAX_SCANS: usize = 16;
 /// Row reads are answered before scans, except for every fourth message. So many row reads cannot hold up a scan for good.
 const SCANS_TURN: usize = 4;
 
+/// What the audit log calls the requests of a stream.
+const AUDITED_AS: &str = "exchange";
+
 /// The task of a stream.
 struct Exchange {
     engine: Arc<Engine>,
-    access: Arc<Access>,
-    /// The user, with the rights as of the last message.
-    caller: Caller,
+    /// The request of the last message, with the caller's rights as of then.
+    request: Request,
     /// URLs that were asked for since the last line of the audit log.
     urls: BTreeSet<String>,
     meter: Arc<ScanMeter>,
@@ -107,17 +108,17 @@ impl Drop for Exchange {
     }
 }
 
-/// Answers a gRPC request for `DoExchange`. What that takes is counted by `meter`.
+/// Answers a gRPC request for `DoExchange`.
 pub(super) fn respond(
     engine: &Arc<Engine>,
     request: http::Request<Incoming>,
-    (access, caller): (Arc<Access>, Caller),
+    ours: Request,
     stopped: watch::Receiver<bool>,
     budget: &Arc<RequestBudget>,
     readers: &Arc<ReaderTimeouts>,
-    meter: Arc<ScanMeter>,
 ) -> http::Response<AnyBody> {
-    let mut exchange = Exchange::new(engine, request.into_body(), (access, caller), stopped, budget, Arc::clone(&meter));
+    let meter = Arc::clone(&ours.meter);
+    let mut exchange = Exchange::new(engine, request.into_body(), ours, stopped, budget);
     let messages = futures::stream::poll_fn(move |cx| {
         let polled = std::panic::catch_unwind(AssertUnwindSafe(|| exchange.poll_message(cx)));
         polled.unwrap_or_else(|_| Poll::Ready(Some(Err(Error::internal("the exchange panicked; the server's log says why")))))
@@ -132,16 +133,15 @@ impl Exchange {
     fn new(
         engine: &Arc<Engine>,
         requests: Incoming,
-        (access, caller): (Arc<Access>, Caller),
+        ours: Request,
         stopped: watch::Receiver<bool>,
         budget: &Arc<RequestBudget>,
-        meter: Arc<ScanMeter>,
     ) -> Self {
+        let meter = Arc::clone(&ours.meter);
         let request_budget = budget.part();
         Self {
             engine: Arc::clone(engine),
-            access,
-            caller,
+            request: ours,
             urls: BTreeSet::new(),
             requests: RequestStream::new(requests),
             templates: HashMap::new(),
@@ -161,6 +161,10 @@ impl Exchange {
 
     /// The next message to send. All work is done in here.
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Message>>> {
+        // Requests may have waited for a slow reader.
+        if self.request.is_due() {
+            self.request = self.request.next(AUDITED_AS)?;
+        }
         loop {
             if let Some(message) = self.answers.next_message() {
                 return Poll::Ready(Some(Ok(message)));
@@ -248,7 +252,7 @@ impl Exchange {
         loop {
             while self.may_start(self.row_reads.running(), MAX_JOINED) {
                 let Some(reads) = self.row_reads.next() else { break };
-                if let Some(joined) = self.row_reads.start(reads, &self.engine, &self.caller, &self.meter, cx) {
+                if let Some(joined) = self.row_reads.start(reads, &self.engine, &self.request.caller, &self.meter, cx) {
                     self.answer_row_reads(joined);
                 }
                 if self.answers.is_ready() {
@@ -273,7 +277,10 @@ impl Exchange {
         }
         self.row_reads.finish(&reads);
         match picked {
-            Err(error) => self.answers.fail(reads.tags, &error),
+            Err(error) => {
+                self.request.audit_denial(&error);
+                self.answers.fail(reads.tags, &error);
+            }
             Ok(Some(picked)) => {
                 let (mut tags, mut counts) = (Vec::with_capacity(reads.tags.len()), Vec::with_capacity(reads.tags.len()));
                 for (tag, count) in reads.tags.into_iter().zip(picked.counts) {
@@ -340,16 +347,13 @@ impl Exchange {
     fn start_scan(&mut self, scan: QueuedScan) {
         let QueuedScan { tag, source, bytes } = scan;
         // It may have waited for long, and rights may have changed.
-        let ticket = self.access.renew(&self.caller).and_then(|caller| {
-            self.caller = caller;
-            source.into_ticket(&bytes)
-        });
+        let ticket = self.request.next(AUDITED_AS).and_then(|request| Ok((request, source.into_ticket(&bytes)?)));
         match ticket {
             // The tags of row reads are not compared with those of scans before the read becomes a scan.
             Ok(_) if self.scans.is_running(tag) => {
                 self.answers.fail(vec![tag], &Error::invalid(format!("exchange: tag {tag} belongs to a scan under way")));
             }
-            Ok(ticket) => self.scans.start((tag, ticket, bytes), &self.engine, &self.caller, &self.meter),
+            Ok((request, ticket)) => self.scans.start((tag, ticket, bytes), &self.engine, request),
             Err(error) => self.answers.fail(vec![tag], &error),
         }
     }
@@ -359,6 +363,6 @@ impl Exchange {
         let (stats, urls) = (self.meter.snapshot(), std::mem::take(&mut self.urls));
         let urls = urls.into_iter().collect::<Vec<_>>().join(" ");
         self.meter.describe("flightcache.url", &urls);
-        self.caller.audit("exchange", &urls, stats.rows, stats.bytes, outcome);
+        self.request.caller.audit(AUDITED_AS, &urls, stats.rows, stats.bytes, outcome);
     }
 }

@@ -14,10 +14,9 @@ use futures::{Stream, StreamExt as _};
 
 use super::super::request_memory::{RequestBytes, parsed_bytes};
 use super::row_reads::Template;
-use crate::access::Caller;
 use crate::engine::Engine;
+use crate::request::Request;
 use crate::scan::{Batch, ReadAt};
-use crate::telemetry::meter::ScanMeter;
 use crate::telemetry::metrics::Metrics;
 
 pub(super) struct QueuedScan {
@@ -116,17 +115,11 @@ impl ScanQueue {
         waiting.and_then(|at| self.waiting.remove(at)).is_some() || self.stop(tag)
     }
 
-    pub(super) fn start(
-        &mut self,
-        (tag, ticket, bytes): (u64, Ticket, RequestBytes),
-        engine: &Arc<Engine>,
-        caller: &Caller,
-        meter: &Arc<ScanMeter>,
-    ) {
+    pub(super) fn start(&mut self, (tag, ticket, bytes): (u64, Ticket, RequestBytes), engine: &Arc<Engine>, request: Request) {
         let metrics = Arc::clone(engine.metrics());
         metrics.active_scans.inc();
-        meter.begin_request();
-        let (steps, stop) = abortable(steps(Arc::clone(engine), ticket, caller.clone(), Arc::clone(meter)));
+        request.meter.begin_request();
+        let (steps, stop) = abortable(steps(Arc::clone(engine), ticket, request));
         self.steps.push(steps.map(move |step| (tag, step)).boxed());
         self.running.insert(tag, RunningScan { _bytes: bytes, stop, metrics, started_at: Instant::now() });
     }
@@ -148,18 +141,20 @@ impl ScanQueue {
 }
 
 /// The steps of a ticket's scan, ending with one that says how it ended.
-fn steps(engine: Arc<Engine>, ticket: Ticket, caller: Caller, meter: Arc<ScanMeter>) -> impl Stream<Item = ScanStep> + Send {
+fn steps(engine: Arc<Engine>, ticket: Ticket, mut request: Request) -> impl Stream<Item = ScanStep> + Send {
     let steps = async_stream::stream! {
+        let Request { caller, meter, .. } = request.clone();
         let plan = match engine.plan_to_read(crate::catalog::Purpose::Read, &ticket, &caller, &meter).await {
             Ok(plan) => plan,
             Err(error) => {
+                request.audit_denial(&error);
                 yield ScanStep::Failed(error);
                 return;
             }
         };
         let schema = Arc::clone(plan.answer_schema());
         let mut batches = Box::pin(engine.scanner().execute(plan, meter, ReadAt::Owners));
-        while let Some(batch) = batches.next().await {
+        while let Some(batch) = request.during(batches.next()).await.unwrap_or_else(|revoked| Some(Err(revoked))) {
             match batch {
                 Ok(batch) => yield ScanStep::Batch(batch),
                 Err(error) => {

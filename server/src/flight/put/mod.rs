@@ -22,14 +22,15 @@ use futures::stream::BoxStream;
 
 use self::decode::{BatchDecoder, read_schema};
 pub(super) use self::messages::{PutBudget, PutMessages};
-use crate::access::{Access, Caller};
+use crate::access::Caller;
+use crate::request::Request;
 use crate::sql::Sql;
 use crate::telemetry::meter::ScanMeter;
 
 /// One call of `DoPut`.
 pub(super) struct PutCall {
     pub(super) sql: Arc<Sql>,
-    pub(super) access: Arc<Access>,
+    pub(super) request: Request,
     pub(super) caller: Caller,
     pub(super) meter: Arc<ScanMeter>,
     pub(super) messages: PutMessages,
@@ -48,14 +49,14 @@ impl PutCall {
 
     /// The batches after the schema. The caller's right to write is checked again with each message, and before the commit.
     pub(super) fn into_batches(self, schema: SchemaRef, request: &PutRequest) -> BoxStream<'static, Result<RecordBatch>> {
-        let Self { sql, access, caller, mut messages, .. } = self;
+        let Self { sql, request: mut ours, mut messages, .. } = self;
         let url = request.url.clone();
         let explicit_commit = request.explicit_commit;
         let batches = async_stream::try_stream! {
             let mut decoder = BatchDecoder::new(schema, messages.budget().clone());
             loop {
                 let next = messages.next_large().await?;
-                let renewed = access.renew(&caller)?;
+                let renewed = ours.renew()?;
                 sql.engine().writer().check(&url, &renewed)?;
                 let Some((data, reserved)) = next else { break };
                 let batch = decoder.decode(data, &reserved).await?;

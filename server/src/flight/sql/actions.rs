@@ -67,6 +67,7 @@ pub(in super::super) async fn run(
 
 async fn create(sql: &Arc<Sql>, body: &[u8], caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Vec<u8>> {
     let request: ActionCreatePreparedStatementRequest = unpack("CreatePreparedStatement", body)?;
+    caller.asks(&request.query, "");
     let prepared = sql.prepare_ahead(Handle::of(request.query), caller, meter).await?;
     // Empty for statements that answer nothing.
     let is_empty = prepared.schema.fields().is_empty();

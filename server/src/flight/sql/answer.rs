@@ -118,6 +118,7 @@ async fn run(
     meter: &Arc<ScanMeter>,
 ) -> Result<(String, StatementStream)> {
     let text = handle.sql.clone();
+    caller.asks(&text, "");
     let mut answer = sql.run(handle, caller, meter).await?;
     if types == Types::OfDrivers {
         answer.schema = types.schema(&answer.schema);

@@ -13,6 +13,7 @@ use crate::sql::{CATALOG, Destination, SCHEMA, name_in_schema};
 pub(super) async fn ingest(mut call: PutCall, command: CommandStatementIngest) -> Result<u64> {
     let sql = Arc::clone(&call.sql);
     let caller = call.caller.clone();
+    caller.asks("ingest", &command.table);
     sql.check_writing()?;
     let target = sql.target(destination(command)?, &caller, &call.meter).await?;
     let schema = call.schema().await?.ok_or_else(no_schema)?;

@@ -167,6 +167,7 @@ async fn plan(
         Command::CommandPreparedStatementQuery(prepared) => Handle::parse(&prepared.prepared_statement_handle)?,
         other => return Err(unsupported(other)),
     };
+    caller.asks(&handle.sql, "");
     let PreparedStatement { handle, schema, is_write, .. } = sql.prepare(handle, true, caller, meter).await?;
     Ok((types.schema(&schema), Some(Handle { has_driver_types: types == Types::OfDrivers, ..handle }), is_write))
 }

@@ -85,6 +85,7 @@ async fn run_unless_write(
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<Option<PreparedStatement>> {
+    caller.asks(&handle.sql, "");
     let prepared = sql.prepare(handle, false, caller, meter).await?;
     if !prepared.schema.fields().is_empty() {
         return Err(Error::invalid("an update is asked for, but the statement is a query"));

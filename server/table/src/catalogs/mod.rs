@@ -30,7 +30,7 @@ use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use flightcache_base::caller::Caller;
+use flightcache_base::caller::{Caller, Need};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_object::{Freshness, Origin, Revalidation, SourceRegistry, Subject};
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -178,8 +178,11 @@ impl Catalogs {
         let reader =
             found.location.as_ref().filter(|_| is_granted).map_or_else(|| caller.clone(), |location| caller.reading(location));
         if !found.location.as_ref().map_or_else(|| catalog.is_all_readable(caller), |location| reader.may_read(location)) {
-            caller.audit("refused", &shown(), 0, 0, "may not read the table's location");
+            caller.audit_refusal(&shown(), "may not read the table's location");
             return Err(unknown());
+        }
+        if let Some(location) = found.location.as_ref().filter(|_| is_granted) {
+            caller.needs(|| Need::CatalogTable { name: found.name.to_string(), location: location.clone() });
         }
         Ok((found.table.clone().map_err(about_table)?, asked_at, Scope { sources: found.sources.clone(), caller: reader }))
     }

@@ -13,13 +13,13 @@ const FORMULA_STARTS: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];
 
 /// Guards the headers and the text cells of one file. Numbers, times and intervals stay, negative ones too.
 #[derive(Default)]
-pub(crate) struct FormulaGuard {
+pub struct FormulaGuard {
     /// The cells that were changed.
-    pub(crate) guarded: usize,
+    pub guarded: usize,
 }
 
 impl FormulaGuard {
-    pub(crate) fn text<'a>(&mut self, text: &'a str) -> Cow<'a, str> {
+    pub fn text<'a>(&mut self, text: &'a str) -> Cow<'a, str> {
         if !text.starts_with(FORMULA_STARTS) {
             return text.into();
         }
@@ -28,7 +28,7 @@ impl FormulaGuard {
     }
 
     /// The batch's cells, guarded. Its names stay.
-    pub(crate) fn batch(&mut self, batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+    pub fn batch(&mut self, batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
         let mut columns = Vec::new();
         for (field, array) in batch.schema_ref().fields().iter().zip(batch.columns()) {
             columns.push((field.name(), self.column(array)?));

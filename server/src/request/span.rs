@@ -10,10 +10,10 @@ use crate::telemetry::meter::ScanMeter;
 use crate::telemetry::spans::RequestTrace;
 
 /// The span of a request. It ends when this is dropped.
-pub(super) struct RequestSpan {
+pub(crate) struct RequestSpan {
     trace: Arc<RequestTrace>,
     meter: Arc<ScanMeter>,
-    /// Of the method: `/arrow.flight.protocol.FlightService/DoGet`.
+    /// The method's path, such as `/arrow.flight.protocol.FlightService/DoGet`, or the name of another door.
     path: String,
     /// The status of gRPC, and how the log calls it. Until the answer tells another one, it was dropped.
     code: u64,
@@ -22,14 +22,19 @@ pub(super) struct RequestSpan {
 
 impl RequestSpan {
     /// Of a request whose figures are counted by `meter`; `None` if it is not traced.
-    pub(super) fn new(meter: &Arc<ScanMeter>, path: &str) -> Option<Self> {
+    pub(crate) fn new(meter: &Arc<ScanMeter>, path: &str) -> Option<Self> {
         let trace = Arc::clone(meter.sampled()?);
         let (code, status) = (ErrorKind::Cancelled.grpc_code() as u64, ErrorKind::Cancelled.as_str().to_owned());
         Some(Self { trace, meter: Arc::clone(meter), path: path.to_owned(), code, status })
     }
 
+    pub(crate) fn ended(&mut self, error: Option<ErrorKind>) {
+        self.code = error.map_or(0, |kind| kind.grpc_code() as u64);
+        error.map_or("ok", ErrorKind::as_str).clone_into(&mut self.status);
+    }
+
     /// Takes the status of the answer, if these headers or trailers have it.
-    pub(super) fn read_status(&mut self, headers: &HeaderMap) {
+    pub(crate) fn read_status(&mut self, headers: &HeaderMap) {
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let Some(code) = text("grpc-status").and_then(|code| code.parse::<u64>().ok()) else { return };
         let status = if code == 0 { "ok" } else { text(ERROR_KIND_METADATA).unwrap_or("failed") };

@@ -1,0 +1,110 @@
+//! The life cycle of a request, which is the same behind every door.
+//!
+//! 1. A door authenticates its client, and calls [`Requests::begin`] before anything is planned.
+//! 2. Whoever checks a right notes it in the caller's [`Trail`](flightcache_base::caller::Trail). `renewal.rs` checks those rights again for
+//!    as long as the request waits or sends.
+//! 3. A failure before the first row is counted, logged and audited by [`Request::fail`].
+//! 4. [`Request::announce`] writes an audit line before the first row leaves. An `AnswerReport` writes the one at the end.
+//!
+//! `response.rs` takes a statement through these steps for the doors that encode rows themselves. `span.rs` ends a request's span.
+
+mod renewal;
+mod response;
+mod span;
+
+use std::sync::Arc;
+
+use flightcache_base::caller::STARTED;
+use flightcache_proto::{Error, ErrorKind};
+use http::HeaderMap;
+use tokio::time::Instant;
+
+pub(crate) use self::response::Response;
+pub(crate) use self::span::RequestSpan;
+use crate::access::{Access, Caller};
+use crate::sql::Sql;
+use crate::telemetry::log::excerpt;
+use crate::telemetry::meter::ScanMeter;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::spans::SpanQueue;
+
+/// What all requests of a server share.
+pub(crate) struct Requests {
+    pub(crate) sql: Arc<Sql>,
+    pub(crate) access: Arc<Access>,
+    /// `None` if no spans are exported.
+    pub(crate) spans: Option<Arc<SpanQueue>>,
+}
+
+/// One request of an authenticated caller. Clones share its trail and its meter.
+#[derive(Clone)]
+pub(crate) struct Request {
+    requests: Arc<Requests>,
+    pub(crate) caller: Caller,
+    pub(crate) meter: Arc<ScanMeter>,
+    /// When the caller's rights are checked again.
+    due_at: Instant,
+}
+
+impl Requests {
+    /// `headers` may name the trace that the request belongs to. Without them it has no span.
+    pub(crate) fn begin(self: &Arc<Self>, caller: Caller, headers: Option<&HeaderMap>) -> Request {
+        let trace = self.spans.as_ref().zip(headers).map(|(spans, headers)| spans.begin(headers));
+        Request {
+            requests: Arc::clone(self),
+            caller: caller.with_new_trail(),
+            meter: Arc::new(ScanMeter::within(trace)),
+            due_at: Instant::now() + renewal::INTERVAL,
+        }
+    }
+}
+
+impl Request {
+    /// Writes the audit line that precedes the rows, so that a read is on record even if the node is killed during it.
+    pub(crate) fn announce(&self) {
+        if let Some((what, urls)) = self.subject() {
+            self.caller.audit(&what, &urls, 0, 0, STARTED);
+        }
+    }
+
+    /// Counts, logs and audits a request that has failed before its response began.
+    pub(crate) fn fail(&self, method: &str, error: &Error) {
+        count_failure(self.requests.sql.engine().metrics(), method, error);
+        self.audit_failure(error);
+    }
+
+    /// Writes the one audit line of a failure, unless the place of the failure has written it.
+    pub(crate) fn audit_failure(&self, error: &Error) {
+        self.audit_denial(error);
+        if self.caller.trail(|trail| !trail.has_failure_line && !trail.what.is_empty()) == Some(true)
+            && let Some((what, urls)) = self.subject()
+        {
+            self.caller.audit(&what, &urls, 0, 0, error.kind.as_str());
+        }
+    }
+
+    /// Writes the audit line of a denial that has none yet. That includes a name which exists, but is hidden from the caller.
+    pub(crate) fn audit_denial(&self, error: &Error) {
+        let unknown = self.caller.trail(|trail| trail.refusal.is_none().then(|| std::mem::take(&mut trail.unknown)));
+        let Some(unknown) = unknown.flatten() else { return };
+        let names = self.requests.sql.engine().catalog().tables().names();
+        let is_found = |name: &str, caller: &Caller| !matches!(names.find(name, caller), Ok(None));
+        let is_hidden = |name: &&String| !is_found(name, &self.caller) && is_found(name, &self.caller.unrestricted());
+        let may_be_hidden = matches!(error.kind, ErrorKind::NotFound | ErrorKind::InvalidRequest | ErrorKind::Denied);
+        if let Some(name) = unknown.iter().filter(|_| may_be_hidden).find(is_hidden) {
+            self.caller.audit_refusal(name, &format!("{name:?} exists, but the caller has no right or grant to read it"));
+        } else if error.kind == ErrorKind::Denied {
+            self.caller.audit_refusal(&self.subject().unwrap_or_default().1, &error.message);
+        }
+    }
+
+    /// What was asked for, and its URLs. `None` if the caller is not audited.
+    fn subject(&self) -> Option<(String, String)> {
+        self.caller.trail(|trail| (trail.what.clone(), trail.urls.clone()))
+    }
+}
+
+pub(crate) fn count_failure(metrics: &Metrics, method: &str, error: &Error) {
+    metrics.requests.with_label_values(&[method, error.kind.as_str()]).inc();
+    tracing::info!(method, status = error.kind.as_str(), error = excerpt(&error.message), "request failed");
+}

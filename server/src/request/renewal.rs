@@ -1,0 +1,133 @@
+//! Ends a request whose caller has lost its credentials, or a right that the request uses. Other changes of rights leave it alone.
+
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use flightcache_base::caller::{CallerKind, Need};
+use flightcache_proto::cause::CausedError;
+use flightcache_proto::{Error, ErrorKind, Result};
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _};
+use tokio::time::Instant;
+
+use super::Request;
+use crate::access::Caller;
+use crate::table::{TableDefinition, ViewDefinition};
+
+/// How long a check of the rights holds. Together with the time that a reload takes, this stays within the documented 10 s.
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+
+impl Request {
+    /// Checks the caller's credentials and all that the request has read. Returns the caller with its current rights.
+    pub(crate) fn renew(&mut self) -> Result<Caller> {
+        let renewed = self.requests.access.renew(&self.caller).and_then(|caller| self.check_needs(&caller).map(|()| caller));
+        match &renewed {
+            Ok(_) => self.due_at = Instant::now() + INTERVAL,
+            Err(error) => drop(self.caller.trail(|trail| trail.revocation = Some(error.kind))),
+        }
+        Ok(renewed?.with_trail_of(&self.caller))
+    }
+
+    /// Begins another request of the same stream, with the caller's current rights. What earlier ones have read does not bind it.
+    pub(crate) fn next(&self, what: &str) -> Result<Self> {
+        let caller = self.requests.access.renew(&self.caller)?.with_new_trail();
+        caller.asks(what, "");
+        Ok(Self { caller, due_at: Instant::now() + INTERVAL, ..self.clone() })
+    }
+
+    pub(crate) fn is_due(&self) -> bool {
+        self.is_limited() && Instant::now() >= self.due_at
+    }
+
+    /// Renews the caller if that is due. A door calls this before it sends rows that it has buffered.
+    pub(crate) fn check(&mut self) -> Result<()> {
+        if self.is_due() { self.renew().map(drop) } else { Ok(()) }
+    }
+
+    /// Waits for `work`, and drops it if the caller loses a right meanwhile. Work that is ready at once sets no timer.
+    pub(crate) async fn during<T>(&mut self, work: impl Future<Output = T>) -> Result<T> {
+        let mut work = pin!(work);
+        let mut timer = pin!(None);
+        std::future::poll_fn(|cx| {
+            loop {
+                self.check()?;
+                let polled = work.as_mut().poll(cx);
+                if polled.is_ready() || !self.is_limited() {
+                    return polled.map(Ok);
+                }
+                if timer
+                    .as_ref()
+                    .as_pin_ref()
+                    .is_none_or(|timer: std::pin::Pin<&tokio::time::Sleep>| timer.deadline() != self.due_at)
+                {
+                    timer.set(Some(tokio::time::sleep_until(self.due_at)));
+                }
+                if timer.as_mut().as_pin_mut().is_some_and(|timer| timer.poll(cx).is_pending()) {
+                    return Poll::Pending;
+                }
+            }
+        })
+        .await
+    }
+
+    /// Passes on a schema and the messages after it, for as long as the caller may read them.
+    pub(crate) fn watch<T: Send + 'static>(
+        mut self,
+        mut messages: BoxStream<'static, Result<T, CausedError>>,
+    ) -> BoxStream<'static, Result<T, CausedError>> {
+        if !self.is_limited() {
+            return messages;
+        }
+        let watched = async_stream::try_stream! {
+            let mut ahead = None;
+            for number in 0_u64.. {
+                let next = async { if let Some(next) = ahead.take() { next } else { messages.next().await } };
+                let Some(message) = self.during(next).await? else { break };
+                let message = message.inspect_err(|error| self.audit_denial(error))?;
+                if number == 1 {
+                    // A response that has ended with its first rows has already written its last audit line, and needs no other.
+                    ahead = messages.next().now_or_never();
+                    if !matches!(ahead, Some(None)) {
+                        self.announce();
+                    }
+                }
+                yield message;
+            }
+        };
+        watched.boxed()
+    }
+
+    /// Servers pass on requests that the user's own node watches.
+    fn is_limited(&self) -> bool {
+        self.caller.kind() == CallerKind::Client
+    }
+
+    fn check_needs(&self, renewed: &Caller) -> Result<()> {
+        let needs = self.caller.trail(|trail| trail.needs.clone()).unwrap_or_default();
+        // A granted view may choose its rows by `has_role`.
+        let has_roles = self.caller.role_names().all(|role| renewed.role_names().any(|kept| kept == role));
+        let lost = needs.iter().find(|(owner, need)| match owner {
+            Some(owner) => !has_roles || renewed.as_owner(owner).is_none_or(|owner| !self.may_read(need, &owner)),
+            None => !self.may_read(need, renewed),
+        });
+        let Some((_, Need::Url(lost) | Need::View(lost) | Need::CatalogTable { name: lost, .. })) = lost else { return Ok(()) };
+        // Only the audit log names it, as it may lie within a granted view.
+        let message = "a right that this request needs was revoked, or a view that it reads was dropped";
+        self.caller.audit_refusal(lost, message);
+        Err(Error::new(ErrorKind::Denied, message))
+    }
+
+    fn may_read(&self, need: &Need, reader: &Caller) -> bool {
+        let names = self.requests.sql.engine().catalog().tables().names();
+        match need {
+            Need::Url(url) => reader.may_read(url),
+            Need::CatalogTable { name, location } => reader.may_read(location) || TableDefinition::may_read(name, reader),
+            Need::View(name) => names.get(name, reader).is_some_and(|view| {
+                let grants = ViewDefinition::parse(&view.text).ok().and_then(|view| view.grants);
+                let owner = grants.filter(|grants| grants.include(reader)).and_then(|grants| reader.as_owner(&grants.owner));
+                owner.iter().chain([reader]).any(|caller| names.may_read_tables(&view.text, caller))
+            }),
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! A statement as the `PostgreSQL` port and the admin port run it.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::{Schema, SchemaRef};
+use flightcache_proto::cause::Result;
+use flightcache_proto::{Error, ErrorKind};
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use serde::Serialize;
+
+use super::{Request, RequestSpan, count_failure};
+use crate::sql::{Handle, PreparedStatement};
+use crate::telemetry::answer_report::{AnswerReport, Question};
+
+/// What a reader should know of rows that it gets. Flight has the same facts in a response's statistics.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+pub(crate) struct Warning {
+    pub(crate) code: &'static str,
+    pub(crate) message: &'static str,
+}
+
+const STALE: Warning =
+    Warning { code: "stale", message: "the rows may be stale: the store is unavailable, so cached data is served" };
+
+/// A statement, from before its planning. Dropping it stops the work, and reports how it ended.
+pub(crate) struct Response {
+    /// It has no columns until the statement has started.
+    pub(crate) schema: SchemaRef,
+    /// The lock is never taken. It lets a connection's task hold a reference while it waits.
+    batches: Mutex<BoxStream<'static, Result<RecordBatch>>>,
+    request: Request,
+    text: String,
+    /// The failure to report on drop, until planning has succeeded.
+    failure: Option<Error>,
+    report: Option<AnswerReport>,
+    span: Option<RequestSpan>,
+    is_announced: bool,
+}
+
+impl Response {
+    /// Logs show `text`. The span is named `door`.
+    pub(crate) fn new(request: Request, door: &str, text: &str) -> Self {
+        request.caller.asks(text, "");
+        Self {
+            schema: Arc::new(Schema::empty()),
+            batches: futures::stream::empty().boxed().into(),
+            span: RequestSpan::new(&request.meter, door),
+            request,
+            text: text.to_owned(),
+            failure: Some(Error::new(ErrorKind::Cancelled, "the statement was cancelled before it began")),
+            report: None,
+            is_announced: false,
+        }
+    }
+
+    /// Plans the statement without running it: `to_describe` its rows, or else to learn its parameters.
+    pub(crate) async fn plan(mut self, handle: Handle, to_describe: bool) -> Result<PreparedStatement> {
+        let Request { requests, caller, meter, .. } = self.request.clone();
+        let planning = if to_describe {
+            requests.sql.prepare_caused(handle, false, &caller, &meter).boxed()
+        } else {
+            requests.sql.prepare_ahead(handle, &caller, &meter).boxed()
+        };
+        let planned = self.planned(planning).await?;
+        self.ended(None);
+        Ok(planned)
+    }
+
+    pub(crate) async fn start(mut self, handle: Handle) -> Result<Self> {
+        let started = Instant::now();
+        let Request { requests, caller, meter, .. } = self.request.clone();
+        let stream = self.planned(requests.sql.run_caused(handle, &caller, &meter).boxed()).await?;
+        let question = Question::Statement { text: std::mem::take(&mut self.text), urls: stream.urls };
+        let engine = requests.sql.engine();
+        self.report = Some(AnswerReport::new(question, engine.metrics(), engine.slow_requests(), &caller, &meter, started));
+        self.schema = stream.schema;
+        self.batches = stream.batches.into();
+        Ok(self)
+    }
+
+    async fn planned<T>(&mut self, planning: impl Future<Output = Result<T>>) -> Result<T> {
+        let planned = self.request.during(planning).await.unwrap_or_else(|revoked| Err(revoked.into()));
+        self.failure = planned.as_ref().err().map(|failure| failure.error.clone());
+        planned
+    }
+
+    pub(crate) async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        let batches = self.batches.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let next = self.request.during(batches.try_next()).await.unwrap_or_else(|revoked| Err(revoked.into()));
+        match &next {
+            Ok(Some(_)) if std::mem::replace(&mut self.is_announced, true) => {}
+            Ok(Some(_)) => self.request.announce(),
+            Ok(None) => self.ended(None),
+            Err(error) => {
+                self.request.audit_denial(error);
+                self.ended(Some(error.kind));
+            }
+        }
+        next
+    }
+
+    /// Fails if the caller may no longer have the rest of the last batch.
+    pub(crate) fn check(&mut self) -> Result<(), Error> {
+        self.request.check().inspect_err(|error| self.ended(Some(error.kind)))
+    }
+
+    /// The warnings so far. Later batches may add to the end of the list.
+    pub(crate) fn warnings(&self) -> Vec<Warning> {
+        self.request.meter.snapshot().stale.then_some(STALE).into_iter().collect()
+    }
+
+    /// Counts what was sent.
+    pub(crate) fn count(&self, rows: u64, bytes: usize) {
+        let metrics = self.request.requests.sql.engine().metrics();
+        self.request.meter.rows.fetch_add(rows, Ordering::Relaxed);
+        self.request.meter.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        metrics.served_rows.inc_by(rows);
+        metrics.served_bytes.inc_by(bytes as u64);
+    }
+
+    /// The rows that were sent, or written.
+    pub(crate) fn rows(&self) -> u64 {
+        self.request.meter.rows.load(Ordering::Relaxed)
+    }
+
+    /// The reader has all that it wants.
+    pub(crate) fn finish(mut self) {
+        self.ended(None);
+    }
+
+    fn ended(&mut self, error: Option<ErrorKind>) {
+        self.report.iter_mut().for_each(|report| report.ended(error));
+        self.span.iter_mut().for_each(|span| span.ended(error));
+    }
+}
+
+impl Drop for Response {
+    fn drop(&mut self) {
+        let Some(error) = self.failure.take() else { return };
+        let Request { requests, caller, .. } = &self.request;
+        count_failure(requests.sql.engine().metrics(), "sql", &error);
+        // The line of a failed put does not name the statement.
+        caller.trail(|trail| trail.has_failure_line = trail.refusal.is_some());
+        self.request.audit_failure(&error);
+        self.ended(Some(error.kind));
+    }
+}
