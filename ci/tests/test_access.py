@@ -179,7 +179,7 @@ def test_only_who_manages_may_manage(etl, ops, lake):
 def test_everything_is_in_the_audit_log(server, etl, lake):
     def audited(url):
         lines = [json.loads(line) for line in server.log.read_text().splitlines() if line.startswith("{") and url in line]
-        return [line for line in lines if line["target"] == "audit"]
+        return [line for line in lines if line["target"] == "audit" and line["outcome"] != "started"]
 
     # Asked for by nobody else.
     own, foreign = f"{lake}risk/trip?.parquet", f"{lake}hr/audited.parquet"

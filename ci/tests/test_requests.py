@@ -68,8 +68,10 @@ def flight_sql(server, user, table):
 def driver(server, user, table):
     options = {"adbc.flight.sql.authorization_header": f"Bearer {user}"}
     with adbc.connect(server.uri, db_kwargs=options, autocommit=True) as connection, connection.cursor() as cursor:
-        cursor.execute(f"SELECT * FROM {table}")
-        yield from (batch.num_rows for batch in cursor.fetch_record_batch())
+        cursor.adbc_statement.set_sql_query(f"SELECT * FROM {table}")
+        stream, _ = cursor.adbc_statement.execute_query()
+        with pa.RecordBatchReader._import_from_c(stream.address) as batches:
+            yield from (batch.num_rows for batch in batches)
 
 
 def held_cursor(server, user, table):
@@ -113,7 +115,8 @@ class Guarded(Server):
             super().__init__("--source", lake, "--config", directory / "server.toml", "--postgres", "127.0.0.1:0", *flags, env=env, log=log)
 
     def configure(self, roles):
-        named = [{"name": name, "read": [self.lake + url for url in urls], "manage": name == "root", "tokens": {name: digest_of(name)}} for name, urls in roles.items()]
+        named = [{"name": name, "read": [self.lake + url for url in urls], "tokens": {name: digest_of(name)}} for name, urls in roles.items()]
+        named = [{**role, "manage": role["name"] == "root"} for role in named]
         tables = "".join(f'{name} = "{self.lake}{name}/"\n' for name in ("open", "salaries"))
         (self.directory / "next.toml").write_text(f"[tables]\n{tables}{section(named)}")
         (self.directory / "next.toml").replace(self.directory / "server.toml")
@@ -143,7 +146,8 @@ def outcome(rows):
         return "refused"
 
 
-def test_what_is_revoked_ends_open_reads_and_nothing_else_does(tmp_path):
+@pytest.mark.parametrize("doors", [[scan, held_cursor], pytest.param(DOORS, marks=pytest.mark.slow)], ids=["two", "all"])
+def test_what_is_revoked_ends_open_reads_and_nothing_else_does(tmp_path, doors):
     # The user, its table, and whether it may go on.
     cases = [("removed", "open", False), ("narrowed", "salaries", False), ("revoked", "granted", False), ("orphaned", "dropped", False), ("kept", "open", True)]
     roles = {"removed": [""], "narrowed": [""], "revoked": ["none/"], "orphaned": ["none/"], "kept": [""]}
@@ -153,7 +157,7 @@ def test_what_is_revoked_ends_open_reads_and_nothing_else_does(tmp_path):
             root.sql(f"CREATE VIEW {view} AS SELECT * FROM salaries")
             root.sql(f"GRANT SELECT ON {view} TO {user}")
         # An exchange reads no views.
-        reads = {(user, door.__name__): door(server, user, table) for user, table, _ in cases for door in DOORS if door != exchange or roles[user] == [""]}
+        reads = {(user, door.__name__): door(server, user, table) for user, table, _ in cases for door in doors if door != exchange or roles[user] == [""]}
         first = {key: next(rows) for key, rows in reads.items()}
         for user, count in collections.Counter(user for user, _ in reads).items():
             until(lambda: sum(line["outcome"] == "started" for line in server.audited(user)) == count, "open reads are audited")  # noqa: B023
@@ -171,7 +175,7 @@ def test_what_is_revoked_ends_open_reads_and_nothing_else_does(tmp_path):
         del reads["revoked", "held_cursor"]
         may_go_on = {user: is_kept for user, _, is_kept in cases}
         assert {key: outcome(rows) for key, rows in reads.items()} == {key: ROWS - first[key] if may_go_on[key[0]] else "refused" for key in reads}
-        until(lambda: sum(line["what"].startswith("refused") for line in server.audited("narrowed")) == len(DOORS), "each revocation has a line")
+        until(lambda: sum(line["what"].startswith("refused") for line in server.audited("narrowed")) == len(doors), "each revocation has a line")
         assert not [line for line in server.audited("kept") if line["outcome"] not in ("ok", "started")]
 
 
@@ -194,10 +198,11 @@ def test_each_denial_has_one_line_with_who_what_and_why(tmp_path):
             assert door not in SQL_DOORS or "SELECT * FROM salaries" in lines[0]["what"]
 
 
-def test_an_outage_is_counted_or_warned_of(tmp_path):
+def test_failures_in_planning_are_counted_and_stale_rows_are_marked(tmp_path):
     with bucket() as store, contextlib.closing(Switch(store.env["AWS_ENDPOINT_URL"])) as switch:
-        store.objects.update({f"{name}/0.parquet": parquet({"id": [1]}) for name in ("open", "salaries")})
-        flags = ("--freshness", "always", "--stale-if-error", "1h", "--store-timeout", "200ms")
+        # A damaged file fails in planning as an outage does, but without retries.
+        store.objects.update({"open/0.parquet": parquet({"id": [1]}), "salaries/0.parquet": b"PAR1 and no footer"})
+        flags = ("--freshness", "always", "--stale-if-error", "1h")
         server = Guarded(tmp_path, "s3://lake/", {"root": [""]}, *flags, env={**store.env, "AWS_ENDPOINT_URL": switch.endpoint})
 
         def warnings():
@@ -209,19 +214,20 @@ def test_an_outage_is_counted_or_warned_of(tmp_path):
                 return ["stale" in notice for notice in notices], response.headers["flightcache-warning"], codes
 
         def failures():
-            return sum(metric(server, f'flightcache_requests_total{{method="{method}",status="unavailable"}}') for method in ("sql", "do_get", "get_flight_info"))
+            methods = ("sql", "do_get", "get_flight_info")
+            return sum(metric(server, f'flightcache_requests_total{{method="{method}",status="corrupt"}}') for method in methods)
 
         try:
             assert warnings() == ([], None, [])
-            switch.set("refused")
-            assert warnings() == ([True], "stale", ["stale"])
             doors = [scan, flight_sql, held_cursor, portal, copy, over_http]
             for count, door in enumerate(doors, 1):
                 assert outcome(door(server, "root", "salaries")) == "refused"
                 assert failures() == count, door.__name__
+            switch.set("refused")
+            assert warnings() == ([True], "stale", ["stale"])
         finally:
             server.stop()
-        assert ["salaries" in line["what"] + line["urls"] for line in server.audited("root") if line["outcome"] == "unavailable"] == [True] * len(doors)
+        assert ["salaries" in line["what"] + line["urls"] for line in server.audited("root") if line["outcome"] == "corrupt"] == [True] * len(doors)
 
 
 def test_csv_is_guarded_and_work_asks_the_scheduler(tmp_path):

@@ -8,8 +8,8 @@
 //!
 //! This crate has the doors, the settings, and the start and stop. All else is in the crates beside it, and is re-exported here.
 //!
-//! Reading order: [`settings`] and [`server`] (how it starts), [`access`] (who asks), [`flight`] and `postgres` (what comes in), `request` (what all doors share),
-//! [`table`] and [`engine`]
+//! Reading order: [`settings`] and [`server`] (how it starts), [`access`] (who asks), [`flight`] and `postgres`
+//! (what comes in), `request` (what all doors share), [`table`] and [`engine`]
 //! (how a scan is served), then [`cluster`] (the other servers) and [`sql`], which asks the engine as clients do. [`admin`] and [`telemetry`] observe.
 
 pub mod access;

@@ -1,12 +1,13 @@
 //! The life cycle of a request, which is the same behind every door.
 //!
 //! 1. A door authenticates its client, and calls [`Requests::begin`] before anything is planned.
-//! 2. Whoever checks a right notes it in the caller's [`Trail`](flightcache_base::caller::Trail). `renewal.rs` checks those rights again for
+//! 2. Whoever checks a right notes it in the caller's `Trail`. `renewal.rs` checks those rights again for
 //!    as long as the request waits or sends.
 //! 3. A failure before the first row is counted, logged and audited by [`Request::fail`].
 //! 4. [`Request::announce`] writes an audit line before the first row leaves. An `AnswerReport` writes the one at the end.
 //!
-//! `response.rs` takes a statement through these steps for the doors that encode rows themselves. `span.rs` ends a request's span.
+//! `response.rs` takes a statement through these steps for the doors that encode rows themselves.
+//! `span.rs` ends a request's span.
 
 mod renewal;
 mod response;

@@ -1,4 +1,5 @@
-//! Ends a request whose caller has lost its credentials, or a right that the request uses. Other changes of rights leave it alone.
+//! Ends a request whose caller has lost its credentials, or a right that the request uses.
+//! Other changes of rights leave it alone.
 
 use std::pin::pin;
 use std::task::Poll;

@@ -58,7 +58,7 @@ impl Caller {
         Self { trail: other.trail.clone(), ..self }
     }
 
-    /// Reads or changes the trail, if there is one. Its lock is held meanwhile, so `visit` must not use this caller's trail again.
+    /// Reads or changes the trail, if there is one. Its lock is held meanwhile, so `visit` must not call this again.
     pub fn trail<T>(&self, visit: impl FnOnce(&mut Trail) -> T) -> Option<T> {
         let trail = self.trail.as_ref()?;
         Some(exempt(|| visit(&mut trail.lock().unwrap_or_else(PoisonError::into_inner))))
