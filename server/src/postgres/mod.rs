@@ -33,6 +33,7 @@ use self::failure::{Failure, Result};
 use crate::access::{Access, Caller};
 use crate::connections::{KeepAliveListener, serve_connections, stop_requested};
 use crate::flight::{PortBounds, RequestBudget};
+use crate::request::Requests;
 use crate::sql::{OpenConnection, Sql};
 
 /// Connections that have not logged in yet. The next one ends the oldest, so silent ones keep nobody out.
@@ -42,6 +43,7 @@ const MAX_LOGINS: usize = 1_024;
 const MAX_CANCELS: usize = 16;
 
 pub(crate) struct PostgresPort {
+    requests: Arc<Requests>,
     sql: Arc<Sql>,
     access: Arc<Access>,
     bounds: PortBounds,
@@ -60,15 +62,15 @@ struct Registration {
 
 impl PostgresPort {
     pub(crate) fn new(
-        sql: Arc<Sql>,
-        access: Arc<Access>,
+        requests: Arc<Requests>,
         bounds: PortBounds,
         request_budget: Arc<RequestBudget>,
         stopped: watch::Receiver<bool>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            sql,
-            access,
+            sql: Arc::clone(&requests.sql),
+            access: Arc::clone(&requests.access),
+            requests,
             bounds,
             request_budget,
             stopped,
