@@ -22,6 +22,8 @@ pub struct Identity {
     pub incarnation: u64,
     /// The slot map's epoch when it was kept last: that of the next run is higher.
     pub epoch: u64,
+    /// An earlier run had this UUID.
+    pub(crate) is_restored: bool,
     directory: Option<PathBuf>,
     /// Held, for its lock.
     _lock: Option<File>,
@@ -40,14 +42,22 @@ impl Identity {
     /// `now_ms`, or more, should the clock have been ahead of it before.
     pub fn load(directory: Option<&Path>, now_ms: u64) -> Result<Self> {
         let Some(directory) = directory else {
-            return Ok(Self { uuid: Uuid::new_v4(), incarnation: now_ms, epoch: 0, directory: None, _lock: None });
+            return Ok(Self {
+                uuid: Uuid::new_v4(),
+                incarnation: now_ms,
+                epoch: 0,
+                is_restored: false,
+                directory: None,
+                _lock: None,
+            });
         };
         std::fs::create_dir_all(directory).map_err(|e| failed(directory, &e))?;
         let lock = lock(&directory.join(LOCK_FILE))?;
         let kept = read(&directory.join(NODE_FILE))?;
+        let is_restored = kept.is_some();
         let (uuid, last, epoch) = kept.unwrap_or_else(|| (Uuid::new_v4(), 0, 0));
         let incarnation = now_ms.max(last.saturating_add(1));
-        let identity = Self { uuid, incarnation, epoch, directory: Some(directory.to_owned()), _lock: Some(lock) };
+        let identity = Self { uuid, incarnation, epoch, is_restored, directory: Some(directory.to_owned()), _lock: Some(lock) };
         identity.keep_epoch(epoch)?;
         Ok(identity)
     }
@@ -55,6 +65,12 @@ impl Identity {
     /// Fails if a directory keeps an identity that cannot be read. Takes no lock and writes nothing.
     pub fn check(directory: &Path) -> Result<()> {
         read(&directory.join(NODE_FILE)).map(drop)
+    }
+
+    /// Whether a server has run with this data directory.
+    #[doc(hidden)]
+    pub fn is_stored_in(directory: &Path) -> bool {
+        directory.join(NODE_FILE).exists()
     }
 
     /// Keeps the slot map's epoch, if there is a directory. Replaces the file as a whole.

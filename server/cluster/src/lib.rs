@@ -31,6 +31,7 @@ pub mod seeds;
 mod socket;
 #[cfg(test)]
 mod tests;
+mod twins;
 pub mod view;
 
 use std::net::{IpAddr, SocketAddr};

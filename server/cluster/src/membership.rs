@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::transport::Transport;
-use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion};
+use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, Heartbeat, ProtocolVersion};
 use flightcache_proto::{Error, NodeState, Result, SLOT_COUNT};
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -29,6 +29,8 @@ const RATE: &str = "rate";
 const HOT: &str = "hot";
 /// A `Profile` as JSON.
 const PROFILE: &str = "profile";
+/// The first incarnation of its process, if it has taken another since.
+const STARTED: &str = "started";
 
 const MAX_URI_BYTES: usize = 1 << 10;
 /// Nodes, living and dead, that gossip may tell of, and the bytes that they may say together, before it is begun anew.
@@ -114,6 +116,37 @@ impl Membership {
                 }
             })
             .await;
+    }
+
+    pub(super) async fn publish_start(&self, first_incarnation: u64) {
+        self.handle.with_chitchat(|chitchat| chitchat.self_node_state().set(STARTED, first_incarnation)).await;
+    }
+
+    /// The heartbeats of other runs of this node that may be serving. A run at this node's own address has ended.
+    pub(super) async fn twin_heartbeats(&self) -> BTreeMap<ChitchatId, Heartbeat> {
+        let me = self.handle.chitchat_id();
+        let may_serve = |id: &ChitchatId, state: &chitchat::NodeState| match state.get(STATE).and_then(NodeState::from_name) {
+            Some(state) => !matches!(state, NodeState::Draining | NodeState::Left),
+            // Of two runs that probe at once, only the later one gives way.
+            None => id.generation_id < me.generation_id,
+        };
+        let heartbeats = |chitchat: &mut chitchat::Chitchat| {
+            let twins = chitchat.node_states().iter().filter(|(id, state)| {
+                id.node_id == me.node_id && id.gossip_advertise_addr != me.gossip_advertise_addr && may_serve(id, state)
+            });
+            twins.map(|(id, state)| (id.clone(), state.heartbeat())).collect()
+        };
+        self.handle.with_chitchat(heartbeats).await
+    }
+
+    /// A member with this node's UUID and a higher incarnation, and the first incarnation of its process.
+    pub(super) fn higher_twin(&self) -> Option<(ChitchatId, u64)> {
+        let me = self.handle.chitchat_id();
+        let live = self.live.borrow();
+        let (id, state) = live.iter().rfind(|(id, state)| {
+            id.node_id == me.node_id && id.generation_id > me.generation_id && member(id, state).is_some()
+        })?;
+        Some((id.clone(), state.get(STARTED).and_then(|started| started.parse().ok()).unwrap_or(id.generation_id)))
     }
 
     /// Whether gossip has told of another node, live or not.

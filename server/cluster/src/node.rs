@@ -9,7 +9,7 @@ use std::time::Duration;
 use chitchat::ChitchatId;
 use chitchat::transport::Socket;
 use flightcache_base::telemetry::metrics::Metrics;
-use flightcache_proto::{Error, ErrorKind, NodeState, Result, Slot, SlotMap};
+use flightcache_proto::{Error, NodeState, Result, Slot, SlotMap};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -20,7 +20,7 @@ use super::membership::Membership;
 use super::profile::Profile;
 use super::socket::{GossipSocket, OpenTransport, SealedSocket};
 use super::view::{Member, PublishedEpoch, View};
-use super::{ClusterConfig, Environment};
+use super::{ClusterConfig, Environment, twins};
 
 /// Rounds of gossip after which a node that found nobody takes itself for the first.
 const ROUNDS_ALONE: u32 = 10;
@@ -135,6 +135,13 @@ impl ThisNode {
     ) -> Result<Self> {
         let id = ChitchatId::new(me.uuid.to_string(), me.incarnation, gossip);
         let membership = Membership::start(&config.name, id, config.timing, &OpenTransport::new(socket)).await?;
+        if identity.is_restored
+            && !config.seeds.is_empty()
+            && let Err(error) = twins::probe(&membership, me.uuid, &seeds, config.timing.interval).await
+        {
+            membership.stop().await;
+            return Err(error);
+        }
         let epoch = Epoch::after(identity.epoch);
         let mut node = Self {
             config,
@@ -191,6 +198,9 @@ impl ThisNode {
                         ended = Box::pin(self.membership.ended());
                     }
                 }
+            }
+            if self.settle_twin().await {
+                ended = Box::pin(self.membership.ended());
             }
             self.update_view().await;
             if self.me.state == NodeState::Left {
@@ -254,9 +264,6 @@ impl ThisNode {
         let view = View::new(others.iter().map(|(member, _)| member.clone()).chain([self.me.clone()]));
         self.peers = others.iter().map(|&(_, address)| address).collect();
         self.has_met = !others.is_empty();
-        if let Some(other) = view.member(self.me.uuid).filter(|member| member.incarnation > self.me.incarnation) {
-            self.fail(&other.uri);
-        }
         self.compare_profiles(&view);
         self.make_map(view).await;
         self.membership.publish(&self.me).await;
@@ -347,19 +354,19 @@ impl ThisNode {
         Ok(())
     }
 
-    fn fail(&self, uri: &str) {
-        let uuid = self.me.uuid;
-        let error = Error::new(
-            ErrorKind::InvalidRequest,
-            format!(
-                "node {uuid} runs a second time, at {uri}, and was started there later: each server needs a data directory of its own"
-            ),
-        );
-        self.status.failed.send_if_modified(|failed| {
-            let is_new = failed.is_none();
-            failed.get_or_insert(error);
-            is_new
-        });
+    /// Of two processes with one UUID the earlier one stays, unless it drains. It takes a higher incarnation than its twin, at which a twin
+    /// of any release exits. Returns whether gossip began anew for that.
+    async fn settle_twin(&mut self) -> bool {
+        let Some((twin, started)) = self.membership.higher_twin() else { return false };
+        let address = twin.gossip_advertise_addr;
+        let stays = self.identity.incarnation < started && *self.target.borrow() < TargetState::Draining;
+        if stays {
+            self.me.incarnation = twin.generation_id;
+            self.restart(&format!("the server at {address} runs on a copy of this node's data directory")).await;
+        } else if self.status.failed.borrow().is_none() {
+            self.status.failed.send_replace(Some(twins::giving_way(self.me.uuid, address)));
+        }
+        stays
     }
 
     /// Begins gossip anew, as a later incarnation.
@@ -368,9 +375,10 @@ impl ThisNode {
         self.membership.abort();
         loop {
             tokio::time::sleep(PAUSE).await;
-            self.me.incarnation += 1;
+            self.me.incarnation = self.me.incarnation.saturating_add(1);
             match self.membership_anew().await {
                 Ok(membership) => {
+                    membership.publish_start(self.identity.incarnation).await;
                     self.membership = membership;
                     return;
                 }

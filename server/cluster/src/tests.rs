@@ -2,6 +2,7 @@
 
 mod network;
 mod sealed;
+mod twins;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -212,20 +213,6 @@ async fn a_reused_address_is_another_node() {
     nodes.push(other);
     let map = converged(&all(&nodes)).await;
     assert!(map.nodes().iter().all(|node| node.id != id));
-}
-
-#[tokio::test(start_paused = true)]
-async fn one_name_is_not_for_two() {
-    let network = Network::new(7);
-    let (directory, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let start = |port, directory| StartOptions { port, directory: Some(directory), ..StartOptions::default() };
-    let first = SimulatedNode::start(&network, start(1, directory.path())).await;
-    sleep(Duration::from_secs(1)).await;
-    std::fs::copy(directory.path().join("node.json"), copy.path().join("node.json")).unwrap();
-    let second = SimulatedNode::start(&network, start(2, copy.path())).await;
-    let error = first.cluster.failed().await;
-    assert!(error.message.contains("a second time") && error.message.contains(":2"), "{error}");
-    assert!(tokio::time::timeout(BOUND, second.cluster.failed()).await.is_err(), "the later one goes on");
 }
 
 #[tokio::test(start_paused = true)]

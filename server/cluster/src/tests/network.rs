@@ -200,6 +200,10 @@ impl SimulatedNode {
     }
 
     pub(super) async fn start_waiting(network: &Arc<Network>, start: StartOptions<'_>) -> Self {
+        Self::try_start(network, start).await.unwrap()
+    }
+
+    pub(super) async fn try_start(network: &Arc<Network>, start: StartOptions<'_>) -> flightcache_proto::Result<Self> {
         let address = address(start.port);
         let ahead_ms = Arc::new(Mutex::new(0));
         let (world, ahead) = (Arc::clone(network), Arc::clone(&ahead_ms));
@@ -227,8 +231,8 @@ impl SimulatedNode {
         };
         let metrics = Arc::new(Metrics::new().unwrap());
         let identity = Identity::load(start.directory, network.now_ms()).unwrap();
-        let cluster = Cluster::start(config, identity, environment, &metrics).await.unwrap();
-        Self { cluster, address, metrics, ahead_ms }
+        let cluster = Cluster::start(config, identity, environment, &metrics).await?;
+        Ok(Self { cluster, address, metrics, ahead_ms })
     }
 
     pub(super) fn set_clock_ahead(&self, ms: i64) {

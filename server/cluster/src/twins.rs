@@ -1,0 +1,66 @@
+//! Two processes with one UUID: one was started on a copy of the other's data directory. The newcomer gives way.
+//!
+//! 1. A node that has found its UUID on disk gossips at first without publishing anything. So no node of any release takes it for a member.
+//! 2. Each round it greets the other runs of its UUID, except those that drain or have left.
+//! 3. If their heartbeats keep rising, it does not start. If they stand still, this is a restart.
+//!
+//! Twins that meet later, after a partition, are settled by `ThisNode::settle_twin`.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use flightcache_proto::{Error, Result};
+use tokio::sync::watch;
+use uuid::Uuid;
+
+use super::membership::Membership;
+
+/// Rounds without news after which the other runs count as dead.
+const QUIET_ROUNDS: u32 = 3;
+/// Rounds with news after which one counts as alive. The last heartbeats of a dead run spread for fewer.
+const LIVE_ROUNDS: u32 = 8;
+/// Rounds that the seeds have to respond.
+const SEED_ROUNDS: u32 = 5;
+
+/// Fails if another process serves under this node's UUID.
+pub(super) async fn probe(
+    membership: &Membership,
+    uuid: Uuid,
+    seeds: &watch::Receiver<Vec<SocketAddr>>,
+    interval: Duration,
+) -> Result<()> {
+    for _ in 0..SEED_ROUNDS {
+        if membership.knows_others().await {
+            break;
+        }
+        seeds.borrow().iter().for_each(|&seed| membership.greet(seed));
+        tokio::time::sleep(interval).await;
+    }
+    let mut known = membership.twin_heartbeats().await;
+    let mut live_rounds = 0;
+    let mut quiet_rounds = 0;
+    while !known.is_empty() && quiet_rounds < QUIET_ROUNDS {
+        for twin in known.keys() {
+            membership.greet(twin.gossip_advertise_addr);
+        }
+        tokio::time::sleep(interval).await;
+        let latest = membership.twin_heartbeats().await;
+        quiet_rounds += 1;
+        if let Some((twin, _)) = latest.iter().find(|(twin, heartbeat)| known.get(twin) < Some(heartbeat)) {
+            live_rounds += 1;
+            quiet_rounds = 0;
+            if live_rounds == LIVE_ROUNDS {
+                return Err(giving_way(uuid, twin.gossip_advertise_addr));
+            }
+        }
+        known = latest;
+    }
+    Ok(())
+}
+
+pub(super) fn giving_way(uuid: Uuid, twin: SocketAddr) -> Error {
+    Error::invalid(format!(
+        "node {uuid} also runs at the gossip address {twin}, so this server gives way: one data directory is a copy of the other. \
+         Start this server with an empty data directory, and it gets the definitions from the cluster"
+    ))
+}
