@@ -18,6 +18,15 @@ def test_the_server_takes_declared_tables(tmp_path):
     assert config["tables"] == {"trips": "s3://lake/trips/", "sales": SALES}
 
 
+def test_the_server_takes_declared_views(tmp_path):
+    zones = {"query": 'SELECT "Zone"\nFROM long WHERE miles < 500', "owner": "steward", "grants": ["red"]}
+    values = {**OPEN, "tables": {"trips": "s3://lake/trips/"}, "views": {"long": "FROM trips WHERE miles > 100", "zones": zones}}
+    toml = render(values)["Secret", "flightcache"]["stringData"]["flightcache.toml"]
+    config = printed_config(toml, tmp_path, FLIGHTCACHE_GOSSIP="127.0.0.1:50053", FLIGHTCACHE_ADVERTISE="grpc+tcp://node:50051")
+    assert config["views"] == {"long": {"query": "FROM trips WHERE miles > 100"}, "zones": zones}
+    assert render(values)["StatefulSet", "flightcache"] == render(OPEN)["StatefulSet", "flightcache"]
+
+
 def test_the_chart_refuses_a_table_without_a_url_or_with_an_unknown_key():
     for table in [{"columns": ["id BIGINT"]}, {**SALES, "partitions": []}, 7]:
         refused = helm({"tables": {"sales": table}})

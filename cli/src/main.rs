@@ -139,6 +139,8 @@ enum Command {
         #[command(flatten)]
         output: OutputArgs,
     },
+    /// Print the created tables, views, grants and warm rules, as statements that `flightcache sql` replays.
+    Dump,
     /// List the sources and tables that you may read, or the prefixes, objects and datasets at a URL.
     Ls {
         /// A directory, an object, a glob, or a table's name.
@@ -409,6 +411,7 @@ async fn command(client: &Client, command: Command) -> Result<()> {
         Command::Rm { url, recursive, json } => put::remove(client, &url, recursive, json).await,
         Command::Sql { statement: Some(text), output, .. } => shell::script(client, &text, output.target()?).await,
         Command::Sql { statement: None, file, output } => shell::run(client, file.as_deref(), output.target()?).await,
+        Command::Dump => shell::dump(client).await,
         Command::Ls { url, json: true, .. } => list::as_json(client, url.as_deref()).await,
         Command::Ls { url, json: false, output } => list::run(client, url.as_deref(), &output.target()?).await,
         Command::Info { table, json } => {

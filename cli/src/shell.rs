@@ -23,7 +23,7 @@ use reedline::{
 use crate::commands::ShellCommand;
 use crate::output::{self, Target};
 use crate::statements::{Step, has_words, split};
-use crate::terminal::print_error;
+use crate::terminal::{print_error, print_exact, print_line, print_note};
 
 /// Words that stand for commands at a terminal, if nothing else is typed.
 const COMMAND_WORDS: [(&str, &str); 3] = [("help", "\\?"), ("exit", "\\q"), ("quit", "\\q")];
@@ -77,6 +77,18 @@ pub(crate) async fn script(client: &Client, text: &str, mut target: Target) -> R
         if take(client, step, &mut target).await?.is_break() {
             break;
         }
+    }
+    Ok(())
+}
+
+/// Prints the script that restores the created definitions. Only a terminal gets its control characters escaped.
+pub(crate) async fn dump(client: &Client) -> Result<()> {
+    let print = if std::io::stdout().is_terminal() { print_line } else { print_exact };
+    for part in client.dump().await? {
+        if let Some(warning) = &part.warning {
+            print_note(&format!("warning: {warning}"));
+        }
+        print(&part.text)?;
     }
     Ok(())
 }

@@ -247,6 +247,20 @@ impl Client {
         self.act_once(action::SIZING, &()).await
     }
 
+    /// The created tables, views, grants and warm rules that the caller may see, as statements in a working order.
+    ///
+    /// ```no_run
+    /// # async fn example(client: flightcache::Client) -> flightcache::Result<()> {
+    /// for part in client.dump().await? {
+    ///     println!("{}", part.text);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn dump(&self) -> Result<Vec<action::DumpPart>> {
+        self.act(action::DUMP, &()).await
+    }
+
     /// Has a node of the cluster own no slots any more, by its id or the beginning of it. It stays reachable.
     pub async fn drain(&self, node: &str) -> Result<Node> {
         self.act_once(action::DRAIN, &DrainRequest { node: node.to_owned(), passed_on: false }).await

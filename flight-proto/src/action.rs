@@ -2,6 +2,7 @@
 
 mod cache;
 mod cluster;
+mod dump;
 mod footer;
 mod info;
 mod peer;
@@ -17,6 +18,7 @@ mod warm;
 
 pub use self::cache::{Evicted, SetCapacityRequest, WarmProgress};
 pub use self::cluster::{DrainRequest, SlotMapAnswer, SlotMapRequest};
+pub use self::dump::DumpPart;
 pub use self::footer::{FooterAnswerHead, FooterRequest, MAX_FOOTER_ANSWER_BYTES};
 pub use self::info::{ObjectInfo, RowGroupInfo};
 pub use self::peer::{CachedRequest, MAX_RENEWED, NamedTable, ObjectChunks, OverwrittenObject, RenewedRequest, TablesRequest};
@@ -66,6 +68,8 @@ pub const CANCEL_USER: &str = "flightcache.cancel_user";
 pub const USAGE: &str = "flightcache.usage";
 /// Nothing → [`Sizing`].
 pub const SIZING: &str = "flightcache.sizing";
+/// Nothing → [`DumpPart`]s.
+pub const DUMP: &str = "flightcache.dump";
 /// [`RenewedRequest`], of one server to the others → `null`.
 pub const RENEWED: &str = "flightcache.renewed";
 /// [`FooterRequest`], of one server to another → a [`FooterAnswerHead`], and then its bytes, in as many results as they need.
@@ -84,10 +88,13 @@ pub const SCRATCH: &str = "flightcache.scratch";
 
 /// The actions that are not in [`ALL`], whose length is part of its released type.
 #[doc(hidden)]
-pub const MORE: &[(&str, &str)] = &[(
-    SIZING,
-    "The hit rate and the store's cost with a quarter to eight times the capacity, of all nodes. In: nothing. Out: JSON.",
-)];
+pub const MORE: &[(&str, &str)] = &[
+    (
+        SIZING,
+        "The hit rate and the store's cost with a quarter to eight times the capacity, of all nodes. In: nothing. Out: JSON.",
+    ),
+    (DUMP, "The created tables, views, grants and warm rules as SQL. In: nothing. Out: JSON, one result per statement."),
+];
 
 /// Actions with one line for `ListActions`.
 pub const ALL: [(&str, &str); 23] = [

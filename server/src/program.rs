@@ -11,6 +11,7 @@ use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::access::AUDIT_TARGET;
+use crate::cluster::Identity;
 use crate::server::Server;
 use crate::settings::{Flags, LogFormat, Settings};
 use crate::sql::CATALOG;
@@ -83,6 +84,7 @@ pub fn run(flags: &Flags) -> ExitCode {
 
 async fn serve(settings: &Settings, lines: &LogWriter) -> ExitCode {
     let Ok(mut signals) = Signals::listen() else { return fail("signals cannot be handled", 1) };
+    let is_new = settings.data_directory.as_deref().is_some_and(|directory| !Identity::is_stored_in(directory));
     let server = tokio::select! {
         server = Server::start(settings) => match server {
             Ok(server) => server,
@@ -106,6 +108,14 @@ async fn serve(settings: &Settings, lines: &LogWriter) -> ExitCode {
     }
     let announce = async {
         server.ready().await;
+        if settings.data_directory.is_none() {
+            tracing::info!("no data_directory: created tables, views, grants and warm rules are lost when the last node stops");
+        } else if is_new && server.engine().catalog().tables().names().recorded_names().is_empty() {
+            tracing::warn!(
+                "the data directory is new, and no node has created tables, views, grants or warm rules: if there were any, replay a \
+                 `flightcache dump`"
+            );
+        }
         println!("flightcache-server ready {addresses}");
         std::future::pending::<()>().await;
     };

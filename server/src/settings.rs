@@ -23,6 +23,7 @@ mod tables;
 mod tests;
 mod validate;
 mod values;
+mod views;
 mod warm;
 mod warnings;
 mod writing;
@@ -305,7 +306,8 @@ pub struct Settings {
     #[arg(long = "source", env = "FLIGHTCACHE_SOURCE", value_name = "URL", num_args = 1..)]
     #[serde(rename = "source", skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<SourceSettings>,
-    /// Tables: names, and the URLs they stand for, or the texts of their [`TableDefinition`](crate::table::TableDefinition)s.
+    /// Tables: names, and the URLs they stand for, or the texts of their [`TableDefinition`](crate::table::TableDefinition)s. The views
+    /// of `[views]` are here too, as the texts of their definitions.
     #[arg(skip)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty", with = "tables")]
     pub tables: BTreeMap<String, String>,
@@ -526,7 +528,14 @@ impl Settings {
         if let Some(headers) = &mut shown.otlp_headers {
             MASK.clone_into(headers);
         }
-        toml::to_string_pretty(&shown).map_err(|e| Error::internal(format!("settings: {e}")))
+        let views = shown.take_views();
+        let failed = |e| Error::internal(format!("settings: {e}"));
+        let mut text = toml::to_string_pretty(&shown).map_err(failed)?;
+        if !views.is_empty() {
+            text.push('\n');
+            text += &toml::to_string_pretty(&BTreeMap::from([(views::SECTION, views)])).map_err(failed)?;
+        }
+        Ok(text)
     }
 }
 

@@ -37,6 +37,11 @@ staleIfError: ""
 #   sales: {url: s3://lake/sales/, columns: [id BIGINT, "net DECIMAL(12, 2)"], partitioned_by: [day DATE]}
 tables: {}
 
+# Views, by name. A change restarts no pod. Each is a query, or has query and, if wanted, owner and grants (docs/reference/tables.md):
+#   long_trips: SELECT * FROM trips WHERE miles > 100
+#   zones: {query: SELECT DISTINCT zone FROM trips, owner: steward, grants: [analysts]}
+views: {}
+
 # Whether BI tools can connect as to PostgreSQL, at port 5432 of the Service: docs/reference/postgres.md.
 postgres: false
 
@@ -122,7 +127,8 @@ disk:
   # Class of local volumes, where those are offered: then the cache also survives the pod, which stays on its host. Empty for an emptyDir.
   storageClass: ""
 
-# The data directory: a node's identity, and the tables made by CREATE EXTERNAL TABLE. It holds no cached data.
+# The data directory: a node's identity, and the created tables, views, grants and warm rules. It holds no cached data.
+# With the default emptyDir they are lost if all pods are replaced at once: docs/guides/backup.md.
 volume:
   # true claims a persistent volume for each node, false uses an emptyDir. With auto, a new release claims one only if storageClass is set,
   # and an upgrade keeps what the release has. That takes Helm itself: where something else applies what Helm renders (Argo CD), set true or false.

@@ -1,7 +1,7 @@
 //! `flightcache check`: finds what a server with some settings would fail on, without starting one.
 //!
 //! ```text
-//!  Settings --+--> sources.rs --> tables.rs, writable.rs ------------+--> one line for each problem
+//!  Settings --+--> sources.rs --> tables.rs, views.rs, writable.rs --+--> one line for each problem
 //!             +--> access.rs, certificate.rs                         |
 //!             +--> directories.rs, memory.rs ------------------------+
 //! ```
@@ -15,6 +15,7 @@ mod directories;
 mod memory;
 mod sources;
 mod tables;
+mod views;
 mod writable;
 
 use std::io::Write as _;

@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::disk::DiskConfig;
 use crate::engine::{Engine, EngineConfig};
 use crate::settings::Settings;
-use crate::table::{CatalogSettings, Catalogs, TableDefinition};
+use crate::table::{CatalogSettings, Catalogs, TableDefinition, ViewDefinition};
 use crate::telemetry::metrics::Metrics;
 
 /// For each attempt at a catalog.
@@ -23,7 +23,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// For all attempts at a catalog, and its credentials.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(30);
 /// A large directory takes long to list.
-const TABLE_TIMEOUT: Duration = Duration::from_mins(2);
+pub(super) const TABLE_TIMEOUT: Duration = Duration::from_mins(2);
 const TABLES_AT_A_TIME: usize = 8;
 /// A capacity that is too small is a problem of its own, and not one of each table.
 const MIN_CAPACITY_BYTES: u64 = 64 << 20;
@@ -57,12 +57,21 @@ pub(super) async fn check(settings: &Settings, sources: &CheckedSources, metrics
     // Only a running cluster has datasets.
     let is_skipped = |url: &str| is_reported(url) || settings.has_scratch() && url.starts_with(SCRATCH_ROOT);
     let tables = settings.tables.iter().filter(|(_, text)| !TableDefinition::parse(text).is_ok_and(|t| is_skipped(t.url())));
-    let plans = futures::stream::iter(tables).map(|(name, text)| plan(&engine, format!("table {name}"), ScanRequest::new(text)));
+    let tables: Vec<_> = tables.filter(|(_, text)| !ViewDefinition::is_view(text)).collect();
+    let plans =
+        futures::stream::iter(&tables).map(|(name, text)| plan(&engine, format!("table {name}"), ScanRequest::new(*text)));
     let problems: Vec<_> = plans.buffered(TABLES_AT_A_TIME).collect().await;
     findings.summary.push(format!("tables: {} opened", problems.len()));
+    let broken = tables.iter().zip(&problems).filter(|(_, problem)| problem.is_some());
+    let broken: Vec<_> = broken.filter_map(|((_, text), _)| TableDefinition::parse(text).ok()).collect();
     findings.problems.extend(problems.into_iter().flatten());
+    let is_unreadable = |url: &str| is_skipped(url) || broken.iter().any(|table| table.url() == url);
+    findings.extend(super::views::check(settings, &engine, is_unreadable).await?);
     for rule in &settings.warm {
         let text = settings.tables.get(&rule.table).unwrap_or(&rule.table);
+        if ViewDefinition::is_view(text) {
+            findings.problems.push(format!("warm rule {}: {:?} is a view: name one of its tables", rule.name, rule.table));
+        }
         // Any other name may be that of a created table.
         let is_known = |url: &str| url.contains("://") || engine.catalog().tables().catalogs().parse(url).is_some();
         if TableDefinition::parse(text).is_ok_and(|table| is_known(table.url()) && !is_skipped(table.url())) {

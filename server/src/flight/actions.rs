@@ -109,6 +109,7 @@ pub(super) async fn run(
             let request: Option<UsageRequest> = if body.is_empty() { None } else { parse(name, body)? };
             vec![to_result(&sql.sizing(request.unwrap_or_default(), caller).await?)]
         }
+        action::DUMP => sql.dump(caller)?.iter().map(to_result).collect(),
         action::RENEWED => vec![to_result(&engine.invalidate_overwritten(&parse(name, body)?, caller).await?)],
         action::CACHED => vec![to_result(&engine.has_cached(&parse(name, body)?, caller)?)],
         action::TABLES => sql.exchange_tables(&parse(name, body)?, caller).await?.iter().map(to_result).collect(),

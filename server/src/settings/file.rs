@@ -14,7 +14,7 @@ use super::access::AccessSettings;
 use super::document::Node;
 use super::file_error::FileError;
 use super::paths::BaseDirectory;
-use super::{Settings, lists, tables, warm};
+use super::{Settings, lists, tables, views, warm};
 use crate::table::CatalogSettings;
 
 const MAX_FILE_BYTES: u64 = 64 << 20;
@@ -39,7 +39,9 @@ impl<'a> ConfigFile<'a> {
     /// The defaults, overridden by the file. Paths are resolved.
     pub(super) fn settings(&mut self) -> Result<Settings> {
         self.resolve_urls().map_err(|error| failed(self.path, error))?;
+        let declared = views::take_section(&mut self.root);
         let mut settings = Settings::deserialize(&self.root).map_err(|error| failed(self.path, error))?;
+        views::add(declared.as_ref(), &mut settings.tables).map_err(|error| failed(self.path, error))?;
         settings.disk = lists::disks(&settings.disk, lists::Origin::File);
         self.base.resolve_settings(&mut settings);
         warm::resolve_urls(&mut settings.warm, &self.base);
@@ -71,11 +73,12 @@ impl<'a> ConfigFile<'a> {
     }
 }
 
-/// The `[tables]` of a configuration file, checked as at the start.
+/// The `[tables]` and `[views]` of a configuration file, checked as at the start.
 pub(crate) fn tables_in(file: &Path) -> Result<BTreeMap<String, String>> {
     let mut config = ConfigFile::read(file)?;
     tables::resolve_urls(&mut config.root, &config.base).map_err(|error| failed(file, error))?;
-    let found = config.section("tables", |node| tables::deserialize(node))?.unwrap_or_default();
+    let mut found = config.section("tables", |node| tables::deserialize(node))?.unwrap_or_default();
+    views::add(config.root.get(views::SECTION), &mut found).map_err(|error| failed(file, error))?;
     tables::check(&found)?;
     Ok(found)
 }

@@ -94,6 +94,7 @@ impl Flags {
         settings.check()?;
         warnings.extend(settings.warnings().map(str::to_owned));
         warnings.extend(warnings::of_lists(&settings));
+        warnings.extend(settings.view_warnings());
         Ok((settings, warnings))
     }
 }

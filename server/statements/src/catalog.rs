@@ -281,7 +281,9 @@ impl StatementSchema {
         }
         view.text = ViewDefinition::query_only(&view.text).map_err(to_datafusion)?;
         let mut opened = self.lock();
-        opened.created.insert(name.to_owned(), view.text.clone());
+        if view.is_created {
+            opened.created.insert(name.to_owned(), view.text.clone());
+        }
         opened.views.insert(name.to_owned(), view.clone());
         Ok(Some(FoundView::Plain(view)))
     }

@@ -22,6 +22,8 @@ mod answers;
 mod arrivals;
 mod caller_functions;
 mod catalog;
+mod declared_views;
+mod dump;
 mod error;
 mod execution;
 mod external_catalogs;
@@ -72,6 +74,8 @@ use std::time::Duration;
 
 pub use flightcache_table::{MAX_NAME_BYTES, name_in_schema};
 
+#[doc(hidden)]
+pub use declared_views::declare_views;
 pub use external_catalogs::TableNames;
 pub use handle::Handle;
 pub use parameters::Parameters;

@@ -136,7 +136,7 @@ async fn create_statement(kind: NameKind, name: &ResolvedTableReference, names: 
     Ok((caller.split_schema(&named.name).map_or(&*named.name, |(_, table)| table).to_owned(), statement))
 }
 
-fn create_table(name: &str, table: &TableDefinition, format: &str) -> Result<String> {
+pub(super) fn create_table(name: &str, table: &TableDefinition, format: &str) -> Result<String> {
     let location = literal(table.url());
     // Only the settings can name a table's earlier state. In SQL a view does that.
     if let Some((keyword, value)) = table.as_of() {
@@ -159,22 +159,22 @@ pub(super) fn create_view(name: &str, view: &ViewDefinition, caller: &Caller) ->
 }
 
 /// A name of the registry as SQL spells it.
-fn qualified(name: &str, caller: &Caller) -> String {
+pub(super) fn qualified(name: &str, caller: &Caller) -> String {
     caller
         .split_schema(name)
         .map_or_else(|| identifier(name), |(schema, table)| format!("{}.{}", identifier(schema), identifier(table)))
 }
 
-fn in_parentheses(items: &[String]) -> String {
+pub(super) fn in_parentheses(items: &[String]) -> String {
     if items.is_empty() { String::new() } else { format!(" ({})", items.join(", ")) }
 }
 
-fn literal(text: &str) -> String {
+pub(super) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
 /// In double quotes, unless the name reads the same without them.
-fn identifier(name: &str) -> String {
+pub(super) fn identifier(name: &str) -> String {
     let is_plain = name.starts_with(|first: char| first.is_ascii_lowercase())
         && name.chars().all(|letter| matches!(letter, 'a'..='z' | '0'..='9' | '_'))
         && ALL_KEYWORDS.binary_search(&name.to_ascii_uppercase().as_str()).is_err();

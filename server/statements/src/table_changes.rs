@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::log::excerpt;
+use flightcache_proto::action::WarmRulesRequest;
 use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -41,8 +42,10 @@ impl Sql {
             NameChange::Create { name, definition: Definition::View(_), .. } | NameChange::Drop { name, .. } => {
                 self.check_name(name, caller)?;
             }
+            NameChange::WarmRule(_) => caller.check_manage()?,
             _ => self.check_naming(caller)?,
         }
+        self.check_undeclared(change, caller)?;
         match change {
             NameChange::Create { definition: Definition::Table(url), .. } => {
                 Ok(self.engine.catalog().tables().resolve(url, caller).map(drop)?)
@@ -155,6 +158,14 @@ impl Sql {
         let dataset = self.dropped_dataset(&change, caller);
         match change {
             NameChange::Grants { name, change } => self.change_grants(&name, change, caller).await?,
+            NameChange::WarmRule(rule) => {
+                let warmer = Arc::clone(self.engine.warmer());
+                let caller = caller.clone();
+                let request = WarmRulesRequest { follow: Some(rule), unfollow: None };
+                // Planning the rule loads footers, which a statement's threads never do. A cancelled statement may still create it.
+                let created = self.io.spawn(async move { warmer.act(request, &caller, &Arc::default()).await });
+                created.await.map_err(|e| Error::internal(format!("creating a warm rule: {e}")))??;
+            }
             NameChange::Create { name, definition, if_not_exists, or_replace, .. } => {
                 let text = match definition {
                     Definition::Table(text) => text,

@@ -195,7 +195,7 @@ impl NameResolver {
     pub(super) async fn parse(&self, definition: &ViewDefinition) -> Result<(SessionState, Parsed)> {
         let grammar = if definition.is_postgres() { Grammar::Postgres } else { Grammar::Own };
         let parsed = Statement::parse_query(&definition.query, grammar)?;
-        if !matches!(&parsed, Parsed::Statement(sql) if matches!(**sql, Sql::Query(_))) {
+        if !is_query(&parsed) {
             return Err(Error::invalid("a view is defined by a query, such as SELECT").into());
         }
         let mut state = self.names.state(Spilling::AsEstimated, Utc::now(), 1)?;
@@ -223,6 +223,10 @@ impl NameResolver {
         let schema = Arc::new(sql_schema(&Schema::new(fields.collect::<Vec<_>>())));
         Ok(View { plan, schema, depth })
     }
+}
+
+pub(super) fn is_query(parsed: &Parsed) -> bool {
+    matches!(parsed, Parsed::Statement(sql) if matches!(**sql, Sql::Query(_)))
 }
 
 /// The given names, and then those of the query's other columns.

@@ -13,7 +13,7 @@
 {{- .Values.access.clusterSecret | default (print .Release.Name "-cluster") -}}
 {{- end }}
 
-{{- /* The server's settings, but for [tables] and [access]: what the nodes are restarted for. */}}
+{{- /* The server's settings, but for [tables], [views] and [access]: what the nodes are restarted for. */}}
 {{- define "flightcache.settings" -}}
 # IPv4 and IPv6.
 listen = "[::]:50051"
@@ -67,6 +67,14 @@ options = {{ include "flightcache.inline" . }}
 [tables]
 {{- range $name, $table := .Values.tables }}
 {{ toJson $name }} = {{ if kindIs "map" $table }}{{ include "flightcache.inline" $table }}{{ else }}{{ toJson $table }}{{ end }}
+{{- end }}
+{{- end }}
+
+{{- /* Views and their grants. The server reloads them with the tables. */}}
+{{- define "flightcache.views" }}
+[views]
+{{- range $name, $view := .Values.views }}
+{{ toJson $name }} = {{ if kindIs "map" $view }}{{ include "flightcache.inline" $view }}{{ else }}{{ toJson $view }}{{ end }}
 {{- end }}
 {{- end }}
 

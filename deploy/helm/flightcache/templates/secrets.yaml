@@ -12,6 +12,9 @@ stringData:
     {{- if .Values.tables }}
     {{- include "flightcache.tables" . | nindent 4 | replace "    \n" "\n" }}
     {{- end }}
+    {{- if .Values.views }}
+    {{- include "flightcache.views" . | nindent 4 | replace "    \n" "\n" }}
+    {{- end }}
     {{- if .Values.access.enabled }}
     {{- include "flightcache.access" . | nindent 4 | replace "    \n" "\n" }}
     {{- end }}

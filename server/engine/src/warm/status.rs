@@ -70,6 +70,13 @@ impl Warmer {
         Ok(status)
     }
 
+    /// The created rules, each with whether the caller may see it.
+    #[doc(hidden)]
+    pub fn created_rules(&self, caller: &Caller) -> Vec<(WarmRule, bool)> {
+        let rules = self.rule_names().into_iter().filter_map(|name| self.rule(&name));
+        rules.filter(|(_, is_configured)| !is_configured).map(|(rule, _)| (rule.clone(), self.may_see(&rule, caller))).collect()
+    }
+
     /// The rules on tables whose files the caller may read, with the figures of all nodes.
     pub async fn rules(self: &Arc<Self>, caller: &Caller) -> Vec<WarmRuleStatus> {
         let mut names = self.rule_names();

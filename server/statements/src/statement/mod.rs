@@ -7,6 +7,7 @@ mod show;
 mod table_functions;
 #[cfg(test)]
 mod tests;
+mod warm;
 mod words;
 mod write;
 
@@ -23,7 +24,7 @@ use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::{Error, ErrorKind, Result};
 
 pub(super) use self::grants::GrantChange;
-pub(super) use self::names::{Definition, NameChange};
+pub(super) use self::names::{Definition, NameChange, own_name};
 pub(super) use self::session::SessionStatement;
 pub(super) use self::show::{Listed, Show};
 use self::words::Words;
@@ -70,7 +71,7 @@ impl Statement {
         if let Some(show) = show::parse(words) {
             return Ok(Self::Show(show?));
         }
-        if let Some(change) = names::parse(words, sql).or_else(|| grants::parse(words)) {
+        if let Some(change) = names::parse(words, sql).or_else(|| grants::parse(words)).or_else(|| warm::parse(words)) {
             return Ok(Self::Name(change?));
         }
         if write::is_write(words) {

@@ -6,6 +6,7 @@ use datafusion::sql::planner::object_name_to_table_reference;
 use datafusion::sql::sqlparser::ast::{ColumnDef, ColumnOption};
 use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_datafusion::time_travel;
+use flightcache_proto::action::WarmRule;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{NameKind, TableDefinition, ViewDefinition, name_in_schema};
 
@@ -38,6 +39,7 @@ pub(crate) enum NameChange {
         name: String,
         change: GrantChange,
     },
+    WarmRule(WarmRule),
 }
 
 #[derive(Debug)]
@@ -56,6 +58,7 @@ impl NameChange {
             Self::Create { name, definition: Definition::View(_), .. } => format!("CREATE VIEW {name:?}"),
             Self::Drop { kind, name, .. } => format!("DROP {} {name:?}", kind.keyword()),
             Self::Grants { name, .. } => format!("a change of the grants of {name:?}"),
+            Self::WarmRule(rule) => format!("CREATE OR REPLACE WARM RULE {:?}", rule.name),
         }
     }
 }
@@ -87,14 +90,24 @@ fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str) -> Result<Name
     if words.take_token(&Token::LParen) {
         columns = words.names(&Token::Comma).filter(|_| words.take_token(&Token::RParen)).ok_or_else(other_form)?;
     }
-    // Every view is a barrier to those who may not read its tables.
+    let mut is_postgres = false;
     if words.take("WITH") {
         let mut option = words.parenthesized().ok_or_else(other_form)?;
-        let is_barrier = option.take("security_barrier") && (!option.take_token(&Token::Eq) || option.take_any(&["true", "on"]));
-        (is_barrier && option.is_empty()).then_some(()).ok_or_else(other_form)?;
+        // A dump replays the views of the PostgreSQL port so.
+        is_postgres = option.take("dialect");
+        if is_postgres && !(option.take_token(&Token::Eq) && option.string().is_some_and(|dialect| dialect == "postgres")) {
+            return Err(expected("WITH (dialect = 'postgres')"));
+        }
+        // Every view is a barrier to those who may not read its tables.
+        let is_known = is_postgres
+            || option.take("security_barrier") && (!option.take_token(&Token::Eq) || option.take_any(&["true", "on"]));
+        (is_known && option.is_empty()).then_some(()).ok_or_else(other_form)?;
     }
     let query = if words.take("AS") { words.text(sql) } else { None };
-    let view = ViewDefinition::new(query.ok_or_else(other_form)?.to_owned(), columns)?;
+    let mut view = ViewDefinition::new(query.ok_or_else(other_form)?.to_owned(), columns)?;
+    if is_postgres {
+        view.set_postgres();
+    }
     if words.has_parameter() {
         return Err(Error::invalid("a view's query takes no parameters"));
     }
@@ -167,7 +180,7 @@ fn new_name(reference: &TableReference) -> Result<String> {
 }
 
 /// The registry's name for a table or view of the server's own catalog. Whether its schema exists depends on the roles.
-pub(super) fn own_name(reference: &TableReference) -> Result<String> {
+pub(crate) fn own_name(reference: &TableReference) -> Result<String> {
     let table = reference.table();
     match (reference.catalog().unwrap_or(CATALOG), reference.schema().unwrap_or(SCHEMA)) {
         (CATALOG, SCHEMA) => Ok(table.to_owned()),

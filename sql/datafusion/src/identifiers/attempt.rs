@@ -42,7 +42,8 @@ pub(super) async fn plan(
 }
 
 /// The tables that planning opens, those of `read_parquet` included.
-pub(super) fn tables(state: &SessionState, mut statement: Statement) -> Result<Vec<TableReference>> {
+#[doc(hidden)]
+pub fn tables(state: &SessionState, mut statement: Statement) -> Result<Vec<TableReference>> {
     rewrite_dialect(state, &mut statement)?;
     flightcache_dialect::rewrite(state, &mut statement, ColumnNames::AsWritten, with_file_names)?;
     state.resolve_table_references(&statement)

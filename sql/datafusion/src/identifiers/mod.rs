@@ -26,6 +26,8 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Wor
 use flightcache_dialect::walk::visit_expressions_mut;
 use flightcache_piece::children;
 
+#[doc(hidden)]
+pub use self::attempt::tables as tables_to_open;
 pub use self::attempt::{DialectRewrite, SyntaxRewrites};
 #[doc(hidden)]
 pub use self::keywords::KeywordsAreCalls;

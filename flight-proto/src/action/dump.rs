@@ -1,0 +1,19 @@
+use serde::{Deserialize, Serialize};
+
+/// One result of [`DUMP`](super::DUMP). The texts of all results, each on a new line, are the script.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DumpPart {
+    /// A statement with its semicolon, or a comment.
+    pub text: String,
+    /// Why the script may lack definitions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+impl DumpPart {
+    #[doc(hidden)]
+    pub fn new(text: String, warning: Option<String>) -> Self {
+        Self { text, warning }
+    }
+}
