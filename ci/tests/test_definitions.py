@@ -17,7 +17,8 @@ from tenants import Failed, User
 VIEWS = """
 [views.a_top]
 query = '''
-SELECT sum(id) AS total FROM "Even"; -- 2 + 4
+SELECT sum(id) AS total
+FROM "Even"; -- 2 + 4
 '''
 owner = "steward"
 grants = ["red", "blue"]
@@ -104,9 +105,9 @@ def test_printed_views_are_read_again(site):
     site.write(VIEWS)
     printed = site.run("flightcache-server", "--print-config").stdout
     config = tomllib.loads(printed)
-    assert config["views"]["a_top"] == {"query": 'SELECT sum(id) AS total FROM "Even"', "owner": "steward", "grants": ["blue", "red"]}
+    assert config["views"]["a_top"] == {"query": 'SELECT sum(id) AS total\nFROM "Even"', "owner": "steward", "grants": ["blue", "red"]}
     assert list(config["tables"]) == ["orders"]
-    site.config.write_text(printed)
+    site.config.write_text(printed, newline="\r\n")
     assert site.run("flightcache-server", "--print-config").stdout == printed
 
 

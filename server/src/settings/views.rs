@@ -62,7 +62,8 @@ fn view(name: &str, node: &Node) -> Result<(String, Option<Grants>), FileError> 
     match entry.owner {
         _ if name.is_empty() => Err(FileError::new("a view needs a name")),
         None if !entry.grants.is_empty() => Err(FileError::new("grants need an `owner`: the role whose rights the readers use")),
-        owner => Ok((entry.query, owner.map(|owner| Grants::new(owner, entry.grants)))),
+        // A checkout with Windows line ends declares the same views.
+        owner => Ok((entry.query.replace("\r\n", "\n"), owner.map(|owner| Grants::new(owner, entry.grants)))),
     }
 }
 
