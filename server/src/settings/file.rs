@@ -11,7 +11,7 @@ use serde::Deserialize as _;
 use super::document::Node;
 use super::file_error::FileError;
 use super::paths::BaseDirectory;
-use super::{Settings, lists, tables, warm};
+use super::{Settings, lists, tables, views, warm};
 use crate::table::CatalogSettings;
 
 const MAX_FILE_BYTES: u64 = 64 << 20;
@@ -36,7 +36,9 @@ impl<'a> ConfigFile<'a> {
     /// The defaults, overridden by the file. Paths are resolved.
     pub(super) fn settings(&mut self) -> Result<Settings> {
         self.resolve_urls().map_err(|error| failed(self.path, error))?;
+        let declared = views::take_section(&mut self.root);
         let mut settings = Settings::deserialize(&self.root).map_err(|error| failed(self.path, error))?;
+        views::add(declared.as_ref(), &mut settings.tables).map_err(|error| failed(self.path, error))?;
         settings.disk = lists::disks(&settings.disk, lists::Origin::File);
         self.base.resolve_settings(&mut settings);
         warm::resolve_urls(&mut settings.warm, &self.base);

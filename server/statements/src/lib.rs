@@ -24,6 +24,8 @@ mod arrivals;
 mod caller_functions;
 mod catalog;
 mod connection_registry;
+mod declared_views;
+mod dump;
 mod error;
 mod execution;
 mod external_catalogs;
@@ -77,6 +79,8 @@ pub use flightcache_table::{MAX_NAME_BYTES, name_in_schema};
 
 #[doc(hidden)]
 pub use connection_registry::{ConnectionActivity, ConnectionsRequest, OpenConnection};
+#[doc(hidden)]
+pub use declared_views::declare_views;
 pub use external_catalogs::TableNames;
 pub use handle::Handle;
 pub use parameters::Parameters;
