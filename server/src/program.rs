@@ -112,8 +112,8 @@ async fn serve(settings: &Settings, lines: &LogWriter) -> ExitCode {
             tracing::info!("no data_directory: created tables, views, grants and warm rules are lost when the last node stops");
         } else if is_new && server.engine().catalog().tables().names().recorded_names().is_empty() {
             tracing::warn!(
-                "the data directory is new, and no node has created tables, views, grants or warm rules: if there were any, replay a \
-                 `flightcache dump`"
+                "the data directory is new, and no node has created tables, views, grants or warm rules: if there were any, \
+                 replay a `flightcache dump`"
             );
         }
         println!("flightcache-server ready {addresses}");

@@ -306,8 +306,8 @@ pub struct Settings {
     #[arg(long = "source", env = "FLIGHTCACHE_SOURCE", value_name = "URL", num_args = 1..)]
     #[serde(rename = "source", skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<SourceSettings>,
-    /// Tables: names, and the URLs they stand for, or the texts of their [`TableDefinition`](crate::table::TableDefinition)s. The views
-    /// of `[views]` are here too, as the texts of their definitions.
+    /// Tables: names, and the URLs they stand for, or the texts of their [`TableDefinition`](crate::table::TableDefinition)s. The
+    /// views of `[views]` are here too, as the texts of their definitions.
     #[arg(skip)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty", with = "tables")]
     pub tables: BTreeMap<String, String>,

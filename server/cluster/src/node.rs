@@ -354,8 +354,8 @@ impl ThisNode {
         Ok(())
     }
 
-    /// Of two processes with one UUID the earlier one stays, unless it drains. It takes a higher incarnation than its twin, at which a twin
-    /// of any release exits. Returns whether gossip began anew for that.
+    /// Of two processes with one UUID the earlier one stays, unless it drains. It takes a higher incarnation than its twin, at
+    /// which a twin of any release exits. Returns whether gossip began anew for that.
     async fn settle_twin(&mut self) -> bool {
         let Some((twin, started)) = self.membership.higher_twin() else { return false };
         let address = twin.gossip_advertise_addr;

@@ -1,6 +1,7 @@
 //! Two processes with one UUID: one was started on a copy of the other's data directory. The newcomer gives way.
 //!
-//! 1. A node that has found its UUID on disk gossips at first without publishing anything. So no node of any release takes it for a member.
+//! 1. A node that has found its UUID on disk gossips at first without publishing anything. So no node of any release takes it for
+//!    a member.
 //! 2. Each round it greets the other runs of its UUID, except those that drain or have left.
 //! 3. If their heartbeats keep rising, it does not start. If they stand still, this is a restart.
 //!
@@ -60,7 +61,7 @@ pub(super) async fn probe(
 
 pub(super) fn giving_way(uuid: Uuid, twin: SocketAddr) -> Error {
     Error::invalid(format!(
-        "node {uuid} also runs at the gossip address {twin}, so this server gives way: one data directory is a copy of the other. \
-         Start this server with an empty data directory, and it gets the definitions from the cluster"
+        "node {uuid} also runs at the gossip address {twin}, so this server gives way: one data directory is a copy of the \
+         other. Start this server with an empty data directory, and it gets the definitions from the cluster"
     ))
 }

@@ -1,5 +1,5 @@
-//! `[views]`: each name has a query, or a table with `query`, `owner` and `grants`. Views and tables share their names, so settings keep
-//! both in [`Settings::tables`], as the texts of their definitions.
+//! `[views]`: each name has a query, or a table with `query`, `owner` and `grants`. Views and tables share their names, so
+//! settings keep both in [`Settings::tables`], as the texts of their definitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 

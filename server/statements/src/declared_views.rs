@@ -1,7 +1,7 @@
 //! The views of the configuration file. They are configured names, like its tables, and no statement changes them.
 //!
-//! `CREATE VIEW` learns what a view reads by planning it. A server has to start while its stores are down, so a declared view's sources come
-//! from its syntax. For that it may name only what the file declares, URLs, and the tables of catalogs.
+//! `CREATE VIEW` learns what a view reads by planning it. A server has to start while its stores are down, so a declared view's
+//! sources come from its syntax. For that it may name only what the file declares, URLs, and the tables of catalogs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use super::{CATALOG, SqlConfig};
 /// Syntax trees are walked by recursion. Statements have stacks of this size.
 const STACK_BYTES: usize = 64 << 20;
 
-/// The definitions' texts for views over `config.tables` and over each other. Each view is given as its query and its grants. An error comes
-/// with the name of its view. Makes no request, and blocks.
+/// The definitions' texts for views over `config.tables` and over each other. Each view is given as its query and its grants. An
+/// error comes with the name of its view. Makes no request, and blocks.
 #[doc(hidden)]
 pub fn declare_views(
     config: &SqlConfig,

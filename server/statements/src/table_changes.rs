@@ -162,7 +162,8 @@ impl Sql {
                 let warmer = Arc::clone(self.engine.warmer());
                 let caller = caller.clone();
                 let request = WarmRulesRequest { follow: Some(rule), unfollow: None };
-                // Planning the rule loads footers, which a statement's threads never do. A cancelled statement may still create it.
+                // Planning the rule loads footers, which a statement's threads never do. A cancelled statement may still create
+                // it.
                 let created = self.io.spawn(async move { warmer.act(request, &caller, &Arc::default()).await });
                 created.await.map_err(|e| Error::internal(format!("creating a warm rule: {e}")))??;
             }
