@@ -4,7 +4,7 @@
 //! last valid `[access]` names are followed even then, so that a leaked cluster secret or an expiring certificate can always be
 //! replaced.
 //!
-//! A poll applies `[access]`, so that a revoked token ends without a signal. It does not apply `[tables]` and `[[warm]]`: a
+//! A poll applies `[access]`, so that a revoked token ends without a signal. It does not apply tables, views and warm rules: a
 //! half-written file may be valid and have no tables. They wait for SIGHUP, or for the atomic swap of a link by which Kubernetes
 //! replaces a file.
 
@@ -64,7 +64,7 @@ impl Reloader {
         loop {
             let trigger = triggers.next().await;
             if trigger == Trigger::Hangup {
-                tracing::info!("reloading [access], [tables] and [[warm]]; other settings need a restart");
+                tracing::info!("reloading [access], [tables], [views] and [[warm]]; other settings need a restart");
             }
             let target = self.link_target().await;
             let is_swapped = target.is_some() && target != known_target;
