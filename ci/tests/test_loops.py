@@ -13,7 +13,10 @@ MIB = 1 << 20
 
 def files(lake, name, mebibytes):
     """A table of files of 1 MiB, each with one row group."""
-    values = lambda seed: np.random.default_rng(seed).integers(-(2**63), 2**63, MIB // 8)
+
+    def values(seed):
+        return np.random.default_rng(seed).integers(-(2**63), 2**63, MIB // 8)
+
     return [lake.put(f"{name}/{at:03}.parquet", parquet({"v": values(at)}, use_dictionary=False, compression="none")) for at in range(mebibytes)]
 
 

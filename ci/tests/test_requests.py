@@ -150,10 +150,11 @@ def outcome(rows):
 def test_what_is_revoked_ends_open_reads_and_nothing_else_does(tmp_path, doors):
     # The user, its table, and whether it may go on.
     cases = [("removed", "open", False), ("narrowed", "salaries", False), ("revoked", "granted", False), ("orphaned", "dropped", False), ("kept", "open", True)]
-    roles = {"removed": [""], "narrowed": [""], "revoked": ["none/"], "orphaned": ["none/"], "kept": [""]}
+    cases += [("outdated", "replaced", False), ("redeployed", "same", True)]
+    roles = {"removed": [""], "narrowed": [""], "kept": [""], **{user: ["none/"] for user in ("revoked", "orphaned", "outdated", "redeployed")}}
     with on_files(tmp_path, roles) as server:
         root = Member(server, "root")
-        for view, user in [("granted", "revoked"), ("dropped", "orphaned")]:
+        for view, user in [("granted", "revoked"), ("dropped", "orphaned"), ("replaced", "outdated"), ("same", "redeployed")]:
             root.sql(f"CREATE VIEW {view} AS SELECT * FROM salaries")
             root.sql(f"GRANT SELECT ON {view} TO {user}")
         # An exchange reads no views.
@@ -164,6 +165,8 @@ def test_what_is_revoked_ends_open_reads_and_nothing_else_does(tmp_path, doors):
 
         root.sql("REVOKE SELECT ON granted FROM revoked")
         root.sql("DROP VIEW dropped")
+        root.sql("CREATE OR REPLACE VIEW replaced AS SELECT * FROM salaries WHERE id < 10")
+        root.sql("CREATE OR REPLACE VIEW same AS SELECT * FROM salaries")
         del roles["removed"]
         server.configure({**roles, "root": [""], "narrowed": ["open/"], "kept": ["open/"], "new": ["open/"]})
         server.process.send_signal(signal.SIGHUP)

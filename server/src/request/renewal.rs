@@ -112,9 +112,11 @@ impl Request {
             Some(owner) => !has_roles || renewed.as_owner(owner).is_none_or(|owner| !self.may_read(need, &owner)),
             None => !self.may_read(need, renewed),
         });
-        let Some((_, Need::Url(lost) | Need::View(lost) | Need::CatalogTable { name: lost, .. })) = lost else { return Ok(()) };
+        let Some((_, Need::Url(lost) | Need::View { name: lost, .. } | Need::CatalogTable { name: lost, .. })) = lost else {
+            return Ok(());
+        };
         // Only the audit log names it, as it may lie within a granted view.
-        let message = "a right that this request needs was revoked, or a view that it reads was dropped";
+        let message = "a right that this request needs was revoked, or a view that it reads was dropped or replaced";
         self.caller.audit_refusal(lost, message);
         Err(Error::new(ErrorKind::Denied, message))
     }
@@ -124,7 +126,10 @@ impl Request {
         match need {
             Need::Url(url) => reader.may_read(url),
             Need::CatalogTable { name, location } => reader.may_read(location) || TableDefinition::may_read(name, reader),
-            Need::View(name) => names.get(name, reader).is_some_and(|view| {
+            Need::View { name, granted_query } => names.get(name, reader).is_some_and(|view| {
+                if granted_query.is_some() && *granted_query != ViewDefinition::query_only(&view.text).ok() {
+                    return false;
+                }
                 let grants = ViewDefinition::parse(&view.text).ok().and_then(|view| view.grants);
                 let owner = grants.filter(|grants| grants.include(reader)).and_then(|grants| reader.as_owner(&grants.owner));
                 owner.iter().chain([reader]).any(|caller| names.may_read_tables(&view.text, caller))

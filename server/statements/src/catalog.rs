@@ -272,11 +272,13 @@ impl StatementSchema {
             return Ok(Some(FoundView::Plain(known.clone())));
         }
         let Some(mut view) = self.named(name)?.filter(|named| ViewDefinition::is_view(&named.text)) else { return Ok(None) };
+        let is_granted = !self.may_read_tables_of(&view);
         // A view that came with the statement may be unknown to this node.
         if !self.given.contains_key(name) || self.tables.get(name, self.cache.caller()).is_some() {
-            self.cache.caller().needs(|| Need::View(view.name.clone()));
+            let granted_query = is_granted.then(|| ViewDefinition::query_only(&view.text)).transpose().map_err(to_datafusion)?;
+            self.cache.caller().needs(|| Need::View { name: view.name.clone(), granted_query });
         }
-        if !self.may_read_tables_of(&view) {
+        if is_granted {
             return Ok(Some(FoundView::Granted(view)));
         }
         // Its writer could make it read anything that the owner may.

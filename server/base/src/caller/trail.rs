@@ -17,7 +17,11 @@ const MAX_UNKNOWN: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Need {
     Url(String),
-    View(String),
+    View {
+        name: String,
+        /// The query that a grant let the caller read. A later grant of another query does not stand in for it.
+        granted_query: Option<String>,
+    },
     /// A catalog's table, which is allowed by its name or by its location.
     CatalogTable {
         name: String,
