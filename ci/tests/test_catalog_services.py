@@ -146,7 +146,7 @@ class BigLake(Catalogs):
 
 
 @pytest.mark.parametrize("prefix", [None, "gs", "gs://lake/orders"])
-@pytest.mark.quick("gs://")
+@pytest.mark.quick("gs://lake/orders")
 def test_tokens_that_are_vended_for_gcs_read_their_table_only(tmp_path, prefix):
     written = types.SimpleNamespace(objects={})
     orders = Iceberg(written, "gs://lake/orders", {"id": "long"})
