@@ -135,10 +135,10 @@ fn it_stays_near_lru_and_gains_where_scans_are() {
         points.collect::<Vec<_>>()
     };
     for (name, at_least) in [
-        ("zipf", [6.5, 0.5]),
+        ("zipf", [6.0, 0.5]),
         ("scan-mix", [6.5, 2.0]),
         ("hot-scan", [1.0, 10.0]),
-        ("shift", [2.0, -1.0]),
+        ("shift", [1.5, -1.0]),
         ("rounds", [15.0, -3.0]),
         ("loop", [4.0, 35.0]),
     ] {

@@ -82,7 +82,7 @@ impl<'a> TwoTiers<'a> {
         kept as f64 / resident.max(1) as f64
     }
 
-    fn admits(&mut self, key: ItemKey, bytes: u64, now: Duration) -> bool {
+    fn admits(&mut self, key: ItemKey, bytes: u64, is_new: bool, now: Duration) -> bool {
         let has_room = match self.rule {
             DiskRule::Loaded => true,
             DiskRule::Reused => false,
@@ -90,7 +90,8 @@ impl<'a> TwoTiers<'a> {
             DiskRule::ReusedOrRoom => self.disk.has_room(),
             DiskRule::Evicted => return false,
         };
-        self.disk.admits(hashed(key), bytes, has_room)
+        // A chunk that returns to a disk with room displaces no segment, so it need not outrank one.
+        self.disk.admits(hashed(key), bytes, has_room || (!is_new && self.disk.has_room()))
     }
 
     fn write(&mut self, key: ItemKey) {
@@ -101,7 +102,8 @@ impl<'a> TwoTiers<'a> {
 impl Policy for TwoTiers<'_> {
     fn access(&mut self, key: ItemKey, bytes: u64, request: u64, _next_use: Option<u64>) -> bool {
         let now = self.times.next().expect("there is a time for each access");
-        if key as usize == self.sizes.len() {
+        let is_new = key as usize == self.sizes.len();
+        if is_new {
             self.sizes.push(bytes);
         }
         let in_memory = self.memory.find_or_load(key, bytes, request);
@@ -109,7 +111,7 @@ impl Policy for TwoTiers<'_> {
         let is_written = match in_memory {
             _ if on_disk => false,
             Some(is_reused) => is_reused && self.rule != DiskRule::Evicted,
-            None => self.admits(key, bytes, now),
+            None => self.admits(key, bytes, is_new, now),
         };
         let written_before = self.disk.written_bytes();
         if is_written {
