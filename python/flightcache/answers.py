@@ -164,6 +164,10 @@ class WarmProgress(TypedDict):
 class _OptionalStats(TypedDict, total=False):
     scratch: ScratchStats
     """Missing without `--scratch-capacity`."""
+    saved_bytes: int | None
+    """Bytes that the cache saved reading from object stores. Older servers give `None`."""
+    saved_requests: int | None
+    """Requests that it saved sending to them. Older servers give `None`."""
 
 
 class Stats(_OptionalStats):
