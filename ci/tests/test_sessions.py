@@ -190,7 +190,7 @@ def test_a_cluster_refuses_the_update_that_adbc_would_lose(lake):
 @pytest.mark.slow
 def test_jdbc_has_a_session(servers):
     jdbc = Jvm("18.3.0")
-    jdbc("connect", servers[0].uri.replace("grpc", "jdbc:arrow-flight-sql") + "?useEncryption=false&token=ann")
+    jdbc("connect", servers[0].uri.replace("grpc+tcp", "jdbc:arrow-flight-sql") + "?useEncryption=false&token=ann")
     for call, hour in [("execute", 4), ("query", 5), ("update", 6)]:
         jdbc(call, f"SET TIME ZONE {hour}")
         assert jdbc("query", HOUR) == [[hour]], call

@@ -14,13 +14,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flightcache_proto::ErrorKind;
 use flightcache_proto::write::SCRATCH_ROOT;
 use futures::FutureExt as _;
 use futures::future::join_all;
 
 use crate::cluster::Cluster;
 use crate::engine::Engine;
-use crate::object::Source;
+use crate::object::{Source, SourceStatus};
 
 /// A store that is silent for this long counts as down.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -63,6 +64,10 @@ impl UnreachedSources {
             let suspects: Vec<_> = suspects.filter(|source| self.cluster.is_reached_elsewhere(source.root())).collect();
             let checks = join_all(suspects.iter().map(|source| source.check())).map(drop).shared();
             let _silent = tokio::time::timeout(PATIENCE, checks.clone()).await;
+            // A check without credentials says nothing about the store, which the node may read with those that a catalog vends.
+            let is_denied =
+                |source: &Source| matches!(source.status(), SourceStatus::Failing(error) if error.kind == ErrorKind::Denied);
+            let suspects: Vec<_> = suspects.iter().filter(|source| !is_denied(source)).collect();
             for source in &self.sources {
                 source.set_failing_fast(suspects.iter().any(|suspect| Arc::ptr_eq(suspect, source)));
             }
