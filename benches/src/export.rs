@@ -14,7 +14,8 @@ pub struct Options {
     /// the files that `generate` makes.
     #[arg(long)]
     simulated: bool,
-    /// An original trace (1m, 100m, parallel, serial, repeat) or a generated one (zipf, scan-mix, hot-scan, shift, rounds, bursts, loop, hot-loops).
+    /// An original trace (1m, 100m, parallel, serial, repeat) or a generated one (zipf, scan-mix, hot-scan, shift, rounds,
+    /// bursts, loop, hot-loops).
     name: String,
     /// Where the JSON Lines go; - for standard output.
     output: PathBuf,

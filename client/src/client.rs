@@ -242,7 +242,7 @@ impl Client {
         Ok(self.act(action::USAGE, &()).await?.into_iter().fold(action::UsageReport::default(), action::UsageReport::merged))
     }
 
-    /// What the requests so far would have read from the store with a smaller or larger cache, over all nodes.
+    /// Estimates the store reads of all nodes so far with a smaller or larger cache.
     pub async fn sizing(&self) -> Result<action::Sizing> {
         self.act_once(action::SIZING, &()).await
     }

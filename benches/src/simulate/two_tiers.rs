@@ -12,7 +12,7 @@ use super::SegmentedLru;
 pub enum DiskRule {
     /// Everything that is loaded.
     Loaded,
-    /// What is used again: by another request in memory, or loaded again sooner than the coldest segment is used.
+    /// A chunk is written if another request uses it in memory, or if it is reloaded sooner than the coldest segment is used.
     Reused,
     /// The same, and others while writes are within a limit.
     ReusedOrSpare,

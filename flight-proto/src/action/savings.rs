@@ -1,5 +1,5 @@
-//! What the cache saved. Released types cannot gain fields, so these wrap them. Their JSON is that of the released type, with
-//! more keys.
+//! These types add the cache's savings to released types, which cannot gain fields. Their JSON is that of the released type,
+//! with more keys.
 
 use std::collections::BTreeMap;
 use std::ops::{AddAssign, Deref};
@@ -34,7 +34,7 @@ impl AddAssign for StoreReads {
 pub struct NodeScanStats {
     #[serde(flatten)]
     pub stats: ScanStats,
-    /// What the request would have read without a cache. Clients get none, and older nodes send none.
+    /// The reads that the request would have made without a cache. Clients get none, and older nodes send none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub demand: Option<StoreReads>,
 }

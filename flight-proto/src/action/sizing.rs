@@ -35,7 +35,7 @@ impl SizingTier {
     }
 }
 
-/// What the requests so far would have cost with one capacity. At the scale 1 that is what they did cost.
+/// The estimated cost of the requests so far at one capacity. At the scale 1 it is their real cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

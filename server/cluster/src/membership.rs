@@ -127,7 +127,7 @@ impl Membership {
         let me = self.handle.chitchat_id();
         let may_serve = |id: &ChitchatId, state: &chitchat::NodeState| match state.get(STATE).and_then(NodeState::from_name) {
             Some(state) => !matches!(state, NodeState::Draining | NodeState::Left),
-            // Of two runs that probe at once, only the later one gives way.
+            // If two processes probe at once, only the later one gives way.
             None => id.generation_id < me.generation_id,
         };
         let heartbeats = |chitchat: &mut chitchat::Chitchat| {

@@ -358,8 +358,8 @@ impl ThisNode {
         Ok(())
     }
 
-    /// Of two processes with one UUID the earlier one stays, unless it drains. It takes a higher incarnation than its twin, at
-    /// which a twin of any release exits. Returns whether gossip began anew for that.
+    /// If two processes share a UUID, the earlier one stays, unless it drains. It takes a higher incarnation, which makes its
+    /// twin exit, whatever its release. Returns whether gossip began anew for that.
     async fn settle_twin(&mut self) -> bool {
         let Some((twin, started)) = self.membership.higher_twin() else { return false };
         let address = twin.gossip_advertise_addr;

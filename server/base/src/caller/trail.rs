@@ -1,4 +1,4 @@
-//! What one request has asked for, which rights it has used, and what the audit log has been told of it.
+//! A trail records a request's text, the rights that it has used, and its audit lines so far.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -40,7 +40,7 @@ impl Ledger {
         self.lock().prices = (per_request, per_byte);
     }
 
-    /// What the store charges for so many requests and bytes, in dollars.
+    /// Returns the store's price for these requests and bytes, in dollars.
     #[doc(hidden)]
     pub fn cost(&self, requests: u64, bytes: u64) -> f64 {
         let (per_request, per_byte) = self.lock().prices;

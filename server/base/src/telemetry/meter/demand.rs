@@ -1,4 +1,4 @@
-//! What a request would have read from the store without a cache, and how much of that the cache saved.
+//! A request's demand is the store reads that it would make without a cache. Savings are measured against it.
 //!
 //! The *demand* adds up in the meter of the whole request, over its parts and over other nodes, so that an answer can remember
 //! it. *Savings* stay in the meter that counts them, and reach the ledger from there. So no sum over meters or nodes has them
@@ -17,7 +17,7 @@ use super::ScanMeter;
 /// A request remembers so many reads for the access trace.
 const MAX_TRACED: usize = 1 << 16;
 
-/// What a request has asked for so far.
+/// A request's demand so far.
 #[derive(Clone, Debug, Default)]
 pub struct RequestDemand {
     /// `None` stands for reads whose table is not known here, such as those of a stage on another node.
