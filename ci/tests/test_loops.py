@@ -55,7 +55,8 @@ def test_a_loop_over_small_compressed_files_keeps_their_footers(read):
 
     objects = {f"t/{at:02}.parquet": file(at) for at in range(18)}
     size = sum(map(len, objects.values()))
-    with lake("--capacity", f"{size * 2 // 3}B", "--cores", "1", objects=objects, reuse="on") as cache:
+    # Concurrent loads end in any order, which decides what so small a cache admits. So row groups are loaded one at a time.
+    with lake("--capacity", f"{size * 2 // 3}B", "--cores", "1", "--read-ahead", "1B", objects=objects, reuse="on") as cache:
         costs = []
         for at in range(6):
             with cache.cost() as spent:
