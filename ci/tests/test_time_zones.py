@@ -68,6 +68,7 @@ STATEMENTS = [
     "SELECT id, x FROM (SELECT id, date_trunc('day', ts) x FROM t) JOIN (SELECT DISTINCT d::TIMESTAMP x FROM t) USING (x)",
     "SELECT x, hour(x) FROM (SELECT plain x FROM t UNION ALL SELECT tokyo FROM t UNION ALL SELECT d FROM t) WHERE x > '2024-03-31'",
     "SELECT id, count(*) OVER (PARTITION BY ts::DATE), lag(tokyo) OVER (ORDER BY id) FROM t",
+    "SELECT id, count(*) OVER (PARTITION BY id % 2 ORDER BY ts RANGE INTERVAL '1 day' PRECEDING) FROM t",
     "SELECT x, hour(x) FROM (VALUES (TIMESTAMPTZ '2024-03-31 02:30:00'), (TIMESTAMPTZ '2024-10-27 02:30:00+02')) v(x)",
     "SELECT current_date = now()::DATE, (now() AT TIME ZONE 'UTC') AT TIME ZONE 'UTC' = now(), current_setting('TimeZone')",
 ]
@@ -140,8 +141,6 @@ def test_where_duckdb_differs_results_are_postgresqls(both):
         ("to_char(TIMESTAMPTZ '2024-07-01 10:00:00+00', 'HH24:MI')", "12:00"),
     ]:
         assert both.ours(f"SELECT ({value})::VARCHAR") == [(right,)], value
-    with pytest.raises(adbc.Error, match="write hours"):
-        both.ours("SELECT count(*) OVER (ORDER BY ts RANGE INTERVAL '1 day' PRECEDING) FROM t")
     set_zone(both, "Asia/Kathmandu")
     both.check("SELECT date_diff('hour', TIMESTAMPTZ '2024-07-01 10:50:00', TIMESTAMPTZ '2024-07-01 11:10:00'), date_trunc('hour', max(ts)) FROM t")
 

@@ -3,11 +3,14 @@
 //! `DataFusion`'s compute in nanoseconds: for such a time the former fails, and the latter returns NULL. Their buckets repeat, those of the
 //! calendar every 400 years. So a far time is moved towards 1970 by whole periods, and its result is moved back.
 
+mod abbreviations;
+mod intervals;
+
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array as _, AsArray as _, Int64Array};
-use arrow::compute::cast;
-use arrow::datatypes::{DataType, FieldRef, Int64Type};
+use arrow::compute::{cast, min};
+use arrow::datatypes::{DataType, FieldRef, Int64Type, TimestampNanosecondType};
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err};
 use datafusion::functions::datetime;
 use datafusion::logical_expr::sort_properties::{ExprProperties, SortProperties};
@@ -15,9 +18,10 @@ use datafusion::logical_expr::{
     ColumnarValue, Documentation, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
 };
 
-use crate::literals::{is_utc, nanos_of_unit};
-
+#[doc(hidden)]
+pub use self::{abbreviations::offset_of_abbreviation, intervals::scale_interval};
 use crate::error::{Because as _, Cause};
+use crate::literals::{is_utc, nanos_of_unit};
 
 const DAY_NS: i128 = 86_400_000_000_000;
 /// After 400 years, dates and their days of the week repeat.
@@ -75,8 +79,20 @@ impl ScalarUDFImpl for AllYears {
         self.0.documentation()
     }
 
-    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let direct = self.0.invoke_with_args(call.clone());
+    fn invoke_with_args(&self, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        // `DataFusion` rounds a constant before 1970 up to milliseconds, and an array down.
+        if let ("date_trunc", [ColumnarValue::Scalar(_), ColumnarValue::Scalar(time)]) = (self.name(), &call.args[..])
+            && matches!(time.data_type(), DataType::Timestamp(..))
+        {
+            call.args[TIME] = time.to_array()?.into();
+            call.number_rows = 1;
+            return Ok(ScalarValue::try_from_array(&self.invoke_with_args(call)?.to_array(1)?, 0)?.into());
+        }
+        let direct = if self.name() == "date_trunc" && call.args.get(TIME).is_some_and(has_first_day) {
+            exec_err!("a time is out of range for date_trunc").because(Cause::OutOfRange)
+        } else {
+            self.0.invoke_with_args(call.clone())
+        };
         let Some(times) = call.args.get(TIME).filter(|times| matches!(times.data_type(), DataType::Timestamp(..))) else {
             return direct;
         };
@@ -131,6 +147,12 @@ fn period_ns(bucket: &ColumnarValue, time: &DataType) -> Option<i128> {
         _ => zone.as_deref().is_none_or(is_utc).then_some(CYCLE_NS)?,
     };
     (period_ns > 0 && period_ns % nanos_of_unit(time) == 0).then_some(period_ns)
+}
+
+/// Whether any time is within a day of the least that nanoseconds hold. `DataFusion` would truncate it to the year 2262.
+fn has_first_day(times: &ColumnarValue) -> bool {
+    let ColumnarValue::Array(times) = times else { return false };
+    times.as_primitive_opt::<TimestampNanosecondType>().and_then(min).is_some_and(|least| least < i64::MIN + DAY_NS as i64)
 }
 
 fn null_count(values: &ColumnarValue) -> usize {

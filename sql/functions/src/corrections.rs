@@ -24,7 +24,7 @@ use flightcache_dialect::walk::ExprWalks as _;
 use crate::format::functions::PARSE_TIME;
 use crate::forms::{INTERVAL, TIMESTAMP};
 use crate::json;
-use crate::time::{arithmetic, parts, zone};
+use crate::time::{arithmetic, intervals, parts, zone};
 use flightcache_datafusion::stand_in::stand_in;
 
 /// The functions that take patterns after their text.
@@ -39,7 +39,7 @@ const READS_TIMES: [&str; 8] = [
     "to_unixtime",
 ];
 
-/// Plans JSON's arrows, and keeps the hours of an interval that is added to a date.
+/// Plans JSON's arrows and multiples of intervals, and keeps the hours of an interval that is added to a date.
 #[derive(Debug)]
 pub(crate) struct Operators;
 
@@ -50,6 +50,9 @@ impl ExprPlanner for Operators {
             BinaryOperator::Arrow => return Ok(PlannerResult::Planned(json::EXTRACT.call(vec![expr.left, expr.right]))),
             BinaryOperator::LongArrow => {
                 return Ok(PlannerResult::Planned(json::EXTRACT_STRING.call(vec![expr.left, expr.right])));
+            }
+            BinaryOperator::Multiply | BinaryOperator::Divide => {
+                return Ok(intervals::scaled(&expr, schema).map_or(PlannerResult::Original(expr), PlannerResult::Planned));
             }
             // The right operand is asked first, as the left one may be a long chain.
             BinaryOperator::Plus | BinaryOperator::Minus if may_have_time(&expr.right, schema) && is_date(&expr.left) => {
@@ -96,7 +99,11 @@ impl FunctionRewrite for Corrections {
         "flightcache_corrections"
     }
 
-    fn rewrite(&self, expr: Expr, schema: &DFSchema, _: &ConfigOptions) -> Result<Transformed<Expr>> {
+    fn rewrite(&self, mut expr: Expr, schema: &DFSchema, config: &ConfigOptions) -> Result<Transformed<Expr>> {
+        let in_own_zone = config.execution.time_zone.is_none().then(|| zone::labels::rewrite(&expr, schema, Some(&[]))).flatten();
+        if in_own_zone.is_some() || arithmetic::round_down(&mut expr, schema) {
+            return Ok(Transformed::yes(in_own_zone.unwrap_or(expr)));
+        }
         let corrected = match &expr {
             Expr::SimilarTo(like) => Some(full_match(like)),
             Expr::ScalarFunction(call) if call.name() == "reverse" && call.args.iter().any(|arg| is_list(arg, schema)) => {

@@ -44,11 +44,12 @@ pub use variant::rewrite_variants;
 
 use self::function::Function;
 
-const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 13] = [
+const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 14] = [
     (DOC_SECTION_DATETIME, time::parts::NUMBERS),
     (DOC_SECTION_DATETIME, time::parts::FUNCTIONS),
     (DOC_SECTION_DATETIME, time::zone::clock::PARTS),
-    (DOC_SECTION_DATETIME, &[time::zone::clock::ADD]),
+    (DOC_SECTION_DATETIME, &[time::zone::clock::ADD, time::intervals::SCALE]),
+    (DOC_SECTION_DATETIME, time::series::FUNCTIONS),
     (DOC_SECTION_DATETIME, time::arithmetic::FUNCTIONS),
     (DOC_SECTION_DATETIME, time::age::FUNCTIONS),
     (DOC_SECTION_DATETIME, format::functions::FUNCTIONS),

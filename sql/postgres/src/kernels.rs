@@ -12,6 +12,7 @@ use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::{
     ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
+use flightcache_datafusion::calendar::scale_interval;
 use flightcache_datafusion::error::{Because as _, Cause};
 
 use crate::names::{quote_literal, quote_name, split_names};
@@ -70,6 +71,12 @@ pub fn register(state: &mut SessionState) -> Result<()> {
             Ok(arguments[0].map(|name| split_names(name, '.').into_iter().map(Some).collect()))
         }),
     ];
+    state.register_udf(Arc::new(function(
+        "_pg_overlaps",
+        Some(DataType::Boolean),
+        Volatility::Immutable,
+        crate::planner::overlaps,
+    )))?;
     for function in
         [&CONVERT, &TO_JSON, &SCALE, &ROUND].map(|function| ScalarUDF::clone(function)).into_iter().chain(of_texts).chain(lists)
     {
@@ -229,10 +236,8 @@ fn scale(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<ArrayRef> {
     let divisors = cast(&arguments[2], &DataType::Float64)?;
     let numbers = factors.as_primitive::<Float64Type>().iter().zip(divisors.as_primitive::<Float64Type>());
     let scaled = numbers.enumerate().map(|(row, numbers)| match (intervals.value(row), numbers) {
-        (Value::Interval(_), (_, Some(0.0))) => exec_err!("division by zero").because(Cause::DivisionByZero),
         (Value::Interval(interval), (Some(factor), Some(divisor))) => {
-            let scaled = interval.map(|count| count * factor / divisor).and_then(values::Interval::to_arrow);
-            scaled.map(Some).ok_or_else(|| exec_datafusion_err!("interval out of range").because(Cause::OutOfRange))
+            scale_interval([interval.months, interval.days, interval.nanoseconds], factor, divisor).map(Some)
         }
         _ => Ok(None),
     });

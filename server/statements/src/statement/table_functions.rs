@@ -7,6 +7,7 @@ use datafusion::sql::sqlparser::ast::{
     DataType as SqlType, Expr as SqlExpr, FunctionArg, FunctionArgExpr, TableFactor, UnaryOperator, Visitor,
 };
 use flightcache_dialect::walk::visit;
+use flightcache_dialect::{is_own_table_function, series_function};
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::super::long_values;
@@ -31,14 +32,13 @@ impl Visitor for ConstantArguments {
             TableFactor::Function { name, args, .. } => (name, args),
             _ => return ControlFlow::Continue(()),
         };
-        // That dialect makes a subquery or `UNNEST` of all others, unless their arguments are constant.
-        let is_of_engine =
-            ["range", long_values::FUNCTION].iter().any(|function| name.to_string().to_lowercase().contains(function));
+        // That dialect makes a subquery or `UNNEST` of all others.
+        let is_of_engine = name.to_string().to_lowercase().contains(long_values::FUNCTION);
         if self.0 == Grammar::Postgres && matches!(table, TableFactor::Table { .. }) && !is_of_engine {
             return ControlFlow::Continue(());
         }
-        // The dialect checks the arguments of its own functions, such as `read_parquet`.
-        if flightcache_dialect::is_own_table_function(name) || arguments.iter().all(is_constant) {
+        // The dialect checks the arguments of its own functions, such as `read_parquet`, and makes `UNNEST` of a series.
+        if is_own_table_function(name) || series_function(name).is_some() || arguments.iter().all(is_constant) {
             return ControlFlow::Continue(());
         }
         let message = format!("{name} in place of a table takes constants; in place of a value it takes what is computed");

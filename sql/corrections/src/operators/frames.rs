@@ -7,12 +7,13 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue, not_impl_err, plan_err};
 use datafusion::logical_expr::expr::{WindowFunction, WindowFunctionParams};
-use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, WindowFrame, WindowFrameBound, WindowFrameUnits};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Window, WindowFrame, WindowFrameBound, WindowFrameUnits};
 use datafusion::optimizer::AnalyzerRule;
 use flightcache_dialect::walk::PlanWalks as _;
 
 use super::calls::rewrite_calls;
 use super::dependencies::exists_with_subqueries;
+use super::range_keys;
 
 /// No partition has more rows, and adding a position to it cannot overflow.
 const MAX_OFFSET: u64 = 1 << 60;
@@ -33,10 +34,26 @@ impl AnalyzerRule for CheckWindows {
         let checked = plan.transform_up_with_subqueries_dyn(|node| {
             let LogicalPlan::Window(window) = &node else { return Ok(Transformed::no(node)) };
             let input = Arc::clone(window.input.schema());
-            rewrite_calls(node, &mut |expr| if let Expr::WindowFunction(call) = expr { check(call, &input) } else { Ok(false) })
+            rewrite_calls(node, &mut |expr| if let Expr::WindowFunction(call) = expr { check(call, &input) } else { Ok(false) })?
+                .map_data(separate_keys)
         });
         Ok(checked?.data)
     }
+}
+
+/// The calls of one operator must have the same keys. Where some have become wider, each run of equal keys gets an operator.
+fn separate_keys(node: LogicalPlan) -> Result<LogicalPlan> {
+    let LogicalPlan::Window(window) = &node else { return Ok(node) };
+    let key = |call: &Expr| match call.clone().unalias() {
+        Expr::WindowFunction(call) => call.params.order_by.into_iter().next(),
+        _ => None,
+    };
+    let runs: Vec<_> = window.window_expr.chunk_by(|call, next| key(call) == key(next)).collect();
+    if runs.len() == 1 {
+        return Ok(node);
+    }
+    let stack = |input, calls: &[Expr]| Window::try_new(calls.to_vec(), Arc::new(input)).map(LogicalPlan::Window);
+    runs.into_iter().try_fold(LogicalPlan::clone(&window.input), stack)
 }
 
 /// Returns whether the call has changed.
@@ -51,8 +68,11 @@ fn check(call: &mut WindowFunction, input: &DFSchema) -> Result<bool> {
     }
     let mut units = frame.units;
     if units == WindowFrameUnits::Range {
-        let mut types = order_by.iter().filter_map(|key| key.expr.get_type(input).ok());
-        let Some(key) = types.find(|key| !has_ranges(key)) else { return Ok(false) };
+        let types: Vec<_> = order_by.iter().filter_map(|key| key.expr.get_type(input).ok()).collect();
+        let Some(key) = types.iter().find(|key| !has_ranges(key)) else {
+            let ([key], [key_type]) = (&mut order_by[..], &types[..]) else { return Ok(false) };
+            return range_keys::widen(&mut key.expr, key_type, frame);
+        };
         let has_offset = |bound: &WindowFrameBound| !bound.is_unbounded() && *bound != WindowFrameBound::CurrentRow;
         if has_offset(&frame.start_bound) || has_offset(&frame.end_bound) {
             return not_impl_err!(

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  SQL planner       dependencies.rs
-//!  analyzer          grouping_keys.rs, frames.rs
+//!  analyzer          grouping_keys.rs, frames.rs with range_keys.rs
 //!  optimizer         rules.rs and dependencies.rs, around DataFusion's rules; then calls.rs and sort_keys.rs
 //!  physical rules    physical_rules.rs and filter_gates.rs, around DataFusion's;
 //!                    properties.rs, before sorts are placed; streams.rs, after that
@@ -18,6 +18,7 @@ mod physical_rules;
 mod plain;
 mod properties;
 mod quantiles;
+mod range_keys;
 mod rules;
 mod sort_keys;
 mod streams;

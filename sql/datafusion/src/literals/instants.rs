@@ -64,7 +64,9 @@ fn is_instant(mut expr: &Expr) -> bool {
                 }
             }
             Expr::ScalarFunction(call) => match (call.name(), &call.args[..]) {
-                ("date_trunc" | "date_bin" | "time_bucket", [_, time, ..]) | ("date_add", [time, _] | [_, _, time]) => time,
+                ("date_trunc" | "date_bin" | "time_bucket", [_, time, ..])
+                | ("date_add", [time, _] | [_, _, time])
+                | ("corrected", [time]) => time,
                 (name, _) => return name == "now",
             },
             _ => return false,

@@ -12,6 +12,7 @@ mod repeated_names;
 mod row_subqueries;
 mod rows;
 mod selects;
+mod series;
 mod tables;
 mod windows;
 
@@ -23,6 +24,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{Expr, Function, Query, Select, SetExpr, Statement as Sql, TableFactor, VisitorMut};
 
 pub use self::row_subqueries::ROW_COLUMN;
+pub use self::series::series_function;
 pub use self::tables::is_own_table_function;
 use self::windows::NamedWindows;
 use crate::nodes::normalized;
@@ -169,7 +171,7 @@ impl VisitorMut for Rewriter<'_> {
     }
 
     fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<DataFusionError> {
-        flow(tables::rewrite(table, &mut self.rewritten.operations))
+        flow(tables::rewrite(table, &mut self.rewritten.operations, self.state))
     }
 
     /// A named window is written out first, so that its expressions are rewritten like all others.

@@ -1,6 +1,7 @@
 //! The items of `FROM`, and their joins.
 
 use datafusion::common::Result;
+use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Join, JoinConstraint, JoinOperator, ObjectName, Query,
     SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, TableFunctionArgs, TableWithJoins,
@@ -16,7 +17,7 @@ pub fn is_own_table_function(name: &ObjectName) -> bool {
     is_named(name, "read_parquet") || is_named(name, "parquet_scan")
 }
 
-pub(super) fn rewrite(table: &mut TableFactor, operations: &mut Operations) -> Result<()> {
+pub(super) fn rewrite(table: &mut TableFactor, operations: &mut Operations, state: &SessionState) -> Result<()> {
     if let Some(unnest) = as_unnest(table) {
         *table = unnest;
     }
@@ -89,6 +90,7 @@ pub(super) fn rewrite(table: &mut TableFactor, operations: &mut Operations) -> R
         TableFactor::XmlTable { .. } => return refuse("XMLTABLE"),
         TableFactor::SemanticView { .. } => return refuse("SEMANTIC_VIEW"),
     }
+    super::series::rewrite(table, state)?;
     if let Some(sample) = sampled {
         *table = operations.defer(Operation::Sample(SampleSize::new(&sample)?), [take(table)], None);
     }

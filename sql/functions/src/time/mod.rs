@@ -2,8 +2,11 @@
 
 pub(crate) mod age;
 pub(crate) mod arithmetic;
+mod frames;
+pub(crate) mod intervals;
 pub(crate) mod moments;
 pub(crate) mod parts;
+pub(crate) mod series;
 mod unit;
 pub(crate) mod zone;
 

@@ -38,12 +38,13 @@ pub(crate) fn sorted_calls(plan: &dyn ExecutionPlan) -> Option<&[Arc<dyn WindowE
 }
 
 /// Whether an operator has a window function with `FILTER` or `IGNORE NULLS`, or one that the planner has reversed. `DataFusion` keeps these
-/// options to itself, and leaves them out of a plan that it encodes. Only the debug text shows them.
+/// options to itself, and leaves them out of a plan that it encodes. Only the debug text shows them. The same goes for the
+/// frame within a `CalendarFrame` of `flightcache_functions`.
 pub fn has_private_options(plan: &dyn ExecutionPlan) -> bool {
     let calls = (plan.downcast_ref().map(WindowAggExec::window_expr))
         .or_else(|| plan.downcast_ref().map(BoundedWindowAggExec::window_expr));
     let text = format!("{calls:?}");
-    ["filter: Some(", "ignore_nulls: true", "is_reversed: true"].iter().any(|option| text.contains(option))
+    ["filter: Some(", "ignore_nulls: true", "is_reversed: true", "CalendarFrame {"].iter().any(|option| text.contains(option))
 }
 
 #[derive(Debug)]

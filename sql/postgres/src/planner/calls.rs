@@ -7,6 +7,7 @@ use datafusion::functions_aggregate::count::count_udaf;
 use datafusion::logical_expr::binary::type_union_resolution;
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Expr, WindowFunctionDefinition, cast, lit};
+use flightcache_datafusion::calendar::offset_of_abbreviation;
 use flightcache_datafusion::checked::sum_udaf;
 
 use super::{Place, as_interval, text};
@@ -16,7 +17,8 @@ use crate::types::{ANY_NUMERIC, Scalar, TIMESTAMP, Type};
 
 /// The functions that get a hook.
 pub(crate) const HOOKED: &str = "sum avg percentile_cont row_number rank dense_rank ntile cardinality date_trunc date_part round trunc floor \
-    ceil ceiling sign power pow sqrt exp ln log timezone lag lead regr_count array_position array_ndims regexp_count regexp_instr";
+    ceil ceiling sign power pow sqrt exp ln log timezone lag lead regr_count array_position array_ndims regexp_count regexp_instr \
+    _pg_overlaps";
 
 /// The functions whose arguments meet in one type.
 pub(crate) const CHOICES: &str = "coalesce nullif greatest least";
@@ -74,6 +76,7 @@ impl Place<'_> {
             ("cardinality" | "array_position" | "array_ndims" | "regexp_count" | "regexp_instr", _) => {
                 cast(func.call(args), DataType::Int32)
             }
+            ("_pg_overlaps", _) => func.call(self.periods(args)?),
             ("timezone", [_, time]) => {
                 if *time == DataType::Date32 || text(&args[1]).is_some() {
                     args[1] = self.cast(std::mem::take(&mut args[1]), Scalar::Timestamptz.into())?;
@@ -147,10 +150,5 @@ fn with_function(average: &Expr, is_sum: bool) -> Expr {
 
 /// After `AT TIME ZONE`, an abbreviation has no daylight saving, even if a zone of that name has.
 fn fixed_offset(zone: &str) -> Option<String> {
-    match zone.to_ascii_uppercase().as_str() {
-        "WET" => Some("+00".to_owned()),
-        "CET" | "MET" => Some("+01".to_owned()),
-        "EET" => Some("+02".to_owned()),
-        _ => offset_of_posix_zone(zone),
-    }
+    offset_of_abbreviation(zone).map(str::to_owned).or_else(|| offset_of_posix_zone(zone))
 }

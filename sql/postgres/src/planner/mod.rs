@@ -6,6 +6,7 @@
 mod calls;
 mod casts;
 mod operators;
+mod periods;
 
 use std::sync::Arc;
 
@@ -17,6 +18,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 pub(crate) use self::calls::{CHOICES, HOOKED};
+pub(crate) use self::periods::overlaps;
 use crate::kernels::SCALE;
 use crate::types::Type;
 

@@ -5,7 +5,7 @@ use datafusion::sql::sqlparser::ast::{
     FunctionArgExpr, FunctionArguments, Ident, Interval, ObjectName, Subscript, TypedString, UnaryOperator, Value,
     WindowFrameBound, WindowSpec, WindowType,
 };
-use flightcache_dialect::nodes::{binary, call, for_own_expressions, normalized, take_expr};
+use flightcache_dialect::nodes::{binary, call, normalized, take_expr};
 
 use super::functions::arguments;
 use crate::planner::{AMONG, AS, CALL, CAST, CHOICES, HOOKED, UNIFY};
@@ -312,14 +312,4 @@ fn function(expr: &mut Expr) {
         _ if is_among(HOOKED) => hooked(expr, CALL),
         _ => {}
     }
-}
-
-/// Whether a table function can take it: it needs no column and no clock.
-pub(super) fn is_constant(expr: &mut Expr) -> bool {
-    let mut is_constant = true;
-    for_own_expressions(expr, |part| {
-        is_constant &=
-            matches!(part, Expr::Value(_) | Expr::Nested(_) | Expr::UnaryOp { .. } | Expr::BinaryOp { op: Op::Custom(_), .. });
-    });
-    is_constant
 }

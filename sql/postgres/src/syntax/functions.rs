@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use datafusion::common::{Result, not_impl_err};
+use datafusion::common::{Result, not_impl_err, plan_err};
 use datafusion::sql::sqlparser::ast::{
     Array, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Query,
     SelectItem, SetExpr, TableFactor, TableWithJoins, Value,
@@ -126,6 +126,10 @@ pub(super) fn expand(expr: &mut Expr, scope: &Scope) -> Result<()> {
                 *expr = array_of(query, scope)?;
                 return Ok(());
             }
+            if let (FunctionArguments::List(list), "make_interval") = (&mut call.args, name.as_str()) {
+                *expr = make_interval(&mut list.args, scope)?;
+                return Ok(());
+            }
             if let Some((_, other)) = REFUSED.iter().find(|(refused, _)| *refused == name) {
                 return not_impl_err!("{name} is not supported: use {other}");
             }
@@ -158,6 +162,10 @@ pub(super) fn expand(expr: &mut Expr, scope: &Scope) -> Result<()> {
             *expr = filled(&format!("{function}{JSON_PATH}{cast}"), &[take_expr(left), take_expr(right)], scope)?;
             return Ok(());
         }
+        Expr::BinaryOp { left, op: BinaryOperator::Overlaps, right } => match (pair(left), pair(right)) {
+            (Some(left), Some(right)) => ("_pg_overlaps($1, $2, $3, $4)", left.into_iter().chain(right).collect()),
+            _ => return plan_err!("OVERLAPS takes two pairs, as in (start, end) OVERLAPS (start, length)"),
+        },
         Expr::Substring { expr, substring_from: Some(pattern), substring_for: None, shorthand: false, .. }
             if is_pattern(pattern) =>
         {
@@ -167,6 +175,39 @@ pub(super) fn expand(expr: &mut Expr, scope: &Scope) -> Result<()> {
     };
     *expr = filled(template, &arguments.into_iter().map(take_expr).collect::<Vec<_>>(), scope)?;
     Ok(())
+}
+
+/// The items of `(a, b)` or `ROW(a, b)`.
+fn pair(row: &mut Expr) -> Option<[&mut Expr; 2]> {
+    let items = match row {
+        Expr::Tuple(items) => items.iter_mut().collect(),
+        Expr::Function(call) if call.name.to_string().eq_ignore_ascii_case("row") => arguments(call),
+        _ => Vec::new(),
+    };
+    items.try_into().ok()
+}
+
+/// The sum of each argument times its unit. An argument has its unit by its position or by its name.
+fn make_interval(arguments: &mut [FunctionArg], scope: &Scope) -> Result<Expr> {
+    const UNITS: [&str; 7] = ["years", "months", "weeks", "days", "hours", "mins", "secs"];
+    let mut unused = UNITS.to_vec();
+    let mut terms = vec!["interval '0 days'".to_owned()];
+    let mut counts = Vec::new();
+    for (at, argument) in arguments.iter_mut().enumerate() {
+        let (unit, count) = match argument {
+            FunctionArg::Named { name, arg, .. } | FunctionArg::ExprNamed { name: Expr::Identifier(name), arg, .. } => {
+                (normalized(name), arg)
+            }
+            FunctionArg::Unnamed(arg) | FunctionArg::ExprNamed { arg, .. } => (UNITS.get(at).unwrap_or(&"").to_string(), arg),
+        };
+        let (Some(known), FunctionArgExpr::Expr(count)) = (unused.iter().position(|known| *known == unit), count) else {
+            return plan_err!("make_interval takes {}, each at most once", UNITS.join(", "));
+        };
+        unused.remove(known);
+        counts.push(take_expr(count));
+        terms.push(format!("${}::{} * interval '1 {unit}'", at + 1, if unit == "secs" { "float8" } else { "int" }));
+    }
+    filled(&terms.join(" + "), &counts, scope)
 }
 
 /// `x > ANY (ARRAY[1, 2])` is `x > 1 OR x > 2`. The engine's overlooks NULL items, and has no `LIKE ANY`.

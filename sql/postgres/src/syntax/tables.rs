@@ -9,7 +9,7 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 use flightcache_dialect::nodes::{call_of, normalized, quoted, take_expr};
 
-use super::expressions::{hook, is_constant};
+use super::expressions::hook;
 use super::{Rewriter, SCHEMA_SEPARATOR};
 use crate::catalog::{self, INFORMATION_SCHEMA, PG_CATALOG};
 use crate::planner::BOUND;
@@ -123,7 +123,7 @@ impl Rewriter<'_> {
                         for value in &mut values {
                             **value = hook(take_expr(value), BOUND, start.clone());
                         }
-                        if !*with_ordinality && values.iter_mut().all(|value| is_constant(value)) {
+                        if !*with_ordinality {
                             return name_column(alias, &function);
                         }
                         vec![call_of(&function, values.into_iter().map(take_expr).collect())]

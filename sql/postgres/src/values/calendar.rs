@@ -2,6 +2,7 @@
 
 use arrow::array::timezone::Tz;
 use chrono::{DateTime, Datelike as _, NaiveDate, Offset as _, TimeDelta, TimeZone as _};
+use flightcache_datafusion::calendar::offset_of_abbreviation;
 
 use super::{DAY_NS, DAY_S, SECOND_NS};
 
@@ -81,7 +82,7 @@ pub(super) struct Moment {
 }
 
 impl Moment {
-    /// Reads `[2024-02-29][ |T][13:05[:07[.5]]][ ][Z|+01[:00]|Europe/Paris][ BC]`.
+    /// Reads `[2024-02-29][ |T][13:05[:07[.5]]][ ][Z|+01[:00]|CET|Europe/Paris][ BC]`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let text = if text == "epoch" { "1970-01-01Z" } else { text };
         let before_era = text.strip_suffix(" BC");
@@ -106,9 +107,8 @@ impl Moment {
         let (clock, zone) = rest.split_at(rest.find(|c: char| !matches!(c, '0'..='9' | ':' | '.')).unwrap_or(rest.len()));
         let nanoseconds = if clock.is_empty() { None } else { Some(parse_clock(clock).filter(|time| *time <= DAY_NS)?) };
         let mut moment = Self { days, nanoseconds, offset: None, zone: None };
-        match zone.trim() {
+        match offset_of_abbreviation(zone.trim()).unwrap_or(zone.trim()) {
             "" => {}
-            "Z" | "z" | "utc" => moment.offset = Some(0),
             offset if offset.starts_with(['+', '-']) => {
                 let clock = match &offset[1..] {
                     clock if clock.contains(':') => clock.to_owned(),

@@ -22,19 +22,6 @@ impl Interval {
         Some(IntervalMonthDayNano::new(self.months.try_into().ok()?, self.days.try_into().ok()?, self.nanoseconds))
     }
 
-    /// Fractions of months become days, and fractions of days hours. `None` if it overflows.
-    pub(crate) fn map(self, scale: impl Fn(f64) -> f64) -> Option<Self> {
-        let rounded = |number: f64| (number * 1e6).round_ties_even() / 1e6;
-        let months = scale(self.months as f64);
-        let days = scale(self.days as f64);
-        let of_months = rounded(months.fract() * MONTH_DAYS);
-        let seconds = rounded((days.fract() + of_months.fract()) * 86_400.0);
-        let whole_days = days.trunc() + of_months.trunc() + (seconds / 86_400.0).trunc();
-        let microseconds = (scale(self.nanoseconds as f64 / 1e3) + seconds % 86_400.0 * 1e6).round_ties_even();
-        let whole = |number: f64| (number.abs() < 2e18).then_some(number as i64);
-        Some(Self { months: whole(months)?, days: whole(whole_days)?, nanoseconds: whole(microseconds)?.checked_mul(1_000)? })
-    }
-
     /// A part that follows a negative one has its sign, as in `-1 days +02:00:00`.
     pub(super) fn write(self, out: &mut Vec<u8>) {
         let start = out.len();

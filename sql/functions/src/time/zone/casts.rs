@@ -6,7 +6,7 @@ use arrow::array::timezone::Tz;
 use arrow::array::{Array as _, ArrayRef, Int64Array, StringArray};
 use arrow::compute::kernels::cast_utils::string_to_datetime;
 use arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
-use chrono::{DateTime, NaiveDateTime, Timelike as _, Utc};
+use chrono::{NaiveDateTime, Timelike as _, Utc};
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, plan_err};
 use datafusion::logical_expr::interval_arithmetic::Interval;
 use datafusion::logical_expr::preimage::PreimageResult;
@@ -15,11 +15,11 @@ use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{
     ColumnarValue, Documentation, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, lit,
 };
+use flightcache_datafusion::calendar::offset_of_abbreviation;
 use flightcache_datafusion::error::{Because as _, Cause};
 
 use super::super::moments::{Moment, Moments, tick_ns};
-use super::super::unit::SECOND_NS;
-use super::clock::{is_steady, nanoseconds, offset_at, ticks, to_utc};
+use super::clock::{from_nanoseconds, is_steady, nanoseconds, offset_at, ticks, to_utc};
 use super::parse_zone;
 use crate::arguments::{Texts, cast};
 use crate::forms::plain;
@@ -120,8 +120,7 @@ pub(super) fn parse(text: &str) -> Option<(NaiveDateTime, Option<Tz>)> {
     let local = string_to_datetime(&Utc, &format!("{} {time}{rest}", &text[..DATE_BYTES])).ok()?.naive_utc();
     match zone.trim_start() {
         "" => Some((local, None)),
-        "Z" | "z" => Some((local, Some(parse_zone("UTC").ok()?))),
-        zone => Some((local, Some(parse_zone(zone).ok()?))),
+        zone => Some((local, Some(parse_zone(zone).ok().or_else(|| offset_of_abbreviation(zone)?.parse().ok())?))),
     }
 }
 
@@ -206,8 +205,7 @@ fn range(from: &DataType, result: &ScalarValue, zone: Tz) -> Option<Interval> {
     let from_ns = i128::from(tick_ns(from).ok()?);
     let start_ns = Moments::new(&result.to_array().ok()?).ok()?.instant_ns(0)?;
     let bound = |ns: i128| {
-        let seconds = ns.div_euclid(SECOND_NS.into()).try_into().ok()?;
-        let time = DateTime::from_timestamp(seconds, ns.rem_euclid(SECOND_NS.into()) as u32)?.naive_utc();
+        let time = from_nanoseconds(ns)?;
         let utc = if is_instant(from) { to_utc(zone, time, None)? } else { time };
         let operand = if is_instant(from) { utc } else { utc.checked_add_signed(offset_at(zone, utc))? };
         let count = (nanoseconds(operand) + from_ns - 1).div_euclid(from_ns).try_into().ok()?;

@@ -1,9 +1,9 @@
-//! The offsets of a zone, and the functions that depend on them.
+//! The offsets of a zone, and the functions that depend on them. Operators, series and frames all use [`add_interval`].
 
 use arrow::array::timezone::Tz;
 use arrow::array::{ArrayRef, AsArray as _, Int64Array};
 use arrow::datatypes::{DataType, IntervalMonthDayNano, IntervalMonthDayNanoType, TimeUnit};
-use chrono::{LocalResult, Months, NaiveDateTime, Offset as _, TimeDelta, TimeZone as _};
+use chrono::{DateTime, LocalResult, Months, NaiveDateTime, Offset as _, TimeDelta, TimeZone as _};
 use datafusion::common::{Result, exec_datafusion_err, plan_err};
 use datafusion::logical_expr::simplify::ExprSimplifyResult;
 use flightcache_datafusion::error::{Because as _, Cause};
@@ -76,6 +76,11 @@ pub(super) fn nanoseconds(time: NaiveDateTime) -> i128 {
     i128::from(time.timestamp()) * i128::from(SECOND_NS) + i128::from(time.timestamp_subsec_nanos())
 }
 
+pub(super) fn from_nanoseconds(time_ns: i128) -> Option<NaiveDateTime> {
+    let seconds = time_ns.div_euclid(SECOND_NS.into()).try_into().ok()?;
+    Some(DateTime::from_timestamp(seconds, time_ns.rem_euclid(SECOND_NS.into()) as u32)?.naive_utc())
+}
+
 /// A time in units of `tick_ns`, rounded down.
 pub(super) fn ticks(time: NaiveDateTime, tick_ns: i64) -> Option<i64> {
     nanoseconds(time).div_euclid(tick_ns.into()).try_into().ok()
@@ -110,25 +115,43 @@ fn offset_part(arguments: &Arguments) -> Result<ArrayRef> {
 
 fn add(arguments: &Arguments) -> Result<ArrayRef> {
     let data_type = arguments.array(0).data_type();
-    let zone = parse_zone(if let DataType::Timestamp(_, Some(zone)) = data_type { zone } else { "UTC" })?;
+    let zone = zone_of(data_type)?;
     let tick_ns = tick_ns(data_type)?;
     let times = Moments::new(arguments.array(0))?;
     let intervals = cast(arguments.array(1), &INTERVAL)?;
     let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
     arguments.map::<_, Int64Array>(|row| {
-        let (Some(time), Some(at)) = (times.get(row)?, position(intervals, row)) else { return Ok(None) };
-        let sum = later(zone, time.local, TimeDelta::seconds(time.offset_seconds.into()), intervals.value(at));
-        let sum = sum.and_then(|sum| ticks(sum, tick_ns));
+        let (Some(time), Some(at)) = (times.instant_ns(row), position(intervals, row)) else { return Ok(None) };
+        let sum = add_interval(zone, time, intervals.value(at), 1).and_then(|sum| sum.div_euclid(tick_ns.into()).try_into().ok());
         sum.map(Some)
             .ok_or_else(|| exec_datafusion_err!("a timestamp plus an interval is out of range").because(Cause::OutOfRange))
     })
 }
 
-/// As in `DuckDB`, whole days that end in a repeated hour keep the offset that they began with.
-fn later(zone: Tz, local: NaiveDateTime, offset: TimeDelta, interval: IntervalMonthDayNano) -> Option<NaiveDateTime> {
-    let months = Months::new(interval.months.unsigned_abs());
-    let local = if interval.months < 0 { local.checked_sub_months(months) } else { local.checked_add_months(months) }?;
-    let local = local.checked_add_signed(TimeDelta::days(interval.days.into()))?;
-    to_utc(zone, local, (interval.months == 0).then_some(offset))?
-        .checked_add_signed(TimeDelta::nanoseconds(interval.nanoseconds))
+/// The zone in a type, if it has one.
+pub(crate) fn zone_of(data_type: &DataType) -> Result<Option<Tz>> {
+    if let DataType::Timestamp(_, Some(zone)) = data_type { parse_zone(zone).map(Some) } else { Ok(None) }
+}
+
+/// Whether an interval has days or months, whose length depends on the calendar.
+pub(crate) fn has_days(interval: IntervalMonthDayNano) -> bool {
+    interval.months != 0 || interval.days != 0
+}
+
+/// Adds an interval with a `sign` of 1 or -1 to nanoseconds since 1970. `None` beyond the calendar.
+///
+/// Months and then days move the local time, and the rest is elapsed time. As in `DuckDB`, whole days that end in a repeated
+/// hour keep the offset that they began with.
+pub(crate) fn add_interval(zone: Option<Tz>, mut time_ns: i128, interval: IntervalMonthDayNano, sign: i32) -> Option<i128> {
+    if has_days(interval) {
+        let utc = from_nanoseconds(time_ns)?;
+        let offset = zone.map_or(TimeDelta::zero(), |zone| offset_at(zone, utc));
+        let local = utc.checked_add_signed(offset)?;
+        let months = Months::new(interval.months.unsigned_abs());
+        let is_earlier = interval.months.signum() * sign < 0;
+        let local = if is_earlier { local.checked_sub_months(months) } else { local.checked_add_months(months) }?;
+        let local = local.checked_add_signed(TimeDelta::days(i64::from(interval.days) * i64::from(sign)))?;
+        time_ns = nanoseconds(zone.map_or(Some(local), |zone| to_utc(zone, local, (interval.months == 0).then_some(offset)))?);
+    }
+    Some(time_ns + i128::from(interval.nanoseconds) * i128::from(sign))
 }

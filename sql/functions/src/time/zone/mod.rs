@@ -4,11 +4,13 @@
 //! nothing: a timestamp with any zone is an *instant*, and the session's zone decides its local time.
 //!
 //! - `rule.rs`: the analyzer rule that applies the session's zone wherever a zone matters. Columns keep their types, so they prune as before.
+//! - `labels.rs`: what that rule does without a session zone.
 //! - `casts.rs`: conversions between instants and local times, dates or text.
 //! - `clock.rs`: the offsets of a zone, and days or months added to an instant.
 
 pub(crate) mod casts;
 pub(crate) mod clock;
+pub(crate) mod labels;
 mod rule;
 
 use std::ops::ControlFlow;
@@ -27,6 +29,7 @@ use flightcache_datafusion::identifiers::SyntaxRewrites;
 use flightcache_dialect::walk::visit_expressions_mut;
 
 pub use self::casts::cast_in_zone;
+pub(crate) use self::rule::rewrite_expressions;
 pub use self::rule::with_time_zones;
 use crate::arrows::call;
 

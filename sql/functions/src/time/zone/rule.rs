@@ -8,27 +8,31 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, ScalarValue, not_impl_err};
+use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::execution::session_state::SessionStateBuilder;
-use datafusion::logical_expr::expr::{BinaryExpr, Cast, ScalarFunction, TryCast, WindowFunctionParams};
+use datafusion::logical_expr::expr::{BinaryExpr, Cast, ScalarFunction, TryCast};
 use datafusion::logical_expr::expr_rewriter::{NamePreserver, coerce_plan_expr_for_schema};
 use datafusion::logical_expr::scalar_doc_sections::DOC_SECTION_DATETIME;
 use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, Projection, Union, WindowFrameBound, cast, lit};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, Projection, Union, cast, lit};
 use datafusion::optimizer::AnalyzerRule;
 use flightcache_datafusion::calendar::date_trunc;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
+use super::super::frames::CalendarFrames;
 use super::super::parts::NUMBERS;
+use super::super::series::StreamSeries;
 use super::super::unit::Unit;
 use super::casts::{self, depends_on_zone, is_instant, is_local, unit_for};
-use super::clock::{ADD, PARTS, is_fixed};
+use super::clock::{ADD, PARTS, has_days};
+use super::labels;
+use crate::forms::plain;
 use flightcache_datafusion::stand_in::stand_in;
 
 /// Functions whose arguments meet in one type.
 const CHOICES: [&str; 6] = ["coalesce", "nvl", "nullif", "least", "greatest", "make_array"];
 /// Functions of several times, whose other arguments may be text.
-const SPANS: [&str; 7] = ["date_diff", "date_sub", "age", "date_bin", "time_bucket", "range", "generate_series"];
+const SPANS: [&str; 5] = ["date_diff", "date_sub", "age", "date_bin", "time_bucket"];
 /// The codes with which a pattern reads an instant rather than a local time.
 const OFFSET_CODES: [&str; 8] = ["%z", "%:z", "%#z", "%Z", "%+", "%s", "TZH", "OF"];
 
@@ -38,6 +42,8 @@ pub fn with_time_zones(mut session: SessionStateBuilder) -> SessionStateBuilder 
     let coercion = rules.iter().position(|rule| rule.name() == "type_coercion");
     rules.insert(coercion.map_or(rules.len(), |at| at + 1), Arc::new(TimeZones { is_coerced: true }));
     rules.insert(0, Arc::new(TimeZones { is_coerced: false }));
+    rules.push(Arc::new(StreamSeries));
+    session.optimizer().get_or_insert_default().rules.push(Arc::new(CalendarFrames));
     session
 }
 
@@ -52,7 +58,9 @@ impl AnalyzerRule for TimeZones {
     }
 
     fn analyze(&self, plan: LogicalPlan, config: &ConfigOptions) -> Result<LogicalPlan> {
-        let Some(zone) = config.execution.time_zone.as_deref().map(Arc::<str>::from) else { return Ok(plan) };
+        let Some(zone) = config.execution.time_zone.as_deref().map(Arc::<str>::from) else {
+            return follow_labels(plan, self.is_coerced);
+        };
         let mut may_have_new_types = false;
         let plan = plan.transform_up_with_subqueries_dyn(|node| {
             let node = if let LogicalPlan::Union(union) = node {
@@ -60,22 +68,47 @@ impl AnalyzerRule for TimeZones {
             } else {
                 let schema = merge_schema(&node.inputs());
                 let rewriter = Rewriter { zone: &zone, schema: &schema, is_coerced: self.is_coerced };
-                let names = NamePreserver::new(&node);
-                node.map_expressions_dyn(|expr| {
-                    // The name of an aggregate spells out its `FILTER` and its order.
-                    let name = (!matches!(expr, Expr::GroupingSet(_))).then(|| names.save(&expr));
-                    let rewritten = expr.transform_up_dyn(|expr| rewriter.rewrite(expr))?;
-                    Ok(match name {
-                        Some(name) if rewritten.transformed => rewritten.update_data(|expr| name.restore(expr)),
-                        _ => rewritten,
-                    })
-                })?
+                rewrite_expressions(node, &|expr| rewriter.rewrite(expr))?
             };
             may_have_new_types |= node.transformed && !self.is_coerced;
             if may_have_new_types { node.data.recompute_schema().map(Transformed::yes) } else { Ok(node) }
         })?;
         if self.is_coerced { label_result(plan.data, &zone) } else { Ok(plan.data) }
     }
+}
+
+/// Without a session zone, rewrites the casts that coercion has added, and those that depend on where a column comes from.
+fn follow_labels(plan: LogicalPlan, is_coerced: bool) -> Result<LogicalPlan> {
+    let has_label = |of: &DataType| matches!(plain(of), DataType::Timestamp(_, Some(label)) if &**label != "UTC");
+    let plan = plan.transform_up_with_subqueries_dyn(|node| {
+        if !node.inputs().iter().any(|input| input.schema().fields().iter().any(|field| has_label(field.data_type()))) {
+            return Ok(Transformed::no(node));
+        }
+        let before = node.clone();
+        let inputs = before.inputs();
+        let schema = merge_schema(&inputs);
+        rewrite_expressions(node, &|expr| {
+            Ok(labels::rewrite(&expr, &schema, (!is_coerced).then_some(&inputs)).map_or(Transformed::no(expr), Transformed::yes))
+        })
+    });
+    Ok(plan?.data)
+}
+
+/// Rewrites the expressions of a node from their leaves up, and keeps the names of its columns.
+pub(crate) fn rewrite_expressions(
+    node: LogicalPlan,
+    rewrite: &dyn Fn(Expr) -> Result<Transformed<Expr>>,
+) -> Result<Transformed<LogicalPlan>> {
+    let names = NamePreserver::new(&node);
+    node.map_expressions_dyn(|expr| {
+        // The name of an aggregate spells out its `FILTER` and its order.
+        let name = (!matches!(expr, Expr::GroupingSet(_))).then(|| names.save(&expr));
+        let rewritten = expr.transform_up_dyn(rewrite)?;
+        Ok(match name {
+            Some(name) if rewritten.transformed => rewritten.update_data(|expr| name.restore(expr)),
+            _ => rewritten,
+        })
+    })
 }
 
 /// Makes a column of a union an instant if it is one in any input. The second run rewrites the casts.
@@ -147,10 +180,6 @@ impl Rewriter<'_> {
             Expr::BinaryExpr(binary) => self.sum(binary).map(|sum| stand_in(&expr, sum)),
             Expr::ScalarFunction(call) if call.name().starts_with("to_timestamp") => self.read_instant(&expr, call)?,
             Expr::ScalarFunction(call) => self.call(&expr, call)?,
-            Expr::WindowFunction(window) if self.is_coerced => {
-                let mut window = window.clone();
-                self.frame(&mut window.params)?.then_some(Expr::WindowFunction(window))
-            }
             _ => None,
         };
         Ok(rewritten.map_or(Transformed::new_transformed(expr, is_unified), Transformed::yes))
@@ -183,20 +212,11 @@ impl Rewriter<'_> {
     }
 
     /// An instant plus or minus an interval that may have days or months.
-    fn sum(&self, BinaryExpr { left, op, right }: &BinaryExpr) -> Option<Expr> {
-        let is_interval = |expr: &Expr| matches!(self.type_of(expr), DataType::Interval(_));
-        let (time, interval) = match op {
-            Operator::Plus | Operator::Minus if is_interval(right) => (left, right),
-            Operator::Plus if is_interval(left) => (right, left),
-            _ => return None,
-        };
-        let data_type = self.type_of(time);
-        if !is_instant(&data_type) || interval.as_literal().is_some_and(|interval| !has_days(interval)) {
-            return None;
-        }
-        let mut time = Expr::clone(time);
+    fn sum(&self, binary: &BinaryExpr) -> Option<Expr> {
+        let (time, interval) = calendar_sum(binary, self.schema)?;
+        let data_type = Some(self.type_of(time)).filter(is_instant)?;
+        let mut time = time.clone();
         relabel(&mut time, self.zone, self.schema);
-        let interval = if *op == Operator::Minus { Expr::Negative(interval.clone()) } else { Expr::clone(interval) };
         Some(cast(ADD.call(vec![time, interval]), data_type))
     }
 
@@ -252,23 +272,6 @@ impl Rewriter<'_> {
         Ok(Some(stand_in(written, read)))
     }
 
-    /// `DataFusion` extends a frame to the end of its partition if a bound is a skipped or repeated time.
-    fn frame(&self, window: &mut WindowFunctionParams) -> Result<bool> {
-        use WindowFrameBound::{Following, Preceding};
-        let bounds = [&window.window_frame.start_bound, &window.window_frame.end_bound];
-        let counts_days = bounds.iter().any(|bound| matches!(bound, Preceding(width) | Following(width) if has_days(width)));
-        let Some(key) = window.order_by.first_mut().filter(|key| counts_days && is_instant(&self.type_of(&key.expr))) else {
-            return Ok(false);
-        };
-        if !is_fixed(self.zone) {
-            return not_impl_err!(
-                "RANGE of days or months over instants in {}: write hours, or order by time::TIMESTAMP",
-                self.zone
-            );
-        }
-        Ok(relabel(&mut key.expr, self.zone, self.schema))
-    }
-
     fn unify_operands(&self, expr: &mut Expr) -> bool {
         use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, Minus, NotEq};
         match expr {
@@ -315,9 +318,19 @@ impl Rewriter<'_> {
     }
 }
 
-fn has_days(interval: &ScalarValue) -> bool {
-    match interval {
-        ScalarValue::IntervalMonthDayNano(Some(interval)) => interval.months != 0 || interval.days != 0,
-        other => !other.is_null() && matches!(other.data_type(), DataType::Interval(_)),
+/// The operands of a timestamp with a zone plus or minus an interval that may have days or months. The interval has the sign.
+pub(super) fn calendar_sum<'a>(BinaryExpr { left, op, right }: &'a BinaryExpr, schema: &DFSchema) -> Option<(&'a Expr, Expr)> {
+    if !matches!(op, Operator::Plus | Operator::Minus) {
+        return None;
+    }
+    // The right operand is asked first, as the left one may be a long chain.
+    let (time, interval) = match right.get_type(schema).ok()? {
+        DataType::Interval(_) if is_instant(&left.get_type(schema).ok()?) => (left, right),
+        of if is_instant(&of) && matches!(left.get_type(schema), Ok(DataType::Interval(_))) => (right, left),
+        _ => return None,
+    };
+    match interval.as_literal() {
+        Some(ScalarValue::IntervalMonthDayNano(interval)) if !interval.is_some_and(has_days) => None,
+        _ => Some((time, if *op == Operator::Minus { Expr::Negative(interval.clone()) } else { Expr::clone(interval) })),
     }
 }

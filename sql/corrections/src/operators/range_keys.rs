@@ -1,0 +1,77 @@
+//! Widens the key of a `RANGE` frame until it holds each bound exactly.
+//!
+//! `DataFusion` computes `key ± offset` in the key's own type. It cuts off an offset that is finer than that type, and takes an
+//! overflow for the edge of the partition, where NULLs are. Beside a date or a timestamp it reads a number as months.
+
+use arrow::compute::kernels::cast_utils::parse_interval_month_day_nano;
+use arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::{Result, ScalarValue, plan_err};
+use datafusion::logical_expr::{Expr, WindowFrame, WindowFrameBound, cast};
+
+/// Returns whether the key or the frame has changed. Before types are coerced, offsets are the texts that were written.
+pub(super) fn widen(key: &mut Expr, key_type: &DataType, frame: &mut WindowFrame) -> Result<bool> {
+    use WindowFrameBound::{Following, Preceding};
+    let offsets = [&mut frame.start_bound, &mut frame.end_bound].into_iter().filter_map(|bound| match bound {
+        Preceding(ScalarValue::Utf8(Some(offset))) | Following(ScalarValue::Utf8(Some(offset))) => Some(offset),
+        _ => None,
+    });
+    let offsets: Vec<&mut String> = offsets.collect();
+    let is_changed = !offsets.is_empty();
+    let key_type = if let DataType::Dictionary(_, values) = key_type { values } else { key_type };
+    let wide = match key_type {
+        _ if !is_changed => None,
+        DataType::Date32 | DataType::Date64 => for_times(offsets, None, None)?,
+        DataType::Timestamp(unit, zone) => for_times(offsets, Some(*unit), zone.as_deref())?,
+        _ => for_numbers(&offsets, key_type),
+    };
+    if let Some(wide) = wide {
+        *key = cast(std::mem::take(key), wide);
+    }
+    Ok(is_changed)
+}
+
+/// A date has no `unit`. Only there may an offset be a number, which counts days.
+fn for_times(offsets: Vec<&mut String>, unit: Option<TimeUnit>, zone: Option<&str>) -> Result<Option<DataType>> {
+    let mut needed = unit;
+    for offset in offsets {
+        if unit.is_none() && offset.parse::<u64>().is_ok() {
+            offset.push_str(" days");
+        } else if offset.parse::<f64>().is_ok() {
+            return plan_err!("the offset {offset} of RANGE needs a unit, as in INTERVAL '{offset} days'");
+        }
+        let interval = parse_interval_month_day_nano(offset)?;
+        needed = needed.max(match interval.nanoseconds {
+            0 => None,
+            nanoseconds if nanoseconds % 1_000_000_000 == 0 => Some(TimeUnit::Second),
+            nanoseconds if nanoseconds % 1_000 == 0 => Some(TimeUnit::Microsecond),
+            _ => Some(TimeUnit::Nanosecond),
+        });
+    }
+    Ok(needed.filter(|_| needed != unit).map(|unit| DataType::Timestamp(unit, zone.map(Into::into))))
+}
+
+/// `None` for floats, and where no type is wide enough.
+fn for_numbers(offsets: &[&mut String], key: &DataType) -> Option<DataType> {
+    use DataType::{Decimal32, Decimal64, Decimal128, Decimal256};
+    let (mut digits, mut places) = match *key {
+        Decimal32(precision, scale)
+        | Decimal64(precision, scale)
+        | Decimal128(precision, scale)
+        | Decimal256(precision, scale) => (usize::from(precision).checked_sub(scale.try_into().ok()?)?, scale.try_into().ok()?),
+        _ if key.is_integer() => (key.primitive_width()? * 3, 0),
+        _ => return None,
+    };
+    for offset in offsets {
+        let plain = if offset.contains(['e', 'E']) { &offset.parse::<f64>().ok()?.to_string() } else { &**offset };
+        let (whole, fraction) = plain.split_once('.').unwrap_or((plain, ""));
+        digits = digits.max(whole.len());
+        places = fraction.len().max(places);
+    }
+    // A sum has one more digit.
+    match digits + 1 + places {
+        ..=18 if offsets.iter().all(|offset| offset.parse::<u64>().is_ok()) && places == 0 => Some(DataType::Int64),
+        ..=38 => Some(Decimal128(38, places as i8)),
+        39..=76 => Some(Decimal256(76, places as i8)),
+        _ => None,
+    }
+}

@@ -1,0 +1,60 @@
+//! `generate_series` and `range` in `FROM`. `DataFusion`'s take only literals, and stop at a skipped local time.
+
+use datafusion::common::{Result, plan_err};
+use datafusion::execution::SessionState;
+use datafusion::sql::sqlparser::ast::{
+    Expr, FunctionArg, FunctionArgExpr, ObjectName, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, TableFunctionArgs,
+    Value,
+};
+
+use crate::nodes::{self, call_of, for_own_expressions, is_named, quoted, select_all, take_expr};
+
+/// The name of the series that a table function is, if it is one. Its arguments are not computed while planning.
+pub fn series_function(name: &ObjectName) -> Option<&'static str> {
+    ["generate_series", "range"].into_iter().find(|function| is_named(name, function))
+}
+
+/// Makes a series the `UNNEST` of a list, unless it has only integer literals.
+pub(super) fn rewrite(table: &mut TableFactor, state: &SessionState) -> Result<()> {
+    let (TableFactor::Table { name, args: Some(TableFunctionArgs { args, .. }), alias, .. }
+    | TableFactor::Function { name, args, alias, .. }) = table
+    else {
+        return Ok(());
+    };
+    let Some(function) = series_function(name) else { return Ok(()) };
+    let mut values = Vec::new();
+    for argument in args {
+        let FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) = argument else {
+            return plan_err!("{function} takes values without names");
+        };
+        values.push(value);
+    }
+    let is_integer = |value: &Expr| matches!(value, Expr::Value(value) if matches!(value.value, Value::Number(..)));
+    let list = format!("_{function}");
+    if values.iter().all(|value| is_integer(value)) || !state.scalar_functions().contains_key(&list) {
+        return Ok(());
+    }
+    let mut list = call_of(&list, values.into_iter().map(take_expr).collect());
+    let mut has_column = false;
+    for_own_expressions(&mut list, |expr| has_column |= matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)));
+    let name = quoted(&format!("{function}()"));
+    let mut alias = alias.take().unwrap_or(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
+    if alias.columns.is_empty() {
+        alias.columns.push(TableAliasColumnDef::from_name("value"));
+    }
+    let unnest = |alias| TableFactor::UNNEST {
+        alias,
+        array_exprs: vec![list],
+        with_offset: false,
+        with_offset_alias: None,
+        with_ordinality: false,
+    };
+    // `UNNEST` is lateral, which rules out `USING` and right joins. A subquery around it is not.
+    *table = if has_column {
+        unnest(Some(alias))
+    } else {
+        let subquery = Box::new(nodes::query(SetExpr::Select(Box::new(select_all(unnest(None))))));
+        TableFactor::Derived { lateral: false, subquery, alias: Some(alias), sample: None }
+    };
+    Ok(())
+}

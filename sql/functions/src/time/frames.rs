@@ -1,0 +1,225 @@
+//! `RANGE` frames over timestamps whose bounds `DataFusion` cannot compute.
+//!
+//! It extends a frame to the edge of its partition if a bound is a skipped or repeated local time, or lies beyond 2262. It also
+//! knows only the zone of the key's type. Such a call becomes one of [`CalendarFrame`], which finds each row's frame by itself.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray as _, new_empty_array};
+use arrow::compute::{SortOptions, filter};
+use arrow::datatypes::{DataType, FieldRef, IntervalMonthDayNano, Schema, TimeUnit};
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::logical_expr::expr::WindowFunction;
+use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
+use datafusion::logical_expr::{
+    Expr, ExprSchemable as _, LogicalPlan, PartitionEvaluator, Signature, Volatility, WindowFrame, WindowFrameBound,
+    WindowFrameUnits, WindowFunctionDefinition, WindowUDF, WindowUDFImpl, cast, lit,
+};
+use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
+use datafusion::physical_expr::expressions::{Column, Literal};
+
+use super::moments::Moments;
+use super::zone::clock::{add_interval, has_days, is_fixed, zone_of};
+use super::zone::rewrite_expressions;
+use crate::forms::plain;
+
+/// Nanoseconds end in 2262. An offset of more days than this would overflow for ordinary keys.
+const MAX_NANOSECOND_DAYS: i64 = 36_500;
+
+/// It runs after the rules that replace aggregates, since it hides them.
+#[derive(Debug)]
+pub(crate) struct CalendarFrames;
+
+impl OptimizerRule for CalendarFrames {
+    fn name(&self) -> &'static str {
+        "calendar_frames"
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        Some(ApplyOrder::BottomUp)
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        let LogicalPlan::Window(window) = &plan else { return Ok(Transformed::no(plan)) };
+        let input = Arc::clone(window.input.schema());
+        let zone = config.options().execution.time_zone.clone();
+        rewrite_expressions(plan, &|mut expr| {
+            let Some(frame) = CalendarFrame::of(&expr, &input, zone.as_deref()) else { return Ok(Transformed::no(expr)) };
+            if let Expr::WindowFunction(call) = &mut expr {
+                frame.take_over(call);
+            }
+            Ok(Transformed::yes(expr))
+        })
+    }
+}
+
+/// A function over a frame. Its arguments are those of the function, then the `FILTER`, and then the key.
+///
+/// Other nodes cannot look it up by name. `has_private_options` of `flightcache_operators` keeps its statement on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct CalendarFrame {
+    function: WindowFunctionDefinition,
+    is_distinct: bool,
+    result: FieldRef,
+    /// The key's type, with the zone in which days are counted.
+    key: DataType,
+    order: SortOptions,
+    /// For the start and the end: an offset, and the sign with which it is added. `None` is unbounded.
+    bounds: [Option<(IntervalMonthDayNano, i32)>; 2],
+    signature: Signature,
+}
+
+impl CalendarFrame {
+    /// `None` if `DataFusion` computes the call correctly.
+    fn of(expr: &Expr, input: &DFSchema, session_zone: Option<&str>) -> Option<Self> {
+        let Expr::WindowFunction(call) = expr else { return None };
+        let frame = &call.params.window_frame;
+        let ([key], WindowFrameUnits::Range) = (&call.params.order_by[..], frame.units) else { return None };
+        let DataType::Timestamp(unit, label) = plain(&key.expr.get_type(input).ok()?).clone() else { return None };
+        let forwards = if key.asc { 1 } else { -1 };
+        let bounds = [&frame.start_bound, &frame.end_bound].map(|bound| match bound {
+            WindowFrameBound::Preceding(ScalarValue::IntervalMonthDayNano(Some(offset))) => Some((*offset, -forwards)),
+            WindowFrameBound::Following(ScalarValue::IntervalMonthDayNano(Some(offset))) => Some((*offset, forwards)),
+            WindowFrameBound::CurrentRow => Some((IntervalMonthDayNano::ZERO, forwards)),
+            _ => None,
+        });
+        let zone = label.as_deref().map(|label| session_zone.unwrap_or(label));
+        let is_needed = bounds.iter().flatten().any(|(offset, _)| {
+            let days = i64::from(offset.months) * 31 + i64::from(offset.days);
+            has_days(*offset) && zone.is_some_and(|zone| !is_fixed(zone) || Some(zone) != label.as_deref())
+                || unit == TimeUnit::Nanosecond && days > MAX_NANOSECOND_DAYS
+        });
+        let has_frame = matches!(call.fun, WindowFunctionDefinition::AggregateUDF(_))
+            || matches!(call.fun.name(), "first_value" | "last_value" | "nth_value");
+        let result = expr.to_field(input).ok().filter(|_| is_needed && has_frame)?.1;
+        Some(Self {
+            function: call.fun.clone(),
+            is_distinct: call.params.distinct,
+            result,
+            key: DataType::Timestamp(unit, zone.map(Arc::from)),
+            order: SortOptions::new(!key.asc, key.nulls_first),
+            bounds,
+            signature: Signature::variadic_any(Volatility::Immutable),
+        })
+    }
+
+    fn take_over(self, call: &mut WindowFunction) {
+        let params = &mut call.params;
+        let condition = params.filter.take().map_or(lit(true), |condition| *condition);
+        params.args.extend([condition, cast(params.order_by[0].expr.clone(), self.key.clone())]);
+        params.distinct = false;
+        params.window_frame = WindowFrame::new(None);
+        call.fun = WindowFunctionDefinition::WindowUDF(Arc::new(WindowUDF::new_from_impl(self)));
+    }
+
+    /// The rows of each row's frame. The frame of a NULL key has its peers, and goes further only where it is unbounded.
+    fn frames(&self, keys: &ArrayRef) -> Result<Vec<Range<usize>>> {
+        let zone = zone_of(&self.key)?;
+        let times = Moments::new(keys)?;
+        let forwards = if self.order.descending { -1 } else { 1 };
+        let of_null = if self.order.nulls_first { i128::MIN } else { i128::MAX };
+        // Ranks ascend in any order of the keys. A bound beyond the calendar lies between all times and NULL.
+        let rank = |row, (offset, sign)| {
+            let bound = |time| add_interval(zone, time, offset, sign).unwrap_or(i128::from(sign) * (i128::MAX - 1));
+            times.instant_ns(row).map_or(of_null, |time| forwards * bound(time))
+        };
+        let ranks: Vec<i128> = (0..keys.len()).map(|row| rank(row, (IntervalMonthDayNano::ZERO, 1))).collect();
+        let frame = |row| {
+            let [first, last] = self.bounds.map(|bound| bound.map(|bound| rank(row, bound)));
+            let start = first.map_or(0, |first| ranks.partition_point(|rank| *rank < first));
+            start..last.map_or(ranks.len(), |last| ranks.partition_point(|rank| *rank <= last)).max(start)
+        };
+        Ok((0..keys.len()).map(frame).collect())
+    }
+}
+
+impl WindowUDFImpl for CalendarFrame {
+    fn name(&self) -> &str {
+        self.function.name()
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn field(&self, call: WindowUDFFieldArgs) -> Result<FieldRef> {
+        Ok(Arc::new(self.result.as_ref().clone().with_name(call.name())))
+    }
+
+    fn partition_evaluator(&self, call: PartitionEvaluatorArgs) -> Result<Box<dyn PartitionEvaluator>> {
+        let fields = &call.input_fields()[..call.input_fields().len() - 2];
+        let argument = |(at, expr): (usize, &Arc<dyn PhysicalExpr>)| {
+            if expr.is::<Literal>() { Arc::clone(expr) } else { Arc::new(Column::new(fields[at].name(), at)) as _ }
+        };
+        let arguments: Vec<_> = call.input_exprs()[..fields.len()].iter().enumerate().map(argument).collect();
+        let function = match &self.function {
+            WindowFunctionDefinition::WindowUDF(function) => {
+                let call = PartitionEvaluatorArgs::new(&arguments, fields, false, call.ignore_nulls());
+                OfFrame::Value(function.partition_evaluator_factory(call)?)
+            }
+            WindowFunctionDefinition::AggregateUDF(function) => {
+                let aggregate = AggregateExprBuilder::new(Arc::clone(function), arguments).alias(function.name());
+                let aggregate = aggregate.schema(Arc::new(Schema::new(fields.to_vec()))).with_distinct(self.is_distinct);
+                OfFrame::Aggregate(Box::new(aggregate.with_ignore_nulls(call.ignore_nulls()).build()?))
+            }
+        };
+        Ok(Box::new(Evaluator { frame: self.clone(), function }))
+    }
+}
+
+#[derive(Debug)]
+enum OfFrame {
+    Value(Box<dyn PartitionEvaluator>),
+    Aggregate(Box<AggregateFunctionExpr>),
+}
+
+#[derive(Debug)]
+struct Evaluator {
+    frame: CalendarFrame,
+    function: OfFrame,
+}
+
+impl PartitionEvaluator for Evaluator {
+    fn evaluate_all(&mut self, columns: &[ArrayRef], rows: usize) -> Result<ArrayRef> {
+        let result_type = self.frame.result.data_type();
+        let ([arguments @ .., condition, keys], 1..) = (columns, rows) else { return Ok(new_empty_array(result_type)) };
+        let frames = self.frame.frames(keys)?.into_iter();
+        let results: Result<Vec<_>> = match &mut self.function {
+            OfFrame::Value(function) => frames.map(|frame| function.evaluate(arguments, &frame)).collect(),
+            OfFrame::Aggregate(aggregate) => {
+                let is_sliding = self.frame.bounds[0].is_some();
+                let begin = || if is_sliding { aggregate.create_sliding_accumulator() } else { aggregate.create_accumulator() };
+                let values = |rows: Range<usize>| -> Result<Vec<_>> {
+                    let passes = condition.as_boolean().slice(rows.start, rows.len());
+                    arguments.iter().map(|values| Ok(filter(&values.slice(rows.start, rows.len()), &passes)?)).collect()
+                };
+                let mut accumulator = begin()?;
+                let mut held = 0..0;
+                let total = |frame: Range<usize>| {
+                    if frame.is_empty() {
+                        return aggregate.default_value(result_type);
+                    }
+                    // A bound steps back where the clocks change.
+                    if !held.contains(&frame.start) || frame.end < held.end {
+                        accumulator = begin()?;
+                        held = frame.start..frame.start;
+                    }
+                    if held.end < frame.end {
+                        accumulator.update_batch(&values(held.end..frame.end)?)?;
+                    }
+                    if held.start < frame.start {
+                        accumulator.retract_batch(&values(held.start..frame.start)?)?;
+                    }
+                    held = frame;
+                    accumulator.evaluate()
+                };
+                frames.map(total).collect()
+            }
+        };
+        ScalarValue::iter_to_array(results?)
+    }
+}

@@ -1,0 +1,75 @@
+//! Sums and casts of timestamps in a statement without a session zone, where a timestamp's own label is its zone.
+//!
+//! Arrow fails for a local time that is skipped or repeated, and its cast to a timestamp without a zone always gives UTC.
+
+use arrow::datatypes::DataType;
+use datafusion::common::{Column, DFSchema};
+use datafusion::logical_expr::expr::{BinaryExpr, Cast, TryCast};
+use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator};
+use flightcache_datafusion::stand_in::stand_in;
+
+use super::casts::{self, is_instant, is_local};
+use super::clock::{ADD, is_fixed};
+use super::rule::calendar_sum;
+use crate::forms::plain;
+
+/// Rewrites one expression, whose operands are rewritten already. Its columns come from `inputs`, as far as those are known.
+/// They are `None` once types are coerced, since a cast may then be no `AT TIME ZONE`.
+pub(crate) fn rewrite(expr: &Expr, schema: &DFSchema, inputs: Option<&[&LogicalPlan]>) -> Option<Expr> {
+    let (value, to, is_try) = match expr {
+        Expr::Cast(Cast { expr, field }) => (expr, field.data_type(), false),
+        Expr::TryCast(TryCast { expr, field }) => (expr, field.data_type(), true),
+        Expr::BinaryExpr(binary) => {
+            let (time, interval) = calendar_sum(binary, schema)?;
+            let is_named = label(time, schema).is_some_and(|zone| !is_fixed(&zone));
+            return is_named.then(|| stand_in(expr, ADD.call(vec![time.clone(), interval])));
+        }
+        _ => return None,
+    };
+    let zone = match to {
+        DataType::Timestamp(_, Some(zone)) if !is_fixed(zone) => {
+            value.get_type(schema).ok().filter(|from| is_local(from) || plain(from).is_string()).map(|_| zone.to_string())
+        }
+        DataType::Timestamp(_, None) => {
+            label(value, schema).filter(|zone| zone != "UTC" && inputs.is_some_and(|inputs| is_converted(value, schema, inputs)))
+        }
+        _ => None,
+    };
+    Some(casts::call(Expr::clone(value), to, &zone?, is_try))
+}
+
+fn label(time: &Expr, schema: &DFSchema) -> Option<String> {
+    if let DataType::Timestamp(_, zone) = plain(&time.get_type(schema).ok()?) { zone.as_deref().map(str::to_owned) } else { None }
+}
+
+/// Whether a timestamp has its label from `instant AT TIME ZONE 'z'`. It then stands for the local time in that zone.
+fn is_converted(mut time: &Expr, schema: &DFSchema, inputs: &[&LogicalPlan]) -> bool {
+    let is_zoned = |operand: &&Expr| operand.get_type(schema).is_ok_and(|of| is_instant(&of));
+    loop {
+        let operand = match time {
+            Expr::Cast(cast) => return is_zoned(&&*cast.expr),
+            Expr::Column(column) => return inputs.iter().any(|input| is_converted_column(column, input)),
+            Expr::Alias(alias) => Some(&*alias.expr),
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Plus | Operator::Minus, .. }) => Some(&**left),
+            Expr::ScalarFunction(call) => call.args.iter().find(is_zoned),
+            Expr::AggregateFunction(call) => call.params.args.first(),
+            _ => None,
+        };
+        let Some(operand) = operand else { return false };
+        time = operand;
+    }
+}
+
+fn is_converted_column(column: &Column, plan: &LogicalPlan) -> bool {
+    let Some(at) = plan.schema().maybe_index_of_column(column) else { return false };
+    let inputs = plan.inputs();
+    let expr = match plan {
+        LogicalPlan::Projection(projection) => projection.expr.get(at),
+        LogicalPlan::Aggregate(aggregate) => aggregate.group_expr.iter().chain(&aggregate.aggr_expr).nth(at),
+        LogicalPlan::SubqueryAlias(_) | LogicalPlan::Union(_) | LogicalPlan::Distinct(Distinct::All(_)) => {
+            return is_converted_column(&inputs[0].schema().qualified_field(at).into(), inputs[0]);
+        }
+        _ => return inputs.iter().any(|input| is_converted_column(column, input)),
+    };
+    expr.is_some_and(|expr| is_converted(expr, inputs[0].schema(), &inputs))
+}
