@@ -89,7 +89,10 @@ async fn a_few_rows_take_their_pages_not_the_row_group() {
             assert_eq!(cache.store.take_reads(), []);
             // Only columns that are little more than their first pages are said to be resident. Pages go with the others.
             let infos = cache.server.engine().info(URL, &Caller::everybody()).await.unwrap();
-            assert!(infos.try_collect::<Vec<_>>().await.unwrap()[0].resident_bytes < size / 10);
+            // Their bytes in memory would depend on whether they have been encoded yet.
+            let columns = infos.try_collect::<Vec<_>>().await.unwrap().remove(0).columns;
+            let whole: u64 = columns.iter().filter(|it| it.resident_chunks > 0).map(|it| it.compressed_bytes).sum();
+            assert!(whole < size / 10, "{columns:?}");
             cache.client.evict(URL).await.unwrap();
             assert_eq!(cache.settled().await.resident_bytes, 0);
         }
