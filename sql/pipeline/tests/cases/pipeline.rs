@@ -1,0 +1,81 @@
+//! The server's pipeline over tables in memory.
+
+use arrow::array::RecordBatch;
+use datafusion::common::Result;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::prelude::{SessionConfig, SessionContext};
+use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect};
+use datafusion::sql::sqlparser::parser::ParserError;
+use datafusion::sql::sqlparser::tokenizer::Tokenizer;
+use flightcache_datafusion::{identifiers, time_travel};
+use flightcache_postgres::values::{Column, Value};
+use flightcache_postgres::{Scope, Type};
+use tokio::runtime::{Builder, Runtime};
+
+use crate::cells::{self, Rows};
+
+pub(crate) struct Pipeline {
+    state: SessionState,
+    is_postgres: bool,
+    zone: Option<String>,
+    runtime: Runtime,
+}
+
+impl Pipeline {
+    pub(crate) fn new(is_postgres: bool) -> Self {
+        let config = SessionConfig::new().with_default_catalog_and_schema("flightcache", "public").with_target_partitions(2);
+        Self {
+            state: flightcache_pipeline::session(config).unwrap(),
+            is_postgres,
+            zone: is_postgres.then(|| "UTC".to_owned()),
+            runtime: Builder::new_current_thread().build().unwrap(),
+        }
+    }
+
+    pub(crate) fn run(&mut self, sql: &str) -> Result<Rows> {
+        if let Some(zone) = sql.strip_prefix("SET TimeZone = ") {
+            self.zone = Some(zone.trim_matches('\'').to_owned());
+            return Ok(Rows::new());
+        }
+        let batches = self.runtime.block_on(self.batches(sql))?;
+        Ok(batches.iter().flat_map(|batch| if self.is_postgres { self.texts(batch) } else { cells::of_batch(batch) }).collect())
+    }
+
+    async fn batches(&self, sql: &str) -> Result<Vec<RecordBatch>> {
+        let mut state = self.state.clone();
+        if let Some(zone) = &self.zone {
+            flightcache_functions::set_time_zone(&mut state, zone)?;
+        }
+        if self.is_postgres {
+            let scope = Scope { database: "flightcache".to_owned(), search_path: vec!["public".to_owned()], is_default: true };
+            flightcache_postgres::use_dialect(&mut state, scope)?;
+        }
+        state.mark_start_execution();
+        let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().map_err(ParserError::from)?;
+        let dialect: &dyn Dialect = if self.is_postgres { &PostgreSqlDialect {} } else { &GenericDialect {} };
+        let statement = time_travel::parse_statements(tokens, dialect)?.pop_front().unwrap();
+        let plan = identifiers::plan_statement(&state, statement, sql).await?;
+        if matches!(plan, LogicalPlan::Ddl(_)) {
+            return SessionContext::from(state).execute_logical_plan(plan).await?.collect().await;
+        }
+        let operators = flightcache_operators::substitute(state.create_physical_plan(&plan).await?, &|_| false)?;
+        datafusion::physical_plan::collect(operators, state.task_ctx()).await
+    }
+
+    /// Writes values as the `PostgreSQL` port sends them.
+    fn texts(&self, batch: &RecordBatch) -> Rows {
+        let zone = self.zone.as_deref().map(|zone| zone.parse().unwrap());
+        let mut rows = vec![Vec::new(); batch.num_rows()];
+        for (field, array) in batch.schema().fields().iter().zip(batch.columns()) {
+            let column = Column::new(field, array, zone).unwrap().in_microseconds();
+            for (at, row) in rows.iter_mut().enumerate() {
+                let (value, mut text) = (column.value(at), Vec::new());
+                let is_null = matches!(value, Value::Null);
+                value.write_text(Type::of_field(field), &mut text);
+                row.push(cells::text((!is_null).then_some(std::str::from_utf8(&text).unwrap())));
+            }
+        }
+        rows
+    }
+}
