@@ -18,9 +18,10 @@ use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::Tokenizer;
 use flightcache::Client;
 use flightcache::datafusion::to_datafusion;
-use flightcache_datafusion::{identifiers, number_placeholders, time_travel, with_exact_literals};
-use flightcache_functions::{set_time_zone, with_time_zones};
+use flightcache_datafusion::{identifiers, number_placeholders, time_travel};
+use flightcache_functions::set_time_zone;
 use flightcache_macros::async_impl;
+use flightcache_pipeline::Profile;
 
 use crate::catalogs::CatalogTables;
 use crate::writes::{Place, WriteRouter};
@@ -37,16 +38,9 @@ pub(crate) struct Engine {
 
 impl Engine {
     pub(crate) fn new(client: &Client) -> Result<Self> {
-        let rewrites = identifiers::SyntaxRewrites(vec![flightcache_functions::bind_arrows_of_statement]);
-        let config = SessionConfig::new().with_information_schema(true).with_extension(Arc::new(rewrites));
+        let config = SessionConfig::new().with_information_schema(true);
         let names = config.options().catalog.clone();
-        let state = SessionContext::new_with_config(config)
-            .into_state_builder()
-            .with_query_planner(Arc::new(flightcache_corrections::CorrectedPlanner));
-        let mut state = with_time_zones(with_exact_literals(flightcache::datafusion::with_rules(state, None))).build();
-        flightcache_functions::register(&mut state)?;
-        flightcache_datafusion::checked::register(&mut state)?;
-        let session: SessionContext = flightcache_corrections::correct(state).into();
+        let session: SessionContext = flightcache_pipeline::session(Profile::Python, config, Arc::default())?.into();
         let tables = Arc::new(SessionTables {
             client: client.clone(),
             registered: MemorySchemaProvider::new(),
@@ -132,6 +126,7 @@ impl Engine {
         in_catalogs.add_named(&named);
         in_catalogs.register(&mut state, &self.tables.client)?;
         let plan = identifiers::plan_statement(&state, statement, sql).await?;
+        let plan = flightcache_pipeline::with_distinct_calls(plan, |_| false)?;
         SQLOptions::new().with_allow_dml(false).verify_plan(&plan)?;
         self.session.execute_logical_plan(plan).await
     }

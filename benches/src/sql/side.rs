@@ -135,8 +135,7 @@ pub(super) async fn start(options: &Options) -> Result<Vec<Side>> {
 
 /// A session that only plans queries over the tables in `store`.
 pub(super) async fn planner(options: &Options, store: Arc<dyn ObjectStore>) -> Result<SessionContext> {
-    let mut state = SessionStateBuilder::new().with_config(config()).with_default_features().build();
-    flightcache_functions::register(&mut state)?;
+    let state = flightcache_pipeline::session(flightcache_pipeline::Profile::Filter, config(), Arc::default())?;
     let context = SessionContext::new_with_state(state);
     register(options, &context, &Arc::new(SlowStore::new(store, Duration::ZERO, None))).await?;
     Ok(context)

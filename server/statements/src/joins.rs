@@ -1,10 +1,5 @@
-//! Joins that let others run, can be cancelled, and answer the same when they spill.
-//!
-//! Each item works around a library. A test in `sql/corrections/src/faults/other_crates.rs` says when to delete it. Upstream:
-//!
-//! - [`YieldInJoins`] and [`end_joins_with`]: <https://github.com/apache/datafusion/issues/19358>.
-//! - [`CoalesceNestedLoopInput`]: <https://github.com/apache/datafusion/issues/22641>, <https://github.com/apache/datafusion/issues/24764>.
-//! - [`HideLimitsFromStages`]: <https://github.com/datafusion-contrib/datafusion-distributed/issues/708>.
+//! Joins that can be cancelled. This works around <https://github.com/apache/datafusion/issues/19358>, and a test in
+//! `sql/pipeline/src/faults/other_crates.rs` says when to delete it.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -12,106 +7,19 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{FieldRef, Schema};
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
-use datafusion::common::{JoinType, Result, internal_err};
+use datafusion::common::{Result, internal_err};
 use datafusion::logical_expr::ColumnarValue;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr_common::physical_expr::proto_encode::PhysicalExprEncodeCtx;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
-use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
-use datafusion::physical_plan::coop::CooperativeExec;
+use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::joins::utils::JoinFilter;
-use datafusion::physical_plan::joins::{
-    CrossJoinExec, HashJoinExec, NestedLoopJoinExec, NestedLoopJoinExecBuilder, SortMergeJoinExec,
-};
-use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ExecutionPlanProperties as _, ReplaceChildrenOptions};
+use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, NestedLoopJoinExecBuilder, SortMergeJoinExec};
 use datafusion_proto::protobuf::PhysicalExprNode;
 use flightcache_datafusion::to_datafusion;
 use tokio_util::sync::CancellationToken;
 
 use super::error::cancelled;
-
-/// Makes joins yield after some batches. By itself a plan yields where it reads, and a join may make a thousand batches of one input batch.
-#[derive(Debug)]
-pub(super) struct YieldInJoins;
-
-impl PhysicalOptimizerRule for YieldInJoins {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        make_cooperative(plan, |plan| {
-            plan.is::<HashJoinExec>()
-                || plan.is::<NestedLoopJoinExec>()
-                || plan.is::<CrossJoinExec>()
-                || plan.is::<SortMergeJoinExec>()
-        })
-    }
-
-    fn name(&self) -> &'static str {
-        "yield_in_joins"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
-}
-
-/// Hides limits from the planner of stages. It would move a limit on a join's left side behind the broadcast, where each node keeps other rows.
-#[derive(Debug)]
-pub(super) struct HideLimitsFromStages;
-
-impl PhysicalOptimizerRule for HideLimitsFromStages {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        make_cooperative(plan, |plan| plan.is::<CoalescePartitionsExec>() && plan.fetch().is_some())
-    }
-
-    fn name(&self) -> &'static str {
-        "hide_limits_from_stages"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
-}
-
-fn make_cooperative(plan: Arc<dyn ExecutionPlan>, is_chosen: fn(&dyn ExecutionPlan) -> bool) -> Result<Arc<dyn ExecutionPlan>> {
-    plan.transform_up(|plan| {
-        Ok(if is_chosen(&*plan) { Transformed::yes(Arc::new(CooperativeExec::new(plan)) as _) } else { Transformed::no(plan) })
-    })
-    .data()
-}
-
-/// Gives a nested loop join its right side as one partition, if it emits left rows by whether they matched. Once it spills, each partition
-/// knows only its own matches, and would emit the same left rows again.
-#[derive(Debug)]
-pub(super) struct CoalesceNestedLoopInput;
-
-impl PhysicalOptimizerRule for CoalesceNestedLoopInput {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        plan.transform_up(|plan| match plan.downcast_ref::<NestedLoopJoinExec>() {
-            Some(join) if tells_left_rows(*join.join_type()) && join.right().output_partitioning().partition_count() > 1 => {
-                let right = Arc::new(CoalescePartitionsExec::new(Arc::clone(join.right())));
-                let children = vec![Arc::clone(join.left()), right as Arc<dyn ExecutionPlan>];
-                plan.replace_children(children, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
-                    .map(Transformed::yes)
-            }
-            _ => Ok(Transformed::no(plan)),
-        })
-        .data()
-    }
-
-    fn name(&self) -> &'static str {
-        "coalesce_nested_loop_input"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
-}
-
-/// Whether left rows are told once all of the right side is known.
-fn tells_left_rows(join: JoinType) -> bool {
-    matches!(join, JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark | JoinType::Full)
-}
 
 /// Has the joins of a plan fail once `ended` is cancelled.
 ///
@@ -205,7 +113,6 @@ impl PhysicalExpr for UntilEnded {
 
 #[cfg(test)]
 mod tests {
-    use datafusion::common::tree_node::TreeNodeRecursion;
     use datafusion::physical_plan::{collect, displayable};
     use datafusion::prelude::{SessionConfig, SessionContext};
     use flightcache_proto::ErrorKind;
@@ -240,26 +147,6 @@ mod tests {
                 let expected = if has_ended { Err(ErrorKind::Cancelled) } else { Ok(0) };
                 assert_eq!(rows.map_err(|error| from_datafusion(&error).kind), expected, "{join}");
             }
-        }
-    }
-
-    #[tokio::test]
-    async fn left_rows_are_told_by_one_partition() {
-        let context = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(4));
-        context.sql("CREATE TABLE t AS VALUES (1), (2), (3)").await.unwrap();
-        for (join, expected) in [("LEFT", 1), ("FULL", 1), ("INNER", 4)] {
-            let sql = format!("SELECT * FROM t a {join} JOIN (SELECT column1 FROM t GROUP BY 1) b ON a.column1 < b.column1");
-            let plan = context.sql(&sql).await.unwrap().create_physical_plan().await.unwrap();
-            let plan = CoalesceNestedLoopInput.optimize(plan, &ConfigOptions::new()).unwrap();
-            let mut partitions = None;
-            plan.apply(|plan| {
-                partitions = partitions.or(plan
-                    .downcast_ref::<NestedLoopJoinExec>()
-                    .map(|join| join.right().output_partitioning().partition_count()));
-                Ok(TreeNodeRecursion::Continue)
-            })
-            .unwrap();
-            assert_eq!(partitions, Some(expected), "{join}");
         }
     }
 }

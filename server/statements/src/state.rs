@@ -1,24 +1,17 @@
-//! `DataFusion`'s sessions: options, functions and rules. They are built once, and each statement gets a copy.
+//! The server's sessions of the pipeline, with its limits and the functions that know the caller. They are built once, and each statement gets a copy.
 
 use std::sync::Arc;
 
 use chrono::{DateTime, Utc};
+use datafusion::execution::SessionState;
 use datafusion::execution::runtime_env::RuntimeEnv;
-use datafusion::execution::session_state::SessionStateBuilder;
-use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::prelude::SessionConfig;
 use flightcache_base::opaque::Opaque;
-use flightcache_corrections::correct;
-use flightcache_datafusion::identifiers::SyntaxRewrites;
-use flightcache_datafusion::rules::without_aggregate_dynamic_filters;
-use flightcache_datafusion::with_exact_literals;
-use flightcache_dialect::parameters::OperandPlanner;
-use flightcache_engine::plan::StepBound;
+use flightcache_pipeline::{OperatorMemory, Profile};
 use flightcache_proto::{Error, Result};
 
-use super::memory::OperatorMemory;
 use super::plan::StatementCache;
-use super::{CATALOG, SCHEMA, SqlConfig, rules};
+use super::{CATALOG, SCHEMA, SqlConfig};
 
 /// Memory that a sort keeps for merging what it spilled, at most: as by default.
 const MAX_SPILL_RESERVATION_BYTES: usize = 10 << 20;
@@ -56,32 +49,16 @@ pub(super) struct SessionStates {
 
 impl SessionStates {
     pub(super) fn new(config: &SqlConfig, runtime_env: &Arc<RuntimeEnv>) -> Result<Self> {
-        let builder = flightcache_functions::with_time_zones(with_exact_literals(SessionStateBuilder::new()))
-            .with_config(options(config))
-            .with_runtime_env(Arc::clone(runtime_env))
-            .with_default_features();
-        let mut base = rules::install(builder, config.one_node_bytes.is_some()).build();
-        flightcache_functions::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
-        base.register_function_rewrite(Arc::new(StepBound)).map_err(|e| Error::internal(e.strip_backtrace()))?;
-        base.register_expr_planner(Arc::new(OperandPlanner)).map_err(|e| Error::internal(e.strip_backtrace()))?;
-        flightcache_datafusion::checked::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
-        flightcache_postgres::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
-        super::long_values::register(&mut base);
-        super::setting_functions::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
-        super::caller_functions::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
-        super::granted::scans::register(&mut base).map_err(|e| Error::internal(e.strip_backtrace()))?;
-        let joining_on_disk = base.config().clone().set_bool("datafusion.optimizer.prefer_hash_join", false);
-        let spilling = SessionStateBuilder::new_from_existing(base.clone())
-            .with_config(joining_on_disk)
-            .with_physical_optimizer_rules(rules::physical_rules(true))
-            .build();
+        let session = |spills| {
+            let profile = Profile::Server { is_cluster: config.one_node_bytes.is_some(), spills };
+            let mut state = flightcache_pipeline::session(profile, options(config), Arc::clone(runtime_env))?;
+            super::long_values::register(&mut state);
+            super::setting_functions::register(&mut state)?;
+            super::caller_functions::register(&mut state).map(|()| Opaque::new(state))
+        };
+        let session = |spills| session(spills).map_err(|e| Error::internal(e.strip_backtrace()));
         let memory_bytes = (config.spill_bytes > 0).then_some(config.memory_bytes);
-        Ok(Self {
-            base: Opaque::new(correct(base)),
-            spilling: Opaque::new(correct(spilling)),
-            memory_bytes,
-            plans: StatementCache::default(),
-        })
+        Ok(Self { base: session(false)?, spilling: session(true)?, memory_bytes, plans: StatementCache::default() })
     }
 
     pub(super) fn base(&self) -> &SessionState {
@@ -116,7 +93,7 @@ impl SessionStates {
 
 fn options(config: &SqlConfig) -> SessionConfig {
     let is_cluster = config.one_node_bytes.is_some();
-    let options = SessionConfig::new()
+    SessionConfig::new()
         .with_default_catalog_and_schema(CATALOG, SCHEMA)
         .with_create_default_catalog_and_schema(false)
         // The catalog has one of its own.
@@ -134,10 +111,4 @@ fn options(config: &SqlConfig) -> SessionConfig {
         .with_sort_spill_reservation_bytes(
             ((config.memory_bytes / SPILL_RESERVATION_SHARE) as usize).min(MAX_SPILL_RESERVATION_BYTES),
         )
-        // A view's or a subquery's `ORDER BY` holds for a plain query of it.
-        .set_bool("datafusion.sql_parser.enable_subquery_sort_elimination", false)
-        .with_extension(Arc::new(SyntaxRewrites(vec![flightcache_functions::bind_arrows_of_statement])))
-        // Clients know text without views.
-        .set_bool("datafusion.sql_parser.map_string_types_to_utf8view", false);
-    without_aggregate_dynamic_filters(options)
 }

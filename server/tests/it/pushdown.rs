@@ -10,7 +10,8 @@ use arrow::buffer::NullBuffer;
 use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::{Field, Int32Type, Int64Type};
 use datafusion::physical_plan::displayable;
-use datafusion::prelude::SessionContext;
+use datafusion::prelude::{SessionConfig, SessionContext};
+use flightcache_pipeline::Profile;
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 use proptest::prelude::*;
@@ -154,8 +155,8 @@ fn filters() -> impl Strategy<Value = String> {
 
 /// The filter's rows by `DataFusion`, or its error. A filter in text has our corrections. One of a user's own session has not.
 async fn oracle(table: &RecordBatch, filter: &str, is_corrected: bool) -> Result<Vec<i64>, String> {
-    let state = SessionContext::new().state();
-    let context = SessionContext::from(if is_corrected { flightcache_corrections::correct(state) } else { state });
+    let corrected = || flightcache_pipeline::session(Profile::Filter, SessionConfig::new(), Arc::default()).unwrap().into();
+    let context: SessionContext = if is_corrected { corrected() } else { SessionContext::new() };
     context.register_batch("t", table.clone()).unwrap();
     let frame = context.sql(&format!("SELECT id FROM t WHERE {filter}")).await.map_err(|e| e.to_string())?;
     let batches = frame.collect().await.map_err(|e| e.to_string())?;

@@ -4,30 +4,31 @@
 //!  plan --subqueries/--> joins --analyzer and optimizer, with expressions/--> --physical planner, with operators/--> operators
 //! ```
 //!
-//! Each correction has a test in `faults/`, which fails once `DataFusion` has lost the fault and names the code to delete.
+//! `flightcache_pipeline` gives each rule its place. Each correction has a test in that crate's `faults/`, which fails once `DataFusion` has
+//! lost the fault and names the code to delete.
 
 mod expressions;
-#[cfg(test)]
-mod faults;
 mod operators;
 mod repeated;
 mod subqueries;
 
-use std::sync::Arc;
+use datafusion::common::Result;
+use datafusion::execution::{FunctionRegistry as _, SessionState};
 
-use datafusion::execution::SessionState;
-use datafusion::execution::session_state::SessionStateBuilder;
-
-pub use self::expressions::simplify_filter;
+pub use self::expressions::{ChooseTypes, GuardedSimplifier, OrientFilters, WidenDividends, simplify_filter};
+pub use self::operators::{
+    AvoidFaultyStreams, CheckWindows, ComputeSortKeys, CorrectCalls, HideDependencies, HideFalseProperties, NameGroupingKeys,
+    NameJoinKeys, logical, physical,
+};
 pub use self::repeated::{CorrectedPlanner, RepeatedPlanner, mark_repeated, prefix_repeated};
+pub use self::subqueries::UnnestSubqueries;
 
-/// Adds all corrections to a session. Call it once, after the session has its other functions and rules.
-pub fn correct(state: SessionState) -> SessionState {
-    let mut session = SessionStateBuilder::new_from_existing(state);
-    expressions::install(&mut session);
-    operators::install(&mut session);
-    subqueries::install(&mut session);
-    // Before any rule that rewrites expressions.
-    session.analyzer().get_or_insert_default().rules.insert(0, Arc::new(operators::NameGroupingKeys));
-    session.build()
+/// Replaces a session's faulty functions, and adds those that the rules call. Call it after the session has all its other functions.
+///
+/// Returns the rule that needs to know its aggregates.
+pub fn register(state: &mut SessionState) -> Result<CorrectCalls> {
+    for function in expressions::functions(state).into_iter().chain([subqueries::single_row()]) {
+        state.register_udf(function)?;
+    }
+    operators::register(state)
 }

@@ -11,7 +11,7 @@
 //! Reading order: [`CachedTable`] (what is registered), [`CachedSource`] (what a plan holds), `opener.rs` (what is asked, and when),
 //! [`predicate`] (filters on the wire), [`aggregate`] (states instead of rows), [`rules`] (what has plans read so), [`statistics`],
 //! [`spread`] and `codec` (scans in several places), [`time_travel`] (`VERSION AS OF`), [`checked`] (overflow is an error).
-//! The tests in `sql/corrections/src/faults` say when a workaround for a library can be deleted.
+//! The tests in `sql/pipeline/src/faults` say when a workaround for a library can be deleted.
 
 pub mod aggregate;
 pub mod amended;
@@ -58,6 +58,8 @@ mod wide_selects;
 
 pub use cache::{Cache, SharedScanStats};
 pub use error::to_datafusion;
+#[doc(hidden)]
+pub use literals::ExactLiterals;
 pub use literals::{exact_literals, keep_digits, keep_digits_of_expr, with_exact_literals};
 pub use names::answer_schema;
 pub use placeholders::number_placeholders;

@@ -2,7 +2,7 @@
 //!
 //! Its functions stay registered, as scans know them by identity. Only the calls that would go wrong are rewritten.
 //!
-//! A test in `sql/corrections/src/faults/other_crates.rs` fails once `DataFusion` no longer needs a correction. Upstream:
+//! A test in `sql/pipeline/src/faults/other_crates.rs` fails once `DataFusion` no longer needs a correction. Upstream:
 //!
 //! - A date plus an interval: <https://github.com/apache/datafusion/issues/19527>.
 //! - Parts of intervals, which is related to those of durations: <https://github.com/apache/datafusion/issues/14817>.
@@ -41,7 +41,7 @@ const READS_TIMES: [&str; 8] = [
 
 /// Plans JSON's arrows, and keeps the hours of an interval that is added to a date.
 #[derive(Debug)]
-pub(crate) struct Operators;
+pub struct Operators;
 
 impl ExprPlanner for Operators {
     fn plan_binary_op(&self, mut expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
@@ -89,7 +89,7 @@ fn is_whole_days(interval: &Expr) -> bool {
 
 /// Runs before types are coerced, with parameters bound.
 #[derive(Debug)]
-pub(crate) struct Corrections;
+pub struct Corrections;
 
 impl FunctionRewrite for Corrections {
     fn name(&self) -> &'static str {

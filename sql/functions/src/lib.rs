@@ -28,7 +28,9 @@ mod variant;
 
 use std::sync::Arc;
 
+pub use aggregates::Expansion;
 pub use arrows::{bind_arrows, bind_arrows_of_expr, bind_arrows_of_statement};
+pub use corrections::{Corrections, Operators};
 use datafusion::common::Result;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::functions_nested::min_max::array_min_udf;
@@ -37,10 +39,9 @@ use datafusion::logical_expr::scalar_doc_sections::{
 };
 use datafusion::logical_expr::{DocSection, ScalarUDF};
 use flightcache_datafusion::calendar;
-pub use time::zone::{DECLARED_INSTANTS, cast_in_zone, set_time_zone, with_time_zones, zone_name};
+pub use time::zone::{DECLARED_INSTANTS, TimeZones, cast_in_zone, set_time_zone, zone_name};
 pub use type_names::type_name;
-#[doc(hidden)]
-pub use variant::rewrite_variants;
+pub use variant::{VariantPlanner, Variants, rewrite_variants};
 
 use self::function::Function;
 
@@ -76,7 +77,7 @@ pub const SHOW_FUNCTIONS: &str = "SELECT * FROM (
     WHERE NOT starts_with(r.routine_name, 'checked_') AND NOT starts_with(r.routine_name, '_')
 ) AS functions";
 
-/// Adds the functions to a session that has `DataFusion`'s defaults. Its statements must also pass through [`bind_arrows`].
+/// Adds the functions to a session that has `DataFusion`'s defaults. `flightcache_pipeline` adds their rules and planner hooks.
 pub fn register(state: &mut SessionState) -> Result<()> {
     variant::register(state)?;
     for (section, functions) in SCALAR_FUNCTIONS {
@@ -89,9 +90,7 @@ pub fn register(state: &mut SessionState) -> Result<()> {
         state.register_udf(function)?;
     }
     state.register_udf(Arc::clone(&time::zone::casts::FUNCTION))?;
-    aggregates::register(state)?;
-    state.register_expr_planner(Arc::new(corrections::Operators))?;
-    state.register_function_rewrite(Arc::new(corrections::Corrections))
+    aggregates::register(state)
 }
 
 /// Whether a name is that of one of this crate's scalar functions. All of them are immutable.

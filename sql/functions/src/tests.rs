@@ -17,6 +17,9 @@ fn state() -> SessionState {
     let config = SessionConfig::new().with_information_schema(true).with_target_partitions(1);
     let mut state = SessionStateBuilder::new().with_config(config).with_default_features().build();
     register(&mut state).unwrap();
+    state.register_expr_planner(Arc::new(Expansion)).unwrap();
+    state.register_expr_planner(Arc::new(Operators)).unwrap();
+    state.register_function_rewrite(Arc::new(Corrections)).unwrap();
     state
 }
 

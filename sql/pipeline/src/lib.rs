@@ -1,27 +1,98 @@
-//! The way from SQL to a plan.
+//! The way from SQL to a plan. Every session of the server and of the Python package is built here, by one [`Profile`].
+//!
+//! ```text
+//!  text --parser--> syntax tree --rewrites--> --planner, with its hooks--> plan --analyzer--> --optimizer--> --physical rules--> operators
+//! ```
+//!
+//! **`order.rs` lists every hook and rule in the order in which it runs.** The crates below this one only define them.
+//!
+//! A statement is planned in a copy of a session. Its time zone, and then the `PostgreSQL` dialect, each add a rewrite and a last hook to that
+//! copy: [`flightcache_functions::set_time_zone`], [`flightcache_postgres::use_dialect`].
+//!
+//! The `.slt` files in `cases/` say what statements mean. The tests in `faults/` say when a workaround for a library can be deleted.
+
+pub mod barrier;
+#[cfg(test)]
+mod faults;
+mod order;
+mod rules;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
 use datafusion::common::Result;
+use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::prelude::SessionConfig;
-use flightcache_datafusion::identifiers::SyntaxRewrites;
+use flightcache_datafusion::fields::field_of_items;
+use flightcache_datafusion::rules::without_aggregate_dynamic_filters;
 
-/// Builds a session with all functions and rules.
-pub fn session(config: SessionConfig) -> Result<SessionState> {
-    let config = config
-        .set_bool("datafusion.sql_parser.enable_subquery_sort_elimination", false)
-        .set_bool("datafusion.sql_parser.map_string_types_to_utf8view", false)
-        .with_extension(Arc::new(SyntaxRewrites(vec![flightcache_functions::bind_arrows_of_statement])));
-    let builder = flightcache_functions::with_time_zones(flightcache_datafusion::with_exact_literals(SessionStateBuilder::new()))
-        .with_config(config)
-        .with_default_features()
-        .with_query_planner(Arc::new(flightcache_corrections::CorrectedPlanner));
-    let mut state = flightcache_datafusion::rules::with_rules(builder, None).build();
+pub use self::rules::{OperatorMemory, PREDICATE, StepBound, optimize, optimize_joins, with_distinct_calls};
+
+/// What a session plans.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Profile {
+    /// The server's statements, in both dialects. `spills` is for those that do not fit memory.
+    Server { is_cluster: bool, spills: bool },
+    /// The statements that the Python package runs in its own process.
+    Python,
+    /// The filters of scans, which are single expressions. Their planner checks their arithmetic itself.
+    Filter,
+}
+
+impl Profile {
+    fn is_server(self) -> bool {
+        matches!(self, Self::Server { .. })
+    }
+}
+
+/// Builds a session. `config` has the caller's own options, such as its catalog and its partitions.
+pub fn session(profile: Profile, config: SessionConfig, runtime: Arc<RuntimeEnv>) -> Result<SessionState> {
+    let config = options(profile, config).with_extension(Arc::new(order::syntax_rewrites()));
+    let mut state = SessionStateBuilder::new().with_config(config).with_runtime_env(runtime).with_default_features().build();
     flightcache_functions::register(&mut state)?;
-    state.register_expr_planner(Arc::new(flightcache_dialect::parameters::OperandPlanner))?;
-    flightcache_datafusion::checked::register(&mut state)?;
-    flightcache_postgres::register(&mut state)?;
-    Ok(flightcache_corrections::correct(state))
+    if profile != Profile::Filter {
+        flightcache_datafusion::checked::register_functions(&mut state)?;
+    }
+    if profile.is_server() {
+        flightcache_postgres::register(&mut state)?;
+        state.register_udf(rules::predicate_function())?;
+        // Plans from other nodes name it.
+        state.register_udf(field_of_items())?;
+    }
+    let correct_calls = flightcache_corrections::register(&mut state)?;
+
+    let mut session = SessionStateBuilder::new_from_existing(state)
+        .with_relation_planners(order::relation_planners())
+        .with_expr_planners(order::expression_planners(profile))
+        .with_optimizer_rules(order::optimizer(profile, correct_calls))
+        .with_query_planner(order::query_planner(profile))
+        .with_physical_optimizer_rules(order::physical_optimizer(profile));
+    *session.analyzer() = Some(order::analyzer(profile));
+    Ok(session.build())
+}
+
+fn options(profile: Profile, config: SessionConfig) -> SessionConfig {
+    let mut config = without_aggregate_dynamic_filters(config);
+    let options = config.options_mut();
+    // It splits the group of NaN, and allocates for its whole limit at once.
+    options.optimizer.enable_topk_aggregation = false;
+    // It confuses columns of the same name. `FieldsPlanner` does its job.
+    options.optimizer.enable_leaf_expression_pushdown = false;
+    // The logical and the physical planner differ in which `CASE` may be NULL. Operators use the physical schema only.
+    options.execution.skip_physical_aggregate_schema_check = true;
+    if let Profile::Server { is_cluster, spills } = profile {
+        // A view's or a subquery's `ORDER BY` holds for a plain query of it.
+        options.sql_parser.enable_subquery_sort_elimination = false;
+        // Clients know text without views.
+        options.sql_parser.map_string_types_to_utf8view = false;
+        // `JoinPlanner` chooses the build sides.
+        options.optimizer.join_reordering = false;
+        // `DataFusion`'s join filters can be sent to other nodes, and ours cannot.
+        options.optimizer.enable_join_dynamic_filter_pushdown = is_cluster;
+        options.optimizer.prefer_hash_join = !spills;
+    }
+    config
 }

@@ -29,7 +29,6 @@ mod recency;
 mod scan_plan;
 mod schema;
 mod statistics;
-mod step_bound;
 mod unsupported_columns;
 mod versions;
 
@@ -66,7 +65,7 @@ pub(crate) use self::scan_plan::{ColumnDecoder, MAX_SHARE_OBJECTS, ObjectPlan, R
 pub use self::scan_plan::{FileFilter, NeededFiles, OpenTable, Purpose, TableDescription, restart_on_change};
 pub use self::schema::{FileSchema, announced_schema, sql_schema};
 pub(crate) use self::statistics::clustering;
-pub use self::step_bound::StepBound;
+pub use flightcache_pipeline::StepBound;
 
 pub struct CatalogConfig {
     pub sources: SourceRegistry,

@@ -8,7 +8,6 @@
 //!
 //! `grants.rs` runs `GRANT`, `REVOKE` and `ALTER VIEW`. `scans.rs` turns scans of a view into statements.
 
-mod barrier;
 pub(super) mod errors;
 mod grants;
 pub(super) mod scans;
@@ -34,12 +33,11 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{NamedDefinition, ViewDefinition};
 use futures::future::BoxFuture;
 
-pub(super) use self::barrier::{BarrierPlanner, PushHarmlessFilters, is_barrier};
-use self::barrier::{is_harmless, with_barriers, without_cast_to_day};
 use super::catalog::StatementSchema;
 use super::error::from_datafusion;
 use super::plan::{AnalysedStatement, analyse_view};
 use super::views::{NameResolver, column_names};
+use flightcache_pipeline::barrier::{is_harmless, with_barriers, without_cast_to_day};
 
 /// A scan replaces these functions by what it knows of its file.
 const FILE_FUNCTIONS: [&str; 2] = ["input_file_name", "file_row_index"];

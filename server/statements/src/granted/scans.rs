@@ -21,7 +21,7 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::fields::{EXTRACT_FUNCTION, FIELD_OF_ITEMS, FieldPath};
 use flightcache_datafusion::{predicate, schema, statistics, to_datafusion};
 use flightcache_dialect::walk::ExprWalks as _;
-use flightcache_engine::plan::StepBound;
+use flightcache_pipeline::PREDICATE;
 use flightcache_proto::action::{TableInfo, TableObject, TablePart, TableRequest};
 use flightcache_proto::predicate::{CHECKED_VERSION, Predicate};
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
@@ -34,8 +34,6 @@ use super::super::handle::Handle;
 use super::super::released::StatementStream;
 use super::super::session::Sql;
 
-/// The function that stands for a scan's predicate. It takes that in hexadecimal digits.
-const PREDICATE: &str = "_predicate";
 /// As for the filter of any other scan.
 const MAX_FILTER_BYTES: usize = 1 << 20;
 
@@ -188,39 +186,4 @@ fn check_enclosed(filter: &str) -> Result<()> {
         _ => Some(depth),
     });
     if depth == Some(0) { Ok(()) } else { Err(Error::invalid("filter: its parentheses do not match")) }
-}
-
-pub(crate) fn register(state: &mut SessionState) -> PlanResult<()> {
-    let unread = |_: &[ColumnarValue]| exec_err!("{PREDICATE} was not read");
-    let function = create_udf(PREDICATE, vec![DataType::Utf8], DataType::Boolean, Volatility::Immutable, Arc::new(unread));
-    state.register_udf(Arc::new(function))?;
-    state.register_function_rewrite(Arc::new(ReadPredicates))
-}
-
-/// Replaces a call of [`PREDICATE`] by the expression that it holds.
-#[derive(Debug)]
-struct ReadPredicates;
-
-impl FunctionRewrite for ReadPredicates {
-    fn name(&self) -> &'static str {
-        "read_predicates"
-    }
-
-    fn rewrite(&self, expr: Expr, schema: &DFSchema, options: &ConfigOptions) -> PlanResult<Transformed<Expr>> {
-        let digits = match &expr {
-            Expr::ScalarFunction(call) if call.name() == PREDICATE => {
-                call.args.first().and_then(|text| text.as_literal()?.try_as_str()?)
-            }
-            _ => return Ok(Transformed::no(expr)),
-        };
-        let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-        let bytes: Option<Vec<u8>> = digits.and_then(|digits| digits.as_bytes().chunks(2).map(byte).collect());
-        let bytes = bytes.ok_or_else(|| plan_datafusion_err!("{PREDICATE} takes hexadecimal digits"))?;
-        let read = Predicate::parse(&bytes).and_then(|parsed| predicate::read(&parsed)).map_err(to_datafusion)?;
-        let bound = read.transform_up_dyn(|part| match part {
-            Expr::Column(column) => Ok(Transformed::yes(schema.qualified_field_with_unqualified_name(&column.name)?.into())),
-            other => StepBound.rewrite(other, schema, options),
-        });
-        Ok(Transformed::yes(bound?.data))
-    }
 }

@@ -1,13 +1,12 @@
 //! Memory and disk of statements.
 //!
 //! 1. All statements share one pool (`pool.rs`). Sorts and aggregates spill when it refuses them.
-//! 2. Hash joins cannot spill. Those that will not fit, by estimate, are planned as sort-merge joins (`spill.rs`).
+//! 2. Hash joins cannot spill. Those that will not fit, by estimate, are planned as sort-merge joins (`flightcache_pipeline`).
 //! 3. If an estimate was too low, the statement fails before its first row, and runs again with only operators that spill (`sql/run.rs`).
 //!
 //! The pool knows only what operators declare. The guard (`sql/supervisor.rs`) counts all that a statement allocates.
 
 mod pool;
-mod spill;
 
 use std::sync::Arc;
 
@@ -18,7 +17,6 @@ use flightcache_proto::{Error, Result};
 use object_store::memory::InMemory;
 
 use self::pool::StatementPool;
-pub(super) use self::spill::{JoinBudget, OperatorMemory, hash_table_bytes, sort_merge_join};
 use super::SqlConfig;
 
 /// A sort merges one more spilled file at a time for each of so many bytes of all memory. Unbounded, the first that merges would take what all others

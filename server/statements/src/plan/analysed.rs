@@ -67,7 +67,7 @@ impl AnalysedStatement {
         let values = handle.values()?;
         let Bound { plan, parameters, inferred } = parameters::bind(plan, values.as_ref()).map_err(failed)?;
         let type_uses = files::TypeUses::of(&plan).map_err(failed)?;
-        let plan = with_distinct_calls(plan).map_err(failed)?;
+        let plan = flightcache_pipeline::with_distinct_calls(plan, |table| table.is::<GrantedView>()).map_err(failed)?;
         let is_postgres = state.config_options().sql_parser.dialect == Dialect::PostgreSQL;
         let parameters = if is_postgres { inferred } else { parameters };
         let is_bound = values.is_some() || parameters.fields().is_empty();
@@ -200,31 +200,6 @@ pub(crate) async fn logical_plan(state: &SessionState, parsed: Parsed, sql: &str
     let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     read_only.verify_plan(&plan).map_err(|error| refused_plan(&plan, &error))?;
     Ok(plan)
-}
-
-/// Gives the calls of a table function names of their own, below aliases that keep the columns' names. The equality of plans
-/// takes tables by their names, so the optimizer would take `range(3)` for `range(7)`.
-fn with_distinct_calls(plan: LogicalPlan) -> Result<LogicalPlan, DataFusionError> {
-    let mut calls: Vec<Arc<dyn TableSource>> = Vec::new();
-    let renamed = plan.transform_up_with_subqueries_dyn(|node| match node {
-        // The files of a cached table are found by the name of its scan.
-        LogicalPlan::TableScan(scan)
-            if scan.table_name.table().ends_with("()")
-                && provider(&scan).is_some_and(|table| !table.is::<CachedTable>() && !table.is::<GrantedView>()) =>
-        {
-            let at = calls.iter().position(|call| Arc::ptr_eq(call, &scan.source)).unwrap_or_else(|| {
-                calls.push(Arc::clone(&scan.source));
-                calls.len() - 1
-            });
-            if at == 0 {
-                return Ok(Transformed::no(LogicalPlan::TableScan(scan)));
-            }
-            let name = TableReference::bare(format!("{}{at}", scan.table_name.table()));
-            LogicalPlanBuilder::scan(name, scan.source, scan.projection)?.alias(scan.table_name)?.build().map(Transformed::yes)
-        }
-        node => Ok(Transformed::no(node)),
-    });
-    renamed.data()
 }
 
 fn provider(scan: &TableScan) -> Option<Arc<dyn TableProvider>> {

@@ -11,6 +11,7 @@ use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::explain::ExplainExec;
 use flightcache_datafusion::{object_runs, spread, to_datafusion};
 use flightcache_operators::sort_once;
+use flightcache_pipeline::{optimize, optimize_joins};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -19,7 +20,7 @@ use super::super::joins::end_joins_with;
 use super::super::session::Sql;
 use super::super::stages::{ReadyPlan, with_our_algorithms};
 use super::super::state::Spilling;
-use super::super::{granted, rules, size, subqueries};
+use super::super::{granted, size, subqueries};
 use super::PlannedStatement;
 use super::early_subqueries::{EarlySubqueries, has_subquery};
 
@@ -89,7 +90,7 @@ impl PlannedStatement {
         if sql.stages.is_some() && has_subquery(&plan)? && subqueries::can_be_joined(&plan)? {
             state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = false;
             // That fails for one whose column has the name of another, and may leave others as they are.
-            joined = match rules::optimize(plan.clone(), &state).await {
+            joined = match optimize(plan.clone(), &state).await {
                 Err(error) if matches!(error.find_root(), DataFusionError::SchemaError(..)) => None,
                 Ok(LogicalPlan::Explain(explain)) if !explain.logical_optimization_succeeded => None,
                 optimised => Some(optimised?),
@@ -98,8 +99,8 @@ impl PlannedStatement {
         }
         let optimised = match joined {
             Some(optimised) => optimised,
-            None if is_optimised => rules::optimize_joins(plan, &state, |_, _| {}).await?,
-            None => rules::optimize(plan, &state).await?,
+            None if is_optimised => optimize_joins(plan, &state, |_, _| {}).await?,
+            None => optimize(plan, &state).await?,
         };
         let optimised = self.names.narrow_column_scans(optimised)?;
         let plan = state.query_planner().create_physical_plan(&optimised, &state).await?;

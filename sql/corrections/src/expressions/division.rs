@@ -17,7 +17,7 @@ use super::simplifier::contains;
 
 /// It acts while SQL is planned, since the types of subqueries, outer references and recursive queries are settled then.
 #[derive(Debug)]
-pub(super) struct WidenDividends;
+pub struct WidenDividends;
 
 impl ExprPlanner for WidenDividends {
     fn plan_binary_op(&self, mut expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {

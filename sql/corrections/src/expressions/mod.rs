@@ -18,32 +18,17 @@ mod types;
 
 use std::sync::Arc;
 
-use datafusion::execution::session_state::SessionStateBuilder;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::ScalarUDF;
 use flightcache_datafusion::markers::Marker;
 
+pub use self::division::WidenDividends;
 pub(crate) use self::floats::is_interval;
-pub use self::simplifier::simplify_filter;
-use self::simplifier::{GuardedSimplifier, OrientFilters};
-pub(crate) use self::types::ChooseTypes;
+pub use self::simplifier::{GuardedSimplifier, OrientFilters, simplify_filter};
+pub use self::types::ChooseTypes;
 
-pub(crate) fn install(session: &mut SessionStateBuilder) {
-    let functions = session.scalar_functions().get_or_insert_default();
-    for function in functions.iter_mut() {
-        if let Some(replacement) = calls::replacement(function) {
-            *function = replacement;
-        }
-    }
-    functions.extend([Marker::Opaque, Marker::Canonical, Marker::Dividend].map(Marker::function));
-    session
-        .expr_planners()
-        .get_or_insert_default()
-        .splice(..0, [Arc::new(division::WidenDividends) as _, Arc::new(ChooseTypes) as _]);
-    session.analyzer().get_or_insert_default().add_function_rewrite(Arc::new(ChooseTypes));
-    for rule in &mut session.optimizer().get_or_insert_default().rules {
-        match rule.name() {
-            "simplify_expressions" => *rule = Arc::new(GuardedSimplifier(Arc::clone(rule))),
-            "push_down_filter" => *rule = Arc::new(OrientFilters(Arc::clone(rule))),
-            _ => {}
-        }
-    }
+/// The replacements of a session's faulty functions, and the markers.
+pub(crate) fn functions(state: &SessionState) -> Vec<Arc<ScalarUDF>> {
+    let markers = [Marker::Opaque, Marker::Canonical, Marker::Dividend].map(Marker::function);
+    state.scalar_functions().values().filter_map(calls::replacement).chain(markers).collect()
 }

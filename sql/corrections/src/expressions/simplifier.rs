@@ -46,7 +46,7 @@ fn guarded(expr: Expr, schema: &DFSchema, canonicalizes_floats: bool) -> Result<
 
 /// Takes the place of the rule `simplify_expressions`.
 #[derive(Debug)]
-pub(super) struct GuardedSimplifier(pub(super) Rule);
+pub struct GuardedSimplifier(pub Rule);
 
 impl OptimizerRule for GuardedSimplifier {
     fn name(&self) -> &str {
@@ -122,7 +122,7 @@ fn input_schema(plan: &LogicalPlan) -> Result<DFSchemaRef> {
 
 /// Takes the place of the rule `push_down_filter`, which moves literals into comparisons and then merges those. See [`operands::orient`].
 #[derive(Debug)]
-pub(super) struct OrientFilters(pub(super) Rule);
+pub struct OrientFilters(pub Rule);
 
 impl OptimizerRule for OrientFilters {
     fn name(&self) -> &str {

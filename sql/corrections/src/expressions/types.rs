@@ -14,7 +14,7 @@ use super::calls::replacement;
 use super::simplifier::{contains, is_comparison};
 
 #[derive(Debug)]
-pub(crate) struct ChooseTypes;
+pub struct ChooseTypes;
 
 impl FunctionRewrite for ChooseTypes {
     fn name(&self) -> &'static str {

@@ -18,7 +18,7 @@ use super::rules::Rewritten;
 use crate::expressions::is_interval;
 
 #[derive(Debug)]
-pub(super) struct CorrectCalls(pub(super) PlainAggregates);
+pub struct CorrectCalls(pub(super) PlainAggregates);
 
 impl OptimizerRule for CorrectCalls {
     fn name(&self) -> &'static str {

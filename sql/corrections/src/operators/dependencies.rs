@@ -49,7 +49,7 @@ fn hide(plan: &mut LogicalPlan) -> Result<()> {
 
 /// Hides the dependencies of subqueries, views and common table expressions from the SQL planner.
 #[derive(Debug)]
-pub(super) struct HideDependencies;
+pub struct HideDependencies;
 
 thread_local! {
     /// Set while a relation is passed on to the default planner. The only way there leads through this planner again.
@@ -86,7 +86,7 @@ fn type_nulls_of_union(node: LogicalPlan) -> Rewritten {
     Ok(Transformed::yes(LogicalPlan::Union(union)))
 }
 
-pub(super) fn replace_distinct(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+pub fn replace_distinct(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     match plan {
         LogicalPlan::Distinct(Distinct::All(input)) if has_dependencies(&input) && !input.schema().fields().is_empty() => {
             let keys = input.schema().columns().into_iter().map(Expr::Column).collect();
@@ -97,7 +97,7 @@ pub(super) fn replace_distinct(rule: &dyn OptimizerRule, plan: LogicalPlan, conf
 }
 
 /// The physical planner drops the repeated keys of a sort too.
-pub(super) fn drop_repeated_keys(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+pub fn drop_repeated_keys(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     if matches!(plan, LogicalPlan::Sort(_)) && has_dependencies(&plan) {
         return Ok(Transformed::no(plan));
     }
@@ -118,7 +118,7 @@ pub(super) fn drop_unused_columns(rule: &dyn OptimizerRule, mut plan: LogicalPla
 }
 
 /// The rule makes a semi join of a join with a unique side. It is worth keeping for plans whose dependencies all hold.
-pub(super) fn eliminate_joins(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+pub fn eliminate_joins(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     let is_doubtful = |node: &LogicalPlan| match node {
         LogicalPlan::Unnest(_) => has_dependencies(node),
         LogicalPlan::Aggregate(node) => {

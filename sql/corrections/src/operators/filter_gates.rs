@@ -23,7 +23,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-pub(super) fn push_filters(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+pub fn push_filters(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
     let gated = plan.transform_up(|input| {
         let open = open_columns(&input);
         let is_needed = open.len() < input.schema().fields().len();

@@ -19,7 +19,7 @@ const MAX_OFFSET: u64 = 1 << 60;
 
 /// Runs before types are coerced, since that fails on the keys of some `RANGE` frames.
 #[derive(Debug)]
-pub(super) struct CheckWindows;
+pub struct CheckWindows;
 
 impl AnalyzerRule for CheckWindows {
     fn name(&self) -> &'static str {

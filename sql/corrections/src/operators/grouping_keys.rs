@@ -15,7 +15,7 @@ use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 use super::dependencies::exists_with_subqueries;
 
 #[derive(Debug)]
-pub(crate) struct NameGroupingKeys;
+pub struct NameGroupingKeys;
 
 fn has_sets(node: &LogicalPlan) -> bool {
     let LogicalPlan::Aggregate(node) = node else { return false };

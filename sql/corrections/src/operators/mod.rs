@@ -22,44 +22,40 @@ mod rules;
 mod sort_keys;
 mod streams;
 
-use std::sync::Arc;
-
-use datafusion::execution::session_state::SessionStateBuilder;
+use datafusion::common::Result;
+use datafusion::execution::{FunctionRegistry as _, SessionState};
 use flightcache_datafusion::aggregate::extremes;
 
-pub(crate) use self::grouping_keys::NameGroupingKeys;
+pub use self::calls::CorrectCalls;
+pub use self::dependencies::HideDependencies;
+pub use self::frames::CheckWindows;
+pub use self::grouping_keys::NameGroupingKeys;
+pub use self::properties::HideFalseProperties;
+pub use self::rules::NameJoinKeys;
+pub use self::sort_keys::ComputeSortKeys;
 pub(crate) use self::sort_keys::SORT_KEY;
+pub use self::streams::AvoidFaultyStreams;
 
-pub(crate) fn install(session: &mut SessionStateBuilder) {
-    let options = session.config().get_or_insert_default().options_mut();
-    // It splits the group of NaN, and allocates for its whole limit at once.
-    options.optimizer.enable_topk_aggregation = false;
-    // It confuses columns of the same name. `FieldsPlanner` of `flightcache_datafusion` does its job.
-    options.optimizer.enable_leaf_expression_pushdown = false;
-    // The logical and the physical planner differ in which `CASE` may be NULL. Operators use the physical schema only.
-    options.execution.skip_physical_aggregate_schema_check = true;
+/// The functions that stand [`Around`](logical::Around) `DataFusion`'s logical rules.
+pub mod logical {
+    pub use super::dependencies::{drop_repeated_keys, eliminate_joins, replace_distinct};
+    pub use super::rules::{
+        Around, drop_dependent_keys, extract_keys, flatten_joins, group_by_distinct_argument, merge_projections, push_filter,
+    };
+}
 
-    let aggregates = session.aggregate_functions().get_or_insert_default();
-    let plain = plain::PlainAggregates::new(aggregates);
-    aggregates.extend(plain.all().chain([extremes::min_udaf(), extremes::max_udaf()]));
-    session.scalar_functions().get_or_insert_default().extend([properties::opaque_udf(), sort_keys::sort_key_udf()]);
+/// The functions that stand [`Around`](physical::Around) `DataFusion`'s physical rules.
+pub mod physical {
+    pub use super::filter_gates::push_filters;
+    pub use super::physical_rules::{Around, answer_from_statistics, limit_windows, push_projections};
+}
 
-    session.relation_planners().get_or_insert_default().push(Arc::new(dependencies::HideDependencies));
-    session.analyzer().get_or_insert_default().rules.insert(0, Arc::new(frames::CheckWindows));
-
-    let logical = &mut session.optimizer().get_or_insert_default().rules;
-    logical.iter_mut().for_each(rules::wrap);
-    let last = logical.iter().rposition(|rule| rule.name() == "optimize_projections").unwrap_or(logical.len());
-    logical.insert(last, Arc::new(sort_keys::ComputeSortKeys));
-    logical.insert(last, Arc::new(calls::CorrectCalls(plain)));
-    logical.push(Arc::new(rules::NameJoinKeys));
-
-    let physical = &mut session.physical_optimizers().get_or_insert_default().rules;
-    physical.iter_mut().for_each(physical_rules::wrap);
-    if let Some(at) = physical.iter().position(|rule| rule.name() == "EnsureRequirements") {
-        physical.insert(at, Arc::new(properties::HideFalseProperties));
+pub(crate) fn register(state: &mut SessionState) -> Result<CorrectCalls> {
+    let plain = plain::PlainAggregates::new(&state.aggregate_functions().values().cloned().collect::<Vec<_>>());
+    for aggregate in plain.all().chain([extremes::min_udaf(), extremes::max_udaf()]) {
+        state.register_udaf(aggregate)?;
     }
-    if let Some(at) = physical.iter().position(|rule| rule.name() == "SanityCheckPlan") {
-        physical.insert(at, Arc::new(streams::AvoidFaultyStreams));
-    }
+    state.register_udf(properties::opaque_udf())?;
+    state.register_udf(sort_keys::sort_key_udf())?;
+    Ok(CorrectCalls(plain))
 }

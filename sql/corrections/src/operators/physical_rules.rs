@@ -16,44 +16,27 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::windows::BoundedWindowAggExec;
 
 type Plan = Arc<dyn ExecutionPlan>;
-type Rule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
-/// Stands in for the rule's `optimize`, and decides what the rule sees.
-type Around = fn(&dyn PhysicalOptimizerRule, Plan, &ConfigOptions) -> Result<Plan>;
 
-/// Wraps a rule, if it is a faulty one.
-pub(super) fn wrap(rule: &mut Rule) {
-    let around: Around = match rule.name() {
-        "aggregate_statistics" => answer_from_statistics,
-        "FilterPushdown" | "FilterPushdown(Post)" => super::filter_gates::push_filters,
-        "LimitPushPastWindows" => limit_windows,
-        "ProjectionPushdown" => push_projections,
-        _ => return,
-    };
-    *rule = Arc::new(Wrapped { rule: Arc::clone(rule), around });
-}
-
+/// A rule of `DataFusion`, and the function that stands in for its `optimize` and decides what it sees.
 #[derive(Debug)]
-struct Wrapped {
-    rule: Rule,
-    around: Around,
-}
+pub struct Around<R>(pub R, pub fn(&dyn PhysicalOptimizerRule, Plan, &ConfigOptions) -> Result<Plan>);
 
-impl PhysicalOptimizerRule for Wrapped {
+impl<R: PhysicalOptimizerRule> PhysicalOptimizerRule for Around<R> {
     fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
-        (self.around)(&*self.rule, plan, config)
+        (self.1)(&self.0, plan, config)
     }
 
     fn name(&self) -> &str {
-        self.rule.name()
+        self.0.name()
     }
 
     fn schema_check(&self) -> bool {
-        self.rule.schema_check()
+        self.0.schema_check()
     }
 }
 
 /// A filter on one value claims one distinct value, also if no row passes. And for an aggregate with `FILTER`, the rule answers the one below it.
-fn answer_from_statistics(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+pub fn answer_from_statistics(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
     let is_misread = |node: &AggregateExec| {
         node.aggr_expr().iter().any(|call| call.is_distinct()) || node.filter_expr().iter().any(Option::is_some)
     };
@@ -61,7 +44,7 @@ fn answer_from_statistics(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: 
 }
 
 /// For stacked windows the rule keeps as many further rows as one of them needs, and not the sum.
-fn limit_windows(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+pub fn limit_windows(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
     let is_window = |node: &Plan| node.is::<BoundedWindowAggExec>();
     let is_stacked = |node: &Plan| Ok(is_window(node) && node.children()[0].exists(|below| Ok(is_window(below)))?);
     if plan.exists(is_stacked)? { Ok(plan) } else { rule.optimize(plan, config) }
@@ -69,7 +52,7 @@ fn limit_windows(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOp
 
 /// A filter may select columns too. If its condition fits those by name and position, the rule moves a projection below the filter as if it
 /// selected none. Such a filter gets a projection above it instead.
-fn push_projections(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+pub fn push_projections(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
     let separate = |node: Plan| {
         let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(Transformed::no(node)) };
         let output = node.schema();

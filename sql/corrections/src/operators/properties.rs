@@ -41,7 +41,7 @@ use flightcache_datafusion::markers::HIDDEN_COLUMN;
 type Plan = Arc<dyn ExecutionPlan>;
 
 #[derive(Debug)]
-pub(super) struct HideFalseProperties;
+pub struct HideFalseProperties;
 
 impl PhysicalOptimizerRule for HideFalseProperties {
     fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {

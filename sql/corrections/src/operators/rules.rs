@@ -14,50 +14,28 @@ use flightcache_dialect::walk::PlanWalks as _;
 use super::dependencies;
 
 pub(super) type Rewritten = Result<Transformed<LogicalPlan>>;
-type Rule = Arc<dyn OptimizerRule + Send + Sync>;
-/// Stands in for the rule's `rewrite`, and decides what the rule sees.
-type Around = fn(&dyn OptimizerRule, LogicalPlan, &dyn OptimizerConfig) -> Rewritten;
 
-/// Wraps a rule, if it is a faulty one.
-pub(super) fn wrap(rule: &mut Rule) {
-    let around: Around = match rule.name() {
-        "extract_equijoin_predicate" => extract_keys,
-        "eliminate_cross_join" => flatten_joins,
-        "push_down_filter" => push_filter,
-        "single_distinct_aggregation_to_group_by" => group_by_distinct_argument,
-        "eliminate_group_by_constant" => drop_dependent_keys,
-        "replace_distinct_aggregate" => dependencies::replace_distinct,
-        "eliminate_duplicated_expr" => dependencies::drop_repeated_keys,
-        "eliminate_join" => dependencies::eliminate_joins,
-        "optimize_projections" => merge_projections,
-        _ => return,
-    };
-    *rule = Arc::new(Wrapped { rule: Arc::clone(rule), around });
-}
-
+/// A rule of `DataFusion`, and the function that stands in for its `rewrite` and decides what it sees.
 #[derive(Debug)]
-struct Wrapped {
-    rule: Rule,
-    around: Around,
-}
+pub struct Around<R>(pub R, pub fn(&dyn OptimizerRule, LogicalPlan, &dyn OptimizerConfig) -> Rewritten);
 
-impl OptimizerRule for Wrapped {
+impl<R: OptimizerRule> OptimizerRule for Around<R> {
     fn name(&self) -> &str {
-        self.rule.name()
+        self.0.name()
     }
 
     fn apply_order(&self) -> Option<ApplyOrder> {
-        self.rule.apply_order()
+        self.0.apply_order()
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
-        (self.around)(&*self.rule, plan, config)
+        (self.1)(&self.0, plan, config)
     }
 }
 
 /// NULLs match in all keys of a join or in none, and the rule adds `a = b` to keys in which they match. So such keys become conditions again,
 /// and the rule chooses among all.
-fn extract_keys(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+pub fn extract_keys(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     if let LogicalPlan::Join(join) = &mut plan
         && join.null_equality == NullEquality::NullEqualsNull
         && let Some(filter) = join.filter.take()
@@ -70,7 +48,7 @@ fn extract_keys(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &dyn Op
 }
 
 /// The rule rebuilds adjacent inner joins, and lets NULLs match in all of them or in none. It gets the subtrees in which they never match.
-fn flatten_joins(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+pub fn flatten_joins(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     let matches_nulls = |node: &LogicalPlan| {
         matches!(node, LogicalPlan::Join(join)
             if join.join_type == JoinType::Inner && join.null_equality == NullEquality::NullEqualsNull)
@@ -83,7 +61,7 @@ fn flatten_joins(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn Optim
 }
 
 /// The rule moves a condition without columns below an aggregate, which may return a row for no input. It also evaluates a volatile key twice.
-fn push_filter(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+pub fn push_filter(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     let mut conditions = Vec::new();
     let mut node = &plan;
     while let LogicalPlan::Filter(filter) = node {
@@ -102,7 +80,7 @@ fn push_filter(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn Optimiz
 }
 
 /// Of two equal projections the rule drops one, so `k * 2 AS k` would be computed once. A marker makes them differ.
-fn merge_projections(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+pub fn merge_projections(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     if dependencies::exists_with_subqueries(&plan, |node| !repeated_items(node).is_empty())? {
         let mark = |mut node| {
             let repeated = repeated_items(&node);
@@ -140,7 +118,7 @@ fn repeated_items(node: &LogicalPlan) -> Vec<usize> {
 }
 
 /// The rule fails on `count(DISTINCT a, a)`. It makes a sum of decimals a sum of sums, whose type is wider.
-fn group_by_distinct_argument(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+pub fn group_by_distinct_argument(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     let LogicalPlan::Aggregate(aggregate) = &plan else { return Ok(Transformed::no(plan)) };
     let has_several =
         |call: &Expr| matches!(call, Expr::AggregateFunction(call) if call.params.distinct && call.params.args.len() > 1);
@@ -163,7 +141,7 @@ fn with_types(plan: LogicalPlan, schema: &DFSchema) -> Result<LogicalPlan> {
 }
 
 /// The rule computes `a::DATE` of `GROUP BY a, a::DATE` in a projection, where both have the same name.
-fn drop_dependent_keys(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+pub fn drop_dependent_keys(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     let mut names = HashSet::new();
     match &plan {
         LogicalPlan::Aggregate(node) if !node.group_expr.iter().all(|key| names.insert(key.schema_name().to_string())) => {
@@ -176,7 +154,7 @@ fn drop_dependent_keys(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn
 /// The physical planner computes a join's keys in columns that are named for them, and fails if two names are the same. A marked column has
 /// the name of the plain one. Only a cast gets a name of its own, so the last rule makes each computed key a cast.
 #[derive(Debug)]
-pub(super) struct NameJoinKeys;
+pub struct NameJoinKeys;
 
 impl OptimizerRule for NameJoinKeys {
     fn name(&self) -> &'static str {

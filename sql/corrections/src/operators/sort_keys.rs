@@ -25,7 +25,7 @@ use super::rules::Rewritten;
 pub(crate) const SORT_KEY: &str = "__sort_key";
 
 #[derive(Debug)]
-pub(super) struct ComputeSortKeys;
+pub struct ComputeSortKeys;
 
 impl OptimizerRule for ComputeSortKeys {
     fn name(&self) -> &'static str {

@@ -16,7 +16,7 @@ use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ExecutionPlan, InputOrderMode};
 
 #[derive(Debug)]
-pub(super) struct AvoidFaultyStreams;
+pub struct AvoidFaultyStreams;
 
 impl PhysicalOptimizerRule for AvoidFaultyStreams {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {

@@ -26,26 +26,18 @@ use std::sync::Arc;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, plan_err};
-use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::function_rewrite::ApplyFunctionRewrites;
 use flightcache_dialect::walk::PlanWalks as _;
 
 use self::nodes::Unnester;
+pub(crate) use self::scalar::single_row;
 use crate::expressions::ChooseTypes;
 
-const REPLACED: [&str; 3] = ["rewrite_set_comparison", "decorrelate_predicate_subquery", "decorrelate_lateral_join"];
-
-pub(crate) fn install(session: &mut SessionStateBuilder) {
-    // First, so that the rules which settle types see the comparisons of `IN` and `ANY` as ordinary ones.
-    session.analyzer().get_or_insert_default().rules.insert(0, Arc::new(UnnestSubqueries));
-    session.optimizer().get_or_insert_default().rules.retain(|rule| !REPLACED.contains(&rule.name()));
-    session.scalar_functions().get_or_insert_default().push(scalar::single_row());
-}
-
+/// Replaces correlated subqueries, and those of `IN`, `EXISTS` and `ANY`, by joins.
 #[derive(Debug)]
-struct UnnestSubqueries;
+pub struct UnnestSubqueries;
 
 impl AnalyzerRule for UnnestSubqueries {
     fn name(&self) -> &'static str {

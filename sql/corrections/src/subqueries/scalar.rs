@@ -19,7 +19,7 @@ use super::outer::Outer;
 use super::plans::{Names, columns, inline, project};
 
 /// `checked_single_row(rows)` is true, or fails for more than one row.
-pub(super) fn single_row() -> Arc<ScalarUDF> {
+pub(crate) fn single_row() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let check = |arguments: &[ColumnarValue]| {
             let rows = &ColumnarValue::values_to_arrays(arguments)?[0];

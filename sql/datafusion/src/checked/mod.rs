@@ -45,21 +45,28 @@ pub use self::operation::{Operation, as_binary, is_function};
 pub(crate) use self::quotients::ADDED_PLACES;
 pub use self::quotients::QUOTIENT_PLACES;
 pub use self::rewrite::rewrite;
-use self::rewrite::{CheckArithmetic, CheckConstants};
+#[doc(hidden)]
+pub use self::rewrite::{CheckArithmetic, CheckConstants};
 use crate::error::{Because as _, Cause};
 
 /// Makes overflow an error in a session's statements. Quotients and averages of decimals are rounded, and averages get more places.
 ///
 /// It replaces `sum` and `avg` by aggregates whose states are wider, so every process that runs a part of a plan needs it.
 pub fn register(state: &mut SessionState) -> Result<()> {
+    register_functions(state)?;
+    state.register_expr_planner(Arc::new(CheckConstants))?;
+    state.add_analyzer_rule(Arc::new(CheckArithmetic));
+    Ok(())
+}
+
+/// Does the same, for a session that gives the rules their places itself.
+#[doc(hidden)]
+pub fn register_functions(state: &mut SessionState) -> Result<()> {
     for operation in Operation::ALL {
         state.register_udf(operation.function())?;
     }
     state.register_udaf(sum_udaf())?;
-    state.register_udaf(avg_udaf())?;
-    state.register_expr_planner(Arc::new(CheckConstants))?;
-    state.add_analyzer_rule(Arc::new(CheckArithmetic));
-    Ok(())
+    state.register_udaf(avg_udaf()).map(drop)
 }
 
 /// The error of an operation whose result does not fit its type. `value` says what was computed.

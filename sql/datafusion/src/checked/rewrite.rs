@@ -32,7 +32,7 @@ pub fn rewrite(expr: Expr, schema: &DFSchema) -> Result<Expr> {
 
 /// The analyzer rule. It follows type coercion.
 #[derive(Debug)]
-pub(super) struct CheckArithmetic;
+pub struct CheckArithmetic;
 
 impl AnalyzerRule for CheckArithmetic {
     fn name(&self) -> &'static str {
@@ -99,7 +99,7 @@ fn merged(inputs: &[DFSchemaRef]) -> DFSchemaRef {
 
 /// Checks constant integers as they are parsed. The arguments of table functions, for one, are folded before any analyzer rule.
 #[derive(Debug)]
-pub(super) struct CheckConstants;
+pub struct CheckConstants;
 
 impl ExprPlanner for CheckConstants {
     fn plan_binary_op(&self, expr: RawBinaryExpr, _: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {

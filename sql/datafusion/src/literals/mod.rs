@@ -38,7 +38,7 @@ pub(crate) use counts::nanos_of_unit;
 pub use decimals::{keep_digits, keep_digits_of_expr};
 pub(crate) use decimals::{keep_digits_of_statement, may_have_long_number};
 pub(crate) use instants::is_utc;
-pub use plan::with_exact_literals;
+pub use plan::{ExactLiterals, with_exact_literals};
 
 /// Rewrites an expression whose types are not coerced yet, as [`with_exact_literals`] does in statements.
 pub fn exact_literals(expr: Expr, schema: &DFSchema, config: &ConfigOptions) -> Result<Expr> {

@@ -24,7 +24,7 @@ pub fn with_exact_literals(mut session: SessionStateBuilder) -> SessionStateBuil
 }
 
 #[derive(Debug)]
-struct ExactLiterals;
+pub struct ExactLiterals;
 
 impl AnalyzerRule for ExactLiterals {
     fn name(&self) -> &'static str {

@@ -13,6 +13,7 @@ use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::aggregate_doc_sections::DOC_SECTION_GENERAL;
 use datafusion::logical_expr::{AggregateUDF, Documentation, Signature, Volatility};
 
+pub use self::shorthands::Expansion;
 use crate::forms::plain;
 use crate::function::documentation;
 
@@ -21,7 +22,7 @@ pub(crate) fn register(state: &mut SessionState) -> Result<()> {
     for aggregate in all.into_iter().flatten() {
         state.register_udaf(Arc::new(aggregate))?;
     }
-    state.register_expr_planner(Arc::new(shorthands::Expansion))
+    Ok(())
 }
 
 /// What each aggregate says of itself.

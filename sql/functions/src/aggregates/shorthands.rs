@@ -70,7 +70,7 @@ impl AggregateUDFImpl for Shorthand {
 
 /// Replaces calls of shorthands and of an ordered `any_value`, and gives `string_agg` its default separator.
 #[derive(Debug)]
-pub(super) struct Expansion;
+pub struct Expansion;
 
 /// The expression for a call, where `call` makes a call of another aggregate with the same clauses. `None` if the call stays.
 fn expanded(

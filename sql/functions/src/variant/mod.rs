@@ -19,18 +19,14 @@ mod plans;
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 
 pub(crate) use self::calls::is_function;
 pub use self::expressions::rewrite_variants;
 pub(crate) use self::planner::AS_JSON;
+pub use self::planner::VariantPlanner;
+pub use self::plans::Variants;
 
-/// The planner and the rule come first: those of `DataFusion` would take a variant for a struct.
 pub(crate) fn register(state: &mut SessionState) -> Result<()> {
-    let mut session = SessionStateBuilder::new_from_existing(state.clone());
-    session.expr_planners().get_or_insert_default().insert(0, Arc::new(planner::VariantPlanner));
-    session.analyzer().get_or_insert_default().rules.insert(0, Arc::new(plans::Variants));
-    *state = session.build();
     calls::FUNCTIONS.iter().try_for_each(|function| state.register_udf(Arc::clone(function)).map(drop))
 }

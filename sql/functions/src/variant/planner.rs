@@ -23,7 +23,7 @@ pub(crate) const AS_JSON: &str = "<json>";
 const MAX_STEPS: usize = 128;
 
 #[derive(Debug)]
-pub(super) struct VariantPlanner;
+pub struct VariantPlanner;
 
 /// The field of an expression that is a struct. It is cheap for the long chains of operators that other expressions may be.
 fn struct_field(expr: &Expr, schema: &DFSchema) -> Option<FieldRef> {

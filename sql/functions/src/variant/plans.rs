@@ -24,7 +24,7 @@ use super::marks::VariantTypes;
 use crate::time::zone::DECLARED_INSTANTS;
 
 #[derive(Debug)]
-pub(super) struct Variants;
+pub struct Variants;
 
 impl AnalyzerRule for Variants {
     fn name(&self) -> &'static str {

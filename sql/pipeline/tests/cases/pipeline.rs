@@ -1,5 +1,7 @@
 //! The server's pipeline over tables in memory.
 
+use std::sync::Arc;
+
 use arrow::array::RecordBatch;
 use datafusion::common::Result;
 use datafusion::execution::SessionState;
@@ -9,6 +11,8 @@ use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDia
 use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::Tokenizer;
 use flightcache_datafusion::{identifiers, time_travel};
+use flightcache_dialect::parameters;
+use flightcache_pipeline::Profile;
 use flightcache_postgres::values::{Column, Value};
 use flightcache_postgres::{Scope, Type};
 use tokio::runtime::{Builder, Runtime};
@@ -26,7 +30,8 @@ impl Pipeline {
     pub(crate) fn new(is_postgres: bool) -> Self {
         let config = SessionConfig::new().with_default_catalog_and_schema("flightcache", "public").with_target_partitions(2);
         Self {
-            state: flightcache_pipeline::session(config).unwrap(),
+            state: flightcache_pipeline::session(Profile::Server { is_cluster: false, spills: false }, config, Arc::default())
+                .unwrap(),
             is_postgres,
             zone: is_postgres.then(|| "UTC".to_owned()),
             runtime: Builder::new_current_thread().build().unwrap(),
@@ -59,7 +64,14 @@ impl Pipeline {
         if matches!(plan, LogicalPlan::Ddl(_)) {
             return SessionContext::from(state).execute_logical_plan(plan).await?.collect().await;
         }
-        let operators = flightcache_operators::substitute(state.create_physical_plan(&plan).await?, &|_| false)?;
+        let plan = flightcache_pipeline::with_distinct_calls(parameters::bind(plan, None)?.plan, |_| false)?;
+        let plan = match plan {
+            LogicalPlan::Explain(_) => plan,
+            plan => state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {})?,
+        };
+        let plan = flightcache_pipeline::optimize(plan, &state).await?;
+        let operators = flightcache_operators::sort_once(state.query_planner().create_physical_plan(&plan, &state).await?)?;
+        let operators = flightcache_operators::substitute(operators, &|_| false)?;
         datafusion::physical_plan::collect(operators, state.task_ctx()).await
     }
 

@@ -13,6 +13,7 @@ use datafusion::logical_expr::expr_rewriter::FunctionRewrite as _;
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::PhysicalExpr;
+use datafusion::prelude::SessionConfig;
 use datafusion::sql::sqlparser::ast::{Expr as SqlExpr, ExprWithAlias};
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
@@ -20,6 +21,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use flightcache_base::opaque::Opaque;
 use flightcache_datafusion::{check_type_argument, exact_literals, keep_digits_of_expr, to_datafusion};
 use flightcache_dialect::walk::visit_expressions;
+use flightcache_pipeline::Profile;
 use flightcache_proto::{Error, Result};
 
 use crate::plan::StepBound;
@@ -41,10 +43,9 @@ pub(crate) struct Planner {
 
 impl Default for Planner {
     fn default() -> Self {
-        let mut state = SessionStateBuilder::new().with_default_features().build();
-        flightcache_functions::register(&mut state).expect("a session takes any function");
+        let state = flightcache_pipeline::session(Profile::Filter, SessionConfig::new(), Arc::default());
         Self {
-            state: Opaque::new(flightcache_corrections::correct(state)),
+            state: Opaque::new(state.expect("a session takes any function")),
             plain: Opaque::new(SessionStateBuilder::new().build()),
         }
     }

@@ -27,7 +27,7 @@ use flightcache_datafusion::identifiers::SyntaxRewrites;
 use flightcache_dialect::walk::visit_expressions_mut;
 
 pub use self::casts::cast_in_zone;
-pub use self::rule::with_time_zones;
+pub use self::rule::TimeZones;
 use crate::arrows::call;
 
 /// UTC, in which `to_timestamp` keeps its type. A plan in this zone shows which columns come from `now()` and `TIMESTAMPTZ`.
@@ -58,7 +58,7 @@ fn parse_zone(text: &str) -> Result<Tz> {
     text.parse().or_else(|_| Ok(zone_name(text)?.parse()?))
 }
 
-/// Has a copy of a session plan its statement in a zone. The session must have been built [`with_time_zones`].
+/// Has a copy of a session plan its statement in a zone. The session must have the rule [`TimeZones`].
 pub fn set_time_zone(state: &mut SessionState, zone: &str) -> Result<()> {
     state.config_mut().options_mut().execution.time_zone = Some(zone.to_owned());
     let functions = state.scalar_functions().values().filter(|function| zone != DECLARED_INSTANTS || function.name() == "now");

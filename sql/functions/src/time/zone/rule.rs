@@ -9,7 +9,6 @@ use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue, not_impl_err};
-use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::expr::{BinaryExpr, Cast, ScalarFunction, TryCast, WindowFunctionParams};
 use datafusion::logical_expr::expr_rewriter::{NamePreserver, coerce_plan_expr_for_schema};
 use datafusion::logical_expr::scalar_doc_sections::DOC_SECTION_DATETIME;
@@ -32,18 +31,10 @@ const SPANS: [&str; 7] = ["date_diff", "date_sub", "age", "date_bin", "time_buck
 /// The codes with which a pattern reads an instant rather than a local time.
 const OFFSET_CODES: [&str; 8] = ["%z", "%:z", "%#z", "%Z", "%+", "%s", "TZH", "OF"];
 
-/// Has a session follow `datafusion.execution.time_zone`, if that is set. Call it after `with_exact_literals`.
-pub fn with_time_zones(mut session: SessionStateBuilder) -> SessionStateBuilder {
-    let rules = &mut session.analyzer().get_or_insert_default().rules;
-    let coercion = rules.iter().position(|rule| rule.name() == "type_coercion");
-    rules.insert(coercion.map_or(rules.len(), |at| at + 1), Arc::new(TimeZones { is_coerced: true }));
-    rules.insert(0, Arc::new(TimeZones { is_coerced: false }));
-    session
-}
-
+/// Has a plan follow `datafusion.execution.time_zone`, if that is set. It runs before and after type coercion.
 #[derive(Debug)]
-struct TimeZones {
-    is_coerced: bool,
+pub struct TimeZones {
+    pub is_coerced: bool,
 }
 
 impl AnalyzerRule for TimeZones {

@@ -12,7 +12,7 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 
 /// Has all rows sorted of which the first are wanted: a sort spills, a heap of the first rows does not.
 #[derive(Debug)]
-pub(super) struct FullSorts;
+pub(crate) struct FullSorts;
 
 impl PhysicalOptimizerRule for FullSorts {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {

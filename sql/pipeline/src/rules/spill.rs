@@ -21,7 +21,7 @@ pub(crate) fn hash_table_bytes(rows: f64, bytes: f64) -> f64 {
 
 /// The bytes that operators which cannot spill may hold in one statement. A session without this extension plans nothing to spill.
 #[derive(Debug)]
-pub(crate) struct OperatorMemory(pub(crate) f64);
+pub struct OperatorMemory(pub f64);
 
 /// The size above which a statement's joins spill.
 #[derive(Clone, Copy, Debug)]

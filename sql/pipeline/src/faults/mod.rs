@@ -7,9 +7,13 @@ mod operators;
 mod other_crates;
 mod subqueries;
 
+use std::sync::Arc;
+
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use datafusion::common::Result;
-use datafusion::prelude::SessionContext;
+use datafusion::prelude::{SessionConfig, SessionContext};
+
+use crate::Profile;
 
 /// The rows of a statement in the order of their text, as `1,NULL; 2,a`.
 async fn rows(session: &SessionContext, sql: &str) -> Result<String> {
@@ -32,7 +36,9 @@ async fn assert_needed(tables: &[&str], cases: &[(&str, &'static str, &str)]) {
     for table in tables {
         rows(&plain, table).await.unwrap();
     }
-    let corrected = SessionContext::from(crate::correct(plain.state()));
+    let mut corrected = crate::session(Profile::Filter, SessionConfig::new(), plain.runtime_env()).unwrap();
+    corrected.register_catalog_list(Arc::clone(plain.state().catalog_list()));
+    let corrected = SessionContext::from(corrected);
     let mut findings = Vec::new();
     for &(correction, sql, right) in cases {
         let plain = plain.clone();

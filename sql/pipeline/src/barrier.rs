@@ -36,7 +36,7 @@ const MAX_PATTERN_BYTES: usize = 256;
 /// Puts barriers into a view's analysed plan. `is_exposed` says that any expression may arrive from above.
 ///
 /// A view that only computes columns gets none.
-pub(super) fn with_barriers(plan: LogicalPlan, is_exposed: bool) -> Result<LogicalPlan> {
+pub fn with_barriers(plan: LogicalPlan, is_exposed: bool) -> Result<LogicalPlan> {
     let keeps_rows = matches!(
         plan,
         LogicalPlan::TableScan(_)
@@ -61,7 +61,7 @@ pub(super) fn with_barriers(plan: LogicalPlan, is_exposed: bool) -> Result<Logic
 }
 
 /// Whether evaluating an expression tells nothing but its value: it neither fails nor varies.
-pub(super) fn is_harmless(expr: &Expr, schema: &DFSchema) -> bool {
+pub fn is_harmless(expr: &Expr, schema: &DFSchema) -> bool {
     expr.exists_dyn(|part| Ok(!is_harmless_operation(part, schema).unwrap_or(false))).is_ok_and(|is_found| !is_found)
 }
 
@@ -108,7 +108,7 @@ fn is_harmless_operation(expr: &Expr, schema: &DFSchema) -> Result<bool> {
 }
 
 /// A comparison of a timestamp's day in UTC, as bounds of that timestamp. The cast itself fails beyond the calendar.
-pub(super) fn without_cast_to_day(condition: &Expr, schema: &DFSchema) -> Option<Expr> {
+pub fn without_cast_to_day(condition: &Expr, schema: &DFSchema) -> Option<Expr> {
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = condition else { return None };
     let (Expr::Cast(cast), ScalarValue::Date32(Some(day))) = (&**left, right.as_literal()?) else { return None };
     let DataType::Timestamp(unit, zone) = cast.expr.get_type(schema).ok()? else { return None };

@@ -25,7 +25,7 @@ use self::sizes::Sizes;
 ///
 /// The new joins carry all columns of their inputs, so `OptimizeProjections` has to follow.
 #[derive(Debug)]
-pub(super) struct ReorderJoins;
+pub(crate) struct ReorderJoins;
 
 impl OptimizerRule for ReorderJoins {
     fn name(&self) -> &'static str {

@@ -14,7 +14,7 @@ use datafusion::logical_expr::{Aggregate, EmptyRelation, Expr, LogicalPlan, Proj
 use flightcache_datafusion::CachedTable;
 use flightcache_dialect::walk::PlanWalks as _;
 
-use super::super::granted::is_barrier;
+use crate::barrier::is_barrier;
 
 /// Replaces such aggregates in an optimised plan.
 pub(super) async fn replace(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {

@@ -11,7 +11,6 @@ use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, Result, ScalarValue, Statistics};
 use datafusion::datasource::MemTable;
-use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::{SessionConfig, SessionContext};
@@ -66,9 +65,8 @@ fn integers<'a>(names: impl IntoIterator<Item = &'a str>) -> SchemaRef {
 }
 
 fn with_rules(partitions: usize, is_cluster: bool) -> SessionContext {
-    let builder = SessionStateBuilder::new().with_default_features();
-    let builder = builder.with_config(SessionConfig::new().with_target_partitions(partitions));
-    SessionContext::new_with_state(super::install(builder, is_cluster).build())
+    let config = SessionConfig::new().with_target_partitions(partitions);
+    crate::session(crate::Profile::Server { is_cluster, spills: false }, config, Arc::default()).unwrap().into()
 }
 
 /// A shop's tables, without rows.

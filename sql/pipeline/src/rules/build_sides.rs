@@ -23,8 +23,8 @@ use flightcache_macros::async_impl;
 use super::estimate::Estimate;
 use super::join_order::build_cost;
 use super::repeated::RepeatedPlans;
-use crate::granted::BarrierPlanner;
-use crate::memory::{JoinBudget, hash_table_bytes, sort_merge_join};
+use super::spill::{JoinBudget, hash_table_bytes, sort_merge_join};
+use crate::barrier::BarrierPlanner;
 
 /// `ReorderJoins` has chosen an inner join's build side with key filters in mind. That stands unless the other side is this much cheaper.
 const INNER_SWAP_FACTOR: f64 = 3.0;
@@ -40,8 +40,8 @@ const BROADCAST_FACTOR: f64 = 8.0;
 
 /// `DataFusion`'s physical planner, with the joins' build sides and partition modes chosen by [`Estimate`]s.
 #[derive(Debug)]
-pub(super) struct JoinPlanner {
-    pub(super) is_cluster: bool,
+pub(crate) struct JoinPlanner {
+    pub(crate) is_cluster: bool,
 }
 
 #[async_impl]

@@ -1,0 +1,187 @@
+//! Every hook and rule, in the order in which a statement meets it. A condition names the profiles that have it.
+//!
+//! `DataFusion`'s rules are named by their types, so one that is renamed does not compile. `tests.rs` fails if it gains or moves one.
+
+use std::sync::Arc;
+
+use datafusion::execution::context::QueryPlanner;
+use datafusion::logical_expr::planner::{ExprPlanner, RelationPlanner};
+use datafusion::optimizer::{self as df, Analyzer, OptimizerRule};
+use datafusion::physical_optimizer::{self as df_physical, PhysicalOptimizerRule};
+use flightcache_corrections::{self as corrections, CorrectCalls, logical, physical};
+use flightcache_datafusion::identifiers::SyntaxRewrites;
+use flightcache_datafusion::{self as tables, checked, fields};
+use {flightcache_functions as functions, flightcache_operators as operators};
+
+use crate::barrier::PushHarmlessFilters;
+use crate::{Profile, rules};
+
+type LogicalRule = Arc<dyn OptimizerRule + Send + Sync>;
+
+/// Makes a list of steps. `step => condition` is left out unless the condition holds.
+macro_rules! steps {
+    ($($step:expr $(=> $condition:expr)?,)*) => {
+        [$((true $(&& $condition)?).then(|| Arc::new($step) as _)),*].into_iter().flatten().collect()
+    };
+}
+
+/// These follow a dialect's own rewrite, and precede those of `flightcache_dialect`.
+pub(crate) fn syntax_rewrites() -> SyntaxRewrites {
+    SyntaxRewrites(vec![functions::bind_arrows_of_statement])
+}
+
+/// `flightcache_dialect` puts its own before these, for the statements that need one.
+pub(crate) fn relation_planners() -> Vec<Arc<dyn RelationPlanner>> {
+    steps![corrections::HideDependencies,]
+}
+
+/// The first that plans an expression has the last word on it.
+pub(crate) fn expression_planners(profile: Profile) -> Vec<Arc<dyn ExprPlanner>> {
+    steps![
+        corrections::WidenDividends,
+        corrections::ChooseTypes,
+        // `DataFusion` would take a variant for a struct.
+        functions::VariantPlanner,
+        datafusion::functions::core::planner::CoreFunctionPlanner::default(),
+        datafusion::functions_nested::planner::NestedFunctionPlanner,
+        datafusion::functions_nested::planner::FieldAccessPlanner,
+        datafusion::functions::datetime::planner::DatetimeFunctionPlanner,
+        datafusion::functions::unicode::planner::UnicodeFunctionPlanner,
+        datafusion::functions_aggregate::planner::AggregateFunctionPlanner,
+        datafusion::functions_window::planner::WindowFunctionPlanner,
+        functions::Expansion,
+        functions::Operators,
+        flightcache_dialect::parameters::OperandPlanner => profile.is_server(),
+        checked::CheckConstants => profile != Profile::Filter,
+    ]
+}
+
+/// The rewrites of single expressions run first, in one pass. Then each rule runs once.
+pub(crate) fn analyzer(profile: Profile) -> Analyzer {
+    let is_statement = profile != Profile::Filter;
+    let function_rewrites = steps![
+        functions::Corrections,
+        rules::StepBound => profile.is_server(),
+        rules::ReadPredicates => profile.is_server(),
+        corrections::ChooseTypes,
+    ];
+    let rules = steps![
+        // It needs the expressions as they were written.
+        corrections::NameGroupingKeys,
+        // The rules that settle types then see the comparisons of `IN` and `ANY` as ordinary ones.
+        corrections::UnnestSubqueries,
+        corrections::CheckWindows,
+        functions::Variants,
+        functions::TimeZones { is_coerced: false } => is_statement,
+        tables::ExactLiterals => is_statement,
+        df::analyzer::resolve_grouping_function::ResolveGroupingFunction::new(),
+        df::analyzer::type_coercion::TypeCoercion::new(),
+        functions::TimeZones { is_coerced: true } => is_statement,
+        checked::CheckArithmetic => is_statement,
+    ];
+    Analyzer { function_rewrites, rules }
+}
+
+/// These run in passes, until the plan stays the same. `UnnestSubqueries` has replaced three of `DataFusion`'s.
+pub(crate) fn optimizer(profile: Profile, correct_calls: CorrectCalls) -> Vec<LogicalRule> {
+    use logical::Around;
+    let push_down_filter: LogicalRule = Arc::new(df::push_down_filter::PushDownFilter::new());
+    // A granted view's barrier is innermost, so it judges each filter in the form in which that would pass it.
+    let push_down_filter = if profile.is_server() { Arc::new(PushHarmlessFilters(push_down_filter)) } else { push_down_filter };
+    steps![
+        df::optimize_unions::OptimizeUnions::new(),
+        df::unions_to_filter::UnionsToFilter::new(),
+        corrections::GuardedSimplifier(Arc::new(df::simplify_expressions::SimplifyExpressions::new())),
+        Around(df::replace_distinct_aggregate::ReplaceDistinctWithAggregate::new(), logical::replace_distinct),
+        Around(df::eliminate_join::EliminateJoin::new(), logical::eliminate_joins),
+        df::scalar_subquery_to_join::ScalarSubqueryToJoin::new(),
+        Around(df::extract_equijoin_predicate::ExtractEquijoinPredicate::new(), logical::extract_keys),
+        Around(df::eliminate_duplicated_expr::EliminateDuplicatedExpr::new(), logical::drop_repeated_keys),
+        df::eliminate_filter::EliminateFilter::new(),
+        Around(df::eliminate_cross_join::EliminateCrossJoin::new(), logical::flatten_joins),
+        df::eliminate_limit::EliminateLimit::new(),
+        df::propagate_empty_relation::PropagateEmptyRelation::new(),
+        df::filter_null_join_keys::FilterNullJoinKeys::default(),
+        df::eliminate_outer_join::EliminateOuterJoin::new(),
+        df::push_down_limit::PushDownLimit::new(),
+        Around(corrections::OrientFilters(push_down_filter), logical::push_filter),
+        Around(df::single_distinct_to_groupby::SingleDistinctToGroupBy::new(), logical::group_by_distinct_argument),
+        Around(df::eliminate_group_by_constant::EliminateGroupByConstant::new(), logical::drop_dependent_keys),
+        df::common_subexpr_eliminate::CommonSubexprEliminate::new(),
+        df::extract_leaf_expressions::ExtractLeafExpressions::new(),
+        df::extract_leaf_expressions::PushDownLeafProjections::new(),
+        correct_calls,
+        corrections::ComputeSortKeys,
+        optimize_projections(),
+        corrections::NameJoinKeys,
+    ]
+}
+
+/// In the server, each of these then runs once on a plan with joins, and walks it by itself.
+pub(crate) fn for_joins() -> Vec<LogicalRule> {
+    steps![rules::ReorderJoins, optimize_projections(),]
+}
+
+fn optimize_projections() -> impl OptimizerRule + Send + Sync {
+    logical::Around(df::optimize_projections::OptimizeProjections::new(), logical::merge_projections)
+}
+
+/// The outer planner moves accesses to fields into the scans, and the inner one makes operators.
+pub(crate) fn query_planner(profile: Profile) -> Arc<dyn QueryPlanner + Send + Sync> {
+    Arc::new(fields::FieldsPlanner(Some(match profile {
+        Profile::Server { is_cluster, .. } => Arc::new(rules::JoinPlanner { is_cluster }),
+        Profile::Python | Profile::Filter => Arc::new(corrections::CorrectedPlanner),
+    })))
+}
+
+/// Each of these runs once.
+pub(crate) fn physical_optimizer(profile: Profile) -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
+    use df_physical::filter_pushdown::FilterPushdown;
+    use df_physical::output_requirements::OutputRequirements;
+    use df_physical::projection_pushdown::ProjectionPushdown;
+    use physical::Around;
+    let is_server = profile.is_server();
+    steps![
+        OutputRequirements::new_add_mode(),
+        Around(df_physical::aggregate_statistics::AggregateStatistics::new(), physical::answer_from_statistics),
+        df_physical::join_selection::JoinSelection::new(),
+        df_physical::limited_distinct_aggregation::LimitedDistinctAggregation::new(),
+        tables::rules::UnorderPercentiles,
+        tables::rules::EagerAggregation,
+        Around(FilterPushdown::new(), physical::push_filters),
+        checked::GuardArithmetic,
+        fields::NumberParameters,
+        fields::MergeFields,
+        df_physical::window_topn::WindowTopN::new(),
+        // The next rule places sorts by the properties that are left.
+        corrections::HideFalseProperties,
+        df_physical::ensure_requirements::EnsureRequirements::new(),
+        df_physical::combine_partial_final_agg::CombinePartialFinalAggregate::new(),
+        df_physical::update_aggr_exprs::OptimizeAggregateOrder::new(),
+        Around(ProjectionPushdown::new(), physical::push_projections),
+        OutputRequirements::new_remove_mode(),
+        df_physical::topk_aggregation::TopKAggregation::new(),
+        Around(df_physical::limit_pushdown_past_window::LimitPushPastWindows::new(), physical::limit_windows),
+        df_physical::hash_join_buffering::HashJoinBuffering::new(),
+        df_physical::limit_pushdown::LimitPushdown::new(),
+        df_physical::topk_repartition::TopKRepartition::new(),
+        Around(ProjectionPushdown::new(), physical::push_projections),
+        df_physical::pushdown_sort::PushdownSort::new(),
+        df_physical::ensure_coop::EnsureCooperative::new(),
+        Around(FilterPushdown::new_post_optimization(), physical::push_filters),
+        corrections::AvoidFaultyStreams,
+        df_physical::sanity_checker::SanityCheckPlan::new(),
+        tables::rules::AggregatePushdown,
+        // No later rule moves an expression.
+        tables::barrier::RemoveBarriers => is_server,
+        tables::rules::SkipRowGroups => is_server,
+        rules::FullSorts => matches!(profile, Profile::Server { spills: true, .. }),
+        // A cluster applies it later, to the plans that it does not cut into stages.
+        tables::join_filters::JoinFilters => !matches!(profile, Profile::Server { is_cluster: true, .. }),
+        operators::KeepTopRows => is_server,
+        operators::InsertCompactBatches => is_server,
+        rules::CoalesceNestedLoopInput => is_server,
+        rules::YieldInJoins => is_server,
+        rules::HideLimitsFromStages => is_server,
+    ]
+}

@@ -1,0 +1,83 @@
+//! The rules that only the server has. `order.rs` gives them their places.
+//!
+//! ```text
+//!  analysed plan --the logical rules, to their fixed point--> --those for joins, once--> optimised plan
+//!                --FieldsPlanner--> --build_sides.rs, around DataFusion's physical planner--> --physical rules--> operators
+//! ```
+
+mod build_sides;
+mod estimate;
+mod full_sorts;
+mod join_order;
+mod joins;
+mod lazy_tables;
+mod predicates;
+mod repeated;
+mod spill;
+mod stated_counts;
+mod step_bound;
+mod table_calls;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::display::{PlanType, ToStringifiedPlan as _};
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::LogicalPlan;
+
+pub(crate) use self::build_sides::JoinPlanner;
+pub(crate) use self::full_sorts::FullSorts;
+pub(crate) use self::join_order::ReorderJoins;
+pub(crate) use self::joins::{CoalesceNestedLoopInput, HideLimitsFromStages, YieldInJoins};
+pub use self::predicates::PREDICATE;
+pub(crate) use self::predicates::{ReadPredicates, predicate_function};
+pub use self::spill::OperatorMemory;
+pub use self::step_bound::StepBound;
+pub use self::table_calls::with_distinct_calls;
+
+/// Optimises an analysed plan, or an `EXPLAIN`, which is analysed here.
+pub async fn optimize(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
+    if !matches!(plan, LogicalPlan::Explain(_)) {
+        return optimize_joins(state.optimizer().optimize(plan, state, |_, _| {})?, state, |_, _| {}).await;
+    }
+    match state.optimize(&plan)? {
+        LogicalPlan::Explain(mut explain) if explain.logical_optimization_succeeded => {
+            let steps = &mut explain.stringified_plans;
+            let note = |plan: &LogicalPlan, rule: &str| {
+                steps.push(plan.to_stringified(PlanType::OptimizedLogicalPlan { optimizer_name: rule.to_owned() }));
+            };
+            explain.plan = Arc::new(optimize_joins(LogicalPlan::clone(&explain.plan), state, note).await?);
+            Ok(LogicalPlan::Explain(explain))
+        }
+        failed => Ok(failed),
+    }
+}
+
+/// Applies our rules to a plan that `DataFusion` has optimised.
+pub async fn optimize_joins(
+    plan: LogicalPlan,
+    state: &SessionState,
+    mut note: impl FnMut(&LogicalPlan, &str),
+) -> Result<LogicalPlan> {
+    // This comes first, since ordering joins reads the footers of all scans.
+    let plan = stated_counts::replace(plan, state).await?;
+    if !has_join(&plan)? {
+        return Ok(plan);
+    }
+    let mut plan = lazy_tables::describe(plan, state).await?;
+    for rule in crate::order::for_joins() {
+        plan = rule.rewrite(plan, state)?.data;
+        note(&plan, rule.name());
+    }
+    Ok(plan)
+}
+
+fn has_join(plan: &LogicalPlan) -> Result<bool> {
+    let visit = |node: &LogicalPlan| {
+        Ok(if matches!(node, LogicalPlan::Join(_)) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    };
+    Ok(plan.apply_with_subqueries(visit)? == TreeNodeRecursion::Stop)
+}

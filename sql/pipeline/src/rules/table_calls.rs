@@ -1,0 +1,38 @@
+//! Calls of table functions that look alike.
+
+use std::sync::Arc;
+
+use datafusion::catalog::TableProvider;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _};
+use datafusion::common::{Result, TableReference};
+use datafusion::datasource::source_as_provider;
+use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder, TableSource};
+use flightcache_datafusion::CachedTable;
+use flightcache_dialect::walk::PlanWalks as _;
+
+/// Gives the calls of a table function names of their own, below aliases that keep the columns' names. The equality of plans
+/// takes tables by their names, so the optimizer would take `range(3)` for `range(7)`.
+///
+/// `is_named` tells the tables that must keep their names.
+pub fn with_distinct_calls(plan: LogicalPlan, is_named: fn(&dyn TableProvider) -> bool) -> Result<LogicalPlan> {
+    let mut calls: Vec<Arc<dyn TableSource>> = Vec::new();
+    let renamed = plan.transform_up_with_subqueries_dyn(|node| match node {
+        // The files of a cached table are found by the name of its scan.
+        LogicalPlan::TableScan(scan)
+            if scan.table_name.table().ends_with("()")
+                && source_as_provider(&scan.source).is_ok_and(|table| !table.is::<CachedTable>() && !is_named(&*table)) =>
+        {
+            let at = calls.iter().position(|call| Arc::ptr_eq(call, &scan.source)).unwrap_or_else(|| {
+                calls.push(Arc::clone(&scan.source));
+                calls.len() - 1
+            });
+            if at == 0 {
+                return Ok(Transformed::no(LogicalPlan::TableScan(scan)));
+            }
+            let name = TableReference::bare(format!("{}{at}", scan.table_name.table()));
+            LogicalPlanBuilder::scan(name, scan.source, scan.projection)?.alias(scan.table_name)?.build().map(Transformed::yes)
+        }
+        node => Ok(Transformed::no(node)),
+    });
+    renamed.data()
+}
