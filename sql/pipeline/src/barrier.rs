@@ -1,8 +1,8 @@
 //! Keeps a caller's expressions from the rows that a view hides.
 //!
 //! 1. [`with_barriers`] puts a barrier above the operators of a view that may remove rows.
-//! 2. [`PushHarmlessFilters`] moves the conditions that cannot fail below it. From there they reach the scans like any other.
-//! 3. [`BarrierPlanner`] makes it a [`BarrierExec`], which stops the rules for physical plans.
+//! 2. `PushHarmlessFilters` moves the conditions that cannot fail below it. From there they reach the scans like any other.
+//! 3. `BarrierPlanner` makes it a [`BarrierExec`], which stops the rules for physical plans.
 //!
 //! Take the view `SELECT id, code::INT AS n FROM t WHERE tenant = 'a'`, and the filter `id > 7 AND n = 5`. The barrier lies between the view's
 //! projection and its filter. `id > 7` passes it. `n = 5` arrives as `code::INT = 5`, and stays above.
