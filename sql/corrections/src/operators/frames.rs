@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, ScalarValue, not_impl_err, plan_err};
+use datafusion::common::{Result, ScalarValue, not_impl_err, plan_err};
 use datafusion::logical_expr::expr::{WindowFunction, WindowFunctionParams};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Window, WindowFrame, WindowFrameBound, WindowFrameUnits};
 use datafusion::optimizer::AnalyzerRule;
@@ -20,22 +20,24 @@ const MAX_OFFSET: u64 = 1 << 60;
 
 /// Runs before types are coerced, since that fails on the keys of some `RANGE` frames.
 #[derive(Debug)]
-pub(super) struct CheckWindows;
+pub struct CheckWindows;
 
 impl AnalyzerRule for CheckWindows {
     fn name(&self) -> &'static str {
         "check_windows"
     }
 
-    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+    fn analyze(&self, plan: LogicalPlan, config: &ConfigOptions) -> Result<LogicalPlan> {
         if !exists_with_subqueries(&plan, |node| matches!(node, LogicalPlan::Window(_)))? {
             return Ok(plan);
         }
         let checked = plan.transform_up_with_subqueries_dyn(|node| {
             let LogicalPlan::Window(window) = &node else { return Ok(Transformed::no(node)) };
-            let input = Arc::clone(window.input.schema());
-            rewrite_calls(node, &mut |expr| if let Expr::WindowFunction(call) = expr { check(call, &input) } else { Ok(false) })?
-                .map_data(separate_keys)
+            let input = Arc::clone(&window.input);
+            rewrite_calls(node, &mut |expr| {
+                if let Expr::WindowFunction(call) = expr { check(call, &input, config) } else { Ok(false) }
+            })?
+            .map_data(separate_keys)
         });
         Ok(checked?.data)
     }
@@ -57,7 +59,7 @@ fn separate_keys(node: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Returns whether the call has changed.
-fn check(call: &mut WindowFunction, input: &DFSchema) -> Result<bool> {
+fn check(call: &mut WindowFunction, input: &Arc<LogicalPlan>, config: &ConfigOptions) -> Result<bool> {
     let WindowFunctionParams { args, order_by, window_frame: frame, .. } = &mut call.params;
     match (call.fun.name(), &args[..]) {
         (name @ ("first_value" | "last_value" | "nth_value"), []) => return plan_err!("{name} needs a value as its argument"),
@@ -68,10 +70,9 @@ fn check(call: &mut WindowFunction, input: &DFSchema) -> Result<bool> {
     }
     let mut units = frame.units;
     if units == WindowFrameUnits::Range {
-        let types: Vec<_> = order_by.iter().filter_map(|key| key.expr.get_type(input).ok()).collect();
-        let Some(key) = types.iter().find(|key| !has_ranges(key)) else {
-            let ([key], [key_type]) = (&mut order_by[..], &types[..]) else { return Ok(false) };
-            return range_keys::widen(&mut key.expr, key_type, frame);
+        let mut types = order_by.iter().filter_map(|key| key.expr.get_type(input.schema()).ok());
+        let Some(key) = types.find(|key| !has_ranges(key)) else {
+            return order_by.first_mut().map_or(Ok(false), |key| range_keys::widen(&mut key.expr, frame, input, config));
         };
         let has_offset = |bound: &WindowFrameBound| !bound.is_unbounded() && *bound != WindowFrameBound::CurrentRow;
         if has_offset(&frame.start_bound) || has_offset(&frame.end_bound) {

@@ -3,23 +3,33 @@
 //! `DataFusion` computes `key ± offset` in the key's own type. It cuts off an offset that is finer than that type, and takes an
 //! overflow for the edge of the partition, where NULLs are. Beside a date or a timestamp it reads a number as months.
 
+use std::sync::Arc;
+
 use arrow::compute::kernels::cast_utils::parse_interval_month_day_nano;
 use arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::config::ConfigOptions;
 use datafusion::common::{Result, ScalarValue, plan_err};
-use datafusion::logical_expr::{Expr, WindowFrame, WindowFrameBound, cast};
+use datafusion::logical_expr::{Expr, LogicalPlan, Projection, WindowFrame, WindowFrameBound, cast};
+use datafusion::optimizer::AnalyzerRule as _;
+use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 
-/// Returns whether the key or the frame has changed. Before types are coerced, offsets are the texts that were written.
-pub(super) fn widen(key: &mut Expr, key_type: &DataType, frame: &mut WindowFrame) -> Result<bool> {
+/// Returns whether the frame has an offset. Before types are coerced, offsets are the texts that were written.
+pub(super) fn widen(key: &mut Expr, frame: &mut WindowFrame, input: &Arc<LogicalPlan>, config: &ConfigOptions) -> Result<bool> {
     use WindowFrameBound::{Following, Preceding};
     let offsets = [&mut frame.start_bound, &mut frame.end_bound].into_iter().filter_map(|bound| match bound {
         Preceding(ScalarValue::Utf8(Some(offset))) | Following(ScalarValue::Utf8(Some(offset))) => Some(offset),
         _ => None,
     });
     let offsets: Vec<&mut String> = offsets.collect();
-    let is_changed = !offsets.is_empty();
+    if offsets.is_empty() {
+        return Ok(false);
+    }
+    // Until types are coerced, a union or a `CASE` claims the type of its first branch.
+    let keys = LogicalPlan::Projection(Projection::try_new(vec![key.clone()], Arc::clone(input))?);
+    let keys = TypeCoercion::new().analyze(keys.clone(), config).unwrap_or(keys);
+    let key_type = keys.schema().field(0).data_type();
     let key_type = if let DataType::Dictionary(_, values) = key_type { values } else { key_type };
     let wide = match key_type {
-        _ if !is_changed => None,
         DataType::Date32 | DataType::Date64 => for_times(offsets, None, None)?,
         DataType::Timestamp(unit, zone) => for_times(offsets, Some(*unit), zone.as_deref())?,
         _ => for_numbers(&offsets, key_type),
@@ -27,7 +37,7 @@ pub(super) fn widen(key: &mut Expr, key_type: &DataType, frame: &mut WindowFrame
     if let Some(wide) = wide {
         *key = cast(std::mem::take(key), wide);
     }
-    Ok(is_changed)
+    Ok(true)
 }
 
 /// A date has no `unit`. Only there may an offset be a number, which counts days.

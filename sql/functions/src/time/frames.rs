@@ -30,9 +30,9 @@ use crate::forms::plain;
 /// Nanoseconds end in 2262. An offset of more days than this would overflow for ordinary keys.
 const MAX_NANOSECOND_DAYS: i64 = 36_500;
 
-/// It runs after the rules that replace aggregates, since it hides them.
+/// Takes over the `RANGE` frames that need a calendar. Later rules no longer see their aggregates.
 #[derive(Debug)]
-pub(crate) struct CalendarFrames;
+pub struct CalendarFrames;
 
 impl OptimizerRule for CalendarFrames {
     fn name(&self) -> &'static str {

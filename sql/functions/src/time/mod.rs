@@ -2,7 +2,7 @@
 
 pub(crate) mod age;
 pub(crate) mod arithmetic;
-mod frames;
+pub(crate) mod frames;
 pub(crate) mod intervals;
 pub(crate) mod moments;
 pub(crate) mod parts;

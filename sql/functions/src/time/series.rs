@@ -150,7 +150,7 @@ impl Lists {
 /// Makes a constant series in `FROM` a scan of `DataFusion`'s generator, which needs no memory for its rows. It runs after
 /// types are coerced and the session's zone is applied.
 #[derive(Debug)]
-pub(crate) struct StreamSeries;
+pub struct StreamSeries;
 
 impl AnalyzerRule for StreamSeries {
     fn name(&self) -> &'static str {

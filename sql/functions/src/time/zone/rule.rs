@@ -9,7 +9,6 @@ use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue};
-use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::expr::{BinaryExpr, Cast, ScalarFunction, TryCast};
 use datafusion::logical_expr::expr_rewriter::{NamePreserver, coerce_plan_expr_for_schema};
 use datafusion::logical_expr::scalar_doc_sections::DOC_SECTION_DATETIME;
@@ -19,9 +18,7 @@ use datafusion::optimizer::AnalyzerRule;
 use flightcache_datafusion::calendar::date_trunc;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
-use super::super::frames::CalendarFrames;
 use super::super::parts::NUMBERS;
-use super::super::series::StreamSeries;
 use super::super::unit::Unit;
 use super::casts::{self, depends_on_zone, is_instant, is_local, unit_for};
 use super::clock::{ADD, PARTS, has_days};
@@ -36,20 +33,10 @@ const SPANS: [&str; 5] = ["date_diff", "date_sub", "age", "date_bin", "time_buck
 /// The codes with which a pattern reads an instant rather than a local time.
 const OFFSET_CODES: [&str; 8] = ["%z", "%:z", "%#z", "%Z", "%+", "%s", "TZH", "OF"];
 
-/// Has a session follow `datafusion.execution.time_zone`, if that is set. Call it after `with_exact_literals`.
-pub fn with_time_zones(mut session: SessionStateBuilder) -> SessionStateBuilder {
-    let rules = &mut session.analyzer().get_or_insert_default().rules;
-    let coercion = rules.iter().position(|rule| rule.name() == "type_coercion");
-    rules.insert(coercion.map_or(rules.len(), |at| at + 1), Arc::new(TimeZones { is_coerced: true }));
-    rules.insert(0, Arc::new(TimeZones { is_coerced: false }));
-    rules.push(Arc::new(StreamSeries));
-    session.optimizer().get_or_insert_default().rules.push(Arc::new(CalendarFrames));
-    session
-}
-
+/// Has a plan follow `datafusion.execution.time_zone`, or else the labels of its timestamps. It runs before and after type coercion.
 #[derive(Debug)]
-struct TimeZones {
-    is_coerced: bool,
+pub struct TimeZones {
+    pub is_coerced: bool,
 }
 
 impl AnalyzerRule for TimeZones {
