@@ -11,6 +11,7 @@
 //! | `ALL ((q) UNION (r))` | `ALL (WITH "flightcache.query" AS (SELECT 1) (q) UNION (r))`, which the parser takes for a subquery |
 //! | `LATERAL UNNEST(l)` | `UNNEST(l)`, which is lateral anyway |
 //! | `a ISNULL`, `1_000` | `a IS NULL`, `1000`. The parser would take `ISNULL` and `_000` for aliases |
+//! | `INTERVAL (3) DAY` | `INTERVAL (+3) DAY`. The parser would take the 3 for a precision |
 //!
 //! Tokens keep their locations, so errors still point into the user's text.
 
@@ -38,7 +39,27 @@ pub(crate) const QUERY_ALIAS: &str = "flightcache.query";
 /// The tokens of statements, with the dialect's own forms spelled as standard SQL. Call it before parsing.
 pub fn standard_tokens(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
     join_digit_groups(&mut tokens);
-    queries::standard_queries(tokens)
+    queries::standard_queries(with_signed_counts(tokens))
+}
+
+/// Turns `INTERVAL (3) DAY` into `INTERVAL (+3) DAY`.
+fn with_signed_counts(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    const UNITS: &str = "year quarter month week day hour minute second millisecond microsecond";
+    let is_unit = |word: &str| UNITS.split(' ').any(|unit| word.trim_end_matches(['s', 'S']).eq_ignore_ascii_case(unit));
+    let mut signed = Vec::with_capacity(tokens.len());
+    let mut rest = tokens.into_iter();
+    while let Some(token) = rest.next() {
+        let has_count = keyword(&token.token) == Keyword::INTERVAL
+            && matches!(ahead(rest.as_slice()).take(4).collect::<Vec<_>>()[..],
+                [Token::LParen, Token::Number(..), Token::RParen, Token::Word(unit)] if is_unit(&unit.value));
+        let span = token.span;
+        signed.push(token);
+        if has_count {
+            signed.extend(rest.find(|token| token.token == Token::LParen));
+            signed.push(TokenWithSpan::new(Token::Plus, span));
+        }
+    }
+    signed
 }
 
 /// Turns `1` and `_000` into `1000`.

@@ -4,8 +4,8 @@ use std::ops::ControlFlow;
 
 use datafusion::common::{Result, not_impl_err, plan_err};
 use datafusion::sql::sqlparser::ast::{
-    Array, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Query,
-    SelectItem, SetExpr, TableFactor, TableWithJoins, Value,
+    Array, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgOperator,
+    FunctionArguments, Ident, Query, SelectItem, SetExpr, TableFactor, TableWithJoins, Value,
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
@@ -194,6 +194,12 @@ fn make_interval(arguments: &mut [FunctionArg], scope: &Scope) -> Result<Expr> {
     let mut terms = vec!["interval '0 days'".to_owned()];
     let mut counts = Vec::new();
     for (at, argument) in arguments.iter_mut().enumerate() {
+        if let FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::BinaryOp { left, op: BinaryOperator::Assignment, right })) =
+            argument
+        {
+            let arg = FunctionArgExpr::Expr(take_expr(right));
+            *argument = FunctionArg::ExprNamed { name: take_expr(left), arg, operator: FunctionArgOperator::Assignment };
+        }
         let (unit, count) = match argument {
             FunctionArg::Named { name, arg, .. } | FunctionArg::ExprNamed { name: Expr::Identifier(name), arg, .. } => {
                 (normalized(name), arg)

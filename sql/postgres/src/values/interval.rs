@@ -1,14 +1,12 @@
-//! Intervals: their text in the style `postgres`, what is read as one, and their multiples.
+//! Intervals: their text in the style `postgres`, and what is read as one.
 
 use std::io::Write as _;
 
 use arrow::datatypes::IntervalMonthDayNano;
+use flightcache_datafusion::calendar::scale_interval;
 
 use super::calendar::{parse_clock, write_time};
 use super::{DAY_NS, SECOND_NS};
-
-/// A fraction of a month is so many days.
-const MONTH_DAYS: f64 = 30.0;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Interval {
@@ -87,7 +85,8 @@ impl Interval {
             "microsecond" | "usec" | "us" => (0, 0, 1_000),
             _ => return None,
         };
-        Self { months, days, nanoseconds }.map(|count| count * number)
+        let scaled = scale_interval([months, days, nanoseconds], number, 1.0).ok()?;
+        Some(Self { months: scaled.months.into(), days: scaled.days.into(), nanoseconds: scaled.nanoseconds })
     }
 
     fn plus(self, other: Self, is_subtracted: bool) -> Option<Self> {

@@ -188,7 +188,8 @@ impl ScalarUDFImpl for CastInZone {
             return Ok(PreimageResult::None);
         };
         let from = context.get_data_type(value)?;
-        let is_comparable = named_type(to.as_literal())? == constant.data_type();
+        // The simplifier would drop a cast of the operand, and round the ends of the range.
+        let is_comparable = named_type(to.as_literal())? == constant.data_type() && !matches!(value, Expr::Cast(_));
         Ok(match range(&from, constant, parse_zone(zone)?).filter(|_| is_comparable) {
             Some(range) => PreimageResult::Range { expr: value.clone(), interval: Box::new(range) },
             None => PreimageResult::None,
