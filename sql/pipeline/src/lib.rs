@@ -13,6 +13,8 @@
 
 pub mod barrier;
 #[cfg(test)]
+mod calendar_tests;
+#[cfg(test)]
 mod faults;
 mod order;
 mod rules;

@@ -98,6 +98,9 @@ async fn constants_change_their_meaning() {
 async fn functions_differ_from_other_databases() {
     assert_still_wrong(&[
         ("`may_have_time` of corrections.rs", "day + INTERVAL '1 hour'", "2024-02-29"),
+        ("time/series.rs", "range(day, DATE '2024-03-09', INTERVAL '1 week')", "[2024-02-29]"),
+        ("`round_down` of time/arithmetic.rs", "(TIMESTAMP '1969-12-31 23:59:59.5')::TIMESTAMP(0)", "1970-01-01T00:00:00"),
+        ("time/zone/labels.rs", "TIMESTAMP '2024-03-31 02:30:00' AT TIME ZONE 'Europe/Paris'", "error: Cannot cast timezone"),
         ("`full_match` of corrections.rs", "'abc' SIMILAR TO 'b'", "true"),
         ("`reverse` of corrections.rs", "reverse([1, 2])", "]2 ,1["),
         ("`character_length` of corrections.rs", "length([1, 2])", "6"),
