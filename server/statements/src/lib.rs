@@ -1,7 +1,7 @@
 //! SQL over cached chunks: `DataFusion` plans and executes, tables are read from the engine, in this process.
 //!
 //! ```text
-//!  Handle --statement/----> Statement --plan/, rules/--> operators --run.rs, execution.rs--> batches <--> answers/
+//!  Handle --statement/----> Statement --plan/, pipeline--> operators --run.rs, execution.rs--> batches <--> answers/
 //!                                          |                 |
 //!                        catalog.rs: names, URLs      local.rs: the engine as the tables' cache
 //!                                                     (CachedTable and all below it: flightcache-datafusion)

@@ -203,10 +203,7 @@ async fn joins_do_not_yield() {
         let plan = query.create_physical_plan().await.unwrap();
         assert_eq!(plan.name(), join, "{}", displayable(&*plan).indent(false));
         let yields = count_yields(plan, session.task_ctx()).await;
-        assert!(
-            yields < FEW_YIELDS,
-            "{join} yields {yields} times. Take it out of `{workaround}` in server/statements/src/joins.rs."
-        );
+        assert!(yields < FEW_YIELDS, "{join} yields {yields} times. Take it out of `{workaround}`.");
         if workaround == "YieldInJoins" {
             let cooperative = Arc::new(CooperativeExec::new(query.create_physical_plan().await.unwrap()));
             assert!(count_yields(cooperative, session.task_ctx()).await >= FEW_YIELDS, "this test would miss a fix of {join}");
@@ -224,7 +221,7 @@ async fn a_nested_loop_join_that_spills_needs_one_right_partition() {
     };
     assert_eq!(count_rows("SELECT * FROM range(2)").await.unwrap(), 100);
     match count_rows("SELECT * FROM range(2) UNION ALL SELECT * FROM range(3)").await {
-        Ok(rows) => assert_ne!(rows, 100, "Delete `CoalesceNestedLoopInput` of server/statements/src/joins.rs."),
+        Ok(rows) => assert_ne!(rows, 100, "Delete `CoalesceNestedLoopInput` of rules/joins.rs."),
         // A version that refuses to spill such a join needs the rule too.
         Err(error) => assert!(matches!(error.find_root(), DataFusionError::ResourcesExhausted(_)), "{error}"),
     }
