@@ -33,7 +33,7 @@ const SPANS: [&str; 5] = ["date_diff", "date_sub", "age", "date_bin", "time_buck
 /// The codes with which a pattern reads an instant rather than a local time.
 const OFFSET_CODES: [&str; 8] = ["%z", "%:z", "%#z", "%Z", "%+", "%s", "TZH", "OF"];
 
-/// Has a plan follow `datafusion.execution.time_zone`, or else the labels of its timestamps. It runs before and after type coercion.
+/// Has a plan follow `datafusion.execution.time_zone`, or else the labels of its timestamps. It runs before and after coercion.
 #[derive(Debug)]
 pub struct TimeZones {
     pub is_coerced: bool,
