@@ -9,6 +9,7 @@ use flightcache_dialect::walk::PlanWalks as _;
 use flightcache_dialect::{ColumnNames, keep_inner_order};
 
 use crate::error::is_about_repeated_name;
+use crate::fields::unnest_by_access;
 use crate::table::with_file_names;
 use crate::wide_selects;
 
@@ -57,7 +58,7 @@ async fn plan_with(state: &SessionState, mut statement: Statement, names: Column
     let own_state = flightcache_dialect::rewrite(state, &mut statement, names, with_file_names)?;
     let plan = wide_selects::statement_to_plan(own_state.as_deref().unwrap_or(state), statement).await?;
     check_sort_keys(&plan)?;
-    keep_inner_order(plan)
+    keep_inner_order(unnest_by_access(plan)?)
 }
 
 /// The planner does not check a key such as `t.fare`. It would fail when the plan runs, too late for another spelling.

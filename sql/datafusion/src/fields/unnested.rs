@@ -1,0 +1,49 @@
+//! `unnest` of a struct that may be NULL, as accesses to its fields. `DataFusion` returns what a NULL struct happens to hold, which
+//! may be the values of another row.
+
+use std::sync::Arc;
+
+use arrow::datatypes::DataType;
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::{Column, Result};
+use datafusion::logical_expr::{Expr, LogicalPlan, Projection, Union, Unnest, lit};
+use flightcache_dialect::walk::PlanWalks as _;
+
+use crate::amended::get_field;
+
+/// Rewrites a statement's plan before its schema is told to anyone, as required fields become nullable columns.
+pub(crate) fn unnest_by_access(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let is_affected = |node: &LogicalPlan| {
+        matches!(node, LogicalPlan::Unnest(node)
+            if node.struct_type_columns.iter().any(|&at| node.input.schema().field(at).is_nullable()))
+    };
+    let stop_if_affected = |node: &_| Ok(if is_affected(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
+    if plan.apply_with_subqueries_dyn(stop_if_affected)? != TreeNodeRecursion::Stop {
+        return Ok(plan);
+    }
+    let rewritten = plan.transform_up_with_subqueries_dyn(|node| {
+        Ok(Transformed::yes(match node {
+            LogicalPlan::Unnest(node) if !node.struct_type_columns.is_empty() => by_access(node)?,
+            LogicalPlan::Union(union) => LogicalPlan::Union(Union::try_new_with_loose_types(union.inputs)?),
+            other => other.recompute_schema()?,
+        }))
+    });
+    Ok(rewritten?.data)
+}
+
+fn by_access(node: Unnest) -> Result<LogicalPlan> {
+    let schema = node.input.schema();
+    let mut items = Vec::new();
+    for (at, whole) in schema.columns().into_iter().enumerate() {
+        match schema.field(at).data_type() {
+            DataType::Struct(fields) if node.struct_type_columns.contains(&at) => items.extend(fields.iter().map(|field| {
+                get_field().call(vec![whole.clone().into(), lit(field.name())]).alias(format!("{}.{}", whole.name, field.name()))
+            })),
+            _ => items.push(Expr::Column(whole)),
+        }
+    }
+    let is_list = |column: &Column| schema.index_of_column(column).is_ok_and(|at| !node.struct_type_columns.contains(&at));
+    let lists: Vec<Column> = node.exec_columns.into_iter().filter(is_list).collect();
+    let fields = LogicalPlan::Projection(Projection::try_new(items, Arc::clone(&node.input))?);
+    if lists.is_empty() { Ok(fields) } else { Unnest::try_new(Arc::new(fields), lists, node.options).map(LogicalPlan::Unnest) }
+}
