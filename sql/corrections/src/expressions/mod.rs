@@ -1,7 +1,7 @@
 //! Corrections of single expressions, and of the rules that simplify them.
 //!
 //! ```text
-//!  expression --casts.rs, floats.rs, operands.rs: for good--> --shields.rs--> DataFusion's simplifier --shields removed-->
+//!  expression --casts.rs, floats.rs, operands.rs, volatile.rs: for good--> --shields.rs--> DataFusion's simplifier --shields removed-->
 //! ```
 //!
 //! `simplifier.rs` does so in each pass of the optimizer, and so also sees the joins and aggregates that other rules have made.
@@ -15,6 +15,7 @@ mod operands;
 mod shields;
 mod simplifier;
 mod types;
+mod volatile;
 
 use std::sync::Arc;
 
@@ -27,8 +28,9 @@ pub(crate) use self::floats::is_interval;
 pub use self::simplifier::{GuardedSimplifier, OrientFilters, simplify_filter};
 pub use self::types::ChooseTypes;
 
-/// The replacements of a session's faulty functions, and the markers.
+/// The replacements of a session's faulty functions, and the functions that corrections put into plans.
 pub(crate) fn functions(state: &SessionState) -> Vec<Arc<ScalarUDF>> {
     let markers = [Marker::Opaque, Marker::Canonical, Marker::Dividend].map(Marker::function);
-    state.scalar_functions().values().filter_map(calls::replacement).chain(markers).collect()
+    let once = [volatile::Once::Between, volatile::Once::Coalesce].map(volatile::Once::function);
+    state.scalar_functions().values().filter_map(calls::replacement).chain(markers).chain(once).collect()
 }

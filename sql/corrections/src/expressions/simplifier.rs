@@ -12,7 +12,7 @@ use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use flightcache_datafusion::markers::Marker;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
-use super::{casts, floats, operands, shields};
+use super::{casts, floats, operands, shields, volatile};
 
 type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 
@@ -38,6 +38,7 @@ fn guarded(expr: Expr, schema: &DFSchema, canonicalizes_floats: bool) -> Result<
             floats::canonicalize_operands(&mut part, schema);
         }
         operands::restate(&mut part, schema);
+        volatile::draw_once(&mut part);
         casts::hide(&mut part, schema);
         Ok(Transformed::yes(part))
     });

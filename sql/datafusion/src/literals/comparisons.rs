@@ -58,6 +58,9 @@ impl Rewriter<'_> {
 
     pub(super) fn between(&self, between: &Between) -> Result<Option<Expr>> {
         let Between { expr, negated, low, high } = between;
+        if expr.is_volatile() {
+            return Ok(None);
+        }
         let side = |op, bound: &Expr| self.rewrite(binary_expr((**expr).clone(), op, bound.clone()));
         let (low, high) = (side(Operator::GtEq, low)?, side(Operator::LtEq, high)?);
         let is_rewritten = low.transformed || high.transformed;
