@@ -21,11 +21,14 @@ mod quantified;
 mod repeatable;
 mod scalar;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{Result, plan_err};
+use datafusion::common::{Result, not_impl_err, plan_err};
+use datafusion::datasource::cte_worktable::CteWorkTable;
+use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::function_rewrite::ApplyFunctionRewrites;
@@ -52,6 +55,7 @@ impl AnalyzerRule for UnnestSubqueries {
         if found != TreeNodeRecursion::Stop {
             return Ok(plan);
         }
+        refuse_recursion_in_subqueries(&plan)?;
         let plan = Unnester::default().plan(plan, false)?;
         match plans::outer_columns(&plan)?.first() {
             Some(column) => plan_err!(
@@ -61,4 +65,28 @@ impl AnalyzerRule for UnnestSubqueries {
             None => ApplyFunctionRewrites::new(vec![Arc::new(ChooseTypes)]).analyze(plan, config),
         }
     }
+}
+
+/// The planner overlooks that a recursive query reads itself in a subquery, and would read rows that no iteration has made.
+fn refuse_recursion_in_subqueries(plan: &LogicalPlan) -> Result<()> {
+    let check = |subquery: &LogicalPlan| {
+        let mut defined = BTreeSet::new();
+        subquery.apply_dyn(|node| {
+            if let LogicalPlan::RecursiveQuery(query) = node {
+                defined.insert(&query.name);
+            } else if let LogicalPlan::TableScan(scan) = node
+                && let Ok(table) = source_as_provider(&scan.source)
+                && let Some(name) = table.downcast_ref::<CteWorkTable>().map(|table| table.name().to_owned())
+                && !defined.contains(&name)
+            {
+                return not_impl_err!("the recursive query {name} reads itself in a subquery. Join it in FROM instead");
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })
+    };
+    let checked = plan.apply_with_subqueries_dyn(|node| match node {
+        LogicalPlan::Subquery(node) => check(&node.subquery),
+        _ => Ok(TreeNodeRecursion::Continue),
+    });
+    checked.map(drop)
 }
