@@ -23,6 +23,7 @@ pub mod walk;
 use std::fmt::Display;
 use std::sync::Arc;
 
+use datafusion::common::config::{ConfigOptions, Dialect};
 use datafusion::common::{Result, not_impl_err};
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
@@ -32,7 +33,7 @@ pub use self::inner_order::keep_inner_order;
 use self::relations::DeferredPlanner;
 pub use self::relations::{AGAIN, WithFileNames, repeated_name};
 use self::syntax::Rewritten;
-pub use self::syntax::{ROW_COLUMN, is_own_table_function};
+pub use self::syntax::{IF_VOLATILE, ROW_COLUMN, is_own_table_function};
 pub use self::tokens::{MATERIALIZED_ALIAS, standard_tokens};
 
 /// Begins the context that labels an error with its cause. `flightcache_datafusion::error` reads it.
@@ -65,6 +66,10 @@ pub fn rewrite(
     state.config_mut().options_mut().sql_parser.enable_subquery_sort_elimination = false;
     state.register_relation_planner(Arc::new(DeferredPlanner::new(operations, with_file_names)))?;
     Ok(Some(state))
+}
+
+fn is_postgres(options: &ConfigOptions) -> bool {
+    options.sql_parser.dialect == Dialect::PostgreSQL
 }
 
 fn refuse<T>(clause: impl Display) -> Result<T> {

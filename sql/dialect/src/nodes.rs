@@ -1,12 +1,13 @@
 //! Building and searching nodes of the syntax tree.
 
+use std::fmt::Display;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, GroupByExpr, Ident,
-    ObjectName, OrderByExpr, OrderByOptions, Query, Select, SelectFlavor, SelectItem, SetExpr, TableFactor, TableWithJoins,
-    Value, Values, VisitorMut, WildcardAdditionalOptions,
+    ObjectName, OrderBy, OrderByExpr, OrderByKind, OrderByOptions, Query, Select, SelectFlavor, SelectItem, SetExpr, TableFactor,
+    TableWithJoins, Value, Values, VisitorMut, WildcardAdditionalOptions,
 };
 
 use crate::walk::{SyntaxNode, visit_mut};
@@ -133,6 +134,33 @@ pub(crate) fn is_subquery(expr: &Expr) -> bool {
 
 pub(crate) fn is_named(name: &ObjectName, word: &str) -> bool {
     matches!(&name.0[..], [only] if only.as_ident().is_some_and(|only| normalized(only) == word))
+}
+
+/// The name of the function that an expression calls.
+pub(crate) fn function_name(expr: &Expr) -> Option<String> {
+    if let Expr::Function(call) = expr { call.name.0.last()?.as_ident().map(normalized) } else { None }
+}
+
+/// The keys of an `ORDER BY`.
+pub(crate) fn sort_keys(order_by: &mut Option<OrderBy>) -> &mut [OrderByExpr] {
+    if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order_by { keys } else { &mut [] }
+}
+
+/// A node's text without what the planner does not tell apart: letter case, parentheses, and perhaps the names of tables.
+pub(crate) fn plain_text<N: SyntaxNode + Clone + Display>(node: &N, with_casts: bool) -> String {
+    let mut node = node.clone();
+    for_own_expressions(&mut node, |expr| match expr {
+        // An operator of a planner's own may stand for a cast.
+        Expr::Cast { expr: inner, .. } | Expr::BinaryOp { left: inner, op: BinaryOperator::Custom(_), .. } if !with_casts => {
+            *expr = take_expr(inner);
+        }
+        _ if !with_casts && is_subquery(expr) => *expr = number(0),
+        Expr::Nested(inner) => *expr = take_expr(inner),
+        Expr::Identifier(name) => name.quote_style = None,
+        Expr::CompoundIdentifier(parts) => *expr = Expr::Identifier(Ident::new(parts.last().map_or("", |last| &last.value))),
+        _ => {}
+    });
+    node.to_string().to_lowercase()
 }
 
 pub fn is_wildcard(item: &SelectItem) -> bool {

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Result, not_impl_err};
 use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan};
-use flightcache_dialect::MATERIALIZED_ALIAS;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::{IF_VOLATILE, MATERIALIZED_ALIAS};
 
 use super::plans::{Names, outer_columns, subquery_of};
 use crate::repeated::{is_repeated, repeat};
@@ -37,7 +37,9 @@ pub(super) fn computed_once(plan: LogicalPlan, names: &Names) -> Result<Transfor
 /// Has the copies of a `MATERIALIZED` expression share their rows, if those may differ. Others are computed for each reference, with its filters.
 pub(super) fn materialize(plan: LogicalPlan) -> Result<LogicalPlan> {
     let name_of = |node: &LogicalPlan| match node {
-        LogicalPlan::SubqueryAlias(copy) if copy.alias.table().starts_with(MATERIALIZED_ALIAS) => Some(copy.alias.to_string()),
+        LogicalPlan::SubqueryAlias(copy) if copy.alias.table().starts_with(MATERIALIZED_ALIAS) => {
+            Some(copy.alias.table().to_owned())
+        }
         _ => None,
     };
     let mut reads: HashMap<String, usize> = HashMap::new();
@@ -57,8 +59,15 @@ pub(super) fn materialize(plan: LogicalPlan) -> Result<LogicalPlan> {
     if reads.values().all(|&reads| reads == 1) {
         return Ok(plan);
     }
+    let must_share = |name: &str, node: &LogicalPlan| {
+        if !name.ends_with(IF_VOLATILE) {
+            return node.exists_dyn(may_vary);
+        }
+        let is_volatile = |node: &LogicalPlan| node.apply_expressions_dyn(|expr| Ok(stop_if(expr.is_volatile())));
+        Ok(node.apply_with_subqueries_dyn(is_volatile)? == TreeNodeRecursion::Stop)
+    };
     let shared = plan.transform_up_with_subqueries_dyn(|node| match name_of(&node) {
-        Some(name) if reads[&name] > 1 && node.exists_dyn(may_vary)? => match outer_columns(&node)?.first() {
+        Some(name) if reads[&name] > 1 && must_share(&name, &node)? => match outer_columns(&node)?.first() {
             Some(column) => not_impl_err!("a MATERIALIZED expression that refers to {column}, is read twice, and may vary"),
             None => Ok(Transformed::yes(repeat(name, node))),
         },
@@ -86,6 +95,9 @@ fn may_vary(node: &LogicalPlan) -> Result<bool> {
         }
         other => subquery_of(other).map_or(Ok(other.is_volatile_node()), |subquery| subquery.exists_dyn(may_vary)),
     };
-    let stop_if = |expr: &Expr| Ok(if expr.exists_dyn(varies)? { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    Ok(node.apply_expressions_dyn(stop_if)? == TreeNodeRecursion::Stop)
+    Ok(node.apply_expressions_dyn(|expr| Ok(stop_if(expr.exists_dyn(varies)?)))? == TreeNodeRecursion::Stop)
+}
+
+fn stop_if(is_found: bool) -> TreeNodeRecursion {
+    if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }
 }

@@ -30,12 +30,6 @@ impl Joined {
     fn new(plan: LogicalPlan) -> Self {
         Self { visible: plan.schema().columns().into_iter().map(VisibleColumn::new).collect(), plan }
     }
-
-    /// Adds the columns of `plan` after its first `known` to the visible ones.
-    fn extended(plan: LogicalPlan, mut visible: Vec<VisibleColumn>, known: usize) -> Self {
-        visible.extend(plan.schema().columns().into_iter().skip(known).map(VisibleColumn::new));
-        Self { plan, visible }
-    }
 }
 
 fn constraint(operator: &mut JoinOperator) -> Option<&mut JoinConstraint> {
@@ -61,32 +55,18 @@ pub(crate) fn has_using(join: &mut Join) -> bool {
     matches!(constraint(&mut join.join_operator), Some(JoinConstraint::Using(_) | JoinConstraint::Natural))
 }
 
-/// Whether `FROM` has an `ASOF` join, or merges columns in a way that the planner gets wrong. It also matches those of `NATURAL` only in one letter case.
-pub(crate) fn has_own_joins(from: &mut [TableWithJoins], has_wildcard: bool) -> bool {
-    fn joins<'a>(item: &'a mut TableWithJoins, found: &mut Vec<(&'a mut JoinOperator, bool, bool)>, is_nested: bool) {
-        let mut tables = vec![&mut item.relation];
-        for Join { relation, global, join_operator } in &mut item.joins {
-            found.push((join_operator, is_nested, *global));
-            tables.push(relation);
-        }
-        for table in tables.into_iter().filter(|table| !is_deferred(table)) {
-            if let TableFactor::NestedJoin { table_with_joins, .. } = table {
-                joins(table_with_joins, found, true);
+/// Whether `FROM` has a join that is `ASOF`, or that merges columns.
+pub(crate) fn has_own_joins(from: &mut [TableWithJoins]) -> bool {
+    let is_within = |table: &mut TableFactor| {
+        !is_deferred(table)
+            && if let TableFactor::NestedJoin { table_with_joins, .. } = table {
+                has_own_joins(std::slice::from_mut(table_with_joins))
+            } else {
+                false
             }
-        }
-    }
-
-    let mut found = Vec::new();
-    for item in from {
-        joins(item, &mut found, false);
-    }
-    let keeps_right = found.iter().any(|(operator, ..)| {
-        matches!(operator, JoinOperator::Right(_) | JoinOperator::RightOuter(_) | JoinOperator::FullOuter(_))
-    });
-    found.into_iter().any(|(operator, is_nested, is_asof)| match constraint(operator) {
-        _ if is_asof => true,
-        Some(JoinConstraint::Using(_)) => has_wildcard || keeps_right || is_nested,
-        other => matches!(other, Some(JoinConstraint::Natural)),
+    };
+    from.iter_mut().any(|TableWithJoins { relation, joins }| {
+        is_within(relation) || joins.iter_mut().any(|join| join.global || has_using(join) || is_within(&mut join.relation))
     })
 }
 
@@ -165,16 +145,24 @@ impl Planning<'_> {
         let Joined { plan, mut visible } = left;
         let known = plan.schema().fields().len();
         if is_lateral(&join.relation) {
-            if has_using(&mut join) || join.global {
-                return refuse("USING, NATURAL or ASOF with UNNEST or LATERAL");
+            let using = constraint(&mut join.join_operator).filter(|on| matches!(on, JoinConstraint::Using(_))).cloned();
+            if join.global || (using.is_none() && has_using(&mut join)) {
+                return refuse("NATURAL or ASOF with UNNEST or LATERAL");
             }
-            VisibleColumns::new(&visible).write_out_merged(&mut join);
-            let plan = if is_unnest_of_columns(&mut join.relation, false) {
-                self.join_unnest(plan, join)?
-            } else {
-                self.plan_join(plan, join)?
-            };
-            return Ok(Joined::extended(plan, visible, known));
+            let merged = self.merged_in_scope(&visible);
+            VisibleColumns::new(&merged).write_out_merged(&mut join);
+            let is_unnest = is_unnest_of_columns(&mut join.relation, false);
+            let mut plan =
+                self.seeing(merged, |this| if is_unnest { this.join_unnest(plan, join) } else { this.plan_join(plan, join) })?;
+            let mut right: Vec<_> = plan.schema().columns().into_iter().skip(known).map(VisibleColumn::new).collect();
+            if let (Some(using), LogicalPlan::Join(join), false) = (using, &mut plan, right.is_empty()) {
+                // Otherwise each `*` above the join would leave out one of the two columns.
+                join.join_constraint = datafusion::common::JoinConstraint::On;
+                let pairs = merged_pairs(&using, &visible, &right)?;
+                self.merge(&mut visible, &mut right, &pairs, false, false);
+            }
+            visible.extend(right);
+            return Ok(Joined { plan, visible });
         }
         let Join { relation, global: is_asof, mut join_operator } = join;
         let mut right = self.table(relation)?;
@@ -182,6 +170,7 @@ impl Planning<'_> {
         let is_full = matches!(join_operator, JoinOperator::FullOuter(_));
         let shows_left = !matches!(join_operator, JoinOperator::RightSemi(_) | JoinOperator::RightAnti(_));
         let shows_right = !matches!(join_operator, JoinOperator::LeftSemi(_) | JoinOperator::LeftAnti(_));
+        let mut merged = Vec::new();
         if let Some(constraint) = constraint(&mut join_operator) {
             let pairs = merged_pairs(constraint, &visible, &right.visible)?;
             let compared = |(at, &(left, other)): (usize, &(usize, usize))| {
@@ -194,16 +183,18 @@ impl Planning<'_> {
             ) {
                 (Some(condition), _) => *constraint = JoinConstraint::On(condition),
                 (None, JoinConstraint::On(condition)) => {
-                    VisibleColumns::new(&[&visible[..], &right.visible[..]].concat()).write_out_merged(condition);
+                    merged = self.merged_in_scope(&[&visible[..], &right.visible[..]].concat());
+                    VisibleColumns::new(&merged).write_out_merged(condition);
                 }
                 (None, JoinConstraint::Natural) => *constraint = JoinConstraint::On(Expr::value(Value::Boolean(true))),
                 (None, _) => {}
             }
             if shows_left && shows_right {
-                merge(&mut visible, &mut right.visible, &pairs, is_right, is_full);
+                self.merge(&mut visible, &mut right.visible, &pairs, is_right, is_full);
             }
         }
-        let plan = self.plan_join(plan, Join { relation: self.as_table(right.plan, None), global: false, join_operator })?;
+        let join = Join { relation: self.as_table(right.plan, None), global: false, join_operator };
+        let plan = self.seeing(merged, |this| this.plan_join(plan, join))?;
         let plan = if is_asof { asof(plan)? } else { plan };
         visible.retain(|_| shows_left);
         visible.extend(right.visible.into_iter().filter(|_| shows_right));
@@ -263,26 +254,40 @@ fn merged_pairs(constraint: &JoinConstraint, left: &[VisibleColumn], right: &[Vi
     names.iter().map(|name| Ok((position(name, &sides[0])?, position(name, &sides[1])?))).collect()
 }
 
-/// Puts each merged column in the place of its left one, and removes its right one.
-fn merge(left: &mut [VisibleColumn], right: &mut Vec<VisibleColumn>, pairs: &[(usize, usize)], is_right: bool, is_full: bool) {
-    let mut is_merged = vec![false; right.len()];
-    for &(at, other) in pairs {
-        let column = &mut left[at];
-        if is_full {
-            let next = right[other].expr.clone();
-            match &mut column.expr {
-                // The optimizer doubles each `coalesce` that is within another.
-                Expr::Function(Function { args: FunctionArguments::List(list), .. }) => {
-                    list.args.push(FunctionArg::Unnamed(FunctionArgExpr::Expr(next)));
+impl Planning<'_> {
+    /// Puts each merged column in the place of its left one, and removes its right one. `PostgreSQL` moves merged columns to the front.
+    fn merge(
+        &self,
+        left: &mut Vec<VisibleColumn>,
+        right: &mut Vec<VisibleColumn>,
+        pairs: &[(usize, usize)],
+        is_right: bool,
+        is_full: bool,
+    ) {
+        let mut is_merged = vec![false; right.len()];
+        for &(at, other) in pairs {
+            let column = &mut left[at];
+            if is_full {
+                let next = right[other].expr.clone();
+                match &mut column.expr {
+                    // The optimizer doubles each `coalesce` that is within another.
+                    Expr::Function(Function { args: FunctionArguments::List(list), .. }) => {
+                        list.args.push(FunctionArg::Unnamed(FunctionArgExpr::Expr(next)));
+                    }
+                    first => *first = call("coalesce", [first.clone(), next]),
                 }
-                first => *first = call("coalesce", [first.clone(), next]),
+            } else if is_right {
+                column.expr = right[other].expr.clone();
             }
-        } else if is_right {
-            column.expr = right[other].expr.clone();
+            column.is_merged = true;
+            is_merged[other] = true;
         }
-        column.is_merged = true;
-        is_merged[other] = true;
+        let mut is_merged = is_merged.into_iter();
+        right.retain(|_| is_merged.next() == Some(false));
+        if self.is_postgres() {
+            let mut columns: Vec<_> = left.drain(..).map(Some).collect();
+            left.extend(pairs.iter().filter_map(|&(at, _)| columns[at].take()));
+            left.extend(columns.into_iter().flatten());
+        }
     }
-    let mut is_merged = is_merged.into_iter();
-    right.retain(|_| is_merged.next() == Some(false));
 }

@@ -5,9 +5,11 @@
 //! 2. `DataFusion` offers each item of `FROM` to [`DeferredPlanner`], which plans the operands, and then the operation.
 //! 3. To hand a finished plan back to `DataFusion` as part of a larger query, it is written `TABLE((its number))`. So nothing is planned twice.
 
+mod aliases;
 mod asof;
 mod from;
 mod multisets;
+mod places;
 mod read_parquet;
 mod sample;
 mod select;
@@ -15,23 +17,26 @@ mod summarize;
 mod unnest;
 mod wildcards;
 
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use datafusion::common::{Column, Result, internal_datafusion_err, internal_err, plan_datafusion_err};
 use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::sqlparser::ast::{
-    Expr as SqlExpr, Join, JoinConstraint, JoinOperator, OrderBy, OrderByKind, OrderByOptions, Query, SetExpr, TableAlias,
+    Expr as SqlExpr, Ident, Join, JoinConstraint, JoinOperator, OrderBy, OrderByKind, OrderByOptions, Query, SetExpr, TableAlias,
     TableFactor, TableWithJoins,
 };
 
+pub(crate) use self::aliases::names_an_alias;
 pub(crate) use self::from::{has_own_joins, has_using};
 pub use self::read_parquet::WithFileNames;
 pub(crate) use self::read_parquet::{ParquetFiles, table_named};
 pub(crate) use self::sample::{SampleSize, sample_of_from};
 pub use self::select::{AGAIN, repeated_name};
 pub(crate) use self::unnest::is_unnest_of_columns;
-use crate::nodes::{self, as_number, by_positions, derived, number, select_all};
+use self::wildcards::{VisibleColumn, VisibleColumns};
+use crate::nodes::{self, as_number, by_positions, derived, number, quoted, select_all};
 
 #[derive(Debug)]
 pub(crate) enum Operation {
@@ -88,11 +93,25 @@ pub(crate) struct DeferredPlanner {
     with_file_names: WithFileNames,
     /// Plans on their way back to `DataFusion`. One thread plans a statement, and the lock guards a push or a take.
     finished: Mutex<Vec<Option<LogicalPlan>>>,
+    /// The merged columns of the `SELECT`s around the one that is being planned. The planner cannot find them by name.
+    enclosing: Mutex<Vec<VisibleColumn>>,
+    /// The terms of all copies of aliases' expressions.
+    copied_terms: AtomicUsize,
 }
 
 impl DeferredPlanner {
     pub(crate) fn new(operations: Operations, with_file_names: WithFileNames) -> Self {
-        Self { operations, with_file_names, finished: Mutex::default() }
+        Self {
+            operations,
+            with_file_names,
+            finished: Mutex::default(),
+            enclosing: Mutex::default(),
+            copied_terms: AtomicUsize::new(0),
+        }
+    }
+
+    fn enclosing(&self) -> MutexGuard<'_, Vec<VisibleColumn>> {
+        self.enclosing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn finished(&self) -> MutexGuard<'_, Vec<Option<LogicalPlan>>> {
@@ -165,6 +184,29 @@ impl Planning<'_> {
             limit_clause: query.limit_clause,
             ..all
         }))
+    }
+
+    fn is_postgres(&self) -> bool {
+        crate::is_postgres(self.context.context_provider().options())
+    }
+
+    /// The merged columns of a `SELECT` that has the columns `own`, and those of enclosing ones that it does not hide.
+    fn merged_in_scope(&self, own: &[VisibleColumn]) -> Vec<VisibleColumn> {
+        let mut merged = self.planner.enclosing().clone();
+        if !merged.is_empty() || own.iter().any(|column| column.is_merged) {
+            let columns = VisibleColumns::new(own);
+            merged.retain(|outer| columns.find(&Ident::new(&outer.name)).is_empty());
+            merged.extend(own.iter().filter(|column| column.is_merged && columns.only(&quoted(&column.name)).is_some()).cloned());
+        }
+        merged
+    }
+
+    /// Runs `plan`, whose subqueries see the columns `merged`.
+    fn seeing<T>(&mut self, merged: Vec<VisibleColumn>, plan: impl FnOnce(&mut Self) -> T) -> T {
+        let before = std::mem::replace(&mut *self.planner.enclosing(), merged);
+        let planned = plan(self);
+        *self.planner.enclosing() = before;
+        planned
     }
 
     /// The table that stands for a finished plan. It can be planned once.

@@ -9,15 +9,17 @@ use datafusion::common::{DFSchema, Result, internal_err, plan_err};
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::{Expr as PlanExpr, LogicalPlan, Projection};
 use datafusion::sql::sqlparser::ast::{
-    Expr, GroupByExpr, OrderBy, OrderByKind, OrderByOptions, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr,
-    TableWithJoins,
+    Distinct, Expr, GroupByExpr, OrderBy, OrderByExpr, OrderByKind, OrderByOptions, Query, Select, SelectItem,
+    SelectItemQualifiedWildcardKind, SetExpr, TableWithJoins,
 };
 
+use super::Planning;
 use super::from::Joined;
 use super::wildcards::{VisibleColumn, VisibleColumns};
-use super::{Planning, columns_of};
 use crate::CAUSE_LABEL;
-use crate::nodes::{as_number, by_positions, derived, for_own_expressions, is_subquery, normalized, number, quoted, take_expr};
+use crate::nodes::{
+    as_number, by_positions, derived, function_name, is_subquery, normalized, number, plain_text, quoted, sort_keys, take_expr,
+};
 use crate::walk::visit_expressions;
 
 /// A plan cannot have two columns of one name. In that of an answer, the second `a` is `a:again:1`.
@@ -30,15 +32,15 @@ pub fn repeated_name(name: &str) -> Option<&str> {
 }
 
 /// An item of the select list, after wildcards are expanded.
-struct Item {
-    item: SelectItem,
+pub(super) struct Item {
+    pub(super) item: SelectItem,
     /// The statement gave it an alias.
-    is_aliased: bool,
+    pub(super) is_aliased: bool,
 }
 
 impl Item {
     /// Its name, if it is a column or has an alias.
-    fn name(&self) -> Option<String> {
+    pub(super) fn name(&self) -> Option<String> {
         match &self.item {
             SelectItem::ExprWithAlias { alias: name, .. } | SelectItem::UnnamedExpr(Expr::Identifier(name)) => {
                 Some(normalized(name))
@@ -48,7 +50,18 @@ impl Item {
         }
     }
 
-    fn expr(&mut self) -> Option<&mut Expr> {
+    /// Whether it is a column of `FROM` under its own name. The planner keeps the table of such an item.
+    pub(super) fn is_own_column(&self, columns: &VisibleColumns) -> bool {
+        let (SelectItem::ExprWithAlias { expr, .. } | SelectItem::UnnamedExpr(expr)) = &self.item else { return false };
+        let (table, name) = match expr {
+            Expr::Identifier(name) => (None, name),
+            Expr::CompoundIdentifier(parts) if parts.len() > 1 => (parts.iter().nth_back(1), &parts[parts.len() - 1]),
+            _ => return false,
+        };
+        self.name() == Some(normalized(name)) && (table.is_some() && !self.is_aliased || columns.has(table, name))
+    }
+
+    pub(super) fn expr(&mut self) -> Option<&mut Expr> {
         if let SelectItem::ExprWithAlias { expr, .. } | SelectItem::UnnamedExpr(expr) = &mut self.item {
             Some(expr)
         } else {
@@ -69,43 +82,87 @@ impl Planning<'_> {
         let has_from = !select.from.is_empty();
         let Joined { plan, visible } = self.joined(std::mem::take(&mut select.from))?;
         let columns = VisibleColumns::new(&visible);
-        let mut items = self.expanded(select, &columns, plan.schema())?;
-        columns.write_out_merged(select);
-        for expr in items.iter_mut().filter_map(Item::expr) {
-            columns.write_out_merged(expr);
-        }
+        let mut merged = self.merged_in_scope(&visible);
+        let mut items = self.expanded(select, &columns, &VisibleColumns::new(&merged), plan.schema())?;
         if let Some(options) = order_all {
             query.order_by =
                 Some(OrderBy { kind: OrderByKind::Expressions(by_positions(items.len(), options)), interpolate: None });
-        } else if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = &mut query.order_by {
-            let mut by_name: HashMap<String, Vec<usize>> = HashMap::new();
-            for (at, name) in items.iter().enumerate().filter_map(|(at, item)| Some((at, item.name()?))) {
-                by_name.entry(name).or_default().push(at);
-            }
-            for key in keys {
-                resolve_order(&mut key.expr, &mut items, &by_name, &columns)?;
+        }
+        let keys = sort_keys(&mut query.order_by);
+        let mut by_name: HashMap<String, Vec<usize>> = HashMap::new();
+        for (at, name) in items.iter().enumerate().filter_map(|(at, item)| Some((at, item.name()?))) {
+            by_name.entry(name).or_default().push(at);
+        }
+        keys.iter_mut().try_for_each(|key| resolve_order(&mut key.expr, &mut items, &by_name))?;
+        let hidden_names = self.bind_aliases(select, &mut items, keys, &columns)?;
+        VisibleColumns::new(&merged).write_out_merged(&mut select.selection);
+        // In the clauses that see the select list, its names come before those of enclosing queries.
+        let seen = merged.clone();
+        merged.retain(|column| !by_name.contains_key(&column.name) || columns.only(&quoted(&column.name)).is_some());
+        let merged = VisibleColumns::new(&merged);
+        merged.write_out_merged(select);
+        for key in keys.iter_mut() {
+            merged.write_out_merged(&mut key.expr);
+            if select.distinct == Some(Distinct::Distinct) {
+                self.resolve_distinct_key(&mut key.expr, &mut items, plan.schema());
             }
         }
         let width = items.len();
-        if renames {
-            if select.distinct.is_none() && matches!(select.group_by, GroupByExpr::Expressions(..)) {
-                select_hidden_keys(&mut query.order_by, &mut items);
-            }
-            self.rename_repeated(&mut items, plan.schema(), if is_answer { AGAIN } else { ":" })?;
+        if select.distinct.is_none() && matches!(select.group_by, GroupByExpr::Expressions(..)) {
+            select_hidden_keys(keys, &mut items, renames);
         }
+        if renames {
+            let separator = if is_answer { AGAIN } else { ":" };
+            self.seeing(seen.clone(), |this| this.rename_repeated(&mut items, plan.schema(), separator))?;
+        }
+        let mut shown_names = HashMap::new();
+        for (at, hidden) in hidden_names {
+            if let SelectItem::ExprWithAlias { alias, .. } = &mut items[at].item {
+                shown_names.insert(hidden.clone(), normalized(&std::mem::replace(alias, quoted(&hidden))));
+            }
+        }
+        let has_hidden = items.len() > width || !shown_names.is_empty();
         select.projection = items.into_iter().map(|item| item.item).collect();
         if has_from {
             select.from = vec![TableWithJoins { relation: self.as_table(plan, None), joins: Vec::new() }];
         }
-        let plan = self.context.plan(derived(query))?;
-        if plan.schema().fields().len() <= width || !plan.schema().field(width).name().starts_with(HIDDEN_KEY) {
+        let plan = self.seeing(seen, |this| this.context.plan(derived(query)))?;
+        if !has_hidden {
             return Ok(plan);
         }
-        Projection::try_new(columns_of(&plan)[..width].to_vec(), Arc::new(plan)).map(LogicalPlan::Projection)
+        let shown = plan.schema().columns().into_iter().filter(|column| !column.name.starts_with(HIDDEN_KEY));
+        let shown = shown.map(|column| match shown_names.get(&column.name) {
+            Some(name) => PlanExpr::Column(column).alias(name),
+            None => PlanExpr::Column(column),
+        });
+        Projection::try_new(shown.collect(), Arc::new(plan)).map(LogicalPlan::Projection)
     }
 
-    /// Takes the select list, with a column in place of each wildcard.
-    fn expanded(&self, select: &mut Select, columns: &VisibleColumns, schema: &DFSchema) -> Result<Vec<Item>> {
+    /// Replaces a sort key of `SELECT DISTINCT` that repeats an item by its position. The planner would miss the key's columns.
+    fn resolve_distinct_key(&mut self, key: &mut Expr, items: &mut [Item], schema: &DFSchema) {
+        if as_number(key).is_some() || has_subquery(key) {
+            return;
+        }
+        let text = plain_text(key, true);
+        let mut planned = |expr: &Expr| self.context.sql_to_expr(expr.clone(), schema).ok();
+        let is_same = |item: &mut Item| {
+            item.expr().is_some_and(|expr| {
+                plain_text(expr, true) == text && planned(expr).is_some_and(|item| Some(item) == planned(key))
+            })
+        };
+        if let Some(at) = items.iter_mut().position(is_same) {
+            *key = number(at + 1);
+        }
+    }
+
+    /// Takes the select list, with a column in place of each wildcard, and with the `merged` columns written out.
+    fn expanded(
+        &self,
+        select: &mut Select,
+        columns: &VisibleColumns,
+        merged: &VisibleColumns,
+        schema: &DFSchema,
+    ) -> Result<Vec<Item>> {
         let mut items = Vec::new();
         for item in std::mem::take(&mut select.projection) {
             let is_aliased = matches!(item, SelectItem::ExprWithAlias { .. });
@@ -124,7 +181,7 @@ impl Planning<'_> {
                     VisibleColumns::new(&own).expand(options)?
                 }
                 SelectItem::UnnamedExpr(expr) => {
-                    vec![columns.merged(&expr).cloned().map_or(SelectItem::UnnamedExpr(expr), VisibleColumn::into_item)]
+                    vec![merged.merged(&expr).cloned().map_or(SelectItem::UnnamedExpr(expr), VisibleColumn::into_item)]
                 }
                 other => vec![other],
             };
@@ -133,6 +190,7 @@ impl Planning<'_> {
             }
             items.extend(expanded.into_iter().map(|item| Item { item, is_aliased }));
         }
+        items.iter_mut().filter_map(Item::expr).for_each(|expr| merged.write_out_merged(expr));
         Ok(items)
     }
 
@@ -182,29 +240,22 @@ impl Planning<'_> {
     }
 }
 
-/// Moves the keys of `ORDER BY` that the planner fails on to the end of the select list. It cannot have `t.a` beside an item named `a`, nor
-/// the position of an unnamed item with a subquery.
-fn select_hidden_keys(order_by: &mut Option<OrderBy>, items: &mut Vec<Item>) {
-    let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order_by else { return };
-    let aliases: HashSet<String> = items.iter().filter(|item| item.is_aliased).filter_map(Item::name).collect();
-    let has_subquery = |item: &Item| {
-        matches!(&item.item, SelectItem::UnnamedExpr(expr) if visit_expressions(expr, |part| {
-        if is_subquery(part) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    }).is_break())
-    };
+fn has_subquery(expr: &Expr) -> bool {
+    visit_expressions(expr, |part| if is_subquery(part) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }).is_break()
+}
+
+/// Moves the keys of `ORDER BY` that the planner fails on to the end of the select list. It cannot have the position of an
+/// unnamed item with a subquery, nor `t.a` beside `unnest` or beside a subquery that is named `a`.
+fn select_hidden_keys(keys: &mut [OrderByExpr], items: &mut Vec<Item>, renames: bool) {
+    let has_subquery = |item: &Item| renames && matches!(&item.item, SelectItem::UnnamedExpr(expr) if has_subquery(expr));
+    let is_unnest = |expr: &mut Expr| function_name(expr).is_some_and(|name| name == "unnest");
     // A subquery has the name of its column.
-    let may_hide_any = items.iter().any(has_subquery);
+    let may_hide_any = items.iter().any(has_subquery) || items.iter_mut().filter_map(Item::expr).any(is_unnest);
     for key in keys {
         let named =
             as_number(&key.expr).and_then(|position| items.get_mut(position.checked_sub(1)?)).filter(|item| has_subquery(item));
         let copy = named.and_then(Item::expr).cloned();
-        let has_hidden = visit_expressions(&key.expr, |expr| match expr {
-            Expr::CompoundIdentifier(parts) if parts.last().is_some_and(|last| aliases.contains(&normalized(last))) => {
-                ControlFlow::Break(())
-            }
-            _ => ControlFlow::Continue(()),
-        });
-        if has_hidden.is_break() || copy.is_some() || may_hide_any && matches!(key.expr, Expr::CompoundIdentifier(_)) {
+        if copy.is_some() || may_hide_any && matches!(key.expr, Expr::CompoundIdentifier(_)) {
             let written = std::mem::replace(&mut key.expr, number(items.len() + 1));
             let expr = copy.unwrap_or(written);
             let alias = quoted(&format!("{HIDDEN_KEY}{}", items.len()));
@@ -213,28 +264,10 @@ fn select_hidden_keys(order_by: &mut Option<OrderBy>, items: &mut Vec<Item>) {
     }
 }
 
-/// Makes a key of `ORDER BY` independent of names that are about to change. A name in the select list comes before one in `FROM`, and an alias
-/// before a column.
-fn resolve_order(
-    key: &mut Expr,
-    items: &mut [Item],
-    by_name: &HashMap<String, Vec<usize>>,
-    columns: &VisibleColumns,
-) -> Result<()> {
-    let output = |expr: &Expr| if let Expr::Identifier(name) = expr { by_name.get(&normalized(name)) } else { None };
-    let Some(positions) = output(key) else {
-        for_own_expressions(key, |expr| {
-            // The planner finds an alias by itself, also the one that a full join's merged column has in the select list.
-            let has_alias = |column: &VisibleColumn| {
-                output(expr)
-                    .is_some_and(|all| matches!(column.expr, Expr::Function(_)) || all.iter().any(|&at| items[at].is_aliased))
-            };
-            if let Some(column) = columns.merged(expr).filter(|column| !has_alias(column)) {
-                *expr = column.expr.clone();
-            }
-        });
-        return Ok(());
-    };
+/// Replaces a key of `ORDER BY` that names an item by its position, as names are about to change. An alias comes before a column.
+fn resolve_order(key: &mut Expr, items: &mut [Item], by_name: &HashMap<String, Vec<usize>>) -> Result<()> {
+    let Expr::Identifier(name) = key else { return Ok(()) };
+    let Some(positions) = by_name.get(&normalized(name)) else { return Ok(()) };
     let has_alias = positions.iter().any(|&at| items[at].is_aliased);
     let positions: Vec<usize> = positions.iter().copied().filter(|&at| items[at].is_aliased == has_alias).collect();
     // `a` and `t.a` are the same column: if two tables had one of that name, `a` would be refused.

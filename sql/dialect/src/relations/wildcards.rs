@@ -12,7 +12,7 @@ use datafusion::sql::sqlparser::ast::{
 use crate::nodes::{for_own_expressions, normalized, quoted};
 use crate::walk::SyntaxNode;
 
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(super) struct VisibleColumn {
     pub(super) name: String,
     pub(super) expr: Expr,
@@ -68,11 +68,20 @@ impl<'a> VisibleColumns<'a> {
         DataFusionError::SchemaError(Box::new(SchemaError::FieldNotFound { field, valid_fields }), Box::new(None))
     }
 
+    /// Whether there is a column of a name, in `table` if that is given.
+    pub(super) fn has(&self, table: Option<&Ident>, name: &Ident) -> bool {
+        self.find(name).iter().any(|&at| table.is_none_or(|table| self.columns[at].is_of(table)))
+    }
+
+    /// The column of a name, unless there are several.
+    pub(super) fn only(&self, name: &Ident) -> Option<&'a VisibleColumn> {
+        if let [only] = self.find(name)[..] { Some(&self.columns[only]) } else { None }
+    }
+
     /// The merged column that an expression is the name of.
     pub(super) fn merged(&self, expr: &Expr) -> Option<&'a VisibleColumn> {
         let Expr::Identifier(name) = expr else { return None };
-        let [only] = self.find(name)[..] else { return None };
-        Some(&self.columns[only]).filter(|column| column.is_merged)
+        self.only(name).filter(|column| column.is_merged)
     }
 
     /// Replaces the names of merged columns by what they stand for.

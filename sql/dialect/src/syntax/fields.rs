@@ -1,13 +1,19 @@
 //! Fields after a dot, where the planner takes them only in brackets: `l[1].x`, `f(s).x`, `e -> e.x`, and `outer_table.s.x` in a
-//! subquery.
+//! subquery. It also takes `r.s.v` for the column `v` of any table `s`, whatever `r` is.
 
+use datafusion::common::config::CatalogOptions;
 use datafusion::sql::sqlparser::ast::{AccessExpr, Expr, Ident, TableFactor, TableWithJoins, Value};
 
 use super::SelectScope;
 use crate::nodes::{normalized, take_expr};
 
-/// The names by which a `FROM` makes its tables known.
-pub(super) fn table_names(from: &[TableWithJoins]) -> Vec<String> {
+/// The names by which a `FROM` makes its tables known, each as its catalog, its schema and its own name.
+pub(super) fn table_names(from: &[TableWithJoins], defaults: &CatalogOptions) -> Vec<Vec<String>> {
+    let in_full = |written: Vec<String>| {
+        let before =
+            [&defaults.default_catalog, &defaults.default_schema].into_iter().take(3_usize.saturating_sub(written.len()));
+        before.cloned().chain(written).collect()
+    };
     let mut joins: Vec<&TableWithJoins> = from.iter().collect();
     let mut names = Vec::new();
     while let Some(TableWithJoins { relation, joins: joined }) = joins.pop() {
@@ -17,8 +23,10 @@ pub(super) fn table_names(from: &[TableWithJoins]) -> Vec<String> {
                 | TableFactor::Derived { alias: Some(alias), .. }
                 | TableFactor::UNNEST { alias: Some(alias), .. }
                 | TableFactor::Function { alias: Some(alias), .. }
-                | TableFactor::NestedJoin { alias: Some(alias), .. } => names.push(normalized(&alias.name)),
-                TableFactor::Table { name, .. } => names.extend(name.0.last().and_then(|part| part.as_ident()).map(normalized)),
+                | TableFactor::NestedJoin { alias: Some(alias), .. } => names.push(in_full(vec![normalized(&alias.name)])),
+                TableFactor::Table { name, .. } => {
+                    names.push(in_full(name.0.iter().filter_map(|part| part.as_ident()).map(normalized).collect()));
+                }
                 TableFactor::NestedJoin { table_with_joins, .. } => joins.push(table_with_joins),
                 _ => {}
             }
@@ -29,16 +37,24 @@ pub(super) fn table_names(from: &[TableWithJoins]) -> Vec<String> {
 
 /// Makes strings of the names that can only be fields. `parameters` are those of the lambdas around the expression.
 pub(super) fn quote(expr: &mut Expr, parameters: &[String], scopes: &[SelectScope]) {
-    let has_table = |scope: &SelectScope, name: &Ident| scope.tables.contains(&normalized(name));
-    let is_table = |name: &Ident| scopes.iter().any(|scope| has_table(scope, name));
+    let has_table = |scope: &SelectScope, name: &[&Ident]| {
+        let name: Vec<String> = name.iter().copied().map(normalized).collect();
+        scope.tables.iter().any(|table| table.ends_with(&name))
+    };
+    let is_table = |name: &[&Ident]| scopes.iter().any(|scope| has_table(scope, name));
+    let is_misread =
+        |names: &[&Ident]| (1..names.len().min(4) - 1).any(|at| is_table(&names[at..=at]) && !is_table(&names[..=at]));
     // How many of the first names say which column or parameter it is. `None` if the planner finds that out.
     let root_length = |names: &[&Ident]| match names {
-        [first, _, ..] if parameters.contains(&normalized(first)) && !is_table(first) => Some(1),
-        [table, column, _, ..] if is_table(table) && !is_table(column) && !has_table(scopes.last()?, table) => Some(2),
+        [first, _, ..] if parameters.contains(&normalized(first)) && !is_table(&[first]) => Some(1),
+        [_, _, _, ..] if is_misread(names) => {
+            Some((1..names.len().min(4)).rfind(|&length| is_table(&names[..length])).unwrap_or(0) + 1)
+        }
+        [table, column, _, ..] if is_table(&[table]) && !is_table(&[column]) && !has_table(scopes.last()?, &[table]) => Some(2),
         _ => None,
     };
     if let Expr::CompoundIdentifier(names) = expr
-        && let Some(length) = root_length(&names.iter().collect::<Vec<_>>())
+        && let Some(length) = root_length(&names.iter().collect::<Vec<_>>()).filter(|&length| length < names.len())
     {
         let access_chain = names.drain(length..).map(|name| AccessExpr::Dot(Expr::Identifier(name))).collect();
         let root = if length == 1 { Expr::Identifier(names.remove(0)) } else { take_expr(expr) };

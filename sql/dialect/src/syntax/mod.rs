@@ -22,11 +22,12 @@ use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{Expr, Function, Query, Select, SetExpr, Statement as Sql, TableFactor, VisitorMut};
 
+pub use self::queries::IF_VOLATILE;
 pub use self::row_subqueries::ROW_COLUMN;
 pub use self::tables::is_own_table_function;
 use self::windows::NamedWindows;
-use crate::nodes::normalized;
-use crate::relations::Operations;
+use crate::nodes::{is_subquery, normalized};
+use crate::relations::{Operations, has_own_joins};
 use crate::tokens::QUERY_ALIAS;
 use crate::walk::visit_mut;
 use crate::{ColumnNames, refuse, refuse_any};
@@ -44,7 +45,10 @@ pub(crate) struct Rewritten {
 struct SelectScope {
     windows: NamedWindows,
     has_outer_join: bool,
-    tables: Vec<String>,
+    /// See [`fields::table_names`].
+    tables: Vec<Vec<String>>,
+    /// Its joins may merge columns, as `USING` does.
+    may_merge: bool,
 }
 
 struct Rewriter<'a> {
@@ -57,6 +61,8 @@ struct Rewriter<'a> {
     parameters: Vec<String>,
     /// How many queries are around the node.
     depth: usize,
+    /// How many `SELECT`s around the node may merge columns that the node sees as outer ones.
+    merging_selects: usize,
     /// See [`expressions::reassociate`].
     is_reassociated: bool,
     /// How many expressions the comparisons of rows have been written out as.
@@ -83,6 +89,7 @@ pub(crate) fn rewrite(statement: &mut Statement, state: &SessionState, names: Co
         scopes: Vec::new(),
         parameters: Vec::new(),
         depth: 0,
+        merging_selects: 0,
         is_reassociated: false,
         written_out: 0,
         rewritten: Rewritten::default(),
@@ -121,17 +128,23 @@ fn flow(result: Result<()>) -> ControlFlow<DataFusionError> {
 }
 
 impl Rewriter<'_> {
-    fn enter(&mut self, select: Option<&Select>) -> Result<()> {
+    fn enter(&mut self, select: Option<&mut Select>) -> Result<()> {
         let scope = match select {
             Some(select) => SelectScope {
                 windows: NamedWindows::new(&select.named_window)?,
                 has_outer_join: select.from.iter().any(tables::has_outer_join),
-                tables: fields::table_names(&select.from),
+                tables: fields::table_names(&select.from, &self.state.config_options().catalog),
+                may_merge: has_own_joins(&mut select.from),
             },
             None => SelectScope::default(),
         };
         self.scopes.push(scope);
         Ok(())
+    }
+
+    /// The amount by which a node changes `merging_selects` for the nodes within it.
+    fn merging(&self, sees_outer_columns: bool) -> usize {
+        usize::from(sees_outer_columns && self.scopes.last().is_some_and(|scope| scope.may_merge))
     }
 }
 
@@ -143,7 +156,7 @@ impl VisitorMut for Rewriter<'_> {
         self.rewritten.has_inner_order |= self.depth > 0 && (query.order_by.is_some() || !query.pipe_operators.is_empty());
         self.depth += 1;
         query.with.take_if(|with| matches!(&with.cte_tables[..], [only] if only.alias.name.value == QUERY_ALIAS));
-        let select = if let SetExpr::Select(select) = &*query.body { Some(&**select) } else { None };
+        let select = if let SetExpr::Select(select) = &mut *query.body { Some(&mut **select) } else { None };
         flow(queries::separate_recursion(query.with.as_mut()).and_then(|()| self.enter(select)))
     }
 
@@ -168,7 +181,13 @@ impl VisitorMut for Rewriter<'_> {
         flow(selects::rewrite(select))
     }
 
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<DataFusionError> {
+        self.merging_selects += self.merging(matches!(table, TableFactor::Derived { lateral: true, .. }));
+        ControlFlow::Continue(())
+    }
+
     fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<DataFusionError> {
+        self.merging_selects -= self.merging(matches!(table, TableFactor::Derived { lateral: true, .. }));
         flow(tables::rewrite(table, &mut self.rewritten.operations))
     }
 
@@ -177,6 +196,7 @@ impl VisitorMut for Rewriter<'_> {
         if let Expr::Lambda(lambda) = expr {
             self.parameters.extend(lambda.params.iter().map(|parameter| normalized(&parameter.name)));
         }
+        self.merging_selects += self.merging(is_subquery(expr));
         fields::quote(expr, &self.parameters, &self.scopes);
         match (expr, self.scopes.last()) {
             (Expr::Function(Function { over: Some(window), .. }), Some(scope)) => flow(scope.windows.write_out(window)),
@@ -188,6 +208,7 @@ impl VisitorMut for Rewriter<'_> {
         if let Expr::Lambda(lambda) = expr {
             self.parameters.truncate(self.parameters.len() - lambda.params.len());
         }
+        self.merging_selects -= self.merging(is_subquery(expr));
         self.is_reassociated = expressions::reassociate(expr, self.is_reassociated);
         flow(self.write_out_rows(expr))?;
         expressions::keep_instant(expr);

@@ -4,21 +4,25 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use datafusion::common::{Result, plan_err};
+use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
-    Cte, Expr, ExprWithAliasAndOrderBy, Fetch, LimitClause, Offset, OrderBy, OrderByExpr, OrderByKind, OrderByOptions,
+    Cte, Distinct, Expr, ExprWithAliasAndOrderBy, Fetch, LimitClause, Offset, OrderBy, OrderByExpr, OrderByKind, OrderByOptions,
     PipeOperator, Query, Select, SetExpr, SetOperator, SetQuantifier, TableAlias, TableFactor, Values, With,
 };
 
 use super::{Rewriter, repeated_names, selects, tables};
-use crate::nodes::{self, by_positions, derived, is_wildcard, normalized, number, quoted, select_all, take_body};
-use crate::relations::{Operation, has_using};
+use crate::nodes::{self, by_positions, derived, is_wildcard, normalized, number, quoted, select_all, sort_keys, take_body};
+use crate::relations::{Operation, has_using, names_an_alias, table_named};
 use crate::tokens::MATERIALIZED_ALIAS;
 use crate::walk::visit_relations;
-use crate::{ColumnNames, refuse, refuse_any};
+use crate::{ColumnNames, is_postgres, refuse, refuse_any};
 
 /// A chain of set operations nests as deep as it is long. The stack grows by the second size when less than the first is left.
 const RED_ZONE_BYTES: usize = 256 << 10;
 const STACK_BYTES: usize = 4 << 20;
+
+/// Ends the alias of a common table expression that is computed once only if it calls a function such as `random()`.
+pub const IF_VOLATILE: &str = "_if_volatile";
 
 impl Rewriter<'_> {
     pub(super) fn rewrite_query(&mut self, query: &mut Query) -> Result<()> {
@@ -31,14 +35,18 @@ impl Rewriter<'_> {
             (format_clause.is_some(), "FORMAT"),
         ])?;
         if let Some(With { with_token: _, recursive, cte_tables }) = with {
-            cte_tables.dedup_by(|next, marked| {
-                let is_marker = next.alias.name.value == MATERIALIZED_ALIAS;
-                // The planner needs the union of a recursive query on top.
-                if is_marker && !(*recursive && matches!(*marked.query.body, SetExpr::SetOperation { .. })) {
-                    mark_materialized(&mut marked.query);
-                }
-                is_marker
+            let mut is_marked = Vec::new();
+            cte_tables.retain(|table| {
+                let is_marker = table.alias.name.value == MATERIALIZED_ALIAS;
+                is_marked.truncate(is_marked.len().saturating_sub(usize::from(is_marker)));
+                is_marked.push(is_marker);
+                !is_marker
             });
+            for (table, is_marked) in cte_tables.iter_mut().zip(is_marked) {
+                if is_marked || is_postgres(self.state.config_options()) {
+                    mark_materialized(table, *recursive, if is_marked { "" } else { IF_VOLATILE });
+                }
+            }
             // `tokens/` has replaced the word `MATERIALIZED`.
             for Cte { alias, query: _, from, materialized: _, closing_paren_token: _ } in cte_tables {
                 refuse_any([(from.is_some(), "FROM after a common table expression")])?;
@@ -116,7 +124,11 @@ impl Rewriter<'_> {
         let may_repeat_name = select.projection.len() > 1 || order_by.is_some() || select.projection.iter().any(is_wildcard);
         let renames = self.names == ColumnNames::Unique && may_repeat_name;
         let is_answer = self.answer == Some(std::ptr::from_ref(select));
-        (renames || order_all.is_some() || selects::needs_columns(select)).then_some(Operation::Select {
+        let is_computed =
+            |key: &OrderByExpr| !matches!(key.expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Value(_));
+        let may_repeat_item = select.distinct == Some(Distinct::Distinct) && sort_keys(order_by).iter().any(is_computed);
+        let has_doubtful_name = may_repeat_item || self.merging_selects > 0 || names_an_alias(select, sort_keys(order_by));
+        (renames || order_all.is_some() || has_doubtful_name || selects::needs_columns(select)).then_some(Operation::Select {
             order_all,
             renames,
             is_answer,
@@ -129,12 +141,18 @@ impl Rewriter<'_> {
 }
 
 /// Gives a query an alias that all its copies in a plan have, and no other query: a statement's views are planned apart from it.
-fn mark_materialized(query: &mut Query) {
+fn mark_materialized(table: &mut Cte, is_recursive: bool, suffix: &str) {
     static COUNT: AtomicU64 = AtomicU64::new(0);
-    let name = quoted(&format!("{MATERIALIZED_ALIAS}.{}", COUNT.fetch_add(1, Ordering::Relaxed)));
+    let name = quoted(&format!("{MATERIALIZED_ALIAS}.{}{suffix}", COUNT.fetch_add(1, Ordering::Relaxed)));
     let alias = Some(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
-    let table = TableFactor::Derived { lateral: false, subquery: Box::new(query.clone()), alias, sample: None };
-    *query = nodes::query(SetExpr::Select(Box::new(select_all(table))));
+    let all_of = |table| nodes::query(SetExpr::Select(Box::new(select_all(table))));
+    let mut subquery = table.query.clone();
+    // The planner needs the union of a recursive query on top, so that gets a `WITH` of its own.
+    if is_recursive && matches!(*subquery.body, SetExpr::SetOperation { .. }) {
+        let with = With { with_token: AttachedToken::empty(), recursive: true, cte_tables: vec![table.clone()] };
+        *subquery = Query { with: Some(with), ..all_of(table_named(&normalized(&table.alias.name), None)) };
+    }
+    *table.query = all_of(TableFactor::Derived { lateral: false, subquery, alias, sample: None });
 }
 
 /// Turns `FETCH FIRST` into `LIMIT`.

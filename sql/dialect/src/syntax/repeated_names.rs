@@ -6,7 +6,7 @@ use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Function, Ident, OrderBy, Select, TableAlias, TableFactor};
 
 use super::tables;
-use crate::nodes::{self, for_own_expressions, is_subquery, normalized, take_expr};
+use crate::nodes::{self, for_own_expressions, is_subquery, normalized, plain_text, take_expr};
 
 /// Gives the joined subqueries that have no alias one, so that their columns differ by table.
 pub(super) fn name_subqueries(select: &mut Select) {
@@ -46,8 +46,8 @@ pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>
     // By name, the different calls that have it. One without casts comes first, and stays as it is.
     let mut variants: HashMap<String, Vec<String>> = HashMap::new();
     for_calls(&mut |call| {
-        let name = text(call, false);
-        let exact = text(call, true);
+        let name = plain_text(call, false);
+        let exact = plain_text(call, true);
         let has_cast = name != exact;
         let known = variants.entry(name).or_default();
         if !known.contains(&exact) {
@@ -55,8 +55,8 @@ pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>
         }
     });
     for_calls(&mut |call| {
-        let exact = text(call, true);
-        let position = variants.get(&text(call, false)).and_then(|known| known.iter().position(|known| *known == exact));
+        let exact = plain_text(call, true);
+        let position = variants.get(&plain_text(call, false)).and_then(|known| known.iter().position(|known| *known == exact));
         // The operand of `ANY` has to stay a subquery.
         let mut has_any = false;
         for_own_expressions(call, |expr| has_any |= matches!(expr, Expr::AnyOp { .. } | Expr::AllOp { .. }));
@@ -68,21 +68,4 @@ pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>
             }
         });
     });
-}
-
-/// A call's text without what the planner does not tell apart: letter case, parentheses, and perhaps the names of tables.
-fn text(call: &Function, with_casts: bool) -> String {
-    let mut call = call.clone();
-    for_own_expressions(&mut call, |expr| match expr {
-        // An operator of a planner's own may stand for a cast.
-        Expr::Cast { expr: inner, .. } | Expr::BinaryOp { left: inner, op: BinaryOperator::Custom(_), .. } if !with_casts => {
-            *expr = take_expr(inner);
-        }
-        _ if !with_casts && is_subquery(expr) => *expr = nodes::number(0),
-        Expr::Nested(inner) => *expr = take_expr(inner),
-        Expr::Identifier(name) => name.quote_style = None,
-        Expr::CompoundIdentifier(parts) => *expr = Expr::Identifier(Ident::new(parts.last().map_or("", |last| &last.value))),
-        _ => {}
-    });
-    call.to_string().to_lowercase()
 }

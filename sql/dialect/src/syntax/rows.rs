@@ -12,8 +12,8 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::Rewriter;
 use crate::nodes::{binary, is_named, take_expr};
-use crate::refuse;
 use crate::walk::visit_expressions;
+use crate::{is_postgres, refuse};
 
 /// Fields are repeated, so nested comparisons would grow exponentially. This bounds the expressions that one statement gains.
 const MAX_WRITTEN_OUT: usize = 200_000;
@@ -77,6 +77,13 @@ impl Rewriter<'_> {
                 };
                 let matches = list.iter().map(|item| self.compared(&row, &Op::Eq, item)).collect::<Result<_>>()?;
                 (joined(matches, &Op::Or), *negated)
+            }
+            // In `PostgreSQL`, a row with some NULL fields is neither NULL nor NOT NULL.
+            Expr::IsNull(row) | Expr::IsNotNull(row) if is_postgres(self.state.config_options()) => {
+                let Some(row) = fields(row) else { return Ok(()) };
+                let test = if matches!(expr, Expr::IsNull(_)) { Expr::IsNull } else { Expr::IsNotNull };
+                let tests = row.into_iter().map(|field| Expr::Nested(Box::new(test(Box::new(field.clone())))));
+                (joined(tests.collect(), &Op::And), false)
             }
             _ => return Ok(()),
         };

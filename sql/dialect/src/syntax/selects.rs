@@ -75,10 +75,9 @@ pub(super) fn rewrite(select: &mut Select) -> Result<()> {
 
 /// Whether a `SELECT` has something that only [`crate::relations`] can plan, as it needs the columns of `FROM`.
 pub(super) fn needs_columns(select: &mut Select) -> bool {
-    let has_wildcard = select.projection.iter().any(is_wildcard);
     select.projection.iter().any(has_dropped_options)
         || sample_of_from(&select.from).is_some()
-        || has_own_joins(&mut select.from, has_wildcard)
+        || has_own_joins(&mut select.from)
         || tables::factors(&mut select.from).into_iter().enumerate().any(|(at, table)| is_unnest_of_columns(table, at == 0))
 }
 

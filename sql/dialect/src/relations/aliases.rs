@@ -1,0 +1,232 @@
+//! The aliases of a select list, where other expressions of the same `SELECT` name them.
+//!
+//! | a name that is both a column and an alias, in | means |
+//! |---|---|
+//! | the select list, `WHERE`, and the arguments of aggregates | the column |
+//! | `HAVING`, `QUALIFY`, window functions, and an expression in `DISTINCT ON` | the column, unless grouping has removed it |
+//! | an expression in `ORDER BY` | the alias. `PostgreSQL`'s dialect and `DISTINCT ON` take it as `HAVING` does |
+//!
+//! The planner confuses the two, so such an alias has a hidden name while the `SELECT` is planned. Where the planner knows no
+//! aliases, it gets a copy of their expressions: `SELECT a + 1 AS b, b * 2` becomes `SELECT a + 1 AS b, (a + 1) * 2`.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::Ordering;
+
+use datafusion::common::{DFSchema, Result, plan_err};
+use datafusion::logical_expr::{Expr as PlanExpr, Volatility};
+use datafusion::sql::sqlparser::ast::{Distinct, Expr, Ident, OrderByExpr, Select, SelectItem};
+
+use super::places::{Grouping, Place};
+use super::select::Item;
+use super::wildcards::VisibleColumns;
+use super::{DeferredPlanner, Planning};
+use crate::nodes::{for_own_expressions, function_name, normalized, quoted};
+use crate::refuse;
+
+/// Aliases that use each other could grow exponentially. These bound one copy, with the levels around it, and a statement's copies.
+const MAX_COPY_TERMS: usize = 2_048;
+const MAX_COPIED_TERMS: usize = 200_000;
+/// These words mean the caller unless a column has their name.
+const CALLER_KEYWORDS: [&str; 2] = ["current_user", "session_user"];
+
+/// Whether a `SELECT` names one of its aliases, other than as a whole sort key or in `GROUP BY`.
+pub(crate) fn names_an_alias(select: &mut Select, sort_keys: &mut [OrderByExpr]) -> bool {
+    let mut aliases = HashSet::new();
+    let mut is_named = false;
+    let mut search = |expr: &mut Expr, aliases: &HashSet<String>| {
+        if !aliases.is_empty() {
+            for_own_expressions(expr, |part| {
+                is_named |= matches!(part, Expr::Identifier(name) if aliases.contains(&name.value.to_lowercase()));
+            });
+        }
+    };
+    for item in &mut select.projection {
+        if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item {
+            search(expr, &aliases);
+        }
+        if let SelectItem::ExprWithAlias { alias, .. } = item {
+            aliases.insert(alias.value.to_lowercase());
+        }
+    }
+    let distinct_keys = if let Some(Distinct::On(keys)) = &mut select.distinct { &mut keys[..] } else { &mut [] };
+    let keys = sort_keys.iter_mut().map(|key| &mut key.expr).chain(distinct_keys);
+    let conditions = [&mut select.selection, &mut select.having, &mut select.qualify].into_iter().flatten();
+    keys.filter(|key| !is_bare_name(key)).chain(conditions).for_each(|expr| search(expr, &aliases));
+    is_named
+}
+
+fn is_bare_name(expr: &Expr) -> bool {
+    if let Expr::Nested(inner) = expr { is_bare_name(inner) } else { matches!(expr, Expr::Identifier(_)) }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Clause {
+    SelectList,
+    Where,
+    /// `HAVING` or `QUALIFY`.
+    Condition,
+    /// A sort key in which aliases come first.
+    AliasFirst,
+    /// A sort key in which columns come first.
+    ColumnFirst,
+    /// An expression in `DISTINCT ON`, or in its `ORDER BY`. It is computed before the select list.
+    DistinctOn,
+}
+
+struct Alias {
+    name: String,
+    expr: Expr,
+    /// The name by which the planner finds it. `None` if it is a column under its own name.
+    planned_name: Option<String>,
+    /// An enclosing query has a column of this name.
+    is_outer_column: bool,
+}
+
+struct Binder<'a> {
+    planner: &'a DeferredPlanner,
+    columns: &'a VisibleColumns<'a>,
+    grouping: Grouping<'a>,
+    /// The keys are in lower case. The last alias of a name wins.
+    aliases: HashMap<String, Alias>,
+}
+
+impl Planning<'_> {
+    /// Makes each name that may be an alias unmistakable. Returns the items that need a hidden name, by position.
+    pub(super) fn bind_aliases(
+        &mut self,
+        select: &mut Select,
+        items: &mut [Item],
+        sort_keys: &mut [OrderByExpr],
+        columns: &VisibleColumns,
+    ) -> Result<Vec<(usize, String)>> {
+        let mut outer_columns = HashSet::new();
+        for name in items.iter().filter(|item| item.is_aliased).filter_map(Item::name) {
+            let found = self.context.sql_expr_to_logical_expr(Expr::Identifier(quoted(&name)), &DFSchema::empty())?;
+            if matches!(found, PlanExpr::OuterReferenceColumn(..)) || self.planner.enclosing().iter().any(|of| of.name == name) {
+                outer_columns.insert(name);
+            }
+        }
+        let grouping = Grouping::new(self.context.context_provider(), select, items, columns);
+        let mut binder = Binder { planner: self.planner, columns, grouping, aliases: HashMap::new() };
+        let mut hidden = Vec::new();
+        for (at, item) in items.iter_mut().enumerate() {
+            let name = item.name();
+            let is_column = item.is_own_column(columns);
+            let is_alias = item.is_aliased || !is_column;
+            let Some(expr) = item.expr() else { continue };
+            if !is_column {
+                binder.bind(expr, Clause::SelectList)?;
+            }
+            let Some(name) = name.filter(|_| is_alias) else { continue };
+            if let SelectItem::UnnamedExpr(expr) = &mut item.item {
+                // A bare alias keeps its name as a column of the result.
+                if !matches!(expr, Expr::Nested(_)) {
+                    continue;
+                }
+                item.item = SelectItem::ExprWithAlias { expr: expr.clone(), alias: quoted(&name) };
+            }
+            let Some(expr) = item.expr().cloned() else { continue };
+            let mut planned_name = (!is_column).then(|| name.clone());
+            if !is_column && !columns.find(&quoted(&name)).is_empty() {
+                hidden.push((at, planned_name.insert(format!("flightcache.{name}.{at}")).clone()));
+            }
+            let is_outer_column = outer_columns.contains(&name) || CALLER_KEYWORDS.contains(&name.as_str());
+            binder.aliases.insert(name.to_lowercase(), Alias { name, expr, planned_name, is_outer_column });
+        }
+        select.selection.iter_mut().try_for_each(|condition| binder.bind(condition, Clause::Where))?;
+        select
+            .having
+            .iter_mut()
+            .chain(&mut select.qualify)
+            .try_for_each(|condition| binder.bind(condition, Clause::Condition))?;
+        let (distinct_keys, clause) = match &mut select.distinct {
+            Some(Distinct::On(keys)) => (&mut keys[..], Clause::DistinctOn),
+            _ => (&mut [][..], if self.is_postgres() { Clause::ColumnFirst } else { Clause::AliasFirst }),
+        };
+        for key in sort_keys.iter_mut().map(|key| &mut key.expr).chain(distinct_keys) {
+            let clause = if is_bare_name(key) { Clause::AliasFirst } else { clause };
+            binder.bind(key, clause)?;
+        }
+        Ok(hidden)
+    }
+}
+
+impl Binder<'_> {
+    fn bind(&self, expr: &mut Expr, clause: Clause) -> Result<()> {
+        if self.aliases.is_empty() {
+            return Ok(());
+        }
+        self.grouping.walk(expr, &mut |part, place| {
+            if let Expr::Identifier(name) = part
+                && !place.in_subquery
+                && !place.parameters.contains(&normalized(name))
+                && let Some(alias) = self.aliases.get(&name.value.to_lowercase())
+                && (name.quote_style.is_none() || name.value == alias.name)
+                && let Some(meaning) = self.meaning(name, alias, clause, place)?
+            {
+                *part = meaning;
+            }
+            Ok(())
+        })
+    }
+
+    /// The expression that replaces a name which matches an alias. `None` leaves the name to the planner.
+    fn meaning(&self, name: &Ident, alias: &Alias, clause: Clause, place: &Place) -> Result<Option<Expr>> {
+        let reads_rows = clause == Clause::Where || place.in_aggregate;
+        let is_in_call = place.in_aggregate || place.in_window;
+        if matches!(clause, Clause::SelectList | Clause::Where) {
+            let is_column = alias.is_outer_column || !self.columns.find(name).is_empty();
+            return if is_column { Ok(None) } else { self.copy(alias, place, reads_rows).map(Some) };
+        }
+        if let Some(column) = self.columns.only(name)
+            && (clause != Clause::AliasFirst || is_in_call)
+            && (reads_rows || place.in_key || !self.grouping.is_grouped)
+            // `DISTINCT` can sort by the merged column of a full join only under its name in the select list.
+            && (column.expr != alias.expr || is_in_call)
+        {
+            return Ok(Some(column.expr.clone()));
+        }
+        let by_name = alias.planned_name.as_deref().map(|name| Expr::Identifier(quoted(name)));
+        match clause {
+            // The planner makes the copy here.
+            Clause::Condition if by_name.is_some() => self.check_repeatable(alias, place, reads_rows).map(|_| by_name),
+            Clause::AliasFirst | Clause::ColumnFirst if by_name.is_some() && !is_in_call => Ok(by_name),
+            _ => self.copy(alias, place, reads_rows).map(Some),
+        }
+    }
+
+    fn copy(&self, alias: &Alias, place: &Place, reads_rows: bool) -> Result<Expr> {
+        let terms = self.check_repeatable(alias, place, reads_rows)?;
+        let copied_terms = self.planner.copied_terms.fetch_add(terms, Ordering::Relaxed) + terms;
+        if place.depth + terms > MAX_COPY_TERMS || copied_terms > MAX_COPIED_TERMS {
+            return plan_err!(
+                "the expression of the alias {} is too large to be used again. Compute it in a subquery",
+                alias.name
+            );
+        }
+        Ok(Expr::Nested(Box::new(alias.expr.clone())))
+    }
+
+    /// Refuses an alias whose copy would have another value at `target`. Returns the number of its terms.
+    ///
+    /// Equal aggregates, window functions and grouping keys are computed once, so they may be random.
+    fn check_repeatable(&self, alias: &Alias, target: &Place, reads_rows: bool) -> Result<usize> {
+        let mut terms = 0;
+        self.grouping.walk(&mut alias.expr.clone(), &mut |part, place| {
+            terms += 1;
+            let is_shared = place.in_aggregate || place.in_window || (place.in_key && !reads_rows);
+            let function = function_name(part).and_then(|name| self.grouping.functions.get_function_meta(&name));
+            let obstacle = match part {
+                Expr::Identifier(name) if target.parameters.contains(&normalized(name)) => format!("a lambda's parameter {name}"),
+                _ => match function {
+                    Some(function) if function.signature().volatility == Volatility::Volatile && !is_shared => {
+                        format!("{}()", function.name())
+                    }
+                    _ => return Ok(()),
+                },
+            };
+            refuse(format_args!("another use of the alias {}, which has {obstacle} (compute it in a subquery),", alias.name))
+        })?;
+        Ok(terms)
+    }
+}
