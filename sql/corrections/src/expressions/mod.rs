@@ -1,10 +1,11 @@
 //! Corrections of single expressions, and of the rules that simplify them.
 //!
 //! ```text
-//!  expression --casts.rs, floats.rs, operands.rs, volatile.rs: for good--> --shields.rs--> DataFusion's simplifier --shields removed-->
+//!  expression --casts.rs, floats.rs, operands.rs: for good--> --shields.rs--> DataFusion's simplifier --shields removed-->
 //! ```
 //!
 //! `simplifier.rs` does so in each pass of the optimizer, and so also sees the joins and aggregates that other rules have made.
+//! `volatile.rs` keeps the simplifier from copying a random operand.
 //! `division.rs`, `types.rs` and `calls.rs` act before that, on types and on single functions.
 
 mod calls;

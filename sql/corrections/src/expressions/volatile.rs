@@ -1,5 +1,5 @@
-//! `DataFusion` writes `BETWEEN` and `coalesce` out with two copies of an operand, so `random()` would be drawn twice. With such an
-//! operand, they become functions that get its value once.
+//! `DataFusion` writes `BETWEEN` and `coalesce` out with two copies of an operand, so `random()` would be drawn twice. With
+//! such an operand, they become functions that get its value once.
 
 use std::sync::{Arc, LazyLock};
 

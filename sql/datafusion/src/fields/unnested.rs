@@ -1,5 +1,5 @@
-//! `unnest` of a struct that may be NULL, as accesses to its fields. `DataFusion` returns what a NULL struct happens to hold, which
-//! may be the values of another row.
+//! `unnest` of a struct that may be NULL, as accesses to its fields. `DataFusion` returns what a NULL struct happens to hold,
+//! which may be the values of another row.
 
 use std::sync::Arc;
 

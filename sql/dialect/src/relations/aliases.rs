@@ -23,7 +23,8 @@ use super::{DeferredPlanner, Planning};
 use crate::nodes::{for_own_expressions, function_name, normalized, quoted};
 use crate::refuse;
 
-/// Aliases that use each other could grow exponentially. These bound one copy, with the levels around it, and a statement's copies.
+/// Aliases that use each other could grow exponentially.
+/// These bound one copy, with the levels around it, and a statement's copies.
 const MAX_COPY_TERMS: usize = 2_048;
 const MAX_COPIED_TERMS: usize = 200_000;
 /// These words mean the caller unless a column has their name.

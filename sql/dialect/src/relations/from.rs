@@ -255,7 +255,8 @@ fn merged_pairs(constraint: &JoinConstraint, left: &[VisibleColumn], right: &[Vi
 }
 
 impl Planning<'_> {
-    /// Puts each merged column in the place of its left one, and removes its right one. `PostgreSQL` moves merged columns to the front.
+    /// Puts each merged column in the place of its left one, and removes its right one.
+    /// `PostgreSQL` moves merged columns to the front.
     fn merge(
         &self,
         left: &mut Vec<VisibleColumn>,
