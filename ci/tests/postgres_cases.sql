@@ -1,4 +1,5 @@
 -- Statements for test_postgres_sql.py, one to a line. One that does not begin like a query is a select list over `events`.
+-- They show names, types, binary formats and error codes. Where the rows say all, a case belongs in sql/pipeline/cases/postgres.
 -- Names and types
 SELECT 1, 'a', NULL, true, 1.5, 3000000000, -7, 1e3, 99999999999999999999, 1 + 1, (SELECT 2 AS two), EXISTS (SELECT 1), ARRAY[1, 2]
 SELECT 1::text, '1'::int, date '2024-01-02', interval '1 day', CASE WHEN true THEN 1 END, 2::float, 2::real, 'x'::varchar
@@ -32,8 +33,6 @@ SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY n), percentile_cont(0.9) WITH
 SELECT kind, percentile_cont(0.25) WITHIN GROUP (ORDER BY ratio), percentile_disc(0.5) WITHIN GROUP (ORDER BY id) FROM events GROUP BY 1 ORDER BY 1
 SELECT mode() WITHIN GROUP (ORDER BY kind), stddev(ratio), var_pop(ratio), bool_and(ok), string_agg(kind, ',' ORDER BY id) FROM events
 -- The order of NULLs
-SELECT n FROM events ORDER BY n DESC LIMIT 12
-SELECT kind, array_agg(n ORDER BY n) FROM events GROUP BY kind ORDER BY kind
 rank() OVER (ORDER BY n), rank() OVER (ORDER BY n DESC), rank() OVER (ORDER BY n NULLS FIRST)
 -- Times
 date_trunc('second', at), date_trunc('minute', at), date_trunc('hour', at), date_trunc('day', at), date_trunc('week', at), DATE_TRUNC('MONTH', at)
@@ -49,22 +48,13 @@ day + 1, day - 7, 1 + day, day - date '2024-01-01', day + interval '1 day', day 
 at + interval '1 month 2 hours', at - '90 minutes'::interval, at + '1 day', zoned + interval '1 day', zoned - interval '1 year', at - timestamp '2024-03-01'
 at + n * interval '1 day', at - interval '1 hour' * ratio, interval '1 month' * 1.5, interval '1 day' / 3, (at - day) / 2, -interval '1 day'
 at + (id || ' days')::interval, at + interval '2' day, zoned - zoned, at - day > interval '100 hours', (at - day) + interval '1 day', age(at, day)
-SELECT '1 year 2 mons -3 days +04:05:06.5'::interval::text, 'P1Y2M3DT4H5M6S'::interval::text, '@ 1.5 hours ago'::interval::text, '1-2'::interval::text
-SELECT '0'::interval::text, '3 04:05'::interval::text, '-1 day 2 hours'::interval::text, '1.5 weeks'::interval::text, '100 hours'::interval::text
-to_char(at, 'YYYY-MM-DD HH24:MI:SS.MS'), to_char(day, 'FMDay, DD Mon YY'), to_char(zoned, 'IYYY-IW HH12 AM'), to_char(at, 'YYYY"Q"Q'), to_char(price, 'FM990.00')
 to_timestamp(id * 86400), to_date('2024-03-01', 'YYYY-MM-DD'), to_timestamp('2024-03-01 10:00', 'YYYY-MM-DD HH24:MI'), make_date(2024, 2, 29), date(at)
 at::date, zoned::date, day::timestamp, day::timestamptz, zoned::timestamp, at::timestamptz, at::time, at::timestamp(0), CAST(at AS timestamp without time zone)
-SELECT '0044-03-15 BC'::date::text, '0001-01-01 12:00 BC'::timestamp::text, '12345-06-07'::date::text, '2024-07-01T10:00:00+0530'::timestamptz::text
 SELECT '2024-10-27 02:30'::timestamptz, '2024-03-31 02:30'::timestamptz, '2024-01-01 00:00 Asia/Tokyo'::timestamptz, '9999-12-31'::timestamp, 'epoch'::timestamptz
 SELECT count(*) FROM events WHERE day < '2024-03-11 12:00' OR at BETWEEN '2024-06-01' AND '2024-06-30T23:59:59.999Z' OR zoned >= '2025-03-01'
-SELECT now() = current_timestamp, current_date = now()::date, localtimestamp::date = current_date, now() - interval '1 day' < now()
 -- Text and arrays
-at::text, zoned::text, day::text, ratio::text, price::text, ok::text, (at - day)::text, ARRAY[kind, 'a b']::text, (ratio * 1e16)::text, (ratio / 1e7)::text
 '#' || id, kind || '-' || n + 1, at || '', concat(kind, n, ok, at), concat_ws('/', kind, day), kind::varchar(3), length(kind), upper(kind), left(kind, -1)
 substring(kind FROM 2 FOR 2), substr(kind, 0, 3), substring(kind FROM '[aeiou].'), position('i' IN kind), trim(both 'c' FROM kind), split_part(kind, '_', 2)
-kind LIKE '%\_%', kind LIKE '%/%' ESCAPE '/', kind ILIKE 'C%', kind ~ '^b', kind !~* 'VIEW', kind OPERATOR(pg_catalog.~) 'ic' COLLATE "C", kind ~~ 'v%'
-SELECT E'a\tb', $$it's$$, 'a\b', format('%s %I %L %%', 1.5, 'a b', 'x''y'), quote_ident('order'), quote_literal('a''b'), pg_catalog.lower('A'), md5('a')
-n = ANY (ARRAY[1, 2]), n = ANY ('{1,2,NULL}'), n <> ALL ('{1,2}'::int[]), kind = ANY ('{}'), kind = ANY (string_to_array('view,click', ',')), id > ALL (ARRAY[3, 50])
 SELECT (ARRAY[5, 6])[2], array_length(ARRAY[1, 2], 1), array_length('{}'::int[], 1), cardinality(ARRAY[1]), array_to_string(ARRAY[1, 2], '-'), '{"a b",NULL}'::text[]
 SELECT k, ARRAY(SELECT id FROM events WHERE n = k ORDER BY id DESC), 3 = ANY (ints), 2 = ANY (ints), ints[1] FROM types ORDER BY k
 SELECT d::date FROM generate_series(timestamp '2024-01-01', '2024-01-03', interval '1 day') AS d
@@ -128,36 +118,23 @@ SELECT count(*), max(indexrelid::int) FROM pg_index JOIN pg_class c ON c.oid = i
 SELECT relname::text, indexrelid::int FROM pg_class c LEFT JOIN pg_index ON c.oid = indrelid WHERE relname = 'events'
 SELECT relname::text, (SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0) FROM pg_class c WHERE relname IN ('events', 'clicks') ORDER BY 1
 -- Extremes
-SELECT 'infinity'::date::text, '-infinity'::timestamp::text, count(*) FROM events WHERE day < 'infinity' AND at > '-infinity' AND zoned < 'infinity'
 SELECT k FROM types WHERE nanos < 'infinity' AND nanos > '0001-01-01' ORDER BY 1
 SELECT percentile_cont(0.1234567) WITHIN GROUP (ORDER BY id * 1e9) FROM events GROUP BY ok ORDER BY ok
 -- Differences of times, and other intervals
 extract(day FROM coalesce(at - timestamp '2024-02-29', interval '0')), greatest(at - day, interval '0')::text, timestamptz '2024-01-01' + (zoned - timestamptz '2024-01-01')
-SELECT max(at - day)::text, avg(n * interval '1 day')::text FROM events
-least(n * interval '9 hours', interval '1 day')::text, greatest(interval '1 day', n * interval '5 hours')::text, nullif(n * interval '12 hours', interval '1 day')::text
-SELECT max(x)::text, min(x)::text FROM (VALUES (interval '1 day'), (interval '25 hours'), (interval '-1 day 50 hours')) AS t(x)
 sum(n) OVER (ORDER BY day RANGE BETWEEN interval '30 days' PRECEDING AND CURRENT ROW), count(*) OVER (ORDER BY at RANGE '100 hours' PRECEDING)
-justify_hours(n * interval '7 hours')::text
 make_time(13, 5, 7.5), make_timestamp(2024, 2, 29, 1, 2, 3.5), date_bin('15 minutes', at, '2024-01-01'), age(at, timestamp '2020-01-31')::text
 -- Zones
 zoned AT TIME ZONE '-08:00', zoned AT TIME ZONE '+05:30', at AT TIME ZONE '-8', zoned AT TIME ZONE 'UTC+3'
 day AT TIME ZONE 'Asia/Tokyo', '2024-01-01 00:00' AT TIME ZONE 'Asia/Tokyo', (day AT TIME ZONE 'UTC')::date, timezone('Asia/Tokyo', day), zoned AT TIME ZONE 'CET'
 SELECT x::date, x::timestamp, x::timestamptz FROM (VALUES ('2024-01-05T23:30:00-08:00'), ('2024-01-05 00:30+09')) AS t(x)
 -- Patterns
-SELECT regexp_match('id=7', '(x=)?id=(\d)'), regexp_match('abc', 'B', 'i'), regexp_match('a', 'b'), substring('abc' FROM '(x)?b(c)'), E'a\nb' ~ 'a.b', 'a b' ~ '\yb', 'ab' ~ '\mab\M', 'a b' ~ '\bb'
-SELECT regexp_replace('total 12', '(\d+)', 'USD$\1'), regexp_replace('abc', 'b', '$1'), regexp_replace('abc', 'b', '[\&\\]'), regexp_replace(E'a\nb\nc', '\n.*', ''), regexp_replace('aA', 'a', '', 'gi')
 SELECT regexp_split_to_array('a, b', ',\s*'), regexp_split_to_array('ab', ''), regexp_count('aXa', 'a'), regexp_instr('abc', 'c'), regexp_like(E'a\nb', 'a.b'), regexp_like('A', 'a', 'i')
-kind SIMILAR TO 'cl_ck', kind SIMILAR TO 'c.*', kind NOT SIMILAR TO '%(ie|uy)%', kind SIMILAR TO '[0-9]+\%', kind LIKE ANY (ARRAY['c%', '%w'])
 -- Arrays
-SELECT array_remove(ARRAY['a', NULL, 'b', NULL], NULL), array_remove(ARRAY[1, 2, NULL, 1], 1), array_replace(ARRAY[1, 2, 1], 1, 3), array_replace(ARRAY[1, NULL], NULL, 0)
-SELECT array_append(NULL::int[], 1), array_prepend(0, ARRAY[1]), array_cat(ARRAY[1], NULL::int[]), ARRAY[1] || ARRAY[2], (ARRAY[1, 2, 3])[-1], (ARRAY[1, 2, 3])[2:3], (ARRAY[1, 2, 3])[-1:1]
 SELECT array_position(ARRAY[1, NULL], NULL), array_position(ARRAY['a'], 'a'), array_ndims(ARRAY[1]), string_to_array('a,,b', ',', ''), string_to_array('', ',')
-n > ANY (ARRAY[3, NULL]), n < ALL (ARRAY[9, NULL]), n >= ALL ('{}'::int[]), ARRAY[n] @> ARRAY[2]
 SELECT array_remove(array_agg(kind ORDER BY id), NULL), json_agg(n ORDER BY id) FILTER (WHERE id < 3) FROM events
 -- Functions that the engine has under the same names
 SELECT encode(sha256('a'), 'hex'), encode('a'::bytea, 'base64'), decode('YQ==', 'base64'), decode('ff', 'hex'), md5('\x00'::bytea), to_hex(255::bigint), length('\x0001'::bytea)
-SELECT encode(repeat('a', 99)::bytea, 'base64'), 'a'::bytea || 'b'::bytea
-initcap(kind), lpad(kind, 7, 'ab'), rpad(kind, 2), right(kind, -1), reverse(kind), translate(kind, 'ci', 'k'), replace(kind, '', 'x'), starts_with(kind, 'c'), overlay(kind PLACING 'x' FROM 2), split_part(kind, 'i', -1)
 bit_length(kind), octet_length(kind), char_length(kind), ascii(kind), strpos(kind, ''), ltrim(kind, 'cv'), substr(kind, -1), format('%s %L', ok, ok)
 -n ^ 2, -2 ^ 2, 2 ^ -1, cbrt(n), log10(id + 1), degrees(n), atan2(n, 2), exp(n), n & 3, n | 8
 lag(n, 1, 0.5) OVER w, lead(price, 2, 0) OVER w, lag(day, 1, '2000-01-01') OVER w, nth_value(n, 2) OVER w, percent_rank() OVER w, cume_dist() OVER w

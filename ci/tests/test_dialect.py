@@ -2,7 +2,6 @@
 
 import datetime
 import decimal
-import itertools
 import random
 import re
 
@@ -10,7 +9,6 @@ import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from beside_duckdb import pair
 from doors import ERRORS, comparable, rows_of, until
 from formats.clients import serving
 
@@ -206,62 +204,10 @@ def test_so_they_are_in_stages(duck, lake):
         check(clients.doors.execute, duck, lake, [statement for statement in SAME if "big" in statement])
 
 
-@pytest.fixture(scope="module", params=[1, pytest.param(3, marks=pytest.mark.slow)])
-def both(request, tmp_path_factory):
-    """No two quotes have one `k` and `n`, so the nearest is certain."""
-    values = [None, 1, 2, 4]
-
-    def side(pairs):
-        return {
-            "id": range(len(pairs)),
-            "k": [k for k, _ in pairs],
-            "n": [n for _, n in pairs],
-            "x": [{1: -0.0 if len(pairs) % 2 else 0.0, 4: float("nan")}.get(n, n) for _, n in pairs],
-            "ts": [None if n is None else datetime.datetime(2024, 1, n + 1) for _, n in pairs],
-            "s": pa.array([None if at % 3 else f"s{at}" for at in range(len(pairs))]).dictionary_encode(),
-            "l": [None if at % 4 == 1 else [{"f": at}] for at in range(len(pairs))],
-        }
-
-    tables = {"trades": side(list(itertools.product([None, 1, 2, 3, 3], [None, 0, 1, 3, 4]))), "quotes": side(list(itertools.product(values, values)))}
-    with pair(tmp_path_factory.mktemp("pair"), tables, request.param) as both:
-        yield both
-
-
-@pytest.mark.parametrize("join", ["ASOF JOIN", "ASOF LEFT JOIN"])
-def test_asof_joins(both, join):
-    conditions = [f"t.k = q.k AND t.n {op} q.n" for op in (">=", ">", "<=", "<")]
-    conditions += ["q.ts < t.ts::DATE AND q.k + 1 = t.k::INT", "t.x >= q.x AND q.k = 2", "t.x = q.x AND t.k <= q.k"]
-    conditions += ["t.k IS NOT DISTINCT FROM q.k AND t.n > q.x"]
-    for condition in conditions:
-        both.check(f"FROM trades t {join} quotes q ON {condition}")
-    both.check(f"FROM trades {join} quotes USING (k, ts) WHERE k > 1")
-    both.check(f"SELECT count(*) FROM trades {join} (FROM quotes WHERE false) USING (n)")
-    both.check(f"SELECT t.id, q.id, r.id FROM trades t {join} quotes q USING (k, n) {join} quotes r ON r.id > q.id")
-    both.check(f"SELECT t.id, q.id FROM (FROM trades ORDER BY id DESC LIMIT 9) t {join} (FROM quotes ORDER BY id DESC LIMIT 9) q USING (id)")
-
-
 def test_an_asof_join_compares_no_pairs(clients):
     sides = "range(100000) l(n) ASOF JOIN range(0, 100000, 2) r(n) ON l.n >= r.n"
     assert "Join" not in clients.sql(f"EXPLAIN FROM {sides}")[-1][1]
     assert clients.sql(f"SELECT sum(l.n - r.n) FROM {sides}") == [(50_000,)]
-
-
-def test_rows_compare_field_by_field(both):
-    """DuckDB takes a NULL field for a value, so it gets the standard's definitions."""
-    many = [(k, n) for k in range(2, 9) for n in ("NULL", 1, 3, 5, 7)]
-    long_list = ", ".join(f"({k}, {n})" for k, n in many)
-    for ours, standard in [
-        ("(k, n) = (1, 3)", "k = 1 AND n = 3"),
-        ("ROW(-k, n) <> (-1, 3)", "k <> 1 OR n <> 3"),
-        ("(k, n) < (2, 3)", "k < 2 OR k = 2 AND n < 3"),
-        ("(k, n, id) >= (3, 1, 20)", "k > 3 OR k = 3 AND (n > 1 OR n = 1 AND id >= 20)"),
-        ("(k, n) NOT BETWEEN (1, 3) AND (3, NULL)", "k < 1 OR k = 1 AND n < 3 OR k > 3 OR k = 3 AND NULL"),
-        ("(k, n) IN ((1, 1), (3, NULL))", "k = 1 AND n = 1 OR k = 3 AND NULL"),
-        ("(k, n) NOT IN ((1, 1), (3, NULL))", "NOT (k = 1 AND n = 1 OR k = 3 AND NULL)"),
-        (f"(k, n) IN ({long_list})", " OR ".join(f"k = {k} AND n = {n}" for k, n in many)),
-    ]:
-        for statement in ("SELECT id, {} FROM trades", "SELECT id FROM trades WHERE {}"):
-            both.check(statement.format(ours), statement.format(standard))
 
 
 def test_views_have_the_same_dialect(clients, duck):

@@ -35,6 +35,7 @@ def connections(request, sides):  # noqa: F811
             yield ours, reference
 
 
+@pytest.mark.quick("*Paris*", every=5)
 @pytest.mark.parametrize("sql", CASES.values(), ids=CASES)
 def test_a_statement_gives_what_postgresql_gives(connections, sql):
     ours, reference = connections

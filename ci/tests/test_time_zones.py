@@ -1,4 +1,4 @@
-"""Statements in a session with a `TimeZone`, beside DuckDB, across both changes of daylight saving."""
+"""Scans in a session with a `TimeZone`, beside DuckDB, across both changes of daylight saving. sql/pipeline/cases/session_zones has values."""
 
 import contextlib
 import datetime
@@ -23,23 +23,6 @@ TABLES = {
         "s": [time and str(time) for time in TIMES],
     }
 }
-VALUES = [
-    "ts, tokyo, plain, ts::TIMESTAMPTZ",
-    "ts::DATE, tokyo::DATE, ts::TIMESTAMP, tokyo::TIMESTAMP::TIME, ts::VARCHAR, 'at ' || tokyo",
-    "plain::TIMESTAMPTZ, d::TIMESTAMPTZ, s::TIMESTAMPTZ, (s || '-03:30')::TIMESTAMPTZ, (s || '+02')::TIMESTAMP, TRY_CAST('x' || s AS TIMESTAMPTZ)",
-    "TIMESTAMPTZ '2024-03-31 02:30', TIMESTAMPTZ '2024-10-27 02:30:00', TIMESTAMPTZ '2024-07-01 12:00:00 America/Lima', TIMESTAMPTZ '2024-07-01'",
-    "year(ts), month(tokyo), day(ts), hour(ts), minute(tokyo), extract(dow FROM ts), extract(doy FROM tokyo), extract(century FROM ts), epoch(ts)",
-    "extract(timezone FROM ts), extract(timezone_hour FROM tokyo), extract(timezone_minute FROM ts), dayname(ts), last_day(tokyo)",
-    "date_trunc('day', ts), date_trunc('week', tokyo), date_trunc('month', ts), date_trunc('year', ts), date_trunc('minute', ts)",
-    "ts + INTERVAL 1 DAY, ts - INTERVAL 1 DAY, INTERVAL 7 MONTH + tokyo, ts - INTERVAL 7 MONTH, ts + INTERVAL 5 HOUR, date_add(ts, INTERVAL 1 DAY)",
-    "ts + to_days(id), time_bucket(INTERVAL 6 HOUR, tokyo), time_bucket(INTERVAL 1 DAY, ts)",
-    "date_diff('day', ts, tokyo), date_diff('month', d, ts), date_diff('minute', plain, ts), date_sub('hour', ts, tokyo)",
-    "ts AT TIME ZONE 'Asia/Tokyo', plain AT TIME ZONE 'America/New_York', hour(tokyo AT TIME ZONE 'UTC'), timezone('Asia/Kolkata', ts)",
-    "strftime(ts, '%Y-%m-%d %H:%M'), strftime(tokyo, '%d'), to_timestamp(id * 86400), hour(strptime(s || ' +0300', '%Y-%m-%d %H:%M:%S %z'))",
-    "coalesce(tokyo, plain), greatest(ts, d), CASE WHEN id % 2 = 0 THEN plain ELSE tokyo END, CASE WHEN id % 2 = 0 THEN d ELSE ts END",
-    "format('{}', tokyo), ts AT TIME ZONE 'utc'",
-    "ts = plain, ts < plain, d <= tokyo, ts BETWEEN d AND plain, ts IN (plain, d), hour([tokyo][1])",
-]
 CONDITIONS = [
     "ts >= '2024-03-31'",
     "ts < TIMESTAMP '2024-10-27 02:30:00'",
@@ -61,7 +44,7 @@ CONDITIONS = [
     "plain > (SELECT min(tokyo) FROM t)",
 ]
 STATEMENTS = [
-    *(f"SELECT id, {values} FROM t" for values in VALUES),
+    "SELECT id, ts, tokyo, plain, plain::TIMESTAMPTZ, date_trunc('day', ts), tokyo + INTERVAL 1 DAY FROM t",
     *(f"SELECT id FROM t WHERE {condition}" for condition in CONDITIONS),
     "SELECT ts::DATE, date_trunc('day', tokyo), count(*), min(ts), hour(max(tokyo)) FROM t GROUP BY 1, 2",
     "SELECT a.id, b.id FROM t a JOIN t b ON a.ts = b.plain - INTERVAL 5 MINUTE",
@@ -111,7 +94,7 @@ def differences(both):
     return "\n".join(found)
 
 
-@pytest.mark.quick("Europe/Berlin", "Asia/Kathmandu")
+@pytest.mark.quick("Europe/Berlin")
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "Asia/Kathmandu", "America/New_York", "Australia/Lord_Howe", "UTC"])
 def test_results_are_duckdbs(both, zone):
     set_zone(both, zone)

@@ -2,7 +2,7 @@
 //!
 //! | variable | meaning |
 //! |---|---|
-//! | `SQL_ENGINE` | runs the files elsewhere: `reference` (`DuckDB`, or `PostgreSQL` for its dialect), `duckdb`, `postgres` or `server` |
+//! | `SQL_ENGINE` | runs the files elsewhere: `reference` (chosen by dialect), `duckdb`, `postgres`, `server` or `cluster` |
 //! | `SQL_RECORD` | writes a reference's rows into the files, instead of comparing them |
 
 mod cells;
@@ -70,7 +70,7 @@ fn run_file(path: &Path) -> Result<(), Failed> {
         "reference" => if is_postgres { "postgres" } else { "duckdb" }.to_owned(),
         _ => engine,
     });
-    let reference = engine.as_deref().filter(|engine| *engine != "server");
+    let reference = engine.as_deref().filter(|engine| !matches!(*engine, "server" | "cluster"));
     let mut runner = Runner::new(|| {
         std::future::ready(Ok(match &engine {
             Some(engine) => Engine::Outside(Outside::start(engine, is_postgres)),
