@@ -213,7 +213,7 @@ def test_what_is_too_deep_is_refused_with_its_limit(connection):
         (f"SELECT NULL::int{'[]' * 100}", "60 levels"),
         (f"SELECT arrow_cast(NULL, '{'List(' * 500_000}')", "200 parentheses"),
         ("SELECT 1 WHERE arrow_cast(NULL, repeat('List(', 500000)) IS NULL", "string literal"),
-        (f"SELECT * FROM t{' PIVOT (sum(a) FOR b IN (1))' * 5_000}", "2048 levels"),
+        (f"SELECT * FROM t{' PIVOT (sum(a) FOR b IN (1))' * 5_000}", "100 of PIVOT"),
         (f"SELECT {'(' * 5_000}1{')' * 5_000}", "200 levels"),
         (f"SELECT CAST(1 AS {'STRUCT<a INT, b ' * 5_000}INT{'>' * 5_000})", "200 levels"),
         (f"SELECT {'INTERVAL ' * 5_000}'1'", "200 levels"),

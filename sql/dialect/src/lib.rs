@@ -6,9 +6,10 @@
 //!         --DataFusion's planner, which calls relations/--> plan --inner_order.rs--> plan
 //! ```
 //!
-//! Reading order: [`standard_tokens`] (`FROM t`, `SUMMARIZE`, `USING SAMPLE`), [`rewrite`], `syntax/` (every clause of the parser), `relations/`
-//! (what needs the columns of its inputs), [`Headings`], [`parameters`]. All SQL crates traverse syntax trees and plans with [`walk`].
+//! Reading order: [`standard_tokens`] (`FROM t`, `SUMMARIZE`, `USING SAMPLE`), [`Grammar`], [`rewrite`], `syntax/` (every clause of the parser),
+//! `relations/` (what needs the columns of its inputs), [`Headings`], [`parameters`]. All SQL crates traverse syntax trees and plans with [`walk`].
 
+mod grammar;
 mod headings;
 mod inner_order;
 pub mod nodes;
@@ -27,13 +28,14 @@ use datafusion::common::{Result, not_impl_err};
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
 
+pub use self::grammar::{Grammar, parse_expression};
 pub use self::headings::{HEADING, Headings};
 pub use self::inner_order::keep_inner_order;
 use self::relations::DeferredPlanner;
 pub use self::relations::{AGAIN, WithFileNames, repeated_name};
 use self::syntax::Rewritten;
 pub use self::syntax::{ROW_COLUMN, is_own_table_function};
-pub use self::tokens::{MATERIALIZED_ALIAS, standard_tokens};
+pub use self::tokens::{IN_LIST, MATERIALIZED_ALIAS, NOT_IN_LIST, standard_tokens};
 
 /// Begins the context that labels an error with its cause. `flightcache_datafusion::error` reads it.
 pub const CAUSE_LABEL: &str = "cause: ";
@@ -47,7 +49,7 @@ pub enum ColumnNames {
     Unique,
 }
 
-/// Rewrites a statement that was parsed from [`standard_tokens`]. Returns the session that plans it, if `state` itself cannot.
+/// Rewrites a statement that was parsed from [`standard_tokens`] by a [`Grammar`]. Returns the session that plans it, if `state` itself cannot.
 ///
 /// Give the statement to that session's planner, and its plan to [`keep_inner_order`].
 pub fn rewrite(

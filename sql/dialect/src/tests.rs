@@ -14,7 +14,7 @@ use super::*;
 
 fn parse(sql: &str) -> Result<Statement> {
     let tokens = standard_tokens(Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().unwrap())?;
-    Ok(DFParserBuilder::new(tokens).build()?.parse_statements()?.pop_front().unwrap())
+    Ok(DFParserBuilder::new(tokens).with_dialect(&Grammar::own()).build()?.parse_statements()?.pop_front().unwrap())
 }
 
 async fn session() -> SessionContext {
@@ -251,7 +251,7 @@ async fn other_clauses_are_refused_by_name() {
         ("SELECT a FROM t SETTINGS x = 1", "SETTINGS"),
         ("SELECT a FROM t FORMAT CSV", "FORMAT"),
         ("SELECT a FROM t ORDER BY a WITH FILL", "WITH FILL"),
-        ("SELECT a FROM t ORDER BY a FETCH FIRST 1 ROWS WITH TIES", "WITH TIES"),
+        ("SELECT DISTINCT ON (a) a FROM t ORDER BY a FETCH FIRST 1 ROWS WITH TIES", "WITH TIES"),
         ("SELECT a FROM t FETCH FIRST 1 PERCENT ROWS ONLY", "PERCENT"),
         ("SELECT a FROM t LIMIT 1 FETCH FIRST 2 ROWS ONLY", "not both"),
         ("SELECT a INTO x FROM t UNION SELECT 1", "INTO"),
@@ -264,7 +264,7 @@ async fn other_clauses_are_refused_by_name() {
         ("FROM t POSITIONAL JOIN u", "POSITIONAL"),
         ("FROM t GLOBAL JOIN u ON true", "GLOBAL"),
         ("FROM (TABLE(0) CROSS JOIN t)", "TABLE("),
-        ("FROM t PIVOT (sum(b) FOR a IN (1))", "PIVOT"),
+        ("FROM t PIVOT (sum(b) FOR a IN ((SELECT 1) + 1, 2))", "PIVOT"),
         ("FROM t TABLESAMPLE BERNOULLI (5) REPEATABLE (1)", "seed"),
         ("FROM t USING SAMPLE 5% (system, 1)", "seed"),
         ("FROM t TABLESAMPLE (BUCKET 1 OUT OF 2)", "BUCKET"),

@@ -13,7 +13,7 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
 use datafusion::functions::expr_fn::date_part;
-use datafusion::functions_nested::expr_fn::array_length;
+use datafusion::functions_nested::expr_fn::{array_compact, array_length};
 use datafusion::logical_expr::expr::{BinaryExpr, Like, ScalarFunction};
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
@@ -24,6 +24,7 @@ use flightcache_dialect::walk::ExprWalks as _;
 use crate::format::functions::PARSE_TIME;
 use crate::forms::{INTERVAL, TIMESTAMP};
 use crate::json;
+use crate::regexp_position::POSITION;
 use crate::time::{arithmetic, parts, zone};
 use flightcache_datafusion::stand_in::stand_in;
 
@@ -60,7 +61,7 @@ impl ExprPlanner for Operators {
             }
             _ => {}
         }
-        Ok(PlannerResult::Original(expr))
+        Ok(crate::operators::plan(expr, schema))
     }
 }
 
@@ -131,6 +132,13 @@ fn corrected(call: &ScalarFunction, schema: &DFSchema) -> Option<Expr> {
         // NULLs come last, as in ORDER BY.
         ("array_sort", [list]) => Some(call.func.call(vec![list.clone(), lit("ASC"), lit("NULLS LAST")])),
         ("array_sort", [list, order]) => Some(call.func.call(vec![list.clone(), order.clone(), lit("NULLS LAST")])),
+        // It would find a NULL in both lists.
+        ("array_has_any", [list, other]) if is_list(other, schema) => {
+            Some(call.func.call(vec![list.clone(), array_compact(other.clone())]))
+        }
+        ("regexp_instr", [before @ .., flags, group]) if before.len() == 4 => {
+            Some(POSITION.call([before, &[lit(0_i64), flags.clone(), group.clone()]].concat()))
+        }
         ("date_part", [name, time]) => part(constant_text(name)?, time, schema),
         (name, [text, pattern]) if READS_TIMES.contains(&name) => {
             Some(call.func.call(reading_arguments(text, constant_text(pattern)?)?))

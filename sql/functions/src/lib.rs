@@ -11,13 +11,16 @@
 mod aggregates;
 mod arguments;
 mod arrows;
+mod buckets;
 mod corrections;
 mod format;
 mod forms;
 mod function;
 mod json;
+mod operators;
 mod printf;
 mod regexp;
+mod regexp_position;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -44,7 +47,7 @@ pub use variant::rewrite_variants;
 
 use self::function::Function;
 
-const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 13] = [
+const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 15] = [
     (DOC_SECTION_DATETIME, time::parts::NUMBERS),
     (DOC_SECTION_DATETIME, time::parts::FUNCTIONS),
     (DOC_SECTION_DATETIME, time::zone::clock::PARTS),
@@ -55,6 +58,8 @@ const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 13] = [
     (DOC_SECTION_STRING, text::FUNCTIONS),
     (DOC_SECTION_STRING, printf::FUNCTIONS),
     (DOC_SECTION_REGEX, regexp::FUNCTIONS),
+    (DOC_SECTION_REGEX, &[regexp_position::POSITION]),
+    (DOC_SECTION_MATH, buckets::FUNCTIONS),
     (DOC_SECTION_CONDITIONAL, values::CHOICES),
     (DOC_SECTION_MATH, values::NUMBERS),
     (DOC_SECTION_OTHER, json::FUNCTIONS),

@@ -6,7 +6,7 @@ use datafusion::functions::expr_fn::regexp_like;
 use datafusion::logical_expr::lit;
 use datafusion::logical_expr::simplify::ExprSimplifyResult;
 use flightcache_datafusion::error::{Because as _, Cause};
-use regex::Regex;
+use regex::{Captures, Regex};
 
 use crate::arguments::{Arguments, Integers, LastCompiled, Texts};
 use crate::forms::Form::{self, Of};
@@ -175,6 +175,16 @@ fn extract(arguments: &Arguments) -> Result<ArrayRef> {
     })
 }
 
+/// The matches from a byte offset on. Unlike the crate's iterator, RE2 and `PostgreSQL` find an empty match right after another match.
+pub(crate) fn matches_from<'a>(regex: &Regex, text: &'a str, mut start: usize) -> impl Iterator<Item = Captures<'a>> {
+    std::iter::from_fn(move || {
+        let groups = (start <= text.len()).then(|| regex.captures_at(text, start))??;
+        let whole = groups.get_match();
+        start = whole.end() + if whole.is_empty() { text[whole.end()..].chars().next().map_or(1, char::len_utf8) } else { 0 };
+        Some(groups)
+    })
+}
+
 fn extract_all(arguments: &Arguments) -> Result<ArrayRef> {
     let search = Search::new(arguments)?;
     let mut compiled = Compiled::new();
@@ -183,13 +193,7 @@ fn extract_all(arguments: &Arguments) -> Result<ArrayRef> {
         if group >= regex.captures_len() {
             return exec_err!("regexp_extract_all: the pattern has no group {group}");
         }
-        // Unlike the crate's iterator, RE2 finds an empty match right after another match.
-        let mut start = 0;
-        while let Some(groups) = (start <= text.len()).then(|| regex.captures_at(text, start)).flatten() {
-            push(groups.get(group).map(|found| found.as_str()))?;
-            let whole = groups.get_match();
-            start = whole.end() + if whole.is_empty() { text[whole.end()..].chars().next().map_or(1, char::len_utf8) } else { 0 };
-        }
+        matches_from(regex, text, 0).try_for_each(|groups| push(groups.get(group).map(|found| found.as_str())))?;
         Ok(true)
     })
 }

@@ -66,6 +66,12 @@ pub fn register(state: &mut SessionState) -> Result<()> {
     let of_texts = TEXT_FUNCTIONS.map(|(name, compute)| text_function(name, Volatility::Immutable, compute));
     let lists = [
         list_function("_pg_regexp_match", patterns::groups),
+        function(
+            "_pg_regexp_matches",
+            Some(DataType::new_list(DataType::new_list(DataType::Utf8, true), true)),
+            Volatility::Immutable,
+            all_matches,
+        ),
         list_function("_pg_parse_ident", |arguments, (): &mut ()| {
             Ok(arguments[0].map(|name| split_names(name, '.').into_iter().map(Some).collect()))
         }),
@@ -99,6 +105,21 @@ fn list_function<Kept: Default + 'static>(name: &'static str, compute: ListOfTex
         lists.extend(for_rows(arguments, |row| compute(row, &mut kept))?);
         Ok(Arc::new(lists.finish()))
     })
+}
+
+fn all_matches(arguments: &[ArrayRef], _: &[FieldRef]) -> Result<ArrayRef> {
+    let mut last = None;
+    let mut size = 0;
+    let mut lists = ListBuilder::new(ListBuilder::new(StringBuilder::new()));
+    for_rows(arguments, |row| {
+        let matches = patterns::matches(row, &mut last)?;
+        // The builders would panic when their offsets overflow.
+        size += matches.iter().flatten().map(|group| 1 + group.as_ref().map_or(0, String::len)).sum::<usize>();
+        i32::try_from(size).map_err(|_| exec_datafusion_err!("regexp_matches would return more than 2 GiB for one batch"))?;
+        lists.append_value(matches.into_iter().map(Some));
+        Ok(())
+    })?;
+    Ok(Arc::new(lists.finish()))
 }
 
 fn for_rows<T>(arguments: &[ArrayRef], mut compute: impl FnMut(&[Option<&str>]) -> Result<T>) -> Result<Vec<T>> {

@@ -86,14 +86,28 @@ pub(crate) fn replacement(text: &str) -> String {
     converted
 }
 
-/// `regexp_match(text, converted pattern[, flags])`: each group, or the whole match if there is none. `last` keeps the compiled pattern.
-pub(crate) fn groups(arguments: &[Option<&str>], last: &mut Option<(Regex, bool)>) -> Result<Option<Vec<Option<String>>>> {
-    let (text, pattern, ignores_case) = match *arguments {
-        [Some(text), Some(pattern)] | [Some(text), Some(pattern), Some("" | "c")] => (text, pattern, false),
-        [Some(text), Some(pattern), Some("i")] => (text, pattern, true),
-        _ if arguments.contains(&None) => return Ok(None),
-        _ => return Err(exec_datafusion_err!("regexp_match takes a text, a pattern, and the flag i or c")),
+/// The groups of one match, or the whole match if the pattern has none.
+type Groups = Vec<Option<String>>;
+
+/// `regexp_match(text, converted pattern[, flags])`. `last` keeps the compiled pattern.
+pub(crate) fn groups(arguments: &[Option<&str>], last: &mut Option<(Regex, bool)>) -> Result<Option<Groups>> {
+    if arguments.get(2).copied().flatten().is_some_and(|flags| flags.contains('g')) {
+        return Err(exec_datafusion_err!("regexp_match does not take the flag g: use regexp_matches"));
+    }
+    Ok(matches(arguments, last)?.pop())
+}
+
+/// `regexp_matches`: the first match, or all of them with the flag `g`.
+pub(crate) fn matches(arguments: &[Option<&str>], last: &mut Option<(Regex, bool)>) -> Result<Vec<Groups>> {
+    let (text, pattern, flags) = match *arguments {
+        [Some(text), Some(pattern)] => (text, pattern, ""),
+        [Some(text), Some(pattern), Some(flags)] if flags.chars().all(|flag| "cgi".contains(flag)) => (text, pattern, flags),
+        _ if arguments.contains(&None) => return Ok(Vec::new()),
+        _ => {
+            return Err(exec_datafusion_err!("regexp_match and regexp_matches take a text, a pattern, and the flags c, g and i"));
+        }
     };
+    let ignores_case = flags.rfind('i') > flags.rfind('c');
     let compile = || RegexBuilder::new(pattern).case_insensitive(ignores_case).build();
     let regex = match last.take().filter(|(regex, flag)| regex.as_str() == pattern && *flag == ignores_case) {
         Some((regex, _)) => regex,
@@ -101,9 +115,14 @@ pub(crate) fn groups(arguments: &[Option<&str>], last: &mut Option<(Regex, bool)
             compile().map_err(|error| exec_datafusion_err!("invalid regular expression: {error}").because(Cause::InvalidRegex))?
         }
     };
-    let groups = regex
-        .captures(text)
-        .map(|groups| groups.iter().skip(usize::from(groups.len() > 1)).map(|group| Some(group?.as_str().to_owned())).collect());
+    let mut all = Vec::new();
+    let mut start = Some(0);
+    while let Some(groups) = start.and_then(|start| regex.captures_at(text, start)) {
+        all.push(groups.iter().skip(usize::from(groups.len() > 1)).map(|group| Some(group?.as_str().to_owned())).collect());
+        let whole = groups.get_match();
+        let step = if whole.is_empty() { text[whole.end()..].chars().next().map(char::len_utf8) } else { Some(0) };
+        start = step.filter(|_| flags.contains('g')).map(|step| whole.end() + step);
+    }
     *last = Some((regex, ignores_case));
-    Ok(groups)
+    Ok(all)
 }

@@ -41,9 +41,9 @@ impl Syntax {
 }
 
 /// Whether a query needs all files for a reason that its plan does not show. A natural join compares whichever columns its tables
-/// have in common, and the name of a type becomes a constant.
+/// have in common, a pivot keeps all that it does not name, and the name of a type becomes a constant.
 pub(crate) fn has_telling_word(sql: &str) -> bool {
-    const WORDS: [&str; 4] = ["natural", "typeof", "pg_typeof", "arrow_typeof"];
+    const WORDS: [&str; 6] = ["natural", "pivot", "unpivot", "typeof", "pg_typeof", "arrow_typeof"];
     let is_telling = |token: &Token| matches!(token, Token::Word(word) if WORDS.iter().any(|telling| word.value.eq_ignore_ascii_case(telling)));
     let lower = sql.to_lowercase();
     WORDS.iter().any(|word| lower.contains(word))

@@ -165,7 +165,8 @@ fn copy(mut words: Words<'_>, sql: &str) -> Result<WriteStatement> {
 }
 
 fn is_query(mut words: Words<'_>) -> bool {
-    words.take_any(&["SELECT", "WITH", "VALUES", "FROM", "TABLE", "SUMMARIZE"]) || words.take_token(&Token::LParen)
+    words.take_any(&["SELECT", "WITH", "VALUES", "FROM", "TABLE", "SUMMARIZE", "PIVOT", "UNPIVOT"])
+        || words.take_token(&Token::LParen)
 }
 
 /// A column's name in SQL. One that may have been written without quotes is found in any letter case.

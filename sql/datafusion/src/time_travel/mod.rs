@@ -23,6 +23,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect};
 use datafusion::sql::sqlparser::tokenizer::{Span, TokenWithSpan};
+use flightcache_dialect::Grammar;
 use flightcache_dialect::walk::visit_mut;
 use flightcache_proto::Error;
 use flightcache_proto::table::{at_timestamp, at_version};
@@ -80,9 +81,11 @@ pub fn parse_statements(mut tokens: Vec<TokenWithSpan>, dialect: &dyn Dialect) -
     let parse = |tokens: Vec<TokenWithSpan>, dialect: &dyn Dialect| {
         DFParserBuilder::new(tokens).with_dialect(dialect).build()?.parse_statements()
     };
-    // `PostgreSQL`'s grammar decides what it knows, such as the precedence of `||`. It lacks the clauses from `DuckDB`.
+    // `PostgreSQL`'s grammar decides what it knows. It lacks the clauses from `DuckDB`.
     let parsed = if dialect.is::<PostgreSqlDialect>() {
-        parse(tokens.clone(), dialect).or_else(|error| parse(tokens, &GenericDialect).map_err(|_| error))
+        parse(tokens.clone(), &Grammar::postgres()).or_else(|error| parse(tokens, &Grammar::own()).map_err(|_| error))
+    } else if dialect.is::<GenericDialect>() {
+        parse(tokens, &Grammar::own())
     } else {
         parse(tokens, dialect)
     };

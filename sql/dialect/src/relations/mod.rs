@@ -8,10 +8,12 @@
 mod asof;
 mod from;
 mod multisets;
+mod pivot;
 mod read_parquet;
 mod sample;
 mod select;
 mod summarize;
+mod ties;
 mod unnest;
 mod wildcards;
 
@@ -26,6 +28,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 pub(crate) use self::from::{has_own_joins, has_using};
+pub(crate) use self::pivot::Pivot;
 pub use self::read_parquet::WithFileNames;
 pub(crate) use self::read_parquet::{ParquetFiles, table_named};
 pub(crate) use self::sample::{SampleSize, sample_of_from};
@@ -47,6 +50,9 @@ pub(crate) enum Operation {
     ExceptAll,
     Sample(SampleSize),
     Summarize,
+    Pivot(Pivot),
+    /// A query with `ORDER BY`. The expressions are the count of `FETCH`, and the offset.
+    WithTies(Box<[SqlExpr; 2]>),
     ReadParquet {
         name_column: Option<String>,
     },
@@ -151,6 +157,14 @@ impl Planning<'_> {
             Operation::Summarize => {
                 let input = self.context.plan(next()?)?;
                 self.summarize(input)
+            }
+            Operation::Pivot(pivot) => {
+                let input = self.context.plan(next()?)?;
+                self.pivot(input, pivot)
+            }
+            Operation::WithTies(bounds) => {
+                let input = self.context.plan(next()?)?;
+                self.with_ties(input, &bounds[0], &bounds[1])
             }
             Operation::ReadParquet { name_column } => self.read_parquet(operands, name_column.as_deref()),
         }

@@ -2,8 +2,7 @@
 
 use datafusion::common::Result;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Interval, TimezoneInfo, TypedString,
-    UnaryOperator, Value,
+    BinaryOperator, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Interval, TimezoneInfo, TypedString, Value,
 };
 
 use crate::nodes::take_expr;
@@ -119,47 +118,5 @@ fn is_instant(mut expr: &Expr) -> bool {
             },
             _ => return false,
         };
-    }
-}
-
-/// Corrects the precedence of `IS [NOT] DISTINCT FROM`, whose right operand the parser extends to the end of the expression.
-///
-/// Call it for inner expressions first, with what it returned for the one before. For `NOT a IS DISTINCT FROM b AND c`:
-///
-/// 1. `a IS DISTINCT FROM (b AND c)` becomes `(a IS DISTINCT FROM b) AND c`, and the result is `true`.
-/// 2. `NOT` binds tighter than the `AND` that has just come up, so it moves down in the same way.
-pub(super) fn reassociate(expr: &mut Expr, is_operand_reassociated: bool) -> bool {
-    use BinaryOperator::{And, Or};
-    let is_one_of =
-        |expr: &Expr, operators: &[BinaryOperator]| matches!(expr, Expr::BinaryOp { op, .. } if operators.contains(op));
-    let looser: &[BinaryOperator] = match expr {
-        Expr::IsDistinctFrom(..) | Expr::IsNotDistinctFrom(..) => &[And, Or],
-        Expr::UnaryOp { op: UnaryOperator::Not, .. } if is_operand_reassociated => &[And, Or],
-        Expr::BinaryOp { op: And, .. } if is_operand_reassociated => &[Or],
-        _ => return false,
-    };
-    let Some(operand) = last_operand(expr) else { return false };
-    if !is_one_of(operand, looser) {
-        return false;
-    }
-    let mut chain = take_expr(operand);
-    let mut first = &mut chain;
-    while is_one_of(first, looser) {
-        let Expr::BinaryOp { left, .. } = first else { return false };
-        first = left;
-    }
-    *operand = take_expr(first);
-    *first = take_expr(expr);
-    *expr = chain;
-    true
-}
-
-fn last_operand(expr: &mut Expr) -> Option<&mut Expr> {
-    match expr {
-        Expr::IsDistinctFrom(_, last)
-        | Expr::IsNotDistinctFrom(_, last)
-        | Expr::UnaryOp { expr: last, .. }
-        | Expr::BinaryOp { right: last, .. } => Some(last),
-        _ => None,
     }
 }

@@ -15,6 +15,7 @@ pub(super) fn table_names(from: &[TableWithJoins]) -> Vec<String> {
             match table {
                 TableFactor::Table { alias: Some(alias), .. }
                 | TableFactor::Derived { alias: Some(alias), .. }
+                | TableFactor::Pivot { alias: Some(alias), .. }
                 | TableFactor::UNNEST { alias: Some(alias), .. }
                 | TableFactor::Function { alias: Some(alias), .. }
                 | TableFactor::NestedJoin { alias: Some(alias), .. } => names.push(normalized(&alias.name)),

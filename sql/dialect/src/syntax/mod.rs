@@ -57,8 +57,6 @@ struct Rewriter<'a> {
     parameters: Vec<String>,
     /// How many queries are around the node.
     depth: usize,
-    /// See [`expressions::reassociate`].
-    is_reassociated: bool,
     /// How many expressions the comparisons of rows have been written out as.
     written_out: usize,
     rewritten: Rewritten,
@@ -83,7 +81,6 @@ pub(crate) fn rewrite(statement: &mut Statement, state: &SessionState, names: Co
         scopes: Vec::new(),
         parameters: Vec::new(),
         depth: 0,
-        is_reassociated: false,
         written_out: 0,
         rewritten: Rewritten::default(),
     };
@@ -188,7 +185,6 @@ impl VisitorMut for Rewriter<'_> {
         if let Expr::Lambda(lambda) = expr {
             self.parameters.truncate(self.parameters.len() - lambda.params.len());
         }
-        self.is_reassociated = expressions::reassociate(expr, self.is_reassociated);
         flow(self.write_out_rows(expr))?;
         expressions::keep_instant(expr);
         row_subqueries::pack(expr);

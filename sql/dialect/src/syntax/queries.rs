@@ -22,6 +22,27 @@ const STACK_BYTES: usize = 4 << 20;
 
 impl Rewriter<'_> {
     pub(super) fn rewrite_query(&mut self, query: &mut Query) -> Result<()> {
+        let Some(fetch) = query.fetch.take_if(|fetch| fetch.with_ties && !fetch.percent) else {
+            return self.rewrite_clauses(query);
+        };
+        let offset = match &query.limit_clause {
+            _ if query.order_by.is_none() => return plan_err!("FETCH … WITH TIES needs ORDER BY"),
+            Some(LimitClause::LimitOffset { limit: None, offset: Some(offset), limit_by }) if limit_by.is_empty() => {
+                offset.value.clone()
+            }
+            Some(_) => return plan_err!("a query takes LIMIT or FETCH, not both"),
+            None => number(0),
+        };
+        let limit_clause = query.limit_clause.take();
+        self.rewrite_clauses(query)?;
+        let sorted = Query { order_by: query.order_by.take(), ..nodes::query(take_body(&mut query.body)) };
+        let ties = Operation::WithTies(Box::new([fetch.quantity.unwrap_or_else(|| number(1)), offset]));
+        *query.body = SetExpr::Select(Box::new(self.select_from(ties, [sorted])));
+        query.limit_clause = limit_clause;
+        Ok(())
+    }
+
+    fn rewrite_clauses(&mut self, query: &mut Query) -> Result<()> {
         let Query { with, body, order_by, limit_clause, fetch, locks, for_clause, settings, format_clause, pipe_operators } =
             query;
         refuse_any([
@@ -145,8 +166,8 @@ fn rewrite_limit(clause: &mut Option<LimitClause>, fetch: Option<Fetch>) -> Resu
         }
         Some(LimitClause::OffsetCommaLimit { offset: _, limit: _ }) | None => {}
     }
-    let Some(Fetch { with_ties, percent, quantity }) = fetch else { return Ok(()) };
-    refuse_any([(with_ties, "FETCH … WITH TIES (write QUALIFY rank() OVER (…) <= n)"), (percent, "FETCH … PERCENT")])?;
+    let Some(Fetch { with_ties: _, percent, quantity }) = fetch else { return Ok(()) };
+    refuse_any([(percent, "FETCH … PERCENT")])?;
     match clause.get_or_insert(LimitClause::LimitOffset { limit: None, offset: None, limit_by: Vec::new() }) {
         LimitClause::LimitOffset { limit: limit @ None, .. } => *limit = Some(quantity.unwrap_or_else(|| number(1))),
         _ => return plan_err!("a query takes LIMIT or FETCH, not both"),

@@ -2,12 +2,13 @@
 
 use datafusion::common::Result;
 use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Join, JoinConstraint, JoinOperator, ObjectName, Query,
-    SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, TableFunctionArgs, TableWithJoins,
+    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Join, JoinConstraint, JoinOperator, ObjectName,
+    PivotValueSource, Query, SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, TableFunctionArgs,
+    TableWithJoins,
 };
 
 use crate::nodes::{self, is_named, normalized, select_all};
-use crate::relations::{Operation, Operations, ParquetFiles, SampleSize, is_deferred, table_named};
+use crate::relations::{Operation, Operations, ParquetFiles, Pivot, SampleSize, is_deferred, table_named};
 use crate::tokens::{ASOF_ALIAS, SAMPLE_ALIAS, SUMMARIZE_ALIAS};
 use crate::{refuse, refuse_any};
 
@@ -83,8 +84,14 @@ pub(super) fn rewrite(table: &mut TableFactor, operations: &mut Operations) -> R
         TableFactor::TableFunction { .. } => return refuse("TABLE(…)"),
         TableFactor::JsonTable { .. } => return refuse("JSON_TABLE"),
         TableFactor::OpenJsonTable { .. } => return refuse("OPENJSON"),
-        TableFactor::Pivot { .. } => return refuse("PIVOT (write aggregates with FILTER)"),
-        TableFactor::Unpivot { .. } => return refuse("UNPIVOT"),
+        // `tokens/pivot.rs` has put all of each form into the list of values.
+        TableFactor::Pivot {
+            table: input, value_source: PivotValueSource::List(items), default_on_null: None, alias, ..
+        } => {
+            alias.iter().try_for_each(check_alias)?;
+            *table = operations.defer(Operation::Pivot(Pivot::new(std::mem::take(items))?), [take(input)], alias.take());
+        }
+        TableFactor::Pivot { .. } | TableFactor::Unpivot { .. } => return refuse("this form of PIVOT or UNPIVOT"),
         TableFactor::MatchRecognize { .. } => return refuse("MATCH_RECOGNIZE"),
         TableFactor::XmlTable { .. } => return refuse("XMLTABLE"),
         TableFactor::SemanticView { .. } => return refuse("SEMANTIC_VIEW"),

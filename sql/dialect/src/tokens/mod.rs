@@ -11,15 +11,23 @@
 //! | `ALL ((q) UNION (r))` | `ALL (WITH "flightcache.query" AS (SELECT 1) (q) UNION (r))`, which the parser takes for a subquery |
 //! | `LATERAL UNNEST(l)` | `UNNEST(l)`, which is lateral anyway |
 //! | `a ISNULL`, `1_000` | `a IS NULL`, `1000`. The parser would take `ISNULL` and `_000` for aliases |
+//! | `x IN list`, `FILTER (a)` | a custom operator, `FILTER (WHERE a)` |
+//! | `PIVOT`, `UNPIVOT` | see `pivot.rs` |
 //!
 //! Tokens keep their locations, so errors still point into the user's text.
 
+mod operators;
+mod pivot;
 mod queries;
 mod sample;
 
 use datafusion::common::Result;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan};
+
+pub(crate) use self::operators::standard_operators;
+pub use self::operators::{IN_LIST, NOT_IN_LIST};
+pub(crate) use self::pivot::{PIVOT_MARKER, UNPIVOT_MARKER};
 
 /// The parser refuses far less. The bound keeps the moving of tokens linear.
 const MAX_LEVELS: usize = 256;
@@ -38,7 +46,8 @@ pub(crate) const QUERY_ALIAS: &str = "flightcache.query";
 /// The tokens of statements, with the dialect's own forms spelled as standard SQL. Call it before parsing.
 pub fn standard_tokens(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
     join_digit_groups(&mut tokens);
-    queries::standard_queries(tokens)
+    pivot::standard_pivots(&mut tokens)?;
+    queries::standard_queries(standard_operators(tokens))
 }
 
 /// Turns `1` and `_000` into `1000`.

@@ -3,16 +3,21 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::DataType;
-use datafusion::common::{Result, internal_err, plan_err};
+use arrow::array::{Array as _, AsArray as _};
+use arrow::datatypes::{DataType, Float64Type};
+use datafusion::common::{DFSchema, Result, ScalarValue, internal_err, plan_err};
 use datafusion::functions_aggregate as built_in;
+use datafusion::functions_nested::expr_fn::make_array;
 use datafusion::functions_window::nth_value::{first_value_udwf, last_value_udwf};
 use datafusion::logical_expr::expr::{AggregateFunction, NullTreatment, WindowFunction, WindowFunctionParams};
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawAggregateExpr, RawWindowExpr};
+use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Expr, WindowFunctionDefinition, lit, when};
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 
 use super::{Description, described};
+use crate::arguments::cast;
 
 type Target = fn() -> Arc<AggregateUDF>;
 
@@ -31,6 +36,11 @@ const SYNONYMS: [(&[&str], &str, Target); 8] = [
         built_in::approx_percentile_cont::approx_percentile_cont_udaf,
     ),
 ];
+
+/// These aggregates also take a list of fractions.
+const QUANTILES: [&str; 3] = ["percentile_cont", "quantile_disc", "approx_percentile_cont"];
+/// Each fraction is an aggregate with a state of its own.
+const MAX_FRACTIONS: usize = 128;
 
 pub(super) fn all() -> Vec<AggregateUDF> {
     let synonyms = SYNONYMS.iter().map(|(names, parameters, target)| Shorthand {
@@ -68,7 +78,7 @@ impl AggregateUDFImpl for Shorthand {
     }
 }
 
-/// Replaces calls of shorthands and of an ordered `any_value`, and gives `string_agg` its default separator.
+/// Replaces calls of shorthands and of an ordered `any_value`, splits lists of quantiles, and gives `string_agg` its default separator.
 #[derive(Debug)]
 pub(super) struct Expansion;
 
@@ -81,6 +91,14 @@ fn expanded(
     let shorthand = function.inner().downcast_ref::<Shorthand>();
     let target = shorthand.map_or(Some(function), |shorthand| shorthand.target.as_ref());
     let expr = match (target, args) {
+        (Some(target), [value, list, more @ ..])
+            if QUANTILES.contains(&target.name())
+                && let Some(fractions) = fractions(list)? =>
+        {
+            let of = |fraction: &f64| call(Arc::clone(target), [&[value.clone(), lit(*fraction)], more].concat());
+            // The list is NULL where a single quantile would be.
+            when(of(fractions.first().unwrap_or(&0.5)).is_not_null(), make_array(fractions.iter().map(of).collect())).end()?
+        }
         (Some(target), [text]) if target.name() == "string_agg" => call(Arc::clone(target), vec![text.clone(), lit(",")]),
         (Some(_), _) if shorthand.is_none() => return Ok(None),
         (Some(target), _) => call(Arc::clone(target), args.to_vec()),
@@ -91,6 +109,18 @@ fn expanded(
         (None, _) => return plan_err!("count_if takes one condition"),
     };
     Ok(Some(expr.alias(call(Arc::clone(function), args.to_vec()).schema_name().to_string())))
+}
+
+/// The items of a constant list. `None` for any other expression.
+fn fractions(list: &Expr) -> Result<Option<Vec<f64>>> {
+    let simplifier = ExprSimplifier::new(SimplifyContext::default());
+    let folded = simplifier.coerce(list.clone(), &DFSchema::empty()).and_then(|list| simplifier.simplify(list));
+    let Ok(Expr::Literal(ScalarValue::List(list), _)) = folded else { return Ok(None) };
+    let items = cast(&list.value(0), &DataType::Float64)?;
+    match items.as_primitive::<Float64Type>().iter().collect::<Option<Vec<_>>>() {
+        Some(fractions) if list.is_valid(0) && fractions.len() <= MAX_FRACTIONS => Ok(Some(fractions)),
+        _ => plan_err!("a list of quantiles takes at most {MAX_FRACTIONS} fractions, and no NULL"),
+    }
 }
 
 impl ExprPlanner for Expansion {

@@ -2,12 +2,14 @@
 
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
+use datafusion::common::tree_node::Transformed;
 use datafusion::functions::expr_fn::{floor, nullif};
 use datafusion::functions_aggregate::count::count_udaf;
 use datafusion::logical_expr::binary::type_union_resolution;
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Expr, WindowFunctionDefinition, cast, lit};
 use flightcache_datafusion::checked::sum_udaf;
+use flightcache_dialect::walk::ExprWalks as _;
 
 use super::{Place, as_interval, text};
 use crate::kernels::{ROUND, SCALE};
@@ -29,6 +31,17 @@ impl Place<'_> {
             Expr::ScalarFunction(call) => return self.scalar_call(call.clone()),
             // The planner names a call by an alias so.
             Expr::Alias(alias) => return self.call(std::mem::take(&mut alias.expr)),
+            // A list of quantiles has become one call for each fraction.
+            Expr::Case(_) => {
+                let each = |part| {
+                    if let Expr::AggregateFunction(_) = part {
+                        self.call(part).map(Transformed::yes)
+                    } else {
+                        Ok(Transformed::no(part))
+                    }
+                };
+                return Ok(call.transform_up_dyn(each)?.data);
+            }
             _ => return Ok(call),
         };
         let first = arguments.first().map_or(DataType::Null, |first| self.data_type(first));

@@ -5,7 +5,7 @@ use datafusion::sql::sqlparser::ast::{
     FunctionArgExpr, FunctionArguments, Ident, Interval, ObjectName, Subscript, TypedString, UnaryOperator, Value,
     WindowFrameBound, WindowSpec, WindowType,
 };
-use flightcache_dialect::nodes::{binary, call, for_own_expressions, normalized, take_expr};
+use flightcache_dialect::nodes::{binary, call, call_of, for_own_expressions, normalized, take_expr};
 
 use super::functions::arguments;
 use crate::planner::{AMONG, AS, CALL, CAST, CHOICES, HOOKED, UNIFY};
@@ -43,19 +43,6 @@ pub(super) fn narrow(expr: &mut Expr) {
     }
     if matches!(number, Expr::Value(value) if matches!(&value.value, Value::Number(digits, _) if digits.parse::<i32>().is_ok())) {
         *expr = cast_to(take_expr(expr), Scalar::Int4);
-    }
-}
-
-/// `-x ^ 2` is `(-x) ^ 2`.
-pub(super) fn bind_sign(expr: &mut Expr) {
-    let Expr::UnaryOp { op: UnaryOperator::Minus, expr: power } = expr else { return };
-    if matches!(**power, Expr::BinaryOp { op: Op::PGExp, .. }) {
-        *expr = take_expr(power);
-        let mut base = expr;
-        while let Expr::BinaryOp { left, op: Op::PGExp, .. } = base {
-            base = left;
-        }
-        *base = nested(Expr::UnaryOp { op: UnaryOperator::Minus, expr: Box::new(take_expr(base)) });
     }
 }
 
@@ -172,6 +159,9 @@ pub(super) fn rewrite(expr: &mut Expr) {
                     *expr = cast_to(take_expr(expr), Scalar::Json);
                 }
                 Op::LongArrow => in_form("document", left),
+                Op::PGOverlap => {
+                    *expr = hook(call("array_has_any", [take_expr(left), take_expr(right)]), UNIFY, Expr::value(Value::Null))
+                }
                 _ => {}
             }
         }
@@ -261,7 +251,7 @@ fn cast(inner: &mut Expr, data_type: &DataType) -> Option<Expr> {
 }
 
 /// The functions whose second argument is a regular expression.
-const TAKE_REGEX: &str = "regexp_like regexp_match regexp_count regexp_instr regexp_replace regexp_split_to_array";
+const TAKE_REGEX: &str = "regexp_like regexp_match regexp_matches regexp_count regexp_instr regexp_replace regexp_split_to_array";
 
 fn function(expr: &mut Expr) {
     let Expr::Function(function) = expr else { return };
@@ -286,6 +276,16 @@ fn function(expr: &mut Expr) {
         }
         ("concat" | "concat_ws", values) => values.iter_mut().for_each(|value| in_form("output", value)),
         ("regexp_match", _) => rename(function, "_pg_regexp_match"),
+        ("regexp_matches", _) => {
+            rename(function, "_pg_regexp_matches");
+            pass_through("unnest", expr);
+        }
+        // The engine's fifth argument is the flags, which are text.
+        ("regexp_instr", all @ [_, _, _, _, _, ..]) if all.len() > 6 || !super::functions::is_pattern(all[4]) => {
+            let defaults = [string(""), Expr::value(Value::Number("0".to_owned(), false))].into_iter().skip(all.len() - 5);
+            let all = all.iter_mut().map(|argument| take_expr(argument)).chain(defaults).collect();
+            *expr = cast_to(call_of("_regexp_instr", all), Scalar::Int4);
+        }
         ("regexp_replace", [_, _, replacement, ..]) => pass_through("_pg_replacement", replacement),
         ("sha256", _) => *expr = call("decode", [take_expr(expr), string("hex")]),
         ("encode", [_, form]) if form.to_string().to_ascii_lowercase().contains("'base64'") => pass_through("_pg_base64", expr),

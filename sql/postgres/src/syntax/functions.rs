@@ -82,7 +82,7 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
 ];
 
 /// The engine's functions of these names mean something else.
-const REFUSED: [(&str, &str); 2] = [("regexp_matches", "regexp_match, or the operator ~"), ("array_dims", "array_length")];
+const REFUSED: [(&str, &str); 1] = [("array_dims", "array_length")];
 
 /// `json #> path`, with the path as a JSON pointer.
 const JSON_PATH: &str =
@@ -202,7 +202,7 @@ pub(super) fn spell_out(expr: &mut Expr) {
     }
 }
 
-fn is_pattern(expr: &Expr) -> bool {
+pub(super) fn is_pattern(expr: &Expr) -> bool {
     match expr {
         Expr::Nested(inner) => is_pattern(inner),
         Expr::Value(value) => value.value.clone().into_string().is_some(),

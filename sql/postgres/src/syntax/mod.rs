@@ -9,6 +9,7 @@ mod columns;
 mod empty;
 mod expressions;
 mod functions;
+mod matches;
 mod tables;
 
 use std::ops::ControlFlow;
@@ -116,6 +117,7 @@ impl VisitorMut for Rewriter<'_> {
     }
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> Flow {
+        matches::in_from(table);
         flow(self.select_scalar(table))
     }
 
@@ -126,7 +128,7 @@ impl VisitorMut for Rewriter<'_> {
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> Flow {
         functions::spell_out(expr);
-        expressions::bind_sign(expr);
+        matches::in_subquery(expr);
         flow(functions::expand(expr, self.scope))
     }
 

@@ -2,8 +2,8 @@
 
 use datafusion::common::Result;
 use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Join, JoinConstraint, JoinOperator, ObjectName, SelectItem,
-    SetExpr, TableAlias, TableAliasColumnDef, TableFactor,
+    BinaryOperator, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Join, JoinConstraint, JoinOperator, ObjectName,
+    SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor,
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
@@ -117,6 +117,17 @@ impl Rewriter<'_> {
                         *args = None;
                         return self.table(table);
                     }
+                    // The URLs are read from the syntax tree, so their array loses its hook.
+                    "read_parquet" | "parquet_scan" => {
+                        if let Some(urls) = values.first_mut()
+                            && let Expr::Nested(hooked) = urls
+                            && let Expr::BinaryOp { left, op: BinaryOperator::Custom(_), .. } = &mut **hooked
+                            && matches!(**left, Expr::Array(_))
+                        {
+                            **urls = take_expr(left);
+                        }
+                        return;
+                    }
                     "unnest" => values.into_iter().map(take_expr).collect(),
                     "generate_series" => {
                         let Some(start) = values.first().map(|start| Expr::clone(start)) else { return };
@@ -152,7 +163,7 @@ impl Rewriter<'_> {
 }
 
 /// The column of a function is named as its table is.
-fn name_column(alias: &mut Option<TableAlias>, function: &str) {
+pub(super) fn name_column(alias: &mut Option<TableAlias>, function: &str) {
     let alias = alias.get_or_insert_with(|| alias_of(Ident::new(function)));
     if alias.columns.is_empty() {
         alias.columns.push(TableAliasColumnDef { name: alias.name.clone(), data_type: None });

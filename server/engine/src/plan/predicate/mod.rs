@@ -34,6 +34,7 @@ use flightcache_datafusion::error::{from_datafusion, sources};
 use flightcache_datafusion::fields::{FieldColumns, FieldPath};
 use flightcache_datafusion::monotone::prunable;
 use flightcache_datafusion::predicate::key_set_of;
+use flightcache_dialect::parse_expression;
 use flightcache_piece::expand_mask;
 use flightcache_proto::cause::CausedError;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
@@ -151,7 +152,7 @@ impl Predicate {
         let parse = || {
             let schema = DFSchema::try_from(Arc::clone(table));
             let expr =
-                schema.and_then(|schema| planner.logical(planner.sql_expr(sql)?, &schema)).map_err(|e| of_expression(&e))?;
+                schema.and_then(|schema| planner.logical(parse_expression(sql)?, &schema)).map_err(|e| of_expression(&e))?;
             Binder { planner, table, asked_at_us, is_deep, is_text: true }.predicate(Some(expr), Vec::new(), columns)
         };
         guarded_if(may_be_open_ended(sql, operators), sql.len(), || on_stack(is_deep, parse))
@@ -179,7 +180,7 @@ impl Predicate {
             let Ok(schema) = DFSchema::try_from(Arc::clone(columns)) else { return Vec::new() };
             let mut conjuncts: Vec<Expr> = exact.into_iter().chain(hints).flat_map(split_conjunction_owned).collect();
             let first_of_text = conjuncts.len();
-            let mut left: Vec<SqlExpr> = text.and_then(|(sql, _)| planner.sql_expr(sql).ok()).into_iter().collect();
+            let mut left: Vec<SqlExpr> = text.and_then(|(sql, _)| parse_expression(sql).ok()).into_iter().collect();
             while let Some(expr) = left.pop() {
                 match expr {
                     SqlExpr::BinaryOp { left: a, op: BinaryOperator::And, right: b } => left.extend([*a, *b]),

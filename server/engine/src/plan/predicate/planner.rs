@@ -51,10 +51,6 @@ impl Default for Planner {
 }
 
 impl Planner {
-    pub(super) fn sql_expr(&self, sql: &str) -> Result<SqlExpr, DataFusionError> {
-        self.state.sql_to_expr(sql, &self.state.config_options().sql_parser.dialect)
-    }
-
     /// Resolves the names of a SQL expression. An unquoted name finds a column of any letter case, if there is only one.
     pub(super) fn logical(&self, mut expr: SqlExpr, schema: &DFSchema) -> Result<Expr, DataFusionError> {
         flightcache_functions::bind_arrows_of_expr(&mut expr);

@@ -1,0 +1,146 @@
+//! The parser's grammars, with the precedence of operators that `PostgreSQL` and `DuckDB` share (`PostgreSQL`'s manual, section 4.1.6).
+//!
+//! From the tightest: `::`; a sign; `AT TIME ZONE`; `^`; `*`, `/`, `//`, `%`; `+`, `-`; other operators, such as `||`, `|` and `&`;
+//! `BETWEEN`, `IN`, `LIKE`; comparisons; `IS`; `NOT`; `AND`; `OR`. The numbers here fit between those of [`PostgreSqlDialect`].
+
+use std::any::TypeId;
+use std::cell::Cell;
+
+use datafusion::common::Result;
+use datafusion::sql::parser::DFParserBuilder;
+use datafusion::sql::sqlparser::ast::Expr;
+use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect, Precedence};
+use datafusion::sql::sqlparser::keywords::Keyword as K;
+use datafusion::sql::sqlparser::parser::{Parser, ParserError};
+use datafusion::sql::sqlparser::tokenizer::{Token as T, Tokenizer};
+
+use crate::tokens::{IN_LIST, NOT_IN_LIST, keyword, standard_operators};
+
+const SIGN: u8 = 115;
+const PRODUCT: u8 = 90;
+const SUM: u8 = 80;
+/// Outside `PostgreSQL`'s dialect, `'#' || doc ->> 'id'` extracts first. Both references would fail on it.
+const ARROW: u8 = 72;
+const OTHER: u8 = 70;
+/// `s ~ '^' || prefix` concatenates first, as in `DuckDB`.
+const MATCH: u8 = 65;
+/// The parser ends a subscript at any operator that is no tighter than the colon of a slice.
+const COLON: u8 = 62;
+
+/// [`GenericDialect`] or [`PostgreSqlDialect`] with the right precedences. It parses tokens, and must not be given to the tokenizer.
+#[derive(Debug)]
+pub struct Grammar {
+    base: &'static dyn Dialect,
+    /// The precedence at which the next whole expression ends. It is 0, except right after `IS DISTINCT FROM`.
+    next_floor: Cell<u8>,
+}
+
+impl Grammar {
+    /// The grammar of our own dialect.
+    pub fn own() -> Self {
+        Self { base: &GenericDialect, next_floor: Cell::new(0) }
+    }
+
+    /// The grammar of the `PostgreSQL` port.
+    pub fn postgres() -> Self {
+        Self { base: &PostgreSqlDialect {}, next_floor: Cell::new(0) }
+    }
+}
+
+/// Parses one expression of our own dialect, such as a scan's filter.
+pub fn parse_expression(sql: &str) -> Result<Expr> {
+    let tokens = Tokenizer::new(&GenericDialect, sql).tokenize_with_location().map_err(ParserError::from)?;
+    Ok(DFParserBuilder::new(standard_operators(tokens)).with_dialect(&Grammar::own()).build()?.parse_into_expr()?.expr)
+}
+
+macro_rules! as_in_base {
+    ($($flag:ident)*) => {$(
+        fn $flag(&self) -> bool {
+            self.base.$flag()
+        }
+    )*};
+}
+
+impl Dialect for Grammar {
+    fn dialect(&self) -> TypeId {
+        self.base.dialect()
+    }
+
+    fn is_identifier_start(&self, letter: char) -> bool {
+        self.base.is_identifier_start(letter)
+    }
+
+    fn is_identifier_part(&self, letter: char) -> bool {
+        self.base.is_identifier_part(letter)
+    }
+
+    fn is_reserved_for_identifier(&self, word: K) -> bool {
+        self.base.is_reserved_for_identifier(word)
+    }
+
+    fn get_next_precedence(&self, parser: &Parser) -> Option<Result<u8, ParserError>> {
+        Some(Ok(match &parser.peek_token_ref().token {
+            T::Mul | T::Div | T::DuckIntDiv | T::Mod => PRODUCT,
+            T::Plus | T::Minus => SUM,
+            T::Arrow | T::LongArrow if self.base.is::<GenericDialect>() => ARROW,
+            T::StringConcat | T::ShiftLeft | T::ShiftRight | T::CaretAt => OTHER,
+            T::Tilde | T::TildeAsterisk | T::ExclamationMarkTilde | T::ExclamationMarkTildeAsterisk => MATCH,
+            T::DoubleTilde | T::DoubleTildeAsterisk => MATCH,
+            T::ExclamationMarkDoubleTilde | T::ExclamationMarkDoubleTildeAsterisk => MATCH,
+            word if keyword(word) == K::OPERATOR => MATCH,
+            T::CustomBinaryOperator(name) if name == IN_LIST || name == NOT_IN_LIST => self.prec_value(Precedence::Between),
+            _ => return self.base.get_next_precedence(parser),
+        }))
+    }
+
+    fn prec_value(&self, precedence: Precedence) -> u8 {
+        match precedence {
+            // The binary operators have their numbers above, so the parser asks for these two only for prefixes such as `-` and `~`.
+            Precedence::MulDivModOp => SIGN,
+            Precedence::PlusMinus => OTHER,
+            Precedence::Colon => COLON,
+            other => PostgreSqlDialect {}.prec_value(other),
+        }
+    }
+
+    /// The parser reads a whole expression after `IS DISTINCT FROM`, with any `AND` that follows. Parsing the operator here instead would
+    /// have to clone its left operand, whose depth is not checked yet.
+    fn parse_infix(&self, parser: &mut Parser, _: &Expr, precedence: u8) -> Option<Result<Expr, ParserError>> {
+        let word = |at| keyword(&parser.peek_nth_token_ref(at).token);
+        if word(0) == K::IS && word(1 + usize::from(word(1) == K::NOT)) == K::DISTINCT {
+            self.next_floor.set(precedence);
+        }
+        None
+    }
+
+    fn prec_unknown(&self) -> u8 {
+        self.next_floor.take()
+    }
+
+    // These are all the flags that either base sets. Compare them with the parser's source when it is upgraded.
+    as_in_base! {
+        allow_extract_custom allow_extract_single_quotes support_map_literal_syntax supports_alter_column_type_using
+        supports_array_join_syntax supports_array_typedef_with_brackets supports_asc_desc_in_column_definition
+        supports_bitwise_shift_operators supports_comma_separated_set_assignments supports_comma_separated_trim
+        supports_comment_on supports_comment_optimizer_hint supports_connect_by supports_constraint_keyword_without_name
+        supports_create_index_with_clause supports_create_table_like_parenthesized supports_create_view_comment_syntax
+        supports_cte_without_as supports_data_type_signed_suffix supports_detach supports_dictionary_syntax
+        supports_empty_projections supports_explain_with_utility_options supports_extract_comma_syntax
+        supports_factorial_operator supports_filter_during_aggregation supports_from_first_select supports_geometric_types
+        supports_group_by_expr supports_group_by_with_modifier supports_insert_table_alias supports_install supports_interpolate
+        supports_interval_options supports_key_column_option supports_left_associative_joins_without_parens supports_limit_by
+        supports_limit_comma supports_listen_notify supports_load_extension supports_match_against supports_match_recognize
+        supports_multiline_comment_hints supports_named_fn_args_with_assignment_operator
+        supports_named_fn_args_with_colon_operator supports_named_fn_args_with_expr_name supports_nested_comments
+        supports_notnull_operator supports_numeric_literal_underscores supports_optimize_table
+        supports_parens_around_table_factor supports_parenthesized_set_variables supports_partition_by_after_order_by
+        supports_pipe_operator supports_prewhere supports_projection_trailing_commas supports_quote_delimited_string
+        supports_select_format supports_select_item_multi_column_alias supports_select_wildcard_except
+        supports_select_wildcard_exclude supports_select_wildcard_ilike supports_select_wildcard_rename
+        supports_select_wildcard_replace supports_select_wildcard_with_alias supports_set_names supports_settings
+        supports_start_transaction_modifier supports_string_escape_constant supports_struct_literal supports_try_convert
+        supports_unicode_string_literal supports_update_order_by supports_user_host_grantee supports_values_as_table_factor
+        supports_window_clause_named_window_reference supports_window_function_null_treatment_arg supports_with_fill
+        supports_xml_expressions
+    }
+}

@@ -1,0 +1,53 @@
+//! `regexp_matches`, which returns a row for each match, in places other than a select list.
+
+use datafusion::sql::sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, Ident, SelectItem, SetExpr, TableFactor, Value};
+use flightcache_dialect::nodes::{call, call_of, take_expr};
+
+use super::functions::arguments;
+use super::tables::strip_catalog;
+
+/// Turns `(SELECT (regexp_matches(s, p))[1])`, as Tableau writes it, into a call of `regexp_match`. A subquery cannot unnest a column
+/// of the outer query, but without the flag `g` it has one row or none, and so the value of that call.
+pub(super) fn in_subquery(expr: &mut Expr) {
+    let Expr::Subquery(query) = expr else { return };
+    let SetExpr::Select(select) = &mut *query.body else { return };
+    let ([SelectItem::UnnamedExpr(item) | SelectItem::ExprWithAlias { expr: item, .. }], []) =
+        (&mut select.projection[..], &select.from[..])
+    else {
+        return;
+    };
+    let mut part = item;
+    while let Expr::Nested(inner) | Expr::Cast { expr: inner, .. } | Expr::CompoundFieldAccess { root: inner, .. } = part {
+        part = inner;
+    }
+    let Expr::Function(function) = part else { return };
+    strip_catalog(&mut function.name);
+    let is_single = |flags: &&mut Expr| matches!(flags, Expr::Value(flags) if matches!(&flags.value, Value::SingleQuotedString(flags) if !flags.contains('g')));
+    if function.name.to_string().eq_ignore_ascii_case("regexp_matches") && arguments(function).get(2).is_none_or(is_single) {
+        function.name = vec![Ident::new("regexp_match")].into();
+    }
+}
+
+/// Turns `FROM regexp_matches(s, p)` into the `UNNEST` of all matches.
+pub(super) fn in_from(table: &mut TableFactor) {
+    let (name, args, alias, with_ordinality) = match table {
+        TableFactor::Table { name, args: Some(list), alias, with_ordinality, .. } => {
+            (name, &mut list.args, alias, *with_ordinality)
+        }
+        TableFactor::Function { name, args, alias, with_ordinality, .. } => (name, args, alias, *with_ordinality),
+        _ => return,
+    };
+    strip_catalog(name);
+    if !name.to_string().eq_ignore_ascii_case("regexp_matches") {
+        return;
+    }
+    let values = args.iter_mut().enumerate().filter_map(|(at, argument)| match argument {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(pattern)) if at == 1 => Some(call("_pg_regex", [take_expr(pattern)])),
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => Some(take_expr(value)),
+        _ => None,
+    });
+    let array_exprs = vec![call_of("_pg_regexp_matches", values.collect())];
+    super::tables::name_column(alias, "regexp_matches");
+    *table =
+        TableFactor::UNNEST { alias: alias.take(), array_exprs, with_offset: false, with_offset_alias: None, with_ordinality };
+}
