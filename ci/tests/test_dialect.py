@@ -157,6 +157,8 @@ SAME = [
     "JOIN parquet_scan('{lake}/parts/day=2/b.parquet', filename = true) y USING (filename)",
     # Samples of a known size.
     "SELECT count(DISTINCT i) AS n, count(DISTINCT noise) AS m FROM big TABLESAMPLE 100",
+    "PIVOT (SELECT k, i // 5000 AS g, noise FROM big) ON k IN (0, 1) USING count(DISTINCT noise) AS n, count(*) GROUP BY g",
+    "SELECT name, max(value) AS most, max(noise) AS noise FROM (UNPIVOT big ON i, k) GROUP BY ALL",
     "SELECT count(*) AS n FROM big, u USING SAMPLE reservoir(50 ROWS)",
     "SELECT count(*) AS n FROM big AS b TABLESAMPLE BERNOULLI (100 PERCENT)",
 ]
@@ -274,6 +276,8 @@ def test_parameters_keep_their_order(clients):
     with clients.doors.connection.cursor() as cursor:
         cursor.execute("FROM u JOIN t ON t.a = u.a + ? SELECT c * ?, c, c ORDER BY ALL FETCH FIRST ? ROWS ONLY", (1, 10, 5))
         assert rows_of(cursor.fetch_arrow_table()) == [(10, 1, 1)]
+        cursor.execute("SELECT a FROM t ORDER BY a FETCH FIRST ? ROWS WITH TIES", (2,))
+        assert rows_of(cursor.fetch_arrow_table()) == [(1,), (2,), (2,)]
 
 
 @pytest.mark.parametrize("table", ["kinds", "'{lake}/kinds.parquet'", "SELECT * FROM kinds WHERE whole > 99"])

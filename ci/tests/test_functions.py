@@ -386,7 +386,13 @@ def test_columns_keep_their_names(ask):
     assert ask("SELECT array_sort(l), s SIMILAR TO 'a' FROM t LIMIT 1").column_names == ["array_sort(l)", 's SIMILAR TO Utf8("a")']
 
 
-@pytest.mark.parametrize("condition", ["year(ts) = 2000", "j ->> 'a' = 'x'", "md5(s) LIKE '0%'", "length(l) = 1 AND dayofweek(d) > 2"])
+@pytest.mark.parametrize(
+    "condition",
+    [
+        *["year(ts) = 2000", "j ->> 'a' = 'x'", "md5(s) LIKE '0%'", "length(l) = 1 AND dayofweek(d) > 2"],
+        *["'Q' || id + 1 = 'Q3'", "id | 2 & 1 = 1", "id // 2 IN [1, 2]", "id IS DISTINCT FROM 2 AND id < 4"],
+    ],
+)
 def test_filters_of_scans_and_statements(node, ask, oracle, folder, condition):
     expected = oracle(f"SELECT id FROM t WHERE {condition} ORDER BY id".replace("j ->> 'a'", "(j ->> 'a')"))["id"].to_pylist()
     assert expected

@@ -84,9 +84,14 @@ impl Dialect for Grammar {
             T::Plus | T::Minus => SUM,
             T::Arrow | T::LongArrow if self.base.is::<GenericDialect>() => ARROW,
             T::StringConcat | T::ShiftLeft | T::ShiftRight | T::CaretAt => OTHER,
-            T::Tilde | T::TildeAsterisk | T::ExclamationMarkTilde | T::ExclamationMarkTildeAsterisk => MATCH,
-            T::DoubleTilde | T::DoubleTildeAsterisk => MATCH,
-            T::ExclamationMarkDoubleTilde | T::ExclamationMarkDoubleTildeAsterisk => MATCH,
+            T::Tilde
+            | T::TildeAsterisk
+            | T::ExclamationMarkTilde
+            | T::ExclamationMarkTildeAsterisk
+            | T::DoubleTilde
+            | T::DoubleTildeAsterisk
+            | T::ExclamationMarkDoubleTilde
+            | T::ExclamationMarkDoubleTildeAsterisk => MATCH,
             word if keyword(word) == K::OPERATOR => MATCH,
             T::CustomBinaryOperator(name) if name == IN_LIST || name == NOT_IN_LIST => self.prec_value(Precedence::Between),
             _ => return self.base.get_next_precedence(parser),

@@ -302,3 +302,18 @@ async fn other_clauses_are_refused_by_name() {
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
+
+/// A scan's filter is parsed without a statement around it.
+#[test]
+fn a_lone_expression_has_the_precedence_of_statements() {
+    use datafusion::sql::sqlparser::ast::Expr;
+    for (sql, first, operator) in [
+        ("a IS DISTINCT FROM 1 AND b", "a IS DISTINCT FROM 1", "AND"),
+        ("'Q' || a + 1", "'Q'", "||"),
+        ("a | b & c", "a | b", "&"),
+        ("a + 1 NOT IN [1] || l", "a + 1", "NOT IN"),
+    ] {
+        let Expr::BinaryOp { left, op, .. } = parse_expression(sql).unwrap() else { panic!("{sql}") };
+        assert_eq!([left.to_string(), op.to_string()], [first, operator], "{sql}");
+    }
+}

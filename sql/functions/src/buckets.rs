@@ -26,8 +26,10 @@ fn of_range(types: &[DataType]) -> Resolved {
     let [numbers @ .., count] = &types[..] else { return None };
     (numbers.len() == 3 && (count.is_integer() || count.is_null())).then_some(())?;
     let places = |of: &&DataType| match of {
-        DataType::Decimal32(_, places) | DataType::Decimal64(_, places) => Some(*places),
-        DataType::Decimal128(_, places) | DataType::Decimal256(_, places) => Some(*places),
+        DataType::Decimal32(_, places)
+        | DataType::Decimal64(_, places)
+        | DataType::Decimal128(_, places)
+        | DataType::Decimal256(_, places) => Some(*places),
         _ => (of.is_integer() || of.is_null()).then_some(0),
     };
     numbers.iter().all(|of| of.is_numeric() || of.is_null()).then_some(())?;

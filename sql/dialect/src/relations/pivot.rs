@@ -194,10 +194,11 @@ impl Planning<'_> {
     }
 
     fn column(&mut self, name: &Expr, schema: &DFSchema) -> Result<Column> {
-        match self.context.sql_to_expr(name.clone(), schema)? {
-            PlanExpr::Column(column) => Ok(column),
-            _ => plan_err!("PIVOT and UNPIVOT take a column's name in place of {name}"),
-        }
+        let planned = self.context.sql_to_expr(name.clone(), schema)?;
+        planned
+            .try_as_col()
+            .cloned()
+            .ok_or_else(|| plan_datafusion_err!("PIVOT and UNPIVOT take a column's name in place of {name}"))
     }
 
     fn stack(

@@ -85,7 +85,8 @@ fn as_bool(value: &Value) -> Option<bool> {
 /// Reads `name = value`, `name := value` or `name => value`.
 fn name_and_value(option: &FunctionArg) -> Result<(String, &Value)> {
     let parts = match option {
-        FunctionArg::Named { name, arg: FunctionArgExpr::Expr(value), .. } => Some((name, value)),
+        FunctionArg::Named { name, arg: FunctionArgExpr::Expr(value), .. }
+        | FunctionArg::ExprNamed { name: Expr::Identifier(name), arg: FunctionArgExpr::Expr(value), .. } => Some((name, value)),
         FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::BinaryOp { left, op: BinaryOperator::Eq, right })) => {
             if let Expr::Identifier(name) = &**left {
                 Some((name, &**right))

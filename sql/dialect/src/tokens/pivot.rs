@@ -78,7 +78,7 @@ fn cut<'a>(tokens: Tokens<'a>, words: &[&str]) -> (Tokens<'a>, Tokens<'a>) {
 }
 
 /// The tokens after a first one that must be there.
-fn after<'a>(tokens: Tokens<'a>, is_first: impl Fn(&Token) -> bool) -> Option<Tokens<'a>> {
+fn after(tokens: Tokens<'_>, is_first: impl Fn(&Token) -> bool) -> Option<Tokens<'_>> {
     let at = tokens.iter().position(|token| !matches!(token.token, Token::Whitespace(_)))?;
     is_first(&tokens[at].token).then(|| &tokens[at + 1..])
 }

@@ -18,7 +18,8 @@ use crate::types::{ANY_NUMERIC, Scalar, TIMESTAMP, Type};
 
 /// The functions that get a hook.
 pub(crate) const HOOKED: &str = "sum avg percentile_cont row_number rank dense_rank ntile cardinality date_trunc date_part round trunc floor \
-    ceil ceiling sign power pow sqrt exp ln log timezone lag lead regr_count array_position array_ndims regexp_count regexp_instr";
+    ceil ceiling sign power pow sqrt exp ln log timezone lag lead regr_count array_position array_ndims regexp_count regexp_instr \
+    width_bucket";
 
 /// The functions whose arguments meet in one type.
 pub(crate) const CHOICES: &str = "coalesce nullif greatest least";
@@ -86,6 +87,11 @@ impl Place<'_> {
         Ok(match (func.name(), &types[..]) {
             ("cardinality" | "array_position" | "array_ndims" | "regexp_count" | "regexp_instr", _) => {
                 cast(func.call(args), DataType::Int32)
+            }
+            ("width_bucket", [_, _]) if text(&args[1]).is_some() => {
+                let scalar = self.field(&args[0]).map_or(Scalar::Text, |field| Type::of_field(&field).scalar);
+                args[1] = self.cast(std::mem::take(&mut args[1]), Type { scalar, is_array: true })?;
+                func.call(args)
             }
             ("timezone", [_, time]) => {
                 if *time == DataType::Date32 || text(&args[1]).is_some() {

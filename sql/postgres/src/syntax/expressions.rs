@@ -160,7 +160,8 @@ pub(super) fn rewrite(expr: &mut Expr) {
                 }
                 Op::LongArrow => in_form("document", left),
                 Op::PGOverlap => {
-                    *expr = hook(call("array_has_any", [take_expr(left), take_expr(right)]), UNIFY, Expr::value(Value::Null))
+                    *expr = call("array_has_any", [take_expr(left), take_expr(right)]);
+                    hooked(expr, UNIFY);
                 }
                 _ => {}
             }
