@@ -1,7 +1,9 @@
-//! The parser's grammars, with the precedence of operators that `PostgreSQL` and `DuckDB` share (`PostgreSQL`'s manual, section 4.1.6).
+//! The parser's grammars, with the precedence of operators that `PostgreSQL` and `DuckDB` share (`PostgreSQL`'s manual, section
+//! 4.1.6).
 //!
-//! From the tightest: `::`; a sign; `AT TIME ZONE`; `^`; `*`, `/`, `//`, `%`; `+`, `-`; other operators, such as `||`, `|` and `&`;
-//! `BETWEEN`, `IN`, `LIKE`; comparisons; `IS`; `NOT`; `AND`; `OR`. The numbers here fit between those of [`PostgreSqlDialect`].
+//! From the tightest: `::`; a sign; `AT TIME ZONE`; `^`; `*`, `/`, `//`, `%`; `+`, `-`; other operators, such as `||`, `|` and
+//! `&`; `BETWEEN`, `IN`, `LIKE`; comparisons; `IS`; `NOT`; `AND`; `OR`. The numbers here fit between those of
+//! [`PostgreSqlDialect`].
 
 use std::any::TypeId;
 use std::cell::Cell;
@@ -27,7 +29,8 @@ const MATCH: u8 = 65;
 /// The parser ends a subscript at any operator that is no tighter than the colon of a slice.
 const COLON: u8 = 62;
 
-/// [`GenericDialect`] or [`PostgreSqlDialect`] with the right precedences. It parses tokens, and must not be given to the tokenizer.
+/// [`GenericDialect`] or [`PostgreSqlDialect`] with the right precedences. It parses tokens, and must not be given to the
+/// tokenizer.
 #[derive(Debug)]
 pub struct Grammar {
     base: &'static dyn Dialect,
@@ -100,7 +103,8 @@ impl Dialect for Grammar {
 
     fn prec_value(&self, precedence: Precedence) -> u8 {
         match precedence {
-            // The binary operators have their numbers above, so the parser asks for these two only for prefixes such as `-` and `~`.
+            // The binary operators have their numbers above, so the parser asks for these two only for prefixes such as `-` and
+            // `~`.
             Precedence::MulDivModOp => SIGN,
             Precedence::PlusMinus => OTHER,
             Precedence::Colon => COLON,
@@ -108,8 +112,8 @@ impl Dialect for Grammar {
         }
     }
 
-    /// The parser reads a whole expression after `IS DISTINCT FROM`, with any `AND` that follows. Parsing the operator here instead would
-    /// have to clone its left operand, whose depth is not checked yet.
+    /// The parser reads a whole expression after `IS DISTINCT FROM`, with any `AND` that follows. Parsing the operator here
+    /// instead would have to clone its left operand, whose depth is not checked yet.
     fn parse_infix(&self, parser: &mut Parser, _: &Expr, precedence: u8) -> Option<Result<Expr, ParserError>> {
         let word = |at| keyword(&parser.peek_nth_token_ref(at).token);
         if word(0) == K::IS && word(1 + usize::from(word(1) == K::NOT)) == K::DISTINCT {

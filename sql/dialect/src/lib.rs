@@ -6,8 +6,9 @@
 //!         --DataFusion's planner, which calls relations/--> plan --inner_order.rs--> plan
 //! ```
 //!
-//! Reading order: [`standard_tokens`] (`FROM t`, `SUMMARIZE`, `USING SAMPLE`), [`Grammar`], [`rewrite`], `syntax/` (every clause of the parser),
-//! `relations/` (what needs the columns of its inputs), [`Headings`], [`parameters`]. All SQL crates traverse syntax trees and plans with [`walk`].
+//! Reading order: [`standard_tokens`] (`FROM t`, `SUMMARIZE`, `USING SAMPLE`), [`Grammar`], [`rewrite`], `syntax/` (every clause
+//! of the parser), `relations/` (what needs the columns of its inputs), [`Headings`], [`parameters`]. All SQL crates traverse
+//! syntax trees and plans with [`walk`].
 
 mod grammar;
 mod headings;
@@ -49,7 +50,8 @@ pub enum ColumnNames {
     Unique,
 }
 
-/// Rewrites a statement that was parsed from [`standard_tokens`] by a [`Grammar`]. Returns the session that plans it, if `state` itself cannot.
+/// Rewrites a statement that was parsed from [`standard_tokens`] by a [`Grammar`]. Returns the session that plans it, if `state`
+/// itself cannot.
 ///
 /// Give the statement to that session's planner, and its plan to [`keep_inner_order`].
 pub fn rewrite(

@@ -1,4 +1,5 @@
-//! `->`, `^` and casts to JSON in the syntax tree. The parser's generic dialect has no lambdas, and reads `^` as the exclusive or.
+//! `->`, `^` and casts to JSON in the syntax tree. The parser's generic dialect has no lambdas, and reads `^` as the exclusive
+//! or.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;

@@ -175,7 +175,8 @@ fn extract(arguments: &Arguments) -> Result<ArrayRef> {
     })
 }
 
-/// The matches from a byte offset on. Unlike the crate's iterator, RE2 and `PostgreSQL` find an empty match right after another match.
+/// The matches from a byte offset on. Unlike the crate's iterator, RE2 and `PostgreSQL` find an empty match right after another
+/// match.
 pub(crate) fn matches_from<'a>(regex: &Regex, text: &'a str, mut start: usize) -> impl Iterator<Item = Captures<'a>> {
     std::iter::from_fn(move || {
         let groups = (start <= text.len()).then(|| regex.captures_at(text, start))??;

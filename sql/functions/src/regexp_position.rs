@@ -1,4 +1,5 @@
-//! `regexp_instr` with all of `PostgreSQL`'s arguments. `DataFusion`'s cannot return a match's end, and finds a group only in the first match.
+//! `regexp_instr` with all of `PostgreSQL`'s arguments. `DataFusion`'s cannot return a match's end, and finds a group only in the
+//! first match.
 
 use arrow::array::{ArrayRef, Int64Array};
 use datafusion::common::{Result, exec_datafusion_err, exec_err};

@@ -1,5 +1,5 @@
-//! `PIVOT` as aggregates with `FILTER`, and `UNPIVOT` as lists that are unnested side by side. Both read their input once, and name their
-//! columns as `DuckDB` does. `tokens/pivot.rs` describes the sections that they arrive in.
+//! `PIVOT` as aggregates with `FILTER`, and `UNPIVOT` as lists that are unnested side by side. Both read their input once, and
+//! name their columns as `DuckDB` does. `tokens/pivot.rs` describes the sections that they arrive in.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;

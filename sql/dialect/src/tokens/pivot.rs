@@ -6,7 +6,7 @@
 //! | kind | sections |
 //! |---|---|
 //! | `PIVOT` | the aggregates; their texts; the groups; for each key, the key and its values |
-//! | `UNPIVOT` | the column of names and those of values; the columns to stack; the columns after `* EXCLUDE`; `1` to keep NULLs |
+//! | `UNPIVOT` | the new columns; the columns to stack; the columns after `* EXCLUDE`; `1` to keep NULLs |
 
 use datafusion::common::{Result, plan_err};
 use datafusion::sql::sqlparser::keywords::Keyword as K;

@@ -78,7 +78,8 @@ impl AggregateUDFImpl for Shorthand {
     }
 }
 
-/// Replaces calls of shorthands and of an ordered `any_value`, splits lists of quantiles, and gives `string_agg` its default separator.
+/// Replaces calls of shorthands and of an ordered `any_value`, splits lists of quantiles, and gives `string_agg` its default
+/// separator.
 #[derive(Debug)]
 pub struct Expansion;
 

@@ -6,8 +6,8 @@ use flightcache_dialect::nodes::{call, call_of, take_expr};
 use super::functions::arguments;
 use super::tables::strip_catalog;
 
-/// Turns `(SELECT (regexp_matches(s, p))[1])`, as Tableau writes it, into a call of `regexp_match`. A subquery cannot unnest a column
-/// of the outer query, but without the flag `g` it has one row or none, and so the value of that call.
+/// Turns `(SELECT (regexp_matches(s, p))[1])`, as Tableau writes it, into a call of `regexp_match`. A subquery cannot unnest a
+/// column of the outer query, but without the flag `g` it has one row or none, and so the value of that call.
 pub(super) fn in_subquery(expr: &mut Expr) {
     let Expr::Subquery(query) = expr else { return };
     let SetExpr::Select(select) = &mut *query.body else { return };
@@ -22,7 +22,10 @@ pub(super) fn in_subquery(expr: &mut Expr) {
     }
     let Expr::Function(function) = part else { return };
     strip_catalog(&mut function.name);
-    let is_single = |flags: &&mut Expr| matches!(flags, Expr::Value(flags) if matches!(&flags.value, Value::SingleQuotedString(flags) if !flags.contains('g')));
+    let is_single = |flags: &&mut Expr| match flags {
+        Expr::Value(flags) => matches!(&flags.value, Value::SingleQuotedString(flags) if !flags.contains('g')),
+        _ => false,
+    };
     if function.name.to_string().eq_ignore_ascii_case("regexp_matches") && arguments(function).get(2).is_none_or(is_single) {
         function.name = vec![Ident::new("regexp_match")].into();
     }
