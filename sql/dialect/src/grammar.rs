@@ -16,7 +16,7 @@ use datafusion::sql::sqlparser::keywords::Keyword as K;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Token as T, Tokenizer};
 
-use crate::tokens::{IN_LIST, NOT_IN_LIST, keyword, standard_operators};
+use crate::tokens::{IN_LIST, NOT_IN_LIST, keyword, standard_expressions};
 
 const SIGN: u8 = 115;
 const PRODUCT: u8 = 90;
@@ -53,7 +53,7 @@ impl Grammar {
 /// Parses one expression of our own dialect, such as a scan's filter.
 pub fn parse_expression(sql: &str) -> Result<Expr> {
     let tokens = Tokenizer::new(&GenericDialect, sql).tokenize_with_location().map_err(ParserError::from)?;
-    Ok(DFParserBuilder::new(standard_operators(tokens)).with_dialect(&Grammar::own()).build()?.parse_into_expr()?.expr)
+    Ok(DFParserBuilder::new(standard_expressions(tokens)).with_dialect(&Grammar::own()).build()?.parse_into_expr()?.expr)
 }
 
 macro_rules! as_in_base {

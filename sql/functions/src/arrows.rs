@@ -50,6 +50,7 @@ impl VisitorMut for Arrows {
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        crate::time::intervals::multiply_unit(expr);
         match expr {
             Expr::BinaryOp { left, op: BinaryOperator::BitwiseXor, right } => *expr = call("power", [take(left), take(right)]),
             Expr::Cast { expr: value, data_type: data_type @ (DataType::JSON | DataType::JSONB), .. } => {

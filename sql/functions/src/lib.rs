@@ -42,17 +42,20 @@ use datafusion::logical_expr::scalar_doc_sections::{
 };
 use datafusion::logical_expr::{DocSection, ScalarUDF};
 use flightcache_datafusion::calendar;
+pub use time::frames::CalendarFrames;
+pub use time::series::StreamSeries;
 pub use time::zone::{DECLARED_INSTANTS, TimeZones, cast_in_zone, set_time_zone, zone_name};
 pub use type_names::type_name;
 pub use variant::{VariantPlanner, Variants, rewrite_variants};
 
 use self::function::Function;
 
-const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 15] = [
+const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 16] = [
     (DOC_SECTION_DATETIME, time::parts::NUMBERS),
     (DOC_SECTION_DATETIME, time::parts::FUNCTIONS),
     (DOC_SECTION_DATETIME, time::zone::clock::PARTS),
-    (DOC_SECTION_DATETIME, &[time::zone::clock::ADD]),
+    (DOC_SECTION_DATETIME, &[time::zone::clock::ADD, time::intervals::SCALE]),
+    (DOC_SECTION_DATETIME, time::series::FUNCTIONS),
     (DOC_SECTION_DATETIME, time::arithmetic::FUNCTIONS),
     (DOC_SECTION_DATETIME, time::age::FUNCTIONS),
     (DOC_SECTION_DATETIME, format::functions::FUNCTIONS),

@@ -13,6 +13,7 @@
 //! | `a ISNULL`, `1_000` | `a IS NULL`, `1000`. The parser would take `ISNULL` and `_000` for aliases |
 //! | `x IN list`, `FILTER (a)` | a custom operator, `FILTER (WHERE a)` |
 //! | `PIVOT`, `UNPIVOT` | see `pivot.rs` |
+//! | `INTERVAL (3) DAY` | `INTERVAL (+3) DAY`. The parser would take the 3 for a precision |
 //!
 //! Tokens keep their locations, so errors still point into the user's text.
 
@@ -25,7 +26,6 @@ use datafusion::common::Result;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
-pub(crate) use self::operators::standard_operators;
 pub use self::operators::{IN_LIST, NOT_IN_LIST};
 pub(crate) use self::pivot::{PIVOT_MARKER, UNPIVOT_MARKER};
 
@@ -47,7 +47,32 @@ pub(crate) const QUERY_ALIAS: &str = "flightcache.query";
 pub fn standard_tokens(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
     join_digit_groups(&mut tokens);
     pivot::standard_pivots(&mut tokens)?;
-    queries::standard_queries(standard_operators(tokens))
+    queries::standard_queries(standard_expressions(tokens))
+}
+
+/// The part of [`standard_tokens`] that a lone expression needs too.
+pub(crate) fn standard_expressions(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    operators::standard_operators(with_signed_counts(tokens))
+}
+
+/// Turns `INTERVAL (3) DAY` into `INTERVAL (+3) DAY`.
+fn with_signed_counts(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    const UNITS: &str = "year quarter month week day hour minute second millisecond microsecond";
+    let is_unit = |word: &str| UNITS.split(' ').any(|unit| word.trim_end_matches(['s', 'S']).eq_ignore_ascii_case(unit));
+    let mut signed = Vec::with_capacity(tokens.len());
+    let mut rest = tokens.into_iter();
+    while let Some(token) = rest.next() {
+        let has_count = keyword(&token.token) == Keyword::INTERVAL
+            && matches!(ahead(rest.as_slice()).take(4).collect::<Vec<_>>()[..],
+                [Token::LParen, Token::Number(..), Token::RParen, Token::Word(unit)] if is_unit(&unit.value));
+        let span = token.span;
+        signed.push(token);
+        if has_count {
+            signed.extend(rest.find(|token| token.token == Token::LParen));
+            signed.push(TokenWithSpan::new(Token::Plus, span));
+        }
+    }
+    signed
 }
 
 /// Turns `1` and `_000` into `1000`.

@@ -13,7 +13,7 @@ pub const NOT_IN_LIST: &str = "NOT IN";
 /// After the parentheses that follow these words, `filter (a)` is the alias of a table.
 const BEFORE_TABLES: [&str; 6] = ["lateral", "unnest", "range", "generate_series", "read_parquet", "parquet_scan"];
 
-pub(crate) fn standard_operators(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+pub(super) fn standard_operators(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     // The `IN` of `SHOW COLUMNS IN t` is no operator.
     if ahead(&tokens).next().is_some_and(|first| keyword(first) == K::SHOW) {
         return tokens;

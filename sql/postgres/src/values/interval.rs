@@ -1,14 +1,12 @@
-//! Intervals: their text in the style `postgres`, what is read as one, and their multiples.
+//! Intervals: their text in the style `postgres`, and what is read as one.
 
 use std::io::Write as _;
 
 use arrow::datatypes::IntervalMonthDayNano;
+use flightcache_datafusion::calendar::scale_interval;
 
 use super::calendar::{parse_clock, write_time};
 use super::{DAY_NS, SECOND_NS};
-
-/// A fraction of a month is so many days.
-const MONTH_DAYS: f64 = 30.0;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Interval {
@@ -20,19 +18,6 @@ pub struct Interval {
 impl Interval {
     pub(crate) fn to_arrow(self) -> Option<IntervalMonthDayNano> {
         Some(IntervalMonthDayNano::new(self.months.try_into().ok()?, self.days.try_into().ok()?, self.nanoseconds))
-    }
-
-    /// Fractions of months become days, and fractions of days hours. `None` if it overflows.
-    pub(crate) fn map(self, scale: impl Fn(f64) -> f64) -> Option<Self> {
-        let rounded = |number: f64| (number * 1e6).round_ties_even() / 1e6;
-        let months = scale(self.months as f64);
-        let days = scale(self.days as f64);
-        let of_months = rounded(months.fract() * MONTH_DAYS);
-        let seconds = rounded((days.fract() + of_months.fract()) * 86_400.0);
-        let whole_days = days.trunc() + of_months.trunc() + (seconds / 86_400.0).trunc();
-        let microseconds = (scale(self.nanoseconds as f64 / 1e3) + seconds % 86_400.0 * 1e6).round_ties_even();
-        let whole = |number: f64| (number.abs() < 2e18).then_some(number as i64);
-        Some(Self { months: whole(months)?, days: whole(whole_days)?, nanoseconds: whole(microseconds)?.checked_mul(1_000)? })
     }
 
     /// A part that follows a negative one has its sign, as in `-1 days +02:00:00`.
@@ -100,7 +85,8 @@ impl Interval {
             "microsecond" | "usec" | "us" => (0, 0, 1_000),
             _ => return None,
         };
-        Self { months, days, nanoseconds }.map(|count| count * number)
+        let scaled = scale_interval([months, days, nanoseconds], number, 1.0).ok()?;
+        Some(Self { months: scaled.months.into(), days: scaled.days.into(), nanoseconds: scaled.nanoseconds })
     }
 
     fn plus(self, other: Self, is_subtracted: bool) -> Option<Self> {
