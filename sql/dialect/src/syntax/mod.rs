@@ -65,8 +65,6 @@ struct Rewriter<'a> {
     depth: usize,
     /// How many `SELECT`s around the node may merge columns that the node sees as outer ones.
     merging_selects: usize,
-    /// See [`expressions::reassociate`].
-    is_reassociated: bool,
     /// How many expressions the comparisons of rows have been written out as.
     written_out: usize,
     rewritten: Rewritten,
@@ -92,7 +90,6 @@ pub(crate) fn rewrite(statement: &mut Statement, state: &SessionState, names: Co
         parameters: Vec::new(),
         depth: 0,
         merging_selects: 0,
-        is_reassociated: false,
         written_out: 0,
         rewritten: Rewritten::default(),
     };
@@ -211,7 +208,6 @@ impl VisitorMut for Rewriter<'_> {
             self.parameters.truncate(self.parameters.len() - lambda.params.len());
         }
         self.merging_selects -= self.merging(is_subquery(expr));
-        self.is_reassociated = expressions::reassociate(expr, self.is_reassociated);
         flow(self.write_out_rows(expr))?;
         expressions::keep_instant(expr);
         row_subqueries::pack(expr);
