@@ -118,6 +118,15 @@ pub fn call_of(name: &str, arguments: Vec<Expr>) -> Expr {
     })
 }
 
+/// The arguments of a call that are expressions without names.
+pub fn arguments(call: &mut Function) -> Vec<&mut Expr> {
+    let FunctionArguments::List(list) = &mut call.args else { return Vec::new() };
+    list.args
+        .iter_mut()
+        .filter_map(|argument| if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = argument { Some(expr) } else { None })
+        .collect()
+}
+
 pub fn quoted(name: &str) -> Ident {
     Ident::with_quote('"', name)
 }
@@ -131,7 +140,7 @@ pub(crate) fn is_subquery(expr: &Expr) -> bool {
     matches!(expr, Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. } | Expr::AnyOp { .. } | Expr::AllOp { .. })
 }
 
-pub(crate) fn is_named(name: &ObjectName, word: &str) -> bool {
+pub fn is_named(name: &ObjectName, word: &str) -> bool {
     matches!(&name.0[..], [only] if only.as_ident().is_some_and(|only| normalized(only) == word))
 }
 

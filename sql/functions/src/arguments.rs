@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray as _, Int64Array, StringArray, StringBuilder, StringViewArray};
 use arrow::compute::{CastOptions, cast_with_options};
-use arrow::datatypes::{DataType, Field, Int64Type};
+use arrow::datatypes::{DataType, Field, FieldRef, Int64Type};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::{Result, ScalarValue, exec_err};
 use datafusion::logical_expr::{ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF};
@@ -12,6 +12,9 @@ use datafusion::logical_expr::{ColumnarValue, ReturnFieldArgs, ScalarFunctionArg
 pub(crate) struct Arguments {
     pub(crate) name: &'static str,
     pub(crate) rows: usize,
+    /// The type that the call was planned with.
+    pub(crate) returns: DataType,
+    fields: Vec<FieldRef>,
     /// Each has `rows` values, or one.
     arrays: Vec<ArrayRef>,
     options: Arc<ConfigOptions>,
@@ -23,7 +26,9 @@ impl Arguments {
             ColumnarValue::Array(array) => Ok(array),
             ColumnarValue::Scalar(constant) => constant.to_array(),
         };
-        Ok(Self { name, rows, arrays: call.args.into_iter().map(array).collect::<Result<_>>()?, options: call.config_options })
+        let returns = call.return_type().clone();
+        let arrays = call.args.into_iter().map(array).collect::<Result<_>>()?;
+        Ok(Self { name, rows, returns, fields: call.arg_fields, arrays, options: call.config_options })
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -32,6 +37,10 @@ impl Arguments {
 
     pub(crate) fn array(&self, at: usize) -> &ArrayRef {
         &self.arrays[at]
+    }
+
+    pub(crate) fn field(&self, at: usize) -> &Field {
+        &self.fields[at]
     }
 
     pub(crate) fn texts(&self, at: usize) -> Result<Texts> {

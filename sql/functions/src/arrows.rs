@@ -56,6 +56,7 @@ impl VisitorMut for Arrows {
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         if let Expr::Function(call) = expr {
             make_lambdas(call);
+            crate::json::mark_arguments(call);
         }
         ControlFlow::Continue(())
     }
@@ -180,7 +181,7 @@ pub(crate) fn call(name: &str, args: [Expr; 2]) -> Expr {
 }
 
 /// The first argument of such a function is a list, which may come from JSON. An arrow in a later one is a lambda.
-fn make_lambdas(call: &mut Function) {
+pub fn make_lambdas(call: &mut Function) {
     static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
         let functions = SessionStateDefaults::default_higher_order_functions();
         functions.iter().flat_map(|function| function.aliases().iter().cloned().chain([function.name().to_owned()])).collect()

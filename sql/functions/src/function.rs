@@ -19,6 +19,7 @@ use flightcache_datafusion::error::{Because as _, Cause};
 
 use crate::arguments::{Arguments, cast};
 use crate::forms::Form;
+use crate::json::Mark;
 use crate::type_names::type_name;
 
 /// Makes the expression that stands for a call, from its coerced arguments. The result is cast to the call's type.
@@ -44,6 +45,8 @@ pub(crate) struct Function {
     pub(crate) is_lazy: bool,
     /// Another type of the result than the form's, if constant arguments ask for one.
     pub(crate) type_by_constants: Option<TypeByConstants>,
+    /// The result is JSON of this kind.
+    pub(crate) mark: Option<Mark>,
 }
 
 impl Function {
@@ -53,7 +56,17 @@ impl Function {
         description: &'static str,
         forms: &'static [Form],
     ) -> Self {
-        Self { names, parameters, description, forms, rewrite: None, kernel: None, is_lazy: false, type_by_constants: None }
+        Self {
+            names,
+            parameters,
+            description,
+            forms,
+            rewrite: None,
+            kernel: None,
+            is_lazy: false,
+            type_by_constants: None,
+            mark: None,
+        }
     }
 
     pub(crate) const fn rewrite(self, rewrite: Rewrite) -> Self {
@@ -66,6 +79,10 @@ impl Function {
 
     pub(crate) const fn type_by_constants(self, choose: TypeByConstants) -> Self {
         Self { type_by_constants: Some(choose), ..self }
+    }
+
+    pub(crate) const fn marked(self, mark: Mark) -> Self {
+        Self { mark: Some(mark), ..self }
     }
 
     pub(crate) const fn lazy(self) -> Self {
@@ -183,7 +200,8 @@ impl ScalarUDFImpl for Registered {
         let types: Vec<DataType> = call.arg_fields.iter().map(|field| field.data_type().clone()).collect();
         let of_form = self.return_type(&types)?;
         let chosen = self.function.type_by_constants.and_then(|choose| choose(call.scalar_arguments));
-        Ok(Arc::new(Field::new(self.name(), chosen.unwrap_or(of_form), true)))
+        let field = Field::new(self.name(), chosen.unwrap_or(of_form), true);
+        Ok(Arc::new(self.function.mark.iter().fold(field, |field, mark| mark.on(field))))
     }
 
     fn short_circuits(&self) -> bool {

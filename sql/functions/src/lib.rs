@@ -15,7 +15,8 @@ mod corrections;
 mod format;
 mod forms;
 mod function;
-mod json;
+#[doc(hidden)]
+pub mod json;
 mod printf;
 mod regexp;
 #[cfg(test)]
@@ -28,6 +29,8 @@ mod variant;
 
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use arrows::make_lambdas;
 pub use arrows::{bind_arrows, bind_arrows_of_expr, bind_arrows_of_statement};
 use datafusion::common::Result;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
@@ -44,7 +47,7 @@ pub use variant::rewrite_variants;
 
 use self::function::Function;
 
-const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 13] = [
+const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 15] = [
     (DOC_SECTION_DATETIME, time::parts::NUMBERS),
     (DOC_SECTION_DATETIME, time::parts::FUNCTIONS),
     (DOC_SECTION_DATETIME, time::zone::clock::PARTS),
@@ -57,7 +60,9 @@ const SCALAR_FUNCTIONS: [(DocSection, &[Function]); 13] = [
     (DOC_SECTION_REGEX, regexp::FUNCTIONS),
     (DOC_SECTION_CONDITIONAL, values::CHOICES),
     (DOC_SECTION_MATH, values::NUMBERS),
-    (DOC_SECTION_OTHER, json::FUNCTIONS),
+    (DOC_SECTION_OTHER, json::TABLES[0]),
+    (DOC_SECTION_OTHER, json::TABLES[1]),
+    (DOC_SECTION_OTHER, json::TABLES[2]),
 ];
 
 /// The query that answers `SHOW FUNCTIONS`; a `WHERE` may follow it. `DataFusion`'s own omits each function that states no example of

@@ -140,7 +140,7 @@ async fn what_is_not_supported_is_refused_with_its_cause() {
         ("epoch_ns(DATE '9999-01-01')", "out of range"),
         ("year(1)", "year does not take (BIGINT). It is called as year(date)"),
         ("regexp_extract('a', '(')", "unclosed group"),
-        ("json_extract('[1]', '$[*]')", "without wildcards"),
+        ("json_keys('[1]', '$[*]')", "may have the wildcards"),
         ("quantile_disc(1, 2)", "from 0 to 1"),
         ("reverse([1])", "list_reverse"),
     ] {

@@ -8,7 +8,8 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, LogicalPla
 use datafusion::sql::sqlparser::ast::{Expr as SqlExpr, TableAlias, TableFactor};
 
 use super::{Planning, column, columns_of};
-use crate::nodes::{for_own_expressions, normalized};
+use crate::JSON_ROWS;
+use crate::nodes::{for_own_expressions, is_named, normalized};
 
 /// Whether a table is an `UNNEST` that only this module can plan. The first table of `FROM` has nothing to its left.
 pub(crate) fn is_unnest_of_columns(table: &mut TableFactor, is_first: bool) -> bool {
@@ -17,7 +18,11 @@ pub(crate) fn is_unnest_of_columns(table: &mut TableFactor, is_first: bool) -> b
     for_own_expressions(array_exprs, |expr| {
         has_column |= matches!(expr, SqlExpr::Identifier(_) | SqlExpr::CompoundIdentifier(_));
     });
-    *with_ordinality || (has_column && !is_first)
+    *with_ordinality || is_of_json(array_exprs) || (has_column && !is_first)
+}
+
+fn is_of_json(lists: &[SqlExpr]) -> bool {
+    matches!(lists, [SqlExpr::Function(call)] if is_named(&call.name, JSON_ROWS))
 }
 
 impl Planning<'_> {
@@ -30,6 +35,7 @@ impl Planning<'_> {
         alias: &TableAlias,
         keeps_rows: bool,
     ) -> Result<LogicalPlan> {
+        let is_of_json = is_of_json(&arguments);
         let mut lists = Vec::new();
         for argument in arguments {
             let argument = self.context.sql_to_expr(argument, left.schema())?;
@@ -57,16 +63,16 @@ impl Planning<'_> {
         let unnested = names.into_iter().map(Column::new_unqualified).collect();
         let plan = plan.unnest_columns_with_options(unnested, UnnestOptions::new().with_null_handling(null_handling))?;
 
+        let mut defaults: Vec<String> = (0..outputs.len()).map(|at| format!("unnest:{at}")).collect();
         // As in Athena, a list of structs gives a column for each field if the alias names them.
         if let [only] = &outputs[..]
             && let DataType::Struct(fields) = only.get_type(plan.schema())?
-            && fields.len() > 1
-            && alias.columns.len() == fields.len() + usize::from(has_ordinality)
+            && (is_of_json || fields.len() > 1 && alias.columns.len() == fields.len() + usize::from(has_ordinality))
         {
+            defaults = fields.iter().map(|field| field.name().clone()).collect();
             let fields = fields.iter().map(|field| self.scalar("get_field", vec![only.clone(), lit(field.name())]));
             outputs = fields.collect::<Result<_>>()?;
         }
-        let mut defaults: Vec<String> = (0..outputs.len()).map(|at| format!("unnest:{at}")).collect();
         if has_ordinality {
             outputs.push(column(ordinality));
             defaults.push("ordinality".to_owned());

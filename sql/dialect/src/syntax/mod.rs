@@ -7,6 +7,7 @@ mod calls;
 mod expressions;
 mod fields;
 mod grouping_sets;
+mod json;
 mod queries;
 mod repeated_names;
 mod row_subqueries;
@@ -22,6 +23,7 @@ use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{Expr, Function, Query, Select, SetExpr, Statement as Sql, TableFactor, VisitorMut};
 
+pub use self::json::{JSON_ROWS, json_table_function, unnest_json};
 pub use self::row_subqueries::ROW_COLUMN;
 pub use self::tables::is_own_table_function;
 use self::windows::NamedWindows;

@@ -6,20 +6,22 @@ use datafusion::sql::sqlparser::ast::{
     SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, TableFunctionArgs, TableWithJoins,
 };
 
+use super::json;
 use crate::nodes::{self, is_named, normalized, select_all};
 use crate::relations::{Operation, Operations, ParquetFiles, SampleSize, is_deferred, table_named};
 use crate::tokens::{ASOF_ALIAS, SAMPLE_ALIAS, SUMMARIZE_ALIAS};
 use crate::{refuse, refuse_any};
 
-/// Whether the dialect itself plans a table function. That is `read_parquet`, whose lists and options it checks.
+/// Whether the dialect itself plans a table function. Those are `read_parquet`, whose lists and options it checks, and JSON's.
 pub fn is_own_table_function(name: &ObjectName) -> bool {
-    is_named(name, "read_parquet") || is_named(name, "parquet_scan")
+    is_named(name, "read_parquet") || is_named(name, "parquet_scan") || json::json_table_function(name).is_some()
 }
 
 pub(super) fn rewrite(table: &mut TableFactor, operations: &mut Operations) -> Result<()> {
     if let Some(unnest) = as_unnest(table) {
         *table = unnest;
     }
+    json::unnest_json(table, json::each)?;
     let mut sampled = None;
     match table {
         TableFactor::Table {

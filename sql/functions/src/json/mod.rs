@@ -2,19 +2,31 @@
 //!
 //! `datafusion-functions-json` finds the text of a value, without building a tree. Its own `->` returns a union, which clients cannot read.
 //! So all functions here start from that text, and return plain types.
+//!
+//! The functions whose names begin with `_` are those that the planners of both dialects call.
 
+mod build;
+mod jsonb;
+mod marks;
 pub(crate) mod path;
+mod rows;
+mod syntax;
+mod text;
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray as _, BooleanArray, Int64Array};
 use arrow::datatypes::DataType;
-use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err};
-use datafusion::logical_expr::ScalarUDF;
+use datafusion::common::{Result, ScalarValue, exec_err, internal_datafusion_err};
+use datafusion::logical_expr::{Expr, ScalarUDF};
 use datafusion_functions_json::udfs::{self, json_get_json_udf, json_length_udf, json_object_keys_udf};
 use flightcache_datafusion::error::{Because as _, Cause};
 
+pub(crate) use self::build::ENCODE;
+pub(crate) use self::jsonb::SORT_KEY;
+pub use self::marks::Mark;
+pub(crate) use self::syntax::mark_arguments;
+use self::text::{minify, plain, unquoted};
 use crate::arguments::{Arguments, Integers, Texts, cast};
 use crate::forms::Form::{self, Of};
 use crate::forms::Gives::{self, BigInt, Boolean};
@@ -33,6 +45,7 @@ const fn with_optional_path(gives: Gives) -> [Form; 3] {
 /// The operator `->`.
 pub(crate) const EXTRACT: Function =
     Function::new(&["json_extract", "json_extract_path"], "json, path", "The value at a path, as JSON.", &with_path(Gives::Text))
+        .type_by_constants(list_for_wildcard)
         .kernel(|arguments| write_values(arguments, |value, text| minify(value, text).map(|()| true)));
 
 /// The operator `->>`.
@@ -42,11 +55,21 @@ pub(crate) const EXTRACT_STRING: Function = Function::new(
     "The value at a path, as text: a string loses its quotes.",
     &with_path(Gives::Text),
 )
+.type_by_constants(list_for_wildcard)
 .kernel(|arguments| write_values(arguments, as_text));
 
-pub(crate) const FUNCTIONS: &[Function] = &[
+pub(crate) const TABLES: [&[Function]; 3] = [FUNCTIONS, build::FUNCTIONS, jsonb::FUNCTIONS];
+
+const FUNCTIONS: &[Function] = &[
     EXTRACT,
     EXTRACT_STRING,
+    rows::ROWS,
+    // The arrows of `PostgreSQL` keep a value's spaces and digits.
+    Function::new(&["_json_at"], "json, path", "The operator ->.", &with_path(Gives::Text)).marked(Mark::Json).kernel(values),
+    Function::new(&["_json_text_at"], "json, path", "The operator ->>.", &with_path(Gives::Text))
+        .kernel(|arguments| write_values(arguments, |value, text| Ok(plain(value)?.map(|value| *text += &value).is_some()))),
+    Function::new(&["_json_items"], "json", "The items of an array.", &[Of(&[Text], Gives::Texts)])
+        .kernel(|arguments| arguments.invoke(&udfs::json_get_array_udf(), arguments.array(0).clone(), Vec::new())),
     Function::new(
         &["json_extract_scalar"],
         "json, path",
@@ -54,12 +77,14 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         &with_path(Gives::Text),
     )
     .kernel(|arguments| write_values(arguments, |value, text| Ok(!value.starts_with(['[', '{']) && as_text(value, text)?))),
-    Function::new(&["json_type"], "json[, path]", "The type of a value.", &with_optional_path(Gives::Text)).kernel(|arguments| {
-        write_values(arguments, |value, text| {
-            text.push_str(type_of(value));
-            Ok(true)
-        })
-    }),
+    Function::new(&["json_type"], "json[, path]", "The type of a value.", &with_optional_path(Gives::Text))
+        .type_by_constants(list_for_wildcard)
+        .kernel(|arguments| {
+            write_values(arguments, |value, text| {
+                text.push_str(type_of(value));
+                Ok(true)
+            })
+        }),
     Function::new(&["json_exists"], "json, path", "Whether there is a value at a path.", &with_path(Boolean)).kernel(exists),
     Function::new(&["json_valid"], "text", "Whether a text is JSON.", &[Of(&[Text], Boolean)]).kernel(is_valid),
     Function::new(
@@ -80,6 +105,12 @@ pub(crate) const FUNCTIONS: &[Function] = &[
     )
     .kernel(object_keys),
 ];
+
+/// A call of one of the functions, for the planner of another dialect.
+pub fn call(name: &str, args: Vec<Expr>) -> Result<Expr> {
+    let function = TABLES.into_iter().flatten().find(|function| function.names[0] == name);
+    function.map(|function| function.call(args)).ok_or_else(|| internal_datafusion_err!("there is no function {name}"))
+}
 
 /// The library's functions that return no union, under its names. They take a path as several arguments.
 pub(crate) fn of_library() -> [Arc<ScalarUDF>; 9] {
@@ -123,7 +154,36 @@ fn values(arguments: &Arguments) -> Result<ArrayRef> {
     })
 }
 
+/// The documents of an argument, which have to be valid. The library refuses one that nests more than 200 levels deep.
+fn documents(arguments: &Arguments, at: usize) -> Result<Texts> {
+    let texts = arguments.texts(at)?;
+    let values = Texts::new(&arguments.invoke(&json_get_json_udf(), arguments.array(at).clone(), Vec::new())?)?;
+    for row in 0..arguments.array(at).len() {
+        if let Some(text) = texts.get(row).filter(|text| values.get(row).map(str::len) != Some(text.trim_ascii().len())) {
+            return exec_err!("invalid input syntax for type json: \"{text:.100}\"").because(Cause::InvalidText);
+        }
+    }
+    Ok(values)
+}
+
+fn list_for_wildcard(constants: &[Option<&ScalarValue>]) -> Option<DataType> {
+    path::with_wildcards(constants.get(1).copied()??).map(|_| DataType::new_list(DataType::Utf8, true))
+}
+
 fn write_values(arguments: &Arguments, write: fn(&str, &mut String) -> Result<bool>) -> Result<ArrayRef> {
+    if arguments.returns.is_nested()
+        && let Some(steps) = path::with_wildcards(&ScalarValue::try_from_array(arguments.array(1), 0)?)
+    {
+        let documents = Texts::new(&arguments.invoke(&json_get_json_udf(), arguments.array(0).clone(), Vec::new())?)?;
+        return lists(arguments, |row, push| {
+            let Some(document) = documents.get(row) else { return Ok(false) };
+            for value in path::matches(document, &steps)? {
+                let mut text = String::new();
+                push(write(value, &mut text)?.then_some(&text))?;
+            }
+            Ok(true)
+        });
+    }
     let values = Texts::new(&values(arguments)?)?;
     arguments.write(|row, text| values.get(row).map_or(Ok(false), |value| write(value, text)))
 }
@@ -135,52 +195,6 @@ fn as_text(value: &str, text: &mut String) -> Result<bool> {
         minify(value, text)?;
     }
     Ok(value != "null")
-}
-
-fn unquoted(string: &str) -> Result<Cow<'_, str>> {
-    if string.contains('\\') {
-        return serde_json::from_str(string)
-            .map(Cow::Owned)
-            .map_err(|e| exec_datafusion_err!("a string in JSON: {e}").because(Cause::InvalidText));
-    }
-    Ok(Cow::Borrowed(string.get(1..string.len() - 1).unwrap_or_default()))
-}
-
-/// Writes valid JSON without spaces, and each string and number in one spelling, so that equal values have equal texts. Keys keep their order.
-fn minify(json: &str, text: &mut String) -> Result<()> {
-    let mut rest = json;
-    while let Some(first) = rest.chars().next() {
-        let length = match first {
-            '"' => string_length(rest),
-            '-' | '0'..='9' => rest.find(|c: char| !matches!(c, '0'..='9' | '-' | '+' | '.' | 'e' | 'E')).unwrap_or(rest.len()),
-            other => other.len_utf8(),
-        };
-        let (token, after) = rest.split_at(length);
-        let respelled = match first {
-            '"' if token.contains('\\') => Some(serde_json::Value::from(unquoted(token)?)),
-            '-' | '0'..='9' if token.contains(['.', 'e', 'E']) => {
-                token.parse().ok().and_then(serde_json::Number::from_f64).map(Into::into)
-            }
-            _ => None,
-        };
-        match respelled {
-            Some(value) => text.push_str(&value.to_string()),
-            None => text.push_str(token.trim_ascii()),
-        }
-        rest = after;
-    }
-    Ok(())
-}
-
-/// The bytes of the string that a text begins with, with its quotes.
-fn string_length(json: &str) -> usize {
-    let mut is_escaped = true;
-    let end = json.bytes().position(|byte| {
-        let is_end = byte == b'"' && !is_escaped;
-        is_escaped = byte == b'\\' && !is_escaped;
-        is_end
-    });
-    end.map_or(json.len(), |end| end + 1)
 }
 
 fn type_of(value: &str) -> &'static str {

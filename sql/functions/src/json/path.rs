@@ -1,6 +1,12 @@
-//! Paths into JSON: `$.a."b c"[0][#-1]`, the pointer `/a/0`, a plain key, or an index.
+//! Paths into JSON: `$.a."b c"[0][#-1]`, the pointer `/a/0`, a plain key, or an index. `[*]` and `.*` are wildcards.
 
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err};
+
+use super::text::{members, parts};
+
+/// These stand for the wildcards among a path's steps.
+const ALL_ITEMS: ScalarValue = ScalarValue::Boolean(Some(true));
+const ALL_MEMBERS: ScalarValue = ScalarValue::Boolean(Some(false));
 
 /// Steps of a path, at most. No document that can be read nests deeper.
 const MAX_STEPS: usize = 256;
@@ -14,21 +20,57 @@ pub(crate) fn steps(path: &ScalarValue) -> Result<Vec<ScalarValue>> {
         _ if text.is_empty() => Some(Vec::new()),
         _ => Some(vec![text.into()]),
     };
-    steps.filter(|steps| steps.len() <= MAX_STEPS).ok_or_else(|| {
-        exec_datafusion_err!("the JSON path '{text:.100}' cannot be read. Paths look like $.a.\"b c\"[0][#-1], without wildcards")
+    steps.filter(|steps| steps.len() <= MAX_STEPS && !has_wildcard(steps)).ok_or_else(|| {
+        exec_datafusion_err!(
+            "the JSON path '{text:.100}' cannot be read. Paths look like $.a.\"b c\"[0][#-1]. Only a constant path of \
+             json_extract, json_extract_string or json_type may have the wildcards [*] and .*"
+        )
     })
+}
+
+fn has_wildcard(steps: &[ScalarValue]) -> bool {
+    steps.contains(&ALL_ITEMS) || steps.contains(&ALL_MEMBERS)
+}
+
+/// The steps of a path, if it has a wildcard.
+pub(super) fn with_wildcards(path: &ScalarValue) -> Option<Vec<ScalarValue>> {
+    dotted(path.try_as_str()??.strip_prefix('$')?).filter(|steps| steps.len() <= MAX_STEPS && has_wildcard(steps))
+}
+
+/// All values that a path leads to, in the order of the document.
+pub(super) fn matches<'a>(document: &'a str, steps: &[ScalarValue]) -> Result<Vec<&'a str>> {
+    let mut found = vec![document];
+    for step in steps {
+        for value in std::mem::take(&mut found) {
+            let items = || if value.starts_with('[') { parts(value) } else { Vec::new() };
+            match step {
+                _ if *step == ALL_ITEMS => found.extend(items()),
+                _ if *step == ALL_MEMBERS => found.extend(members(value)?.iter().map(|(_, value)| value)),
+                ScalarValue::Int64(Some(index @ 0..)) => found.extend(items().get(*index as usize)),
+                ScalarValue::Int64(Some(from_end)) => found.extend(items().iter().rev().nth(!*from_end as usize)),
+                key => {
+                    found.extend(members(value)?.iter().find(|(own, _)| key.try_as_str() == Some(Some(own))).map(|found| found.1))
+                }
+            }
+        }
+    }
+    Ok(found)
 }
 
 fn dotted(mut rest: &str) -> Option<Vec<ScalarValue>> {
     let mut steps = Vec::new();
     while !rest.is_empty() {
-        let (step, after) = if let Some(quoted) = rest.strip_prefix(".\"") {
+        let (step, after) = if let Some(after) = rest.strip_prefix("[*]") {
+            (ALL_ITEMS, after)
+        } else if let Some(after) = rest.strip_prefix(".*") {
+            (ALL_MEMBERS, after)
+        } else if let Some(quoted) = rest.strip_prefix(".\"") {
             quoted.split_once('"').filter(|(key, _)| !key.contains('\\')).map(|(key, after)| (key.into(), after))?
         } else if let Some(quoted) = rest.strip_prefix("[\"") {
             quoted.split_once("\"]").filter(|(key, _)| !key.contains('\\')).map(|(key, after)| (key.into(), after))?
         } else if let Some(plain) = rest.strip_prefix('.') {
             let (key, after) = plain.split_at(plain.find(['.', '[']).unwrap_or(plain.len()));
-            (!key.is_empty() && !key.starts_with('*')).then(|| (key.into(), after))?
+            (!key.is_empty()).then(|| (key.into(), after))?
         } else {
             let (index, after) = rest.strip_prefix('[')?.split_once(']')?;
             let index = index.strip_prefix('#').filter(|from_end| from_end.starts_with('-')).unwrap_or(index);

@@ -4,16 +4,17 @@ use datafusion::common::Result;
 use datafusion::functions_aggregate::first_last::first_value_udaf;
 use datafusion::logical_expr::expr::{AggregateFunction, Cast, ScalarFunction, WindowFunction};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, lit};
-use flightcache_variant::Target;
+use flightcache_variant::{Target, has_variant_layout};
 
 use super::calls::{as_call, extraction, is_function, json_steps, merged, normalized};
 use super::expressions::{Rewriter, make, refuse};
+use crate::json;
 
 /// The scalar functions that move values without a look at them. `corrected` is a stand-in.
 const MOVING: &str = "array_any_value array_append array_concat array_dims array_element array_length array_ndims array_pop_back \
     array_pop_front array_prepend array_repeat array_reverse array_slice arrow_field arrow_metadata arrow_typeof cardinality \
     corrected empty flatten get_field map map_entries map_extract map_keys map_values named_struct struct typeof _field_of_items \
-    _pg_convert _pg_to_json";
+    _pg_convert _pg_to_json _to_json json_array json_object";
 /// The aggregate and window functions that so treat their first argument.
 const CHOOSING: &str = "any_value arbitrary arg_max arg_max_null arg_min arg_min_null array_agg first first_value lag \
     last last_value lead list nth_value";
@@ -33,6 +34,9 @@ impl Rewriter<'_> {
     pub(super) fn scalar_call(&self, ScalarFunction { func, args }: &mut ScalarFunction) -> Result<Option<Expr>> {
         let name = func.name();
         match (name, &mut args[..]) {
+            ("to_json", [value]) if !has_variant_layout(&value.get_type(self.schema)?) => {
+                return Ok(Some(json::ENCODE.call(std::mem::take(args))));
+            }
             (_, [_, ..]) if is_function(name) => {
                 return normalized(name, std::mem::take(args), |cast| self.in_zone(cast)).map(Some);
             }
@@ -83,6 +87,7 @@ impl Rewriter<'_> {
 
     fn arguments(&self, name: &str, args: &mut [Expr], is_distinct: bool) -> Result<()> {
         match (name, args) {
+            ("count", [value]) if is_distinct && self.is_jsonb(value) => self.key(value),
             (_, args) if !args.iter().any(|arg| self.holds_variant(arg)) => Ok(()),
             ("count", [value]) if !is_distinct => {
                 if self.is_variant(value) {

@@ -33,7 +33,7 @@ const DESCRIPTIONS: [[&str; 3]; 6] = [
     ["variant_get", "variant, '$.path'[, 'type']", "The value at a JSON path, cast to a type, as in Spark."],
     ["try_variant_get", "variant, '$.path'[, 'type']", "Like variant_get, with NULL for a value that cannot be cast."],
     [TYPE_OF, "variant", "The name of the type of a variant's value."],
-    ["to_json", "variant", "A variant as JSON."],
+    ["to_json", "value", "A value as JSON."],
 ];
 
 pub(super) static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 6]> = LazyLock::new(|| {
@@ -47,9 +47,9 @@ pub(crate) fn is_function(name: &str) -> bool {
     DESCRIPTIONS.iter().any(|[known, ..]| *known == name)
 }
 
-/// Whether an expression calls one of the functions.
+/// Whether an expression calls one of the functions, or makes a `jsonb`, which is compared by a key as a variant is.
 pub(super) fn has_call(expr: &Expr) -> Result<bool> {
-    expr.exists_dyn(|expr| Ok(matches!(expr, Expr::ScalarFunction(call) if is_function(call.name()))))
+    expr.exists_dyn(|expr| Ok(matches!(expr, Expr::ScalarFunction(call) if is_function(call.name()) || call.name() == "_jsonb")))
 }
 
 pub(super) fn extraction(steps: Vec<Step>, target: Target) -> Result<Extraction> {
@@ -154,6 +154,15 @@ fn as_shredded(values: ArrayRef) -> Result<ArrayRef> {
     if to == *values.data_type() { Ok(values) } else { cast(&values, &to) }
 }
 
+/// Variants, or values that are not nested, as JSON in an array of type `Utf8`.
+pub(crate) fn scalars_as_json(values: &ArrayRef) -> Result<ArrayRef> {
+    if matches!(values.data_type(), DataType::Interval(_) | DataType::Duration(_)) {
+        return plan_err!("an interval cannot be written as JSON: cast it to text").because(Cause::CannotCast);
+    }
+    let texts = extraction(Vec::new(), Target::JSON)?.extract(&as_shredded(Arc::clone(values))?).map_err(labelled)?;
+    cast(&texts, &DataType::Utf8)
+}
+
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct VariantFunction {
     name: &'static str,
@@ -189,7 +198,11 @@ impl ScalarUDFImpl for VariantFunction {
         };
         let given = variant.data_type();
         // A plain value is taken for a variant only where it meets one. So a text with JSON in it is not misread as a string.
-        if !(has_variant_layout(given) || given.is_null() || self.name == EXTRACT_FUNCTION && !given.is_nested()) {
+        if !(has_variant_layout(given)
+            || given.is_null()
+            || self.name == "to_json"
+            || self.name == EXTRACT_FUNCTION && !given.is_nested())
+        {
             let subject = if self.name == EXTRACT_FUNCTION { "this operation" } else { self.name };
             return plan_err!("{subject} takes a VARIANT, not {}", type_name(given)).because(Cause::UnknownFunction);
         }

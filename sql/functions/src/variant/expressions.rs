@@ -2,19 +2,22 @@
 
 use std::collections::HashSet;
 use std::fmt::Display;
+use std::sync::Arc;
 
 use arrow::compute::kernels::cast_utils::parse_decimal;
 use arrow::datatypes::{DataType, Decimal128Type, FieldRef};
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
-use datafusion::logical_expr::expr::{BinaryExpr, Cast, TryCast};
-use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, cast, lit};
+use datafusion::logical_expr::expr::{BinaryExpr, Cast, InSubquery, SetComparison, TryCast};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, Projection, cast, lit};
 use flightcache_datafusion::error::{Because as _, Cause};
 use flightcache_dialect::walk::ExprWalks as _;
 use flightcache_variant::{CastType, Target, holds_variant, is_variant, ranked_constant};
 
 use super::calls::{as_call, extraction, has_call, merged_call};
 use super::marks::VariantTypes;
+use crate::forms::plain;
+use crate::json::{Mark, SORT_KEY};
 use crate::type_names::type_name;
 
 pub(super) fn refuse<T>(what: impl Display) -> Result<T> {
@@ -80,6 +83,16 @@ impl Rewriter<'_> {
         self.field(expr).is_some_and(|field| holds_variant(&self.types.restored(&field)))
     }
 
+    pub(super) fn is_jsonb(&self, expr: &Expr) -> bool {
+        let may_be = !matches!(expr, Expr::BinaryExpr(_) | Expr::GroupingSet(_));
+        may_be && expr.to_field(self.schema).is_ok_and(|(_, field)| Mark::of(&field) == Some(Mark::Jsonb))
+    }
+
+    /// Whether equal values of an expression may differ in their bytes.
+    pub(super) fn needs_key(&self, expr: &Expr) -> bool {
+        self.holds_variant(expr) || self.is_jsonb(expr)
+    }
+
     fn restore_marks(&self, expr: &mut Expr) -> Result<()> {
         // The node above an aggregate or a window restores the marks of their results.
         let is_value = matches!(
@@ -103,6 +116,13 @@ impl Rewriter<'_> {
 
     /// If a variant is among the operands of a comparison, all compare as variants. A path keeps its values beside constants.
     pub(super) fn compare(&self, operands: &mut [&mut Expr]) -> Result<()> {
+        let is_text = |operand: &Expr| operand.get_type(self.schema).is_ok_and(|of| plain(&of).is_string() || of.is_null());
+        if operands.iter().any(|operand| self.is_jsonb(operand)) && operands.iter().all(|operand| is_text(operand)) {
+            for operand in operands {
+                **operand = SORT_KEY.call(vec![std::mem::take(*operand).unalias()]);
+            }
+            return Ok(());
+        }
         let is_key = |operand: &Expr| as_call(operand).is_some_and(|(_, part)| *part.target() == Target::SortKey);
         if !operands.iter().any(|operand| is_key(operand) || self.holds_variant(operand)) {
             return Ok(());
@@ -193,6 +213,15 @@ impl Rewriter<'_> {
             Expr::Between(between) => self.compare(&mut [&mut between.expr, &mut between.low, &mut between.high])?,
             Expr::InList(list) => {
                 self.compare(&mut std::iter::once(&mut *list.expr).chain(&mut list.list).collect::<Vec<_>>())?;
+            }
+            Expr::InSubquery(InSubquery { expr: value, subquery, .. })
+            | Expr::SetComparison(SetComparison { expr: value, subquery, .. })
+                if self.is_jsonb(value) =>
+            {
+                self.key(value)?;
+                let keys = subquery.subquery.schema().columns().into_iter().map(|column| SORT_KEY.call(vec![column.into()]));
+                let keys = Projection::try_new(keys.collect(), Arc::clone(&subquery.subquery))?;
+                subquery.subquery = Arc::new(LogicalPlan::Projection(keys));
             }
             Expr::Like(like) => self.cast_if_variant(&mut like.expr, DataType::Utf8)?,
             Expr::Not(value) | Expr::IsTrue(value) | Expr::IsFalse(value) | Expr::IsNotTrue(value) | Expr::IsNotFalse(value) => {

@@ -22,7 +22,7 @@ use datafusion::common::Result;
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 
-pub(crate) use self::calls::is_function;
+pub(crate) use self::calls::{is_function, scalars_as_json};
 pub use self::expressions::rewrite_variants;
 pub(crate) use self::planner::AS_JSON;
 

@@ -1,4 +1,4 @@
-//! The analyzer rule that rewrites a statement's variants, from its tables upwards.
+//! The analyzer rule that rewrites a statement's variants, from its tables upwards. It also gives each `jsonb` its sort key.
 
 use std::sync::Arc;
 
@@ -21,6 +21,7 @@ use flightcache_variant::{Target, holds_variant, is_variant};
 use super::calls::has_call;
 use super::expressions::{Rewriter, make};
 use super::marks::VariantTypes;
+use crate::json::Mark;
 use crate::time::zone::DECLARED_INSTANTS;
 
 #[derive(Debug)]
@@ -41,6 +42,7 @@ impl AnalyzerRule for Variants {
             if node.inputs().is_empty() {
                 types.add(node.schema().fields());
             }
+            is_called |= node.schema().fields().iter().any(|field| Mark::of(field) == Some(Mark::Jsonb));
             node.apply_expressions_dyn(|expr| {
                 is_called |= has_call(expr)?;
                 Ok(TreeNodeRecursion::Continue)
@@ -62,7 +64,7 @@ fn rewrite(node: LogicalPlan, rewriter: &Rewriter<'_>) -> Result<LogicalPlan> {
     use LogicalPlan as P;
     let mut node = match node {
         P::Union(union) => return unify(union, rewriter.types),
-        P::Distinct(Distinct::All(input)) if columns(input.schema()).iter().any(|column| rewriter.holds_variant(column)) => {
+        P::Distinct(Distinct::All(input)) if columns(input.schema()).iter().any(|column| rewriter.needs_key(column)) => {
             let keys = columns(input.schema());
             return rewrite(P::Aggregate(Aggregate::try_new(input, keys, Vec::new())?), rewriter);
         }
@@ -84,7 +86,7 @@ fn rewrite(node: LogicalPlan, rewriter: &Rewriter<'_>) -> Result<LogicalPlan> {
                 join.join_constraint = JoinConstraint::On;
             }
         }
-        P::Aggregate(aggregate) if aggregate.group_expr.iter().any(|key| rewriter.holds_variant(key)) => {
+        P::Aggregate(aggregate) if aggregate.group_expr.iter().any(|key| rewriter.needs_key(key)) => {
             return grouped_by_keys(aggregate, rewriter);
         }
         _ => {}
@@ -120,11 +122,11 @@ fn grouped_by_keys(aggregate: &Aggregate, rewriter: &Rewriter<'_>) -> Result<Log
     let mut keys = aggregate.group_expr.clone();
     let mut calls = aggregate.aggr_expr.clone();
     for (at, (key, Column { relation, name, .. })) in keys.iter_mut().zip(aggregate.schema.columns()).enumerate() {
-        if rewriter.holds_variant(key) {
+        if rewriter.needs_key(key) {
             let mut value = key.clone();
             rewriter.key(key)?;
             *key = std::mem::take(key).alias(format!("__variant_key_{at}"));
-            make(&mut value, Target::VARIANT)?;
+            rewriter.unify(std::iter::once(&mut value))?;
             calls.push(first_value_udaf().call(vec![value]).alias_qualified(relation, name));
         }
     }

@@ -7,15 +7,19 @@ use datafusion::logical_expr::expr::Cast;
 use datafusion::logical_expr::{Expr, cast, lit};
 use flightcache_datafusion::error::{Because as _, Cause};
 use flightcache_datafusion::schema::JSON;
+use flightcache_functions::json::{self, Mark};
 use flightcache_variant::is_variant;
 
 use super::{Place, as_interval, text};
-use crate::kernels::{CONVERT, ROUND, TO_JSON};
+use crate::kernels::{CONVERT, ROUND};
 use crate::types::{Scalar, TIMESTAMP, Type};
 use crate::values;
 
 impl Place<'_> {
     pub(super) fn cast(&self, expr: Expr, to: Type) -> Result<Expr> {
+        if to == Scalar::Jsonb.into() {
+            return self.cast_to_jsonb(expr);
+        }
         if let Some(text) = text(&expr) {
             return Ok(self.literal(values::parse(text, to, self.zone)?, to));
         }
@@ -35,8 +39,9 @@ impl Place<'_> {
             }
             (Expr::ScalarFunction(mut list), scalar) if to.is_array && list.name() == "make_array" && !list.args.is_empty() => {
                 list.args = list.args.into_iter().map(|item| self.cast(item, scalar.into())).collect::<Result<_>>()?;
-                Expr::ScalarFunction(list)
+                self.keep_mark(Expr::ScalarFunction(list))?
             }
+            (expr, Scalar::Json) if self.mark(&expr) == Some(Mark::Jsonb) => json::call("_json", vec![expr])?,
             (expr, _) if from_type == Some(to) && !from.is_integer() => expr,
             (expr, _) if to.is_array && !from.is_string() => native(expr),
             (expr, _) if to.is_text() && (from.is_string() || from.is_integer() || from == DataType::Boolean) => native(expr),
@@ -70,7 +75,7 @@ impl Place<'_> {
 
     /// Whether an expression is a variant, or JSON that is taken from one and cast to JSON. A later rule folds such casts into
     /// one path.
-    fn is_of_variant(&self, expr: &Expr, to: Type) -> bool {
+    pub(super) fn is_of_variant(&self, expr: &Expr, to: Type) -> bool {
         let is_json = to == Scalar::Json.into();
         match expr {
             Expr::Cast(cast) => is_json && cast.field.extension_type_name() == Some(JSON) && self.is_of_variant(&cast.expr, to),
@@ -167,9 +172,10 @@ impl Place<'_> {
     pub(super) fn form(&self, expr: Expr, form: &str) -> Result<Expr> {
         let from = self.data_type(&expr);
         Ok(match form {
-            "json" if self.is_of_variant(&expr, Scalar::Json.into()) => self.cast(expr, Scalar::Json.into())?,
-            "json" => TO_JSON.call(vec![expr, self.null(Scalar::Json.into())?, lit(&**self.zone)]),
-            "document" if from.is_nested() => self.form(expr, "json")?,
+            "json" => self.to_json(expr)?,
+            "json array" => self.json_array(expr)?,
+            "row" => self.row(expr),
+            "document" => self.document(expr)?,
             // Unlike a cast, the output of a boolean is `t`.
             "output" if from == DataType::Boolean => left(cast(expr, DataType::Utf8), lit(1)),
             "output" => self.cast(expr, Scalar::Text.into())?,
@@ -177,6 +183,7 @@ impl Place<'_> {
             "index" if from.is_signed_integer() && !matches!(expr, Expr::Literal(ScalarValue::Int64(Some(0..)), _)) => {
                 greatest(vec![cast(expr, DataType::Int64), lit(0_i64)])
             }
+            "type name" if self.mark(&expr) == Some(Mark::Jsonb) => lit("jsonb"),
             "type name" => lit(self.field(&expr).map(|field| Type::of_field(&field).to_string()).unwrap_or_default()),
             // What is rounded to the places of a `numeric`.
             "digits" if from.is_floating() || text(&expr).is_some() => self.cast(expr, Scalar::Numeric.into())?,

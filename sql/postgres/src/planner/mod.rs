@@ -5,6 +5,7 @@
 
 mod calls;
 mod casts;
+mod json;
 mod operators;
 
 use std::sync::Arc;
@@ -32,6 +33,9 @@ pub(crate) const AS: &str = "<as>";
 pub(crate) const BOUND: &str = "<bound>";
 /// `= ANY (array)`
 pub(crate) const AMONG: &str = "<among>";
+/// JSON's `->` and `->>`.
+pub(crate) const ARROW: &str = "<arrow>";
+pub(crate) const LONG_ARROW: &str = "<long arrow>";
 
 #[derive(Debug)]
 pub(crate) struct Planner {
@@ -51,8 +55,9 @@ impl ExprPlanner for Planner {
         let name = text(&expr.right).unwrap_or_default();
         Ok(PlannerResult::Planned(match (hook.as_str(), Type::of_name(name)) {
             (CAST, Some(to)) => place.cast(expr.left, to)?,
-            (CALL, _) => place.call(expr.left)?,
-            (UNIFY, _) => place.unify(expr.left)?,
+            (CALL, _) => place.keep_mark(place.call(expr.left)?)?,
+            (UNIFY, _) => place.keep_mark(place.unify(expr.left)?)?,
+            (ARROW | LONG_ARROW, _) => place.arrow(expr.left, expr.right, hook == LONG_ARROW)?,
             (AS, _) => place.form(expr.left, name)?,
             (BOUND, _) => place.bound(expr.left, &expr.right)?,
             (AMONG, _) => place.among(expr.left, expr.right)?,

@@ -22,6 +22,9 @@ impl Place<'_> {
         &self,
         RawBinaryExpr { op, mut left, mut right }: RawBinaryExpr,
     ) -> Result<PlannerResult<RawBinaryExpr>> {
+        if let Some(planned) = self.json_operator(&op, &mut left, &mut right)? {
+            return Ok(PlannerResult::Planned(planned));
+        }
         match op {
             Op::Eq | Op::NotEq | Op::Lt | Op::LtEq | Op::Gt | Op::GtEq | Op::Modulo => self.meet(&mut [&mut left, &mut right])?,
             Op::PGExp => return self.call(power(left, right)).map(PlannerResult::Planned),

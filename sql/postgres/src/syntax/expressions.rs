@@ -8,7 +8,7 @@ use datafusion::sql::sqlparser::ast::{
 use flightcache_dialect::nodes::{binary, call, for_own_expressions, normalized, take_expr};
 
 use super::functions::arguments;
-use crate::planner::{AMONG, AS, CALL, CAST, CHOICES, HOOKED, UNIFY};
+use crate::planner::{AMONG, ARROW, AS, CALL, CAST, CHOICES, HOOKED, LONG_ARROW, UNIFY};
 use crate::types::{Scalar, Type};
 
 pub(super) fn string(text: &str) -> Expr {
@@ -27,7 +27,7 @@ fn hooked(expr: &mut Expr, name: &str) {
     *expr = hook(take_expr(expr), name, Expr::value(Value::Null));
 }
 
-fn cast_to(expr: Expr, to: impl Into<Type>) -> Expr {
+pub(super) fn cast_to(expr: Expr, to: impl Into<Type>) -> Expr {
     hook(expr, CAST, string(&to.into().name()))
 }
 
@@ -79,10 +79,6 @@ pub(super) fn unhook_frame(window: &mut WindowSpec) {
             });
         }
     }
-}
-
-fn is_value(expr: &Expr) -> bool {
-    if let Expr::Nested(inner) = expr { is_value(inner) } else { matches!(expr, Expr::Value(_)) }
 }
 
 fn pass_through(function: &str, expr: &mut Expr) {
@@ -166,12 +162,8 @@ pub(super) fn rewrite(expr: &mut Expr) {
                 Op::PGRegexMatch | Op::PGRegexIMatch | Op::PGRegexNotMatch | Op::PGRegexNotIMatch => {
                     pass_through("_pg_regex", right);
                 }
-                // Before anything but a constant, `->` may be a lambda's.
-                Op::Arrow if is_value(right) => {
-                    in_form("document", left);
-                    *expr = cast_to(take_expr(expr), Scalar::Json);
-                }
-                Op::LongArrow => in_form("document", left),
+                Op::Arrow => *expr = hook(take_expr(left), ARROW, take_expr(right)),
+                Op::LongArrow => *expr = hook(take_expr(left), LONG_ARROW, take_expr(right)),
                 _ => {}
             }
         }
@@ -191,6 +183,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
             hooked(expr, CALL);
         }
         Expr::CompoundFieldAccess { access_chain, .. } => {
+            let is_item = matches!(access_chain.last(), Some(AccessExpr::Subscript(Subscript::Index { .. })));
             for step in access_chain {
                 match step {
                     AccessExpr::Subscript(Subscript::Index { index }) => in_form("index", index),
@@ -199,6 +192,9 @@ pub(super) fn rewrite(expr: &mut Expr) {
                     }
                     AccessExpr::Dot(_) => {}
                 }
+            }
+            if is_item {
+                hooked(expr, CALL);
             }
         }
         Expr::AnyOp { left, compare_op: Op::Eq, right, .. } if !matches!(**right, Expr::Subquery(_)) => {
@@ -289,15 +285,6 @@ fn function(expr: &mut Expr) {
         ("regexp_replace", [_, _, replacement, ..]) => pass_through("_pg_replacement", replacement),
         ("sha256", _) => *expr = call("decode", [take_expr(expr), string("hex")]),
         ("encode", [_, form]) if form.to_string().to_ascii_lowercase().contains("'base64'") => pass_through("_pg_base64", expr),
-        ("json_agg" | "jsonb_agg", _) => {
-            rename(function, "array_agg");
-            in_form("json", expr);
-        }
-        (_, [document, ..]) if name.starts_with("json_extract") || is_among("json_array_length") => in_form("document", document),
-        ("json_build_object" | "jsonb_build_object", _) => {
-            rename(function, "named_struct");
-            in_form("json", expr);
-        }
         ("generate_series", _) => *expr = call("unnest", [take_expr(expr)]),
         ("percentile_disc" | "mode", _) => {
             if let ([key], FunctionArguments::List(list)) = (&mut function.within_group[..], &mut function.args)

@@ -4,11 +4,12 @@ use std::ops::ControlFlow;
 
 use datafusion::common::{Result, not_impl_err};
 use datafusion::sql::sqlparser::ast::{
-    Array, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Query,
-    SelectItem, SetExpr, TableFactor, TableWithJoins, Value,
+    Array, BinaryOperator, CastKind, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Query, SelectItem,
+    SetExpr, TableFactor, TableWithJoins, Value,
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
+pub(super) use flightcache_dialect::nodes::arguments;
 use flightcache_dialect::nodes::{binary, normalized, take_expr};
 use flightcache_dialect::walk::visit_expressions_mut;
 
@@ -59,7 +60,14 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     // Text and JSON
     ("quote_ident", 1, "_pg_quote_ident($1)"),
     ("quote_literal", 1, "_pg_quote_literal($1::text)"),
-    ("to_json to_jsonb row_to_json array_to_json", 1, "_pg_as($1, 'json')"),
+    ("to_json row_to_json array_to_json", 1, "_pg_as($1, 'json')"),
+    ("to_jsonb", 1, "_pg_as($1, 'json')::jsonb"),
+    ("jsonb_array_length", 1, "cardinality(_json_rows($1::jsonb, 'jsonb_array_length'))"),
+    (
+        "json_typeof jsonb_typeof",
+        1,
+        "lower(regexp_replace(replace(json_type(_pg_as($1, 'document')), 'VARCHAR', 'string'), 'U?BIGINT|DOUBLE', 'number'))",
+    ),
     ("parse_ident", 1, "_pg_parse_ident($1)"),
     // Arrays
     ("array_length array_upper", 2, "nullif(list_length($1, $2)::int, 0)"),
@@ -84,9 +92,9 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
 /// The engine's functions of these names mean something else.
 const REFUSED: [(&str, &str); 2] = [("regexp_matches", "regexp_match, or the operator ~"), ("array_dims", "array_length")];
 
-/// `json #> path`, with the path as a JSON pointer.
+/// The path of `json #> path` as a JSON pointer.
 const JSON_PATH: &str =
-    "($1, list_to_string(list_transform($2::text[], step -> '/' || replace(replace(step, '~', '~0'), '/', '~1')), ''))";
+    "list_to_string(list_transform($2::text[], step -> '/' || replace(replace(step, '~', '~0'), '/', '~1')), '')";
 
 /// The most items of an array that `ANY` and `ALL` are spelled out for.
 const MAX_SPELLED_ITEMS: usize = 100;
@@ -102,14 +110,6 @@ const REFERENCES: [(&str, &str, &str); 3] = [
 pub(super) fn is_keyword(name: &Ident) -> bool {
     name.quote_style.is_none()
         && ["current_schema", "current_role"].iter().any(|keyword| name.value.eq_ignore_ascii_case(keyword))
-}
-
-pub(super) fn arguments(call: &mut Function) -> Vec<&mut Expr> {
-    let FunctionArguments::List(list) = &mut call.args else { return Vec::new() };
-    list.args
-        .iter_mut()
-        .filter_map(|argument| if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = argument { Some(expr) } else { None })
-        .collect()
 }
 
 /// The result is in brackets, so that the walk visits all of it.
@@ -153,9 +153,8 @@ pub(super) fn expand(expr: &mut Expr, scope: &Scope) -> Result<()> {
             return Ok(());
         }
         Expr::BinaryOp { left, op: op @ (BinaryOperator::HashArrow | BinaryOperator::HashLongArrow), right } => {
-            let (function, cast) =
-                if *op == BinaryOperator::HashArrow { ("json_extract", "::json") } else { ("json_extract_string", "") };
-            *expr = filled(&format!("{function}{JSON_PATH}{cast}"), &[take_expr(left), take_expr(right)], scope)?;
+            let arrow = if *op == BinaryOperator::HashArrow { "->" } else { "->>" };
+            *expr = filled(&format!("$1 {arrow} {JSON_PATH}"), &[take_expr(left), take_expr(right)], scope)?;
             return Ok(());
         }
         Expr::Substring { expr, substring_from: Some(pattern), substring_for: None, shorthand: false, .. }

@@ -9,6 +9,7 @@ mod columns;
 mod empty;
 mod expressions;
 mod functions;
+mod json;
 mod tables;
 
 use std::ops::ControlFlow;
@@ -91,6 +92,7 @@ impl VisitorMut for Rewriter<'_> {
 
     fn pre_visit_select(&mut self, select: &mut Select) -> Flow {
         columns::name(select, &mut None);
+        json::name_columns(select);
         for item in &mut select.projection {
             if let SelectItem::ExprWithAlias { expr, .. } = item {
                 functions::show_name(expr);
@@ -121,10 +123,15 @@ impl VisitorMut for Rewriter<'_> {
 
     fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> Flow {
         self.table(table);
-        ControlFlow::Continue(())
+        flow(flightcache_dialect::unnest_json(table, json::rows))
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> Flow {
+        if let Expr::Function(call) = expr {
+            // Each arrow that remains is JSON's.
+            flightcache_functions::make_lambdas(call);
+            json::name_rows(call);
+        }
         functions::spell_out(expr);
         expressions::bind_sign(expr);
         flow(functions::expand(expr, self.scope))
@@ -132,6 +139,6 @@ impl VisitorMut for Rewriter<'_> {
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> Flow {
         expressions::rewrite(expr);
-        ControlFlow::Continue(())
+        flow(json::rewrite(expr))
     }
 }

@@ -7,6 +7,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
+use flightcache_dialect::json_table_function;
 use flightcache_dialect::nodes::{call_of, normalized, quoted, take_expr};
 
 use super::expressions::{hook, is_constant};
@@ -79,7 +80,8 @@ impl Rewriter<'_> {
         let TableFactor::Table { name, args: Some(list), alias, with_ordinality: false, .. } = table else { return Ok(()) };
         strip_catalog(name);
         let function = parts(name).concat();
-        if self.state.table_functions().contains_key(&function) || !self.state.scalar_functions().contains_key(&function) {
+        let is_table = self.state.table_functions().contains_key(&function) || json_table_function(name).is_some();
+        if is_table || !self.state.scalar_functions().contains_key(&function) {
             return Ok(());
         }
         let mut subquery = Parser::new(&GenericDialect {}).try_with_sql("SELECT 1")?.parse_query()?;
@@ -152,7 +154,7 @@ impl Rewriter<'_> {
 }
 
 /// The column of a function is named as its table is.
-fn name_column(alias: &mut Option<TableAlias>, function: &str) {
+pub(super) fn name_column(alias: &mut Option<TableAlias>, function: &str) {
     let alias = alias.get_or_insert_with(|| alias_of(Ident::new(function)));
     if alias.columns.is_empty() {
         alias.columns.push(TableAliasColumnDef { name: alias.name.clone(), data_type: None });

@@ -1,0 +1,127 @@
+//! Makes JSON of values. Each value is encoded on its own, and [`JOIN`] puts the texts together for both dialects.
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _};
+use arrow::datatypes::{DataType, Field};
+use datafusion::common::{Result, exec_err};
+use datafusion::functions_nested::expr_fn::make_array;
+use datafusion::logical_expr::lit;
+use datafusion::logical_expr::simplify::ExprSimplifyResult;
+use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_piece::children;
+use flightcache_variant::has_variant_layout;
+
+use super::Mark;
+use super::text::{join, minify, quoted};
+use crate::arguments::{Arguments, Texts, cast, position};
+use crate::forms::Form::{Computed, Of};
+use crate::forms::Takes::{Any, List, Text};
+use crate::forms::{Gives, plain};
+use crate::function::{Call, Function, becomes};
+use crate::variant::scalars_as_json;
+
+const ARRAY: &str = "[|,|,|]";
+const OBJECT: &str = "{|:|,|}";
+
+/// `to_json` of anything but a variant.
+pub(crate) const ENCODE: Function = Function::new(&["_to_json"], "value", "A value as JSON.", &[Of(&[Any], Gives::Text)])
+    .marked(Mark::Json)
+    .kernel(|arguments| {
+        let texts = encoded(arguments.field(0), arguments.array(0))?;
+        arguments.write(|row, text| Ok(texts[row].as_ref().map(|json| *text += json).is_some()))
+    });
+
+const JOIN: Function =
+    Function::new(&["_json_join"], "parts, layout", "An array or an object of JSON texts.", &[Of(&[List, Text], Gives::Text)])
+        .marked(Mark::Json)
+        .kernel(|arguments| {
+            let lists = cast(arguments.array(0), &DataType::new_list(DataType::Utf8, true))?;
+            let lists = lists.as_list::<i32>();
+            let layouts = arguments.texts(1)?;
+            arguments.write(|row, text| {
+                let (Some(at), Some(layout)) = (position(lists, row), layouts.get(row)) else { return Ok(false) };
+                *text = joined(layout, lists.value(at).as_string::<i32>().iter())?;
+                Ok(true)
+            })
+        });
+
+pub(super) const FUNCTIONS: &[Function] = &[
+    ENCODE,
+    JOIN,
+    Function::new(
+        &["json_object"],
+        "key, value, ...",
+        "An object as JSON.",
+        &[Computed(|types| types.len().is_multiple_of(2).then(|| (types.to_vec(), DataType::Utf8)))],
+    )
+    .marked(Mark::Json)
+    .rewrite(|call| build(call, OBJECT)),
+    Function::new(
+        &["json_array"],
+        "value, ...",
+        "An array as JSON.",
+        &[Computed(|types| Some((types.to_vec(), DataType::Utf8)))],
+    )
+    .marked(Mark::Json)
+    .rewrite(|call| build(call, ARRAY)),
+    Function::new(&["_json"], "text", "Marks a text as JSON.", &[Of(&[Text], Gives::Text)])
+        .marked(Mark::Json)
+        .kernel(|arguments| Ok(arguments.array(0).clone())),
+];
+
+fn build(call: Call<'_>, layout: &str) -> Result<ExprSimplifyResult> {
+    let parts = call.args.into_iter().map(|value| ENCODE.call(vec![value]));
+    becomes(JOIN.call(vec![make_array(parts.collect()), lit(layout)]))
+}
+
+/// NULL becomes JSON's null, and a key that is a number or a boolean becomes a string.
+fn joined<'a>(layout: &str, parts: impl Iterator<Item = Option<&'a str>>) -> Result<String> {
+    let is_object = layout.starts_with('{');
+    let parts = parts.map(|part| part.unwrap_or("null")).enumerate().map(|(at, part)| match part.bytes().next() {
+        _ if !is_object || at % 2 == 1 || part.starts_with('"') => Ok(part.to_owned()),
+        Some(b'n' | b'[' | b'{') => {
+            exec_err!("a key in JSON must be a scalar that is not NULL, not {part:.100}").because(Cause::InvalidArgument)
+        }
+        _ => Ok(quoted(part)),
+    });
+    Ok(join(layout, parts.collect::<Result<Vec<_>>>()?))
+}
+
+/// Each value as `DuckDB` writes it. The recursion follows the type, whose depth the parser and the file readers bound.
+fn encoded(field: &Field, array: &ArrayRef) -> Result<Vec<Option<String>>> {
+    let rows = |of_row: &dyn Fn(usize) -> Result<String>| {
+        (0..array.len()).map(|row| array.is_valid(row).then(|| of_row(row)).transpose()).collect()
+    };
+    match array.data_type() {
+        DataType::Dictionary(_, values) => encoded(field, &cast(array, plain(values))?),
+        DataType::Struct(fields) if !has_variant_layout(array.data_type()) => {
+            let columns = fields.iter().zip(array.as_struct().columns());
+            let columns = columns.map(|(field, array)| Ok((quoted(field.name()), encoded(field, array)?)));
+            let columns = columns.collect::<Result<Vec<_>>>()?;
+            rows(&|row| joined(OBJECT, columns.iter().flat_map(|(key, values)| [Some(&**key), values[row].as_deref()])))
+        }
+        DataType::Map(..) => {
+            let maps = array.as_map();
+            let (key, value) = maps.entries_fields();
+            let columns = [encoded(key, maps.keys())?, encoded(value, maps.values())?];
+            let entries = |row: usize| maps.offsets()[row] as usize..maps.offsets()[row + 1] as usize;
+            rows(&|row| joined(OBJECT, entries(row).flat_map(|at| columns.iter().map(move |texts| texts[at].as_deref()))))
+        }
+        list if let [item] = children(list)
+            && !matches!(list, DataType::Struct(_)) =>
+        {
+            let lists = cast(array, &DataType::LargeList(item.clone()))?;
+            let offsets = lists.as_list::<i64>().offsets();
+            let items = encoded(item, lists.as_list::<i64>().values())?;
+            rows(&|row| joined(ARRAY, items[offsets[row] as usize..offsets[row + 1] as usize].iter().map(Option::as_deref)))
+        }
+        DataType::Null => Ok(vec![None; array.len()]),
+        _ if Mark::of(field).is_some() => {
+            let texts = Texts::new(array)?;
+            rows(&|row| {
+                let mut json = String::new();
+                minify(texts.get(row).unwrap_or_default(), &mut json).map(|()| json)
+            })
+        }
+        _ => Ok(scalars_as_json(array)?.as_string::<i32>().iter().map(|json| json.map(Into::into)).collect()),
+    }
+}

@@ -1,0 +1,82 @@
+//! The items of an array, or the members of an object, as a list of structs. `flightcache_dialect` unnests it to a table.
+
+use std::sync::Arc;
+
+use arrow::array::{Array as _, ArrayRef, ListArray, StringBuilder, StructArray};
+use arrow::buffer::OffsetBuffer;
+use arrow::datatypes::{DataType, Field, Fields};
+use datafusion::common::{Result, exec_err};
+use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_dialect::JSON_ROWS;
+
+use super::text::{members, parts, plain};
+use super::{Mark, documents, type_of};
+use crate::arguments::Arguments;
+use crate::forms::Form::Of;
+use crate::forms::Gives;
+use crate::forms::Takes::Text;
+use crate::function::Function;
+
+/// The second argument is the name of `PostgreSQL`'s function, or empty for `DuckDB`'s `json_each`.
+pub(super) const ROWS: Function =
+    Function::new(&[JSON_ROWS], "json, 'function'", "JSON as rows.", &[Of(&[Text, Text], Gives::Texts)])
+        .type_by_constants(|constants| Some(DataType::new_list(DataType::Struct(columns(constants[1]?.try_as_str()??)), true)))
+        .kernel(rows);
+
+fn columns(function: &str) -> Fields {
+    let text = |name| Field::new(name, DataType::Utf8, true);
+    let mark = if function.starts_with("jsonb") { Mark::Jsonb } else { Mark::Json };
+    let value = if function.ends_with("_text") { text("value") } else { mark.on(text("value")) };
+    Fields::from(match function {
+        "" => vec![text("key"), value, text("type")],
+        _ if function.contains("_each") => vec![text("key"), value],
+        _ if function.ends_with("_keys") => vec![text("key")],
+        _ => vec![value],
+    })
+}
+
+fn rows(arguments: &Arguments) -> Result<ArrayRef> {
+    let documents = documents(arguments, 0)?;
+    let function = arguments.texts(1)?;
+    let function = function.get(0).unwrap_or_default();
+    let fields = columns(function);
+    let mut builders: Vec<_> = fields.iter().map(|_| StringBuilder::new()).collect();
+    let mut lengths = Vec::new();
+    for json in (0..arguments.rows).map(|row| documents.get(row)) {
+        let takes_array = function.contains("_array");
+        let entries = match json {
+            None => Vec::new(),
+            Some(json) if json.starts_with('{') && !takes_array => {
+                members(json)?.into_iter().map(|(key, value)| (Some(key), value)).collect()
+            }
+            Some(json) if json.starts_with('[') && (takes_array || function.is_empty()) => {
+                parts(json).into_iter().enumerate().map(|(at, item)| (Some(at.to_string().into()), item)).collect()
+            }
+            Some(scalar) if function.is_empty() => vec![(None, scalar)],
+            Some(json) => {
+                let wanted = if takes_array { "an array" } else { "an object" };
+                return exec_err!("{function} takes {wanted}, not {json:.100}").because(Cause::InvalidArgument);
+            }
+        };
+        lengths.push(entries.len());
+        for (key, value) in entries {
+            for (field, builder) in fields.iter().zip(&mut builders) {
+                let text = match field.name().as_str() {
+                    "key" => key.clone(),
+                    "type" => Some(type_of(value).into()),
+                    _ if Mark::of(field).is_some() => Some(value.into()),
+                    _ => plain(value)?,
+                };
+                match text {
+                    Some(text) => arguments.append(builder, &text)?,
+                    None => builder.append_null(),
+                }
+            }
+        }
+    }
+    let items = StructArray::try_new(fields, builders.iter_mut().map(|texts| Arc::new(texts.finish()) as _).collect(), None)?;
+    let Ok(offsets) = OffsetBuffer::try_from_lengths(lengths) else { return exec_err!("one batch of JSON has too many items") };
+    let item = Arc::new(Field::new_list_field(items.data_type().clone(), true));
+    let nulls = (0..arguments.rows).map(|row| documents.get(row).is_some()).collect();
+    Ok(Arc::new(ListArray::try_new(item, offsets, Arc::new(items), Some(nulls))?))
+}

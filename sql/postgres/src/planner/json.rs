@@ -1,0 +1,179 @@
+//! The operators of `json` and `jsonb`, and the [`Mark`] by which a text is known as either.
+//!
+//! Both are sent as `json`. The analyzer's rule for variants makes `jsonb` compare, sort, group and join by its value.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field};
+use datafusion::common::{Result, not_impl_err};
+use datafusion::functions::expr_fn::named_struct;
+use datafusion::functions_nested::expr_fn::make_array;
+use datafusion::logical_expr::{Expr, cast, lit};
+use datafusion::sql::sqlparser::ast::BinaryOperator as Op;
+use flightcache_functions::json::{Mark, call};
+
+use super::{Place, text};
+use crate::kernels::TO_JSON;
+use crate::types::{Scalar, Type};
+use crate::values;
+
+fn marked(json: Expr, mark: Mark) -> Result<Expr> {
+    call(if mark == Mark::Jsonb { "_jsonb" } else { "_json" }, vec![json])
+}
+
+impl Place<'_> {
+    pub(super) fn mark(&self, expr: &Expr) -> Option<Mark> {
+        self.field(expr).and_then(|field| Mark::of(&field))
+    }
+
+    /// The text of a value that is taken for JSON. Lists, structs, maps and variants are.
+    pub(super) fn document(&self, expr: Expr) -> Result<Expr> {
+        if self.data_type(&expr).is_nested() { self.to_json(expr) } else { Ok(expr) }
+    }
+
+    pub(super) fn cast_to_jsonb(&self, expr: Expr) -> Result<Expr> {
+        match self.document(expr)? {
+            jsonb if self.mark(&jsonb) == Some(Mark::Jsonb) => Ok(jsonb),
+            column if text(&column).is_none() && self.data_type(&column).is_string() => marked(column, Mark::Jsonb),
+            other => marked(self.cast(other, Scalar::Json.into())?, Mark::Jsonb),
+        }
+    }
+
+    pub(super) fn to_json(&self, expr: Expr) -> Result<Expr> {
+        let value = match (self.row(expr), Scalar::Json.into()) {
+            (variant, json) if self.is_of_variant(&variant, json) => return self.cast(variant, json),
+            // The optimizer may replace an expression by one without its mark, but it keeps a call.
+            (json, _) if self.mark(&json).is_some() => marked(json, Mark::Json)?,
+            (value, _) => value,
+        };
+        Ok(TO_JSON.call(vec![value, self.null(Scalar::Json.into())?, lit(&**self.zone)]))
+    }
+
+    /// The struct that `ROW(…)` or the name of a table stands for. Other expressions stay.
+    pub(super) fn row(&self, expr: Expr) -> Expr {
+        let members: Vec<(String, Expr)> = match &expr {
+            Expr::Column(name) if name.relation.is_none() && !self.schema.has_column_with_unqualified_name(&name.name) => {
+                let own = self.schema.iter().filter(|(table, _)| table.is_some_and(|table| table.table() == name.name));
+                own.map(|column| (column.1.name().clone(), Expr::from(column))).collect()
+            }
+            Expr::ScalarFunction(row) if row.name() == "struct" => {
+                (1..).map(|at| format!("f{at}")).zip(row.args.clone()).collect()
+            }
+            _ => Vec::new(),
+        };
+        if members.is_empty() {
+            return expr;
+        }
+        let fields = members.iter().map(|(name, value)| {
+            let field = self.field(value).map_or(Field::new("", DataType::Null, true), Arc::unwrap_or_clone);
+            field.with_name(name).with_nullable(true)
+        });
+        let with_marks = DataType::Struct(fields.collect());
+        cast(named_struct(members.into_iter().flat_map(|(name, value)| [lit(name), value]).collect()), with_marks)
+    }
+
+    /// `json_agg`, of the list that `array_agg` has made.
+    pub(super) fn json_array(&self, list: Expr) -> Result<Expr> {
+        let has_rows = matches!(self.data_type(&list), DataType::List(item) if item.data_type().is_nested());
+        let items = call("_json_items", vec![self.to_json(self.keep_mark(list)?)?])?;
+        call("_json_join", vec![items, lit(if has_rows { "[|, \n |, \n |]" } else { "[|, |, |]" })])
+    }
+
+    /// `->`, or with `is_text` `->>`.
+    pub(super) fn arrow(&self, json: Expr, step: Expr, is_text: bool) -> Result<Expr> {
+        let mut json = self.document(json)?;
+        let is_jsonb = self.mark(&json) == Some(Mark::Jsonb);
+        // A path into a variant is read without the rest of the document.
+        if let Expr::ScalarFunction(jsonb) = &mut json
+            && jsonb.name() == "_jsonb"
+            && jsonb.args.iter().any(|inner| self.is_of_variant(inner, Scalar::Json.into()))
+        {
+            json = jsonb.args.remove(0);
+        }
+        let part = match (self.is_of_variant(&json, Scalar::Json.into()), is_text) {
+            (true, true) => return call("json_extract_string", vec![json, step]),
+            (false, true) => return call("_json_text_at", vec![json, step]),
+            (true, false) => self.cast(call("json_extract", vec![json, step])?, Scalar::Json.into())?,
+            (false, false) => call("_json_at", vec![json, step])?,
+        };
+        if is_jsonb { marked(part, Mark::Jsonb) } else { Ok(part) }
+    }
+
+    /// Plans an operator of `jsonb`. `json` has none in `PostgreSQL`, and gets them here rather than those of text.
+    pub(super) fn json_operator(&self, op: &Op, left: &mut Expr, right: &mut Expr) -> Result<Option<Expr>> {
+        let jsonb = |operand: &mut Expr| self.cast_to_jsonb(std::mem::take(operand));
+        let marks = || [&*left, &*right].map(|operand| self.mark(operand));
+        let planned = match op {
+            Op::AtArrow | Op::ArrowAt if [&*left, &*right].iter().any(|array| self.is_array(array)) => return Ok(None),
+            Op::AtArrow => call("_jsonb_contains", vec![jsonb(left)?, jsonb(right)?]),
+            Op::ArrowAt => call("_jsonb_contains", vec![jsonb(right)?, jsonb(left)?]),
+            Op::Question => {
+                let key = std::mem::take(right);
+                let has = call("_jsonb_has", vec![jsonb(left)?, make_array(vec![key.clone()]), lit(0)])?;
+                datafusion::logical_expr::when(key.is_not_null(), has).end()
+            }
+            Op::QuestionPipe | Op::QuestionAnd => {
+                let keys = self.cast(std::mem::take(right), Type { scalar: Scalar::Text, is_array: true })?;
+                call("_jsonb_has", vec![jsonb(left)?, keys, lit(i32::from(*op == Op::QuestionAnd))])
+            }
+            // Beside a constant, only `jsonb` is merged. Beside text, both are text.
+            Op::StringConcat => match marks() {
+                [Some(_), Some(_)] => call("_jsonb_concat", vec![jsonb(left)?, jsonb(right)?]),
+                [Some(Mark::Jsonb), None] | [None, Some(Mark::Jsonb)] if text(left).or(text(right)).is_some() => {
+                    call("_jsonb_concat", vec![jsonb(left)?, jsonb(right)?])
+                }
+                _ => return Ok(None),
+            },
+            Op::Eq | Op::NotEq | Op::Lt | Op::LtEq | Op::Gt | Op::GtEq => {
+                // The equality of a column's text prunes row groups.
+                let is_pruning = |operand: &Expr| matches!(op, Op::Eq | Op::NotEq) && matches!(operand, Expr::Column(_));
+                let is_json = |operand: &Expr| !is_pruning(operand) && self.mark(operand) == Some(Mark::Json);
+                if is_json(right) && self.may_be_json(left) {
+                    *right = jsonb(right)?;
+                } else if self.may_be_json(right) && is_json(left) {
+                    *left = jsonb(left)?;
+                }
+                return Ok(None);
+            }
+            _ => return Ok(None),
+        };
+        planned.map(Some)
+    }
+
+    fn is_array(&self, expr: &Expr) -> bool {
+        self.field(expr).is_some_and(|field| Type::of_field(&field).is_array)
+    }
+
+    fn may_be_json(&self, expr: &Expr) -> bool {
+        text(expr).map_or_else(|| self.mark(expr).is_some(), |text| values::parse(text, Scalar::Json.into(), self.zone).is_ok())
+    }
+
+    /// Restores the mark that `CASE`, `coalesce`, `array_agg` and their like drop from the values that they pass on.
+    pub(super) fn keep_mark(&self, expr: Expr) -> Result<Expr> {
+        let (name, values): (_, Vec<&Expr>) = match &expr {
+            Expr::Alias(alias) if matches!(*alias.expr, Expr::AggregateFunction(_)) => return self.keep_mark(expr.unalias()),
+            Expr::Case(case) => {
+                ("", case.when_then_expr.iter().map(|(_, then)| &**then).chain(case.else_expr.as_deref()).collect())
+            }
+            Expr::ScalarFunction(call) => (call.name(), call.args.iter().collect()),
+            Expr::AggregateFunction(call) => ("", call.params.args.iter().collect()),
+            Expr::WindowFunction(call) => ("", call.params.args.iter().collect()),
+            Expr::Unnest(unnest) => ("", vec![&*unnest.expr]),
+            _ => return Ok(expr),
+        };
+        let mark = |value: &&Expr| match self.field(value)?.as_ref() {
+            field if let DataType::List(item) = field.data_type() => Mark::of(item),
+            field => Mark::of(field),
+        };
+        let is_text = |value: &&Expr| self.data_type(value).is_string() && !self.may_be_json(value);
+        let Some(mark) = values.iter().filter_map(mark).max().filter(|_| !values.iter().any(is_text)) else { return Ok(expr) };
+        match self.data_type(&expr) {
+            _ if matches!(name, "greatest" | "least") => not_impl_err!("{name} of JSON is not supported: use CASE"),
+            DataType::List(item) if item.data_type().is_string() => {
+                Ok(cast(expr, DataType::List(Arc::new(mark.on(Field::clone(&item))))))
+            }
+            string if string.is_string() => marked(expr, mark),
+            _ => Ok(expr),
+        }
+    }
+}
