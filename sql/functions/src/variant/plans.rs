@@ -25,7 +25,7 @@ use crate::json::Mark;
 use crate::time::zone::DECLARED_INSTANTS;
 
 #[derive(Debug)]
-pub(super) struct Variants;
+pub struct Variants;
 
 impl AnalyzerRule for Variants {
     fn name(&self) -> &'static str {
