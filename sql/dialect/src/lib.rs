@@ -33,7 +33,7 @@ use self::relations::DeferredPlanner;
 pub use self::relations::{AGAIN, WithFileNames, repeated_name};
 use self::syntax::Rewritten;
 pub use self::syntax::{JSON_ROWS, ROW_COLUMN, is_own_table_function, json_table_function, unnest_json};
-pub use self::tokens::{MATERIALIZED_ALIAS, standard_tokens};
+pub use self::tokens::{MATERIALIZED_ALIAS, question_operators, standard_tokens};
 
 /// Begins the context that labels an error with its cause. `flightcache_datafusion::error` reads it.
 pub const CAUSE_LABEL: &str = "cause: ";

@@ -108,7 +108,7 @@ fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str) -> Result<Name
     if is_postgres {
         view.set_postgres();
     }
-    if words.has_parameter() {
+    if words.has_parameter(is_postgres) {
         return Err(Error::invalid("a view's query takes no parameters"));
     }
     Ok(NameChange::Create { name, schema, definition: Definition::View(view), if_not_exists, or_replace })

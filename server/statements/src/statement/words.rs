@@ -117,8 +117,9 @@ impl<'a> Words<'a> {
         sql.get(offset(sql, self.rest.first()?.span.start)..offset(sql, self.rest.last()?.span.end))
     }
 
-    pub(super) fn has_parameter(self) -> bool {
-        self.rest.iter().any(|token| matches!(token.token, Token::Placeholder(_)))
+    /// To `PostgreSQL`, `?` is an operator.
+    pub(super) fn has_parameter(self, is_postgres: bool) -> bool {
+        self.rest.iter().any(|token| matches!(&token.token, Token::Placeholder(name) if !is_postgres || name != "?"))
     }
 }
 

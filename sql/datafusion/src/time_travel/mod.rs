@@ -76,6 +76,9 @@ pub fn without_clauses(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
 /// Parses statements of the [dialect](flightcache_dialect), whose tables may have time travel clauses. The tokens must have their locations. Refuses trees that are too deep.
 pub fn parse_statements(mut tokens: Vec<TokenWithSpan>, dialect: &dyn Dialect) -> Result<VecDeque<Statement>> {
     let clauses = clause::take(&mut tokens);
+    if dialect.is::<PostgreSqlDialect>() {
+        flightcache_dialect::question_operators(&mut tokens);
+    }
     let tokens = flightcache_dialect::standard_tokens(tokens)?;
     let parse = |tokens: Vec<TokenWithSpan>, dialect: &dyn Dialect| {
         DFParserBuilder::new(tokens).with_dialect(dialect).build()?.parse_statements()

@@ -30,7 +30,7 @@ pub use self::read_parquet::WithFileNames;
 pub(crate) use self::read_parquet::{ParquetFiles, table_named};
 pub(crate) use self::sample::{SampleSize, sample_of_from};
 pub use self::select::{AGAIN, repeated_name};
-pub(crate) use self::unnest::is_unnest_of_columns;
+pub(crate) use self::unnest::{is_of_json, is_unnest_of_columns};
 use crate::nodes::{self, as_number, by_positions, derived, number, select_all};
 
 #[derive(Debug)]

@@ -21,7 +21,7 @@ pub(crate) fn is_unnest_of_columns(table: &mut TableFactor, is_first: bool) -> b
     *with_ordinality || is_of_json(array_exprs) || (has_column && !is_first)
 }
 
-fn is_of_json(lists: &[SqlExpr]) -> bool {
+pub(crate) fn is_of_json(lists: &[SqlExpr]) -> bool {
     matches!(lists, [SqlExpr::Function(call)] if is_named(&call.name, JSON_ROWS))
 }
 

@@ -10,7 +10,7 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::tables;
 use crate::nodes::{as_number, for_own_expressions, is_wildcard};
-use crate::relations::{has_own_joins, is_unnest_of_columns, sample_of_from};
+use crate::relations::{has_own_joins, is_of_json, is_unnest_of_columns, sample_of_from};
 use crate::{refuse, refuse_any};
 
 /// The name of the column of an `UNNEST` without an alias.
@@ -161,7 +161,7 @@ fn name_unnested_columns(select: &mut Select) {
         let is_of_columns = is_unnest_of_columns(table, at == 0);
         let TableFactor::UNNEST { alias, array_exprs, .. } = table else { continue };
         let name = match alias {
-            Some(alias) if !alias.columns.is_empty() => continue,
+            Some(alias) if !alias.columns.is_empty() || is_of_json(array_exprs) => continue,
             Some(alias) if !used.contains(UNNEST) && array_exprs.len() == 1 => alias.name.clone(),
             _ => Ident::new(UNNEST),
         };

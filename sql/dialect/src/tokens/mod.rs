@@ -41,6 +41,27 @@ pub fn standard_tokens(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSp
     queries::standard_queries(tokens)
 }
 
+/// Turns each `?` after an operand into `jsonb`'s operator `?`, `?|` or `?&`. It may have been numbered as a parameter.
+pub fn question_operators(tokens: &mut Vec<TokenWithSpan>) {
+    use Keyword as K;
+    let mut follows_operand = false;
+    for TokenWithSpan { token, span } in tokens.iter_mut().filter(|token| !matches!(token.token, Token::Whitespace(_))) {
+        if follows_operand && matches!(token, Token::Placeholder(_)) && span.end.column == span.start.column + 1 {
+            *token = Token::Question;
+        }
+        follows_operand =
+            ends_operand(token) && !matches!(keyword(token), K::LIMIT | K::OFFSET | K::INTERVAL | K::FOR | K::ESCAPE);
+    }
+    tokens.dedup_by(|next, first| {
+        first.token = match (&first.token, &next.token) {
+            (Token::Question, Token::Pipe) => Token::QuestionPipe,
+            (Token::Question, Token::Ampersand) => Token::QuestionAnd,
+            _ => return false,
+        };
+        true
+    });
+}
+
 /// Turns `1` and `_000` into `1000`.
 fn join_digit_groups(tokens: &mut Vec<TokenWithSpan>) {
     tokens.dedup_by(|next, first| {

@@ -12,7 +12,7 @@ use flightcache_variant::has_variant_layout;
 
 use super::Mark;
 use super::text::{join, minify, quoted};
-use crate::arguments::{Arguments, Texts, cast, position};
+use crate::arguments::{Texts, cast, position};
 use crate::forms::Form::{Computed, Of};
 use crate::forms::Takes::{Any, List, Text};
 use crate::forms::{Gives, plain};

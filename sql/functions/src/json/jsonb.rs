@@ -41,6 +41,15 @@ pub(super) const FUNCTIONS: &[Function] = &[
     Function::new(&["_jsonb_concat"], "json, json", "The operator ||.", &[Of(&[Text, Text], Gives::Text)])
         .marked(Mark::Jsonb)
         .kernel(concat),
+    Function::new(&["_jsonb_nullif"], "json, json", "nullif, by value.", &[Of(&[Text, Text], Gives::Text)])
+        .marked(Mark::Jsonb)
+        .kernel(|arguments| {
+            let [values, others] = [normalized(arguments, 0)?, normalized(arguments, 1)?];
+            arguments.write(|row, text| {
+                *text += values.get(row).unwrap_or_default();
+                Ok(!text.is_empty() && others.get(row).map(key).transpose()? != Some(key(text)?))
+            })
+        }),
     Function::new(&["_jsonb_contains"], "json, json", "The operator @>.", &[Of(&[Text, Text], Boolean)]).kernel(|arguments| {
         let [whole, part] = [normalized(arguments, 0)?, normalized(arguments, 1)?];
         // Only at the top does an array contain a bare scalar.
@@ -131,16 +140,17 @@ fn write_key(json: &str, key: &mut String) -> Result<()> {
     Ok(())
 }
 
+fn key(json: &str) -> Result<String> {
+    let mut key = String::new();
+    write_key(json, &mut key).map(|()| key)
+}
+
 fn contains(whole: &str, part: &str) -> Result<bool> {
     let brackets = [whole, part].map(|json| json.bytes().next().filter(|first| matches!(first, b'[' | b'{')));
     if brackets[0] != brackets[1] {
         return Ok(false);
     }
-    let Some(bracket) = brackets[0] else {
-        let mut keys = [String::new(), String::new()];
-        write_key(whole, &mut keys[0]).and(write_key(part, &mut keys[1]))?;
-        return Ok(keys[0] == keys[1]);
-    };
+    let Some(bracket) = brackets[0] else { return Ok(key(whole)? == key(part)?) };
     // An entry is an item, or a key and its value.
     let width = if bracket == b'[' { 1 } else { 2 };
     let entries = parts(whole);

@@ -49,7 +49,8 @@ pub(super) fn matches<'a>(document: &'a str, steps: &[ScalarValue]) -> Result<Ve
                 ScalarValue::Int64(Some(index @ 0..)) => found.extend(items().get(*index as usize)),
                 ScalarValue::Int64(Some(from_end)) => found.extend(items().iter().rev().nth(!*from_end as usize)),
                 key => {
-                    found.extend(members(value)?.iter().find(|(own, _)| key.try_as_str() == Some(Some(own))).map(|found| found.1))
+                    found
+                        .extend(members(value)?.iter().find(|(own, _)| key.try_as_str() == Some(Some(own))).map(|found| found.1));
                 }
             }
         }

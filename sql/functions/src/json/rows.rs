@@ -75,8 +75,10 @@ fn rows(arguments: &Arguments) -> Result<ArrayRef> {
         }
     }
     let items = StructArray::try_new(fields, builders.iter_mut().map(|texts| Arc::new(texts.finish()) as _).collect(), None)?;
-    let Ok(offsets) = OffsetBuffer::try_from_lengths(lengths) else { return exec_err!("one batch of JSON has too many items") };
+    if i32::try_from(items.len()).is_err() {
+        return exec_err!("one batch of JSON has too many items");
+    }
     let item = Arc::new(Field::new_list_field(items.data_type().clone(), true));
     let nulls = (0..arguments.rows).map(|row| documents.get(row).is_some()).collect();
-    Ok(Arc::new(ListArray::try_new(item, offsets, Arc::new(items), Some(nulls))?))
+    Ok(Arc::new(ListArray::try_new(item, OffsetBuffer::from_lengths(lengths), Arc::new(items), Some(nulls))?))
 }

@@ -1,23 +1,46 @@
 //! The results of `->` and of a cast to JSON are plain text, as clients of earlier releases expect. So a function that embeds
 //! JSON in JSON learns from the syntax tree which arguments need no quotes.
 
-use datafusion::sql::sqlparser::ast::{BinaryOperator, DataType, Expr, Function};
-use flightcache_dialect::nodes::{arguments, call, is_named, take_expr};
+use datafusion::sql::sqlparser::ast::{BinaryOperator, DataType, Expr, Function, Value};
+use flightcache_dialect::nodes::{arguments, call, call_of, is_named, take_expr};
+
+const BUILDERS: [&str; 3] = ["json_object", "json_array", "to_json"];
+
+fn is_among(function: &Function, names: &[&str]) -> bool {
+    names.iter().any(|name| is_named(&function.name, name))
+}
 
 pub(crate) fn mark_arguments(function: &mut Function) {
-    if ["json_object", "json_array", "to_json"].iter().any(|name| is_named(&function.name, name)) {
-        arguments(function).into_iter().for_each(mark);
+    if is_among(function, &BUILDERS) {
+        for argument in arguments(function) {
+            if is_json(argument) {
+                *argument = call("_json", [take_expr(argument)]);
+            }
+        }
     }
 }
 
-fn mark(expr: &mut Expr) {
-    if is_json(expr) {
-        *expr = call("_json", [take_expr(expr)]);
-    }
-}
-
+/// A list or a struct of JSON would lose its marks, so it is made JSON here.
 fn is_json(expr: &mut Expr) -> bool {
+    let text = |text: &str| Expr::value(Value::SingleQuotedString(text.to_owned()));
+    let is_list_of_json = match expr {
+        Expr::Array(list) => !list.elem.is_empty() && list.elem.iter_mut().all(is_json),
+        Expr::Function(call) if is_among(call, &["list", "array_agg"]) => arguments(call).into_iter().any(is_json),
+        _ => false,
+    };
+    if is_list_of_json {
+        *expr = call("_json_join", [take_expr(expr), text("[|,|,|]")]);
+        return true;
+    }
     match expr {
+        Expr::Dictionary(fields) => {
+            let has_json = fields.iter_mut().any(|field| is_json(&mut field.value));
+            if has_json {
+                let pairs = fields.iter_mut().flat_map(|field| [text(&field.key.value), take_expr(&mut field.value)]);
+                *expr = call_of("json_object", pairs.collect());
+            }
+            has_json
+        }
         Expr::Nested(inner) => is_json(inner),
         Expr::Cast { data_type, .. } => matches!(data_type, DataType::JSON | DataType::JSONB),
         // The parser has put a comparison that follows the path into the right operand.
@@ -36,9 +59,7 @@ fn is_json(expr: &mut Expr) -> bool {
             conditions.iter_mut().map(|when| &mut when.result).chain(else_result.as_deref_mut()).any(is_json)
         }
         Expr::Function(call) if is_named(&call.name, "coalesce") => arguments(call).into_iter().any(is_json),
-        Expr::Function(call) => ["json_extract", "json_extract_path", "json_object", "json_array", "to_json"]
-            .iter()
-            .any(|name| is_named(&call.name, name)),
+        Expr::Function(call) => is_among(call, &BUILDERS) || is_among(call, &["json_extract", "json_extract_path", "_json_join"]),
         _ => false,
     }
 }

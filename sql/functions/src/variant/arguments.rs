@@ -1,6 +1,6 @@
 //! Variants as the arguments of scalar, aggregate and window functions. A function that is not named here refuses them.
 
-use datafusion::common::Result;
+use datafusion::common::{Result, not_impl_err};
 use datafusion::functions_aggregate::first_last::first_value_udaf;
 use datafusion::logical_expr::expr::{AggregateFunction, Cast, ScalarFunction, WindowFunction};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, lit};
@@ -74,6 +74,9 @@ impl Rewriter<'_> {
             params.order_by = vec![value.clone().sort(func.name() == "min", false)];
             params.distinct = false;
             *func = first_value_udaf();
+        }
+        if params.distinct && params.order_by.iter().any(|key| self.is_jsonb(&key.expr)) {
+            return not_impl_err!("an aggregate cannot have both DISTINCT and an ORDER BY of jsonb: use a subquery");
         }
         params.order_by.iter_mut().try_for_each(|key| self.key(&mut key.expr))?;
         self.arguments(func.name(), &mut params.args, params.distinct)

@@ -10,7 +10,7 @@ use datafusion::functions_aggregate::first_last::first_value_udaf;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Aggregate, DescribeTable, Distinct, Expr, JoinConstraint, LogicalPlan, Projection, Union, Values, lit,
+    Aggregate, DescribeTable, Distinct, Expr, JoinConstraint, LogicalPlan, Projection, Union, Unnest, Values, lit,
 };
 use datafusion::optimizer::AnalyzerRule;
 use flightcache_datafusion::stand_in::stand_in;
@@ -21,7 +21,7 @@ use flightcache_variant::{Target, holds_variant, is_variant};
 use super::calls::has_call;
 use super::expressions::{Rewriter, make};
 use super::marks::VariantTypes;
-use crate::json::Mark;
+use crate::json::{self, Mark};
 use crate::time::zone::DECLARED_INSTANTS;
 
 #[derive(Debug)]
@@ -63,6 +63,7 @@ impl AnalyzerRule for Variants {
 fn rewrite(node: LogicalPlan, rewriter: &Rewriter<'_>) -> Result<LogicalPlan> {
     use LogicalPlan as P;
     let mut node = match node {
+        P::Unnest(unnest) => return with_jsonb_items(unnest),
         P::Union(union) => return unify(union, rewriter.types),
         P::Distinct(Distinct::All(input)) if columns(input.schema()).iter().any(|column| rewriter.needs_key(column)) => {
             let keys = columns(input.schema());
@@ -111,6 +112,23 @@ fn with_expressions(node: LogicalPlan, rewriter: &Rewriter<'_>) -> Result<Logica
         }))
     });
     Ok(rewritten?.data)
+}
+
+/// Marks the items of a list of `jsonb` again, after they are unnested.
+fn with_jsonb_items(unnest: Unnest) -> Result<LogicalPlan> {
+    let is_jsonb: Vec<bool> = unnest.dependency_indices.iter().map(|at| {
+        let is_unnested = unnest.list_type_columns.iter().any(|(list, _)| list == at);
+        is_unnested && matches!(unnest.input.schema().field(*at).data_type(), DataType::List(item) if Mark::of(item) == Some(Mark::Jsonb))
+    }).collect();
+    let node = LogicalPlan::Unnest(unnest).recompute_schema()?;
+    if !is_jsonb.contains(&true) {
+        return Ok(node);
+    }
+    let values = node.schema().columns().into_iter().zip(is_jsonb).map(|(column, is_jsonb)| {
+        let value = Expr::Column(column.clone());
+        Ok(if is_jsonb { json::call("_jsonb", vec![value])?.alias_qualified(column.relation, column.name) } else { value })
+    });
+    Projection::try_new(values.collect::<Result<_>>()?, Arc::new(node)).map(LogicalPlan::Projection)
 }
 
 fn columns(schema: &DFSchema) -> Vec<Expr> {

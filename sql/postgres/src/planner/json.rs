@@ -8,7 +8,7 @@ use arrow::datatypes::{DataType, Field};
 use datafusion::common::{Result, not_impl_err};
 use datafusion::functions::expr_fn::named_struct;
 use datafusion::functions_nested::expr_fn::make_array;
-use datafusion::logical_expr::{Expr, cast, lit};
+use datafusion::logical_expr::{Expr, cast, lit, when};
 use datafusion::sql::sqlparser::ast::BinaryOperator as Op;
 use flightcache_functions::json::{Mark, call};
 
@@ -40,6 +40,10 @@ impl Place<'_> {
     }
 
     pub(super) fn to_json(&self, expr: Expr) -> Result<Expr> {
+        // A constant list loses the mark of its items.
+        if matches!(self.data_type(&expr), DataType::List(item) if Mark::of(&item).is_some()) {
+            return call("_json_join", vec![expr, lit("[|,|,|]")]);
+        }
         let value = match (self.row(expr), Scalar::Json.into()) {
             (variant, json) if self.is_of_variant(&variant, json) => return self.cast(variant, json),
             // The optimizer may replace an expression by one without its mark, but it keeps a call.
@@ -51,6 +55,7 @@ impl Place<'_> {
 
     /// The struct that `ROW(…)` or the name of a table stands for. Other expressions stay.
     pub(super) fn row(&self, expr: Expr) -> Expr {
+        let expr = expr.unalias();
         let members: Vec<(String, Expr)> = match &expr {
             Expr::Column(name) if name.relation.is_none() && !self.schema.has_column_with_unqualified_name(&name.name) => {
                 let own = self.schema.iter().filter(|(table, _)| table.is_some_and(|table| table.table() == name.name));
@@ -90,6 +95,11 @@ impl Place<'_> {
         {
             json = jsonb.args.remove(0);
         }
+        // The kernels would read such a key as a path.
+        let is_odd =
+            |key: &&str| is_jsonb && (key.is_empty() || key.starts_with(['$', '/']) && !key[1..].starts_with(['.', '[']));
+        let pointer = text(&step).filter(is_odd).map(|key| format!("/{}", key.replace('~', "~0").replace('/', "~1")));
+        let step = pointer.map_or(step, lit);
         let part = match (self.is_of_variant(&json, Scalar::Json.into()), is_text) {
             (true, true) => return call("json_extract_string", vec![json, step]),
             (false, true) => return call("_json_text_at", vec![json, step]),
@@ -110,7 +120,7 @@ impl Place<'_> {
             Op::Question => {
                 let key = std::mem::take(right);
                 let has = call("_jsonb_has", vec![jsonb(left)?, make_array(vec![key.clone()]), lit(0)])?;
-                datafusion::logical_expr::when(key.is_not_null(), has).end()
+                when(key.is_not_null(), has).end()
             }
             Op::QuestionPipe | Op::QuestionAnd => {
                 let keys = self.cast(std::mem::take(right), Type { scalar: Scalar::Text, is_array: true })?;
@@ -169,6 +179,7 @@ impl Place<'_> {
         let Some(mark) = values.iter().filter_map(mark).max().filter(|_| !values.iter().any(is_text)) else { return Ok(expr) };
         match self.data_type(&expr) {
             _ if matches!(name, "greatest" | "least") => not_impl_err!("{name} of JSON is not supported: use CASE"),
+            _ if name == "nullif" && mark == Mark::Jsonb => call("_jsonb_nullif", values.into_iter().cloned().collect()),
             DataType::List(item) if item.data_type().is_string() => {
                 Ok(cast(expr, DataType::List(Arc::new(mark.on(Field::clone(&item))))))
             }

@@ -102,6 +102,8 @@ impl Place<'_> {
                 (0..items.len()).map(|row| ScalarValue::try_from_array(&items, row).map(lit)).collect::<Result<Vec<_>>>()?
             }
             Expr::ScalarFunction(list) if list.name() == "make_array" => list.args,
+            // This cast only marks the items as JSON.
+            Expr::Cast(list) if item == Scalar::Json => return self.among(value, *list.expr),
             array if self.data_type(&array).is_null() => return self.null(Scalar::Bool.into()),
             array => {
                 if let DataType::List(item) = self.data_type(&array) {
