@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::{Result, ScalarValue, internal_err, plan_datafusion_err};
+use datafusion::common::{DFSchema, Result, ScalarValue, internal_err, plan_datafusion_err};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{
@@ -114,6 +114,7 @@ pub(crate) struct Call<'a> {
     pub(crate) name: &'static str,
     pub(crate) args: Vec<Expr>,
     pub(crate) types: &'a [DataType],
+    pub(crate) schema: &'a DFSchema,
 }
 
 impl Call<'_> {
@@ -212,7 +213,7 @@ impl ScalarUDFImpl for Registered {
         let Some(rewrite) = self.function.rewrite else { return Ok(ExprSimplifyResult::Original(args)) };
         let types = args.iter().map(|arg| context.get_data_type(arg)).collect::<Result<Vec<_>>>()?;
         let (_, result) = self.resolve(&types)?;
-        match rewrite(Call { name: self.function.names[0], args, types: &types })? {
+        match rewrite(Call { name: self.function.names[0], args, types: &types, schema: context.schema() })? {
             ExprSimplifyResult::Simplified(expr) => {
                 let coerced = ExprSimplifier::new(context.clone()).coerce(expr, context.schema())?;
                 becomes(coerced.cast_to(&result, context.schema())?)

@@ -4,14 +4,14 @@ use arrow::array::{Array as _, ArrayRef, AsArray as _};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::{Result, exec_err};
 use datafusion::functions_nested::expr_fn::make_array;
-use datafusion::logical_expr::lit;
 use datafusion::logical_expr::simplify::ExprSimplifyResult;
+use datafusion::logical_expr::{ExprSchemable as _, lit};
 use flightcache_datafusion::error::{Because as _, Cause};
 use flightcache_piece::children;
 use flightcache_variant::has_variant_layout;
 
-use super::Mark;
 use super::text::{join, minify, quoted};
+use super::{EXTRACT, Mark, is_valid};
 use crate::arguments::{Texts, cast, position};
 use crate::forms::Form::{Computed, Of};
 use crate::forms::Takes::{Any, List, Text};
@@ -25,9 +25,24 @@ const OBJECT: &str = "{|:|,|}";
 /// `to_json` of anything but a variant.
 pub(crate) const ENCODE: Function = Function::new(&["_to_json"], "value", "A value as JSON.", &[Of(&[Any], Gives::Text)])
     .marked(Mark::Json)
+    // The mark of a call's result does not reach other nodes, so the plan has to say what it means.
+    .rewrite(|mut call| match Mark::of(&call.args[0].to_field(call.schema)?.1) {
+        Some(_) => becomes(MARK.call(vec![EXTRACT.call(vec![call.take(0), lit("$")])])),
+        None => call.keep(),
+    })
     .kernel(|arguments| {
         let texts = encoded(arguments.field(0), arguments.array(0))?;
         arguments.write(|row, text| Ok(texts[row].as_ref().map(|json| *text += json).is_some()))
+    });
+
+/// A file may declare anything as JSON. What is not valid becomes a string.
+const MARK: Function = Function::new(&["_json"], "text", "Marks a text as JSON.", &[Of(&[Text], Gives::Text)])
+    .marked(Mark::Json)
+    .kernel(|arguments| {
+        let texts = arguments.texts(0)?;
+        let are_valid = is_valid(arguments)?;
+        let json = |row, text: &str| if are_valid.as_boolean().value(row) { text.to_owned() } else { quoted(text) };
+        arguments.write(|row, out| Ok(texts.get(row).map(|text| *out = json(row, text)).is_some()))
     });
 
 const JOIN: Function =
@@ -63,9 +78,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     )
     .marked(Mark::Json)
     .rewrite(|call| build(call, ARRAY)),
-    Function::new(&["_json"], "text", "Marks a text as JSON.", &[Of(&[Text], Gives::Text)])
-        .marked(Mark::Json)
-        .kernel(|arguments| Ok(arguments.array(0).clone())),
+    MARK,
 ];
 
 fn build(call: Call<'_>, layout: &str) -> Result<ExprSimplifyResult> {

@@ -46,8 +46,8 @@ impl Place<'_> {
         }
         let value = match (self.row(expr), Scalar::Json.into()) {
             (variant, json) if self.is_of_variant(&variant, json) => return self.cast(variant, json),
-            // The optimizer may replace an expression by one without its mark, but it keeps a call.
-            (json, _) if self.mark(&json).is_some() => marked(json, Mark::Json)?,
+            // The kernel cannot tell JSON from text on another node, where a call's result has no mark.
+            (json, _) if self.mark(&json).is_some() => return marked(json, Mark::Json),
             (value, _) => value,
         };
         Ok(TO_JSON.call(vec![value, self.null(Scalar::Json.into())?, lit(&**self.zone)]))
