@@ -116,10 +116,11 @@ fn with_expressions(node: LogicalPlan, rewriter: &Rewriter<'_>) -> Result<Logica
 
 /// Marks the items of a list of `jsonb` again, after they are unnested.
 fn with_jsonb_items(unnest: Unnest) -> Result<LogicalPlan> {
-    let is_jsonb: Vec<bool> = unnest.dependency_indices.iter().map(|at| {
-        let is_unnested = unnest.list_type_columns.iter().any(|(list, _)| list == at);
-        is_unnested && matches!(unnest.input.schema().field(*at).data_type(), DataType::List(item) if Mark::of(item) == Some(Mark::Jsonb))
-    }).collect();
+    let holds_jsonb = |at: &usize| match unnest.input.schema().field(*at).data_type() {
+        DataType::List(item) => Mark::of(item) == Some(Mark::Jsonb) && unnest.list_type_columns.iter().any(|list| list.0 == *at),
+        _ => false,
+    };
+    let is_jsonb: Vec<bool> = unnest.dependency_indices.iter().map(holds_jsonb).collect();
     let node = LogicalPlan::Unnest(unnest).recompute_schema()?;
     if !is_jsonb.contains(&true) {
         return Ok(node);

@@ -16,8 +16,8 @@ use crate::types::{ANY_NUMERIC, Scalar, TIMESTAMP, Type};
 
 /// The functions that get a hook.
 pub(crate) const HOOKED: &str = "sum avg percentile_cont row_number rank dense_rank ntile cardinality date_trunc date_part round trunc floor \
-    ceil ceiling sign power pow sqrt exp ln log timezone lag lead regr_count array_position array_ndims regexp_count regexp_instr \
-    array_agg first_value last_value nth_value";
+    ceil ceiling sign power pow sqrt exp ln log timezone lag lead regr_count array_position array_ndims \
+    regexp_count regexp_instr array_agg first_value last_value nth_value";
 
 /// The functions whose arguments meet in one type.
 pub(crate) const CHOICES: &str = "coalesce nullif greatest least";
