@@ -78,6 +78,8 @@ pub(crate) fn analyzer(profile: Profile) -> Analyzer {
         df::analyzer::type_coercion::TypeCoercion::new(),
         functions::TimeZones { is_coerced: true } => is_statement,
         checked::CheckArithmetic => is_statement,
+        // It computes constant arguments, so they must have their final meaning.
+        functions::StreamSeries,
     ];
     Analyzer { function_rewrites, rules }
 }
@@ -111,6 +113,8 @@ pub(crate) fn optimizer(profile: Profile, correct_calls: CorrectCalls) -> Vec<Lo
         df::extract_leaf_expressions::ExtractLeafExpressions::new(),
         df::extract_leaf_expressions::PushDownLeafProjections::new(),
         correct_calls,
+        // It hides the aggregates that the rule before replaces.
+        functions::CalendarFrames,
         corrections::ComputeSortKeys,
         optimize_projections(),
         corrections::NameJoinKeys,

@@ -19,12 +19,14 @@ pub fn json_table_function(name: &ObjectName) -> Option<String> {
 
 /// Replaces such a function by the `UNNEST` of the list that `rows` makes of its name and arguments.
 pub fn unnest_json(table: &mut TableFactor, rows: impl FnOnce(&str, Vec<Expr>) -> Result<Expr>) -> Result<()> {
+    let has_clause = matches!(table, TableFactor::Table { sample, with_hints, .. } if sample.is_some() || !with_hints.is_empty());
     let (TableFactor::Table { name, args: Some(TableFunctionArgs { args, .. }), alias, with_ordinality, .. }
     | TableFactor::Function { name, args, alias, with_ordinality, .. }) = table
     else {
         return Ok(());
     };
     let Some(name) = json_table_function(name) else { return Ok(()) };
+    crate::refuse_any([(has_clause, "a sample or a hint after a function of JSON")])?;
     let values = args.iter_mut().map(|argument| match argument {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => Ok(take_expr(value)),
         other => plan_err!("{name} does not take the argument {other}"),

@@ -98,6 +98,9 @@ async fn constants_change_their_meaning() {
 async fn functions_differ_from_other_databases() {
     assert_still_wrong(&[
         ("`may_have_time` of corrections.rs", "day + INTERVAL '1 hour'", "2024-02-29"),
+        ("time/series.rs", "range(day, DATE '2024-03-09', INTERVAL '1 week')", "[2024-02-29]"),
+        ("`round_down` of time/arithmetic.rs", "(TIMESTAMP '1969-12-31 23:59:59.5')::TIMESTAMP(0)", "1970-01-01T00:00:00"),
+        ("time/zone/labels.rs", "TIMESTAMP '2024-03-31 02:30:00' AT TIME ZONE 'Europe/Paris'", "error: Cannot cast timezone"),
         ("`full_match` of corrections.rs", "'abc' SIMILAR TO 'b'", "true"),
         ("`reverse` of corrections.rs", "reverse([1, 2])", "]2 ,1["),
         ("`character_length` of corrections.rs", "length([1, 2])", "6"),
@@ -203,10 +206,7 @@ async fn joins_do_not_yield() {
         let plan = query.create_physical_plan().await.unwrap();
         assert_eq!(plan.name(), join, "{}", displayable(&*plan).indent(false));
         let yields = count_yields(plan, session.task_ctx()).await;
-        assert!(
-            yields < FEW_YIELDS,
-            "{join} yields {yields} times. Take it out of `{workaround}` in server/statements/src/joins.rs."
-        );
+        assert!(yields < FEW_YIELDS, "{join} yields {yields} times. Take it out of `{workaround}`.");
         if workaround == "YieldInJoins" {
             let cooperative = Arc::new(CooperativeExec::new(query.create_physical_plan().await.unwrap()));
             assert!(count_yields(cooperative, session.task_ctx()).await >= FEW_YIELDS, "this test would miss a fix of {join}");
@@ -224,7 +224,7 @@ async fn a_nested_loop_join_that_spills_needs_one_right_partition() {
     };
     assert_eq!(count_rows("SELECT * FROM range(2)").await.unwrap(), 100);
     match count_rows("SELECT * FROM range(2) UNION ALL SELECT * FROM range(3)").await {
-        Ok(rows) => assert_ne!(rows, 100, "Delete `CoalesceNestedLoopInput` of server/statements/src/joins.rs."),
+        Ok(rows) => assert_ne!(rows, 100, "Delete `CoalesceNestedLoopInput` of rules/joins.rs."),
         // A version that refuses to spill such a join needs the rule too.
         Err(error) => assert!(matches!(error.find_root(), DataFusionError::ResourcesExhausted(_)), "{error}"),
     }
