@@ -36,8 +36,10 @@ pub use self::inner_order::keep_inner_order;
 use self::relations::DeferredPlanner;
 pub use self::relations::{AGAIN, WithFileNames, repeated_name};
 use self::syntax::Rewritten;
-pub use self::syntax::{IF_VOLATILE, ROW_COLUMN, is_own_table_function, series_function};
-pub use self::tokens::{IN_LIST, MATERIALIZED_ALIAS, NOT_IN_LIST, standard_tokens};
+pub use self::syntax::{
+    IF_VOLATILE, JSON_ROWS, ROW_COLUMN, is_own_table_function, json_table_function, series_function, unnest_json,
+};
+pub use self::tokens::{IN_LIST, MATERIALIZED_ALIAS, NOT_IN_LIST, question_operators, standard_tokens};
 
 /// Begins the context that labels an error with its cause. `flightcache_datafusion::error` reads it.
 pub const CAUSE_LABEL: &str = "cause: ";

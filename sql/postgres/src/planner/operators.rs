@@ -22,6 +22,9 @@ impl Place<'_> {
         &self,
         RawBinaryExpr { op, mut left, mut right }: RawBinaryExpr,
     ) -> Result<PlannerResult<RawBinaryExpr>> {
+        if let Some(planned) = self.json_operator(&op, &mut left, &mut right)? {
+            return Ok(PlannerResult::Planned(planned));
+        }
         match op {
             Op::Eq | Op::NotEq | Op::Lt | Op::LtEq | Op::Gt | Op::GtEq | Op::Modulo => self.meet(&mut [&mut left, &mut right])?,
             Op::PGExp => return self.call(power(left, right)).map(PlannerResult::Planned),
@@ -99,6 +102,8 @@ impl Place<'_> {
                 (0..items.len()).map(|row| ScalarValue::try_from_array(&items, row).map(lit)).collect::<Result<Vec<_>>>()?
             }
             Expr::ScalarFunction(list) if list.name() == "make_array" => list.args,
+            // This cast only marks the items as JSON.
+            Expr::Cast(list) if item == Scalar::Json => return self.among(value, *list.expr),
             array if self.data_type(&array).is_null() => return self.null(Scalar::Bool.into()),
             array => {
                 if let DataType::List(item) = self.data_type(&array) {
