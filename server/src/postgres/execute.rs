@@ -12,11 +12,10 @@ use super::command::Command;
 use super::connection::{Connection, ENTRY_BYTES};
 use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, Result};
 use super::rows::{self, Formats, Rows};
-use super::settings::READ_ONLY;
 use crate::access::Caller;
 use crate::flight::RequestBytes;
 use crate::request::Response;
-use crate::sql::Handle;
+use crate::sql::{Assignment, Handle, SessionStatement};
 
 /// Portals and cursors of one connection.
 const MAX_PORTALS: usize = 1_000;
@@ -96,7 +95,10 @@ impl Connection {
 
     pub(super) fn check_not_failed(&self, command: &Command) -> Result<()> {
         if self.session.status == TransactionStatus::Error
-            && !matches!(command, Command::End { .. } | Command::RollbackTo(_) | Command::Empty)
+            && !matches!(
+                command,
+                Command::Session(SessionStatement::End { .. } | SessionStatement::RollbackTo(_)) | Command::Empty
+            )
         {
             return Err(Failure::new("25P02", "current transaction is aborted, commands ignored until end of transaction block"));
         }
@@ -230,20 +232,14 @@ impl Connection {
                 self.portals.insert(name, cursor);
                 format!("{} {count}", if is_move { "MOVE" } else { "FETCH" })
             }
-            command => self.change_session(command)?.to_owned(),
+            command => self.change_connection(command)?.to_owned(),
         };
         Ok(Some(tag))
     }
 
-    fn change_session(&mut self, command: Command) -> Result<&'static str> {
-        let session = &mut self.session;
+    fn change_connection(&mut self, command: Command) -> Result<&'static str> {
         Ok(match command {
-            Command::Set { name, value, is_local } => session.settings.set(&name, value.as_deref(), is_local).map(|()| "SET")?,
-            Command::Reset(Some(name)) => session.settings.set(&name, None, false).map(|()| "RESET")?,
-            Command::Reset(None) => {
-                session.settings.reset_all();
-                "RESET"
-            }
+            Command::Session(statement) => self.change_session(statement)?,
             Command::Close(Some(name)) => self.take_portal(&name).map(|_| "CLOSE CURSOR")?,
             Command::Close(None) => {
                 self.portals.clear();
@@ -258,36 +254,47 @@ impl Connection {
                 "DEALLOCATE ALL"
             }
             Command::DiscardAll => {
-                session.settings.reset_all();
+                self.session.settings.reset_all();
                 self.statements.retain(|name, _| name.is_empty());
                 self.portals.clear();
                 "DISCARD ALL"
             }
-            Command::Begin { is_read_only } => {
-                if std::mem::replace(&mut session.status, TransactionStatus::Transaction) != TransactionStatus::Idle {
+            Command::Nothing(tag) => tag,
+            _ => "",
+        })
+    }
+
+    fn change_session(&mut self, statement: SessionStatement) -> Result<&'static str> {
+        let session = &mut self.session;
+        Ok(match statement {
+            SessionStatement::Set(assignments) => assignments.into_iter().try_for_each(|set| session.set(set)).map(|()| "SET")?,
+            SessionStatement::Reset(Some(name)) => {
+                session.set(Assignment { name, value: None, is_local: false }).map(|()| "RESET")?
+            }
+            SessionStatement::Reset(None) => {
+                session.settings.reset_all();
+                "RESET"
+            }
+            SessionStatement::Begin(modes) => {
+                if session.status != TransactionStatus::Idle {
                     self.writer.warn("25001", "there is already a transaction in progress")?;
                 }
-                is_read_only
-                    .map(|is_on| session.settings.set(READ_ONLY, Some(&is_on.to_string()), true))
-                    .transpose()
-                    .map(|_| "BEGIN")?
+                session.begin(modes).map(|()| "BEGIN")?
             }
-            Command::End { is_commit, is_chained } => {
+            SessionStatement::End { is_commit, is_chained } => {
                 if session.status == TransactionStatus::Idle {
                     self.writer.warn("25P01", "there is no transaction in progress")?;
                 }
                 let is_commit = is_commit && session.status != TransactionStatus::Error;
                 self.end_transaction(is_commit)?;
                 if is_chained {
-                    self.session.status = TransactionStatus::Transaction;
+                    self.session.begin(Vec::new())?;
                 }
                 if is_commit { "COMMIT" } else { "ROLLBACK" }
             }
-            Command::Savepoint(name) => session.save(name, RequestBytes::new(&self.budget)).map(|()| "SAVEPOINT")?,
-            Command::Release(name) => session.leave(&name, false).map(|()| "RELEASE")?,
-            Command::RollbackTo(name) => session.leave(&name, true).map(|()| "ROLLBACK")?,
-            Command::Nothing(tag) => tag,
-            _ => "",
+            SessionStatement::Savepoint(name) => session.save(name, RequestBytes::new(&self.budget)).map(|()| "SAVEPOINT")?,
+            SessionStatement::Release(name) => session.leave(&name, false).map(|()| "RELEASE")?,
+            SessionStatement::RollbackTo(name) => session.leave(&name, true).map(|()| "ROLLBACK")?,
         })
     }
 }

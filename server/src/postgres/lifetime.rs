@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::connection::Connection;
 use super::execute::Portal;
 use super::failure::Failure;
-use super::settings::{IDLE_IN_TRANSACTION_TIMEOUT, IDLE_SESSION_TIMEOUT, TRANSACTION_TIMEOUT};
 use crate::connections::stop_requested;
+use crate::sql::settings::{IDLE_IN_TRANSACTION_TIMEOUT, IDLE_SESSION_TIMEOUT, TRANSACTION_TIMEOUT};
 
 /// In a drain, a connection that reads a cursor may pause for so long.
 const DRAIN_PAUSE: Duration = Duration::from_secs(10);

@@ -11,10 +11,11 @@ use flightcache_postgres::split_names;
 use pgwire::messages::response::TransactionStatus;
 
 use super::failure::{Failure, NOT_SUPPORTED, Result};
-use super::settings::{READ_ONLY, SEARCH_PATH, Settings};
+use super::settings::Settings;
 use crate::access::{Access, Caller};
 use crate::flight::RequestBytes;
-use crate::sql::{CATALOG, SCHEMA};
+use crate::sql::settings::{READ_ONLY, SEARCH_PATH};
+use crate::sql::{Assignment, CATALOG, SCHEMA};
 
 pub(super) struct Session {
     caller: Caller,
@@ -94,9 +95,15 @@ impl Session {
         self.has_changed = true;
     }
 
+    pub(super) fn set(&mut self, Assignment { name, value, is_local }: Assignment) -> Result<()> {
+        self.settings.set(&name, value.as_deref(), is_local)
+    }
+
     /// Applies a statement's calls of `set_config`.
     pub(super) fn apply_requests(&mut self) -> Result<()> {
-        self.take_requests().into_iter().try_for_each(|(name, value, is_local)| self.settings.set(&name, Some(&value), is_local))
+        self.take_requests()
+            .into_iter()
+            .try_for_each(|(name, value, is_local)| self.set(Assignment { name, value: Some(value), is_local }))
     }
 
     fn take_requests(&self) -> Vec<(String, String, bool)> {
@@ -117,6 +124,13 @@ impl Session {
         } else {
             self.status = TransactionStatus::Error;
         }
+    }
+
+    /// A mode that is refused begins no transaction.
+    pub(super) fn begin(&mut self, modes: Vec<Assignment>) -> Result<()> {
+        modes.into_iter().try_for_each(|mode| self.set(mode))?;
+        self.status = TransactionStatus::Transaction;
+        Ok(())
     }
 
     /// Ends the transaction, be it implicit or not. A rollback fails if there is a change that it cannot undo.

@@ -8,17 +8,7 @@ use flightcache_postgres::offset_of_posix_zone;
 
 use super::failure::{Failure, LIMIT_EXCEEDED, NOT_SUPPORTED, Result};
 use crate::sql::canonical_time_zone;
-
-pub(super) const TIME_ZONE: &str = "TimeZone";
-pub(super) const SEARCH_PATH: &str = "search_path";
-pub(super) const READ_ONLY: &str = "transaction_read_only";
-pub(super) const DEFAULT_READ_ONLY: &str = "default_transaction_read_only";
-const TIMEOUT: &str = "statement_timeout";
-pub(super) const IDLE_SESSION_TIMEOUT: &str = "idle_session_timeout";
-pub(super) const IDLE_IN_TRANSACTION_TIMEOUT: &str = "idle_in_transaction_session_timeout";
-pub(super) const TRANSACTION_TIMEOUT: &str = "transaction_timeout";
-pub(super) const ONE_ISOLATION_LEVEL: &str =
-    "only READ COMMITTED is supported: each statement reads its own snapshot. Use VERSION AS OF to read one state twice";
+use crate::sql::settings::{DEFAULT_READ_ONLY, READ_ONLY, SETTINGS, STATEMENT_TIMEOUT, Setting, TIME_ZONE, Takes};
 
 /// The client is told their values at the start, and when they change.
 pub(super) const REPORTED: [&str; 13] = [
@@ -39,54 +29,6 @@ pub(super) const REPORTED: [&str; 13] = [
 
 /// Names and values of all that a connection has set.
 const MAX_BYTES: usize = 16 << 10;
-
-#[derive(Clone, Copy)]
-enum Takes {
-    Anything,
-    /// Only words of this list, which all mean the same.
-    Only(&'static str),
-    Boolean,
-    Zone,
-    Time,
-}
-
-const SETTINGS: [(&str, &str, Takes); 33] = [
-    (TIME_ZONE, "UTC", Takes::Zone),
-    (SEARCH_PATH, "\"$user\", public", Takes::Anything),
-    (TIMEOUT, "0", Takes::Time),
-    (IDLE_SESSION_TIMEOUT, "0", Takes::Time),
-    (IDLE_IN_TRANSACTION_TIMEOUT, "0", Takes::Time),
-    (TRANSACTION_TIMEOUT, "0", Takes::Time),
-    (READ_ONLY, "off", Takes::Boolean),
-    (DEFAULT_READ_ONLY, "off", Takes::Boolean),
-    ("application_name", "", Takes::Anything),
-    ("client_min_messages", "notice", Takes::Anything),
-    ("jit", "off", Takes::Anything),
-    // `SQL_ASCII` asks for no conversion.
-    ("client_encoding", "UTF8", Takes::Only("utf8 utf-8 unicode sql_ascii")),
-    // The order applies to dates such as 01/02/03 only, which are errors here.
-    ("DateStyle", "ISO, MDY", Takes::Only("iso mdy dmy ymd us european")),
-    ("IntervalStyle", "postgres", Takes::Only("postgres")),
-    ("extra_float_digits", "1", Takes::Only("1 2 3")),
-    ("bytea_output", "hex", Takes::Only("hex")),
-    ("standard_conforming_strings", "on", Takes::Only("on true")),
-    ("transaction_isolation", "read committed", Takes::Only("read committed uncommitted")),
-    ("default_transaction_isolation", "read committed", Takes::Only("read committed uncommitted")),
-    ("lc_numeric", "C", Takes::Only("c en_us.utf-8")),
-    ("lc_time", "C", Takes::Only("c en_us.utf-8")),
-    ("role", "none", Takes::Only("none")),
-    ("replication", "off", Takes::Only("off false 0")),
-    ("lc_collate", "C", Takes::Only("")),
-    ("lc_ctype", "C", Takes::Only("")),
-    ("default_table_access_method", "heap", Takes::Only("heap")),
-    ("in_hot_standby", "off", Takes::Only("")),
-    ("integer_datetimes", "on", Takes::Only("")),
-    ("is_superuser", "off", Takes::Only("")),
-    ("max_identifier_length", "63", Takes::Only("")),
-    ("max_index_keys", "32", Takes::Only("")),
-    ("server_encoding", "UTF8", Takes::Only("")),
-    ("server_version_num", "150000", Takes::Only("")),
-];
 
 /// The beginnings of the names that tune a `PostgreSQL` server, or what this one lacks.
 const WITHOUT_EFFECT: &str = "enable_ geqo jit_ log_ tcp_ max_parallel_ lock_timeout work_mem maintenance_work_mem temp_buffers \
@@ -153,7 +95,8 @@ impl Settings {
     /// The value that holds comes first.
     fn layered(&self) -> impl Iterator<Item = (&str, &str)> {
         let set = [&self.local, &self.of_session, &self.at_login].into_iter().flat_map(|values| values.iter());
-        set.map(|(name, value)| (name.as_str(), value.as_str())).chain(SETTINGS.iter().map(|(name, value, _)| (*name, *value)))
+        let defaults = SETTINGS.iter().filter_map(|setting| Some((setting.name, setting.default?)));
+        set.map(|(name, value)| (name.as_str(), value.as_str())).chain(defaults)
     }
 
     /// No value resets it.
@@ -192,7 +135,7 @@ impl Settings {
     }
 
     pub(super) fn timeout(&self) -> Option<Duration> {
-        self.limit(TIMEOUT)
+        self.limit(STATEMENT_TIMEOUT)
     }
 
     /// The value of a timeout, unless it is off. One of a century is off too, so that it can be added to the clock.
@@ -208,7 +151,8 @@ fn unknown(name: &str) -> Failure {
 /// The name and the value as they are shown.
 fn checked(name: &str, value: &str) -> Result<(String, String)> {
     let lower = name.to_ascii_lowercase();
-    let Some(&(name, default, takes)) = SETTINGS.iter().find(|(known, ..)| known.eq_ignore_ascii_case(name)) else {
+    let setting = SETTINGS.iter().find(|setting| setting.name.eq_ignore_ascii_case(name));
+    let Some(setting @ &Setting { name, default: Some(default), .. }) = setting else {
         let is_users_own = lower.contains('.') && !lower.starts_with("flightcache.");
         let has_no_effect = is_users_own || WITHOUT_EFFECT.split(' ').any(|start| lower.starts_with(start));
         return match lower.as_str() {
@@ -220,28 +164,12 @@ fn checked(name: &str, value: &str) -> Result<(String, String)> {
         };
     };
     let invalid = || Failure::new("22023", format!("invalid value for parameter \"{name}\": \"{value:.100}\""));
-    let words = value.to_ascii_lowercase();
-    let value = match takes {
-        Takes::Anything => value.replace('\0', "?"),
-        Takes::Only(list)
-            if words
-                .trim_matches('\'')
-                .split([',', ' '])
-                .all(|word| word.is_empty() || list.split(' ').any(|known| known == word)) =>
-        {
-            default.to_owned()
-        }
-        Takes::Only(_) if name.ends_with("isolation") => return Err(Failure::new(NOT_SUPPORTED, ONE_ISOLATION_LEVEL)),
-        Takes::Only(_) => {
-            return Err(Failure::new(
-                NOT_SUPPORTED,
-                format!("parameter \"{name}\" is \"{default}\", and cannot be \"{value:.100}\""),
-            ));
-        }
-        Takes::Boolean if ["on", "true", "yes", "1", "t"].contains(&words.as_str()) => "on".to_owned(),
-        Takes::Boolean => {
-            ["off", "false", "no", "0", "f"].contains(&words.as_str()).then(|| "off".to_owned()).ok_or_else(invalid)?
-        }
+    let value = match setting.takes {
+        Takes::Anything | Takes::SearchPath => value.replace('\0', "?"),
+        Takes::Boolean => setting.canonical(value).ok_or_else(invalid)?.to_owned(),
+        Takes::Only(_) | Takes::Isolation => setting.canonical(value).map(str::to_owned).ok_or_else(|| {
+            Failure::new(NOT_SUPPORTED, format!("parameter \"{name}\" is \"{default}\", and cannot be \"{value:.100}\""))
+        })?,
         Takes::Zone => match zone(value).map_err(|_| invalid())? {
             named if named.eq_ignore_ascii_case(value) && !named.starts_with(['+', '-']) => named.to_string(),
             _ => value.to_owned(),
@@ -254,11 +182,6 @@ fn checked(name: &str, value: &str) -> Result<(String, String)> {
 /// Milliseconds, unless it has a unit.
 fn time(value: &str) -> Option<Duration> {
     value.trim().parse().map(Duration::from_millis).ok().or_else(|| humantime::parse_duration(value).ok())
-}
-
-/// The zone at an offset east of UTC, as `PostgreSQL` spells it.
-pub(super) fn zone_of_offset(offset: &str) -> String {
-    format!("<{offset}>{}", offset_of_posix_zone(offset).unwrap_or_default())
 }
 
 /// A number counts hours east of UTC.

@@ -50,8 +50,10 @@ mod released;
 mod replicate_tables;
 mod run;
 mod session;
+mod session_changes;
 mod setting_functions;
-mod settings;
+#[doc(hidden)]
+pub mod settings;
 mod show;
 mod size;
 mod stages;
@@ -88,6 +90,8 @@ pub use released::StatementStream;
 pub use session::{PreparedStatement, Sql};
 pub use settings::{canonical_time_zone, check_setting, set_option};
 pub use stages::PATH as TASKS_PATH;
+#[doc(hidden)]
+pub use statement::{Assignment, SessionStatement, shown_setting};
 pub use statement_limits::MAX_SQL_BYTES;
 pub use write::Destination;
 

@@ -29,10 +29,9 @@ use super::external_catalogs::ExternalCatalogs;
 use super::handle::Handle;
 use super::local::LocalCache;
 use super::plan::{Opening, PlannedStatement, Query, StatementRequest, may_depend_on_files};
-use super::settings::{TIME_ZONE, set_option};
 use super::stages::Stages;
 use super::state::SessionStates;
-use super::statement::{SessionStatement, Statement};
+use super::statement::Statement;
 use super::statement_registry::{StatementRegistry, listed_text};
 use super::supervisor::Supervisor;
 use super::views::NameResolver;
@@ -279,14 +278,11 @@ impl Sql {
                 StatementRequest::Change(change) => {
                     sql.check(&change, &caller)?;
                     // Clients read the session of a flight at once, but that of its stream only at the end, if at all.
-                    if to_run && caller.session().is_some() {
-                        match &change {
-                            Statement::Session(SessionStatement::SetTimeZone(zone)) => {
-                                set_option(&caller, TIME_ZONE, zone.as_deref())?;
-                            }
-                            Statement::Session(SessionStatement::ResetAll) => set_option(&caller, TIME_ZONE, None)?,
-                            _ => {}
-                        }
+                    if let Statement::Session(statement) = &change
+                        && to_run
+                        && caller.session().is_some()
+                    {
+                        statement.set_time_zone(&caller)?;
                     }
                     let empty = Arc::new(Schema::empty());
                     return Ok(PreparedStatement {

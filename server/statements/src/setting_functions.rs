@@ -9,7 +9,7 @@ use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::{ColumnarValue, Volatility, create_udf};
 use flightcache_datafusion::to_datafusion;
 
-use super::settings::{self, READ_ONLY, TIME_ZONE};
+use super::settings::{self, DEFAULT_READ_ONLY, TIME_ZONE};
 use super::{CATALOG, SCHEMA};
 
 /// `current_setting` returns the time zone that the session has at this call.
@@ -37,8 +37,8 @@ fn current_setting(arguments: &[ColumnarValue], zone: Option<&str>) -> Result<Co
 fn value_of<'a>(name: &str, zone: Option<&'a str>) -> Result<&'a str> {
     let setting = settings::find(name).map_err(to_datafusion)?;
     // Plans and answers are shared between connections.
-    if setting.name == READ_ONLY {
-        return exec_err!("{READ_ONLY} belongs to the connection: write SHOW {READ_ONLY}");
+    if setting.name == DEFAULT_READ_ONLY {
+        return exec_err!("{DEFAULT_READ_ONLY} belongs to the connection: write SHOW {DEFAULT_READ_ONLY}");
     }
     Ok(zone.filter(|_| setting.name == TIME_ZONE).unwrap_or(setting.value))
 }

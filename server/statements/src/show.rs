@@ -10,7 +10,7 @@ use flightcache_table::{NameKind, TableDefinition, ViewDefinition};
 
 use super::catalog::StatementSchema;
 use super::error::from_datafusion;
-use super::settings::{READ_ONLY, TIME_ZONE};
+use super::settings::{DEFAULT_READ_ONLY, TIME_ZONE};
 use super::statement::{Listed, Show};
 use super::{CATALOG, SCHEMA};
 
@@ -21,7 +21,7 @@ pub(super) async fn query(show: &Show, names: &StatementSchema) -> Result<String
             let caller = names.cache().caller();
             let zone = caller.time_zone()?;
             let value = match (setting.name, &zone) {
-                (READ_ONLY, _) if caller.transaction().is_read_only() => "on",
+                (DEFAULT_READ_ONLY, _) if caller.transaction().is_read_only() => "on",
                 (TIME_ZONE, Some(zone)) => zone,
                 _ => setting.value,
             };

@@ -14,8 +14,7 @@ use super::catalog::has_owner;
 use super::error::from_datafusion;
 use super::handle::Handle;
 use super::session::Sql;
-use super::settings::{TIME_ZONE, canonical_time_zone, set_option};
-use super::statement::{Definition, NameChange, SessionStatement, Statement};
+use super::statement::{Definition, NameChange, Statement};
 use super::views::NameResolver;
 
 pub(super) fn no_schema(schema: &str) -> CausedError {
@@ -101,32 +100,14 @@ impl Sql {
 
     pub(super) async fn change(&self, statement: Statement, caller: &Caller) -> Result<(), CausedError> {
         self.check(&statement, caller)?;
-        let transaction = caller.transaction();
         match statement {
             Statement::Query(_) | Statement::Show(_) | Statement::Write => {
                 return Err(Error::internal("the statement changes no name").into());
             }
-            Statement::Session(SessionStatement::AlreadyHolds) => {}
-            Statement::Session(SessionStatement::SetReadOnly(is_read_only)) => transaction.set_read_only(is_read_only),
-            Statement::Session(SessionStatement::SetTimeZone(zone)) => set_option(caller, TIME_ZONE, zone.as_deref())?,
-            Statement::Session(SessionStatement::ExpectTimeZone(zone)) => {
-                if *canonical_time_zone(&zone)? != *caller.time_zone()?.as_deref().unwrap_or("UTC") {
-                    return Err(Error::invalid(
-                        "SET LOCAL cannot change TimeZone, as there are no transactions: leave out LOCAL",
-                    )
-                    .into());
-                }
-            }
-            Statement::Session(SessionStatement::ResetAll) => {
-                transaction.set_read_only(false);
-                set_option(caller, TIME_ZONE, None)?;
-            }
-            Statement::Session(SessionStatement::Begin) => transaction.begin(),
-            Statement::Session(SessionStatement::Commit) => transaction.commit(),
-            Statement::Session(SessionStatement::Rollback) => transaction.roll_back()?,
+            Statement::Session(statement) => statement.run(caller)?,
             Statement::Name(change) => {
                 let summary = change.summary();
-                transaction.check_change(&summary)?;
+                caller.transaction().check_change(&summary)?;
                 let Some(change) = self.resolved(change, caller).await? else { return Ok(()) };
                 flightcache_guard::exempt_future(self.apply(change, summary, caller)).await?;
             }

@@ -25,7 +25,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 
 pub(super) use self::grants::GrantChange;
 pub(super) use self::names::{Definition, NameChange, own_name};
-pub(super) use self::session::SessionStatement;
+pub use self::session::{Assignment, SessionStatement, shown_setting};
 pub(super) use self::show::{Listed, Show};
 use self::words::Words;
 pub(super) use self::write::{Input, WriteStatement};
@@ -65,8 +65,10 @@ impl Statement {
     pub(super) fn parse_in(sql: &str, grammar: Grammar) -> Result<Self, CausedError> {
         let mut tokens = tokenize(sql)?;
         let mut words = Words::of_one_statement(&tokens)?;
-        if let Some(statement) = session::parse(words) {
-            return Ok(Self::Session(statement?));
+        if let Some(statement) = session::parse(words, grammar) {
+            let statement = statement?;
+            statement.check()?;
+            return Ok(Self::Session(statement));
         }
         if let Some(show) = show::parse(words) {
             return Ok(Self::Show(show?));

@@ -1,154 +1,186 @@
-//! The statements with which drivers set a connection up: `SET`, `RESET`, `USE`, `BEGIN`, `COMMIT` and `ROLLBACK`.
+//! The statements about a connection, for every door: `SET`, `RESET`, `USE`, `BEGIN`, `COMMIT`, `ROLLBACK` and savepoints.
+//!
+//! A transaction's modes are read as settings, so `BEGIN READ ONLY` sets `transaction_read_only`. The `PostgreSQL` port runs these
+//! statements itself. `session_changes.rs` runs them for the other doors.
 
 use datafusion::sql::sqlparser::tokenizer::Token;
-use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_postgres::{offset_of_posix_zone, quote_name};
+use flightcache_proto::Error;
+use flightcache_proto::cause::{Cause, CausedError, Result};
 
-use super::super::settings::{self, READ_ONLY, TIME_ZONE, check_setting};
+use super::super::CATALOG;
+use super::super::settings::{ISOLATION, READ_ONLY, SEARCH_PATH, TIME_ZONE};
 use super::words::{Words, expected};
+use super::{Grammar, tokenize};
+
+/// The `PostgreSQL` port reads these statements outside any guard, and tokens take about 100 times the bytes of their text.
+const MAX_UNGUARDED_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum SessionStatement {
-    /// Asks for what holds anyway.
-    AlreadyHolds,
-    /// Whether the connection refuses to change names.
-    SetReadOnly(bool),
-    /// `None` resets it.
-    SetTimeZone(Option<String>),
-    /// `SET LOCAL`, which may ask only for the zone that holds.
-    ExpectTimeZone(String),
-    ResetAll,
-    Begin,
-    Commit,
-    Rollback,
+pub enum SessionStatement {
+    Set(Vec<Assignment>),
+    /// No name stands for all.
+    Reset(Option<String>),
+    Begin(Vec<Assignment>),
+    End {
+        is_commit: bool,
+        is_chained: bool,
+    },
+    Savepoint(String),
+    Release(String),
+    RollbackTo(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Assignment {
+    pub name: String,
+    /// No value resets the setting.
+    pub value: Option<String>,
+    pub is_local: bool,
+}
+
+impl SessionStatement {
+    /// Reads a statement of the `PostgreSQL` port that begins like one of these.
+    pub fn of_postgres(sql: &str) -> Result<Self> {
+        with_words(sql, |words| parse(words, Grammar::Postgres))?.unwrap_or_else(|| Err(malformed("SET name = value")))
+    }
+}
+
+/// The name in a `SHOW` of the `PostgreSQL` port, unless the statement has another form.
+pub fn shown_setting(sql: &str) -> Option<String> {
+    let name = |mut words: Words<'_>| words.take("SHOW").then(|| whole(words, |words| setting_name(words, Grammar::Postgres)))?;
+    with_words(sql, name).ok()?
+}
+
+fn with_words<T>(sql: &str, read: impl FnOnce(Words<'_>) -> T) -> Result<T> {
+    if sql.len() > MAX_UNGUARDED_BYTES {
+        return Err(Error::invalid(format!("a statement about the connection may have {MAX_UNGUARDED_BYTES} bytes")).into());
+    }
+    Ok(read(Words::of_one_statement(&tokenize(sql)?)?))
 }
 
 /// `None` if the statement is of another kind.
-pub(super) fn parse(mut words: Words<'_>) -> Option<Result<SessionStatement>> {
-    Some(if words.take("SET") {
-        set(words)
+pub(super) fn parse(mut words: Words<'_>, grammar: Grammar) -> Option<Result<SessionStatement>> {
+    let (statement, form) = if words.take("SET") {
+        (whole(words, |words| set(words, grammar)).map(SessionStatement::Set), "SET name = value")
     } else if words.take_any(&["RESET", "DISCARD"]) {
-        reset(words)
+        let name = whole(words, |words| setting_name(words, grammar));
+        (name.map(|name| SessionStatement::Reset(Some(name).filter(|name| name != "all"))), "RESET name or RESET ALL")
     } else if words.take("USE") {
-        use_schema(words)
-    } else if words.take_any(&["BEGIN TRANSACTION", "BEGIN WORK", "BEGIN", "START TRANSACTION"]) {
-        modes(words).and_then(refuse_read_write).map(|()| SessionStatement::Begin)
+        (whole(words, use_schema), "USE flightcache.public")
+    } else if words.take_any(&["BEGIN", "START"]) {
+        words.take_any(&["TRANSACTION", "WORK"]);
+        (modes(&mut words, "").map(SessionStatement::Begin), "BEGIN [ISOLATION LEVEL level] [READ ONLY]")
     } else if words.take_any(&["COMMIT", "END"]) {
-        end(words, SessionStatement::Commit)
+        (whole(words, |words| end(words, true)), "COMMIT")
     } else if words.take_any(&["ROLLBACK", "ABORT"]) {
-        end(words, SessionStatement::Rollback)
+        (whole(words, |words| end(words, false)), "ROLLBACK")
+    } else if words.take("SAVEPOINT") {
+        (whole(words, Words::name).map(SessionStatement::Savepoint), "SAVEPOINT name")
+    } else if words.take_any(&["RELEASE SAVEPOINT", "RELEASE"]) {
+        (whole(words, Words::name).map(SessionStatement::Release), "RELEASE SAVEPOINT name")
     } else {
         return None;
-    })
+    };
+    Some(statement.ok_or_else(|| malformed(form)))
 }
 
-fn set(mut words: Words<'_>) -> Result<SessionStatement> {
-    if words.take_any(&["SESSION CHARACTERISTICS AS TRANSACTION", "SESSION TRANSACTION"]) {
-        return Ok(modes(words)?.map_or(SessionStatement::AlreadyHolds, SessionStatement::SetReadOnly));
+fn malformed(form: &str) -> CausedError {
+    expected(form).because(Cause::Syntax)
+}
+
+/// What `read` makes of the words, if it takes them all.
+fn whole<'a, T>(mut words: Words<'a>, read: impl FnOnce(&mut Words<'a>) -> Option<T>) -> Option<T> {
+    read(&mut words).filter(|_| words.is_empty())
+}
+
+fn set(words: &mut Words<'_>, grammar: Grammar) -> Option<Vec<Assignment>> {
+    let is_local = words.take("LOCAL");
+    let is_session = !words.clone().take("SESSION AUTHORIZATION") && words.take("SESSION");
+    // `SET SESSION TRANSACTION` is MySQL's way to set the defaults.
+    if words.take("CHARACTERISTICS AS TRANSACTION") || is_session && grammar == Grammar::Own && words.take("TRANSACTION") {
+        return modes(words, "default_");
     }
     if words.take("TRANSACTION") {
-        return refuse_read_write(modes(words)?).map(|()| SessionStatement::AlreadyHolds);
+        return modes(words, "");
     }
-    let is_local = words.take("LOCAL");
-    words.take("SESSION");
-    let name = setting_name(&mut words).ok_or_else(|| expected("SET name = value"))?;
-    let setting = settings::find(&name)?;
+    let name = setting_name(words, grammar)?;
     let _ = words.take("TO") || words.take_token(&Token::Eq);
-    let is_default = words.take_any(&["DEFAULT", "LOCAL"]);
-    let value = if is_default { words.is_empty().then(|| setting.value.to_owned()) } else { value(words) };
-    let value = value.ok_or_else(|| expected(&format!("SET {} = '{}'", setting.name, setting.value)))?;
-    if setting.name == TIME_ZONE {
-        return Ok(if is_local {
-            SessionStatement::ExpectTimeZone(value)
-        } else {
-            SessionStatement::SetTimeZone((!is_default).then_some(value))
-        });
-    }
-    if setting.name == READ_ONLY && !is_local {
-        let is_on = settings::boolean(&value).ok_or_else(|| Error::invalid(format!("{READ_ONLY} is on or off")))?;
-        return Ok(SessionStatement::SetReadOnly(is_on));
-    }
-    check_setting(&name, &value).map(|()| SessionStatement::AlreadyHolds)
-}
-
-fn reset(mut words: Words<'_>) -> Result<SessionStatement> {
-    let name = setting_name(&mut words).filter(|_| words.is_empty()).ok_or_else(|| expected("RESET name or RESET ALL"))?;
-    if name == "all" {
-        return Ok(SessionStatement::ResetAll);
-    }
-    Ok(match settings::find(&name)?.name {
-        READ_ONLY => SessionStatement::SetReadOnly(false),
-        TIME_ZONE => SessionStatement::SetTimeZone(None),
-        _ => SessionStatement::AlreadyHolds,
-    })
-}
-
-pub(super) fn setting_name(words: &mut Words<'_>) -> Option<String> {
-    for (phrase, name) in [("TIME ZONE", "timezone"), ("TRANSACTION ISOLATION LEVEL", "transaction_isolation")] {
-        if words.take(phrase) {
-            return Some(name.to_owned());
-        }
-    }
-    words.names(&Token::Period).map(|parts| parts.join("."))
-}
-
-/// A setting's value, without quotes. It may be a list.
-fn value(mut words: Words<'_>) -> Option<String> {
-    if words.take("INTERVAL") {
+    let value = if words.take_any(&["DEFAULT", "LOCAL"]) {
+        None
+    } else if words.take("INTERVAL") {
         let offset = words.string()?;
         words.take_any(&["HOUR TO MINUTE", "HOUR"]);
-        return words.is_empty().then_some(offset);
-    }
-    let mut value = String::new();
-    while let Some(token) = words.next_token() {
-        match token {
-            Token::Word(word) => value.push_str(&word.value),
-            Token::SingleQuotedString(text) | Token::Number(text, _) => value.push_str(text),
-            Token::Comma | Token::Period | Token::Plus | Token::Minus => value.push_str(&token.to_string()),
-            _ => return None,
-        }
-    }
-    Some(value).filter(|value| !value.is_empty())
-}
-
-fn use_schema(mut words: Words<'_>) -> Result<SessionStatement> {
-    let kind = ["CATALOG", "DATABASE", "SCHEMA"].into_iter().find(|kind| words.take(kind));
-    let name =
-        words.names(&Token::Period).filter(|_| words.is_empty()).ok_or_else(|| expected("USE flightcache.public"))?.join(".");
-    let checked = match kind {
-        Some(kind) => check_setting(kind, &name),
-        None => check_setting("catalog", &name).or_else(|_| check_setting("schema", &name)),
+        // PostgreSQL spells the zone at an offset east of UTC as POSIX does.
+        let is_posix = grammar == Grammar::Postgres;
+        Some(if is_posix { format!("<{offset}>{}", offset_of_posix_zone(&offset).unwrap_or_default()) } else { offset })
+    } else {
+        Some(value(words, grammar == Grammar::Postgres && name.eq_ignore_ascii_case(SEARCH_PATH))?)
     };
-    checked.map(|()| SessionStatement::AlreadyHolds)
+    Some(vec![Assignment { name, value, is_local }])
 }
 
-/// Checks a transaction's modes. Returns whether it is read only, if they say so.
-fn modes(mut words: Words<'_>) -> Result<Option<bool>> {
-    let mut is_read_only = None;
+pub(super) fn setting_name(words: &mut Words<'_>, grammar: Grammar) -> Option<String> {
+    let phrases = [
+        ("TIME ZONE", TIME_ZONE),
+        ("TRANSACTION ISOLATION LEVEL", ISOLATION),
+        ("SESSION AUTHORIZATION", "session_authorization"),
+        ("NAMES", "client_encoding"),
+        ("SCHEMA", if grammar == Grammar::Postgres { SEARCH_PATH } else { "schema" }),
+    ];
+    match phrases.iter().find(|(phrase, _)| words.take(phrase)) {
+        Some((_, name)) => Some((*name).to_owned()),
+        None => words.names(&Token::Period).map(|parts| parts.join(".")),
+    }
+}
+
+/// Takes all words, without their quotes. They may be a list, or a number with a sign and a unit.
+fn value(words: &mut Words<'_>, is_of_names: bool) -> Option<String> {
+    let mut value = None::<String>;
+    while let Some(token) = words.clone().next_token() {
+        let part = match (token, words.name()) {
+            (Token::Comma, _) => ", ".to_owned(),
+            (Token::Number(..) | Token::Period | Token::Plus | Token::Minus, _) => token.to_string(),
+            (_, Some(name)) if is_of_names => quote_name(&name),
+            (_, part) => part?,
+        };
+        value.get_or_insert_default().push_str(&part);
+    }
+    value
+}
+
+fn use_schema(words: &mut Words<'_>) -> Option<SessionStatement> {
+    let kind = ["catalog", "database", "schema"].into_iter().find(|kind| words.take(kind));
+    let value = words.names(&Token::Period)?.join(".");
+    let name = kind.unwrap_or(if value.eq_ignore_ascii_case(CATALOG) { "catalog" } else { "schema" }).to_owned();
+    Some(SessionStatement::Set(vec![Assignment { name, value: Some(value), is_local: false }]))
+}
+
+/// Takes all words as the modes of a transaction. The names of their settings begin with `prefix`.
+fn modes(words: &mut Words<'_>, prefix: &str) -> Option<Vec<Assignment>> {
+    let mut modes = Vec::new();
     while !words.is_empty() {
-        if words.take("READ ONLY") {
-            is_read_only = Some(true);
+        let (name, value) = if words.take("READ ONLY") {
+            (READ_ONLY, "on")
         } else if words.take("READ WRITE") {
-            is_read_only = Some(false);
+            (READ_ONLY, "off")
         } else if words.take("ISOLATION LEVEL") {
-            let level = ["READ COMMITTED", "READ UNCOMMITTED"].into_iter().find(|level| words.take(level));
-            check_setting("transaction_isolation", level.unwrap_or_default())?;
-        } else if !words.take_token(&Token::Comma) && !words.take("NOT DEFERRABLE") {
-            return Err(expected("the modes READ ONLY and ISOLATION LEVEL READ COMMITTED, or none"));
-        }
+            let levels = ["read uncommitted", "read committed", "repeatable read", "serializable"];
+            (ISOLATION, levels.into_iter().find(|level| words.take(level))?)
+        } else if words.take_token(&Token::Comma) || words.take_any(&["NOT DEFERRABLE", "DEFERRABLE"]) {
+            continue;
+        } else {
+            return None;
+        };
+        modes.push(Assignment { name: format!("{prefix}{name}"), value: Some(value.to_owned()), is_local: false });
     }
-    Ok(is_read_only)
+    Some(modes)
 }
 
-fn refuse_read_write(is_read_only: Option<bool>) -> Result<()> {
-    if is_read_only != Some(false) {
-        return Ok(());
-    }
-    let message = "READ WRITE is refused: there are no transactions. Write READ ONLY, and create or drop names without BEGIN";
-    Err(Error::new(ErrorKind::Unsupported, message))
-}
-
-fn end(mut words: Words<'_>, statement: SessionStatement) -> Result<SessionStatement> {
+fn end(words: &mut Words<'_>, is_commit: bool) -> Option<SessionStatement> {
     words.take_any(&["TRANSACTION", "WORK"]);
-    words.take("AND NO CHAIN");
-    if words.is_empty() { Ok(statement) } else { Err(expected("COMMIT or ROLLBACK alone, since there are no transactions")) }
+    if !is_commit && words.take_any(&["TO SAVEPOINT", "TO"]) {
+        return words.name().map(SessionStatement::RollbackTo);
+    }
+    Some(SessionStatement::End { is_commit, is_chained: !words.take("AND NO CHAIN") && words.take("AND CHAIN") })
 }

@@ -6,6 +6,7 @@ use flightcache_proto::Result;
 use flightcache_table::NameKind;
 
 use super::super::settings::{self, Setting};
+use super::Grammar;
 use super::session::setting_name;
 use super::words::{Words, expected};
 
@@ -52,7 +53,7 @@ pub(super) fn parse(mut words: Words<'_>) -> Option<Result<Show>> {
     } else if words.take("FUNCTIONS") {
         list(words, Listed::Functions).ok_or_else(|| expected("SHOW FUNCTIONS [LIKE 'pattern']"))
     } else {
-        let name = setting_name(&mut words).filter(|_| words.is_empty()).ok_or_else(|| expected("SHOW setting"));
+        let name = setting_name(&mut words, Grammar::Own).filter(|_| words.is_empty()).ok_or_else(|| expected("SHOW setting"));
         name.and_then(|name| settings::find(&name)).map(Show::Setting)
     })
 }

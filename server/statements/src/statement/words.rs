@@ -67,7 +67,7 @@ impl<'a> Words<'a> {
         match self.next_token()? {
             Token::Word(word) if word.quote_style.is_none() => Some(word.value.to_ascii_lowercase()),
             Token::Word(word) => Some(word.value.clone()),
-            Token::SingleQuotedString(text) => Some(text.clone()),
+            Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text) => Some(text.clone()),
             _ => None,
         }
     }
