@@ -106,6 +106,16 @@ class Raw:
     [query("DECLARE c CURSOR FOR SELECT 1"), query("DECLARE c BINARY CURSOR WITH HOLD FOR SELECT id FROM events ORDER BY 1"),
      query("MOVE 98 c; FETCH c; FETCH ALL IN c")],
     [query("BEGIN; DECLARE c NO SCROLL CURSOR WITH HOLD FOR SELECT 1; ROLLBACK; FETCH c"), query("CLOSE ALL; UNLISTEN *"), query("DISCARD ALL")],
+    [query(f"{start}; SHOW transaction_isolation; SELECT 1; RESET ALL; COMMIT AND CHAIN; SHOW transaction_isolation; SHOW transaction_read_only; END")
+     for start in ["START TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY", "BEGIN; SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+                   "BEGIN WORK; SET transaction_isolation = 'REPEATABLE READ'", "BEGIN; SET default_transaction_isolation = 'repeatable read'"]],
+    [query("SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL REPEATABLE READ"), query("SHOW TRANSACTION ISOLATION LEVEL"),
+     query("BEGIN ISOLATION LEVEL READ COMMITTED; SHOW transaction_isolation; COMMIT; SHOW transaction_isolation")],
+    [query(sql) for before in ["SELECT 1", "SAVEPOINT a"] for level in ["READ COMMITTED", "REPEATABLE READ"]
+     for sql in (f"BEGIN; {before}; SET TRANSACTION ISOLATION LEVEL {level}", "ROLLBACK")],
+    [query(f"/* a */ SET {setting}; SHOW {setting.split()[0]}")
+     for setting in ["my.own = E'a\\tb'", "my.own TO -1.5", "my.own = 'it''s'", "my.own = Word", 'my.own = "Word"', "my.own = ''", "my.own = ?", "my.own ="]],
+    [query("BEGIN NOTHING"), query("COMMIT NOW"), query("SAVEPOINT"), query("RESET"), query("SET SCHEMA 'A b'; SHOW search_path")],
 ])
 def test_messages_get_postgresqls_responses(sides, messages):
     # PostgreSQL plans a statement at `Parse`, and so may fail before it describes the rows.
@@ -216,7 +226,7 @@ def test_writes_need_autocommit_and_no_rollback_pretends(sides):
         connection.execute("RESET ALL")
         assert [id for (id,) in connection.execute("SELECT id FROM made ORDER BY 1")] == [0, 1, 2, 7, 9, 9, 9]
         with pytest.raises(errors.FeatureNotSupported, match="READ COMMITTED"):
-            connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+            connection.execute("BEGIN ISOLATION LEVEL SERIALIZABLE")
         # A prepared statement does not send other types than it has announced.
         client = Raw(sides.ours)
         client.ask(parse("SELECT * FROM made", "s"), message("D", b"Ss\0"), SYNC)

@@ -267,7 +267,7 @@ impl Connection {
         else {
             return Ok(None);
         };
-        let caller = self.session.reader(&self.registration.port.access)?;
+        let caller = self.session.reader(&self.registration.port, true)?;
         Ok(Some(self.response(caller, text).plan(Handle::of(sql), to_describe).await?))
     }
 

@@ -133,7 +133,7 @@ impl Connection {
     }
 
     async fn start_query(&mut self, sql: &str, text: &str) -> Result<Rows> {
-        let caller = self.session.reader(&self.registration.port.access)?;
+        let caller = self.session.reader(&self.registration.port, false)?;
         let response = self.response(caller.clone(), text).start(Handle::of(sql)).await?;
         Rows::new(response, caller.time_zone()?.as_deref().unwrap_or("UTC"))
     }
@@ -286,9 +286,10 @@ impl Connection {
                     self.writer.warn("25P01", "there is no transaction in progress")?;
                 }
                 let is_commit = is_commit && session.status != TransactionStatus::Error;
+                let chained = is_chained.then(|| session.settings.modes());
                 self.end_transaction(is_commit)?;
-                if is_chained {
-                    self.session.begin(Vec::new())?;
+                if let Some(modes) = chained {
+                    self.session.begin(modes)?;
                 }
                 if is_commit { "COMMIT" } else { "ROLLBACK" }
             }

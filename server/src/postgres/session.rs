@@ -1,8 +1,8 @@
 //! A connection's caller, settings and transaction.
 //!
-//! A transaction only groups settings and cursors: each query reads its own snapshot, and changes are refused within one. Outside of one, the
-//! statements up to the next `ReadyForQuery` form an implicit transaction. Changes are allowed there, and no error or `ROLLBACK` hides that
-//! they stay.
+//! A transaction groups settings and cursors, and under `REPEATABLE READ` the snapshots of tables. Changes are refused within one.
+//! Outside of one, the statements up to the next `ReadyForQuery` form an implicit transaction. Changes are allowed there, and no
+//! error or `ROLLBACK` hides that they stay.
 
 use std::sync::{Arc, PoisonError};
 
@@ -10,12 +10,13 @@ use flightcache_base::caller::{PostgresSession, Session as CallerSession, Transa
 use flightcache_postgres::split_names;
 use pgwire::messages::response::TransactionStatus;
 
+use super::PostgresPort;
 use super::failure::{Failure, NOT_SUPPORTED, Result};
 use super::settings::Settings;
 use crate::access::{Access, Caller};
 use crate::flight::RequestBytes;
-use crate::sql::settings::{READ_ONLY, SEARCH_PATH};
-use crate::sql::{Assignment, CATALOG, SCHEMA};
+use crate::sql::settings::{ISOLATION, READ_ONLY, REPEATABLE_READ, SEARCH_PATH};
+use crate::sql::{Assignment, CATALOG, SCHEMA, Snapshots};
 
 pub(super) struct Session {
     caller: Caller,
@@ -30,6 +31,9 @@ pub(super) struct Session {
     savepoints: Vec<(String, Settings, RequestBytes)>,
     /// The implicit transaction has made a change.
     has_changed: bool,
+    /// The transaction has run a query, so its isolation level is fixed.
+    has_read: bool,
+    snapshots: Option<Snapshots>,
 }
 
 impl Session {
@@ -44,11 +48,26 @@ impl Session {
             status: TransactionStatus::Idle,
             savepoints: Vec::new(),
             has_changed: false,
+            has_read: false,
+            snapshots: None,
         }
     }
 
-    /// The caller of a query, with the rights of now. The engine refuses it any change.
-    pub(super) fn reader(&mut self, access: &Access) -> Result<Caller> {
+    /// The caller of a query that runs, or else `is_planning` only.
+    pub(super) fn reader(&mut self, port: &PostgresPort, is_planning: bool) -> Result<Caller> {
+        let caller = self.caller(&port.access)?;
+        self.has_read |= !is_planning;
+        if !is_planning && self.snapshots.is_none() && self.settings.get(ISOLATION) == REPEATABLE_READ {
+            self.snapshots = Some(port.sql.snapshots());
+        }
+        Ok(match &self.snapshots {
+            Some(snapshots) => snapshots.give_to(caller, is_planning),
+            None => caller,
+        })
+    }
+
+    /// The caller with the rights of now. The engine refuses it any change.
+    fn caller(&mut self, access: &Access) -> Result<Caller> {
         let caller = access.renew(&self.caller).map_err(|error| Failure::from(error).fatal())?;
         let unchanged = self.shown.take().filter(|(_, settings)| *settings == self.settings);
         let session = unchanged.map_or_else(|| self.for_statements(), |(session, _)| Ok(session))?;
@@ -77,7 +96,7 @@ impl Session {
         } else if self.database != CATALOG || !self.search_path().iter().any(|schema| schema == SCHEMA) {
             "changes are made in the schema public of the database flightcache only"
         } else {
-            let caller = self.reader(access)?;
+            let caller = self.caller(access)?;
             caller.transaction().set_read_only(false);
             return Ok(caller);
         };
@@ -93,10 +112,19 @@ impl Session {
 
     pub(super) fn record_change(&mut self) {
         self.has_changed = true;
+        // The queries that follow have to see the change.
+        self.snapshots = None;
     }
 
     pub(super) fn set(&mut self, Assignment { name, value, is_local }: Assignment) -> Result<()> {
-        self.settings.set(&name, value.as_deref(), is_local)
+        let mut settings = self.settings.clone();
+        settings.set(&name, value.as_deref(), is_local)?;
+        let changes_level = name.eq_ignore_ascii_case(ISOLATION) && settings.get(ISOLATION) != self.settings.get(ISOLATION);
+        if changes_level && (self.has_read || !self.savepoints.is_empty()) {
+            return Err(Failure::new("25001", "SET TRANSACTION ISOLATION LEVEL must be called before any query or savepoint"));
+        }
+        self.settings = settings;
+        Ok(())
     }
 
     /// Applies a statement's calls of `set_config`.
@@ -126,9 +154,9 @@ impl Session {
         }
     }
 
-    /// A mode that is refused begins no transaction.
+    /// A mode that is refused begins no transaction. Those that are not given keep the defaults of now.
     pub(super) fn begin(&mut self, modes: Vec<Assignment>) -> Result<()> {
-        modes.into_iter().try_for_each(|mode| self.set(mode))?;
+        self.settings.modes().into_iter().chain(modes).try_for_each(|mode| self.set(mode))?;
         self.status = TransactionStatus::Transaction;
         Ok(())
     }
@@ -142,6 +170,8 @@ impl Session {
         self.before = self.settings.clone();
         self.status = TransactionStatus::Idle;
         self.savepoints.clear();
+        self.has_read = false;
+        self.snapshots = None;
         if std::mem::take(&mut self.has_changed) && !is_commit {
             return Err(Failure::new(NOT_SUPPORTED, "ROLLBACK has undone nothing: the changes before it took effect at once"));
         }

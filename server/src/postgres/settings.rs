@@ -7,8 +7,10 @@ use std::time::Duration;
 use flightcache_postgres::offset_of_posix_zone;
 
 use super::failure::{Failure, LIMIT_EXCEEDED, NOT_SUPPORTED, Result};
-use crate::sql::canonical_time_zone;
-use crate::sql::settings::{DEFAULT_READ_ONLY, READ_ONLY, SETTINGS, STATEMENT_TIMEOUT, Setting, TIME_ZONE, Takes};
+use crate::sql::settings::{
+    DEFAULT_ISOLATION, DEFAULT_READ_ONLY, ISOLATION, READ_ONLY, SETTINGS, STATEMENT_TIMEOUT, Setting, TIME_ZONE, Takes,
+};
+use crate::sql::{Assignment, canonical_time_zone};
 
 /// The client is told their values at the start, and when they change.
 pub(super) const REPORTED: [&str; 13] = [
@@ -26,6 +28,9 @@ pub(super) const REPORTED: [&str; 13] = [
     "standard_conforming_strings",
     TIME_ZONE,
 ];
+
+/// The settings that end with a transaction, each with the one that it has until it is set.
+const MODES: [(&str, &str); 2] = [(ISOLATION, DEFAULT_ISOLATION), (READ_ONLY, DEFAULT_READ_ONLY)];
 
 /// Names and values of all that a connection has set.
 const MAX_BYTES: usize = 16 << 10;
@@ -79,8 +84,8 @@ impl Settings {
 
     /// By its name in any letter case: its own name, and its value.
     pub(super) fn find(&self, name: &str) -> Result<(&str, &str)> {
-        let name =
-            if name.eq_ignore_ascii_case(READ_ONLY) && !self.local.contains_key(READ_ONLY) { DEFAULT_READ_ONLY } else { name };
+        let unset = MODES.iter().find(|(mode, _)| mode.eq_ignore_ascii_case(name) && !self.local.contains_key(*mode));
+        let name = unset.map_or(name, |(_, default)| default);
         self.layered().find(|(known, _)| known.eq_ignore_ascii_case(name)).ok_or_else(|| unknown(name))
     }
 
@@ -111,7 +116,7 @@ impl Settings {
             return Err(Failure::new(LIMIT_EXCEEDED, format!("a connection's settings may have {MAX_BYTES} bytes")));
         }
         Arc::make_mut(&mut self.local).remove(&name);
-        Arc::make_mut(if is_local || name == READ_ONLY { &mut self.local } else { &mut self.of_session }).insert(name, value);
+        Arc::make_mut(if is_local || is_mode(&name) { &mut self.local } else { &mut self.of_session }).insert(name, value);
         Ok(())
     }
 
@@ -121,7 +126,12 @@ impl Settings {
 
     pub(super) fn reset_all(&mut self) {
         self.of_session = Arc::default();
-        self.end_transaction();
+        Arc::make_mut(&mut self.local).retain(|name, _| is_mode(name));
+    }
+
+    /// The modes of the transaction, as `BEGIN` would set them.
+    pub(super) fn modes(&self) -> Vec<Assignment> {
+        MODES.map(|(name, _)| Assignment { name: name.to_owned(), value: Some(self.get(name).to_owned()), is_local: true }).into()
     }
 
     pub(super) fn end_transaction(&mut self) {
@@ -142,6 +152,10 @@ impl Settings {
     pub(super) fn limit(&self, name: &str) -> Option<Duration> {
         time(self.get(name)).filter(|timeout| !timeout.is_zero() && *timeout < Duration::from_hours(100 * 365 * 24))
     }
+}
+
+fn is_mode(name: &str) -> bool {
+    MODES.iter().any(|(mode, _)| *mode == name)
 }
 
 fn unknown(name: &str) -> Failure {
@@ -167,7 +181,11 @@ fn checked(name: &str, value: &str) -> Result<(String, String)> {
     let value = match setting.takes {
         Takes::Anything | Takes::SearchPath => value.replace('\0', "?"),
         Takes::Boolean => setting.canonical(value).ok_or_else(invalid)?.to_owned(),
-        Takes::Only(_) | Takes::Isolation => setting.canonical(value).map(str::to_owned).ok_or_else(|| {
+        Takes::Isolation => setting.canonical(value).map(str::to_owned).ok_or_else(|| {
+            let message = "only READ COMMITTED and REPEATABLE READ are supported, as each table has its own snapshot";
+            Failure::new(NOT_SUPPORTED, message)
+        })?,
+        Takes::Only(_) => setting.canonical(value).map(str::to_owned).ok_or_else(|| {
             Failure::new(NOT_SUPPORTED, format!("parameter \"{name}\" is \"{default}\", and cannot be \"{value:.100}\""))
         })?,
         Takes::Zone => match zone(value).map_err(|_| invalid())? {

@@ -28,6 +28,7 @@ use super::files::FileChoice;
 use super::granted::GrantedView;
 use super::information_schema::{InformationSchema, ListingScope};
 use super::local::LocalCache;
+use super::snapshots::Snapshots;
 use super::state::{SessionStates, Spilling};
 use super::system::{SYSTEM_SCHEMA, SystemView};
 use super::views::NameResolver;
@@ -410,7 +411,13 @@ impl StatementSchema {
                 self.cache.caller().misses(name);
                 Ok(None)
             }
-            None => self.tables.find(name, self.cache.caller()).map_err(to_datafusion),
+            None => {
+                let found = self.tables.find(name, self.cache.caller()).map_err(to_datafusion)?;
+                if let Some((found, snapshots)) = found.as_ref().zip(self.cache.caller().snapshots::<Snapshots>()) {
+                    snapshots.check_name(found).map_err(to_datafusion)?;
+                }
+                Ok(found)
+            }
         }
     }
 

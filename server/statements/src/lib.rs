@@ -56,6 +56,7 @@ mod setting_functions;
 pub mod settings;
 mod show;
 mod size;
+mod snapshots;
 mod stages;
 mod state;
 mod statement;
@@ -89,6 +90,8 @@ pub use plan_version::PLAN_VERSION;
 pub use released::StatementStream;
 pub use session::{PreparedStatement, Sql};
 pub use settings::{canonical_time_zone, check_setting, set_option};
+#[doc(hidden)]
+pub use snapshots::Snapshots;
 pub use stages::PATH as TASKS_PATH;
 #[doc(hidden)]
 pub use statement::{Assignment, SessionStatement, shown_setting};

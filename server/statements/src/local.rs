@@ -26,6 +26,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::files::{FileChoice, Need, OpenFiles};
+use super::snapshots::Snapshots;
 use super::table_lookups::TableLookups;
 
 /// Rows that operators are given at a time.
@@ -162,7 +163,11 @@ impl LocalCache {
         let text = self.pinned.as_deref().unwrap_or(url);
         // A dataset is revalidated in memory, which costs nothing.
         let arrived_at = if text.contains(SCRATCH_ROOT) { Instant::now() } else { self.arrived_at };
-        let open = self.at_io(self.engine.catalog().open_table_since(text, arrived_at, &self.caller, &self.meter)).await?;
+        let catalog = self.engine.catalog();
+        let open = match self.caller.snapshots::<Snapshots>() {
+            Some(snapshots) => self.at_io(snapshots.open(catalog, text, arrived_at, &self.caller, &self.meter).boxed()).await?,
+            None => self.at_io(catalog.open_table_since(text, arrived_at, &self.caller, &self.meter)).await?,
+        };
         Ok(self.looked_up().add_open(url, open))
     }
 

@@ -34,6 +34,7 @@ use super::idle_readers::ReaderPace;
 use super::long_values;
 use super::plan::{Opening, Query, StatementRequest};
 use super::session::Sql;
+use super::snapshots::Snapshots;
 use super::state::Spilling;
 use super::statement::Statement;
 use super::supervisor::run_on;
@@ -314,6 +315,9 @@ impl Sql {
         let mut lost = HashSet::new();
         loop {
             run.nodes.clear();
+            if let Some(snapshots) = caller.snapshots::<Snapshots>() {
+                snapshots.release(run.meter.number());
+            }
             let spilling = match spilling_runs {
                 0 => Spilling::AsEstimated,
                 MAX_SPILLING_RUNS => Spilling::InFewPartitions,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use arrow::datatypes::{Schema, SchemaRef};
@@ -52,6 +53,8 @@ pub struct Sql {
     pub(super) connections: Arc<ConnectionRegistry>,
     pub(super) redeemed: RedeemedTickets,
     pub(super) arrivals: Arrivals,
+    /// Bytes of the snapshots that all transactions keep.
+    pub(super) snapshot_bytes: Arc<AtomicU64>,
     pub(super) config: SqlConfig,
 }
 
@@ -97,6 +100,7 @@ impl Sql {
             connections: Arc::default(),
             redeemed: RedeemedTickets::default(),
             arrivals: Arrivals::default(),
+            snapshot_bytes: Arc::default(),
             config,
         }))
     }

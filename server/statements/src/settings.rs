@@ -24,6 +24,7 @@ pub const IDLE_SESSION_TIMEOUT: &str = "idle_session_timeout";
 pub const IDLE_IN_TRANSACTION_TIMEOUT: &str = "idle_in_transaction_session_timeout";
 pub const TRANSACTION_TIMEOUT: &str = "transaction_timeout";
 
+pub const REPEATABLE_READ: &str = "repeatable read";
 const READ_COMMITTED: &str = "read committed";
 const FULL_NAMES: &str = "Name other tables in full, as catalog.schema.table";
 const CONVERT: &str = "Convert text in the client";
@@ -79,7 +80,8 @@ pub static SETTINGS: [Setting; 37] = [
     of_others("autocommit", "on", Boolean, "There are no transactions"),
     of_postgres(ISOLATION, READ_COMMITTED, Isolation).elsewhere(
         READ_COMMITTED,
-        "There are no transactions: each statement reads its own snapshot. Use VERSION AS OF to read one state twice",
+        "There are no transactions: each statement reads its own snapshot. To read one state twice, use VERSION AS OF, or the \
+         PostgreSQL port",
     ),
     of_postgres(DEFAULT_ISOLATION, READ_COMMITTED, Isolation),
     of_postgres(READ_ONLY, "off", Boolean).elsewhere("on", "There are no transactions: create or drop names without BEGIN"),
@@ -134,6 +136,7 @@ impl Setting {
                 value.trim_matches('\'').split([',', ' ']).all(is_known).then(|| self.default.unwrap_or(self.value))
             }
             Boolean => boolean(&value).map(|is_on| if is_on { "on" } else { "off" }),
+            Isolation if value == REPEATABLE_READ => Some(REPEATABLE_READ),
             Isolation => [READ_COMMITTED, "read uncommitted"].contains(&value.as_str()).then_some(READ_COMMITTED),
             Anything | SearchPath | Zone | Time => None,
         }

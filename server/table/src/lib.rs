@@ -21,6 +21,7 @@ mod extension_types;
 mod field_names;
 mod file_metadata;
 mod iceberg;
+mod kept;
 mod mapping;
 mod names;
 mod nested_partitions;
@@ -60,6 +61,8 @@ use self::directory::{Directory, Ends, ListingCache};
 pub use self::directory::{FEW_FILES, FOOTERS_AT_A_TIME, PartialDirectory};
 pub use self::field_names::{by_name as places_by_name, position as column_position};
 pub use self::file_metadata::of_part as metadata_of_part;
+#[doc(hidden)]
+pub use self::kept::KeptTable;
 pub use self::mapping::{ColumnMapper, ColumnSource};
 pub use self::names::MAX_NAME_BYTES;
 pub use self::names::{History, NameKind, NamedDefinition, TableRegistry, is_in_own_schema, is_table_name, name_in_schema};

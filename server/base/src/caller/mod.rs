@@ -41,6 +41,8 @@ pub struct Caller {
     /// The transactions of the request's connection.
     transactions: Option<Arc<Transactions>>,
     session: Option<Arc<Session>>,
+    /// What the request's transaction keeps of its tables. Only SQL knows its type.
+    snapshots: Option<Arc<dyn Any + Send + Sync>>,
     login: Option<Arc<Login>>,
     /// The role whose rights apply within a granted view.
     owner: Option<Arc<str>>,
@@ -75,6 +77,7 @@ impl Caller {
             rights: Arc::new(CallerRights { kind, proof: Box::new(proof), name, address: address.to_owned(), roles }),
             transactions: None,
             session: None,
+            snapshots: None,
             login: None,
             owner: None,
             trail: None,
@@ -92,6 +95,18 @@ impl Caller {
     #[must_use]
     pub fn in_session(self, session: Arc<Session>) -> Self {
         Self { session: Some(session), arrived_at: Instant::now(), ..self }
+    }
+
+    /// The caller of a statement in a `REPEATABLE READ` transaction.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_snapshots(self, snapshots: Arc<dyn Any + Send + Sync>) -> Self {
+        Self { snapshots: Some(snapshots), ..self }
+    }
+
+    #[doc(hidden)]
+    pub fn snapshots<T: Any>(&self) -> Option<&T> {
+        self.snapshots.as_ref()?.downcast_ref()
     }
 
     pub fn session(&self) -> Option<&Session> {

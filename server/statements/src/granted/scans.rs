@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use arrow::array::AsArray as _;
 use arrow::datatypes::{DataType, Fields, Int64Type, Schema, SchemaRef};
+use datafusion::common::Statistics;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use flightcache_base::caller::Caller;

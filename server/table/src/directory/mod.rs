@@ -43,6 +43,7 @@ pub const FEW_FILES: usize = 64;
 pub const FOOTERS_AT_A_TIME: usize = 32;
 
 /// The files that a URL stands for.
+#[derive(Clone)]
 pub(super) enum Directory {
     Object(ObjectRef),
     Listed(Pinned<ListedFiles>),

@@ -142,7 +142,9 @@ impl Catalog {
         let started = std::time::Instant::now();
         let key =
             DescriptionKey { table: open.table().definition().to_string().into(), part: needed.map(NeededFiles::keyed_hash) };
-        let listing = open.table().versioned_listing().filter(|_| matches!(what, Described::Objects(None)));
+        // A description may have newer footers than its listing names, which a transaction has to notice.
+        let trusts_listing = matches!(what, Described::Objects(None)) && open.footers.kept.is_none();
+        let listing = open.table().versioned_listing().filter(|_| trusts_listing);
         let cached = self.descriptions.0.get(&key, meter.number());
         let cached = cached.filter(|cached| {
             cached.description.plan.snapshot.is_for_older_nodes == open.footers.has_older_nodes

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_object::ObjectRef;
 use flightcache_proto::{Error, ErrorKind, ObjectShare, Result, Share};
-use flightcache_table::{DataFile, DataFileReader, FileHead, FileOrigin, FooterReader};
+use flightcache_table::{DataFile, DataFileReader, FileHead, FileOrigin, FooterReader, KeptTable};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -28,6 +28,8 @@ pub(super) struct FooterReads {
     /// See `PeerFooterSource::has_older_nodes`.
     pub(super) has_older_nodes: bool,
     arrived_at: Instant,
+    /// The state that a transaction keeps of the table. Other versions of its files are errors.
+    pub(super) kept: Option<Arc<KeptTable>>,
     /// By URL. The lock guards map operations only.
     read: Mutex<HashMap<Arc<str>, Result<FooterRef>>>,
 }
@@ -41,6 +43,7 @@ impl FooterReads {
             is_for_peer: false,
             has_older_nodes: catalog.peers.has_older_nodes(),
             arrived_at: Instant::now(),
+            kept: None,
             read: Mutex::default(),
         }
     }
@@ -91,7 +94,12 @@ impl FooterReads {
             }
             (footer, _) => footer,
         };
-        self.found(file, footer, is_of_many)
+        let footer = self.found(file, footer, is_of_many)?;
+        if let Some(kept) = &self.kept {
+            // The listing may still be the cached one, which a statement that starts over must not find again.
+            kept.check(file, footer.version()).inspect_err(|_| catalog.tables.invalidate_around(&[object.url()].into()))?;
+        }
+        Ok(footer)
     }
 
     /// Tells a file that was vacuumed or deleted from one that never existed.
@@ -106,7 +114,8 @@ impl FooterReads {
                 Err(Error::new(ErrorKind::NotFound, message))
             }
             Err(error)
-                if error.kind == ErrorKind::NotFound && (file.size.is_some() || self.shares.contains_key(object.url())) =>
+                if error.kind == ErrorKind::NotFound
+                    && (file.size.is_some() || self.kept.is_some() || self.shares.contains_key(object.url())) =>
             {
                 Err(self.catalog.deleted(object))
             }

@@ -8,7 +8,7 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::schema::SnapshotHeader;
 use flightcache_object::UrlTarget;
 use flightcache_proto::{ErrorKind, ObjectShare, Result, ScanRequest};
-use flightcache_table::{DataFile, FEW_FILES, FOOTERS_AT_A_TIME, LeftOut, Table, Wanted};
+use flightcache_table::{DataFile, FEW_FILES, FOOTERS_AT_A_TIME, KeptTable, LeftOut, Table, Wanted};
 use futures::StreamExt as _;
 use tokio::time::Instant;
 
@@ -48,6 +48,12 @@ impl OpenTable {
     /// Its schema, and what tickets say with it. Files that cannot be read are no error.
     pub async fn schema(&self) -> Result<(SnapshotHeader, SchemaRef)> {
         self.table.schema(&self.footers).await
+    }
+
+    /// Its state, for [`Catalog::reopen_table`].
+    #[doc(hidden)]
+    pub async fn keep(&self) -> Result<KeptTable> {
+        self.table.keep(&self.footers).await
     }
 }
 
@@ -104,6 +110,21 @@ impl Catalog {
     ) -> Result<OpenTable> {
         let footers = FooterReads::new(self, meter).since(arrived_at);
         Ok(OpenTable { table: self.tables.open(table, caller, &footers).await?, footers })
+    }
+
+    /// Opens a table in the state that an earlier request has kept.
+    #[doc(hidden)]
+    pub async fn reopen_table(
+        self: &Arc<Self>,
+        kept: Arc<KeptTable>,
+        arrived_at: Instant,
+        caller: &Caller,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<OpenTable> {
+        let mut footers = FooterReads::new(self, meter).since(arrived_at);
+        let table = self.tables.reopen(&kept, caller, &footers).await?;
+        footers.kept = Some(kept);
+        Ok(OpenTable { table, footers })
     }
 
     /// The location of an Iceberg or Delta table, and the files of its snapshot that lie elsewhere.

@@ -1,0 +1,74 @@
+//! The state of a table, kept so that later requests can open the very same. It holds nothing of the request that found it.
+
+use flightcache_base::caller::Caller;
+use flightcache_proto::{Error, ErrorKind, Result, Version};
+
+use super::definition::PinnedState;
+use super::directory::Directory;
+use super::{DataFile, FileOrigin, FooterReader, Table, TableDefinition, TableFiles, Tables};
+
+/// One listing of a directory, one version of an object, or one state of an Iceberg or Delta table.
+#[doc(hidden)]
+pub struct KeptTable {
+    definition: TableDefinition,
+    files: KeptFiles,
+}
+
+enum KeptFiles {
+    /// With the version of a single object. A listing states those of its files.
+    Directory(Directory, Option<Version>),
+    Versioned(PinnedState),
+}
+
+impl KeptTable {
+    /// The bytes of the listing that it keeps in memory.
+    pub fn listing_bytes(&self) -> u64 {
+        if let KeptFiles::Directory(Directory::Listed(files), _) = &self.files { files.weight_bytes() } else { 0 }
+    }
+
+    /// Fails with `Changed` unless the version that was `found` of one of its files is the kept one.
+    pub fn check(&self, file: &DataFile, found: Option<&Version>) -> Result<()> {
+        let (KeptFiles::Directory(_, of_object), FileOrigin::Key) = (&self.files, file.origin) else { return Ok(()) };
+        let (kind, why) = match of_object.as_ref().or(file.listed.as_ref().map(|(version, _)| version)) {
+            Some(kept) if Some(kept) == found => return Ok(()),
+            Some(_) => (ErrorKind::Changed, "overwritten since the transaction first used its table"),
+            None => (ErrorKind::Unsupported, "its store states no version of it, which REPEATABLE READ needs"),
+        };
+        Err(Error::new(kind, format!("{}: {why}", file.object.url())))
+    }
+}
+
+impl Table {
+    /// `footers` has to be the reader that opened it.
+    #[doc(hidden)]
+    pub async fn keep(&self, footers: &dyn FooterReader) -> Result<KeptTable> {
+        let files = match &self.files {
+            TableFiles::Directory(directory @ Directory::Object(object)) => {
+                let head = footers.head(&DataFile::new(object.clone()), false).await?;
+                KeptFiles::Directory(directory.clone(), head.id.as_ref().map(|id| id.version.clone()))
+            }
+            TableFiles::Directory(directory) => KeptFiles::Directory(directory.clone(), None),
+            TableFiles::Versioned(table) => KeptFiles::Versioned(table.state.header().pinned.clone()),
+        };
+        Ok(KeptTable { definition: self.definition.clone(), files })
+    }
+}
+
+impl Tables {
+    /// Opens a kept state, if the caller may read its table now.
+    #[doc(hidden)]
+    pub async fn reopen(&self, kept: &KeptTable, caller: &Caller, footers: &dyn FooterReader) -> Result<Table> {
+        let definition = kept.definition.clone();
+        let files = match &kept.files {
+            KeptFiles::Directory(directory, _) => {
+                match directory {
+                    Directory::Object(object) => drop(self.sources.object(object.url(), caller)?),
+                    Directory::Listed(_) => drop(self.sources.resolve(directory.url(), caller)?),
+                }
+                TableFiles::Directory(directory.clone())
+            }
+            KeptFiles::Versioned(pinned) => TableFiles::Versioned(self.open_pinned(&definition, pinned, caller, footers).await?),
+        };
+        Ok(Table { definition, files })
+    }
+}
