@@ -115,11 +115,27 @@ class Raw:
      for sql in (f"BEGIN; {before}; SET TRANSACTION ISOLATION LEVEL {level}", "ROLLBACK")],
     [query(f"/* a */ SET {setting}; SHOW {setting.split()[0]}")
      for setting in ["my.own = E'a\\tb'", "my.own TO -1.5", "my.own = 'it''s'", "my.own = Word", 'my.own = "Word"', "my.own = ''", "my.own = ?", "my.own ="]],
+    [sent for sql in ["SELECT * FROM nothing", "SELECT nothing FROM events", "SELECT FROM WHERE", "SET", "SELECT id FROM nothing WHERE id = $1",
+                      "INSERT INTO nothing VALUES (1)", "DECLARE c CURSOR FOR SELECT * FROM nothing"]
+     for sent in (parse(sql, "s"), message("D", b"Ss\0"), SYNC, parse(sql, "s", 23), SYNC, parse(sql), SYNC)]
+    + [bind(statement="s"), SYNC, parse("SELECT 1", "s"), SYNC, parse("SELECT * FROM nothing", "s"), SYNC],
+    [query("BEGIN; SELECT 1 / 0"), parse("SELECT 1", "s"), SYNC, parse("ROLLBACK", "s"), bind(statement="s"), execute(), SYNC],
+    [parse("SELECT count(*) FROM generate_series(1, $1)", "", 23), bind(b"3"), execute(), SYNC, parse("DROP TABLE nothing"), SYNC],
+    [query("BEGIN; DECLARE c CURSOR FOR SELECT id FROM events ORDER BY 1"),
+     *[sent for sql, limits in [("FETCH 5 c", [2, 2, 2]), ("FETCH 4 c", [2, 2, 2]), ("FETCH 10 c", [3]), ("MOVE 5 c", [1]), ("FETCH 3 c", [1, 0]),
+                                ("FETCH c", [5]), ("FETCH ALL c", [70, 70])]
+       for sent in (parse(sql), bind(), *[execute(rows=rows) for rows in limits], SYNC)]],
     [query("BEGIN NOTHING"), query("COMMIT NOW"), query("SAVEPOINT"), query("RESET"), query("SET SCHEMA 'A b'; SHOW search_path")],
 ])
 def test_messages_get_postgresqls_responses(sides, messages):
-    # PostgreSQL plans a statement at `Parse`, and so may fail before it describes the rows.
+    # PostgreSQL computes constants when it plans a statement, and so may fail before it describes the rows.
     sides.agree(lambda url: [response for response in Raw(url).ask(*messages) if response not in "TS"])
+
+
+def test_a_statement_that_cannot_be_described_frees_its_name(sides):
+    client = Raw(sides.ours)
+    assert client.ask(parse("SELECT nothing($1)", "s", 23), message("D", b"Ss\0"), SYNC) == ["1", "E 42883", "Z I"]
+    assert client.ask(parse("SELECT 1", "s"), SYNC, parse("SELECT 1", "s"), SYNC) == ["1", "Z I", "E 42P05", "Z I"]
 
 
 def test_what_postgresql_cannot_hold_arrives_or_is_told(tmp_path):
@@ -177,7 +193,7 @@ def test_connections_statements_and_silence_are_bounded(tmp_path):
     first, second = Raw(server.postgres), Raw(server.postgres)
     assert Raw(server.postgres).greeting == ["E 53300"]
     for start in range(0, 10_000, 1_000):
-        assert set(first.ask(*[parse("SELECT 1", f"s{start + at}") for at in range(1_000)], SYNC)) == {"1", "Z I"}
+        assert set(first.ask(*[parse("SHOW TimeZone", f"s{start + at}") for at in range(1_000)], SYNC)) == {"1", "Z I"}
     assert first.ask(parse("SELECT 1", "more"), SYNC) == ["E 54000", "Z I"]
     # A cancel request needs no place.
     second.socket.sendall(query(f"{ENDLESS} WHERE n < 0"))

@@ -5,6 +5,8 @@ use super::failure::{Failure, NOT_SUPPORTED, Result, SYNTAX_ERROR};
 use super::script::Lexer;
 use crate::sql::{SessionStatement, shown_setting};
 
+pub(super) const INSERT_TAG: &str = "INSERT 0 {}";
+
 #[derive(Debug)]
 pub(super) enum Command {
     Empty,
@@ -41,7 +43,7 @@ impl Command {
         let without_comments = &sql[sql.len() - words.rest().len() - first.len()..];
         let first = format!("{first:.16}").to_ascii_uppercase();
         let command = match first.as_str() {
-            "INSERT" => return Ok(Self::Change(sql.to_owned(), "INSERT 0 {}")),
+            "INSERT" => return Ok(Self::Change(sql.to_owned(), INSERT_TAG)),
             "CREATE" | "DROP" => return Ok(Self::Change(sql.to_owned(), change_tag(&first, words))),
             "GRANT" => return Ok(Self::Change(sql.to_owned(), "GRANT")),
             "REVOKE" => return Ok(Self::Change(sql.to_owned(), "REVOKE")),

@@ -18,7 +18,7 @@ use pgwire::messages::response::{EmptyQueryResponse, ReadyForQuery, TransactionS
 use pgwire::messages::startup::{Authentication, BackendKeyData, ParameterStatus, SecretKey};
 
 use super::Registration;
-use super::command::Command;
+use super::command::{Command, INSERT_TAG};
 use super::execute::Portal;
 use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, PROTOCOL_VIOLATION, Result, SYNTAX_ERROR};
 use super::lifetime::Lifetime;
@@ -52,10 +52,11 @@ pub(super) struct Connection {
 
 pub(super) struct Statement {
     text: Arc<str>,
-    /// `None` where the client has stated none.
-    types: Vec<Option<Type>>,
+    types: Vec<Type>,
     /// The types of its columns, if the client was told them.
     described: Option<Vec<Type>>,
+    /// `Describe` has failed for it. A client that sent that with `Parse` takes the name for free.
+    has_failed: bool,
     _bytes: RequestBytes,
 }
 
@@ -165,7 +166,7 @@ impl Connection {
         readable?;
         match request {
             Request::Query(query) => self.query(&query.query).await,
-            Request::Parse(parse) => self.parse(parse),
+            Request::Parse(parse) => self.parse(parse).await,
             Request::Bind(bind) => self.bind(bind).await,
             Request::Describe(target) if target.target_type == STATEMENT => {
                 self.describe_statement(&target.name.unwrap_or_default()).await
@@ -212,14 +213,11 @@ impl Connection {
         Ok(())
     }
 
-    fn parse(&mut self, Parse { name, query, type_oids, .. }: Parse) -> Result<()> {
+    async fn parse(&mut self, Parse { name, query, type_oids, .. }: Parse) -> Result<()> {
         self.set_active(&query);
         let name = name.unwrap_or_default();
         if name.is_empty() {
             self.statements.remove("");
-        }
-        if self.statements.contains_key(&name) {
-            return Err(Failure::new("42P05", format!("prepared statement \"{name:.100}\" already exists")));
         }
         if self.statements.len() >= MAX_STATEMENTS {
             return Err(Failure::new(
@@ -243,7 +241,11 @@ impl Connection {
         let types = script::parameter_types(text, stated.collect::<Result<_>>()?);
         let bytes = RequestBytes::new(&self.budget);
         bytes.grow(ENTRY_BYTES + name.len() + text.len() + size_of_val(&types[..]))?;
-        self.statements.insert(name, Statement { text: text.into(), types, described: None, _bytes: bytes });
+        let types = self.analyse(text, types).await?;
+        if self.statements.get(&name).is_some_and(|known| !known.has_failed) {
+            return Err(Failure::new("42P05", format!("prepared statement \"{name:.100}\" already exists")));
+        }
+        self.statements.insert(name, Statement { text: text.into(), types, described: None, has_failed: false, _bytes: bytes });
         self.writer.send(&ParseComplete::new())
     }
 
@@ -253,31 +255,38 @@ impl Connection {
             .ok_or_else(|| Failure::new("26000", format!("prepared statement \"{name:.100}\" does not exist")))
     }
 
-    /// Plans a statement without values, to learn its parameters or else `to_describe` its rows. `None` for one that the engine
-    /// does not run.
-    async fn plan(&mut self, text: &str, types: &[Option<Type>], to_describe: bool) -> Result<Option<PreparedStatement>> {
+    /// The command of a statement whose parameters have no values yet.
+    fn unbound(&self, text: &str, type_of: impl Fn(usize) -> Option<Type>) -> Result<Command> {
         let typed = |index: usize| {
             let name = format!("${}", index + 1);
-            types[index].map_or_else(|| name.clone(), |of_type| script::typed(&name, of_type))
+            type_of(index).map_or_else(|| name.clone(), |of_type| script::typed(&name, of_type))
         };
         let command = Command::parse(&script::with_constants(text, MAX_SQL_BYTES, typed).ok_or_else(too_long)?)?;
-        self.check_not_failed(&command)?;
-        let (Command::Query(sql) | Command::Change(sql, _) | Command::Copy(sql, _) | Command::Declare { query: sql, .. }) =
-            command
-        else {
-            return Ok(None);
-        };
-        let caller = self.session.reader(&self.registration.port, true)?;
-        Ok(Some(self.response(caller, text).plan(Handle::of(sql), to_describe).await?))
+        self.check_not_failed(&command).map(|()| command)
     }
 
-    /// The type of each parameter. Those that are not stated get that of their place, or else text.
-    async fn parameter_types(&mut self, name: &str) -> Result<Vec<Type>> {
-        let Statement { text, types, .. } = self.statement(name)?;
-        let (text, mut types) = (Arc::clone(text), types.clone());
-        if types.contains(&None)
-            && let Some(planned) = self.plan(&text, &types, false).await?
-        {
+    /// Plans `sql`, to learn its parameters or else `to_describe` its rows. Logs show `text`.
+    async fn plan(&mut self, sql: String, text: &str, to_describe: bool) -> Result<PreparedStatement> {
+        let caller = self.session.reader(&self.registration.port, true)?;
+        Ok(self.response(caller, text).plan(Handle::of(sql), to_describe).await?)
+    }
+
+    /// Validates a statement, and returns the type of each parameter. Those that are not stated get that of their place, or else text.
+    async fn analyse(&mut self, text: &str, mut types: Vec<Option<Type>>) -> Result<Vec<Type>> {
+        let is_open = types.contains(&None);
+        let planned = match self.unbound(text, |index| types[index])? {
+            Command::Query(sql) | Command::Declare { query: sql, .. } | Command::Change(sql, INSERT_TAG) => {
+                match self.plan(sql, text, false).await {
+                    // Some statements can be planned only with their values, as `generate_series(1, $1)`.
+                    Err(failure) if !is_open && !types.is_empty() && !failure.is_of_any_values() => None,
+                    planned => Some(planned?),
+                }
+            }
+            // PostgreSQL validates the others when they run.
+            Command::Change(sql, _) | Command::Copy(sql, _) if is_open => Some(self.plan(sql, text, false).await?),
+            _ => None,
+        };
+        if let Some(planned) = planned {
             for field in planned.parameters.fields() {
                 let open = field.name().get(1..).and_then(|number| types.get_mut(number.parse::<usize>().ok()?.checked_sub(1)?));
                 // A parameter's place tells no extension type.
@@ -288,19 +297,19 @@ impl Connection {
                 open.map(|open| open.get_or_insert(if has_uuids { Type { scalar: Scalar::Uuid, ..inferred } } else { inferred }));
             }
         }
-        let types: Vec<Type> = types.into_iter().map(|known| known.unwrap_or(Scalar::Text.into())).collect();
-        self.statement(name)?.types = types.iter().copied().map(Some).collect();
-        Ok(types)
+        Ok(types.into_iter().map(|known| known.unwrap_or(Scalar::Text.into())).collect())
     }
 
     async fn describe_statement(&mut self, name: &str) -> Result<()> {
-        let parameters = self.parameter_types(name).await?;
-        let Statement { text, types, .. } = self.statement(name)?;
-        let (text, types) = (Arc::clone(text), types.clone());
-        let schema: Option<SchemaRef> = match Command::parse(&text)? {
-            Command::Query(_) => self.plan(&text, &types, true).await?.map(|planned| planned.schema),
+        let statement = self.statement(name)?;
+        statement.has_failed = true;
+        let text = Arc::clone(&statement.text);
+        let parameters = statement.types.clone();
+        let schema: Option<SchemaRef> = match self.unbound(&text, |index| Some(parameters[index]))? {
+            Command::Query(sql) => Some(self.plan(sql, &text, true).await?.schema),
             command => self.local_schema(&command)?,
         };
+        self.statement(name)?.has_failed = false;
         self.writer.send(&ParameterDescription::new(parameters.into_iter().map(Type::oid).collect()))?;
         let Some(schema) = schema else { return self.writer.send(&NoData::new()) };
         let types = rows::types(&schema);
@@ -317,7 +326,7 @@ impl Connection {
         let name = bind.statement_name.unwrap_or_default();
         let text = Arc::clone(&self.statement(&name)?.text);
         self.set_active(&text);
-        let types = self.parameter_types(&name).await?;
+        let types = self.statement(&name)?.types.clone();
         if bind.parameters.len() != types.len() {
             let message =
                 format!("bind message supplies {} parameters, but the statement requires {}", bind.parameters.len(), types.len());

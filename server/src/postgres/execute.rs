@@ -34,6 +34,8 @@ pub(super) struct Portal {
     is_held: bool,
     /// Its transaction has not ended yet.
     is_new: bool,
+    /// The rows that a suspended `FETCH` has yet to send. Its portal and its cursor share the allocation.
+    unsent: Option<Arc<u64>>,
     _bytes: RequestBytes,
 }
 
@@ -47,6 +49,7 @@ impl Portal {
             rows: None,
             is_held: false,
             is_new: true,
+            unsent: None,
             _bytes: bytes,
         }
     }
@@ -217,24 +220,51 @@ impl Connection {
             }
             Command::Fetch { name, count, is_move } => {
                 let mut cursor = self.take_portal(&name)?;
-                self.start(&mut cursor).await?;
-                let rows = cursor.rows.as_mut().ok_or_else(|| no_cursor(&name))?;
-                let formats = if is_simple { &cursor.formats } else { &portal.formats };
-                if is_simple && !is_move {
-                    rows::describe(&rows.schema, &rows.types, formats, &mut self.writer)?;
+                let count = self.fetch(portal, &mut cursor, count, limit, is_move, is_simple).await?;
+                self.portals.insert(name.clone(), cursor);
+                if portal.unsent.is_some() {
+                    portal.command = Command::Fetch { name, count: None, is_move };
+                    return Ok(None);
                 }
-                let limit = count.unwrap_or(u64::MAX);
-                let count = if is_move {
-                    rows.skip(limit, &mut self.writer).await?
-                } else {
-                    rows.send(limit, formats, &mut self.writer).await?
-                };
-                self.portals.insert(name, cursor);
                 format!("{} {count}", if is_move { "MOVE" } else { "FETCH" })
             }
             command => self.change_connection(command)?.to_owned(),
         };
         Ok(Some(tag))
+    }
+
+    /// Sends or skips `count` rows of a cursor, and returns how many there were. The portal is suspended after `limit` rows.
+    async fn fetch(
+        &mut self,
+        portal: &mut Portal,
+        cursor: &mut Portal,
+        count: Option<u64>,
+        limit: Option<u64>,
+        is_move: bool,
+        is_simple: bool,
+    ) -> Result<u64> {
+        self.start(cursor).await?;
+        let rows = cursor.rows.as_mut().ok_or_else(|| Failure::new("55000", "the cursor's statement returns no rows"))?;
+        let count = match (portal.unsent.take(), cursor.unsent.take()) {
+            (Some(own), Some(last)) if Arc::ptr_eq(&own, &last) => *own,
+            (Some(_), _) => return Err(Failure::new("55000", "the cursor has moved past the rows of this FETCH")),
+            // In PostgreSQL, a cursor moves by the whole count of a `FETCH`, however few of its rows the client takes.
+            (None, abandoned) => {
+                rows.skip(abandoned.map_or(0, |unsent| *unsent), &mut self.writer).await?;
+                count.unwrap_or(u64::MAX)
+            }
+        };
+        if is_move {
+            return rows.skip(count, &mut self.writer).await;
+        }
+        let formats = if is_simple { &cursor.formats } else { &portal.formats };
+        if is_simple {
+            rows::describe(&rows.schema, &rows.types, formats, &mut self.writer)?;
+        }
+        let sent = rows.send(count.min(limit.unwrap_or(u64::MAX)), formats, &mut self.writer).await?;
+        portal.unsent = (Some(sent) == limit).then(|| Arc::new(count - sent));
+        cursor.unsent.clone_from(&portal.unsent);
+        Ok(sent)
     }
 
     fn change_connection(&mut self, command: Command) -> Result<&'static str> {

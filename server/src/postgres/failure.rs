@@ -32,6 +32,12 @@ impl Failure {
         Self { is_fatal: true, ..self }
     }
 
+    /// Whether a statement would fail so whatever the values of its parameters: for its syntax, its names or its rights.
+    pub(super) fn is_of_any_values(&self) -> bool {
+        let causes = [Cause::Syntax, Cause::UnknownTable, Cause::UnknownSchema, Cause::UnknownColumn, Cause::AmbiguousName];
+        self.is_fatal || causes.map(code_of_cause).contains(&self.code) || self.code == code_of_kind(ErrorKind::Denied)
+    }
+
     /// The fields of an error or a notice.
     pub(super) fn fields(&self, severity: &str) -> Vec<(u8, String)> {
         let message: String = self.message.chars().take(MAX_MESSAGE_CHARS).collect();
