@@ -107,7 +107,7 @@ class Raw:
      query("MOVE 98 c; FETCH c; FETCH ALL IN c")],
     [query("BEGIN; DECLARE c NO SCROLL CURSOR WITH HOLD FOR SELECT 1; ROLLBACK; FETCH c"), query("CLOSE ALL; UNLISTEN *"), query("DISCARD ALL")],
     [query(f"{start}; SHOW transaction_isolation; SELECT 1; RESET ALL; COMMIT AND CHAIN; SHOW transaction_isolation; SHOW transaction_read_only; END")
-     for start in ["START TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY", "BEGIN; SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+     for start in ["BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY", "BEGIN; SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
                    "BEGIN WORK; SET transaction_isolation = 'REPEATABLE READ'", "BEGIN; SET default_transaction_isolation = 'repeatable read'"]],
     [query("SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL REPEATABLE READ"), query("SHOW TRANSACTION ISOLATION LEVEL"),
      query("BEGIN ISOLATION LEVEL READ COMMITTED; SHOW transaction_isolation; COMMIT; SHOW transaction_isolation")],
@@ -115,7 +115,7 @@ class Raw:
      for sql in (f"BEGIN; {before}; SET TRANSACTION ISOLATION LEVEL {level}", "ROLLBACK")],
     [query(f"/* a */ SET {setting}; SHOW {setting.split()[0]}")
      for setting in ["my.own = E'a\\tb'", "my.own TO -1.5", "my.own = 'it''s'", "my.own = Word", 'my.own = "Word"', "my.own = ''", "my.own = ?", "my.own ="]],
-    [sent for sql in ["SELECT * FROM nothing", "SELECT nothing FROM events", "SELECT FROM WHERE", "SET", "SELECT id FROM nothing WHERE id = $1",
+    [sent for sql in ["SELECT * FROM nothing", "SELECT nothing FROM events", "SELECT 1 +", "SET", "SELECT id FROM nothing WHERE id = $1",
                       "INSERT INTO nothing VALUES (1)", "DECLARE c CURSOR FOR SELECT * FROM nothing"]
      for sent in (parse(sql, "s"), message("D", b"Ss\0"), SYNC, parse(sql, "s", 23), SYNC, parse(sql), SYNC)]
     + [bind(statement="s"), SYNC, parse("SELECT 1", "s"), SYNC, parse("SELECT * FROM nothing", "s"), SYNC],

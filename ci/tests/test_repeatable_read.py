@@ -172,11 +172,13 @@ def test_each_statement_needs_its_rights(lake):
 
 
 def test_a_first_read_starts_over_if_the_cached_listing_is_outdated(tmp_path):
-    write(tmp_path / "t/a.parquet", 1, 2)
+    # The padding keeps the rows from arriving with the footer.
+    (tmp_path / "t").mkdir()
+    pq.write_table(rows(1, 2).append_column("padding", [[bytes(4 << 20), b""]]), tmp_path / "t/a.parquet", compression="none")
     with serving(tmp_path, "--freshness", "1h") as connect, connect() as reader:
         url = f"'file://{tmp_path}/t/'"
         reader.execute(f"SELECT 1 FROM {url} LIMIT 0")
-        write(tmp_path / "t/a.parquet", 7, 8, 9)
+        pq.write_table(rows(7, 8, 9).append_column("padding", [[b""] * 3]), tmp_path / "t/a.parquet")
         reader.execute(BEGIN)
         assert ids(reader, url) == [7, 8, 9]
 

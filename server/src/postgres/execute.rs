@@ -15,7 +15,7 @@ use super::rows::{self, Formats, Rows};
 use crate::access::Caller;
 use crate::flight::RequestBytes;
 use crate::request::Response;
-use crate::sql::{Assignment, Handle, SessionStatement};
+use crate::sql::{Assignment, Handle, SessionStatement, Snapshots};
 
 /// Portals and cursors of one connection.
 const MAX_PORTALS: usize = 1_000;
@@ -32,6 +32,8 @@ pub(super) struct Portal {
     rows: Option<Rows>,
     /// It outlives a transaction that commits.
     is_held: bool,
+    /// A held cursor may have to start over on them after its transaction.
+    snapshots: Option<Snapshots>,
     /// Its transaction has not ended yet.
     is_new: bool,
     /// The rows that a suspended `FETCH` has yet to send. Its portal and its cursor share the allocation.
@@ -48,6 +50,7 @@ impl Portal {
             described: None,
             rows: None,
             is_held: false,
+            snapshots: None,
             is_new: true,
             unsent: None,
             _bytes: bytes,
@@ -215,6 +218,7 @@ impl Connection {
                 cursor.formats = Formats(vec![is_binary.into()]);
                 cursor.is_held = is_held;
                 self.start(&mut cursor).await?;
+                cursor.snapshots.clone_from(&self.session.snapshots);
                 self.add_portal(name, cursor)?;
                 "DECLARE CURSOR".to_owned()
             }

@@ -33,7 +33,7 @@ pub(super) struct Session {
     has_changed: bool,
     /// The transaction has run a query, so its isolation level is fixed.
     has_read: bool,
-    snapshots: Option<Snapshots>,
+    pub(super) snapshots: Option<Snapshots>,
 }
 
 impl Session {

@@ -413,7 +413,7 @@ impl StatementSchema {
             }
             None => {
                 let found = self.tables.find(name, self.cache.caller()).map_err(to_datafusion)?;
-                if let Some((found, snapshots)) = found.as_ref().zip(self.cache.caller().snapshots::<Snapshots>()) {
+                if let Some((found, snapshots)) = found.as_ref().zip(Snapshots::of(self.cache.caller())) {
                     snapshots.check_name(found).map_err(to_datafusion)?;
                 }
                 Ok(found)

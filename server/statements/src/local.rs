@@ -164,7 +164,7 @@ impl LocalCache {
         // A dataset is revalidated in memory, which costs nothing.
         let arrived_at = if text.contains(SCRATCH_ROOT) { Instant::now() } else { self.arrived_at };
         let catalog = self.engine.catalog();
-        let open = match self.caller.snapshots::<Snapshots>() {
+        let open = match Snapshots::of(&self.caller) {
             Some(snapshots) => self.at_io(snapshots.open(catalog, text, arrived_at, &self.caller, &self.meter).boxed()).await?,
             None => self.at_io(catalog.open_table_since(text, arrived_at, &self.caller, &self.meter)).await?,
         };

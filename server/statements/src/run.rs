@@ -315,7 +315,7 @@ impl Sql {
         let mut lost = HashSet::new();
         loop {
             run.nodes.clear();
-            if let Some(snapshots) = caller.snapshots::<Snapshots>() {
+            if let Some(snapshots) = Snapshots::of(caller) {
                 snapshots.release(run.meter.number());
             }
             let spilling = match spilling_runs {

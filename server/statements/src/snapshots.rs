@@ -9,7 +9,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -27,7 +27,7 @@ const CAPACITY_SHARE: u64 = 4;
 /// Estimated bytes of an entry, beside its texts and its listing.
 const ENTRY_BYTES: usize = 512;
 
-/// What one transaction keeps. Clones share it.
+/// What one transaction keeps. Clones share it, and the door holds one for as long as a statement may need it.
 #[doc(hidden)]
 #[derive(Clone)]
 pub struct Snapshots {
@@ -91,7 +91,13 @@ impl Sql {
 impl Snapshots {
     /// The caller of one statement. One that `is_planning` takes no snapshot, as its tables need not be fresh.
     pub fn give_to(&self, caller: Caller, is_planning: bool) -> Caller {
-        caller.with_snapshots(Arc::new(Self { is_planning, ..self.clone() }))
+        // Callers outlive their transactions, as in the list of slow requests.
+        caller.with_snapshots(Arc::new((Arc::downgrade(&self.kept), is_planning)))
+    }
+
+    pub(super) fn of(caller: &Caller) -> Option<Self> {
+        let (kept, is_planning) = caller.snapshots::<(Weak<Mutex<Kept>>, bool)>()?;
+        Some(Self { kept: kept.upgrade()?, is_planning: *is_planning })
     }
 
     /// Opens a table in the state that the transaction keeps. It must run exempt from the statement's guard.
