@@ -167,7 +167,7 @@ impl Connection {
         match request {
             Request::Query(query) => self.query(&query.query).await,
             Request::Parse(parse) => self.parse(parse).await,
-            Request::Bind(bind) => self.bind(bind).await,
+            Request::Bind(bind) => self.bind(bind),
             Request::Describe(target) if target.target_type == STATEMENT => {
                 self.describe_statement(&target.name.unwrap_or_default()).await
             }
@@ -271,7 +271,7 @@ impl Connection {
         Ok(self.response(caller, text).plan(Handle::of(sql), to_describe).await?)
     }
 
-    /// Validates a statement, and returns the type of each parameter. Those that are not stated get that of their place, or else text.
+    /// Validates a statement, and returns the type of each parameter. One that is not stated has that of its place, or text.
     async fn analyse(&mut self, text: &str, mut types: Vec<Option<Type>>) -> Result<Vec<Type>> {
         let is_open = types.contains(&None);
         let planned = match self.unbound(text, |index| types[index])? {
@@ -318,7 +318,7 @@ impl Connection {
         Ok(())
     }
 
-    async fn bind(&mut self, bind: Bind) -> Result<()> {
+    fn bind(&mut self, bind: Bind) -> Result<()> {
         let portal_name = bind.portal_name.unwrap_or_default();
         if portal_name.is_empty() {
             self.portals.remove("");

@@ -1,6 +1,6 @@
 //! A connection's caller, settings and transaction.
 //!
-//! A transaction groups settings and cursors, and under `REPEATABLE READ` the snapshots of tables. Changes are refused within one.
+//! A transaction groups settings and cursors, and under `REPEATABLE READ` snapshots. Changes are refused within one.
 //! Outside of one, the statements up to the next `ReadyForQuery` form an implicit transaction. Changes are allowed there, and no
 //! error or `ROLLBACK` hides that they stay.
 

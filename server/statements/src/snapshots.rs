@@ -142,7 +142,7 @@ impl Snapshots {
         });
     }
 
-    /// Fails with `Changed` if a name stood for something else earlier. A replaced view may hide more, so the old one is not read.
+    /// Fails with `Changed` if a name stood for something else earlier. A new view may hide more, so the old one is not read.
     pub(super) fn check_name(&self, NamedDefinition { name, text, .. }: &NamedDefinition) -> Result<()> {
         let without_grants = ViewDefinition::is_view(text).then(|| ViewDefinition::query_only(text)).transpose()?;
         let hash = xxh3_128(without_grants.as_ref().unwrap_or(text).as_bytes());

@@ -1,7 +1,7 @@
 //! The statements about a connection, for every door: `SET`, `RESET`, `USE`, `BEGIN`, `COMMIT`, `ROLLBACK` and savepoints.
 //!
-//! A transaction's modes are read as settings, so `BEGIN READ ONLY` sets `transaction_read_only`. The `PostgreSQL` port runs these
-//! statements itself. `session_changes.rs` runs them for the other doors.
+//! A transaction's modes are read as settings, so `BEGIN READ ONLY` sets `transaction_read_only`. The `PostgreSQL` port runs
+//! these statements itself. `session_changes.rs` runs them for the other doors.
 
 use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_postgres::{offset_of_posix_zone, quote_name};
