@@ -5,16 +5,17 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, AsArray as _};
+use arrow::array::{Array as _, ArrayRef, ArrowNativeTypeOp as _, AsArray as _, Float64Array};
 use arrow::compute::{binary, cast, is_null, nullif};
-use arrow::datatypes::{DataType, FieldRef, Float64Type};
+use arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
 use datafusion::common::{Result, ScalarValue, not_impl_err};
 use datafusion::functions::math;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::sort_properties::{ExprProperties, SortProperties};
+use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
 use datafusion::logical_expr::{
     ColumnarValue, Documentation, Expr, ExpressionPlacement, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
-    Signature,
+    Signature, TypeSignature,
 };
 
 use crate::calendar;
@@ -24,7 +25,36 @@ pub type Invoke = fn(&ScalarUDF, ScalarFunctionArgs) -> Result<ColumnarValue>;
 
 /// `built_in`, computed by `invoke`. It is simplified only for the arguments that `may_simplify` accepts.
 pub fn amended(built_in: Arc<ScalarUDF>, invoke: Invoke, may_simplify: fn(&[Expr]) -> bool) -> Arc<ScalarUDF> {
-    Arc::new(Amended { built_in, invoke, may_simplify }.into())
+    Arc::new(Amended { built_in, invoke, may_simplify, more_types: None }.into())
+}
+
+/// The types to which arguments are cast that `DataFusion`'s function refuses.
+type MoreTypes = fn(&[DataType]) -> Option<Vec<DataType>>;
+
+/// `built_in`, which also takes the types that `more_types` accepts.
+#[doc(hidden)]
+pub fn with_more_types(built_in: Arc<ScalarUDF>, more_types: MoreTypes) -> Arc<ScalarUDF> {
+    let more_types = Some((Signature::user_defined(built_in.signature().volatility), more_types));
+    Arc::new(Amended { built_in, invoke: ScalarUDF::invoke_with_args, may_simplify: |_| true, more_types }.into())
+}
+
+/// `log`, which is whole for a power of its base. `DataFusion` divides natural logarithms, so `log(1000)` is less than 3.
+#[doc(hidden)]
+pub fn log() -> Arc<ScalarUDF> {
+    fn logarithm(base: f64, value: f64) -> f64 {
+        let quotient = value.log10() / base.log10();
+        if base.powf(quotient.round()).is_eq(value) && quotient.is_finite() { quotient.round() } else { quotient }
+    }
+    let invoke: Invoke = |_, call| {
+        let doubles = call.args.iter().map(|argument| argument.cast_to(&DataType::Float64, None)?.into_array(call.number_rows));
+        let logarithms: Float64Array = match &doubles.collect::<Result<Vec<_>>>()?[..] {
+            [bases, values] => binary::<Float64Type, Float64Type, _, _>(bases.as_primitive(), values.as_primitive(), logarithm)?,
+            [values] => values.as_primitive::<Float64Type>().unary(f64::log10),
+            _ => return not_impl_err!("log of {} arguments", call.args.len()),
+        };
+        Ok(cast(&logarithms, call.return_type())?.into())
+    };
+    amended(math::log(), invoke, |_| true)
 }
 
 /// The amended functions that scans compute too.
@@ -88,6 +118,7 @@ struct Amended {
     built_in: Arc<ScalarUDF>,
     invoke: Invoke,
     may_simplify: fn(&[Expr]) -> bool,
+    more_types: Option<(Signature, MoreTypes)>,
 }
 
 /// No function is amended in two ways.
@@ -127,11 +158,27 @@ impl ScalarUDFImpl for Amended {
     }
 
     fn signature(&self) -> &Signature {
-        self.built_in.signature()
+        self.more_types.as_ref().map_or(self.built_in.signature(), |(signature, _)| signature)
+    }
+
+    fn short_circuits(&self) -> bool {
+        self.built_in.short_circuits()
+    }
+
+    fn conditional_arguments<'a>(&self, arguments: &'a [Expr]) -> Option<(Vec<&'a Expr>, Vec<&'a Expr>)> {
+        self.built_in.conditional_arguments(arguments)
     }
 
     fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
-        self.built_in.coerce_types(types)
+        let Some((_, more_types)) = &self.more_types else { return self.built_in.coerce_types(types) };
+        if let Some(coerced) = more_types(types) {
+            return Ok(coerced);
+        }
+        if self.built_in.signature().type_signature == TypeSignature::UserDefined {
+            return self.built_in.coerce_types(types);
+        }
+        let fields: Vec<FieldRef> = types.iter().map(|given| Field::new("", given.clone(), true).into()).collect();
+        Ok(fields_with_udf(&fields, &*self.built_in)?.iter().map(|field| field.data_type().clone()).collect())
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {

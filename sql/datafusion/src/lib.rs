@@ -58,6 +58,8 @@ mod wide_selects;
 
 pub use cache::{Cache, SharedScanStats};
 pub use error::to_datafusion;
+#[doc(hidden)]
+pub use literals::WrittenNumbers;
 pub use literals::{exact_literals, keep_digits, keep_digits_of_expr, with_exact_literals};
 pub use names::answer_schema;
 pub use placeholders::number_placeholders;

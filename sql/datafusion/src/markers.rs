@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{ArrayRef, ArrowNativeTypeOp as _, ArrowPrimitiveType, AsArray as _};
+use arrow::array::{ArrayData, ArrayRef, ArrowNativeTypeOp as _, ArrowPrimitiveType, AsArray as _, make_array};
 use arrow::datatypes::{
     DECIMAL128_MAX_PRECISION, DataType, Field, FieldRef, Float32Type, Float64Type, IntervalMonthDayNano,
     IntervalMonthDayNanoType, IntervalUnit,
@@ -16,6 +16,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use flightcache_piece::children;
 
 use crate::checked::{ADDED_PLACES, QUOTIENT_PLACES};
 
@@ -34,7 +35,7 @@ pub(crate) fn unhidden(expr: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
 pub enum Marker {
     /// Statistics, sort orders and the simplifier do not see through it.
     Opaque,
-    /// A float with one zero and one NaN. That NaN is positive, so Arrow sorts it after all numbers.
+    /// A float with one zero and one NaN. That NaN is positive, so Arrow sorts it after all numbers. Or a list or a struct of such.
     /// Or an interval whose hours make no day, and whose days make no month of 30.
     Canonical,
     /// An integer or a decimal with so many places that Arrow gives its quotient 12.
@@ -171,8 +172,24 @@ fn canonical(array: ArrayRef) -> ArrayRef {
         DataType::Float32 => mapped::<Float32Type>(array, |value| if value.is_nan() { f32::NAN } else { value + 0.0 }),
         DataType::Float64 => mapped::<Float64Type>(array, |value| if value.is_nan() { f64::NAN } else { value + 0.0 }),
         DataType::Interval(IntervalUnit::MonthDayNano) => mapped::<IntervalMonthDayNanoType>(array, justified),
+        nested if has_floats(nested) => {
+            let data = array.to_data();
+            let child = |own: &ArrayData| {
+                if has_floats(own.data_type()) { canonical(make_array(own.clone())).to_data() } else { own.clone() }
+            };
+            let children = data.child_data().iter().map(child).collect();
+            // The children keep their types and lengths.
+            data.into_builder().child_data(children).build().map_or(array, make_array)
+        }
         _ => array,
     }
+}
+
+/// Whether [`Marker::Canonical`] changes floats in values of a type, at any depth.
+#[doc(hidden)]
+pub fn has_floats(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Float32 | DataType::Float64)
+        || children(data_type).iter().any(|child| has_floats(child.data_type()))
 }
 
 /// All parts get the sign of the whole, so that Arrow's order by months, days and nanoseconds is the order by length.

@@ -76,7 +76,7 @@ impl VisitorMut for Arrows {
                     **value = Expr::BinaryOp { left: Box::new(take(value)), op, right: Box::new(Expr::value(Value::Null)) };
                 }
             }
-            _ => {}
+            other => crate::corrections::respell(other),
         }
         ControlFlow::Continue(())
     }

@@ -18,13 +18,14 @@ use datafusion::logical_expr::expr::{BinaryExpr, Like, ScalarFunction};
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, binary_expr, cast, lit};
-use datafusion::sql::sqlparser::ast::BinaryOperator;
+use datafusion::sql::sqlparser::ast::{self, BinaryOperator, UnaryOperator, Value};
+use flightcache_dialect::nodes::{binary, take_expr};
 use flightcache_dialect::walk::ExprWalks as _;
 
 use crate::format::functions::PARSE_TIME;
 use crate::forms::{INTERVAL, TIMESTAMP};
-use crate::json;
 use crate::time::{arithmetic, parts, zone};
+use crate::{json, list_casts};
 use flightcache_datafusion::stand_in::stand_in;
 
 /// The functions that take patterns after their text.
@@ -39,6 +40,33 @@ const READS_TIMES: [&str; 8] = [
     "to_unixtime",
 ];
 
+/// The operator that makes an unsigned integer a `BIGINT`, and leaves any other value as it is.
+const AS_SIGNED: &str = "<signed>";
+
+/// Rewrites operators for which the planner asks no extension.
+pub(crate) fn respell(expr: &mut ast::Expr) {
+    use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
+    use ast::Expr::{AllOp, AnyOp, CompoundIdentifier, Function, Identifier, Nested, Subquery, UnaryOp};
+    match expr {
+        // The planner negates no unsigned integer, which a rank is.
+        UnaryOp { op: UnaryOperator::Minus, expr: value }
+            if matches!(**value, Identifier(_) | CompoundIdentifier(_) | Function(_) | Nested(_)) =>
+        {
+            let signed = binary(take_expr(value), BinaryOperator::Custom(AS_SIGNED.to_owned()), ast::Expr::value(Value::Null));
+            **value = Nested(signed.into());
+        }
+        // The planner overlooks a NULL in the list of `ANY`, but not in that of `ALL`. `= ANY` is corrected later, as it may prune.
+        AnyOp { left, compare_op, right, .. } if !matches!(**right, Subquery(_)) => {
+            let opposites = [(NotEq, Eq), (Lt, GtEq), (LtEq, Gt), (Gt, LtEq), (GtEq, Lt)];
+            if let Some((_, compare_op)) = opposites.into_iter().find(|(own, _)| own == compare_op) {
+                let all = AllOp { left: take_expr(left).into(), compare_op, right: take_expr(right).into() };
+                *expr = Nested(UnaryOp { op: UnaryOperator::Not, expr: all.into() }.into());
+            }
+        }
+        _ => {}
+    }
+}
+
 /// Plans JSON's arrows, and keeps the hours of an interval that is added to a date.
 #[derive(Debug)]
 pub(crate) struct Operators;
@@ -50,6 +78,10 @@ impl ExprPlanner for Operators {
             BinaryOperator::Arrow => return Ok(PlannerResult::Planned(json::EXTRACT.call(vec![expr.left, expr.right]))),
             BinaryOperator::LongArrow => {
                 return Ok(PlannerResult::Planned(json::EXTRACT_STRING.call(vec![expr.left, expr.right])));
+            }
+            BinaryOperator::Custom(ref hook) if hook == AS_SIGNED => {
+                let is_unsigned = expr.left.get_type(schema).is_ok_and(|of| of.is_unsigned_integer());
+                return Ok(PlannerResult::Planned(if is_unsigned { cast(expr.left, DataType::Int64) } else { expr.left }));
             }
             // The right operand is asked first, as the left one may be a long chain.
             BinaryOperator::Plus | BinaryOperator::Minus if may_have_time(&expr.right, schema) && is_date(&expr.left) => {
@@ -103,7 +135,7 @@ impl FunctionRewrite for Corrections {
                 return plan_err!("reverse takes text: use list_reverse for a list");
             }
             Expr::ScalarFunction(call) => corrected(call, schema),
-            _ => None,
+            other => list_casts::of_split_text(other, schema),
         };
         Ok(corrected.map(|corrected| stand_in(&expr, corrected)).map_or(Transformed::no(expr), Transformed::yes))
     }

@@ -16,6 +16,7 @@ mod format;
 mod forms;
 mod function;
 mod json;
+mod list_casts;
 mod printf;
 mod regexp;
 #[cfg(test)]

@@ -178,7 +178,7 @@ fn extract(arguments: &Arguments) -> Result<ArrayRef> {
 fn extract_all(arguments: &Arguments) -> Result<ArrayRef> {
     let search = Search::new(arguments)?;
     let mut compiled = Compiled::new();
-    lists(arguments, |row, push| {
+    lists(arguments, arguments.rows, |row, push| {
         let Some((text, regex, group)) = search.get(row, &mut compiled)? else { return Ok(false) };
         if group >= regex.captures_len() {
             return exec_err!("regexp_extract_all: the pattern has no group {group}");
@@ -197,7 +197,7 @@ fn extract_all(arguments: &Arguments) -> Result<ArrayRef> {
 fn split(arguments: &Arguments) -> Result<ArrayRef> {
     let search = Search::new(arguments)?;
     let mut compiled = Compiled::new();
-    lists(arguments, |row, push| {
+    lists(arguments, arguments.rows, |row, push| {
         let Some((text, regex, _)) = search.get(row, &mut compiled)? else { return Ok(false) };
         let mut start = 0;
         for groups in regex.captures_iter(text) {

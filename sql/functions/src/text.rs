@@ -60,6 +60,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
     }),
     Function::new(&["md5"], "text or blob", "The MD5 hash, in hexadecimal digits.", HASH).kernel(hash::<Md5>),
     Function::new(&["sha256"], "text or blob", "The SHA-256 hash, in hexadecimal digits.", HASH).kernel(hash::<Sha256>),
+    crate::list_casts::SPLIT,
     Function::new(&["list_value"], "value, …", "A list of the values.", &[Computed(of_items)])
         .rewrite(|call| becomes(make_array(call.args))),
     Function::new(&["list_reverse_sort", "array_reverse_sort"], "list", "The list in descending order.", &[Of(&[List], Like(0))])
@@ -75,11 +76,12 @@ fn of_items(types: &[DataType]) -> Resolved {
 /// An array of a list of texts for each row. `fill` passes the items on, and returns `false` for NULL.
 pub(crate) fn lists(
     arguments: &Arguments,
+    rows: usize,
     mut fill: impl FnMut(usize, &mut dyn FnMut(Option<&str>) -> Result<()>) -> Result<bool>,
 ) -> Result<ArrayRef> {
     let mut lists = ListBuilder::new(StringBuilder::new());
     let mut items = 0_i32;
-    for row in 0..arguments.rows {
+    for row in 0..rows {
         let is_valid = fill(row, &mut |item| {
             let Some(more) = items.checked_add(1) else { return exec_err!("{} returns too many items", arguments.name) };
             items = more;
@@ -97,7 +99,7 @@ pub(crate) fn lists(
 fn split(arguments: &Arguments) -> Result<ArrayRef> {
     let texts = arguments.texts(0)?;
     let separators = arguments.texts(1)?;
-    lists(arguments, |row, push| {
+    lists(arguments, arguments.rows, |row, push| {
         let Some(text) = texts.get(row) else { return Ok(false) };
         match separators.get(row).filter(|_| !text.is_empty()) {
             None => push(Some(text))?,

@@ -7,8 +7,9 @@ use arrow::compute::{cast, is_null, min, nullif, or, take};
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::utils::list_ndims;
 use datafusion::common::{Result, ScalarValue, exec_err};
+use datafusion::logical_expr::binary::type_union_resolution;
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF};
-use flightcache_datafusion::amended::{amended, built_in, functions_of_scans, null_of_null};
+use flightcache_datafusion::amended::{amended, built_in, functions_of_scans, log, null_of_null, with_more_types};
 
 /// The function that takes the place of one of `DataFusion`'s, if it needs one.
 pub(super) fn replacement(function: &Arc<ScalarUDF>) -> Option<Arc<ScalarUDF>> {
@@ -26,9 +27,30 @@ pub(super) fn replacement(function: &Arc<ScalarUDF>) -> Option<Arc<ScalarUDF>> {
         "array_concat" => amended(built_in, with_equal_lists, |_| true),
         "make_array" | "find_in_set" => amended(built_in, as_declared, |_| true),
         "map_extract" => amended(built_in, null_of_null, |_| true),
+        "coalesce" | "greatest" | "least" => with_more_types(built_in, text_as_times),
+        // `types.rs` rewrites the calls of a blob.
+        "octet_length" => {
+            with_more_types(built_in, |types| matches!(types, [blob] if is_blob(blob)).then(|| vec![DataType::Binary]))
+        }
+        "log" => log(),
         name @ ("round" | "trunc" | "get_field") => functions_of_scans().into_iter().find(|shared| shared.name() == name)?,
         _ => return None,
     })
+}
+
+/// Text beside a date, a time, an interval or a boolean is read as one.
+fn text_as_times(types: &[DataType]) -> Option<Vec<DataType>> {
+    let others: Vec<DataType> = types.iter().filter(|given| !plain(given).is_string()).cloned().collect();
+    let common = type_union_resolution(&others).filter(|_| others.len() < types.len())?;
+    (plain(&common).is_temporal() || common == DataType::Boolean).then(|| vec![plain(&common).clone(); types.len()])
+}
+
+pub(super) fn plain(data_type: &DataType) -> &DataType {
+    if let DataType::Dictionary(_, values) = data_type { values } else { data_type }
+}
+
+pub(super) fn is_blob(data_type: &DataType) -> bool {
+    plain(data_type).is_binary()
 }
 
 fn has_only_values(list: &Expr) -> bool {

@@ -9,7 +9,7 @@ use arrow::datatypes::{DataType, IntervalUnit};
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable as _, JoinConstraint, LogicalPlan, Operator, SortExpr};
-use flightcache_datafusion::markers::Marker;
+use flightcache_datafusion::markers::{Marker, has_floats};
 
 use super::simplifier::is_comparison;
 use crate::operators::SORT_KEY;
@@ -18,6 +18,9 @@ use crate::operators::SORT_KEY;
 const COMPARES_VALUES: [&str; 5] = ["median", "mode", "percentile_cont", "quantile_cont", "quantile_disc"];
 /// Aggregates that compare the values of their second argument.
 const COMPARES_KEYS: [&str; 4] = ["arg_max", "arg_max_null", "arg_min", "arg_min_null"];
+/// Functions that compare the items of lists.
+const COMPARES_ITEMS: &str = "array_has array_has_all array_has_any array_position array_positions array_distinct array_union \
+    array_intersect array_except array_remove array_remove_n array_remove_all array_replace array_replace_n array_replace_all array_sort";
 
 /// Rewrites one expression, whose operands are rewritten already.
 pub(super) fn canonicalize_operands(expr: &mut Expr, schema: &DFSchema) {
@@ -39,6 +42,9 @@ pub(super) fn canonicalize_operands(expr: &mut Expr, schema: &DFSchema) {
             if call.args.iter().all(is_plain_interval) {
                 *expr = chosen_interval(call, schema);
             }
+        }
+        Expr::ScalarFunction(call) if COMPARES_ITEMS.split_whitespace().any(|name| name == call.name()) => {
+            call.args.iter_mut().for_each(|argument| canonicalize(argument, schema));
         }
         Expr::AggregateFunction(call) => {
             arguments(call.func.name(), call.params.distinct, &mut call.params.args, schema);
@@ -83,11 +89,11 @@ pub(super) fn canonicalize_keys(plan: &mut LogicalPlan, schema: &DFSchema) {
     }
 }
 
-/// Rewrites an expression if it is a float.
+/// Rewrites an expression if it is a float, or has some within.
 pub(super) fn canonicalize(expr: &mut Expr, schema: &DFSchema) {
     if let Expr::Alias(alias) = expr {
         canonicalize(&mut alias.expr, schema);
-    } else if matches!(expr.get_type(schema), Ok(DataType::Float32 | DataType::Float64)) && !is_canonical(expr, schema) {
+    } else if expr.get_type(schema).is_ok_and(|of| has_floats(&of)) && !is_canonical(expr, schema) {
         Marker::Canonical.put(expr);
     }
 }
@@ -112,7 +118,7 @@ fn order(keys: &mut [SortExpr], schema: &DFSchema) {
 fn compared<'a>(operands: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchema) {
     let mut operands = operands.into_iter().peekable();
     match operands.peek().map(|first| first.get_type(schema)) {
-        Some(Ok(DataType::Float32 | DataType::Float64)) => operands.for_each(|operand| canonicalize(operand, schema)),
+        Some(Ok(of)) if has_floats(&of) => operands.for_each(|operand| canonicalize(operand, schema)),
         Some(Ok(DataType::Interval(IntervalUnit::MonthDayNano))) => {
             for operand in operands {
                 Marker::Canonical.remove(operand);
@@ -130,7 +136,9 @@ fn is_canonical(float: &Expr, schema: &DFSchema) -> bool {
         other => other.as_literal().and_then(number),
     };
     match float {
-        Expr::Literal(value, _) => number(value).is_none_or(|value| value.is_sign_positive() && !value.is_nan() || value < 0.0),
+        Expr::Literal(value, _) if !value.data_type().is_nested() => {
+            number(value).is_none_or(|value| value.is_sign_positive() && !value.is_nan() || value < 0.0)
+        }
         Expr::Cast(cast) => {
             cast.expr.get_type(schema).is_ok_and(|from| from.is_integer() || from.is_decimal())
                 || matches!(Marker::of(&cast.expr), Some((Marker::Canonical, _))) && cast.field.data_type() == &DataType::Float64

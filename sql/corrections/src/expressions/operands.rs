@@ -18,7 +18,7 @@ pub(super) fn restate(expr: &mut Expr, schema: &DFSchema) {
             }
         }
         Expr::Cast(Cast { expr: text, field }) | Expr::TryCast(TryCast { expr: text, field })
-            if matches!(field.data_type(), DataType::Timestamp(..)) =>
+            if matches!(field.data_type(), DataType::Timestamp(..) | DataType::Date32 | DataType::Date64) =>
         {
             if let Some(complete) = text.as_literal().and_then(|text| with_seconds(text.try_as_str()??)) {
                 **text = lit(complete);

@@ -3,14 +3,17 @@
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result};
+use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::functions::expr_fn::{concat, encode, octet_length, substr, substring};
+use datafusion::functions_nested::array_has::array_has_udf;
+use datafusion::functions_nested::expr_fn::{array_empty, array_position};
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable as _, cast, lit};
+use datafusion::logical_expr::{BinaryExpr, Case, Cast, Expr, ExprSchemable as _, TryCast, cast, lit};
 use flightcache_datafusion::markers::Marker;
 use flightcache_datafusion::stand_in::stand_in;
 
-use super::calls::replacement;
+use super::calls::{is_blob, plain, replacement};
 use super::simplifier::{contains, is_comparison};
 
 #[derive(Debug)]
@@ -21,9 +24,10 @@ impl FunctionRewrite for ChooseTypes {
         "choose_types"
     }
 
-    fn rewrite(&self, mut expr: Expr, schema: &DFSchema, _: &ConfigOptions) -> Result<Transformed<Expr>> {
+    fn rewrite(&self, mut expr: Expr, schema: &DFSchema, config: &ConfigOptions) -> Result<Transformed<Expr>> {
         let written =
-            matches!(&expr, Expr::ScalarFunction(call) if matches!(call.name(), "round" | "nvl2")).then(|| expr.clone());
+            matches!(&expr, Expr::ScalarFunction(call) if matches!(call.name(), "round" | "nvl2" | "octet_length" | "array_has"))
+                .then(|| expr.clone());
         let is_changed = match &mut expr {
             Expr::ScalarFunction(call) => match (call.func.name(), &mut call.args[..]) {
                 ("ceil" | "floor", [number]) => make_room_to_round_up(number, schema),
@@ -34,8 +38,24 @@ impl FunctionRewrite for ChooseTypes {
                     expr = Expr::Case(Case::new(None, vec![branch], Some(Box::new(otherwise.clone()))));
                     true
                 }
+                ("octet_length", [blob]) if blob.get_type(schema).is_ok_and(|of| is_blob(&of)) => {
+                    let digits = encode(cast(blob.clone(), DataType::LargeBinary), lit("hex"));
+                    expr = cast(octet_length(digits), DataType::Int64) / lit(2_i64);
+                    true
+                }
+                // Only the planner calls `DataFusion`'s own function, for `= ANY (list)`.
+                ("array_has", [list, value]) if replacement(&call.func).is_some() => {
+                    expr = equals_any(std::mem::take(value), std::mem::take(list), schema);
+                    true
+                }
                 // For `a.b`, `[a]` and `a || b` the planner calls `DataFusion`'s own function, whatever the session has under that name.
                 _ => replacement(&call.func).map(|amended| call.func = amended).is_some(),
+            },
+            Expr::Cast(Cast { expr: text, field }) | Expr::TryCast(TryCast { expr: text, field }) => match field.data_type() {
+                // A session's zone has its own parser.
+                DataType::Timestamp(..) => config.execution.time_zone.is_none() && add_seconds(text, schema),
+                DataType::Date32 | DataType::Date64 => add_seconds(text, schema),
+                _ => false,
             },
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => compared(&mut [left, right], schema),
             Expr::Between(between) => compared(&mut [&mut between.expr, &mut between.low, &mut between.high], schema),
@@ -69,6 +89,43 @@ impl ExprPlanner for ChooseTypes {
 
 fn convert(operand: &mut Expr, to: DataType) {
     *operand = cast(std::mem::take(operand), to);
+}
+
+/// `value = ANY (list)`, which is NULL if it finds nothing in a list with a NULL.
+fn equals_any(mut value: Expr, list: Expr, schema: &DFSchema) -> Expr {
+    match list {
+        Expr::ScalarFunction(mut list) if list.name() == "make_array" && !list.args.is_empty() => {
+            compared(&mut [&mut value].into_iter().chain(&mut list.args).collect::<Vec<_>>(), schema);
+            value.in_list(list.args, false)
+        }
+        list => {
+            let null = || lit(ScalarValue::Boolean(None));
+            let has_null = array_position(list.clone(), lit(ScalarValue::Null), lit(1_i64)).is_not_null();
+            let function = array_has_udf();
+            let is_found = replacement(&function).unwrap_or(function).call(vec![list.clone(), value]);
+            is_found.or(has_null.and(null())).and(!array_empty(list))
+        }
+    }
+}
+
+/// Completes text like `2031-04-05 12:30+02`, which Arrow refuses. Scans know these functions. `operands.rs` completes literals.
+fn add_seconds(text: &mut Expr, schema: &DFSchema) -> bool {
+    let seconds = lit(":00");
+    // The text is written out several times, so nested casts would grow exponentially.
+    if text.as_literal().is_some()
+        || !text.get_type(schema).is_ok_and(|of| plain(&of).is_string())
+        || text.is_volatile()
+        || contains(text, |part| *part == seconds || matches!(part, Expr::ScalarSubquery(_)))
+    {
+        return false;
+    }
+    let whole = cast(text.clone(), DataType::Utf8View);
+    let letter = |at: i64| substring(whole.clone(), lit(at), lit(1_i64));
+    let has_time = octet_length(whole.clone()).gt_eq(lit(16));
+    let lacks_seconds = has_time.and(letter(17).not_eq(lit(":"))).and(letter(14).eq(lit(":")));
+    let complete = concat(vec![substring(whole.clone(), lit(1_i64), lit(16_i64)), seconds, substr(whole.clone(), lit(17_i64))]);
+    *text = stand_in(text, Expr::Case(Case::new(None, vec![(lacks_seconds.into(), complete.into())], Some(whole.into()))));
+    true
 }
 
 /// The result has the operand's type, in which 9.9 cannot be rounded up. The marker says that it is widened.

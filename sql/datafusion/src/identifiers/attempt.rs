@@ -9,6 +9,7 @@ use flightcache_dialect::walk::PlanWalks as _;
 use flightcache_dialect::{ColumnNames, keep_inner_order};
 
 use crate::error::is_about_repeated_name;
+use crate::literals::{WrittenNumbers, make_printable};
 use crate::table::with_file_names;
 use crate::wide_selects;
 
@@ -54,10 +55,13 @@ async fn plan_with(state: &SessionState, mut statement: Statement, names: Column
     if let Some(rewrites) = state.config().get_extension::<SyntaxRewrites>() {
         rewrites.0.iter().try_for_each(|rewrite| rewrite(&mut statement))?;
     }
+    let numbers = WrittenNumbers::of_statement(&statement, state);
     let own_state = flightcache_dialect::rewrite(state, &mut statement, names, with_file_names)?;
     let plan = wide_selects::statement_to_plan(own_state.as_deref().unwrap_or(state), statement).await?;
     check_sort_keys(&plan)?;
-    keep_inner_order(plan)
+    let mut plan = numbers.settle_plan(keep_inner_order(plan)?)?;
+    make_printable(&mut plan, state.config_options())?;
+    Ok(plan)
 }
 
 /// The planner does not check a key such as `t.fare`. It would fail when the plan runs, too late for another spelling.

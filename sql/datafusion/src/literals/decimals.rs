@@ -1,20 +1,20 @@
 //! A number that is compared with a decimal keeps all its digits.
 //!
 //! `DataFusion` reads `1234567890123456.78` as a double, which is another number. Whether a double is meant depends on the other operand,
-//! whose type is not known while parsing. So such a literal first becomes `CAST('1234567890123456.78' AS DOUBLE)`: the same double, with its
-//! digits. Beside a decimal, it then becomes a decimal.
+//! whose type is not known while parsing. So such a literal first becomes `TRY_CAST(CAST('1234567890123456.78' AS DOUBLE) AS DOUBLE)`: the
+//! same double, with its digits, in a form that nobody writes. Beside a decimal, it then becomes a decimal.
 
 use std::ops::ControlFlow;
 
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType, i256};
 use datafusion::common::ScalarValue;
-use datafusion::logical_expr::expr::{BinaryExpr, Cast};
-use datafusion::logical_expr::{Expr, ExprSchemable as _, lit};
+use datafusion::logical_expr::expr::{BinaryExpr, TryCast};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, cast, lit};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, CastKind, ExactNumberInfo, UnaryOperator, Value, VisitMut};
 use flightcache_dialect::walk::visit_expressions_mut;
 
-use super::{Rewriter, is_comparison};
+use super::{Rewriter, is_comparison, is_constant};
 
 /// A double holds any number of so many digits.
 const DOUBLE_DIGITS: usize = f64::DIGITS as usize;
@@ -47,9 +47,10 @@ fn keep_digits_of_operands(expr: &mut ast::Expr) -> ControlFlow<()> {
     let text = |digits| ast::Expr::value(Value::SingleQuotedString(digits));
     let keep = |operand: &mut ast::Expr| {
         if let Some(digits) = long_number(operand) {
-            let data_type = ast::DataType::Double(ExactNumberInfo::None);
-            *operand =
-                ast::Expr::Cast { kind: CastKind::Cast, expr: Box::new(text(digits)), data_type, array: false, format: None };
+            *operand = [CastKind::Cast, CastKind::TryCast].into_iter().fold(text(digits), |expr, kind| {
+                let data_type = ast::DataType::Double(ExactNumberInfo::None);
+                ast::Expr::Cast { kind, expr: Box::new(expr), data_type, array: false, format: None }
+            });
         }
     };
     match expr {
@@ -85,7 +86,7 @@ fn long_number(expr: &ast::Expr) -> Option<String> {
 }
 
 /// The unscaled value, precision and scale of a number without an exponent, if a decimal can hold it.
-fn decimal(text: &str) -> Option<(i256, u8, u8)> {
+pub(super) fn decimal(text: &str) -> Option<(i256, u8, u8)> {
     let (sign, unsigned) = text.strip_prefix('-').map_or(("", text), |unsigned| ("-", unsigned));
     let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
     let (whole, fraction) = (whole.trim_start_matches('0'), fraction.trim_end_matches('0'));
@@ -101,12 +102,15 @@ fn decimal(text: &str) -> Option<(i256, u8, u8)> {
 impl Rewriter<'_> {
     /// Turns the numbers that an expression compares with a decimal into decimals. Returns whether there were any.
     pub(super) fn read_as_decimals(&self, expr: &mut Expr) -> bool {
-        let operands: Vec<&mut Expr> = match expr {
+        let mut operands: Vec<&mut Expr> = match expr {
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => vec![left, right],
             Expr::Between(between) => vec![&mut between.expr, &mut between.low, &mut between.high],
             Expr::InList(list) => [&mut *list.expr].into_iter().chain(&mut list.list).collect(),
             _ => return false,
         };
+        if self.compare_as_doubles(&mut operands) {
+            return true;
+        }
         let (mut numbers, others): (Vec<_>, Vec<_>) = operands.into_iter().partition(|operand| double_text(operand).is_some());
         if numbers.is_empty() {
             return false;
@@ -115,7 +119,7 @@ impl Rewriter<'_> {
             return false;
         };
         // An integer and a number of few digits compare well as doubles.
-        let has_long_number = numbers.iter().any(|number| matches!(number, Expr::Cast(_)));
+        let has_long_number = numbers.iter().any(|number| matches!(number, Expr::TryCast(_)));
         let widths = types.iter().filter_map(|data_type| match data_type {
             DataType::Decimal32(precision, scale)
             | DataType::Decimal64(precision, scale)
@@ -141,15 +145,53 @@ impl Rewriter<'_> {
         }
         true
     }
+
+    /// Prepares the operands for a constant float that is no literal, such as `CAST('19.989999999999998' AS DOUBLE)`.
+    ///
+    /// Decimals of 15 digits compare with a double as they do with its shortest digits, so it becomes a literal and their column needs no
+    /// cast. Longer decimals become doubles. Returns whether they did.
+    fn compare_as_doubles(&self, operands: &mut [&mut Expr]) -> bool {
+        let is_computed = |operand: &Expr| {
+            !matches!(operand, Expr::Literal(..) | Expr::Column(_))
+                && double_text(operand).is_none()
+                && is_constant(operand)
+                && operand.get_type(self.schema).is_ok_and(|of| of.is_floating())
+        };
+        if !operands.iter().any(|operand| is_computed(operand)) {
+            return false;
+        }
+        let places = |operand: &Expr| match operand.get_type(self.schema) {
+            Ok(DataType::Decimal128(_, places) | DataType::Decimal256(_, places)) => Some(places),
+            _ => None,
+        };
+        let Some(most_places) = operands.iter().filter_map(|operand| places(operand)).max() else { return false };
+        let limit = 10_f64.powi(DOUBLE_DIGITS as i32 - i32::from(most_places));
+        let mut are_short = true;
+        for operand in operands.iter_mut().filter(|operand| is_computed(operand)) {
+            match self.evaluated(operand).and_then(|value| value.cast_to(&DataType::Float64).ok()) {
+                Some(ScalarValue::Float64(Some(value))) if value.abs() < limit && decimal(&value.to_string()).is_some() => {
+                    **operand = lit(value);
+                }
+                _ => are_short = false,
+            }
+        }
+        for operand in operands.iter_mut().filter(|operand| !are_short && places(operand).is_some()) {
+            **operand = cast(std::mem::take(operand), DataType::Float64);
+        }
+        !are_short
+    }
 }
 
 /// The digits of a literal that is a double.
 fn double_text(expr: &Expr) -> Option<String> {
     match expr {
         Expr::Literal(ScalarValue::Float64(Some(value)), _) => Some(value.to_string()),
-        Expr::Cast(Cast { expr, field }) if *field.data_type() == DataType::Float64 => {
-            expr.as_literal()?.try_as_str()?.map(str::to_owned)
-        }
+        Expr::TryCast(TryCast { expr, field }) if *field.data_type() == DataType::Float64 => match &**expr {
+            Expr::Cast(inner) if inner.field.data_type() == field.data_type() => {
+                inner.expr.as_literal()?.try_as_str()?.map(str::to_owned)
+            }
+            _ => None,
+        },
         _ => None,
     }
 }

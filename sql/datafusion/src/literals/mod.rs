@@ -8,6 +8,8 @@
 //! - `units.rs`: operands meet in microseconds, where nanoseconds would overflow in 2262.
 //! - `plan.rs`: the analyzer rule that applies them to a statement.
 //!
+//! `operands/` and `explain.rs` act earlier, on a plan whose parameters are not bound.
+//!
 //! A test in `sql/corrections` fails once `DataFusion` no longer needs one of them. Upstream:
 //!
 //! - `decimals.rs`: <https://github.com/apache/datafusion/issues/14612>.
@@ -17,7 +19,9 @@
 mod comparisons;
 mod counts;
 mod decimals;
+mod explain;
 mod instants;
+mod operands;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -37,7 +41,9 @@ use flightcache_dialect::walk::ExprWalks as _;
 pub(crate) use counts::nanos_of_unit;
 pub use decimals::{keep_digits, keep_digits_of_expr};
 pub(crate) use decimals::{keep_digits_of_statement, may_have_long_number};
+pub(crate) use explain::make_printable;
 pub(crate) use instants::is_utc;
+pub use operands::WrittenNumbers;
 pub use plan::with_exact_literals;
 
 /// Rewrites an expression whose types are not coerced yet, as [`with_exact_literals`] does in statements.

@@ -48,7 +48,7 @@ fn depends_on_units(plan: &LogicalPlan) -> Result<bool> {
 }
 
 /// The columns that a node's expressions refer to.
-fn visible_columns(node: &LogicalPlan) -> Arc<DFSchema> {
+pub(super) fn visible_columns(node: &LogicalPlan) -> Arc<DFSchema> {
     match node.inputs()[..] {
         [] => Arc::clone(node.schema()),
         [input] => Arc::clone(input.schema()),
@@ -152,7 +152,7 @@ impl Pass<'_> {
     }
 }
 
-fn with_type(schema: &DFSchema, column: usize, data_type: &DataType) -> Result<DFSchema> {
+pub(super) fn with_type(schema: &DFSchema, column: usize, data_type: &DataType) -> Result<DFSchema> {
     let mut fields: Vec<_> = schema.iter().map(|(table, field)| (table.cloned(), Arc::clone(field))).collect();
     Arc::make_mut(&mut fields[column].1).set_data_type(data_type.clone());
     DFSchema::new_with_metadata(fields, schema.metadata().clone())

@@ -32,7 +32,7 @@ const LONG_LIST: usize = 1_024;
 
 /// The functions a predicate may call: `DataFusion`'s, and checked arithmetic.
 pub(super) static BUILT_IN: LazyLock<HashMap<&'static str, Arc<ScalarUDF>>> = LazyLock::new(|| {
-    let mut known = vec![calendar::date_bin(), calendar::date_trunc()];
+    let mut known = vec![calendar::date_bin(), calendar::date_trunc(), amended::log()];
     known.extend(amended::functions_of_scans());
     known.extend(datafusion::functions::all_default_functions());
     known.extend(Operation::ALL.map(Operation::function));

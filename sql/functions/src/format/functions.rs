@@ -143,21 +143,16 @@ fn style_of(arguments: &Arguments, text: &str) -> Result<Option<Style>> {
 
 fn write_numbers(arguments: &Arguments) -> Result<ArrayRef> {
     let values = arguments.array(0);
-    let numbers = if values.data_type().is_floating() {
-        // A cast would write exponents.
-        let floats = cast(values, &DataType::Float64)?;
-        let floats = floats.as_primitive::<Float64Type>();
-        Texts::new(
-            &arguments.write(|row, text| Ok(position(floats, row).map(|at| *text = floats.value(at).to_string()).is_some()))?,
-        )?
-    } else {
-        arguments.texts(0)?
-    };
+    let floats = values.data_type().is_floating().then(|| cast(values, &DataType::Float64)).transpose()?;
+    let numbers = arguments.texts(0)?;
     let texts = arguments.texts(1)?;
     let mut templates = LastCompiled::new();
     arguments.write(|row, written| {
         let (Some(number), Some(text)) = (numbers.get(row), texts.get(row)) else { return Ok(false) };
-        templates.get(text, NumberTemplate::new)?.write(number, written);
+        let template = templates.get(text, NumberTemplate::new)?;
+        // As in PostgreSQL, a float is rounded by its binary value, and half to even.
+        let float = floats.as_ref().and_then(|floats| Some(floats.as_primitive::<Float64Type>().value(position(floats, row)?)));
+        template.write(float.map(|float| format!("{float:.*}", template.fraction_digits)).as_deref().unwrap_or(number), written);
         Ok(true)
     })
 }

@@ -32,7 +32,7 @@ pub(super) struct NumberTemplate {
     /// `FM`: no spaces, and no zeros at the end in place of a `9`.
     is_unpadded: bool,
     whole_digits: usize,
-    fraction_digits: usize,
+    pub(super) fraction_digits: usize,
     /// The digits before the point from the first `0` on, and those after it up to the last `0`. They are shown even if they are zeros.
     least_whole_digits: usize,
     least_fraction_digits: usize,

@@ -225,7 +225,7 @@ fn keys(arguments: &Arguments) -> Result<ArrayRef> {
     let keys =
         cast(&arguments.invoke(&json_object_keys_udf(), values.clone(), Vec::new())?, &DataType::new_list(DataType::Utf8, true))?;
     let values = Texts::new(&values)?;
-    lists(arguments, |row, push| {
+    lists(arguments, arguments.rows, |row, push| {
         keys.as_list::<i32>().value(row).as_string::<i32>().iter().try_for_each(push)?;
         Ok(values.get(row).is_some())
     })

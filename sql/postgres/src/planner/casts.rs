@@ -4,7 +4,8 @@ use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{Result, ScalarValue, plan_err};
 use datafusion::functions::expr_fn::{greatest, left, round};
 use datafusion::logical_expr::expr::Cast;
-use datafusion::logical_expr::{Expr, cast, lit};
+use datafusion::logical_expr::utils::find_aggregate_exprs;
+use datafusion::logical_expr::{Expr, cast, lit, when};
 use flightcache_datafusion::error::{Because as _, Cause};
 use flightcache_datafusion::schema::JSON;
 use flightcache_variant::is_variant;
@@ -112,8 +113,19 @@ impl Place<'_> {
         Ok(())
     }
 
+    /// Values that get one common type are `real` beside a `real`. No operator decides that, so they do not become doubles.
+    fn meet_as_reals(&self, operands: &mut [&mut Expr]) {
+        let types: Vec<DataType> = operands.iter().map(|operand| self.data_type(operand)).collect();
+        if types.contains(&DataType::Float32) && !types.contains(&DataType::Float64) {
+            for (operand, _) in operands.iter_mut().zip(&types).filter(|(_, data_type)| data_type.is_decimal()) {
+                **operand = cast(std::mem::take(operand), DataType::Float32);
+            }
+        }
+    }
+
     /// Beside an interval, a difference of times keeps its days.
     fn meet_in_result(&self, operands: &mut [&mut Expr]) -> Result<()> {
+        self.meet_as_reals(operands);
         self.meet(operands)?;
         let types: Vec<DataType> = operands.iter().map(|operand| self.data_type(operand)).collect();
         if types.iter().any(|data_type| matches!(data_type, DataType::Interval(_))) {
@@ -128,7 +140,15 @@ impl Place<'_> {
 
     pub(super) fn unify(&self, mut expr: Expr) -> Result<Expr> {
         match &mut expr {
-            Expr::InList(list) => self.meet(&mut std::iter::once(&mut *list.expr).chain(&mut list.list).collect::<Vec<_>>())?,
+            Expr::InList(list) => {
+                // Several constants are an array of the common type. Any other item is compared by itself.
+                let mut constants: Vec<_> = list.list.iter_mut().filter(|item| !item.any_column_refs()).collect();
+                if constants.len() > 1 {
+                    constants.push(&mut list.expr);
+                    self.meet_as_reals(&mut constants);
+                }
+                self.meet(&mut std::iter::once(&mut *list.expr).chain(&mut list.list).collect::<Vec<_>>())?;
+            }
             Expr::Between(between) => self.meet(&mut [&mut between.expr, &mut between.low, &mut between.high])?,
             Expr::BinaryExpr(binary) => self.meet(&mut [&mut binary.left, &mut binary.right])?,
             Expr::ScalarFunction(call) => self.meet_in_result(&mut call.args.iter_mut().collect::<Vec<_>>())?,
@@ -177,7 +197,15 @@ impl Place<'_> {
             "index" if from.is_signed_integer() && !matches!(expr, Expr::Literal(ScalarValue::Int64(Some(0..)), _)) => {
                 greatest(vec![cast(expr, DataType::Int64), lit(0_i64)])
             }
-            "type name" => lit(self.field(&expr).map(|field| Type::of_field(&field).to_string()).unwrap_or_default()),
+            "type name" => {
+                let name = lit(self.field(&expr).map(|field| Type::of_field(&field).to_string()).unwrap_or_default());
+                // An aggregate stays in the statement, which then has one row for each group.
+                if find_aggregate_exprs([&expr]).is_empty() {
+                    name
+                } else {
+                    when(expr.is_null(), name.clone()).otherwise(name)?
+                }
+            }
             // What is rounded to the places of a `numeric`.
             "digits" if from.is_floating() || text(&expr).is_some() => self.cast(expr, Scalar::Numeric.into())?,
             _ => expr,

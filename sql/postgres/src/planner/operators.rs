@@ -93,7 +93,7 @@ impl Place<'_> {
         if text(&array).is_some() || matches!(array, Expr::Placeholder(_) | Expr::Literal(ScalarValue::Null, _)) {
             array = self.cast(array, Type { scalar: item, is_array: true })?;
         }
-        let items = match array {
+        let mut items = match array {
             Expr::Literal(ScalarValue::List(list), _) if list.is_valid(0) => {
                 let items = list.value(0);
                 (0..items.len()).map(|row| ScalarValue::try_from_array(&items, row).map(lit)).collect::<Result<Vec<_>>>()?
@@ -111,6 +111,7 @@ impl Place<'_> {
                 return Ok(array_has(array, value).or(has_null.and(self.null(Scalar::Bool.into())?)));
             }
         };
-        if items.is_empty() { Ok(lit(false)) } else { self.unify(value.in_list(items, false)) }
+        self.meet(&mut std::iter::once(&mut value).chain(&mut items).collect::<Vec<_>>())?;
+        Ok(if items.is_empty() { lit(false) } else { value.in_list(items, false) })
     }
 }

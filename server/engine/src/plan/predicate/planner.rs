@@ -18,7 +18,7 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use flightcache_base::opaque::Opaque;
-use flightcache_datafusion::{check_type_argument, exact_literals, keep_digits_of_expr, to_datafusion};
+use flightcache_datafusion::{WrittenNumbers, check_type_argument, exact_literals, keep_digits_of_expr, to_datafusion};
 use flightcache_dialect::walk::visit_expressions;
 use flightcache_proto::{Error, Result};
 
@@ -65,7 +65,9 @@ impl Planner {
         }
         flightcache_datafusion::identifiers::spell_as_in(&mut expr, schema.fields());
         keep_digits_of_expr(&mut expr);
-        let mut expr = self.state.create_logical_expr_from_sql_expr(ExprWithAlias { expr, alias: None }, schema)?;
+        let numbers = WrittenNumbers::new(&expr);
+        let expr = self.state.create_logical_expr_from_sql_expr(ExprWithAlias { expr, alias: None }, schema)?;
+        let mut expr = numbers.settle_filter(expr, schema)?;
         for rewrite in self.state.analyzer().function_rewrites() {
             expr = expr.transform_up(|expr| rewrite.rewrite(expr, schema, self.state.config_options()))?.data;
         }

@@ -1,0 +1,38 @@
+//! Keeps `EXPLAIN` from the constants and the text on which `DataFusion` panics while it prints a plan.
+
+use arrow::datatypes::DataType;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{DFSchema, Result, ScalarValue, not_impl_err};
+use datafusion::logical_expr::{ExplainFormat, Expr, ExprSchemable as _, LogicalPlan};
+use flightcache_dialect::walk::PlanWalks as _;
+
+use super::{Rewriter, contains};
+
+pub(crate) fn make_printable(plan: &mut LogicalPlan, config: &ConfigOptions) -> Result<()> {
+    if !matches!(plan, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_)) {
+        return Ok(());
+    }
+    let rewriter = Rewriter { schema: &DFSchema::empty(), config, keeps_units: false };
+    let is_least_date = |part: &Expr| {
+        matches!(part.get_type(rewriter.schema), Ok(DataType::Date64))
+            && rewriter.evaluated(part) == Some(ScalarValue::Date64(Some(i64::MIN)))
+    };
+    plan.apply_with_subqueries_dyn(|node| {
+        node.apply_expressions_dyn(|expr| {
+            if contains(expr, is_least_date) {
+                not_impl_err!("EXPLAIN of the least Date64")
+            } else {
+                Ok(TreeNodeRecursion::Continue)
+            }
+        })
+    })?;
+    // The tree's boxes cut text at positions that are counted in characters, and taken for bytes.
+    if let LogicalPlan::Explain(explain) = plan
+        && explain.explain_format == ExplainFormat::Tree
+        && !explain.plan.display_indent_schema().to_string().is_ascii()
+    {
+        explain.explain_format = ExplainFormat::Indent;
+    }
+    Ok(())
+}

@@ -1,0 +1,259 @@
+//! Rewrites an expression from its leaves upwards. Each rewrite keeps the expression's name.
+
+use arrow::datatypes::DataType;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::binary::BinaryTypeCoercer;
+use datafusion::logical_expr::expr::{BinaryExpr, Cast, InSubquery, SetComparison, TryCast};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, cast, lit};
+use flightcache_dialect::walk::with_stack;
+
+use super::super::is_comparison;
+use super::{Kind, NARROW_DIGITS, Operand, Pass, WIDE_DIGITS};
+use crate::markers::Marker;
+use crate::stand_in::stand_in;
+
+const RANKS: [&str; 4] = ["row_number", "rank", "dense_rank", "ntile"];
+
+/// The functions that get a decimal even if the planner took it for a double.
+const TAKE_DECIMALS: &str = "abs round trunc floor ceil ceiling sign typeof arrow_typeof to_char concat concat_ws \
+    sum avg min max count first_value last_value nth_value any_value arg_max arg_min array_agg lag lead";
+
+impl Pass<'_> {
+    /// Rewrites an expression, and describes its value. With `as_decimal`, a [`Kind::Written`] one becomes a decimal.
+    pub(super) fn operand(&mut self, expr: &mut Expr, as_decimal: bool) -> Result<Operand> {
+        with_stack(|| {
+            let operand = self.rewrite(expr, as_decimal)?;
+            Ok(if as_decimal && operand.kind == Kind::Written { self.read_as_decimal(expr, operand) } else { operand })
+        })
+    }
+
+    fn rewrite(&mut self, expr: &mut Expr, as_decimal: bool) -> Result<Operand> {
+        match expr {
+            Expr::Literal(value, _) => Ok(self.literal(value)),
+            Expr::Column(column) => {
+                let known = self.scopes.last().and_then(|(_, columns)| columns.get(column).cloned());
+                Ok(known.unwrap_or_else(|| self.typed(expr)))
+            }
+            Expr::OuterReferenceColumn(field, column) => {
+                let scope = self.scopes.iter().rev().skip(1).find(|(schema, _)| schema.has_column(column));
+                let Some((schema, columns)) = scope else { return Ok(Operand::of_type(field.data_type())) };
+                if let (true, Ok(current)) = (self.is_changed, schema.field_from_column(column)) {
+                    field.clone_from(current);
+                }
+                Ok(columns.get(column).cloned().unwrap_or_else(|| Operand::of_type(field.data_type())))
+            }
+            Expr::Alias(alias) => self.operand(&mut alias.expr, as_decimal),
+            Expr::Negative(value) => self.operand(value, as_decimal),
+            Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field }) => {
+                let mut operand = self.operand(value, false)?;
+                match field.data_type() {
+                    to if to.is_decimal() => self.make_exact(value, &mut operand)?,
+                    to if to.is_numeric() || to.is_string() => {}
+                    _ => self.restore_double(value, &mut operand),
+                }
+                Ok(Operand::of_type(field.data_type()))
+            }
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => self.compare(vec![left, right]),
+            Expr::BinaryExpr(binary) => self.compute(binary, as_decimal),
+            Expr::Between(between) => self.compare(vec![&mut between.expr, &mut between.low, &mut between.high]),
+            Expr::InList(list) => self.compare([&mut *list.expr].into_iter().chain(&mut list.list).collect()),
+            Expr::Case(case) => {
+                let (tests, results): (Vec<_>, Vec<_>) =
+                    case.when_then_expr.iter_mut().map(|(when, then)| (&mut **when, &mut **then)).unzip();
+                self.compare(case.expr.as_deref_mut().into_iter().chain(tests).collect())?;
+                self.choose(results.into_iter().chain(case.else_expr.as_deref_mut()).collect(), as_decimal)
+            }
+            Expr::ScalarFunction(call) => match (call.func.name(), &mut call.args[..]) {
+                ("coalesce" | "nvl" | "nullif" | "greatest" | "least" | "mod", values) => {
+                    self.choose(values.iter_mut().collect(), as_decimal)
+                }
+                ("if" | "nvl2", [test, values @ ..]) => {
+                    self.operand(test, false)?;
+                    self.choose(values.iter_mut().collect(), as_decimal)
+                }
+                ("make_array", items) => self.choose(items.iter_mut().collect(), false).map(|_| self.typed(expr)),
+                _ => self.call(expr),
+            },
+            Expr::ScalarSubquery(subquery) => self.subquery(subquery, None),
+            Expr::Exists(exists) => self.subquery(&mut exists.subquery, None).map(|_| Operand::of_type(&DataType::Boolean)),
+            Expr::InSubquery(InSubquery { expr: value, subquery, .. })
+            | Expr::SetComparison(SetComparison { expr: value, subquery, .. }) => {
+                self.subquery(subquery, Some(value)).map(|_| Operand::of_type(&DataType::Boolean))
+            }
+            _ => self.call(expr),
+        }
+    }
+
+    fn typed(&self, expr: &Expr) -> Operand {
+        let data_type = self.scopes.last().and_then(|(schema, _)| expr.get_type(schema).ok());
+        data_type.map_or(Operand { kind: Kind::Other, ..Operand::of_type(&DataType::Null) }, |known| Operand::of_type(&known))
+    }
+
+    fn literal(&self, value: &ScalarValue) -> Operand {
+        let typed = Operand::of_type(&value.data_type());
+        match *value {
+            ScalarValue::Int64(Some(number)) => {
+                Operand { whole: number.unsigned_abs().checked_ilog10().map_or(0, |log| log as i16 + 1), ..typed }
+            }
+            ScalarValue::Float64(Some(number)) => self.numbers.decimal(number).map_or(typed, |decimal| Operand {
+                kind: Kind::Written,
+                data_type: DataType::Float64,
+                ..Operand::of_type(&decimal.data_type())
+            }),
+            _ => typed,
+        }
+    }
+
+    /// Converts a [`Kind::Written`] literal or column. The cast of a column rounds to the places that were written.
+    fn read_as_decimal(&mut self, expr: &mut Expr, mut operand: Operand) -> Operand {
+        operand.data_type = operand.decimal_type(operand.whole + operand.places > NARROW_DIGITS);
+        let digits =
+            if let Expr::Literal(ScalarValue::Float64(Some(number)), _) = expr { self.numbers.decimal(*number) } else { None };
+        match digits {
+            Some(digits) => *expr = stand_in(expr, lit(digits)),
+            None => *expr = cast(std::mem::take(expr), operand.data_type.clone()),
+        }
+        self.is_changed = true;
+        Operand { kind: Kind::Exact, ..operand }
+    }
+
+    fn make_exact(&mut self, expr: &mut Expr, operand: &mut Operand) -> Result<()> {
+        if operand.kind == Kind::Written {
+            *operand = self.operand(expr, true)?;
+        }
+        Ok(())
+    }
+
+    fn restore_double(&mut self, expr: &mut Expr, operand: &mut Operand) {
+        if operand.kind == Kind::Exact {
+            *expr = cast(std::mem::take(expr), DataType::Float64);
+            *operand = Operand::of_type(&DataType::Float64);
+        }
+    }
+
+    pub(super) fn convert(&mut self, expr: &mut Expr, operand: &mut Operand, to: &DataType) -> Result<()> {
+        if to.is_decimal() {
+            self.make_exact(expr, operand)?;
+        }
+        if operand.data_type != *to && operand.kind != Kind::Null {
+            *expr = cast(std::mem::take(expr), to.clone());
+            operand.data_type = to.clone();
+            self.is_changed = true;
+        }
+        Ok(())
+    }
+
+    fn compute(&mut self, BinaryExpr { left, op, right }: &mut BinaryExpr, as_decimal: bool) -> Result<Operand> {
+        use Operator::{Divide, Minus, Modulo, Multiply, Plus, StringConcat};
+        let keeps_digits = matches!(op, Plus | Minus | Multiply | Modulo);
+        let is_decimal_quotient = matches!(Marker::of(left), Some((Marker::Dividend, _)));
+        let mut sides = [(self.operand(left, as_decimal)?, left), (self.operand(right, as_decimal)?, right)];
+        let [(a, _), (b, _)] = &sides;
+        let mut kind = a.kind.max(b.kind);
+        let (whole, places) = match op {
+            Multiply => (a.whole.saturating_add(b.whole), a.places.saturating_add(b.places)),
+            _ => (a.whole.max(b.whole).saturating_add(1), a.places.max(b.places)),
+        };
+        let digits = whole.saturating_add(places);
+        let is_wide = digits > NARROW_DIGITS || a.is_wide() || b.is_wide();
+        if kind == Kind::Decimal && a.kind.min(b.kind) == Kind::Written {
+            kind = Kind::Exact;
+        }
+        let is_exact = keeps_digits && digits <= WIDE_DIGITS;
+        for (operand, expr) in &mut sides {
+            match kind {
+                Kind::Rank if *op == Minus => self.convert(expr, operand, &DataType::Int64)?,
+                Kind::Exact if is_exact => {
+                    self.make_exact(expr, operand)?;
+                    if operand.data_type.is_decimal() {
+                        self.convert(expr, operand, &operand.decimal_type(is_wide))?;
+                    }
+                }
+                _ if *op == StringConcat || *op == Divide && is_decimal_quotient => {}
+                _ => self.restore_double(expr, operand),
+            }
+        }
+        let data_type = BinaryTypeCoercer::new(&sides[0].0.data_type, op, &sides[1].0.data_type).get_result_type();
+        let typed = Operand::of_type(&data_type.unwrap_or(DataType::Null));
+        Ok(match kind {
+            // Integers of both signs meet as a decimal without places.
+            Kind::Rank | Kind::Integer if typed.data_type.is_numeric() => {
+                Operand { kind, whole: whole.min(typed.whole), ..typed }
+            }
+            Kind::Written if is_exact => Operand { kind, whole, places, ..typed },
+            Kind::Decimal | Kind::Exact if is_exact => Operand { kind, whole: whole.min(typed.whole), ..typed },
+            _ => typed,
+        })
+    }
+
+    /// Plain literals and floats are left to later rules, which keep a compared column free of casts.
+    fn compare(&mut self, mut exprs: Vec<&mut Expr>) -> Result<Operand> {
+        let mut operands = exprs.iter_mut().map(|expr| self.operand(expr, false)).collect::<Result<Vec<_>>>()?;
+        let is_decimal = matches!(Operand::common(&operands)?.0.kind, Kind::Decimal | Kind::Exact);
+        for (expr, operand) in exprs.iter_mut().zip(&mut operands) {
+            if !is_decimal {
+                self.restore_double(expr, operand);
+            } else if expr.as_literal().is_none() {
+                self.make_exact(expr, operand)?;
+            }
+        }
+        let (common, _) = Operand::common(&operands)?;
+        if common.kind == Kind::Exact && common.is_wide() {
+            self.convert_all(exprs, operands, &common)?;
+        }
+        Ok(Operand::of_type(&DataType::Boolean))
+    }
+
+    /// Rewrites values of which one becomes the result.
+    pub(super) fn choose(&mut self, mut exprs: Vec<&mut Expr>, as_decimal: bool) -> Result<Operand> {
+        let operands = exprs.iter_mut().map(|expr| self.operand(expr, as_decimal)).collect::<Result<Vec<_>>>()?;
+        let (common, is_converted) = Operand::common(&operands)?;
+        if is_converted {
+            self.convert_all(exprs, operands, &common)?;
+        }
+        Ok(common)
+    }
+
+    fn convert_all(&mut self, exprs: Vec<&mut Expr>, operands: Vec<Operand>, to: &Operand) -> Result<()> {
+        exprs.into_iter().zip(operands).try_for_each(|(expr, mut operand)| self.convert(expr, &mut operand, &to.data_type))
+    }
+
+    /// Rewrites a call, or any other expression whose operands do not meet.
+    fn call(&mut self, expr: &mut Expr) -> Result<Operand> {
+        // The keys of an order or a partition follow the arguments, and stay as they are.
+        let (name, arguments) = match &*expr {
+            Expr::ScalarFunction(_) if Marker::of(expr).is_some() => ("", 0),
+            Expr::ScalarFunction(call) => (call.name(), call.args.len()),
+            Expr::AggregateFunction(call) => (call.func.name(), call.params.args.len()),
+            Expr::WindowFunction(call) => (call.fun.name(), call.params.args.len()),
+            Expr::GroupingSet(_) => ("", 0),
+            _ => ("", usize::MAX),
+        };
+        let name = name.to_owned();
+        let takes_decimals = TAKE_DECIMALS.split_whitespace().any(|known| known == name);
+        let mut operands = Vec::new();
+        let rewritten = std::mem::take(expr).map_children(|mut child| {
+            let mut operand = self.operand(&mut child, false)?;
+            if name == "to_char" {
+                self.make_exact(&mut child, &mut operand)?;
+            }
+            // An average of 256 bits has few places.
+            if operands.len() < arguments && (!takes_decimals || name == "avg" && operand.is_wide()) {
+                self.restore_double(&mut child, &mut operand);
+            }
+            operands.push(operand);
+            Ok(Transformed::yes(child))
+        });
+        *expr = rewritten?.data;
+        let typed = self.typed(expr);
+        Ok(match operands.first().filter(|_| takes_decimals) {
+            _ if RANKS.contains(&&*name) => Operand { kind: Kind::Rank, ..typed },
+            Some(first) if first.kind == Kind::Rank && typed.data_type == DataType::UInt64 => first.clone(),
+            Some(first) if matches!(first.kind, Kind::Decimal | Kind::Exact) && typed.kind == Kind::Decimal => {
+                Operand { kind: first.kind, whole: typed.whole.min(first.whole + 1), ..typed }
+            }
+            _ => typed,
+        })
+    }
+}

@@ -1,0 +1,189 @@
+//! Rewrites a plan from its tables upwards, and follows the origins of its columns.
+
+use std::sync::Arc;
+
+use arrow::datatypes::DataType;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{Column, DFSchema, DFSchemaRef, Result};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{Cast, Distinct, Expr, JoinConstraint, LogicalPlan, Projection, Subquery, Union, Values, cast};
+use flightcache_dialect::walk::{PlanWalks as _, with_stack};
+
+use super::super::plan::{visible_columns, with_type};
+use super::{Columns, Kind, Operand, Pass};
+
+impl Pass<'_> {
+    /// Rewrites a plan whose rows are returned. Few clients read decimals of 256 bits.
+    pub(super) fn result(&mut self, plan: LogicalPlan) -> Result<LogicalPlan> {
+        let (mut plan, columns) = self.plan(plan)?;
+        if columns.values().any(Operand::is_wide) {
+            for at in 0..plan.schema().fields().len() {
+                let operand = column_at(plan.schema(), &columns, at);
+                if operand.kind == Kind::Exact && operand.is_wide() {
+                    plan = self.retype(plan, at, &DataType::Float64)?;
+                }
+            }
+        }
+        Ok(plan)
+    }
+
+    fn plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Columns)> {
+        use LogicalPlan as P;
+        let depth = self.scopes.len();
+        let is_join = matches!(plan, P::Join(_));
+        let is_statement = matches!(plan, P::Explain(_) | P::Analyze(_) | P::Ddl(_) | P::Copy(_));
+        let has_fixed_types = matches!(plan, P::RecursiveQuery(_) | P::Dml(_));
+        let mut inputs = Vec::new();
+        let plan = plan.map_children_dyn(|input| {
+            if is_statement {
+                return self.result(input).map(Transformed::yes);
+            }
+            let before = Arc::clone(input.schema());
+            let (mut input, mut columns) = with_stack(|| self.plan(input))?;
+            if has_fixed_types {
+                columns.clear();
+                for (at, field) in before.fields().iter().enumerate() {
+                    input = self.retype(input, at, field.data_type())?;
+                }
+            }
+            // The right side of a lateral join refers to the left one.
+            if is_join {
+                self.scopes.push((Arc::clone(input.schema()), columns.clone()));
+            }
+            inputs.push(columns);
+            Ok(Transformed::yes(input))
+        });
+        self.scopes.truncate(depth);
+        let (plan, columns) = match plan?.data {
+            P::Union(union) => return self.union(union, &inputs),
+            P::SubqueryAlias(alias) => {
+                let renamed = inputs.into_iter().flatten().filter_map(|(column, operand)| {
+                    let at = alias.input.schema().maybe_index_of_column(&column)?;
+                    Some((Column::from(alias.schema.qualified_field(at)), operand))
+                });
+                let columns = renamed.collect();
+                (P::SubqueryAlias(alias), columns)
+            }
+            plan => {
+                self.scopes.push((visible_columns(&plan), inputs.into_iter().flatten().collect()));
+                let rewritten = if let P::Values(values) = plan { self.values(values) } else { self.expressions(plan) };
+                self.scopes.truncate(depth);
+                rewritten?
+            }
+        };
+        Ok((if self.is_changed { plan.recompute_schema()? } else { plan }, columns))
+    }
+
+    fn expressions(&mut self, mut plan: LogicalPlan) -> Result<(LogicalPlan, Columns)> {
+        use LogicalPlan as P;
+        if let P::Join(join) = &mut plan {
+            for (left, right) in &mut join.on {
+                self.choose(vec![left, right], false)?;
+                // The keys of `USING` have to be columns.
+                if matches!(left, Expr::Cast(_)) || matches!(right, Expr::Cast(_)) {
+                    join.join_constraint = JoinConstraint::On;
+                }
+            }
+        }
+        let replaces_columns = matches!(plan, P::Projection(_) | P::Aggregate(_) | P::Distinct(Distinct::On(_)));
+        let makes_columns = replaces_columns || matches!(plan, P::Window(_));
+        let visible = self.scopes.last().map(|(_, columns)| columns.clone()).unwrap_or_default();
+        let mut columns = if replaces_columns { Columns::new() } else { visible.clone() };
+        let names = NamePreserver::new(&plan);
+        let plan = plan.map_expressions_dyn(|mut expr| {
+            if let Expr::Column(column) = &expr {
+                columns.extend(visible.get(column).map(|operand| (column.clone(), operand.clone())));
+                return Ok(Transformed::no(expr));
+            }
+            let name = names.save(&expr);
+            let operand = self.operand(&mut expr, false)?;
+            let expr = if self.is_changed { name.restore(expr) } else { expr };
+            if makes_columns && (Kind::Rank..=Kind::Exact).contains(&operand.kind) {
+                let (table, name) = expr.qualified_name();
+                columns.insert(Column::new(table, name), operand);
+            }
+            Ok(Transformed::yes(expr))
+        })?;
+        Ok((plan.data, columns))
+    }
+
+    /// The planner has cast the values to their common type already. That type stays.
+    fn values(&mut self, mut values: Values) -> Result<(LogicalPlan, Columns)> {
+        let mut columns = Columns::new();
+        for (at, (table, field)) in values.schema.iter().enumerate() {
+            let mut operands = Vec::new();
+            for value in values.values.iter_mut().filter_map(|row| row.get_mut(at)) {
+                let operand = match value {
+                    Expr::Literal(null, _) if null.is_null() => continue,
+                    Expr::Cast(Cast { expr, .. }) if expr.as_literal().is_some_and(|own| own.data_type().is_integer()) => {
+                        self.operand(expr, false)?
+                    }
+                    _ => self.operand(value, false)?,
+                };
+                if operand.kind == Kind::Exact {
+                    *value = cast(std::mem::take(value), field.data_type().clone());
+                }
+                operands.push(operand);
+            }
+            let common = Operand::common(&operands).ok().filter(|(common, _)| common.kind == Kind::Written);
+            columns.extend(common.map(|(common, _)| (Column::from((table, field)), common)));
+        }
+        Ok((LogicalPlan::Values(values), columns))
+    }
+
+    fn union(&mut self, mut union: Union, inputs: &[Columns]) -> Result<(LogicalPlan, Columns)> {
+        let mut columns = Columns::new();
+        let schemas: Vec<DFSchemaRef> = union.inputs.iter().map(|input| Arc::clone(input.schema())).collect();
+        for at in 0..union.schema.fields().len() {
+            let operands: Vec<_> = schemas.iter().zip(inputs).map(|(schema, known)| column_at(schema, known, at)).collect();
+            let (common, is_converted) = Operand::common(&operands)?;
+            // A difference of ranks has changed its type.
+            if is_converted || common.kind == Kind::Rank && common.data_type != *union.schema.field(at).data_type() {
+                for input in &mut union.inputs {
+                    *input = Arc::new(self.retype(LogicalPlan::clone(input), at, &common.data_type)?);
+                }
+                union.schema = Arc::new(with_type(&union.schema, at, &common.data_type)?);
+                self.is_changed = true;
+            }
+            if (Kind::Rank..=Kind::Exact).contains(&common.kind) {
+                columns.insert(Column::from(union.schema.qualified_field(at)), common);
+            }
+        }
+        Ok((LogicalPlan::Union(union), columns))
+    }
+
+    /// Rewrites a subquery, and describes its first column. `compared` is the value that is looked up in that column.
+    pub(super) fn subquery(&mut self, subquery: &mut Subquery, compared: Option<&mut Expr>) -> Result<Operand> {
+        let (mut plan, columns) = self.plan(Arc::unwrap_or_clone(std::mem::take(&mut subquery.subquery)))?;
+        let first = column_at(plan.schema(), &columns, 0);
+        if let Some(value) = compared {
+            let mut operand = self.operand(value, false)?;
+            if let (common, true) = Operand::common(&[operand.clone(), first.clone()])? {
+                self.convert(value, &mut operand, &common.data_type)?;
+                plan = self.retype(plan, 0, &common.data_type)?;
+            }
+        }
+        subquery.subquery = Arc::new(plan);
+        Ok(first)
+    }
+
+    /// Casts a column of a plan. Unlike `DataFusion`'s function for that, it adds no alias that is not needed.
+    fn retype(&mut self, plan: LogicalPlan, at: usize, to: &DataType) -> Result<LogicalPlan> {
+        if plan.schema().fields().get(at).is_none_or(|field| field.data_type() == to) {
+            return Ok(plan);
+        }
+        let (mut exprs, input) = match plan {
+            LogicalPlan::Projection(projection) => (projection.expr, projection.input),
+            other => (other.schema().iter().map(Expr::from).collect(), Arc::new(other)),
+        };
+        let name = NamePreserver::new_for_projection().save(&exprs[at]);
+        exprs[at] = name.restore(cast(std::mem::take(&mut exprs[at]).unalias(), to.clone()));
+        self.is_changed = true;
+        Projection::try_new(exprs, input).map(LogicalPlan::Projection)
+    }
+}
+
+fn column_at(schema: &DFSchema, known: &Columns, at: usize) -> Operand {
+    let Some(field) = schema.fields().get(at) else { return Operand::of_type(&DataType::Null) };
+    known.get(&Column::from(schema.qualified_field(at))).cloned().unwrap_or_else(|| Operand::of_type(field.data_type()))
+}
