@@ -3,7 +3,7 @@
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::common::{DFSchema, Result, ScalarValue, not_impl_err};
 use datafusion::functions::expr_fn::{concat, encode, octet_length, substr, substring};
 use datafusion::functions_nested::array_has::array_has_udf;
 use datafusion::functions_nested::expr_fn::{array_empty, array_position};
@@ -45,7 +45,7 @@ impl FunctionRewrite for ChooseTypes {
                 }
                 // Only the planner calls `DataFusion`'s own function, for `= ANY (list)`.
                 ("array_has", [list, value]) if replacement(&call.func).is_some() => {
-                    expr = equals_any(std::mem::take(value), std::mem::take(list), schema);
+                    expr = equals_any(std::mem::take(value), std::mem::take(list), schema)?;
                     true
                 }
                 // For `a.b`, `[a]` and `a || b` the planner calls `DataFusion`'s own function, whatever the session has under that name.
@@ -92,12 +92,15 @@ fn convert(operand: &mut Expr, to: DataType) {
 }
 
 /// `value = ANY (list)`, which is NULL if it finds nothing in a list with a NULL.
-fn equals_any(mut value: Expr, list: Expr, schema: &DFSchema) -> Expr {
-    match list {
+fn equals_any(mut value: Expr, list: Expr, schema: &DFSchema) -> Result<Expr> {
+    let seeks_null = |part: &Expr| matches!(part, Expr::ScalarFunction(call) if call.name() == "array_position" && call.args.contains(&lit(ScalarValue::Null)));
+    Ok(match list {
         Expr::ScalarFunction(mut list) if list.name() == "make_array" && !list.args.is_empty() => {
             compared(&mut [&mut value].into_iter().chain(&mut list.args).collect::<Vec<_>>(), schema);
             value.in_list(list.args, false)
         }
+        // The list is written out several times, so nested ones would grow exponentially.
+        list if contains(&list, seeks_null) => return not_impl_err!("ANY within the list of ANY. Write list_contains"),
         list => {
             let null = || lit(ScalarValue::Boolean(None));
             let has_null = array_position(list.clone(), lit(ScalarValue::Null), lit(1_i64)).is_not_null();
@@ -105,7 +108,7 @@ fn equals_any(mut value: Expr, list: Expr, schema: &DFSchema) -> Expr {
             let is_found = replacement(&function).unwrap_or(function).call(vec![list.clone(), value]);
             is_found.or(has_null.and(null())).and(!array_empty(list))
         }
-    }
+    })
 }
 
 /// Completes text like `2031-04-05 12:30+02`, which Arrow refuses. Scans know these functions. `operands.rs` completes literals.

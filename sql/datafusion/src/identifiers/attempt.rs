@@ -1,10 +1,13 @@
 //! One attempt at planning a statement: its syntax tree is rewritten, and then planned.
 
+use std::sync::Arc;
+
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, TableReference};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::{DescribeTable, LogicalPlan};
 use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{DescribeAlias, Statement as Sql};
 use flightcache_dialect::walk::PlanWalks as _;
 use flightcache_dialect::{ColumnNames, keep_inner_order};
 
@@ -57,11 +60,25 @@ async fn plan_with(state: &SessionState, mut statement: Statement, names: Column
     }
     let numbers = WrittenNumbers::of_statement(&statement, state);
     let own_state = flightcache_dialect::rewrite(state, &mut statement, names, with_file_names)?;
+    let is_described = take_described(&mut statement);
     let plan = wide_selects::statement_to_plan(own_state.as_deref().unwrap_or(state), statement).await?;
     check_sort_keys(&plan)?;
     let mut plan = numbers.settle_plan(keep_inner_order(plan)?)?;
     make_printable(&mut plan, state.config_options())?;
+    if is_described {
+        let output_schema = Arc::new(LogicalPlan::describe_schema().try_into()?);
+        plan = LogicalPlan::DescribeTable(DescribeTable { schema: Arc::clone(plan.schema().inner()), output_schema });
+    }
     Ok(plan)
+}
+
+/// Replaces `DESCRIBE query` by its query, and returns whether it did. The planner would describe types that are not settled.
+fn take_described(statement: &mut Statement) -> bool {
+    let Statement::Statement(sql) = statement else { return false };
+    let Sql::Explain { describe_alias: DescribeAlias::Describe | DescribeAlias::Desc, statement: query, .. } = &**sql else {
+        return false;
+    };
+    matches!(**query, Sql::Query(_)).then(|| query.clone()).map(|query| *sql = query).is_some()
 }
 
 /// The planner does not check a key such as `t.fare`. It would fail when the plan runs, too late for another spelling.
