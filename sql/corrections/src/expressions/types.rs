@@ -17,7 +17,7 @@ use super::calls::{is_blob, plain, replacement};
 use super::simplifier::{contains, is_comparison};
 
 #[derive(Debug)]
-pub(crate) struct ChooseTypes;
+pub struct ChooseTypes;
 
 impl FunctionRewrite for ChooseTypes {
     fn name(&self) -> &'static str {

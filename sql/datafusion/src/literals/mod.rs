@@ -44,7 +44,7 @@ pub(crate) use decimals::{keep_digits_of_statement, may_have_long_number};
 pub(crate) use explain::make_printable;
 pub(crate) use instants::is_utc;
 pub use operands::WrittenNumbers;
-pub use plan::with_exact_literals;
+pub use plan::{ExactLiterals, with_exact_literals};
 
 /// Rewrites an expression whose types are not coerced yet, as [`with_exact_literals`] does in statements.
 pub fn exact_literals(expr: Expr, schema: &DFSchema, config: &ConfigOptions) -> Result<Expr> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Column, DFSchema, DFSchemaRef, Result};
+use datafusion::common::{Column, DFSchema, DFSchemaRef, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Cast, Distinct, Expr, JoinConstraint, LogicalPlan, Projection, Subquery, Union, Values, cast};
 use flightcache_dialect::walk::{PlanWalks as _, with_stack};
@@ -107,26 +107,43 @@ impl Pass<'_> {
         Ok((plan.data, columns))
     }
 
-    /// The planner has cast the values to their common type already. That type stays.
+    /// The planner has cast the values to their common type already. That type stays, unless it is a decimal for doubles.
     fn values(&mut self, mut values: Values) -> Result<(LogicalPlan, Columns)> {
         let mut columns = Columns::new();
-        for (at, (table, field)) in values.schema.iter().enumerate() {
+        for (at, (table, field)) in Arc::clone(&values.schema).iter().enumerate() {
+            let mut cells: Vec<_> = values.values.iter_mut().filter_map(|row| row.get_mut(at)).collect();
             let mut operands = Vec::new();
-            for value in values.values.iter_mut().filter_map(|row| row.get_mut(at)) {
-                let operand = match value {
-                    Expr::Literal(null, _) if null.is_null() => continue,
-                    Expr::Cast(Cast { expr, .. }) if expr.as_literal().is_some_and(|own| own.data_type().is_integer()) => {
-                        self.operand(expr, false)?
+            for cell in cells.iter_mut().filter(|cell| !cell.as_literal().is_some_and(ScalarValue::is_null)) {
+                let mut operand = self.operand(cell, false)?;
+                match &mut **cell {
+                    // These are the casts that the planner adds where a double meets integers or decimals.
+                    Expr::Cast(Cast { expr, .. }) if matches!(field.data_type(), DataType::Decimal128(30.., 15..)) => {
+                        operand = self.operand(expr, false)?;
                     }
-                    _ => self.operand(value, false)?,
-                };
-                if operand.kind == Kind::Exact {
-                    *value = cast(std::mem::take(value), field.data_type().clone());
+                    Expr::Cast(Cast { expr, .. })
+                        if operand.kind == Kind::Float && matches!(**expr, Expr::Literal(ScalarValue::Int64(_), _)) =>
+                    {
+                        operand = self.operand(expr, false)?;
+                    }
+                    cell if operand.kind == Kind::Exact => *cell = cast(std::mem::take(cell), field.data_type().clone()),
+                    _ => {}
                 }
                 operands.push(operand);
             }
-            let common = Operand::common(&operands).ok().filter(|(common, _)| common.kind == Kind::Written);
-            columns.extend(common.map(|(common, _)| (Column::from((table, field)), common)));
+            let Ok((common, is_converted)) = Operand::common(&operands) else { continue };
+            if common.kind == Kind::Written && field.data_type().is_floating() {
+                columns.insert(Column::from((table, field)), common);
+            } else if common.kind == Kind::Float && is_converted && field.data_type().is_decimal() {
+                for cell in cells {
+                    let value = match std::mem::take(cell) {
+                        Expr::Cast(cast) => *cast.expr,
+                        other => other,
+                    };
+                    *cell = cast(value, DataType::Float64);
+                }
+                values.schema = Arc::new(with_type(&values.schema, at, &DataType::Float64)?);
+                self.is_changed = true;
+            }
         }
         Ok((LogicalPlan::Values(values), columns))
     }
