@@ -132,7 +132,11 @@ impl Analysis<'_> {
         stand_ins.extend(choice.syntax.filter(|syntax| syntax.has_wildcard && !syntax.has_limit).map(|_| STAND_IN.to_owned()));
         let needs = if tries_stand_ins && !stand_ins.is_empty() {
             let names = Arc::new(self.names.with_files(FileChoice { stand_ins, ..choice.clone() }));
-            needs_of(&self.analyse(&names).await?.analysed, &names, self.now).await
+            // A stand-in is an integer, which not every column can be compared with.
+            match self.analyse(&names).await {
+                Err(error) if error.kind == ErrorKind::InvalidRequest => return Ok(None),
+                statement => needs_of(&statement?.analysed, &names, self.now).await,
+            }
         } else {
             needs_of(&statement.analysed, &self.names, self.now).await
         };

@@ -4,7 +4,7 @@ use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue, not_impl_err};
-use datafusion::functions::expr_fn::{concat, encode, octet_length, substr, substring};
+use datafusion::functions::expr_fn::{concat, encode, octet_length, regexp_replace, substr, substring};
 use datafusion::functions_nested::array_has::array_has_udf;
 use datafusion::functions_nested::expr_fn::{array_empty, array_position};
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
@@ -52,9 +52,13 @@ impl FunctionRewrite for ChooseTypes {
                 _ => replacement(&call.func).map(|amended| call.func = amended).is_some(),
             },
             Expr::Cast(Cast { expr: text, field }) | Expr::TryCast(TryCast { expr: text, field }) => match field.data_type() {
-                // A session's zone has its own parser.
-                DataType::Timestamp(..) => config.execution.time_zone.is_none() && add_seconds(text, schema),
-                DataType::Date32 | DataType::Date64 => add_seconds(text, schema),
+                // A session's zone has its own parser for plain text.
+                DataType::Timestamp(..)
+                    if config.execution.time_zone.is_some() && text.get_type(schema).is_ok_and(|of| of.is_string()) =>
+                {
+                    false
+                }
+                DataType::Timestamp(..) | DataType::Date32 | DataType::Date64 => add_seconds(text, schema),
                 _ => false,
             },
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => compared(&mut [left, right], schema),
@@ -111,22 +115,27 @@ fn equals_any(mut value: Expr, list: Expr, schema: &DFSchema) -> Result<Expr> {
     })
 }
 
-/// Completes text like `2031-04-05 12:30+02`, which Arrow refuses. Scans know these functions. `operands.rs` completes literals.
+/// Completes text like `2031-04-05 12:30+02`, which Arrow refuses. `operands.rs` completes literals.
 fn add_seconds(text: &mut Expr, schema: &DFSchema) -> bool {
-    let seconds = lit(":00");
-    // The text is written out several times, so nested casts would grow exponentially.
-    if text.as_literal().is_some()
-        || !text.get_type(schema).is_ok_and(|of| plain(&of).is_string())
-        || text.is_volatile()
-        || contains(text, |part| *part == seconds || matches!(part, Expr::ScalarSubquery(_)))
-    {
+    const CHEAP: [&str; 9] = ["btrim", "coalesce", "concat", "get_field", "left", "nullif", "replace", "split_part", "substr"];
+    if text.as_literal().is_some() || !text.get_type(schema).is_ok_and(|of| plain(&of).is_string()) {
         return false;
     }
     let whole = cast(text.clone(), DataType::Utf8View);
+    let is_costly = |part: &Expr| match part {
+        Expr::ScalarFunction(call) => !CHEAP.contains(&call.name()),
+        other => matches!(other, Expr::ScalarSubquery(_) | Expr::Exists(_) | Expr::InSubquery(_)),
+    };
+    if contains(text, is_costly) {
+        *text = stand_in(text, regexp_replace(whole, lit(r"^(.{11}\d\d:\d\d)($|[^:])"), lit("${1}:00${2}"), None));
+        return true;
+    }
+    // This form computes the text several times, but scans know its functions.
     let letter = |at: i64| substring(whole.clone(), lit(at), lit(1_i64));
     let has_time = octet_length(whole.clone()).gt_eq(lit(16));
     let lacks_seconds = has_time.and(letter(17).not_eq(lit(":"))).and(letter(14).eq(lit(":")));
-    let complete = concat(vec![substring(whole.clone(), lit(1_i64), lit(16_i64)), seconds, substr(whole.clone(), lit(17_i64))]);
+    let complete =
+        concat(vec![substring(whole.clone(), lit(1_i64), lit(16_i64)), lit(":00"), substr(whole.clone(), lit(17_i64))]);
     *text = stand_in(text, Expr::Case(Case::new(None, vec![(lacks_seconds.into(), complete.into())], Some(whole.into()))));
     true
 }

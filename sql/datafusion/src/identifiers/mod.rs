@@ -34,6 +34,7 @@ pub use self::keywords::KeywordsAreCalls;
 use self::keywords::Trials;
 use self::paths::VariantNames;
 use self::wide_dividends::WideDividends;
+pub(crate) use self::wide_dividends::is_wide as is_wide_dividend;
 use crate::literals::{keep_digits_of_statement, may_have_long_number};
 use crate::{conflicts, number_placeholders, schema, time_travel, to_datafusion};
 

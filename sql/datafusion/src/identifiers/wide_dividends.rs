@@ -16,6 +16,7 @@ use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use crate::checked::QUOTIENT_PLACES;
 use crate::markers::Marker;
+use crate::stand_in::is_stand_in;
 
 /// Takes [`Marker::Dividend`] off wide dividends. It has the names of the columns that come from wide values.
 #[derive(Debug, Default)]
@@ -81,7 +82,10 @@ impl WideDividends {
             }
             _ => false,
         };
-        expr.exists_dyn(|part| Ok(is_source(part))).unwrap_or(false)
+        // The walk visits a stand-in right before its operand, which is a cast that nobody wrote.
+        let mut follows_stand_in = false;
+        let found = expr.exists_dyn(|part| Ok(!std::mem::replace(&mut follows_stand_in, is_stand_in(part)) && is_source(part)));
+        found.unwrap_or(false)
     }
 }
 
@@ -98,7 +102,7 @@ impl ExprPlanner for WideDividends {
     }
 }
 
-fn is_wide(data_type: &DataType) -> bool {
+pub(crate) fn is_wide(data_type: &DataType) -> bool {
     let max_whole_digits = i16::from(DECIMAL128_MAX_PRECISION) - i16::from(QUOTIENT_PLACES);
     matches!(*data_type, DataType::Decimal128(digits, places) if i16::from(digits) - i16::from(places) > max_whole_digits)
 }

@@ -6,7 +6,7 @@ use arrow::util::display::array_value_to_string;
 use datafusion::common::Result;
 use datafusion::prelude::{SessionConfig, SessionContext};
 
-use super::{exact_literals, keep_digits, with_exact_literals};
+use super::{WrittenNumbers, exact_literals, keep_digits, with_exact_literals};
 use crate::identifiers::plan_statement;
 use crate::schema::{EXTENSION_NAME, UUID};
 
@@ -182,15 +182,27 @@ async fn numbers_keep_their_digits_beside_decimals() {
 async fn a_filter_on_its_own_is_rewritten_too() {
     let session = session().await;
     let state = session.state();
-    for (table, filter) in [("money", "v = 1234567890123456.78"), ("far", "coalesce(v, now()) > '9000-01-01'")] {
+    for (table, filter) in
+        [("money", "v = 1234567890123456.78"), ("money", "v * 3.0 = 0.3"), ("far", "coalesce(v, now()) > '9000-01-01'")]
+    {
         let table = session.table(table).await.unwrap();
         let mut sql = state.sql_to_expr_with_alias(filter, &state.config_options().sql_parser.dialect).unwrap();
         keep_digits(&mut sql.expr);
+        let numbers = WrittenNumbers::new(&sql.expr);
         let expr = state.create_logical_expr_from_sql_expr(sql, table.schema()).unwrap();
+        let expr = numbers.settle_filter(expr, table.schema()).unwrap();
         let expr = exact_literals(expr, table.schema(), state.config_options()).unwrap();
         let plain = SessionContext::new().execute_logical_plan(table.into_unoptimized_plan()).await.unwrap();
         assert_eq!(plain.filter(expr).unwrap().count().await.unwrap(), 1, "{filter}");
     }
+}
+
+#[tokio::test]
+async fn a_parameter_may_stand_for_days() {
+    let state = session().await.state();
+    let sql = "SELECT id FROM far WHERE d - $1 > DATE '2024-01-01'";
+    let statement = state.sql_to_statement(sql, &state.config_options().sql_parser.dialect).unwrap();
+    plan_statement(&state, statement, sql).await.unwrap();
 }
 
 #[tokio::test]

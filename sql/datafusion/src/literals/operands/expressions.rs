@@ -10,6 +10,7 @@ use flightcache_dialect::walk::with_stack;
 
 use super::super::is_comparison;
 use super::{Kind, NARROW_DIGITS, Operand, Pass, WIDE_DIGITS};
+use crate::identifiers::is_wide_dividend;
 use crate::markers::Marker;
 use crate::stand_in::stand_in;
 
@@ -38,11 +39,12 @@ impl Pass<'_> {
             Expr::OuterReferenceColumn(field, column) => {
                 let scope = self.scopes.iter().rev().skip(1).find(|(schema, _)| schema.has_column(column));
                 let Some((schema, columns)) = scope else { return Ok(Operand::of_type(field.data_type())) };
-                if let (true, Ok(current)) = (self.is_changed, schema.field_from_column(column)) {
+                if let (true, Ok((_, current))) = (self.is_changed, schema.qualified_field_from_column(column)) {
                     field.clone_from(current);
                 }
                 Ok(columns.get(column).cloned().unwrap_or_else(|| Operand::of_type(field.data_type())))
             }
+            Expr::Placeholder(_) => Ok(Operand { kind: Kind::Open, ..self.typed(expr) }),
             Expr::Alias(alias) => self.operand(&mut alias.expr, as_decimal),
             Expr::Negative(value) => self.operand(value, as_decimal),
             Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field }) => {
@@ -50,7 +52,7 @@ impl Pass<'_> {
                 match field.data_type() {
                     to if to.is_decimal() => self.make_exact(value, &mut operand)?,
                     to if to.is_numeric() || to.is_string() => {}
-                    _ => self.restore_double(value, &mut operand),
+                    _ => Self::restore_double(value, &mut operand),
                 }
                 Ok(Operand::of_type(field.data_type()))
             }
@@ -61,7 +63,7 @@ impl Pass<'_> {
             Expr::Case(case) => {
                 let (tests, results): (Vec<_>, Vec<_>) =
                     case.when_then_expr.iter_mut().map(|(when, then)| (&mut **when, &mut **then)).unzip();
-                self.compare(case.expr.as_deref_mut().into_iter().chain(tests).collect())?;
+                self.choose(case.expr.as_deref_mut().into_iter().chain(tests).collect(), false)?;
                 self.choose(results.into_iter().chain(case.else_expr.as_deref_mut()).collect(), as_decimal)
             }
             Expr::ScalarFunction(call) => match (call.func.name(), &mut call.args[..]) {
@@ -85,7 +87,7 @@ impl Pass<'_> {
         }
     }
 
-    fn typed(&self, expr: &Expr) -> Operand {
+    pub(super) fn typed(&self, expr: &Expr) -> Operand {
         let data_type = self.scopes.last().and_then(|(schema, _)| expr.get_type(schema).ok());
         data_type.map_or(Operand { kind: Kind::Other, ..Operand::of_type(&DataType::Null) }, |known| Operand::of_type(&known))
     }
@@ -125,7 +127,7 @@ impl Pass<'_> {
         Ok(())
     }
 
-    fn restore_double(&mut self, expr: &mut Expr, operand: &mut Operand) {
+    fn restore_double(expr: &mut Expr, operand: &mut Operand) {
         if operand.kind == Kind::Exact {
             *expr = cast(std::mem::take(expr), DataType::Float64);
             *operand = Operand::of_type(&DataType::Float64);
@@ -137,7 +139,7 @@ impl Pass<'_> {
             self.make_exact(expr, operand)?;
         }
         if operand.data_type != *to && operand.kind != Kind::Null {
-            *expr = cast(std::mem::take(expr), to.clone());
+            *expr = converted(std::mem::take(expr), to);
             operand.data_type = to.clone();
             self.is_changed = true;
         }
@@ -171,7 +173,7 @@ impl Pass<'_> {
                     }
                 }
                 _ if *op == StringConcat || *op == Divide && is_decimal_quotient => {}
-                _ => self.restore_double(expr, operand),
+                _ => Self::restore_double(expr, operand),
             }
         }
         let data_type = BinaryTypeCoercer::new(&sides[0].0.data_type, op, &sides[1].0.data_type).get_result_type();
@@ -181,6 +183,7 @@ impl Pass<'_> {
             Kind::Rank | Kind::Integer if typed.data_type.is_numeric() => {
                 Operand { kind, whole: whole.min(typed.whole), ..typed }
             }
+            Kind::Open => Operand { kind, ..typed },
             Kind::Written if is_exact => Operand { kind, whole, places, ..typed },
             Kind::Decimal | Kind::Exact if is_exact => Operand { kind, whole: whole.min(typed.whole), ..typed },
             _ => typed,
@@ -193,7 +196,7 @@ impl Pass<'_> {
         let is_decimal = matches!(Operand::common(&operands)?.0.kind, Kind::Decimal | Kind::Exact);
         for (expr, operand) in exprs.iter_mut().zip(&mut operands) {
             if !is_decimal {
-                self.restore_double(expr, operand);
+                Self::restore_double(expr, operand);
             } else if expr.as_literal().is_none() {
                 self.make_exact(expr, operand)?;
             }
@@ -240,7 +243,7 @@ impl Pass<'_> {
             }
             // An average of 256 bits has few places.
             if operands.len() < arguments && (!takes_decimals || name == "avg" && operand.is_wide()) {
-                self.restore_double(&mut child, &mut operand);
+                Self::restore_double(&mut child, &mut operand);
             }
             operands.push(operand);
             Ok(Transformed::yes(child))
@@ -248,6 +251,7 @@ impl Pass<'_> {
         *expr = rewritten?.data;
         let typed = self.typed(expr);
         Ok(match operands.first().filter(|_| takes_decimals) {
+            _ if operands.iter().any(|operand| operand.kind == Kind::Open) => Operand { kind: Kind::Open, ..typed },
             _ if RANKS.contains(&&*name) => Operand { kind: Kind::Rank, ..typed },
             Some(first) if first.kind == Kind::Rank && typed.data_type == DataType::UInt64 => first.clone(),
             Some(first) if matches!(first.kind, Kind::Decimal | Kind::Exact) && typed.kind == Kind::Decimal => {
@@ -256,4 +260,9 @@ impl Pass<'_> {
             _ => typed,
         })
     }
+}
+
+/// A cast that was not written. As a stand-in, one to 38 digits does not make a dividend wide: see `identifiers/wide_dividends.rs`.
+pub(super) fn converted(expr: Expr, to: &DataType) -> Expr {
+    if is_wide_dividend(to) { stand_in(&expr, cast(expr.clone(), to.clone())) } else { cast(expr, to.clone()) }
 }

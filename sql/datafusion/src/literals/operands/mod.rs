@@ -120,6 +120,15 @@ enum Kind {
     /// A date, a time or a timestamp.
     Time,
     Other,
+    /// It depends on a parameter, so its type may still change.
+    Open,
+}
+
+impl Kind {
+    /// Whether a column's type says less than its kind.
+    fn is_followed(self) -> bool {
+        (Self::Rank..=Self::Exact).contains(&self) || self == Self::Open
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -185,10 +194,11 @@ impl Operand {
         common.data_type = Self { whole: room, ..common.clone() }.decimal_type(is_wide);
         let is_converted = has(Kind::Written) || has(Kind::Exact);
         // The planner takes the type of the first operand for that of a `CASE` or a union.
-        let first = operands.iter().map(|operand| operand.kind).find(|kind| *kind != Kind::Null);
-        if is_converted && first != Some(Kind::Decimal) {
+        let first = operands.iter().find(|operand| operand.kind != Kind::Null).unwrap_or(&common);
+        let is_misleading = first.kind < Kind::Written || first.places < common.places;
+        if is_converted && first.kind != Kind::Decimal {
             common.kind = Kind::Exact;
         }
-        Ok((common, is_converted || first < Some(Kind::Written)))
+        Ok((common, is_converted || is_misleading))
     }
 }

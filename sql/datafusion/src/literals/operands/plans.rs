@@ -10,6 +10,7 @@ use datafusion::logical_expr::{Cast, Distinct, Expr, JoinConstraint, LogicalPlan
 use flightcache_dialect::walk::{PlanWalks as _, with_stack};
 
 use super::super::plan::{visible_columns, with_type};
+use super::expressions::converted;
 use super::{Columns, Kind, Operand, Pass};
 
 impl Pass<'_> {
@@ -80,7 +81,7 @@ impl Pass<'_> {
             for (left, right) in &mut join.on {
                 self.choose(vec![left, right], false)?;
                 // The keys of `USING` have to be columns.
-                if matches!(left, Expr::Cast(_)) || matches!(right, Expr::Cast(_)) {
+                if left.try_as_col().is_none() || right.try_as_col().is_none() {
                     join.join_constraint = JoinConstraint::On;
                 }
             }
@@ -98,7 +99,7 @@ impl Pass<'_> {
             let name = names.save(&expr);
             let operand = self.operand(&mut expr, false)?;
             let expr = if self.is_changed { name.restore(expr) } else { expr };
-            if makes_columns && (Kind::Rank..=Kind::Exact).contains(&operand.kind) {
+            if makes_columns && operand.kind.is_followed() {
                 let (table, name) = expr.qualified_name();
                 columns.insert(Column::new(table, name), operand);
             }
@@ -118,7 +119,7 @@ impl Pass<'_> {
                 match &mut **cell {
                     // These are the casts that the planner adds where a double meets integers or decimals.
                     Expr::Cast(Cast { expr, .. }) if matches!(field.data_type(), DataType::Decimal128(30.., 15..)) => {
-                        operand = self.operand(expr, false)?;
+                        operand = self.typed(expr);
                     }
                     Expr::Cast(Cast { expr, .. })
                         if operand.kind == Kind::Float && matches!(**expr, Expr::Literal(ScalarValue::Int64(_), _)) =>
@@ -162,7 +163,7 @@ impl Pass<'_> {
                 union.schema = Arc::new(with_type(&union.schema, at, &common.data_type)?);
                 self.is_changed = true;
             }
-            if (Kind::Rank..=Kind::Exact).contains(&common.kind) {
+            if common.kind.is_followed() {
                 columns.insert(Column::from(union.schema.qualified_field(at)), common);
             }
         }
@@ -194,7 +195,7 @@ impl Pass<'_> {
             other => (other.schema().iter().map(Expr::from).collect(), Arc::new(other)),
         };
         let name = NamePreserver::new_for_projection().save(&exprs[at]);
-        exprs[at] = name.restore(cast(std::mem::take(&mut exprs[at]).unalias(), to.clone()));
+        exprs[at] = name.restore(converted(std::mem::take(&mut exprs[at]).unalias(), to));
         self.is_changed = true;
         Projection::try_new(exprs, input).map(LogicalPlan::Projection)
     }
