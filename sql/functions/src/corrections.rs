@@ -24,7 +24,7 @@ use flightcache_dialect::walk::ExprWalks as _;
 
 use crate::format::functions::PARSE_TIME;
 use crate::forms::{INTERVAL, TIMESTAMP};
-use crate::time::{arithmetic, parts, zone};
+use crate::time::{arithmetic, intervals, parts, zone};
 use crate::{json, list_casts};
 use flightcache_datafusion::stand_in::stand_in;
 
@@ -67,7 +67,7 @@ pub(crate) fn respell(expr: &mut ast::Expr) {
     }
 }
 
-/// Plans JSON's arrows, and keeps the hours of an interval that is added to a date.
+/// Plans JSON's arrows and multiples of intervals, and keeps the hours of an interval that is added to a date.
 #[derive(Debug)]
 pub struct Operators;
 
@@ -82,6 +82,9 @@ impl ExprPlanner for Operators {
             BinaryOperator::Custom(ref hook) if hook == AS_SIGNED => {
                 let is_unsigned = expr.left.get_type(schema).is_ok_and(|of| of.is_unsigned_integer());
                 return Ok(PlannerResult::Planned(if is_unsigned { cast(expr.left, DataType::Int64) } else { expr.left }));
+            }
+            BinaryOperator::Multiply | BinaryOperator::Divide => {
+                return Ok(intervals::scaled(&expr, schema).map_or(PlannerResult::Original(expr), PlannerResult::Planned));
             }
             // The right operand is asked first, as the left one may be a long chain.
             BinaryOperator::Plus | BinaryOperator::Minus if may_have_time(&expr.right, schema) && is_date(&expr.left) => {
@@ -128,7 +131,11 @@ impl FunctionRewrite for Corrections {
         "flightcache_corrections"
     }
 
-    fn rewrite(&self, expr: Expr, schema: &DFSchema, _: &ConfigOptions) -> Result<Transformed<Expr>> {
+    fn rewrite(&self, mut expr: Expr, schema: &DFSchema, config: &ConfigOptions) -> Result<Transformed<Expr>> {
+        let in_own_zone = config.execution.time_zone.is_none().then(|| zone::labels::rewrite(&expr, schema, Some(&[]))).flatten();
+        if in_own_zone.is_some() || arithmetic::round_down(&mut expr, schema) {
+            return Ok(Transformed::yes(in_own_zone.unwrap_or(expr)));
+        }
         let corrected = match &expr {
             Expr::SimilarTo(like) => Some(full_match(like)),
             Expr::ScalarFunction(call) if call.name() == "reverse" && call.args.iter().any(|arg| is_list(arg, schema)) => {
