@@ -35,7 +35,8 @@ pub(crate) fn unhidden(expr: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
 pub enum Marker {
     /// Statistics, sort orders and the simplifier do not see through it.
     Opaque,
-    /// A float with one zero and one NaN. That NaN is positive, so Arrow sorts it after all numbers. Or a list or a struct of such.
+    /// A float with one zero and one NaN. That NaN is positive, so Arrow sorts it after all numbers.
+    /// Floats within a list or a struct are changed likewise.
     /// Or an interval whose hours make no day, and whose days make no month of 30.
     Canonical,
     /// An integer or a decimal with so many places that Arrow gives its quotient 12.

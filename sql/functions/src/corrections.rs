@@ -55,7 +55,7 @@ pub(crate) fn respell(expr: &mut ast::Expr) {
             let signed = binary(take_expr(value), BinaryOperator::Custom(AS_SIGNED.to_owned()), ast::Expr::value(Value::Null));
             **value = Nested(signed.into());
         }
-        // The planner overlooks a NULL in the list of `ANY`, but not in that of `ALL`. `= ANY` is corrected later, as it may prune.
+        // The planner overlooks a NULL in the list of `ANY`, but not in that of `ALL`. `= ANY` is corrected later, to prune.
         AnyOp { left, compare_op, right, .. } if !matches!(**right, Subquery(_)) => {
             let opposites = [(NotEq, Eq), (Lt, GtEq), (LtEq, Gt), (Gt, LtEq), (GtEq, Lt)];
             if let Some((_, compare_op)) = opposites.into_iter().find(|(own, _)| own == compare_op) {

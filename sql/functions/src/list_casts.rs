@@ -1,6 +1,6 @@
 //! Casts of text such as `[1, 2]` to a list. Arrow would make the whole text the only item.
 //!
-//! The text is split into a list of texts, and Arrow casts the items. It may be JSON, or have bare and single-quoted items as in `DuckDB`.
+//! The text is split into a list of texts, and Arrow casts the items. It is JSON, or a list as `DuckDB` writes it.
 
 use std::sync::Arc;
 

@@ -20,7 +20,8 @@ const COMPARES_VALUES: [&str; 5] = ["median", "mode", "percentile_cont", "quanti
 const COMPARES_KEYS: [&str; 4] = ["arg_max", "arg_max_null", "arg_min", "arg_min_null"];
 /// Functions that compare the items of lists.
 const COMPARES_ITEMS: &str = "array_has array_has_all array_has_any array_position array_positions array_distinct array_union \
-    array_intersect array_except array_remove array_remove_n array_remove_all array_replace array_replace_n array_replace_all array_sort";
+    array_intersect array_except array_remove array_remove_n array_remove_all array_replace array_replace_n array_replace_all \
+    array_sort";
 
 /// Rewrites one expression, whose operands are rewritten already.
 pub(super) fn canonicalize_operands(expr: &mut Expr, schema: &DFSchema) {

@@ -97,7 +97,10 @@ fn convert(operand: &mut Expr, to: DataType) {
 
 /// `value = ANY (list)`, which is NULL if it finds nothing in a list with a NULL.
 fn equals_any(mut value: Expr, list: Expr, schema: &DFSchema) -> Result<Expr> {
-    let seeks_null = |part: &Expr| matches!(part, Expr::ScalarFunction(call) if call.name() == "array_position" && call.args.contains(&lit(ScalarValue::Null)));
+    let seeks_null = |part: &Expr| match part {
+        Expr::ScalarFunction(call) => call.name() == "array_position" && call.args.contains(&lit(ScalarValue::Null)),
+        _ => false,
+    };
     Ok(match list {
         Expr::ScalarFunction(mut list) if list.name() == "make_array" && !list.args.is_empty() => {
             compared(&mut [&mut value].into_iter().chain(&mut list.args).collect::<Vec<_>>(), schema);

@@ -1,7 +1,7 @@
 //! A number that is compared with a decimal keeps all its digits.
 //!
 //! `DataFusion` reads `1234567890123456.78` as a double, which is another number. Whether a double is meant depends on the other operand,
-//! whose type is not known while parsing. So such a literal first becomes `TRY_CAST(CAST('1234567890123456.78' AS DOUBLE) AS DOUBLE)`: the
+//! whose type is not known while parsing. So such a literal first becomes `TRY_CAST(CAST('…' AS DOUBLE) AS DOUBLE)`: the
 //! same double, with its digits, in a form that nobody writes. Beside a decimal, it then becomes a decimal.
 
 use std::ops::ControlFlow;
@@ -148,8 +148,8 @@ impl Rewriter<'_> {
 
     /// Prepares the operands for a constant float that is no literal, such as `CAST('19.989999999999998' AS DOUBLE)`.
     ///
-    /// Decimals of 15 digits compare with a double as they do with its shortest digits, so it becomes a literal and their column needs no
-    /// cast. Longer decimals become doubles. Returns whether they did.
+    /// Decimals of 15 digits compare with a double as they do with its shortest digits, so it becomes a literal and their column
+    /// needs no cast. Longer decimals become doubles. Returns whether they did.
     fn compare_as_doubles(&self, operands: &mut [&mut Expr]) -> bool {
         let is_computed = |operand: &Expr| {
             !matches!(operand, Expr::Literal(..) | Expr::Column(_))

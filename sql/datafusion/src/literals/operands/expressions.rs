@@ -262,7 +262,7 @@ impl Pass<'_> {
     }
 }
 
-/// A cast that was not written. As a stand-in, one to 38 digits does not make a dividend wide: see `identifiers/wide_dividends.rs`.
+/// Casts a value. A cast to 38 digits is a stand-in, so that it makes no dividend wide: see `identifiers/wide_dividends.rs`.
 pub(super) fn converted(expr: Expr, to: &DataType) -> Expr {
     if is_wide_dividend(to) { stand_in(&expr, cast(expr.clone(), to.clone())) } else { cast(expr, to.clone()) }
 }

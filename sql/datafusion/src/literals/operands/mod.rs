@@ -7,8 +7,8 @@
 //! | two ranks that are subtracted | signed integers |
 //! | a date or a time, and a number | an error. `DataFusion` takes the number for days since 1970 |
 //!
-//! A value that the planner took for a double never overflows as a decimal. Beyond 38 digits it is computed in 256 bits, and is returned as
-//! a double. It also becomes a double again for any function that is not known to take decimals.
+//! A value that the planner took for a double never overflows as a decimal. Beyond 38 digits it is computed in 256 bits, and is
+//! returned as a double. It also becomes a double again for any function that is not known to take decimals.
 //!
 //! `expressions.rs` rewrites one expression, and `plans.rs` follows columns through a plan.
 
@@ -33,7 +33,7 @@ use crate::error::{Because as _, Cause};
 const NARROW_DIGITS: i16 = DECIMAL128_MAX_PRECISION as i16;
 const WIDE_DIGITS: i16 = DECIMAL256_MAX_PRECISION as i16;
 
-/// The digits of a statement's literals, by the bits of the doubles that the planner reads. Literals with an exponent are left out.
+/// The digits of literals, by the bits of the doubles that the planner reads. Those with an exponent are left out.
 #[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct WrittenNumbers(HashMap<u64, String>);
