@@ -17,6 +17,7 @@ mod format;
 mod forms;
 mod function;
 pub mod json;
+mod list_casts;
 mod operators;
 mod printf;
 mod regexp;
