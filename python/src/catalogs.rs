@@ -12,7 +12,7 @@ use datafusion::logical_expr::TableType;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 use flightcache::Client;
-use flightcache_datafusion::time_travel;
+use flightcache_frontend::time_travel;
 use flightcache_macros::async_impl;
 
 /// The catalogs' tables that one statement can see, by catalog and schema.

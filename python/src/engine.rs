@@ -18,7 +18,7 @@ use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::Tokenizer;
 use flightcache::Client;
 use flightcache::datafusion::to_datafusion;
-use flightcache_datafusion::{identifiers, number_placeholders, time_travel};
+use flightcache_frontend::{identifiers, number_placeholders, time_travel};
 use flightcache_functions::set_time_zone;
 use flightcache_macros::async_impl;
 use flightcache_pipeline::Profile;

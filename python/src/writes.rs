@@ -14,7 +14,7 @@ use datafusion::sql::planner::object_name_to_table_reference;
 use datafusion::sql::sqlparser::ast::{ObjectType, Statement as Sql};
 use flightcache::Client;
 use flightcache::datafusion::to_datafusion;
-use flightcache_datafusion::time_travel;
+use flightcache_frontend::time_travel;
 use futures::TryStreamExt as _;
 
 const CREATED_LOCALLY: &str = "the table exists only in this connection's memory, as with CREATE TEMPORARY TABLE; \

@@ -11,9 +11,9 @@ use datafusion::common::{Result, ScalarValue, plan_datafusion_err, plan_err};
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::{ColumnarValue, Expr, LogicalPlan, Volatility, create_udf, lit};
 use flightcache_base::caller::Caller;
-use flightcache_datafusion::stand_in::stand_in;
 use flightcache_datafusion::to_datafusion;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_frontend::stand_in::stand_in;
 
 /// Names, with the number of their arguments and their types. `PostgreSQL`'s dialect calls `_current_user`.
 const FUNCTIONS: [(&str, usize, DataType); 6] = [

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use datafusion::execution::SessionState;
 use flightcache_base::caller::Caller;
-use flightcache_datafusion::identifiers::{table_spelling, tables_to_open};
-use flightcache_datafusion::time_travel;
+use flightcache_frontend::identifiers::{table_spelling, tables_to_open};
+use flightcache_frontend::time_travel;
 use flightcache_proto::{Error, Result};
 use flightcache_table::{CatalogTableName, Grants, TableDefinition, ViewDefinition};
 

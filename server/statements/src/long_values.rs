@@ -25,7 +25,7 @@ use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_datafusion::error::labelled;
-use flightcache_datafusion::identifiers;
+use flightcache_frontend::identifiers;
 use futures::FutureExt as _;
 
 use super::statement::Statement;

@@ -51,7 +51,7 @@ mod tests {
         let sources = [
             include_str!("stages/codec.rs"),
             include_str!("../../../sql/datafusion/src/codec.rs"),
-            include_str!("../../../sql/datafusion/src/schema.rs"),
+            include_str!("../../../sql/frontend/src/schema.rs"),
             // Plans name these functions, and `sum` has other states than `DataFusion`'s.
             include_str!("../../../sql/datafusion/src/checked/aggregate.rs"),
             include_str!("../../../sql/datafusion/src/checked/operation.rs"),

@@ -15,8 +15,8 @@ use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{Expr, Query, TableFactor, Visitor};
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::Token;
-use flightcache_datafusion::check_type_argument;
 use flightcache_dialect::walk::{visit, visit_relations};
+use flightcache_frontend::check_type_argument;
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::token_stream::{MAX_TOKENS, for_each_token};

@@ -21,7 +21,7 @@ use datafusion::logical_expr::{
 #[doc(hidden)]
 pub use self::{abbreviations::offset_of_abbreviation, intervals::scale_interval};
 use crate::error::{Because as _, Cause};
-use crate::literals::{is_utc, nanos_of_unit};
+use flightcache_frontend::literals::{is_utc, nanos_of_unit};
 
 const DAY_NS: i128 = 86_400_000_000_000;
 /// After 400 years, dates and their days of the week repeat.

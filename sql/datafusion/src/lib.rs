@@ -10,7 +10,7 @@
 //!
 //! Reading order: [`CachedTable`] (what is registered), [`CachedSource`] (what a plan holds), `opener.rs` (what is asked, and when),
 //! [`predicate`] (filters on the wire), [`aggregate`] (states instead of rows), [`rules`] (what has plans read so), [`statistics`],
-//! [`spread`] and `codec` (scans in several places), [`time_travel`] (`VERSION AS OF`), [`checked`] (overflow is an error).
+//! [`spread`] and `codec` (scans in several places), [`checked`] (overflow is an error).
 //! The tests in `sql/pipeline/src/faults` say when a workaround for a library can be deleted.
 
 pub mod aggregate;
@@ -22,51 +22,38 @@ pub mod calendar;
 pub mod checked;
 #[cfg(feature = "codec")]
 pub mod codec;
-mod conflicts;
-#[doc(hidden)]
-pub mod error;
 #[doc(hidden)]
 pub mod fields;
 pub mod identifiers;
 pub mod join_filters;
 mod join_keys;
-mod literals;
-pub mod markers;
 pub mod monotone;
-mod names;
 #[doc(hidden)]
 pub mod object_runs;
 mod opener;
 mod order;
-mod placeholders;
 pub mod predicate;
 mod prune;
 pub mod rules;
 mod scalars;
-pub mod schema;
 mod single_pass;
 mod snapshot;
 mod source;
 pub mod spread;
-pub mod stand_in;
 mod statement_snapshots;
 pub mod statistics;
 mod table;
-pub mod time_travel;
-mod type_arguments;
-mod wide_selects;
 
 pub use cache::{Cache, SharedScanStats};
-pub use error::to_datafusion;
 #[doc(hidden)]
-pub use literals::{ExactLiterals, WrittenNumbers};
-pub use literals::{exact_literals, keep_digits, keep_digits_of_expr, with_exact_literals};
-pub use names::answer_schema;
-pub use placeholders::number_placeholders;
+pub use flightcache_frontend::error;
+pub use flightcache_frontend::literals::{exact_literals, keep_digits, keep_digits_of_expr, with_exact_literals};
+pub use flightcache_frontend::{
+    answer_schema, check_type_argument, markers, number_placeholders, schema, stand_in, time_travel, to_datafusion,
+};
 pub use scalars::scalars_to_array;
 pub use single_pass::single_pass;
 #[doc(hidden)]
 pub use snapshot::TableSnapshot;
 pub use source::CachedSource;
 pub use table::CachedTable;
-pub use type_arguments::check_type_argument;

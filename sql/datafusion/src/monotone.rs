@@ -27,8 +27,8 @@ use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, NegativeExpr,
 pub use self::parts::{can_prune, prune};
 use self::ranges::RangeFinder;
 pub(crate) use self::ranges::implied_ranges;
-use crate::literals::is_utc;
 use crate::markers::Marker;
+use flightcache_frontend::literals::is_utc;
 
 type Expr = Arc<dyn PhysicalExpr>;
 

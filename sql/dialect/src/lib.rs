@@ -41,7 +41,7 @@ pub use self::syntax::{
 };
 pub use self::tokens::{IN_LIST, MATERIALIZED_ALIAS, NOT_IN_LIST, question_operators, standard_tokens};
 
-/// Begins the context that labels an error with its cause. `flightcache_datafusion::error` reads it.
+/// Begins the context that labels an error with its cause. `flightcache_frontend::error` reads it.
 pub const CAUSE_LABEL: &str = "cause: ";
 
 /// How the columns of a `SELECT` are named in its plan.

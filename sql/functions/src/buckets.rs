@@ -5,7 +5,7 @@ use arrow::compute::SortOptions;
 use arrow::datatypes::{DataType, Decimal256Type, Float64Type, i256};
 use datafusion::common::{Result, exec_datafusion_err, exec_err};
 use datafusion::logical_expr::binary::comparison_coercion;
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 
 use crate::arguments::{Arguments, position};
 use crate::forms::Form::Computed;

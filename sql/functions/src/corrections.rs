@@ -27,7 +27,7 @@ use crate::forms::{INTERVAL, TIMESTAMP};
 use crate::regexp_position::POSITION;
 use crate::time::{arithmetic, intervals, parts, zone};
 use crate::{json, list_casts};
-use flightcache_datafusion::stand_in::stand_in;
+use flightcache_frontend::stand_in::stand_in;
 
 /// The functions that take patterns after their text.
 const READS_TIMES: [&str; 8] = [

@@ -15,7 +15,7 @@ use datafusion::logical_expr::{
     ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 
 use crate::arguments::{Arguments, cast};
 use crate::forms::Form;

@@ -8,7 +8,7 @@ use arrow::array::{Array as _, ArrayRef, AsArray as _, ListArray};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, TryCast, lit};
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 
 use crate::arguments::{Arguments, Texts};
 use crate::forms::Form::Of;

@@ -5,7 +5,7 @@ use datafusion::common::{Result, exec_datafusion_err, exec_err};
 use datafusion::functions::expr_fn::regexp_like;
 use datafusion::logical_expr::lit;
 use datafusion::logical_expr::simplify::ExprSimplifyResult;
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 use regex::{Captures, Regex};
 
 use crate::arguments::{Arguments, Integers, LastCompiled, Texts};

@@ -3,7 +3,7 @@
 
 use arrow::array::{ArrayRef, Int64Array};
 use datafusion::common::{Result, exec_datafusion_err, exec_err};
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 use regex::Regex;
 
 use crate::arguments::{Arguments, LastCompiled};

@@ -24,8 +24,8 @@ use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
 use flightcache_datafusion::barrier::{BarrierExec, cast_never_fails};
-use flightcache_datafusion::markers::Marker;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_frontend::markers::Marker;
 use flightcache_macros::async_impl;
 
 /// Functions that have a result for all strings.

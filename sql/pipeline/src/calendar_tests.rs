@@ -7,9 +7,9 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::SessionContext;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::tokenizer::Tokenizer;
-use flightcache_datafusion::identifiers::plan_statement;
-use flightcache_datafusion::time_travel::parse_statements;
 use flightcache_dialect::parameters::bind;
+use flightcache_frontend::identifiers::plan_statement;
+use flightcache_frontend::time_travel::parse_statements;
 
 use super::*;
 

@@ -29,6 +29,7 @@ use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::prelude::SessionConfig;
 use flightcache_datafusion::fields::field_of_items;
+use flightcache_datafusion::identifiers::FILE_NAMES;
 use flightcache_datafusion::rules::without_aggregate_dynamic_filters;
 
 pub use self::rules::{OperatorMemory, PREDICATE, StepBound, optimize, optimize_joins, with_distinct_calls};
@@ -52,7 +53,7 @@ impl Profile {
 
 /// Builds a session. `config` has the caller's own options, such as its catalog and its partitions.
 pub fn session(profile: Profile, config: SessionConfig, runtime: Arc<RuntimeEnv>) -> Result<SessionState> {
-    let config = options(profile, config).with_extension(Arc::new(order::syntax_rewrites()));
+    let config = options(profile, config).with_extension(Arc::new(order::syntax_rewrites())).with_extension(Arc::new(FILE_NAMES));
     let mut state = SessionStateBuilder::new().with_config(config).with_runtime_env(runtime).with_default_features().build();
     flightcache_functions::register(&mut state)?;
     if profile != Profile::Filter {

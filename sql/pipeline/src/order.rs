@@ -9,8 +9,8 @@ use datafusion::logical_expr::planner::{ExprPlanner, RelationPlanner};
 use datafusion::optimizer::{self as df, Analyzer, OptimizerRule};
 use datafusion::physical_optimizer::{self as df_physical, PhysicalOptimizerRule};
 use flightcache_corrections::{self as corrections, CorrectCalls, logical, physical};
-use flightcache_datafusion::identifiers::SyntaxRewrites;
 use flightcache_datafusion::{self as tables, checked, fields};
+use flightcache_frontend::identifiers::SyntaxRewrites;
 use {flightcache_functions as functions, flightcache_operators as operators};
 
 use crate::barrier::PushHarmlessFilters;
@@ -73,7 +73,7 @@ pub(crate) fn analyzer(profile: Profile) -> Analyzer {
         corrections::CheckWindows,
         functions::Variants,
         functions::TimeZones { is_coerced: false } => is_statement,
-        tables::ExactLiterals => is_statement,
+        flightcache_frontend::literals::ExactLiterals => is_statement,
         df::analyzer::resolve_grouping_function::ResolveGroupingFunction::new(),
         df::analyzer::type_coercion::TypeCoercion::new(),
         functions::TimeZones { is_coerced: true } => is_statement,

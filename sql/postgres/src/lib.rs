@@ -23,7 +23,7 @@ use std::sync::Arc;
 use datafusion::common::Result;
 use datafusion::common::config::Dialect;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
-use flightcache_datafusion::identifiers::DialectRewrite;
+use flightcache_frontend::identifiers::DialectRewrite;
 
 pub use self::kernels::{register, text_function};
 pub use self::names::{offset_of_posix_zone, quote_literal, quote_name, split_names};

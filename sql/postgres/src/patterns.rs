@@ -1,7 +1,7 @@
 //! `PostgreSQL`'s patterns, in the syntax of the engine's (`PostgreSQL`'s manual, section 9.7).
 
 use datafusion::common::{Result, exec_datafusion_err};
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 use regex::{Regex, RegexBuilder};
 
 /// A pattern of `LIKE`, with a backslash in place of another escape character.

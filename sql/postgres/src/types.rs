@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use datafusion::sql::sqlparser::ast::{self, ArrayElemTypeDef, ExactNumberInfo, TimezoneInfo};
-use flightcache_datafusion::schema::{JSON, UUID};
+use flightcache_frontend::schema::{JSON, UUID};
 
 const EXTENSION_KEY: &str = "ARROW:extension:name";
 /// What `numeric` without a scale becomes where the value is not known: as many places as a quotient has.

@@ -6,7 +6,7 @@
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, Operator};
 use flightcache_datafusion::checked;
-use flightcache_datafusion::markers::Marker;
+use flightcache_frontend::markers::Marker;
 
 /// More nodes than this, literals aside, make an expression open-ended. So does a larger literal, which may be repeated for each row.
 const MAX_NODES: usize = 64;

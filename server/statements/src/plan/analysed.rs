@@ -17,11 +17,12 @@ use datafusion::execution::context::SQLOptions;
 use datafusion::logical_expr::builder::LogicalTableSource;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, TableSource};
 use datafusion::sql::parser::Statement as Parsed;
+use flightcache_datafusion::CachedTable;
 use flightcache_datafusion::error::Because as _;
-use flightcache_datafusion::{CachedTable, answer_schema, identifiers};
 use flightcache_dialect::Headings;
 use flightcache_dialect::parameters::{self, Bound};
 use flightcache_engine::plan::sql_schema;
+use flightcache_frontend::{answer_schema, identifiers};
 use flightcache_proto::Error;
 use flightcache_proto::cause::{Cause, Result};
 

@@ -18,8 +18,8 @@ use datafusion::sql::sqlparser::ast::Statement as Sql;
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect};
 use datafusion::sql::sqlparser::tokenizer::{TokenWithSpan, Tokenizer};
 use flightcache_base::caller::Caller;
-use flightcache_datafusion::time_travel;
 use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_frontend::time_travel;
 use flightcache_proto::cause::{Cause, CausedError};
 use flightcache_proto::{Error, ErrorKind, Result};
 
@@ -83,7 +83,7 @@ impl Statement {
         if words.take("EXPLAIN EXPLAIN") {
             return Err(refused("EXPLAIN of EXPLAIN").into());
         }
-        flightcache_datafusion::number_placeholders(&mut tokens);
+        flightcache_frontend::number_placeholders(&mut tokens);
         let dialect: &dyn Dialect = if grammar == Grammar::Postgres { &PostgreSqlDialect {} } else { &GenericDialect {} };
         let mut statements = time_travel::parse_statements(tokens, dialect).map_err(|e| from_datafusion(&e))?;
         let parsed = statements.pop_front().ok_or_else(|| Error::invalid("the statement is empty"))?;

@@ -5,7 +5,7 @@ use datafusion::sql::parser::CreateExternalTable;
 use datafusion::sql::planner::object_name_to_table_reference;
 use datafusion::sql::sqlparser::ast::{ColumnDef, ColumnOption};
 use datafusion::sql::sqlparser::tokenizer::Token;
-use flightcache_datafusion::time_travel;
+use flightcache_frontend::time_travel;
 use flightcache_proto::action::WarmRule;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{NameKind, TableDefinition, ViewDefinition, name_in_schema};

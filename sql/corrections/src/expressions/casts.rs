@@ -6,8 +6,8 @@
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable as _, Operator, lit};
-use flightcache_datafusion::markers::Marker;
 use flightcache_datafusion::monotone::{keeps_order, try_cast_keeps_order};
+use flightcache_frontend::markers::Marker;
 
 /// Rewrites one expression, whose operands are rewritten already.
 pub(super) fn hide(expr: &mut Expr, schema: &DFSchema) {

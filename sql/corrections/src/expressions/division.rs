@@ -1,5 +1,5 @@
 //! Gives a quotient of decimals 12 places, where Arrow gives it four more than its dividend. `flightcache_datafusion::checked` rounds it.
-//! `flightcache_datafusion::identifiers` takes those places back from dividends that need the room for whole digits.
+//! `flightcache_frontend::identifiers` takes those places back from dividends that need the room for whole digits.
 //!
 //! A product has the places of all its factors. So that one of several quotients keeps room for whole digits, its factors are rounded first.
 
@@ -11,7 +11,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, cast};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 use flightcache_datafusion::checked::QUOTIENT_PLACES;
-use flightcache_datafusion::markers::Marker;
+use flightcache_frontend::markers::Marker;
 
 use super::simplifier::contains;
 

@@ -9,7 +9,7 @@ use arrow::datatypes::{DataType, IntervalUnit};
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable as _, JoinConstraint, LogicalPlan, Operator, SortExpr};
-use flightcache_datafusion::markers::{Marker, has_floats};
+use flightcache_frontend::markers::{Marker, has_floats};
 
 use super::simplifier::is_comparison;
 use crate::operators::SORT_KEY;

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::ScalarUDF;
-use flightcache_datafusion::markers::Marker;
+use flightcache_frontend::markers::Marker;
 
 pub use self::division::WidenDividends;
 pub(crate) use self::floats::is_interval;

@@ -16,8 +16,8 @@ use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable as _, Operator, lit};
-use flightcache_datafusion::markers::Marker;
 use flightcache_dialect::walk::ExprWalks as _;
+use flightcache_frontend::markers::Marker;
 
 use super::simplifier::{contains, is_comparison};
 

@@ -9,8 +9,8 @@ use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
-use flightcache_datafusion::markers::Marker;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_frontend::markers::Marker;
 
 use super::{casts, floats, operands, shields, volatile};
 

@@ -10,8 +10,8 @@ use datafusion::functions_nested::expr_fn::{array_empty, array_position};
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{BinaryExpr, Case, Cast, Expr, ExprSchemable as _, TryCast, cast, lit};
-use flightcache_datafusion::markers::Marker;
-use flightcache_datafusion::stand_in::stand_in;
+use flightcache_frontend::markers::Marker;
+use flightcache_frontend::stand_in::stand_in;
 
 use super::calls::{is_blob, plain, replacement};
 use super::simplifier::{contains, is_comparison};

@@ -10,8 +10,8 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{AggregateUDF, Expr, ExprSchemable as _, LogicalPlan, SortExpr, WindowFunctionDefinition};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use flightcache_datafusion::aggregate::extremes;
-use flightcache_datafusion::markers::Marker;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_frontend::markers::Marker;
 
 use super::plain::{PlainAggregates, is_mergeable};
 use super::rules::Rewritten;

@@ -36,7 +36,7 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _};
-use flightcache_datafusion::markers::HIDDEN_COLUMN;
+use flightcache_frontend::markers::HIDDEN_COLUMN;
 
 type Plan = Arc<dyn ExecutionPlan>;
 

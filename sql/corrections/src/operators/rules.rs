@@ -8,8 +8,8 @@ use datafusion::common::{DFSchema, JoinType, NullEquality, Result};
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, Projection, binary_expr, cast};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
-use flightcache_datafusion::markers::Marker;
 use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_frontend::markers::Marker;
 
 use super::dependencies;
 

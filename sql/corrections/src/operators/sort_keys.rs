@@ -15,8 +15,8 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use flightcache_datafusion::aggregate::extremes::{has_ordered_bytes, ordered_bytes};
-use flightcache_datafusion::markers::Marker;
 use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_frontend::markers::Marker;
 
 use super::calls::rewrite_calls;
 use super::rules::Rewritten;

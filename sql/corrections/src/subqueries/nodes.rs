@@ -9,8 +9,8 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
     Expr, Join, JoinType, LogicalPlan, Operator, Sort, Subquery, Union, Values, binary_expr, cast, lit,
 };
-use flightcache_datafusion::stand_in::stand_in;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, with_stack};
+use flightcache_frontend::stand_in::stand_in;
 
 use super::outer::Outer;
 use super::plans::{

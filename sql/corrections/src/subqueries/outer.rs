@@ -6,8 +6,8 @@ use std::sync::Arc;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Column, DFSchema, Result, resources_err};
 use datafusion::logical_expr::{Expr, JoinType, LogicalPlan, SubqueryAlias};
-use flightcache_datafusion::error::{Because as _, Cause};
 use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_frontend::error::{Because as _, Cause};
 
 use super::lift::Lifted;
 use super::plans::{Names, columns, has, inline, join, project, replace};

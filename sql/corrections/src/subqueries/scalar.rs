@@ -11,7 +11,7 @@ use datafusion::logical_expr::{
     Aggregate, ColumnarValue, Distinct, Expr, ExprSchemable as _, FetchType, JoinType, Limit, LogicalPlan, Operator, ScalarUDF,
     SkipType, Volatility, create_udf, lit, when,
 };
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 
 use super::lift::Lifted;
 use super::lift_groups::or_empty;

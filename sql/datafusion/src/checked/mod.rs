@@ -42,12 +42,11 @@ pub(crate) use self::bounds::never_fails;
 pub(crate) use self::guard::may_fail;
 pub use self::guard::{GuardArithmetic, guarded};
 pub use self::operation::{Operation, as_binary, is_function};
-pub(crate) use self::quotients::ADDED_PLACES;
-pub use self::quotients::QUOTIENT_PLACES;
 pub use self::rewrite::rewrite;
 #[doc(hidden)]
 pub use self::rewrite::{CheckArithmetic, CheckConstants};
 use crate::error::{Because as _, Cause};
+pub use crate::markers::QUOTIENT_PLACES;
 
 /// Makes overflow an error in a session's statements. Quotients and averages of decimals are rounded, and averages get more places.
 ///

@@ -11,12 +11,7 @@ use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{Accumulator, BinaryExpr, EmitTo, Expr, ExprSchemable as _, GroupsAccumulator, Operator, cast};
 
 use super::{Operation, overflow};
-use crate::markers::Marker;
-
-/// Places of a quotient, at least. With more, the product of two quotients would have little room for whole digits.
-pub const QUOTIENT_PLACES: i8 = 12;
-/// Arrow's quotient has so many more places than its dividend.
-pub(crate) const ADDED_PLACES: i8 = 4;
+use crate::markers::{ADDED_PLACES, Marker, QUOTIENT_PLACES};
 
 /// The whole digits and the places of a decimal.
 fn digits(data_type: &DataType) -> Option<(i16, i16)> {

@@ -14,7 +14,6 @@ mod columns;
 mod items;
 mod path;
 mod pushdown;
-mod unnested;
 
 pub use flightcache_variant::EXTRACT_FUNCTION;
 
@@ -23,4 +22,3 @@ pub use self::columns::{FieldColumns, access_of};
 pub use self::items::{FIELD_OF_ITEMS, field_of_items};
 pub use self::path::{FieldPath, fields_within, position, stored_fields};
 pub use self::pushdown::{FieldsPlanner, MergeFields, NumberParameters};
-pub(crate) use self::unnested::unnest_by_access;

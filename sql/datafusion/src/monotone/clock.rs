@@ -6,7 +6,7 @@ use arrow::array::{ArrayRef, AsArray as _, Int64Array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int64Type, TimeUnit};
 
-use crate::literals::{is_utc, nanos_of_unit};
+use flightcache_frontend::literals::{is_utc, nanos_of_unit};
 
 pub(super) const SECOND_NS: i128 = 1_000_000_000;
 pub(super) const DAY_SECONDS: i64 = 86_400;

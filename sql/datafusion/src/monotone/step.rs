@@ -20,7 +20,7 @@ use datafusion::physical_expr_common::datum::apply_cmp;
 use super::Expr;
 use super::clock::{DAY_SECONDS, SECOND_NS, clock_change, counts, in_unit_of, is_named, named_zone};
 use super::functions::{constants, is_moment, with_operands};
-use crate::literals::nanos_of_unit;
+use flightcache_frontend::literals::nanos_of_unit;
 
 /// The window of times is from 1684 to 2255. Nanoseconds cover it, and its years have four digits.
 const WINDOW_NS: i128 = 9_000_000_000 * SECOND_NS;

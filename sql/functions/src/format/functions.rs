@@ -5,7 +5,7 @@ use arrow::datatypes::{DataType, Float64Type, TimeUnit};
 use datafusion::common::{Result, ScalarValue, exec_err, not_impl_err};
 use datafusion::functions::datetime::to_char as chrono_to_char;
 use datafusion::logical_expr::simplify::ExprSimplifyResult;
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 
 use super::number::NumberTemplate;
 use super::{MAX_PATTERN_BYTES, Pattern, Style};

@@ -6,7 +6,7 @@ use datafusion::common::{Result, exec_err};
 use datafusion::functions_nested::expr_fn::make_array;
 use datafusion::logical_expr::simplify::ExprSimplifyResult;
 use datafusion::logical_expr::{ExprSchemable as _, lit};
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 use flightcache_piece::children;
 use flightcache_variant::has_variant_layout;
 

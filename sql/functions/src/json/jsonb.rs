@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use arrow::array::{ArrayRef, AsArray as _, BooleanArray};
 use arrow::datatypes::DataType;
 use datafusion::common::{Result, exec_err};
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 
 use super::text::{join, members, parts, quoted, unquoted};
 use super::{Mark, documents};

@@ -1,7 +1,7 @@
 //! JSON is text whose field has a mark. The mark tells it from a string that has to be put in quotes.
 
 use arrow::datatypes::Field;
-use flightcache_datafusion::schema::{EXTENSION_NAME, JSON};
+use flightcache_frontend::schema::{EXTENSION_NAME, JSON};
 
 /// This key counts only beside the extension's name, which a cast to text removes.
 const JSONB: &str = "flightcache.jsonb";

@@ -20,7 +20,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::{Result, ScalarValue, exec_err, internal_datafusion_err};
 use datafusion::logical_expr::{Expr, ScalarUDF};
 use datafusion_functions_json::udfs::{self, json_get_json_udf, json_length_udf, json_object_keys_udf};
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 
 pub(crate) use self::build::ENCODE;
 pub(crate) use self::jsonb::SORT_KEY;

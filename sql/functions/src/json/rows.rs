@@ -6,8 +6,8 @@ use arrow::array::{Array as _, ArrayRef, ListArray, StringBuilder, StructArray};
 use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, Field, Fields};
 use datafusion::common::{Result, exec_err};
-use flightcache_datafusion::error::{Because as _, Cause};
 use flightcache_dialect::JSON_ROWS;
+use flightcache_frontend::error::{Because as _, Cause};
 
 use super::text::{members, parts, plain};
 use super::{Mark, documents, type_of};

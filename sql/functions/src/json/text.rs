@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use datafusion::common::{Result, exec_datafusion_err};
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 
 /// The string, the number or the single character that a text begins with.
 fn token(json: &str) -> &str {

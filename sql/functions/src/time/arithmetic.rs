@@ -8,8 +8,8 @@ use datafusion::functions::expr_fn::date_part;
 use datafusion::logical_expr::simplify::ExprSimplifyResult;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, TryCast, cast, lit};
 use flightcache_datafusion::calendar::{date_bin, date_trunc};
-use flightcache_datafusion::error::{Because as _, Cause};
-use flightcache_datafusion::stand_in::stand_in;
+use flightcache_frontend::error::{Because as _, Cause};
+use flightcache_frontend::stand_in::stand_in;
 
 use super::moments::{Moments, tick_ns};
 use super::parts::{scaled, ticks};

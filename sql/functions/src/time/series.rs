@@ -17,8 +17,8 @@ use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, col};
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
-use flightcache_datafusion::error::{Because as _, Cause};
 use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_frontend::error::{Because as _, Cause};
 
 use super::moments::tick_ns;
 use super::unit::DAY_NS;

@@ -13,8 +13,8 @@ use datafusion::logical_expr::{
     ColumnarValue, Documentation, Expr, ExpressionPlacement, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
     Signature, Volatility, lit,
 };
-use flightcache_datafusion::error::{Because as _, Cause, labelled};
 use flightcache_dialect::walk::ExprWalks as _;
+use flightcache_frontend::error::{Because as _, Cause, labelled};
 use flightcache_proto::ErrorKind;
 use flightcache_variant::{CastType, EXTRACT_FUNCTION, Extraction, Step, Target, has_variant_layout};
 

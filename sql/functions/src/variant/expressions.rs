@@ -10,8 +10,8 @@ use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
 use datafusion::logical_expr::expr::{BinaryExpr, Cast, InSubquery, SetComparison, TryCast};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, Projection, cast, lit};
-use flightcache_datafusion::error::{Because as _, Cause};
 use flightcache_dialect::walk::ExprWalks as _;
+use flightcache_frontend::error::{Because as _, Cause};
 use flightcache_variant::{CastType, Target, holds_variant, is_variant, ranked_constant};
 
 use super::calls::{as_call, extraction, has_call, merged_call};

@@ -9,7 +9,7 @@ use datafusion::functions::expr_fn::get_field;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawAggregateExpr, RawBinaryExpr, RawFieldAccessExpr};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, GetFieldAccess, cast};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 use flightcache_variant::{Step, Target, has_variant_layout, is_variant};
 
 use super::arguments::takes_variants;

@@ -13,8 +13,8 @@ use datafusion::logical_expr::{
     Aggregate, DescribeTable, Distinct, Expr, JoinConstraint, LogicalPlan, Projection, Union, Unnest, Values, lit,
 };
 use datafusion::optimizer::AnalyzerRule;
-use flightcache_datafusion::stand_in::stand_in;
 use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_frontend::stand_in::stand_in;
 use flightcache_piece::map_children;
 use flightcache_variant::{Target, holds_variant, is_variant};
 

@@ -8,8 +8,9 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, exec_err, plan_datafusion_err};
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarUDF, Volatility, create_udf};
-use flightcache_datafusion::{predicate, to_datafusion};
+use flightcache_datafusion::predicate;
 use flightcache_dialect::walk::ExprWalks as _;
+use flightcache_frontend::to_datafusion;
 use flightcache_proto::predicate::Predicate;
 
 use super::StepBound;

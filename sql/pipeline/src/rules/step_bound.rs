@@ -15,7 +15,7 @@ use datafusion::common::{DFSchema, Result, ScalarValue, resources_err};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature};
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 
 /// Pairs of bytes that one row may compare, and that a slice of several rows compares.
 const MAX_ROW_STEPS: i64 = 1 << 29;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::{ScalarUDF, Volatility};
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 
 use super::{INFORMATION_SCHEMA, PG_CATALOG, TABLES};
 use crate::kernels::text_function;

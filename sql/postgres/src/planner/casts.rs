@@ -6,8 +6,8 @@ use datafusion::functions::expr_fn::{greatest, left, round};
 use datafusion::logical_expr::expr::Cast;
 use datafusion::logical_expr::utils::find_aggregate_exprs;
 use datafusion::logical_expr::{Expr, cast, lit, when};
-use flightcache_datafusion::error::{Because as _, Cause};
-use flightcache_datafusion::schema::JSON;
+use flightcache_frontend::error::{Because as _, Cause};
+use flightcache_frontend::schema::JSON;
 use flightcache_functions::json::{self, Mark};
 use flightcache_variant::is_variant;
 

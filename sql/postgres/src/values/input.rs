@@ -6,7 +6,7 @@ use arrow::array::{ListArray, new_empty_array};
 use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType, i256};
 use datafusion::common::{Result, ScalarValue, plan_datafusion_err, plan_err};
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 
 use super::Interval;
 use super::calendar::Moment;

@@ -14,7 +14,7 @@ use datafusion_proto::logical_plan::DefaultLogicalExtensionCodec;
 use datafusion_proto::logical_plan::to_proto::serialize_expr;
 use flightcache_base::opaque::Opaque;
 use flightcache_datafusion::checked;
-use flightcache_datafusion::markers::Marker;
+use flightcache_frontend::markers::Marker;
 use flightcache_proto::cause::CausedError;
 use flightcache_proto::{Error, ErrorKind, Result};
 use prost::Message as _;

@@ -19,8 +19,10 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use flightcache_base::opaque::Opaque;
-use flightcache_datafusion::{WrittenNumbers, check_type_argument, exact_literals, keep_digits_of_expr, to_datafusion};
+use flightcache_datafusion::to_datafusion;
 use flightcache_dialect::walk::visit_expressions;
+use flightcache_frontend::check_type_argument;
+use flightcache_frontend::literals::{WrittenNumbers, exact_literals, keep_digits_of_expr};
 use flightcache_pipeline::Profile;
 use flightcache_proto::{Error, Result};
 
@@ -60,7 +62,7 @@ impl Planner {
         if let ControlFlow::Break(error) = checked {
             return Err(to_datafusion(error));
         }
-        flightcache_datafusion::identifiers::spell_as_in(&mut expr, schema.fields());
+        flightcache_frontend::identifiers::spell_as_in(&mut expr, schema.fields());
         keep_digits_of_expr(&mut expr);
         let numbers = WrittenNumbers::new(&expr);
         let expr = self.state.create_logical_expr_from_sql_expr(ExprWithAlias { expr, alias: None }, schema)?;

@@ -12,8 +12,8 @@ use datafusion::physical_expr::expressions::{
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
-use flightcache_datafusion::markers::Marker;
 use flightcache_datafusion::monotone::can_prune;
+use flightcache_frontend::markers::Marker;
 
 use super::Predicate;
 

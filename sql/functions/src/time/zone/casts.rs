@@ -16,7 +16,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Documentation, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, lit,
 };
 use flightcache_datafusion::calendar::offset_of_abbreviation;
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 
 use super::super::moments::{Moment, Moments, tick_ns};
 use super::clock::{from_nanoseconds, is_steady, nanoseconds, offset_at, ticks, to_utc};

@@ -6,7 +6,7 @@ use arrow::datatypes::{DataType, IntervalMonthDayNano, IntervalMonthDayNanoType,
 use chrono::{DateTime, LocalResult, Months, NaiveDateTime, Offset as _, TimeDelta, TimeZone as _};
 use datafusion::common::{Result, exec_datafusion_err, plan_err};
 use datafusion::logical_expr::simplify::ExprSimplifyResult;
-use flightcache_datafusion::error::{Because as _, Cause};
+use flightcache_frontend::error::{Because as _, Cause};
 
 use super::super::moments::{Moments, tick_ns};
 use super::super::unit::SECOND_NS;

@@ -6,7 +6,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::{Column, DFSchema};
 use datafusion::logical_expr::expr::{BinaryExpr, Cast, TryCast};
 use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator};
-use flightcache_datafusion::stand_in::stand_in;
+use flightcache_frontend::stand_in::stand_in;
 
 use super::casts::{self, is_instant, is_local};
 use super::clock::{ADD, is_fixed};

@@ -24,9 +24,9 @@ use datafusion::logical_expr::ExprSchemable as _;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr};
-use flightcache_datafusion::error::{Because as _, Cause};
-use flightcache_datafusion::identifiers::SyntaxRewrites;
 use flightcache_dialect::walk::visit_expressions_mut;
+use flightcache_frontend::error::{Because as _, Cause};
+use flightcache_frontend::identifiers::SyntaxRewrites;
 
 pub use self::casts::cast_in_zone;
 pub use self::rule::TimeZones;

@@ -24,7 +24,7 @@ use super::casts::{self, depends_on_zone, is_instant, is_local, unit_for};
 use super::clock::{ADD, PARTS, has_days};
 use super::labels;
 use crate::forms::plain;
-use flightcache_datafusion::stand_in::stand_in;
+use flightcache_frontend::stand_in::stand_in;
 
 /// Functions whose arguments meet in one type.
 const CHOICES: [&str; 6] = ["coalesce", "nvl", "nullif", "least", "greatest", "make_array"];

@@ -14,8 +14,8 @@ use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExp
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan};
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
-use crate::checked::QUOTIENT_PLACES;
 use crate::markers::Marker;
+use crate::markers::QUOTIENT_PLACES;
 use crate::stand_in::is_stand_in;
 
 /// Takes [`Marker::Dividend`] off wide dividends. It has the names of the columns that come from wide values.

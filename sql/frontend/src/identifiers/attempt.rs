@@ -9,12 +9,11 @@ use datafusion::logical_expr::{DescribeTable, LogicalPlan};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{DescribeAlias, Statement as Sql};
 use flightcache_dialect::walk::PlanWalks as _;
-use flightcache_dialect::{ColumnNames, keep_inner_order};
+use flightcache_dialect::{ColumnNames, WithFileNames, keep_inner_order};
 
 use crate::error::is_about_repeated_name;
-use crate::fields::unnest_by_access;
 use crate::literals::{WrittenNumbers, make_printable};
-use crate::table::with_file_names;
+use crate::null_structs::unnest_by_access;
 use crate::wide_selects;
 
 /// An extension of a session's configuration: rewrites of the syntax tree that [`plan_statement`](super::plan_statement) applies, in order.
@@ -25,6 +24,14 @@ pub struct SyntaxRewrites(pub Vec<fn(&mut Statement) -> Result<()>>);
 /// An extension of a session's configuration: the rewrite of another dialect. It comes before all others.
 #[allow(clippy::type_complexity)] // It has no other use.
 pub struct DialectRewrite(pub Box<dyn Fn(&mut Statement, &SessionState) -> Result<()> + Send + Sync>);
+
+/// An extension of a session's configuration: how its tables give `read_parquet` the names of their files.
+#[derive(Debug)]
+pub struct FileNames(pub WithFileNames);
+
+fn with_file_names(state: &SessionState) -> WithFileNames {
+    state.config().get_extension::<FileNames>().map_or(|_, _| None, |names| names.0)
+}
 
 fn rewrite_dialect(state: &SessionState, statement: &mut Statement) -> Result<()> {
     super::paths::rewrite_statement(statement, state);
@@ -50,7 +57,7 @@ pub(super) async fn plan(
 #[doc(hidden)]
 pub fn tables(state: &SessionState, mut statement: Statement) -> Result<Vec<TableReference>> {
     rewrite_dialect(state, &mut statement)?;
-    flightcache_dialect::rewrite(state, &mut statement, ColumnNames::AsWritten, with_file_names)?;
+    flightcache_dialect::rewrite(state, &mut statement, ColumnNames::AsWritten, with_file_names(state))?;
     state.resolve_table_references(&statement)
 }
 
@@ -60,11 +67,11 @@ async fn plan_with(state: &SessionState, mut statement: Statement, names: Column
         rewrites.0.iter().try_for_each(|rewrite| rewrite(&mut statement))?;
     }
     let numbers = WrittenNumbers::of_statement(&statement, state);
-    let own_state = flightcache_dialect::rewrite(state, &mut statement, names, with_file_names)?;
+    let own_state = flightcache_dialect::rewrite(state, &mut statement, names, with_file_names(state))?;
     let is_described = take_described(&mut statement);
     let plan = wide_selects::statement_to_plan(own_state.as_deref().unwrap_or(state), statement).await?;
     check_sort_keys(&plan)?;
-    let mut plan = numbers.settle_plan(keep_inner_order(unnest_by_access(plan)?)?)?;
+    let mut plan = numbers.settle_plan(keep_inner_order(unnest_by_access(plan, state)?)?)?;
     make_printable(&mut plan, state.config_options())?;
     if is_described {
         let output_schema = Arc::new(LogicalPlan::describe_schema().try_into()?);

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, Result};
-use datafusion::logical_expr::{Expr, LogicalPlan, Projection, Union, Unnest, lit};
+use datafusion::execution::{FunctionRegistry as _, SessionState};
+use datafusion::logical_expr::{Expr, LogicalPlan, Projection, ScalarUDF, Union, Unnest, lit};
 use flightcache_dialect::walk::PlanWalks as _;
 
-use crate::amended::get_field;
-
 /// Rewrites a statement's plan before its schema is told to anyone, as required fields become nullable columns.
-pub(crate) fn unnest_by_access(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn unnest_by_access(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
     let is_affected = |node: &LogicalPlan| {
         matches!(node, LogicalPlan::Unnest(node)
             if node.struct_type_columns.iter().any(|&at| node.input.schema().field(at).is_nullable()))
@@ -21,9 +20,10 @@ pub(crate) fn unnest_by_access(plan: LogicalPlan) -> Result<LogicalPlan> {
     if plan.apply_with_subqueries_dyn(stop_if_affected)? != TreeNodeRecursion::Stop {
         return Ok(plan);
     }
+    let get_field = state.udf("get_field")?;
     let rewritten = plan.transform_up_with_subqueries_dyn(|node| {
         Ok(Transformed::yes(match node {
-            LogicalPlan::Unnest(node) if !node.struct_type_columns.is_empty() => by_access(node)?,
+            LogicalPlan::Unnest(node) if !node.struct_type_columns.is_empty() => by_access(node, &get_field)?,
             LogicalPlan::Union(union) => LogicalPlan::Union(Union::try_new_with_loose_types(union.inputs)?),
             other => other.recompute_schema()?,
         }))
@@ -31,13 +31,13 @@ pub(crate) fn unnest_by_access(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(rewritten?.data)
 }
 
-fn by_access(node: Unnest) -> Result<LogicalPlan> {
+fn by_access(node: Unnest, get_field: &ScalarUDF) -> Result<LogicalPlan> {
     let schema = node.input.schema();
     let mut items = Vec::new();
     for (at, whole) in schema.columns().into_iter().enumerate() {
         match schema.field(at).data_type() {
             DataType::Struct(fields) if node.struct_type_columns.contains(&at) => items.extend(fields.iter().map(|field| {
-                get_field().call(vec![whole.clone().into(), lit(field.name())]).alias(format!("{}.{}", whole.name, field.name()))
+                get_field.call(vec![whole.clone().into(), lit(field.name())]).alias(format!("{}.{}", whole.name, field.name()))
             })),
             _ => items.push(Expr::Column(whole)),
         }

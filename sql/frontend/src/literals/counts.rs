@@ -24,7 +24,7 @@ pub(super) fn nanos(value: &ScalarValue, column: &DataType) -> Option<i128> {
     })
 }
 
-pub(crate) fn nanos_of_unit(data_type: &DataType) -> i128 {
+pub fn nanos_of_unit(data_type: &DataType) -> i128 {
     let (DataType::Timestamp(unit, _) | DataType::Time32(unit) | DataType::Time64(unit)) = data_type else {
         return NANOS_A_DAY.into();
     };

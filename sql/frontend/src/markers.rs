@@ -18,13 +18,18 @@ use datafusion::logical_expr::{
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use flightcache_piece::children;
 
-use crate::checked::{ADDED_PLACES, QUOTIENT_PLACES};
+/// Places of a quotient, at least. With more, the product of two quotients would have little room for whole digits.
+pub const QUOTIENT_PLACES: i8 = 12;
+/// Arrow's quotient has so many more places than its dividend.
+#[doc(hidden)]
+pub const ADDED_PLACES: i8 = 4;
 
 /// The function behind which a physical plan hides a column's order and constancy. It returns its first argument.
 pub const HIDDEN_COLUMN: &str = "_opaque";
 
 /// The column behind [`HIDDEN_COLUMN`], or else the expression itself. For rules that run after all sorts are planned.
-pub(crate) fn unhidden(expr: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
+#[doc(hidden)]
+pub fn unhidden(expr: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
     let call = expr.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == HIDDEN_COLUMN);
     call.and_then(|call| call.args().first().cloned()).unwrap_or(expr)
 }

@@ -11,7 +11,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, cast};
 use super::units::UNIFYING_FUNCTIONS;
 use super::{Rewriter, is_comparison};
 
-pub(crate) fn is_utc(zone: &str) -> bool {
+pub fn is_utc(zone: &str) -> bool {
     matches!(zone, "UTC" | "+00:00")
 }
 

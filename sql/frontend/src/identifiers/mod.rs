@@ -28,7 +28,7 @@ use flightcache_piece::children;
 
 #[doc(hidden)]
 pub use self::attempt::tables as tables_to_open;
-pub use self::attempt::{DialectRewrite, SyntaxRewrites};
+pub use self::attempt::{DialectRewrite, FileNames, SyntaxRewrites};
 #[doc(hidden)]
 pub use self::keywords::KeywordsAreCalls;
 use self::keywords::Trials;
@@ -92,7 +92,7 @@ pub fn table_spelling<'a>(
 /// Where the planner finds no column for an unquoted name, that word is spelled as the one column that matches, and the statement is planned
 /// again. The planner's own errors say which name and which columns, so scopes are those of SQL. Each round quotes at least one word.
 ///
-/// A statement that uses a column without a common type fails with that conflict. Long numbers [keep their digits](crate::keep_digits).
+/// A statement that uses a column without a common type fails with that conflict. Long numbers [keep their digits](crate::literals::keep_digits).
 pub async fn plan_statement(state: &SessionState, mut statement: Statement, sql: &str) -> Result<LogicalPlan> {
     if has_doubles(state) && may_have_long_number(sql) {
         keep_digits_of_statement(&mut statement);

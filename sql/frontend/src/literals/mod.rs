@@ -38,11 +38,11 @@ use datafusion::logical_expr::{Expr, Operator, Volatility};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use flightcache_dialect::walk::ExprWalks as _;
 
-pub(crate) use counts::nanos_of_unit;
+pub use counts::nanos_of_unit;
 pub use decimals::{keep_digits, keep_digits_of_expr};
 pub(crate) use decimals::{keep_digits_of_statement, may_have_long_number};
 pub(crate) use explain::make_printable;
-pub(crate) use instants::is_utc;
+pub use instants::is_utc;
 pub use operands::WrittenNumbers;
 pub use plan::{ExactLiterals, with_exact_literals};
 

@@ -1,0 +1,21 @@
+//! Unquoted names find a column of any letter case, if exactly one matches.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::sql::parser::Statement;
+use flightcache_frontend::identifiers::{self, FileNames};
+pub use flightcache_frontend::identifiers::{DialectRewrite, SyntaxRewrites, spell_as_in, table_spelling};
+
+/// The extension with which a session's `read_parquet` tells the files of a [`CachedTable`](crate::CachedTable).
+#[doc(hidden)]
+pub const FILE_NAMES: FileNames = FileNames(crate::table::with_file_names);
+
+/// Plans a statement that was parsed from `sql`, in any session. [`identifiers::plan_statement`] says how.
+pub async fn plan_statement(state: &SessionState, statement: Statement, sql: &str) -> Result<LogicalPlan> {
+    let mut state = Box::new(state.clone());
+    state.config_mut().set_extension(Arc::new(FILE_NAMES));
+    identifiers::plan_statement(&state, statement, sql).await
+}

@@ -1,0 +1,28 @@
+//! From a statement's tokens to its first plan. This crate knows no table of the cache.
+//!
+//! ```text
+//!  tokens --time_travel/, with flightcache_dialect--> syntax tree --identifiers/: planned until its names are found--> plan
+//!         --literals/: constants get the types of what they meet--> plan for the analyzer
+//! ```
+//!
+//! Reading order: [`time_travel::parse_statements`], [`identifiers::plan_statement`], [`literals`], then [`error`], which says what
+//! `DataFusion`'s errors mean. `flightcache_datafusion` re-exports the parts that it has released.
+
+mod conflicts;
+pub mod error;
+pub mod identifiers;
+pub mod literals;
+pub mod markers;
+mod names;
+mod null_structs;
+mod placeholders;
+pub mod schema;
+pub mod stand_in;
+pub mod time_travel;
+mod type_arguments;
+mod wide_selects;
+
+pub use error::to_datafusion;
+pub use names::answer_schema;
+pub use placeholders::number_placeholders;
+pub use type_arguments::check_type_argument;
