@@ -48,6 +48,20 @@ def built(command):
     return re.sub(r"cargo run --locked --bin (\S+)( --)?", r"\1", command)
 
 
+def installed(name):
+    """A directory with the packages of `ci/requirements-NAME.txt`, which are installed apart from those of the other tests."""
+    requirements = ROOT / f"ci/requirements-{name}.txt"
+    tools = pathlib.Path(os.environ["FLIGHTCACHE_VENV"]).parent / "tools"
+    directory = tools / f"{name}-{hashlib.sha256(requirements.read_bytes()).hexdigest()[:12]}"
+    if not directory.exists():
+        tools.mkdir(exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=tools) as temporary:
+            target = pathlib.Path(temporary) / "packages"
+            subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", target, "-r", requirements], check=True)
+            target.rename(directory)
+    return directory
+
+
 def seed(base):
     """The seed of a test's random input. PROPTEST_RNG_SEED picks others, as it does for Rust's property tests."""
     return base + int(os.environ.get("PROPTEST_RNG_SEED", 0))

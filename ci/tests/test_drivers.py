@@ -1,13 +1,10 @@
 """ADBC, pandas and SQLAlchemy, and the Flight SQL calls of Grafana and of the ODBC driver that Power BI uses."""
 
 import datetime
-import hashlib
 import json
 import os
-import pathlib
 import subprocess
 import sys
-import tempfile
 from decimal import Decimal
 
 import adbc_driver_flightsql.dbapi as adbc
@@ -16,7 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 import pytest
-from conftest import BIN, ROOT
+from conftest import BIN, ROOT, installed
 from driver_lake import ODD, START, oracle, serving
 from pyarrow import flight
 
@@ -204,26 +201,11 @@ def test_odbc_finds_the_type_of_each_column_and_can_cast_to_it(cache, cursor):
     assert call(cache, "CommandGetPrimaryKeys", field(3, "events")).num_rows == 0
 
 
-@pytest.fixture(scope="module")
-def sqlalchemy_path():
-    """A directory with the packages of `ci/requirements-sqlalchemy.txt`."""
-    requirements = ROOT / "ci/requirements-sqlalchemy.txt"
-    tools = pathlib.Path(os.environ["FLIGHTCACHE_VENV"]).parent / "tools"
-    directory = tools / f"sqlalchemy-{hashlib.sha256(requirements.read_bytes()).hexdigest()[:12]}"
-    if not directory.exists():
-        tools.mkdir(exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=tools) as temporary:
-            target = pathlib.Path(temporary) / "packages"
-            subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", target, "-r", requirements], check=True)
-            target.rename(directory)
-    return directory
-
-
 @pytest.mark.slow
 @pytest.mark.seconds(12)
-def test_sqlalchemy_and_superset(cache, sqlalchemy_path):
+def test_sqlalchemy_and_superset(cache):
     command = [sys.executable, ROOT / "ci/tests/with_sqlalchemy.py", cache.uri.rsplit(":", 1)[1]]
-    done = subprocess.run(command, env=os.environ | {"PYTHONPATH": str(sqlalchemy_path)}, capture_output=True, text=True, check=False)
+    done = subprocess.run(command, env=os.environ | {"PYTHONPATH": str(installed("sqlalchemy"))}, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     found = json.loads(done.stdout)
     assert (found["schemas"], found["tables"]) == (["information_schema", "public"], ["events", "odd", "recent"])

@@ -1,6 +1,7 @@
-"""Statements shaped like those of Grafana, Metabase, Tableau and Power BI give PostgreSQL's results. The tools themselves do not run here.
+"""Statements shaped like those of BI tools and database browsers give PostgreSQL's results. The tools themselves do not run here.
 
-The shapes follow the sources of Grafana, Metabase and Npgsql, Tableau's connector SDK, and published server logs of Tableau and Power BI.
+The shapes follow the sources of Grafana, Metabase, Npgsql, pgAdmin and DBeaver, Tableau's connector SDK, and published statements of Tableau,
+Power BI and DataGrip. Looker's follow reports of its connection test.
 """
 
 import psycopg
@@ -119,7 +120,88 @@ POWER_BI = {
         SELECT "_"."kind", "_"."n" FROM "public"."events" "_" WHERE "_"."at" < timestamp '2024-09-01 00:00:00') "rows" GROUP BY "kind") "_"
         WHERE not "_"."a0" is null ORDER BY "_"."kind" LIMIT 1000001""",
 }
-TOOLS = {"Grafana": GRAFANA, "Metabase": METABASE, "Tableau": TABLEAU, "Power BI": POWER_BI}
+PUBLIC = "2200::oid"
+RECENT = "coalesce(nullif(greatest(pg_catalog.age('0'::varchar::xid), -1), -1), 2147483647)"
+DATAGRIP = {
+    "start": """SELECT round(extract(epoch FROM pg_postmaster_start_time() AT TIME ZONE 'UTC')) BETWEEN 1e9 AND extract(epoch FROM now()) + 1 AS known,
+        pg_postmaster_start_time() < now() AS past, CASE WHEN NOT pg_is_in_recovery() THEN (txid_current() % 4294967296)::varchar::bigint > 0 END AS id""",
+    "oldest lock": "SELECT k.transactionid::varchar::bigint AS id FROM pg_catalog.pg_locks k WHERE k.pid < 0 ORDER BY pg_catalog.age(k.transactionid) LIMIT 1",
+    "schemas": """SELECT s.oid::bigint, s.xmin::varchar::bigint > 0 AS versioned, nspname FROM pg_catalog.pg_namespace s
+        LEFT JOIN pg_catalog.pg_shdescription note ON s.oid = note.objoid WHERE nspname = 'public'
+        ORDER BY CASE WHEN nspname = pg_catalog.current_schema() THEN -1::bigint ELSE s.oid::bigint END, age(s.xmin)""",
+    "zones": "SELECT name FROM pg_timezone_names WHERE name = '' UNION DISTINCT SELECT abbrev FROM pg_timezone_abbrevs WHERE is_dst AND abbrev = ''",
+    "tables": f"""SELECT pg_catalog.translate(relkind, 'p', 'r') AS kind, relname, r.xmin IS NULL AS lost, pg_catalog.pg_get_partkeydef(r.oid) AS key,
+        (SELECT pg_catalog.array_agg(inhparent::bigint ORDER BY inhseqno)::varchar FROM pg_catalog.pg_inherits WHERE inhrelid = r.oid) AS parents
+        FROM pg_catalog.pg_class r WHERE relnamespace = {PUBLIC} AND pg_catalog.age(r.xmin) <= {RECENT} ORDER BY kind, relname""",
+    "columns": f"""WITH changed AS (SELECT DISTINCT r.oid AS id, relname FROM pg_class r, pg_attribute a
+            WHERE relnamespace = {PUBLIC} AND a.attrelid = r.oid AND (age(a.xmin) <= {RECENT} OR age(r.xmin) <= {RECENT}))
+        SELECT relname, attname, a.xmin IS NULL AS lost, format_type(atttypid, atttypmod), pg_get_expr(d.adbin, changed.id), d.xmin IS NULL AS plain
+        FROM changed JOIN pg_attribute a ON changed.id = a.attrelid LEFT JOIN pg_attrdef d ON (a.attrelid, a.attnum) = (d.adrelid, d.adnum)
+        WHERE attnum > 0 ORDER BY relname, attnum""",
+    "changed views": f"""SELECT relname FROM pg_class r WHERE relnamespace = {PUBLIC} AND relkind = 'v'
+        AND (age(r.xmin) < 0 OR EXISTS (SELECT a.attrelid FROM pg_attribute a WHERE a.attrelid = r.oid AND age(a.xmin) <= {RECENT}))""",
+    "objects": f"""SELECT relname AS name, relkind::text AS kind FROM pg_class WHERE relnamespace IN ({PUBLIC})
+        UNION ALL SELECT oprname, 'O' FROM pg_operator WHERE oprnamespace IN ({PUBLIC})
+        UNION ALL SELECT opfname, 'F' FROM pg_opfamily WHERE opfnamespace IN ({PUBLIC}) ORDER BY 1""",
+    "states": """SELECT count(*) FROM (SELECT DISTINCT oid, xmin::text FROM pg_namespace WHERE oid = 2200
+        UNION SELECT oid, xmin::text FROM pg_event_trigger UNION SELECT oid, xmin::text FROM pg_user_mapping) states""",
+    "argument types": f"""WITH routines AS (SELECT proargtypes, xmin FROM pg_proc WHERE pronamespace = {PUBLIC}),
+        totals AS (SELECT aggtranstype FROM pg_aggregate JOIN pg_proc p ON aggfnoid = p.oid WHERE pronamespace = {PUBLIC}),
+        used AS (SELECT DISTINCT unnest(proargtypes) AS id FROM routines UNION SELECT aggtranstype::oid FROM totals)
+        SELECT id, format_type(id, NULL) FROM used WHERE id <> 0""",
+    "routines": f"""WITH languages AS (SELECT oid AS language, lanname FROM pg_language),
+        routines AS (SELECT prolang AS language, xmin AS state, proargtypes::int[] AS takes FROM pg_proc WHERE pronamespace = {PUBLIC})
+        SELECT * FROM routines NATURAL JOIN languages""",
+    "extensions": """SELECT extname, ARRAY(SELECT unnest FROM unnest(known) WHERE unnest > extversion) AS newer FROM pg_extension
+        LEFT JOIN (SELECT name, array_agg(version) AS known FROM pg_available_extension_versions() GROUP BY name) v ON name = extname WHERE extname = ''""",
+    "rights": """SELECT count(*) FROM (SELECT oid, fdwacl AS acl FROM pg_foreign_data_wrapper UNION ALL SELECT oid, nspacl FROM pg_namespace WHERE oid = 2200
+        UNION ALL SELECT oid, lanacl FROM pg_language WHERE lanname = '') rights""",
+}
+PGADMIN = {
+    "settings": "SELECT set_config('bytea_output', 'hex', false) FROM pg_show_all_settings() WHERE name = 'bytea_output'",
+    "encryption": "SELECT encrypted FROM pg_catalog.pg_stat_gssapi WHERE pid = pg_backend_pid() AND gss_authenticated",
+    "recovery": """SELECT CASE WHEN usesuper AND pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE FALSE END AS paused FROM pg_user
+        WHERE usename = current_user""",
+    "replication": "SELECT CASE WHEN (SELECT count(*) FROM pg_catalog.pg_replication_slots) > 0 THEN 'log' END AS kind",
+    "memberships": """SELECT me.rolname, 'pg_signal_backend' = ANY (ARRAY(WITH RECURSIVE held AS (SELECT oid, rolname FROM pg_roles WHERE pg_roles.oid = me.oid
+        UNION ALL SELECT m.roleid, r.rolname FROM held JOIN pg_auth_members m ON m.member = held.oid JOIN pg_roles r ON r.oid = m.roleid)
+        SELECT rolname FROM held)) AS signals FROM pg_roles me WHERE rolname = current_user""",
+    "tables": f"""SELECT relname, (SELECT count(1) FROM pg_inherits WHERE inhrelid = r.oid LIMIT 1) AS parents,
+        (SELECT array_agg(provider || label) FROM pg_seclabels WHERE objoid = r.oid) AS labels FROM pg_class r WHERE relnamespace = {PUBLIC} ORDER BY 1""",
+    "sessions": "SELECT state, array_to_string(pg_blocking_pids(pid), ', ') AS blockers FROM pg_stat_activity WHERE pid = pg_backend_pid()",
+    "grants": "SELECT (SELECT count(*) FROM aclexplode(r.relacl)) AS grants FROM pg_class r WHERE relname = 'events'",
+}
+DBEAVER = {
+    "indexes": f"""SELECT i.*, i.indkey AS keys, pg_get_expr(i.indpred, i.indrelid) AS condition, pg_relation_size(i.indexrelid) AS size,
+        pg_catalog.pg_stat_get_numscans(i.indexrelid) AS scans FROM pg_catalog.pg_index i JOIN pg_catalog.pg_class r ON r.oid = i.indexrelid
+        WHERE r.relnamespace = {PUBLIC} ORDER BY r.relname""",
+    "constraints": f"""SELECT k.oid, k.*, CASE WHEN k.contype = 'c' THEN "substring"(pg_get_constraintdef(k.oid), 7) END AS source
+        FROM pg_catalog.pg_constraint k JOIN pg_catalog.pg_class r ON r.oid = k.conrelid WHERE r.relnamespace = {PUBLIC} ORDER BY k.oid""",
+    "aggregates": f"SELECT p.proname, a.* FROM pg_aggregate a, pg_proc p WHERE p.oid = a.aggfnoid AND p.pronamespace = {PUBLIC} ORDER BY p.proname",
+    "wrappers": "SELECT w.oid, w.*, p.pronamespace FROM pg_foreign_data_wrapper w LEFT JOIN pg_proc p ON p.oid = w.fdwhandler ORDER BY w.fdwname",
+    "policies": "SELECT * FROM pg_catalog.pg_policies WHERE schemaname = 'public' AND tablename = 'events'",
+    "default rights": f"SELECT * FROM pg_default_acl WHERE defaclnamespace = {PUBLIC}",
+}
+LOOKER = {
+    "own statement": "SELECT count(*) FROM pg_stat_activity WHERE usename = 'analyst' AND query LIKE '%a marker%' AND pid = pg_backend_pid()",
+    "cancel": "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query LIKE '%a marker%' AND pid < 0",
+}
+CATALOG = {
+    "regproc and numbers": """SELECT typname, typreceive::text AS name, typreceive != 0 AS has, 0 = typsend AS lacks, typsend::oid > 0 AS number,
+        typanalyze IN (0, 1) AS plain, typanalyze::text AS none FROM pg_type
+        WHERE typname IN ('int4', 'date') AND (typreceive <> 0 OR typsend <> 0) ORDER BY 1""",
+    "regproc from a subquery": "SELECT count(*) FROM (SELECT typsend AS f FROM pg_type WHERE typinput = 'boolin'::regproc) t WHERE f > 0",
+    "regproc in a join": "SELECT proname FROM pg_type t JOIN pg_proc p ON p.oid = t.typreceive::oid WHERE typname = '_int4'",
+    "system columns": """SELECT count(xmin), min(tableoid::bigint) = 'pg_namespace'::regclass::bigint AS own,
+        (SELECT count(r.xmin) FROM pg_namespace s LEFT JOIN pg_class r ON false) AS unmatched FROM pg_namespace WHERE nspname = 'public'""",
+    "a column named xmin": "SELECT xmin, b.xmin + 1 AS next FROM (SELECT 5 AS xmin) b WHERE EXISTS (SELECT 1 FROM pg_class r WHERE b.xmin = 5)",
+    "an empty table of one's own": "WITH nothing AS (SELECT NULL AS x WHERE false) SELECT count(*) FROM (SELECT id + 1 FROM events, nothing) t",
+    "roles": "SELECT pg_has_role(relowner, 'USAGE'), pg_has_role(current_user, 'analyst', 'MEMBER') AS member FROM pg_class WHERE relname = 'events'",
+}
+TOOLS = {
+    "Grafana": GRAFANA, "Metabase": METABASE, "Tableau": TABLEAU, "Power BI": POWER_BI, "DataGrip": DATAGRIP, "pgAdmin": PGADMIN, "DBeaver": DBEAVER,
+    "Looker": LOOKER, "any tool": CATALOG,
+}
 CASES = {f"{tool}: {name}": sql for tool, cases in TOOLS.items() for name, sql in cases.items()}
 # Npgsql knows an array by its receive function, and needs each element type before its array.
 TYPES = """SELECT s.nspname, t.oid, t.typname, t.kind, t.typnotnull, element.oid FROM (
@@ -194,3 +276,26 @@ def test_tableau_learns_that_there_are_no_temporary_tables(sides, sql):
         with pytest.raises(psycopg.NotSupportedError):
             connection.execute(sql)
         assert connection.execute("SELECT count(*) FROM pg_class WHERE relname = '#probe'").fetchone() == (0,)
+
+
+def test_each_table_of_pg_catalog_has_postgresqls_columns(sides):
+    with psycopg.connect(sides.reference) as reference:
+        names = reference.execute("SELECT relname FROM pg_class WHERE relnamespace = 11 AND relkind IN ('r', 'v')").fetchall()
+
+    def call(url):
+        with psycopg.connect(url) as connection:
+            return {name: [column.name for column in connection.execute(f"SELECT * FROM {name} LIMIT 0").description] for (name,) in names}
+
+    assert len(sides.agree(call)) > 130
+
+
+def test_a_users_table_comes_before_a_later_table_of_the_catalog(sides):
+    with psycopg.connect(sides.ours, autocommit=True) as connection:
+        connection.execute("CREATE VIEW pg_locks AS SELECT 7 AS pid")
+        connection.execute("CREATE VIEW over_locks AS SELECT pid FROM pg_locks")
+        try:
+            found = [connection.execute(f"SELECT pid FROM {name}").fetchall() for name in ("PG_LOCKS", "over_locks", "pg_catalog.pg_locks")]
+        finally:
+            connection.execute("DROP VIEW over_locks")
+            connection.execute("DROP VIEW pg_locks")
+    assert found == [[(7,)], [(7,)], []]

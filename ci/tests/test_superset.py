@@ -3,25 +3,23 @@
 `FLIGHTCACHE_TEST_PICTURE=docs/reference/superset.png` saves the picture of the manual.
 """
 
-import hashlib
 import json
 import os
 import pathlib
 import socket
 import subprocess
 import sys
-import tempfile
 import urllib.parse
 
 import pytest
 from beside_postgres import sides  # noqa: F401
+from conftest import installed
 from test_page import CHROMIUM, DRIVER
 
 # ruff: noqa: F811
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
-REQUIREMENTS = pathlib.Path(__file__).parents[1] / "requirements-superset.txt"
 # The policy keeps the browser from loading Superset's telemetry pixel, or anything else from outside.
 CONFIG = """
 SECRET_KEY = "a key for one test, on the loopback interface"
@@ -55,15 +53,7 @@ def packages():
     """A directory with the packages of `ci/requirements-superset.txt`."""
     if sys.version_info >= (3, 13):
         pytest.skip("Superset's pandas needs Python 3.12 or older")
-    tools = pathlib.Path(os.environ["FLIGHTCACHE_VENV"]).parent / "tools"
-    directory = tools / f"superset-{hashlib.sha256(REQUIREMENTS.read_bytes()).hexdigest()[:12]}"
-    if not directory.exists():
-        tools.mkdir(exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=tools) as temporary:
-            target = pathlib.Path(temporary) / "packages"
-            subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", target, "-r", REQUIREMENTS], check=True)
-            target.rename(directory)
-    return directory
+    return installed("superset")
 
 
 @pytest.fixture(scope="module")

@@ -14,6 +14,7 @@ use datafusion::logical_expr::{
 };
 use flightcache_datafusion::error::{Because as _, Cause};
 
+use crate::catalog::oid_of_function;
 use crate::names::{quote_literal, quote_name, split_names};
 use crate::patterns;
 use crate::types::{INTERVAL, Scalar, Type};
@@ -35,6 +36,10 @@ pub(crate) static ROUND: LazyLock<ScalarUDF> = LazyLock::new(|| {
             cast(&arguments[0], &DataType::Float64)?.as_primitive::<Float64Type>().unary::<_, Float64Type>(f64::round_ties_even),
         ))
     })
+});
+/// `(regproc)`: its OID, as text.
+pub(crate) static FUNCTION_OID: LazyLock<ScalarUDF> = LazyLock::new(|| {
+    text_function("_pg_function_oid", Volatility::Immutable, |name| Ok(name[0].map(|name| oid_of_function(name).to_string())))
 });
 
 type OfTexts = fn(&[Option<&str>]) -> Result<Option<String>>;
@@ -70,8 +75,11 @@ pub fn register(state: &mut SessionState) -> Result<()> {
             Ok(arguments[0].map(|name| split_names(name, '.').into_iter().map(Some).collect()))
         }),
     ];
-    for function in
-        [&CONVERT, &TO_JSON, &SCALE, &ROUND].map(|function| ScalarUDF::clone(function)).into_iter().chain(of_texts).chain(lists)
+    for function in [&CONVERT, &TO_JSON, &SCALE, &ROUND, &FUNCTION_OID]
+        .map(|function| ScalarUDF::clone(function))
+        .into_iter()
+        .chain(of_texts)
+        .chain(lists)
     {
         state.register_udf(Arc::new(function))?;
     }

@@ -171,7 +171,11 @@ impl Type {
 
     /// By its name in `pg_type`, or as it displays.
     pub(crate) fn of_name(name: &str) -> Option<Self> {
-        let name = if name == "int" { "int4" } else { name };
+        let name = match name {
+            "int" => "int4",
+            "xid" => "oid",
+            name => name,
+        };
         let item = name.strip_suffix("[]").or_else(|| name.strip_prefix('_'));
         let entry = TYPES.iter().find(|entry| [entry.name, entry.sql_name].contains(&item.unwrap_or(name)))?;
         Some(Self { scalar: entry.scalar, is_array: item.is_some() })

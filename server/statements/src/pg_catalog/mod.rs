@@ -67,6 +67,14 @@ impl StatementSchema {
         registered.and_then(|()| flightcache_postgres::use_dialect(state, scope)).map_err(|error| from_datafusion(&error).error)
     }
 
+    /// Tells the dialect which of the catalog's names the caller's tables have. A view is not told, so that all callers read
+    /// the same tables through it.
+    pub(super) async fn list_for_dialect(&self, state: &mut SessionState, sql: &str) {
+        if catalog::may_be_hidden_in(sql) {
+            state.config_mut().set_extension(self.listing().await);
+        }
+    }
+
     /// Whether a plan has a function that holds what only this caller may see.
     pub(super) fn is_private_to_session(&self, plan: &LogicalPlan) -> PlanResult<bool> {
         if self.cache().caller().postgres().is_none() && !self.listing.initialized() {

@@ -178,6 +178,7 @@ async fn analyse(
     let mut state = names.state(Spilling::AsEstimated, now, 1)?;
     if grammar == Grammar::Postgres {
         names.use_postgres(&mut state, names.scope(), &handle.sql).await?;
+        names.list_for_dialect(&mut state, &handle.sql).await;
     }
     state
         .register_catalog_list(Arc::new(StatementCatalogs::new(NameResolver::new(Arc::clone(names)), ListingScope::of(&parsed))));

@@ -9,7 +9,7 @@ use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::{ScalarUDF, Volatility};
 use flightcache_datafusion::error::{Because as _, Cause};
 
-use super::{INFORMATION_SCHEMA, PG_CATALOG, TABLES};
+use super::{INFORMATION_SCHEMA, PG_CATALOG, oid_of_table};
 use crate::kernels::text_function;
 use crate::names::{quote_name, split_names};
 use crate::syntax::Scope;
@@ -18,7 +18,6 @@ use crate::syntax::Scope;
 pub const LOOKUP: &str = "_pg_lookup";
 /// Lower OIDs are the system's.
 const FIRST_OID: u32 = 16_384;
-const FIRST_CATALOG_OID: usize = 12_000;
 
 #[derive(Debug)]
 pub struct Listing {
@@ -84,6 +83,11 @@ impl Listing {
         }
     }
 
+    /// Whether a name without a schema finds a relation.
+    pub(crate) fn finds(&self, name: &str) -> bool {
+        self.relations.iter().any(|relation| relation.is_visible && relation.name == name)
+    }
+
     /// Whether a statement may call [`LOOKUP`].
     pub fn is_asked_by(sql: &str) -> bool {
         let has = |word: &str| sql.as_bytes().windows(word.len()).any(|window| window.eq_ignore_ascii_case(word.as_bytes()));
@@ -116,10 +120,13 @@ impl Listing {
             (None, [.., schema, name]) => named(schema, name),
             (None, names) => self.search_path.iter().find_map(|schema| named(schema, names.first()?)),
         };
-        let own = TABLES.iter().position(|table| table.name == parts.join(".").trim_start_matches("pg_catalog."));
+        let own = oid_of_table(parts.join(".").trim_start_matches("pg_catalog."));
         Ok(match (question, relation) {
             ("visible", _) => relation.map(|relation| relation.is_visible.to_string()),
-            ("definition", _) => relation.and_then(|relation| relation.definition.clone()),
+            // pg_dump cuts off the last character unseen.
+            ("definition", _) => relation
+                .and_then(|relation| relation.definition.as_ref())
+                .map(|query| if query.is_empty() { String::new() } else { format!("{query};") }),
             ("relation name", Some(Relation { name, is_visible: true, .. })) => Some(quote_name(name)),
             ("relation name", Some(Relation { schema, name, .. })) => {
                 Some(format!("{}.{}", quote_name(schema), quote_name(name)))
@@ -127,7 +134,7 @@ impl Listing {
             (_, Some(relation)) => Some(relation.oid.to_string()),
             _ if number.is_some() => Some(key.to_owned()),
             ("relation name", None) if own.is_some() => parts.last().cloned(),
-            _ if own.is_some() || question == "relation or null" => own.map(|at| (FIRST_CATALOG_OID + at).to_string()),
+            _ if own.is_some() || question == "relation or null" => own.map(|oid| oid.to_string()),
             _ => return exec_err!("relation \"{key:.100}\" does not exist").because(Cause::UnknownTable),
         })
     }

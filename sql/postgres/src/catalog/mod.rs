@@ -1,8 +1,11 @@
 //! The tables of `pg_catalog` and `information_schema`, made from a [`Listing`] of what one caller may read.
 //!
-//! `filled.txt` and `empty.txt` have the columns, as `table: column column;`. A column is text, unless its name ends in `#` (an integer or an
-//! OID), `%` (a float), `?` (a boolean) or `[]` (an array). `=value` gives what rows have unless `rows.rs` says otherwise. Without that, the numbers
-//! of `pg_catalog` are 0, its booleans false, and all else is NULL.
+//! Three files have the columns, as `table table: column column;`. The tables of `empty.txt` and `other.txt` never have rows.
+//! `other.txt` has the rest of `pg_catalog`, whose names a user's table may have too.
+//!
+//! A column is text, unless its name ends in `#` (an integer or an OID), `%` (a float), `?` (a boolean), `@` (a time), `&` (a
+//! `regproc`) or `[]` (an array). `=value` gives what rows have unless `rows.rs` says otherwise. Without that, the numbers of
+//! `pg_catalog` are 0, its booleans false, and all else is NULL.
 
 mod listing;
 mod rows;
@@ -11,7 +14,7 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::array::{RecordBatch, StringArray, new_null_array};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use datafusion::common::Result;
 
 pub use self::listing::{LOOKUP, Listing, Relation, oid_of};
@@ -19,6 +22,9 @@ pub use self::listing::{LOOKUP, Listing, Relation, oid_of};
 pub const PG_CATALOG: &str = "pg_catalog";
 pub(crate) const INFORMATION_SCHEMA: &str = "information_schema";
 pub(crate) const RECEIVE_FUNCTIONS: &str = "pg_receive_functions";
+/// The key in a field's metadata that marks a `regproc`: a function's name, which is an OID where it meets a number.
+pub(crate) const REGPROC: &str = "flightcache.regproc";
+const FIRST_CATALOG_OID: usize = 12_000;
 
 /// The columns of a row that differ from their defaults.
 type Row = Vec<(&'static str, String)>;
@@ -28,6 +34,8 @@ pub struct Table {
     /// Those of the information schema have its name before theirs.
     pub name: &'static str,
     pub schema: SchemaRef,
+    /// A user's table of this name comes first, as earlier releases found that one.
+    pub(crate) yields_to_users: bool,
     /// `None` for a table that never has rows.
     defaults: Option<Vec<Option<&'static str>>>,
 }
@@ -36,32 +44,59 @@ static TABLES: LazyLock<Vec<Table>> = LazyLock::new(|| {
     let tables = |text: &'static str, has_rows: bool| {
         text.split(';')
             .filter_map(|table| table.split_once(':'))
-            .map(move |(name, columns)| Table::parse(name.trim(), columns, has_rows))
+            .flat_map(move |(names, columns)| names.split_whitespace().map(move |name| Table::parse(name, columns, has_rows)))
     };
-    tables(include_str!("filled.txt"), true).chain(tables(include_str!("empty.txt"), false)).collect()
+    let others = tables(include_str!("other.txt"), false).map(|table| Table { yields_to_users: true, ..table });
+    tables(include_str!("filled.txt"), true).chain(tables(include_str!("empty.txt"), false)).chain(others).collect()
 });
 
 pub fn table(name: &str) -> Option<&'static Table> {
     TABLES.iter().find(|table| table.name == name)
 }
 
+/// The OID of one of the catalog's own tables.
+pub(crate) fn oid_of_table(name: &str) -> Option<usize> {
+    TABLES.iter().position(|table| table.name == name).map(|at| FIRST_CATALOG_OID + at)
+}
+
+/// The OID of a `regproc`. `-` stands for no function.
+pub(crate) fn oid_of_function(name: &str) -> u32 {
+    if name == "-" { 0 } else { oid_of(name) }
+}
+
+/// Whether a statement may name a table that yields to a user's. The dialect then needs a [`Listing`] as an extension of the
+/// session's configuration, and leaves the name to the user's tables without one.
+pub fn may_be_hidden_in(sql: &str) -> bool {
+    let words = sql.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
+    words
+        .filter(|word| word.get(..3).is_some_and(|start| start.eq_ignore_ascii_case("pg_")))
+        .any(|word| table(&word.to_ascii_lowercase()).is_some_and(|table| table.yields_to_users))
+}
+
 impl Table {
     fn parse(name: &'static str, columns: &'static str, has_rows: bool) -> Self {
         let column = |column: &'static str| {
             let (column, stated) = column.split_once('=').map_or((column, None), |(column, value)| (column, Some(value)));
-            let column_name = column.trim_end_matches(['#', '%', '?', '[', ']']);
-            let (data_type, default) = match &column[column_name.len()..] {
+            let column_name = column.trim_end_matches(['#', '%', '?', '@', '&', '[', ']']);
+            let mark = &column[column_name.len()..];
+            let (data_type, default) = match mark {
                 "#" => (DataType::Int64, Some("0")),
                 "%" => (DataType::Float32, Some("0")),
                 "?" => (DataType::Boolean, Some("f")),
+                "@" => (DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())), None),
+                "&" => (DataType::Utf8, Some("-")),
                 "#[]" => (DataType::new_list(DataType::Int64, true), None),
                 "[]" => (DataType::new_list(DataType::Utf8, true), None),
                 _ => (DataType::Utf8, None),
             };
-            (Field::new(column_name, data_type, true), stated.or(default.filter(|_| !name.starts_with(INFORMATION_SCHEMA))))
+            let metadata = (mark == "&").then(|| (REGPROC.to_owned(), String::new())).into_iter().collect();
+            (
+                Field::new(column_name, data_type, true).with_metadata(metadata),
+                stated.or(default.filter(|_| !name.starts_with(INFORMATION_SCHEMA))),
+            )
         };
         let (fields, defaults): (Vec<_>, Vec<_>) = columns.split_whitespace().map(column).unzip();
-        Self { name, schema: Arc::new(Schema::new(fields)), defaults: has_rows.then_some(defaults) }
+        Self { name, schema: Arc::new(Schema::new(fields)), yields_to_users: false, defaults: has_rows.then_some(defaults) }
     }
 
     pub fn is_empty(&self) -> bool {

@@ -52,7 +52,7 @@ impl Table {
             "pg_type" => Type::all().map(type_row).collect(),
             RECEIVE_FUNCTIONS => {
                 let names: BTreeSet<_> = Type::all().flat_map(type_row).filter(|(column, _)| *column == "typreceive").collect();
-                names.iter().map(|(_, name)| row![oid: name, proname: name]).collect()
+                names.iter().map(|(_, name)| row![oid: oid_of(name), proname: name]).collect()
             }
             "pg_get_keywords" => RESERVED.split(' ').map(|word| row![word: word]).collect(),
             "information_schema.character_sets" => vec![row![default_collate_catalog: listing.database]],

@@ -16,7 +16,8 @@ use crate::types::{ANY_NUMERIC, Scalar, TIMESTAMP, Type};
 
 /// The functions that get a hook.
 pub(crate) const HOOKED: &str = "sum avg percentile_cont row_number rank dense_rank ntile cardinality date_trunc date_part round trunc floor \
-    ceil ceiling sign power pow sqrt exp ln log timezone lag lead regr_count array_position array_ndims regexp_count regexp_instr";
+    ceil ceiling sign power pow sqrt exp ln log timezone lag lead regr_count array_position array_ndims regexp_count regexp_instr \
+    age";
 
 /// The functions whose arguments meet in one type.
 pub(crate) const CHOICES: &str = "coalesce nullif greatest least";
@@ -74,6 +75,8 @@ impl Place<'_> {
             ("cardinality" | "array_position" | "array_ndims" | "regexp_count" | "regexp_instr", _) => {
                 cast(func.call(args), DataType::Int32)
             }
+            // All rows of the catalog are new, so tools that ask for the age of a transaction read them again.
+            ("age", [_, transaction]) if transaction.is_integer() => cast(args.swap_remove(1) * lit(0), DataType::Int32),
             ("timezone", [_, time]) => {
                 if *time == DataType::Date32 || text(&args[1]).is_some() {
                     args[1] = self.cast(std::mem::take(&mut args[1]), Scalar::Timestamptz.into())?;

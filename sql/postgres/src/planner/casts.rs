@@ -10,7 +10,8 @@ use flightcache_datafusion::schema::JSON;
 use flightcache_variant::is_variant;
 
 use super::{Place, as_interval, text};
-use crate::kernels::{CONVERT, ROUND, TO_JSON};
+use crate::catalog::REGPROC;
+use crate::kernels::{CONVERT, FUNCTION_OID, ROUND, TO_JSON};
 use crate::types::{Scalar, TIMESTAMP, Type};
 use crate::values;
 
@@ -25,6 +26,7 @@ impl Place<'_> {
         let from_type = self.field(&expr).map(|field| Type::of_field(&field));
         Ok(match (expr, to.scalar) {
             (Expr::Literal(ScalarValue::Null, _), _) => self.null(to)?,
+            (expr, _) if to.is_number() && self.is_regproc(&expr) => native(FUNCTION_OID.call(vec![expr])),
             // No decimal is NaN or infinite.
             (Expr::Literal(ScalarValue::Float64(Some(number)), _), Scalar::Numeric) if !number.is_finite() => lit(number),
             (Expr::Literal(ScalarValue::Int64(Some(number)), _), Scalar::Int4) if !to.is_array => {
@@ -81,8 +83,16 @@ impl Place<'_> {
         }
     }
 
-    /// Reads a string constant as the type of the operand that it meets.
+    fn is_regproc(&self, expr: &Expr) -> bool {
+        matches!(expr, Expr::Column(_) | Expr::OuterReferenceColumn(..))
+            && self.field(expr).is_some_and(|field| field.metadata().contains_key(REGPROC))
+    }
+
+    /// Reads a string constant as the type of the operand that it meets, and a `regproc` beside an integer as its OID.
     pub(super) fn read_as(&self, operand: &mut Expr, other: &Expr) -> Result<()> {
+        if self.is_regproc(operand) && self.data_type(other).is_integer() {
+            *operand = self.cast(std::mem::take(operand), Scalar::Oid.into())?;
+        }
         let Some(field) = text(operand).and_then(|_| self.field(other)) else { return Ok(()) };
         let of_type = Type::of_field(&field);
         // The engine compares nanoseconds with all digits of a text.

@@ -2,13 +2,14 @@
 //! here, so those parts of a statement are never evaluated, and need no plan.
 //!
 //! 1. A `SELECT` has no rows if it needs a row of a table that is always empty, and has no aggregate that would make one.
-//! 2. No type is a domain or a composite, so `CASE WHEN t.typtype = 'd'` never takes that branch.
+//! 2. A common table expression without rows is such a table too.
+//! 3. No type is a domain or a composite, so `CASE WHEN t.typtype = 'd'` never takes that branch.
 //!
 //! The rows and the names of the columns stay what they were. A column that can have no value loses its type.
 
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, GroupByExpr, JoinOperator, Select, SelectItem, SetExpr, TableFactor, TableWithJoins, Value,
+    BinaryOperator, Expr, GroupByExpr, JoinOperator, Query, Select, SelectItem, SetExpr, TableFactor, TableWithJoins, Value,
 };
 use flightcache_dialect::AGAIN;
 use flightcache_dialect::nodes::{for_own_expressions, is_wildcard, normalized, quoted};
@@ -16,9 +17,50 @@ use flightcache_dialect::nodes::{for_own_expressions, is_wildcard, normalized, q
 use super::columns;
 use super::tables::catalog_table;
 
-pub(super) fn simplify(select: &mut Select, state: &SessionState) {
+/// The condition that [`simplify`] leaves. Its brackets tell it from a user's `WHERE false`.
+fn never() -> Expr {
+    Expr::Nested(Box::new(Expr::Nested(Box::new(Expr::value(Value::Boolean(false))))))
+}
+
+/// Simplifies a query whose own `SELECT`s are simplified already.
+pub(super) fn simplify_query(query: &mut Query, state: &SessionState) {
+    let mut empty = Vec::new();
+    let is_recursive = query.with.as_ref().is_some_and(|with| with.recursive);
+    for table in query.with.iter_mut().flat_map(|with| &mut with.cte_tables) {
+        let name = normalized(&table.alias.name);
+        // A recursion that starts without rows reads none of its own.
+        let starts_empty = is_recursive && matches!(&*table.query.body, SetExpr::SetOperation { left, .. } if is_empty(left));
+        if table.query.with.is_none() {
+            empty.extend(starts_empty.then(|| name.clone()));
+            simplify_body(&mut table.query.body, state, &empty);
+            empty.pop_if(|_| starts_empty);
+        }
+        if is_empty(&table.query.body) {
+            table.query.order_by = None;
+            empty.push(name);
+        }
+    }
+    simplify_body(&mut query.body, state, &empty);
+    query.order_by.take_if(|_| is_empty(&query.body));
+}
+
+fn simplify_body(body: &mut SetExpr, state: &SessionState, empty: &[String]) {
+    match body {
+        _ if empty.is_empty() => {}
+        SetExpr::Select(select) => simplify(select, state, empty),
+        SetExpr::SetOperation { left, right, .. } => {
+            simplify_body(left, state, empty);
+            simplify_body(right, state, empty);
+        }
+        _ => {}
+    }
+}
+
+/// `empty` names the common table expressions without rows.
+pub(super) fn simplify(select: &mut Select, state: &SessionState, empty: &[String]) {
     skip_other_kinds_of_types(select);
-    if !select.from.iter().any(is_join_empty) || select.projection.iter().any(is_wildcard) || may_have_total(select, state) {
+    let lacks_rows = select.from.iter().any(|tables| is_join_empty(tables, empty));
+    if !lacks_rows || select.projection.iter().any(is_wildcard) || may_have_total(select, state) {
         return;
     }
     let mut names = Vec::new();
@@ -30,18 +72,18 @@ pub(super) fn simplify(select: &mut Select, state: &SessionState) {
     }
     select.from.clear();
     select.named_window.clear();
-    select.selection = Some(Expr::value(Value::Boolean(false)));
+    select.selection = Some(never());
     select.group_by = GroupByExpr::Expressions(Vec::new(), Vec::new());
     (select.distinct, select.having, select.qualify) = (None, None, None);
 }
 
 /// Whether [`simplify`] has left a query without rows.
-pub(super) fn is_empty(body: &SetExpr) -> bool {
+fn is_empty(body: &SetExpr) -> bool {
     match body {
         SetExpr::Select(select) => {
             let is_null =
                 |item: &SelectItem| matches!(item, SelectItem::ExprWithAlias { expr, .. } if *expr == Expr::value(Value::Null));
-            select.selection == Some(Expr::value(Value::Boolean(false)))
+            select.selection == Some(never())
                 && select.from.is_empty()
                 && select.having.is_none()
                 && select.projection.iter().all(is_null)
@@ -52,7 +94,8 @@ pub(super) fn is_empty(body: &SetExpr) -> bool {
     }
 }
 
-fn is_join_empty(tables: &TableWithJoins) -> bool {
+fn is_join_empty(tables: &TableWithJoins, empty: &[String]) -> bool {
+    let is_table_empty = |table| is_table_empty(table, empty);
     tables.joins.iter().fold(is_table_empty(&tables.relation), |is_left_empty, join| match join.join_operator {
         JoinOperator::Join(_) | JoinOperator::Inner(_) | JoinOperator::CrossJoin(_) => {
             is_left_empty || is_table_empty(&join.relation)
@@ -62,11 +105,14 @@ fn is_join_empty(tables: &TableWithJoins) -> bool {
     })
 }
 
-fn is_table_empty(table: &TableFactor) -> bool {
+fn is_table_empty(table: &TableFactor, empty: &[String]) -> bool {
     match table {
-        TableFactor::Table { name, .. } => catalog_table(name).is_some_and(crate::catalog::Table::is_empty),
+        TableFactor::Table { name, .. } => match &name.0[..] {
+            [only] => only.as_ident().is_some_and(|only| empty.contains(&normalized(only))),
+            _ => catalog_table(name).is_some_and(crate::catalog::Table::is_empty),
+        },
         TableFactor::Derived { subquery, .. } => is_empty(&subquery.body),
-        TableFactor::NestedJoin { table_with_joins, .. } => is_join_empty(table_with_joins),
+        TableFactor::NestedJoin { table_with_joins, .. } => is_join_empty(table_with_joins, empty),
         _ => false,
     }
 }
@@ -87,11 +133,7 @@ fn may_have_total(select: &mut Select, state: &SessionState) -> bool {
 }
 
 fn skip_other_kinds_of_types(select: &mut Select) {
-    let tables = select
-        .from
-        .iter()
-        .flat_map(|tables| std::iter::once(&tables.relation).chain(tables.joins.iter().map(|join| &join.relation)));
-    let types: Vec<String> = tables
+    let types: Vec<String> = super::tables::of_select(select)
         .filter_map(|table| match table {
             TableFactor::Table { name, alias: Some(alias), .. } if catalog_table(name)?.name == "pg_type" => {
                 Some(normalized(&alias.name))

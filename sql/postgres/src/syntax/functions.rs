@@ -4,8 +4,8 @@ use std::ops::ControlFlow;
 
 use datafusion::common::{Result, not_impl_err};
 use datafusion::sql::sqlparser::ast::{
-    Array, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Query,
-    SelectItem, SetExpr, TableFactor, TableWithJoins, Value,
+    AccessExpr, Array, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments,
+    Ident, Query, SelectItem, SetExpr, TableFactor, TableWithJoins, Value,
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
@@ -33,14 +33,23 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     ("pg_terminate_backend", 2, "_pg_signal_backend($1::int, 'terminate')::bool"),
     ("version", 0, "'PostgreSQL ' || current_setting('server_version')"),
     ("pg_client_encoding getdatabaseencoding pg_encoding_to_char", ANY, "'UTF8'"),
-    ("pg_is_in_recovery pg_is_other_temp_schema", ANY, "false"),
+    ("pg_postmaster_start_time pg_conf_load_time", 0, "current_setting('flightcache.start_time')::timestamptz"),
+    ("txid_current pg_current_xact_id", 0, "extract(epoch FROM now())::int8"),
+    ("pg_is_in_recovery pg_is_wal_replay_paused pg_is_other_temp_schema", ANY, "false"),
     ("pg_my_temp_schema", 0, "0"),
     // No lock can be held.
     ("pg_advisory_unlock_all", 0, "''"),
+    ("pg_blocking_pids", 1, "'{}'::int[]"),
     // The catalog shows what the caller may read, and nothing has a comment, a default or a known size.
     ("has_table_privilege has_any_column_privilege", 2, "$1::regclass IS NOT NULL AND $2 ~* 'select'"),
     ("has_table_privilege has_any_column_privilege", 3, "$2::regclass IS NOT NULL AND $3 ~* 'select'"),
     ("has_column_privilege has_schema_privilege has_database_privilege", ANY, "$last ~* 'select|usage|connect'"),
+    ("pg_has_role", 2, "$1::text IN ('10', current_user)"),
+    ("pg_has_role", 3, "$1::text IN ('10', current_user) AND $2::text IN ('10', current_user)"),
+    ("acldefault", 2, "'{}'::text[]"),
+    ("pg_stat_get_numscans", 1, "0::int8"),
+    ("pg_get_ruledef pg_get_functiondef pg_get_function_arguments pg_get_function_identity_arguments", ANY, "NULL::text"),
+    ("pg_get_function_result pg_get_statisticsobjdef pg_get_partition_constraintdef pg_relation_filepath", ANY, "NULL::text"),
     ("obj_description col_description shobj_description pg_get_expr pg_get_constraintdef pg_get_indexdef", ANY, "NULL::text"),
     ("pg_get_serial_sequence pg_get_partkeydef pg_get_triggerdef pg_tablespace_location", ANY, "NULL::text"),
     (
@@ -158,6 +167,10 @@ pub(super) fn expand(expr: &mut Expr, scope: &Scope) -> Result<()> {
             *expr = filled(&format!("{function}{JSON_PATH}{cast}"), &[take_expr(left), take_expr(right)], scope)?;
             return Ok(());
         }
+        // pg_dump tells array types by their first character.
+        Expr::CompoundFieldAccess { root, access_chain } if is_first_of_type_name(root, access_chain) => {
+            ("left($1, 1)", vec![&mut **root])
+        }
         Expr::Substring { expr, substring_from: Some(pattern), substring_for: None, shorthand: false, .. }
             if is_pattern(pattern) =>
         {
@@ -200,6 +213,10 @@ pub(super) fn spell_out(expr: &mut Expr) {
     if let Some(all) = tests.reduce(|all, test| binary(all, join.clone(), test)) {
         *expr = Expr::Nested(Box::new(all));
     }
+}
+
+fn is_first_of_type_name(root: &Expr, steps: &[AccessExpr]) -> bool {
+    matches!((root, steps), (Expr::Identifier(name), [step]) if name.value == "typname" && step.to_string() == "[0]")
 }
 
 fn is_pattern(expr: &Expr) -> bool {

@@ -3,12 +3,13 @@
 //!
 //! 1. On the way down, columns get their names (`columns.rs`), and functions that stand for expressions are expanded (`functions.rs`).
 //! 2. On the way up, tables are qualified (`tables.rs`), expressions get their hooks (`expressions.rs`), and queries of the catalog's empty
-//!    tables become empty (`empty.rs`).
+//!    tables become empty (`empty.rs`). The catalog's other tables get `xmin` and `tableoid` (`system_columns.rs`).
 
 mod columns;
 mod empty;
 mod expressions;
 mod functions;
+mod system_columns;
 mod tables;
 
 use std::ops::ControlFlow;
@@ -85,7 +86,8 @@ impl VisitorMut for Rewriter<'_> {
         if let SetExpr::Values(values) = &mut *query.body {
             values.rows.iter_mut().flat_map(|row| row.iter_mut()).for_each(expressions::narrow);
         }
-        query.order_by.take_if(|_| empty::is_empty(&query.body));
+        system_columns::in_sort_keys(query);
+        empty::simplify_query(query, self.state);
         ControlFlow::Continue(())
     }
 
@@ -111,7 +113,8 @@ impl VisitorMut for Rewriter<'_> {
             }
         }
         select.from.iter_mut().flat_map(|tables| &mut tables.joins).for_each(tables::join_receive_functions);
-        empty::simplify(select, self.state);
+        empty::simplify(select, self.state, &[]);
+        system_columns::in_select(select);
         ControlFlow::Continue(())
     }
 

@@ -2,16 +2,16 @@
 
 use datafusion::common::Result;
 use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Join, JoinConstraint, JoinOperator, ObjectName, SelectItem,
-    SetExpr, TableAlias, TableAliasColumnDef, TableFactor,
+    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Join, JoinConstraint, JoinOperator, ObjectName, Select,
+    SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor,
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
-use flightcache_dialect::nodes::{call_of, normalized, quoted, take_expr};
+use flightcache_dialect::nodes::{call_of, for_own_expressions, normalized, quoted, take_expr};
 
 use super::expressions::{hook, is_constant};
 use super::{Rewriter, SCHEMA_SEPARATOR};
-use crate::catalog::{self, INFORMATION_SCHEMA, PG_CATALOG};
+use crate::catalog::{self, INFORMATION_SCHEMA, Listing, PG_CATALOG};
 use crate::planner::BOUND;
 
 fn parts(name: &ObjectName) -> Vec<String> {
@@ -31,6 +31,11 @@ pub(super) fn catalog_table(name: &ObjectName) -> Option<&'static catalog::Table
         [schema, table] if schema == PG_CATALOG => catalog::table(table),
         _ => None,
     }
+}
+
+/// The tables in `FROM`, with those that are joined.
+pub(super) fn of_select(select: &Select) -> impl Iterator<Item = &TableFactor> {
+    select.from.iter().flat_map(|tables| std::iter::once(&tables.relation).chain(tables.joins.iter().map(|join| &join.relation)))
 }
 
 /// `pg_proc` lists no functions. Those that `pg_type.typreceive` names are in a table of their own, as Npgsql tells arrays by them.
@@ -59,7 +64,9 @@ impl Rewriter<'_> {
         };
         let of_catalog = match &parts[..] {
             [table] if is_common(table) || table.contains("://") => return,
-            [table] => catalog::table(table),
+            [table] => catalog::table(table).filter(|own| {
+                !own.yields_to_users || self.state.config().get_extension::<Listing>().is_some_and(|users| !users.finds(table))
+            }),
             [database, _, _] if *database != scope.database => return,
             [.., schema, table] if schema == INFORMATION_SCHEMA => catalog::table(&format!("{schema}.{table}")),
             [.., schema, table] if schema == PG_CATALOG => catalog::table(table),
@@ -113,9 +120,15 @@ impl Rewriter<'_> {
                     })
                     .collect();
                 let array_exprs = match function.as_str() {
-                    "pg_get_keywords" => {
+                    "pg_get_keywords" | "pg_show_all_settings" | "pg_available_extension_versions" | "pg_options_to_table"
+                    | "aclexplode"
+                        // The catalog's options and privileges are all NULL. A constant may have some.
+                        if values.iter_mut().all(|value| has_column(value)) =>
+                    {
+                        alias.get_or_insert_with(|| alias_of(quoted(&function)));
+                        *name = vec![quoted(PG_CATALOG), quoted(&function.replace("show_all_", ""))].into();
                         *args = None;
-                        return self.table(table);
+                        return;
                     }
                     "unnest" => values.into_iter().map(take_expr).collect(),
                     "generate_series" => {
@@ -149,6 +162,12 @@ impl Rewriter<'_> {
             _ => {}
         }
     }
+}
+
+fn has_column(expr: &mut Expr) -> bool {
+    let mut has_column = false;
+    for_own_expressions(expr, |part| has_column |= matches!(part, Expr::Identifier(_) | Expr::CompoundIdentifier(_)));
+    has_column
 }
 
 /// The column of a function is named as its table is.
