@@ -82,6 +82,7 @@ impl Command {
                     _ => "DISCARD TEMP",
                 })
             }),
+            "LOCK" => lock(&mut words),
             "UNLISTEN" => words.token().map(|_| Self::Nothing("UNLISTEN")),
             "BEGIN" | "START" => {
                 words.accept_any(&["TRANSACTION", "WORK"]);
@@ -210,6 +211,15 @@ fn modes(words: &mut Lexer<'_>) -> Result<Option<bool>> {
             None => return Ok(is_read_only),
         }
     }
+}
+
+/// `pg_dump` takes the weakest lock, which only keeps a table from being dropped. Its snapshots need none, and no other lock is held.
+fn lock(words: &mut Lexer<'_>) -> Option<Command> {
+    while !words.accept("IN ACCESS SHARE MODE") {
+        words.token()?;
+    }
+    words.accept("NOWAIT");
+    Some(Command::Nothing("LOCK TABLE"))
 }
 
 fn declare(mut words: Lexer<'_>) -> Result<Command> {

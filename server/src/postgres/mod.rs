@@ -67,6 +67,7 @@ impl PostgresPort {
         request_budget: Arc<RequestBudget>,
         stopped: watch::Receiver<bool>,
     ) -> Arc<Self> {
+        std::sync::LazyLock::force(&flightcache_postgres::STARTED);
         Arc::new(Self {
             sql: Arc::clone(&requests.sql),
             access: Arc::clone(&requests.access),

@@ -18,8 +18,9 @@ mod syntax;
 mod types;
 pub mod values;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use chrono::{DateTime, Utc};
 use datafusion::common::Result;
 use datafusion::common::config::Dialect;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
@@ -32,6 +33,9 @@ pub use self::types::{Scalar, Type};
 
 /// The release whose behaviour is followed.
 pub const VERSION: &str = "15.0";
+
+/// The time that `pg_postmaster_start_time` returns. A server forces it when it opens its port.
+pub static STARTED: LazyLock<DateTime<Utc>> = LazyLock::new(Utc::now);
 
 /// Has a copy of a session plan its statement as `PostgreSQL` reads it. The session must have a time zone, and the functions of [`register`].
 pub fn use_dialect(state: &mut SessionState, scope: Scope) -> Result<()> {

@@ -33,7 +33,7 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     ("pg_terminate_backend", 2, "_pg_signal_backend($1::int, 'terminate')::bool"),
     ("version", 0, "'PostgreSQL ' || current_setting('server_version')"),
     ("pg_client_encoding getdatabaseencoding pg_encoding_to_char", ANY, "'UTF8'"),
-    ("pg_postmaster_start_time pg_conf_load_time", 0, "current_setting('flightcache.start_time')::timestamptz"),
+    ("pg_postmaster_start_time pg_conf_load_time", 0, "$started::timestamptz"),
     ("txid_current pg_current_xact_id", 0, "extract(epoch FROM now())::int8"),
     ("pg_is_in_recovery pg_is_wal_replay_paused pg_is_other_temp_schema", ANY, "false"),
     ("pg_my_temp_schema", 0, "0"),
@@ -270,6 +270,7 @@ fn filled(template: &str, arguments: &[Expr], scope: &Scope) -> Result<Expr> {
                     elem: scope.search_path.iter().map(|schema| string(schema)).collect(),
                     named: true,
                 })),
+                "$started" => Some(string(&crate::STARTED.to_rfc3339())),
                 "$last" => arguments.last().cloned(),
                 position => position[1..].parse::<usize>().ok().and_then(|position| arguments.get(position - 1).cloned()),
             };
