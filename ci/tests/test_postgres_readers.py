@@ -30,6 +30,7 @@ DUCKDB = """
 import duckdb, glob, json, os, sys
 connection = duckdb.connect(config={"autoinstall_known_extensions": False, "autoload_known_extensions": False})
 connection.load_extension(glob.glob(os.environ["PYTHONPATH"] + "/**/postgres_scanner.duckdb_extension", recursive=True)[0])
+connection.execute("SET enable_progress_bar = false")
 connection.execute(f"ATTACH '{sys.argv[1]}' AS lake (TYPE postgres)")
 print(json.dumps([connection.sql(sql).select("COLUMNS(*)::VARCHAR").fetchall() for sql in sys.argv[2:]]))
 """
@@ -84,7 +85,7 @@ def test_adbc_pandas_and_polars(sides):
                 "objects": objects,
                 "schema": str(connection.adbc_get_table_schema("events")),
                 "pandas": [pd.read_sql(sql, connection).to_csv() for sql in ("SELECT * FROM events ORDER BY id", "clicks")],
-                "polars": pl.read_database_uri("SELECT * FROM events ORDER BY id", url, engine="adbc").write_csv(),
+                "polars": pl.read_database_uri("SELECT * FROM events ORDER BY id", url, engine="adbc").rows(),
             }
 
     assert sides.agree(call)["bound"]
@@ -116,7 +117,8 @@ def test_postgres_fdw_imports_a_schema_and_pushes_queries_down(sides, other_data
 
 
 def test_a_dump_restores_into_postgresql(sides, other_database):
-    assert "CREATE VIEW public.clicks AS\nSELECT id, price FROM events WHERE kind = 'click';" in run(program("pg_dump"), sides.ours)
+    dump = run(program("pg_dump"), sides.ours)
+    assert "CREATE VIEW public.clicks AS\nSELECT id, price FROM events WHERE kind = 'click';" in dump and "REVOKE" not in dump
     run(program("psql"), other_database, "-X", "-v", "ON_ERROR_STOP=1", input=run(program("pg_dump"), sides.ours, "--exclude-table=clicks"))
     commands = ["-c", r"\d types", "-c", "SELECT * FROM types ORDER BY k", "-c", "SELECT * FROM events ORDER BY id"]
     assert run(program("psql"), other_database, "-X", *commands) == run(program("psql"), sides.reference, "-X", *commands)

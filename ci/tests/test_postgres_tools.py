@@ -169,6 +169,8 @@ PGADMIN = {
     "tables": f"""SELECT relname, (SELECT count(1) FROM pg_inherits WHERE inhrelid = r.oid LIMIT 1) AS parents,
         (SELECT array_agg(provider || label) FROM pg_seclabels WHERE objoid = r.oid) AS labels FROM pg_class r WHERE relnamespace = {PUBLIC} ORDER BY 1""",
     "sessions": "SELECT state, array_to_string(pg_blocking_pids(pid), ', ') AS blockers FROM pg_stat_activity WHERE pid = pg_backend_pid()",
+    "tablespace": "SELECT current_setting('default_tablespace')",
+    "grantees": "SELECT (item).grantee::bigint FROM (SELECT aclexplode(relacl) AS item FROM pg_class WHERE relname = 'events') items",
     "grants": "SELECT (SELECT count(*) FROM aclexplode(r.relacl)) AS grants FROM pg_class r WHERE relname = 'events'",
 }
 DBEAVER = {
@@ -287,6 +289,20 @@ def test_each_table_of_pg_catalog_has_postgresqls_columns(sides):
             return {name: [column.name for column in connection.execute(f"SELECT * FROM {name} LIMIT 0").description] for (name,) in names}
 
     assert len(sides.agree(call)) > 130
+
+
+def test_pgadmin_gets_oids_that_it_can_compare(sides):
+    """It reads a `bigint` as text."""
+    with psycopg.connect(sides.ours, application_name="pgAdmin 4 - DB:flightcache") as connection:
+        connection.adapters.register_loader("int8", psycopg.types.string.TextLoader)
+        assert connection.execute("SELECT oid, nspowner FROM pg_namespace WHERE oid = 2200::oid").fetchall() == [(2200, 10)]
+
+
+def test_only_the_weakest_lock_is_accepted(sides):
+    with psycopg.connect(sides.ours) as connection:
+        assert connection.execute("LOCK TABLE public.events, types IN ACCESS SHARE MODE NOWAIT").statusmessage == "LOCK TABLE"
+        with pytest.raises(psycopg.NotSupportedError):
+            connection.execute("LOCK TABLE events IN EXCLUSIVE MODE")
 
 
 def test_a_users_table_comes_before_a_later_table_of_the_catalog(sides):

@@ -68,7 +68,7 @@ impl Command {
                     _ => "DISCARD TEMP",
                 })
             }),
-            "LOCK" => lock(&mut words),
+            "LOCK" if is_weakest_lock(words) => return Ok(Self::Nothing("LOCK TABLE")),
             "UNLISTEN" => words.token().map(|_| Self::Nothing("UNLISTEN")),
             "FETCH" | "MOVE" => fetch(&mut words, first == "MOVE")?,
             "USE" => {
@@ -108,12 +108,8 @@ fn change_tag(verb: &str, mut words: Lexer<'_>) -> &'static str {
 }
 
 /// `pg_dump` takes the weakest lock, which only keeps a table from being dropped. It is accepted without effect.
-fn lock(words: &mut Lexer<'_>) -> Option<Command> {
-    while !words.accept("IN ACCESS SHARE MODE") {
-        words.token()?;
-    }
-    words.accept("NOWAIT");
-    Some(Command::Nothing("LOCK TABLE"))
+fn is_weakest_lock(mut words: Lexer<'_>) -> bool {
+    std::iter::from_fn(|| words.token().map(|_| words.accept("IN ACCESS SHARE MODE"))).any(|is_found| is_found)
 }
 
 fn declare(mut words: Lexer<'_>) -> Result<Command> {

@@ -61,7 +61,7 @@ const fn of_others(name: &'static str, value: &'static str, takes: Takes, advice
     Setting { name, takes, default: None, value, advice }
 }
 
-pub static SETTINGS: [Setting; 37] = [
+pub static SETTINGS: [Setting; 38] = [
     of_postgres(TIME_ZONE, "UTC", Zone).elsewhere(
         "UTC",
         "Only a session has another one, and that needs cookies: in ADBC, set adbc.flight.sql.rpc.with_cookie_middleware to true. \
@@ -102,6 +102,7 @@ pub static SETTINGS: [Setting; 37] = [
     of_postgres("replication", "off", Only("off false 0")),
     of_postgres("lc_collate", "C", Only("")),
     of_postgres("lc_ctype", "C", Only("")),
+    of_postgres("default_tablespace", "", Only("")),
     of_postgres("default_table_access_method", "heap", Only("heap")),
     of_postgres("in_hot_standby", "off", Only("")),
     of_postgres("integer_datetimes", "on", Only("")),

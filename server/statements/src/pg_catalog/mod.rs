@@ -7,6 +7,9 @@ mod columns;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
 
+use arrow::array::RecordBatch;
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Field, FieldRef, Schema};
 use datafusion::catalog::{MemTable, TableProvider};
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Result as PlanResult, exec_err};
@@ -39,10 +42,26 @@ pub(super) async fn table(names: &Arc<StatementSchema>, name: &str) -> PlanResul
     let Some(table) = catalog::table(name) else { return Ok(None) };
     let listing = names.listing().await;
     Ok(Some(if table.relation_keys().is_empty() {
-        Arc::new(MemTable::try_new(Arc::clone(&table.schema), vec![vec![table.rows(&listing)?]])?)
+        let mut rows = table.rows(&listing)?;
+        if listing.settings.get("application_name").is_some_and(|name| name.starts_with("pgAdmin")) {
+            rows = with_narrow_oids(&rows)?;
+        }
+        Arc::new(MemTable::try_new(rows.schema(), vec![vec![rows]])?)
     } else {
         Arc::new(ColumnsTable::new(table, listing, Arc::clone(names)))
     }))
+}
+
+/// pgAdmin reads a `bigint` as text, and then fails to compare OIDs. All of them fit an `integer`.
+fn with_narrow_oids(rows: &RecordBatch) -> PlanResult<RecordBatch> {
+    let narrow = |field: &FieldRef| match field.data_type() {
+        DataType::Int64 => Arc::new(Field::new(field.name(), DataType::Int32, true)),
+        _ => Arc::clone(field),
+    };
+    let schema = Schema::new(rows.schema().fields().iter().map(narrow).collect::<Vec<_>>());
+    let columns = rows.columns().iter().zip(schema.fields()).map(|(column, field)| cast(column, field.data_type()));
+    let columns = columns.collect::<std::result::Result<_, _>>()?;
+    Ok(RecordBatch::try_new(Arc::new(schema), columns)?)
 }
 
 impl StatementSchema {

@@ -123,7 +123,7 @@ impl Listing {
         let own = oid_of_table(parts.join(".").trim_start_matches("pg_catalog."));
         Ok(match (question, relation) {
             ("visible", _) => relation.map(|relation| relation.is_visible.to_string()),
-            // pg_dump cuts off the last character unseen.
+            // `pg_dump` cuts off the last character unseen.
             ("definition", _) => relation
                 .and_then(|relation| relation.definition.as_ref())
                 .map(|query| if query.is_empty() { String::new() } else { format!("{query};") }),

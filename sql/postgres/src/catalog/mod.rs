@@ -54,9 +54,14 @@ pub fn table(name: &str) -> Option<&'static Table> {
     TABLES.iter().find(|table| table.name == name)
 }
 
-/// The OID of one of the catalog's own tables.
+/// The OID of one of the catalog's own tables. `pg_dump` knows three of them by heart.
 pub(crate) fn oid_of_table(name: &str) -> Option<usize> {
-    TABLES.iter().position(|table| table.name == name).map(|at| FIRST_CATALOG_OID + at)
+    match name {
+        "pg_type" => Some(1_247),
+        "pg_class" => Some(1_259),
+        "pg_namespace" => Some(2_615),
+        _ => TABLES.iter().position(|table| table.name == name).map(|at| FIRST_CATALOG_OID + at),
+    }
 }
 
 /// The OID of a `regproc`. `-` stands for no function.

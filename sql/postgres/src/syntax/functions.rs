@@ -46,7 +46,18 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     ("has_column_privilege has_schema_privilege has_database_privilege", ANY, "$last ~* 'select|usage|connect'"),
     ("pg_has_role", 2, "$1::text IN ('10', current_user)"),
     ("pg_has_role", 3, "$1::text IN ('10', current_user) AND $2::text IN ('10', current_user)"),
-    ("acldefault", 2, "'{}'::text[]"),
+    // Without these rights on a schema, a dump would revoke them from `public` where it is restored.
+    (
+        "acldefault",
+        2,
+        "CASE WHEN $1 = 'n' THEN ARRAY[format('%I=UC/%I', user, user), format('=U/%I', user)] ELSE '{}'::text[] END",
+    ),
+    // No privilege is listed, so it has no rows.
+    (
+        "aclexplode",
+        1,
+        "unnest(ARRAY[named_struct('grantor', 0, 'grantee', 0, 'privilege_type', '', 'is_grantable', false)][1:0])",
+    ),
     ("pg_stat_get_numscans", 1, "0::int8"),
     ("pg_get_ruledef pg_get_functiondef pg_get_function_arguments pg_get_function_identity_arguments", ANY, "NULL::text"),
     ("pg_get_function_result pg_get_statisticsobjdef pg_get_partition_constraintdef pg_relation_filepath", ANY, "NULL::text"),
