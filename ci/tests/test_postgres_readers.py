@@ -79,8 +79,10 @@ def test_adbc_pandas_and_polars(sides):
             cursor.execute("SELECT id FROM events WHERE id < $1 AND kind = $2 AND at > $3 AND ratio > $4 ORDER BY 1", [50, "view", MOMENT, 0.5])
             bound = cursor.fetchall()
             objects = connection.adbc_get_objects(catalog_filter="flightcache", table_name_filter="events").read_all().to_pylist()
+            # The driver asks for the columns in no order.
+            objects[0]["catalog_db_schemas"][0]["db_schema_tables"][0]["table_columns"].sort(key=lambda column: column["ordinal_position"])
             return {
-                "types": [str(types.schema), str(types.columns)],
+                "types": [str(types.schema), [str(column) for column in types.columns]],
                 "bound": bound,
                 "objects": objects,
                 "schema": str(connection.adbc_get_table_schema("events")),

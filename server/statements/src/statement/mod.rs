@@ -16,7 +16,7 @@ use datafusion::logical_expr::{DdlStatement, LogicalPlan};
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect};
-use datafusion::sql::sqlparser::tokenizer::{TokenWithSpan, Tokenizer};
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
 use flightcache_base::caller::Caller;
 use flightcache_datafusion::time_travel;
 use flightcache_dialect::walk::PlanWalks as _;
@@ -85,7 +85,7 @@ impl Statement {
         }
         flightcache_datafusion::number_placeholders(&mut tokens);
         let dialect: &dyn Dialect = if grammar == Grammar::Postgres { &PostgreSqlDialect {} } else { &GenericDialect {} };
-        let mut statements = time_travel::parse_statements(tokens, dialect).map_err(|e| from_datafusion(&e))?;
+        let mut statements = time_travel::parse_statements(shortened(tokens), dialect).map_err(|e| from_datafusion(&e))?;
         let parsed = statements.pop_front().ok_or_else(|| Error::invalid("the statement is empty"))?;
         statement_limits::check_statement(&parsed)?;
         if is_question(&parsed) {
@@ -112,6 +112,32 @@ fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, CausedError> {
     Tokenizer::new(&GenericDialect {}, sql)
         .tokenize_with_location()
         .map_err(|e| Error::invalid(format!("syntax error: {e}")).because(Cause::Syntax))
+}
+
+/// Shortens two phrases of `pg_dump` that the parser refuses: `OPERATOR(pg_catalog.=) ANY` to `= ANY`, and `FROM ONLY schema.` to
+/// `FROM schema.`, as no table inherits.
+fn shortened(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    // Each has its tokens, where `*` is any word, and the places of those to leave out.
+    const PHRASES: [(&[&str], &[usize]); 2] = [
+        (&["OPERATOR", "(", "pg_catalog", ".", "=", ")", " ", "ANY"], &[0, 1, 2, 3, 5]),
+        (&["FROM", " ", "ONLY", " ", "*", "."], &[2]),
+    ];
+    let is_like = |(found, text): (&TokenWithSpan, &&str)| match &found.token {
+        Token::Word(word) => *text == "*" || word.quote_style.is_none() && word.value.eq_ignore_ascii_case(text),
+        Token::Whitespace(_) => *text == " ",
+        symbol @ (Token::LParen | Token::RParen | Token::Period | Token::Eq) => symbol.to_string() == *text,
+        _ => false,
+    };
+    for (phrase, needless) in PHRASES {
+        for at in 0..tokens.len() {
+            if tokens.get(at..at + phrase.len()).is_some_and(|found| found.iter().zip(phrase).all(is_like)) {
+                for place in needless {
+                    tokens[at + place].token = Token::Whitespace(Whitespace::Space);
+                }
+            }
+        }
+    }
+    tokens
 }
 
 /// Whether a statement asks and changes nothing. What hides within a query is found in its plan.
