@@ -70,6 +70,7 @@ impl Command {
                     _ => "DISCARD TEMP",
                 })
             }),
+            "LOCK" if is_weakest_lock(words) => return Ok(Self::Nothing("LOCK TABLE")),
             "UNLISTEN" => words.token().map(|_| Self::Nothing("UNLISTEN")),
             "FETCH" | "MOVE" => fetch(&mut words, first == "MOVE")?,
             "USE" => {
@@ -106,6 +107,11 @@ fn change_tag(verb: &str, mut words: Lexer<'_>) -> &'static str {
         (_, Some(_)) if std::iter::from_fn(|| words.token()).any(|(_, token)| token.eq_ignore_ascii_case("AS")) => "SELECT {}",
         _ => "CREATE TABLE",
     }
+}
+
+/// `pg_dump` takes the weakest lock, which only keeps a table from being dropped. It is accepted without effect.
+fn is_weakest_lock(mut words: Lexer<'_>) -> bool {
+    std::iter::from_fn(|| words.token().map(|_| words.accept("IN ACCESS SHARE MODE"))).any(|is_found| is_found)
 }
 
 fn declare(mut words: Lexer<'_>) -> Result<Command> {

@@ -175,7 +175,7 @@ fn write_values(arguments: &Arguments, write: fn(&str, &mut String) -> Result<bo
         && let Some(steps) = path::with_wildcards(&ScalarValue::try_from_array(arguments.array(1), 0)?)
     {
         let documents = Texts::new(&arguments.invoke(&json_get_json_udf(), arguments.array(0).clone(), Vec::new())?)?;
-        return lists(arguments, |row, push| {
+        return lists(arguments, arguments.rows, |row, push| {
             let Some(document) = documents.get(row) else { return Ok(false) };
             for value in path::matches(document, &steps)? {
                 let mut text = String::new();

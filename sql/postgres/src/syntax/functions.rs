@@ -4,8 +4,8 @@ use std::ops::ControlFlow;
 
 use datafusion::common::{Result, not_impl_err, plan_err};
 use datafusion::sql::sqlparser::ast::{
-    Array, BinaryOperator, CastKind, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArgOperator, FunctionArguments, Ident,
-    Query, SelectItem, SetExpr, TableFactor, TableWithJoins, Value,
+    AccessExpr, Array, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgOperator,
+    FunctionArguments, Ident, Query, SelectItem, SetExpr, TableFactor, TableWithJoins, Value,
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
@@ -34,14 +34,34 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     ("pg_terminate_backend", 2, "_pg_signal_backend($1::int, 'terminate')::bool"),
     ("version", 0, "'PostgreSQL ' || current_setting('server_version')"),
     ("pg_client_encoding getdatabaseencoding pg_encoding_to_char", ANY, "'UTF8'"),
-    ("pg_is_in_recovery pg_is_other_temp_schema", ANY, "false"),
+    ("pg_postmaster_start_time pg_conf_load_time", 0, "$started::timestamptz"),
+    ("txid_current pg_current_xact_id", 0, "extract(epoch FROM now())::int8"),
+    ("pg_is_in_recovery pg_is_wal_replay_paused pg_is_other_temp_schema", ANY, "false"),
     ("pg_my_temp_schema", 0, "0"),
     // No lock can be held.
     ("pg_advisory_unlock_all", 0, "''"),
+    ("pg_blocking_pids", 1, "'{}'::int[]"),
     // The catalog shows what the caller may read, and nothing has a comment, a default or a known size.
     ("has_table_privilege has_any_column_privilege", 2, "$1::regclass IS NOT NULL AND $2 ~* 'select'"),
     ("has_table_privilege has_any_column_privilege", 3, "$2::regclass IS NOT NULL AND $3 ~* 'select'"),
     ("has_column_privilege has_schema_privilege has_database_privilege", ANY, "$last ~* 'select|usage|connect'"),
+    ("pg_has_role", 2, "$1::text IN ('10', current_user)"),
+    ("pg_has_role", 3, "$1::text IN ('10', current_user) AND $2::text IN ('10', current_user)"),
+    // Without these rights on a schema, a dump would revoke them from `public` where it is restored.
+    (
+        "acldefault",
+        2,
+        "CASE WHEN $1 = 'n' THEN ARRAY[format('%I=UC/%I', user, user), format('=U/%I', user)] ELSE '{}'::text[] END",
+    ),
+    // No privilege is listed, so it has no rows.
+    (
+        "aclexplode",
+        1,
+        "unnest(ARRAY[named_struct('grantor', 0, 'grantee', 0, 'privilege_type', '', 'is_grantable', false)][1:0])",
+    ),
+    ("pg_stat_get_numscans", 1, "0::int8"),
+    ("pg_get_ruledef pg_get_functiondef pg_get_function_arguments pg_get_function_identity_arguments", ANY, "NULL::text"),
+    ("pg_get_function_result pg_get_statisticsobjdef pg_get_partition_constraintdef pg_relation_filepath", ANY, "NULL::text"),
     ("obj_description col_description shobj_description pg_get_expr pg_get_constraintdef pg_get_indexdef", ANY, "NULL::text"),
     ("pg_get_serial_sequence pg_get_partkeydef pg_get_triggerdef pg_tablespace_location", ANY, "NULL::text"),
     (
@@ -165,6 +185,10 @@ pub(super) fn expand(expr: &mut Expr, scope: &Scope) -> Result<()> {
             (Some(left), Some(right)) => ("_pg_overlaps($1, $2, $3, $4)", left.into_iter().chain(right).collect()),
             _ => return plan_err!("OVERLAPS takes two pairs, as in (start, end) OVERLAPS (start, length)"),
         },
+        // pg_dump tells array types by their first character.
+        Expr::CompoundFieldAccess { root, access_chain } if is_first_of_type_name(root, access_chain) => {
+            ("left($1, 1)", vec![&mut **root])
+        }
         Expr::Substring { expr, substring_from: Some(pattern), substring_for: None, shorthand: false, .. }
             if is_pattern(pattern) =>
         {
@@ -248,6 +272,10 @@ pub(super) fn spell_out(expr: &mut Expr) {
     }
 }
 
+fn is_first_of_type_name(root: &Expr, steps: &[AccessExpr]) -> bool {
+    matches!((root, steps), (Expr::Identifier(name), [step]) if name.value == "typname" && step.to_string() == "[0]")
+}
+
 pub(super) fn is_pattern(expr: &Expr) -> bool {
     match expr {
         Expr::Nested(inner) => is_pattern(inner),
@@ -299,6 +327,7 @@ fn filled(template: &str, arguments: &[Expr], scope: &Scope) -> Result<Expr> {
                     elem: scope.search_path.iter().map(|schema| string(schema)).collect(),
                     named: true,
                 })),
+                "$started" => Some(string(&crate::STARTED.to_rfc3339())),
                 "$last" => arguments.last().cloned(),
                 position => position[1..].parse::<usize>().ok().and_then(|position| arguments.get(position - 1).cloned()),
             };
